@@ -44,13 +44,14 @@
 //! reads the bytes in `src/edge/traffic.rs` and passes them to the server state machine as
 //! [`Input::Received`](server::port::Input::Received).
 //!
-//! `src/server/conns.rs` passes the bytes to the connection table ([`conn::table`]), which has one state machine per
+//! `src/server/dispatch/conns.rs` passes the bytes to the connection table ([`conn::table`]), which has one state machine per
 //! connection, [`conn::Conn`]. There the bytes go up through the protocol layers (`src/conn/layers.rs`): the PROXY
 //! header of a load balancer, TLS ([`conn::tls`]), the first byte, which selects the protocol ([`conn::sniff`]), and
 //! yamux (`src/conn/streams.rs`, on top of [`mux`]). [`conn::rpc_server`] finds the end of the request and reports the
 //! call to the server.
 //!
-//! `src/server/calls.rs` adds the call to the table of calls (`src/server/call_table.rs`) and asks [`forward::route`] who
+//! `src/server/dispatch/calls.rs` adds the call to the table of calls (`src/server/call_table.rs`) and takes it from
+//! one state machine to the next. First [`forward::route`] says who
 //! must answer it: this server, the leader, a server in another region, or nobody yet.
 //!
 //! If this server must answer, it runs the method's handler. Handlers are in [`api`]. They are plain functions of the
@@ -58,7 +59,7 @@
 //! of [`edge::handler_pool`]. A handler returns an [`Outcome`](api::outcome::Outcome): either the answer, or what it
 //! needs before it can answer.
 //!
-//! A write needs a log entry. `src/server/writing.rs` proposes the entry, and [`edge::proposals`] passes it to
+//! A write needs a log entry. `src/server/proposing.rs` proposes the entry, and [`edge::proposals`] passes it to
 //! [`edge::consensus_thread`]. The replica on that thread ([`consensus::raft`]) agrees on the entry with the other
 //! servers, while [`edge::log_store`] syncs it to disk. The entry is then applied to the state, in the same way for
 //! every consensus engine (`src/consensus/applying.rs`). The consensus thread publishes the new state and notifies the
@@ -68,9 +69,9 @@
 //! `src/server/answers.rs` passes the answer to the connection. The answer goes down through the same layers into
 //! [`conn::outbox`], and `src/edge/traffic.rs` writes it to the socket.
 //!
-//! A call may have to wait: for a leader (`src/server/calls.rs`), for a change to the data it reads ([`server::park`]),
+//! A call may have to wait: for a leader (`src/server/holding.rs`), for a change to the data it reads ([`server::park`]),
 //! for its turn at a lock ([`server::lock_queue`]), for another server (`src/server/forwarding`, on top of
-//! [`forward::outbound`]), or for a node (`src/server/node_calls.rs`). A waiting call is a table entry with a deadline,
+//! [`forward::outbound`]), or for a node (`src/server/forwarding/node_calls.rs`). A waiting call is a table entry with a deadline,
 //! never a blocked thread. The event that ends the wait arrives as another input, and the call continues from there.
 //!
 //! A relay is the same state machine without a state of its own (`src/edge/relay.rs`): [`forward::route`] sends every

@@ -5,43 +5,19 @@
 
 use std::fmt::Write as _;
 
-use crate::api::audit::Subject;
+use crate::api::audit::{self, Subject};
 use crate::api::outcome::ReplyResult;
-use crate::api::{Access, Caller, audit};
-use crate::base::id::Index;
+use crate::api::{Access, Caller};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
-use crate::state::ApplyResult;
-use crate::state::var::VarOutcome;
 use crate::wire::class::{LEADERSHIP_LOST, OUTCOME_UNKNOWN};
 
-use super::Server;
-use super::call_table::{Call, Origin, Phase};
+use super::call_table::{Call, Origin, Phase, Written};
+use super::forwarding::caller_of_stream;
 use super::park::Query;
 use super::port::Output;
-
-/// What became of a call's entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Written {
-    index: u64,
-    conflict: bool,
-}
-
-impl Written {
-    /// Of what changed the cluster rather than the state.
-    pub(super) fn at(index: Index) -> Written {
-        Written { index: index.0, conflict: false }
-    }
-
-    pub(super) fn of(index: Index, result: &ApplyResult) -> Written {
-        let conflict = match result {
-            ApplyResult::NoMatch => true,
-            ApplyResult::Vars(outcomes) => outcomes.iter().any(|one| matches!(one, VarOutcome::Conflict(_))),
-            _ => false,
-        };
-        Written { index: index.0, conflict }
-    }
-}
+use super::reach::Reach;
+use super::sources::Sources;
 
 /// What a line says beside who and what.
 struct Told<'a> {
@@ -116,51 +92,48 @@ impl<'a> Told<'a> {
     }
 }
 
-impl Server {
-    /// A call is about to be answered.
-    pub(super) fn audit_answer(&mut self, call: &Call, parked: Option<&Query>, result: &ReplyResult) {
-        let error = match result {
-            ReplyResult::Body(_) => "",
-            ReplyResult::Error(text) | ReplyResult::BadArguments(text) => text.as_str(),
-        };
-        let refusal = audit::refusal(error);
-        if let Some(reason) = refusal {
-            self.voice.metrics.count_labelled(Id::Refused, reason);
-        }
-        if self.settings.audit
-            && let Some(told) = Told::of(call, parked, error, refusal.is_some())
-        {
-            self.audit_line(&told);
-        }
+/// A call is about to be answered.
+pub(super) fn answer(r: &mut Reach<'_>, call: &Call, parked: Option<&Query>, result: &ReplyResult) {
+    let error = match result {
+        ReplyResult::Body(_) => "",
+        ReplyResult::Error(text) | ReplyResult::BadArguments(text) => text.as_str(),
+    };
+    let refusal = audit::refusal(error);
+    if let Some(reason) = refusal {
+        r.voice.metrics.count_labelled(Id::Refused, reason);
     }
+    if r.settings.audit
+        && let Some(told) = Told::of(call, parked, error, refusal.is_some())
+    {
+        write(r, &told);
+    }
+}
 
-    /// A streaming call is refused with this message.
-    pub(super) fn audit_refused_stream(&mut self, key: Key, message: &[u8]) {
-        // The text stands in the message as it is, whatever its wrapper.
-        let message = String::from_utf8_lossy(message);
-        let Some(reason) = audit::refusal(&message) else { return };
-        self.voice.metrics.count_labelled(Id::Refused, reason);
-        if !self.settings.audit {
-            return;
-        }
-        let Some((conn, via, method, body)) = self.sources.starting(key) else { return };
-        let Some(caller) = self.caller_of_stream(conn, &body) else { return };
-        let error = match reason {
-            "permission denied" => "Permission denied",
-            "token expired" => "ACL token expired",
-            _ => "ACL token not found",
-        };
-        let told = Told { method: method.name, via, body: &body, caller: &caller, result: "refused", error, index: 0 };
-        self.audit_line(&told);
+/// A streaming call is refused with this message.
+pub(super) fn refused_stream(r: &mut Reach<'_>, sources: &Sources, key: Key, message: &[u8]) {
+    // The text stands in the message as it is, whatever its wrapper.
+    let message = String::from_utf8_lossy(message);
+    let Some(reason) = audit::refusal(&message) else { return };
+    r.voice.metrics.count_labelled(Id::Refused, reason);
+    if !r.settings.audit {
+        return;
     }
+    let Some((conn, via, method, body)) = sources.starting(key) else { return };
+    let Some(caller) = caller_of_stream(r, conn, &body) else { return };
+    let error = match reason {
+        "permission denied" => "Permission denied",
+        "token expired" => "ACL token expired",
+        _ => "ACL token not found",
+    };
+    let told = Told { method: method.name, via, body: &body, caller: &caller, result: "refused", error, index: 0 };
+    write(r, &told);
+}
 
-    fn audit_line(&mut self, told: &Told<'_>) {
-        self.ctx.wall = self.wall;
-        let subject = audit::subject(told.method, told.body, &self.root.load(), &self.ctx, told.caller);
-        let line = told.line(&self.wall.rfc3339(), &self.settings.region, &self.settings.name, &subject);
-        self.voice.metrics.count(Id::AuditLines);
-        self.voice.output(Output::Audit(line));
-    }
+fn write(r: &mut Reach<'_>, told: &Told<'_>) {
+    let subject = audit::subject(told.method, told.body, &r.root.load(), r.ctx, told.caller);
+    let line = told.line(&r.ctx.wall.rfc3339(), &r.settings.region, &r.settings.name, &subject);
+    r.voice.metrics.count(Id::AuditLines);
+    r.voice.output(Output::Audit(line));
 }
 
 /// Adds a field; an empty one is left out.

@@ -8,18 +8,17 @@ use std::sync::Arc;
 
 use crate::api::http::View;
 use crate::api::outcome::Finish;
-use crate::base::id::{CallId, ConnId, StreamId};
+use crate::base::id::{CallId, ConnId, Index, StreamId};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
 use crate::forward::outbound::Ticket;
 use crate::forward::tries::Tries;
+use crate::state::ApplyResult;
+use crate::state::var::VarOutcome;
 use crate::wire::body::query::{RouteFields, route_fields};
 use crate::wire::body::session::WriteStamp;
 
-use super::audit::Written;
-use super::forwarding::Elsewhere;
-use super::lock_queue::Turn;
 use super::park::{Query, Seat};
 
 /// Who waits for the answer.
@@ -138,6 +137,60 @@ pub(super) enum Step {
     MakingKey,
     /// Waiting for a node.
     AtNode { ticket: Ticket, deadline: Instant },
+}
+
+/// A call that is with another server, or on the way there.
+pub(super) struct Elsewhere {
+    pub(super) ticket: Ticket,
+    pub(super) since: Instant,
+    pub(super) to: Arc<str>,
+    pub(super) toward: Toward,
+    pub(super) deadline: Instant,
+}
+
+/// Why it goes there.
+pub(super) enum Toward {
+    /// That server leads.
+    Leader,
+    /// Any server will do; others that would.
+    Any { rest: Vec<Arc<str>> },
+    /// It is of the region that was asked for; others of it, and why those before could not be reached.
+    Region { rest: Vec<Arc<str>>, causes: Vec<String> },
+    /// A node is connected to it.
+    Node { no_path: String },
+}
+
+/// A variable: its namespace and its path.
+pub(super) type LockPlace = (Arc<str>, Arc<str>);
+
+/// What a call keeps of its place, also while it is run again.
+#[derive(Clone, Debug)]
+pub(super) struct Turn {
+    pub(super) place: LockPlace,
+    pub(super) deadline: Instant,
+}
+
+/// What became of a call's entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Written {
+    pub(super) index: u64,
+    pub(super) conflict: bool,
+}
+
+impl Written {
+    /// Of what changed the cluster rather than the state.
+    pub(super) fn at(index: Index) -> Written {
+        Written { index: index.0, conflict: false }
+    }
+
+    pub(super) fn of(index: Index, result: &ApplyResult) -> Written {
+        let conflict = match result {
+            ApplyResult::NoMatch => true,
+            ApplyResult::Vars(outcomes) => outcomes.iter().any(|one| matches!(one, VarOutcome::Conflict(_))),
+            _ => false,
+        };
+        Written { index: index.0, conflict }
+    }
 }
 
 impl Call {

@@ -1,7 +1,6 @@
 //! Connections: who is at the other end of each, what goes on on it, where it is counted. Who is let in is in
-//! `entrance`; what the server does with what they tell is in `dispatch`.
+//! `entrance`.
 
-mod dispatch;
 mod entrance;
 mod late;
 #[cfg(test)]
@@ -26,13 +25,12 @@ use crate::wire::body::operator::{ConnectionStub, ConnectionsResponse};
 use crate::wire::first_byte::FirstByte;
 use crate::wire::http::HttpRequest;
 
+use self::late::Late;
+use self::unread::Unread;
 use super::admit::{CountedBy, Crowd, Places};
 use super::nodes::NodeConns;
 use super::port::{Listener, Settings};
 use super::voice::Voice;
-
-use self::late::Late;
-use self::unread::Unread;
 
 /// What goes on on a stream, and who is to be told when it ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,11 +56,11 @@ pub(super) enum Via {
 
 /// What this server keeps of a connection.
 pub(super) struct Facts {
-    via: Via,
+    pub(super) via: Via,
     peer: SocketAddr,
     caller: Arc<Caller>,
-    node: Option<Arc<str>>,
-    busy: BTreeMap<StreamId, Busy>,
+    pub(super) node: Option<Arc<str>>,
+    pub(super) busy: BTreeMap<StreamId, Busy>,
     /// Where it is counted; one that we dialled is not.
     place: Option<CountedBy>,
     streaming_place: bool,
@@ -167,6 +165,36 @@ impl Connections {
         self.http_places.set_limit(http);
     }
 
+    /// A connection that we dialled.
+    pub(super) fn adopt(&mut self, id: ConnId, via: Via, peer: SocketAddr, conn: Conn) {
+        self.table.insert(id, conn, Facts::new(via, peer, None));
+    }
+
+    /// A stream is gone: what went on on it.
+    pub(super) fn take_busy(&mut self, id: ConnId, stream: StreamId) -> Option<Busy> {
+        self.facts(id)?.take_busy(stream)
+    }
+
+    /// No HTTP connection takes a request after the one in hand.
+    pub(super) fn drain_http(&mut self, now: Instant) {
+        for id in self.conn_ids() {
+            self.with(now, id, |now, c| {
+                if c.protocol() == Protocol::Http {
+                    c.drain(now);
+                }
+            });
+        }
+    }
+
+    /// Nor does any other. Raft's links go on to the end: what is answered until then may need them.
+    pub(super) fn drain(&mut self, now: Instant) {
+        for id in self.conn_ids() {
+            if !self.carries_raft(id) {
+                self.with(now, id, |now, c| c.drain(now));
+            }
+        }
+    }
+
     fn facts(&mut self, id: ConnId) -> Option<&mut Facts> {
         self.table.get(id).map(|(_, facts)| facts)
     }
@@ -204,7 +232,7 @@ impl Connections {
     }
 
     /// Takes a connection out that has ended.
-    fn remove(&mut self, id: ConnId) -> Option<(Conn, Facts)> {
+    pub(super) fn remove(&mut self, id: ConnId) -> Option<(Conn, Facts)> {
         let (conn, facts) = self.table.remove(id)?;
         self.leave_place(id, &facts);
         if let Some(node) = &facts.node {
@@ -357,7 +385,7 @@ impl Connections {
     }
 
     /// A connection did what is worth a line.
-    fn report(&mut self, now: Instant, voice: &mut Voice, id: ConnId, report: &Report) {
+    pub(super) fn report(&mut self, now: Instant, voice: &mut Voice, id: ConnId, report: &Report) {
         match report.cause {
             Cause::Rpc => voice.metrics.count(Id::RpcRequestError),
             Cause::StreamingRpc => voice.metrics.count(Id::StreamingRequestError),

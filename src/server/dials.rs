@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::conn::Conn;
+use crate::forward::servers::Servers;
 use crate::wire::proxy;
 
-use super::Server;
-use super::conns::Via;
-use super::port::{ClusterOutput, Output};
+use super::conns::{Connections, Via};
+use super::port::{ClusterOutput, Settings};
+use super::voice::Voice;
 
 /// A dial is given up after this (R1.76).
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,82 +28,75 @@ pub(super) struct Dials {
     last: u64,
 }
 
-impl Server {
+impl Dials {
     /// Asks for a connection: `via` says what for. Its connection tells when it can be used, and when it has
     /// ended.
-    pub(super) fn dial(&mut self, via: Via) {
+    pub(super) fn dial(&mut self, voice: &mut Voice, via: Via) {
         let (Via::Raft(address) | Via::Pool(address) | Via::Node(_, address)) = &via else { return };
         let is_link = matches!(via, Via::Raft(_));
-        self.dials.last += 1;
-        let (ticket, address) = (self.dials.last, address.to_string());
-        self.tell_of_dial(&via, "dialling");
-        self.dials.by_ticket.insert(ticket, via);
+        self.last += 1;
+        let (ticket, address) = (self.last, address.to_string());
+        tell_of_dial(voice, &via, "dialling");
+        self.by_ticket.insert(ticket, via);
         let timeout = if is_link { LINK_DIAL_TIMEOUT } else { DIAL_TIMEOUT };
-        self.voice.output(ClusterOutput::Dial { ticket, address, timeout });
+        voice.output(ClusterOutput::Dial { ticket, address, timeout });
     }
 
-    /// A line for whoever looks for why servers do not reach each other.
-    fn tell_of_dial(&mut self, via: &Via, what: &str) {
-        let (what_for, address) = match via {
-            Via::Raft(address) => ("raft", address),
-            Via::Pool(address) => ("calls", address),
-            Via::Node(_, address) => ("a node", address),
-            Via::Accepted(_) => return,
-        };
-        if self.voice.is_heard(Level::Debug) {
-            self.voice.log(Level::Debug, format!("{what}: address={address} for={what_for:?}"));
+    /// A dial has ended, with this error if it failed: what it was for.
+    pub(super) fn end(&mut self, voice: &mut Voice, ticket: u64, error: Option<&str>) -> Option<Via> {
+        let via = self.by_ticket.remove(&ticket)?;
+        match error {
+            None => tell_of_dial(voice, &via, "dialled"),
+            Some(error) => tell_of_dial(voice, &via, &format!("dial failed, {error}")),
         }
+        Some(via)
     }
+}
 
-    pub(super) fn on_dialled(&mut self, now: Instant, ticket: u64, id: ConnId, peer: SocketAddr) {
-        let Some(via) = self.dials.by_ticket.remove(&ticket) else {
-            return self.voice.output(Output::Close { conn: id, linger: false, abort: false });
-        };
-        self.tell_of_dial(&via, "dialled");
-        let limits = self.conns.limits();
-        let tls = self.settings.dial_tls.clone();
-        let region = match &via {
-            Via::Raft(_) | Via::Accepted(_) => self.settings.region.clone(),
-            Via::Pool(address) | Via::Node(_, address) => {
-                self.forwarding.servers.region_of(address).unwrap_or(&self.settings.region).to_owned()
-            }
-        };
-        let name = format!("server.{region}.nomad");
-        let tls = tls.as_ref().map(|tls| (tls, name.as_str()));
-        let conn = match &via {
-            Via::Raft(_) => Conn::dial_raft(now, limits, tls),
-            Via::Pool(_) => Conn::dial_mux(now, limits, tls),
-            Via::Node(..) => Conn::dial_for_node(now, limits, tls),
-            Via::Accepted(_) => return,
-        };
-        let conn = if self.settings.relay.as_ref().is_some_and(|relay| relay.says_who) {
-            let client = match &via {
-                Via::Node(node_id, _) => self.conns.client_of_node(node_id),
-                _ => None,
-            };
-            conn.beginning_with(&proxy::header(client, peer))
-        } else {
-            conn
-        };
-        if let Via::Raft(address) = &via {
-            self.peers.machine.links.on_dialled(now, address, id);
-        }
-        if let Via::Node(node_id, _) = &via {
-            self.stand_ins.is_dialled(node_id, id);
-        }
-        self.adopt(now, id, via, peer, conn);
+/// A line for whoever looks for why servers do not reach each other.
+fn tell_of_dial(voice: &mut Voice, via: &Via, what: &str) {
+    let (what_for, address) = match via {
+        Via::Raft(address) => ("raft", address),
+        Via::Pool(address) => ("calls", address),
+        Via::Node(_, address) => ("a node", address),
+        Via::Accepted(_) => return,
+    };
+    if voice.is_heard(Level::Debug) {
+        voice.log(Level::Debug, format!("{what}: address={address} for={what_for:?}"));
     }
+}
 
-    pub(super) fn on_dial_failed(&mut self, now: Instant, ticket: u64, error: &str) {
-        let via = self.dials.by_ticket.remove(&ticket);
-        if let Some(via) = &via {
-            self.tell_of_dial(via, &format!("dial failed, {error}"));
-        }
-        match via {
-            Some(Via::Raft(address)) => self.on_raft_dial_failed(now, &address, error),
-            Some(Via::Pool(address)) => self.call_out(now, |calls, _| calls.on_dial_failed(now, &address, error)),
-            Some(Via::Node(node_id, _)) => self.on_stand_in_failed(now, &node_id, None),
-            Some(Via::Accepted(_)) | None => {}
-        }
-    }
+/// The connection that is spoken over a socket that was dialled.
+pub(super) fn open(
+    now: Instant,
+    settings: &Settings,
+    conns: &mut Connections,
+    servers: &Servers,
+    via: &Via,
+    peer: SocketAddr,
+) -> Option<Conn> {
+    let limits = conns.limits();
+    let tls = settings.dial_tls.clone();
+    let region = match via {
+        Via::Raft(_) | Via::Accepted(_) => settings.region.clone(),
+        Via::Pool(address) | Via::Node(_, address) => servers.region_of(address).unwrap_or(&settings.region).to_owned(),
+    };
+    let name = format!("server.{region}.nomad");
+    let tls = tls.as_ref().map(|tls| (tls, name.as_str()));
+    let conn = match via {
+        Via::Raft(_) => Conn::dial_raft(now, limits, tls),
+        Via::Pool(_) => Conn::dial_mux(now, limits, tls),
+        Via::Node(..) => Conn::dial_for_node(now, limits, tls),
+        Via::Accepted(_) => return None,
+    };
+    let conn = if settings.relay.as_ref().is_some_and(|relay| relay.says_who) {
+        let client = match via {
+            Via::Node(node_id, _) => conns.client_of_node(node_id),
+            _ => None,
+        };
+        conn.beginning_with(&proxy::header(client, peer))
+    } else {
+        conn
+    };
+    Some(conn)
 }

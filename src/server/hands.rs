@@ -8,7 +8,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::conn::Conn;
 
 use super::conns::Connections;
-use super::http::HttpDesk;
+use super::http_desk::HttpDesk;
 use super::port::Settings;
 use super::restore::Restores;
 use super::voice::Voice;

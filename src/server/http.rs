@@ -8,27 +8,20 @@ use std::sync::Arc;
 
 use log::Level;
 
-use crate::api::http::{self as paths, HttpFacts, Marks, Plan, View, Visitors};
+use crate::api::http::{HttpFacts, Marks, Plan, View};
 use crate::api::outcome::ReplyResult;
-use crate::base::id::{ConnId, StreamId};
+use crate::api::{Method, http as paths};
+use crate::base::id::ConnId;
 use crate::base::metric::{Id, Metrics};
-use crate::base::time::{Instant, WallTime};
-use crate::conn::Protocol;
+use crate::base::time::WallTime;
 use crate::forward::patch::{Patch, patched};
-use crate::wire::gzip::Packer;
 use crate::wire::http::{HttpReply, HttpRequest};
 
-use super::Server;
-use super::call_table::Origin;
-use super::conns::Busy;
 use super::hands::Hands;
-use super::http_stream::Form;
-use super::jobs::Wanted;
-use super::port::Work;
+use super::http_desk::{Shared, pack, text_reply};
+use super::http_stream::{Form, HttpCall};
 use super::run::panic_text;
-use super::sources::http::HttpCall;
 
-const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
 /// Replies of calls up to this are turned into answers on the loop; larger ones, of which the text is made and packed
@@ -41,102 +34,80 @@ const SHARED_MAX_BYTES: usize = 64 * 1024;
 /// Classes of statuses, as answers are counted.
 const CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
 
-/// What is kept for HTTP.
-pub(super) struct HttpDesk {
-    facts: HttpFacts,
-    packer: Packer,
-    /// The second that `date` tells.
-    date_second: i64,
-    date: String,
-    /// The last answer that many waited for.
-    shared: Option<Shared>,
-}
-
 /// An answer that a handler thread makes.
 pub(super) struct Showing {
-    conn: ConnId,
-    view: View,
-    result: ReplyResult,
+    pub(super) conn: ConnId,
+    pub(super) view: View,
+    pub(super) result: ReplyResult,
 }
 
-struct Shared {
-    body: Arc<[u8]>,
-    view: View,
-    reply: HttpReply,
+/// What a request needs that is not answered at once.
+pub(super) enum Need {
+    /// The metrics.
+    Metrics { prometheus: bool, pretty: bool, gzip: bool },
+    /// A call.
+    Call { method: &'static Method, body: Vec<u8>, view: View },
+    /// A streaming call.
+    Stream(HttpCall),
 }
 
-impl HttpDesk {
-    pub(super) fn new(region: &str, visitors: Visitors, ui: bool) -> HttpDesk {
-        HttpDesk {
-            facts: HttpFacts { region: region.into(), visitors: Arc::new(visitors), is_loopback: false, ui },
-            packer: Packer::default(),
-            date_second: i64::MIN,
-            date: String::new(),
-            shared: None,
-        }
-    }
-
-    fn date(&mut self, wall: WallTime) -> String {
-        if self.date_second != wall.unix_seconds() {
-            self.date_second = wall.unix_seconds();
-            self.date = wall.http_date();
-        }
-        self.date.clone()
-    }
-}
-
-impl Server {
-    pub(super) fn on_http(&mut self, now: Instant, conn: ConnId, request: HttpRequest) {
+impl Hands<'_> {
+    /// A request came.
+    pub(super) fn on_http(&mut self, conn: ConnId, request: HttpRequest) -> Option<Need> {
         self.voice.metrics.count(Id::HttpRequest);
-        if !self.conns.admit_request(now, &mut self.voice, conn, &request) {
-            return;
+        if !self.conns.admit_request(self.now, self.voice, conn, &request) {
+            return None;
         }
         if self.voice.is_heard(Level::Debug) {
-            self.conns.note_request(now, conn, &request);
+            self.conns.note_request(self.now, conn, &request);
         }
         let facts = HttpFacts { is_loopback: self.conns.is_plain_loopback(conn), ..self.http.facts.clone() };
-        let Some(plan) = self.guarded(now, conn, || paths::plan(&request, &facts)) else { return };
-        match plan {
-            Plan::Reply(reply) => self.http_send(now, conn, reply, paths::accepts_gzip(&request)),
+        match self.guarded(conn, || paths::plan(&request, &facts))? {
+            Plan::Reply(reply) => {
+                self.http_send(conn, reply, paths::accepts_gzip(&request));
+                None
+            }
             Plan::Metrics { prometheus, pretty } => {
-                let reply = self.http_metrics(prometheus, pretty);
-                self.http_send(now, conn, reply, paths::accepts_gzip(&request));
+                Some(Need::Metrics { prometheus, pretty, gzip: paths::accepts_gzip(&request) })
             }
             Plan::Call { method, body, marks, view } => {
-                let Some(caller) = self.conns.caller_of(conn) else { return };
                 let Some(body) = marked(body, asks_consistent(&request), &marks) else {
-                    return self.http_send(now, conn, text_reply(500, "internal error"), false);
+                    self.http_fail(conn, "internal error");
+                    return None;
                 };
-                let id = self.begin(now, Origin::Http { conn, view }, method, body.into(), 0, caller);
-                self.conns.set_busy(conn, StreamId(0), Some(Busy::Call(id)));
-                self.route_call(now, id);
+                Some(Need::Call { method, body, view })
             }
             Plan::Stream { method, argument, body } => {
-                let form = Form::Body(body);
-                let call = HttpCall { method, argument, form, upload: (Vec::new(), false) };
-                self.streams(now, |sources, h| sources.begin_http(h, conn, call));
+                Some(Need::Stream(HttpCall { method, argument, form: Form::Body(body), upload: (Vec::new(), false) }))
             }
             Plan::Upload { method, argument } => {
                 let upload = (request.body, !request.upload);
-                let call = HttpCall { method, argument, form: Form::Restored, upload };
-                self.streams(now, |sources, h| sources.begin_http(h, conn, call));
+                Some(Need::Stream(HttpCall { method, argument, form: Form::Restored, upload }))
             }
         }
     }
 
-    /// Answers a request with what its call has answered; `shared` when others wait for the same.
-    pub(super) fn http_answer(&mut self, now: Instant, conn: ConnId, view: View, result: &ReplyResult, shared: bool) {
+    /// Answers a request with what its call has answered; `shared` when others wait for the same. A large answer is
+    /// returned, for a handler thread.
+    pub(super) fn http_answer(
+        &mut self,
+        conn: ConnId,
+        view: View,
+        result: &ReplyResult,
+        shared: bool,
+        warning: &str,
+    ) -> Option<Showing> {
         if let ReplyResult::Body(body) = result {
             if body.len() > SHOWN_HERE_MAX_BYTES {
-                return self.show_on_pool(conn, view, result.clone());
+                return Some(Showing { conn, view, result: result.clone() });
             }
             let same = |shared: &&Shared| Arc::ptr_eq(&shared.body, body) && shared.view == view;
             if let Some(reply) = self.http.shared.as_ref().filter(same).map(|shared| shared.reply.clone()) {
-                return self.hands(now).1.http_send_packed(conn, reply);
+                self.http_send_packed(conn, reply);
+                return None;
             }
         }
-        let warning = self.space.warning();
-        let Some(reply) = self.guarded(now, conn, || paths::render_warned(&view, result, &warning)) else { return };
+        let reply = self.guarded(conn, || paths::render_warned(&view, result, warning))?;
         let reply = pack(&mut self.http.packer, reply, view.gzip);
         if let ReplyResult::Body(body) = result
             && shared
@@ -144,63 +115,37 @@ impl Server {
         {
             self.http.shared = Some(Shared { body: Arc::clone(body), view, reply: reply.clone() });
         }
-        self.hands(now).1.http_send_packed(conn, reply);
-    }
-
-    fn show_on_pool(&mut self, conn: ConnId, view: View, result: ReplyResult) {
-        let Some(caller) = self.conns.caller_of(conn) else { return };
-        let work = Work::Show { view, result: result.clone() };
-        self.hand_over_job(work, caller, Wanted::Show(Showing { conn, view, result }));
-    }
-
-    /// An answer was made on the pool.
-    pub(super) fn on_shown(&mut self, now: Instant, showing: &Showing, reply: HttpReply) {
-        self.hands(now).1.http_send_packed(showing.conn, reply);
+        self.http_send_packed(conn, reply);
+        None
     }
 
     /// The pool had no room for it: what the call has done is done, so the answer is made here.
-    pub(super) fn show_here(&mut self, now: Instant, Showing { conn, view, result }: &Showing) {
-        let Some(reply) = self.guarded(now, *conn, || paths::render(view, result)) else { return };
-        self.http_send(now, *conn, reply, view.gzip);
+    pub(super) fn show_here(&mut self, Showing { conn, view, result }: &Showing) {
+        let Some(reply) = self.guarded(*conn, || paths::render(view, result)) else { return };
+        self.http_send(*conn, reply, view.gzip);
     }
 
-    /// It could not be made.
-    pub(super) fn fail_showing(&mut self, now: Instant, showing: &Showing, text: &str) {
-        self.http_send(now, showing.conn, text_reply(500, text), false);
+    /// An answer could not be made.
+    pub(super) fn http_fail(&mut self, conn: ConnId, text: &str) {
+        self.http_send(conn, text_reply(500, text), false);
     }
 
     /// Runs what looks into requests and replies: a fault in it ends with an error for that request, and nothing else.
-    fn guarded<T>(&mut self, now: Instant, conn: ConnId, run: impl FnOnce() -> T) -> Option<T> {
+    fn guarded<T>(&mut self, conn: ConnId, run: impl FnOnce() -> T) -> Option<T> {
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(value) => Some(value),
             Err(payload) => {
                 self.voice.metrics.count(Id::HandlerPanic);
                 let text = panic_text(payload.as_ref());
                 self.voice.log(Level::Error, format!("an HTTP request failed, please report this: {text}"));
-                self.http_send(now, conn, text_reply(500, "internal error"), false);
+                self.http_fail(conn, "internal error");
                 None
             }
         }
     }
 
-    /// No HTTP connection takes a request after the one in hand.
-    pub(super) fn drain_http(&mut self, now: Instant) {
-        for id in self.conns.conn_ids() {
-            self.conns.with(now, id, |now, c| {
-                if c.protocol() == Protocol::Http {
-                    c.drain(now);
-                }
-            });
-        }
-    }
-
-    /// Answers a request.
-    fn http_send(&mut self, now: Instant, conn: ConnId, reply: HttpReply, gzip: bool) {
-        self.hands(now).1.http_send(conn, reply, gzip);
-    }
-
-    fn http_metrics(&mut self, prometheus: bool, pretty: bool) -> HttpReply {
-        self.refresh_gauges();
+    /// The metrics as they are.
+    pub(super) fn http_metrics(&self, prometheus: bool, pretty: bool) -> HttpReply {
         if prometheus {
             if !self.settings.prometheus {
                 return text_reply(415, "Prometheus is not enabled");
@@ -212,16 +157,14 @@ impl Server {
         let body = if pretty { pretty_json(&value) } else { value.to_string() };
         HttpReply { status: 200, headers: vec![("Content-Type", JSON.to_owned())], body: body.into_bytes() }
     }
-}
 
-impl Hands<'_> {
     /// Answers a request.
     pub(super) fn http_send(&mut self, conn: ConnId, reply: HttpReply, gzip: bool) {
         let reply = pack(&mut self.http.packer, reply, gzip);
         self.http_send_packed(conn, reply);
     }
 
-    fn http_send_packed(&mut self, conn: ConnId, mut reply: HttpReply) {
+    pub(super) fn http_send_packed(&mut self, conn: ConnId, mut reply: HttpReply) {
         self.count_answer(conn, reply.status);
         reply.headers.push(("Date", self.http.date(self.wall)));
         self.with(conn, |now, c| c.http_reply(now, reply));
@@ -274,24 +217,6 @@ fn marked(body: Vec<u8>, consistent: bool, marks: &Marks) -> Option<Vec<u8>> {
     patched(&body, &patch)
 }
 
-/// The answer to a call, packed where that is wanted: what a job of the pool does.
-pub(super) fn show(view: &View, result: &ReplyResult) -> HttpReply {
-    pack(&mut Packer::default(), paths::render(view, result), view.gzip)
-}
-
-/// Packs a body for whoever takes it so.
-fn pack(packer: &mut Packer, mut reply: HttpReply, gzip: bool) -> HttpReply {
-    if gzip && !reply.body.is_empty() {
-        reply.body = packer.pack(&reply.body);
-        reply.headers.push(("Content-Encoding", "gzip".to_owned()));
-    }
-    reply
-}
-
-fn text_reply(status: u16, text: &str) -> HttpReply {
-    HttpReply { status, headers: vec![("Content-Type", TEXT.to_owned())], body: text.as_bytes().to_vec() }
-}
-
 /// A calendar time as Go's `time.Time.String` prints it, in whole seconds.
 fn go_time_text(wall: WallTime) -> String {
     let text = WallTime::from_unix_nanos(wall.unix_seconds() * 1_000_000_000).rfc3339();
@@ -310,19 +235,12 @@ fn pretty_json(value: &serde_json::Value) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
-/// A whole reply for a connection whose request is not read.
-pub(super) fn bare_reply(status: u16, text: &str) -> Vec<u8> {
-    let reason = if status == 429 { "Too Many Requests" } else { "Error" };
-    format!(
-        "HTTP/1.1 {status} {reason}\r\nContent-Type: {TEXT}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{text}",
-        text.len()
-    )
-    .into_bytes()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::http::Visitors;
+    use crate::server::http_desk::HttpDesk;
+    use crate::wire::gzip::Packer;
 
     #[test]
     fn timestamps_look_like_gos() {

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::StreamingMethod;
 use crate::api::http::{StreamBody, render_stream_error};
 use crate::base::time::Instant;
 use crate::wire::body::operator::SnapshotSaveResponse;
@@ -181,6 +182,15 @@ impl HttpStream {
         self.over = true;
         acts.push(if self.begun { Act::BreakOff } else { Act::Reply(render_stream_error(code, text)) });
     }
+}
+
+/// A request that is a streaming call.
+pub(super) struct HttpCall {
+    pub(super) method: &'static StreamingMethod,
+    pub(super) argument: Vec<u8>,
+    pub(super) form: Form,
+    /// What is there of an upload, and whether that is all.
+    pub(super) upload: (Vec<u8>, bool),
 }
 
 #[cfg(test)]

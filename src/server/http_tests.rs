@@ -172,7 +172,10 @@ fn whoever_has_gone_is_not_waited_for() {
     rig.say(pipelined, both.as_bytes());
     rig.feed(Input::Eof { conn: pipelined });
     assert_eq!(heard(&mut rig, pipelined).matches("HTTP/1.1 200").count(), 1);
-    assert_eq!((rig.server.sources.subscribers(), rig.server.parked.waiters(), rig.server.calls.len()), (0, 0, 0));
+    assert_eq!(
+        (rig.server.sources.subscribers(), rig.server.parking.parked.waiters(), rig.server.calls.len()),
+        (0, 0, 0)
+    );
     assert_eq!(rig.server.conns.table.len(), 1, "the one that registered");
 }
 

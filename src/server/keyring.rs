@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::api;
 use crate::api::identity::Signer;
 use crate::api::outcome::{Finish, Resolved};
 use crate::api::seal::Sealer;
@@ -24,11 +23,7 @@ use crate::wire::entry::Command;
 use crate::wire::entry::key::RootKey;
 use crate::wire::msgpack::Bytes;
 
-use super::Server;
-use super::call_table::Step;
-use super::chores;
 use super::peers::Fresh;
-use super::port::Output;
 use super::writing::Internal;
 
 /// Whoever asked for a key hears by then.
@@ -208,73 +203,6 @@ impl Keys {
         if is_used && !facts.state.vars_not_under(&newest.key_id, 1).is_empty() {
             self.acts.push_back(Act::ResumeResealing);
         }
-    }
-}
-
-impl Server {
-    /// Somebody asked for a new key.
-    pub(super) fn make_key(&mut self, now: Instant, id: CallId, finish: Finish) {
-        if !self.keys.make(now, id, finish) {
-            return self.answer_error(now, id, "RPC Error:: 429,a new key is being made already");
-        }
-        self.calls.enter(id, Step::MakingKey);
-        self.keyring(now, |_, _| ());
-    }
-
-    /// Works on the key ring, then does what that takes.
-    pub(super) fn keyring(&mut self, now: Instant, work: impl FnOnce(&mut Keys, &Facts<'_>)) {
-        let state = self.root.load_full();
-        let facts = Facts {
-            wall: self.wall,
-            state: &state,
-            replica: self.settings.replica.0,
-            leads: self.leader.known.is_self,
-            is_shared: self.peers.shares_keys(),
-            signer: self.ctx.signer.as_deref(),
-            sealer: self.ctx.sealer.as_deref(),
-        };
-        work(&mut self.keys, &facts);
-        while let Some(act) = self.keys.poll_act() {
-            match act {
-                Act::Load { key_id, fresh } => self.voice.output(Output::MakeSigningKey { key_id, fresh }),
-                Act::Spread(fresh) => self.exchange(now, |exchange, ring, _| exchange.spread(ring, fresh)),
-                Act::LookAnew => self.exchange(now, |exchange, ring, _| exchange.look_anew(ring)),
-                Act::Use(signer, sealer) => self.use_keys(signer, sealer),
-                Act::Serve => self.begin_to_serve(now),
-                Act::ResumeResealing if !self.ctx.is_leader => {}
-                Act::Reseal | Act::ResumeResealing => self.do_chores(now, chores::Input::Reseal),
-                Act::Refuse(call, text) => {
-                    if self.waits_for_key(call) {
-                        self.answer_error(now, call, &text);
-                    }
-                }
-                Act::Finish(call, finish, resolved) => {
-                    if self.waits_for_key(call) {
-                        self.fresh_ctx(false);
-                        let outcome = api::finish(&finish, &resolved, &self.root.load(), &self.ctx);
-                        self.on_outcome(now, call, outcome);
-                    }
-                }
-                Act::Say(level, text) => self.voice.log(level, text),
-            }
-        }
-    }
-
-    pub(super) fn use_keys(&mut self, signer: Arc<Signer>, sealer: Arc<Sealer>) {
-        let before = self.ctx.signer.replace(signer);
-        let is_another = before.as_ref().map(|key| key.key_id()) != self.ctx.signer.as_ref().map(|key| key.key_id());
-        // One that is too fresh to sign itself leaves the older one in its place.
-        let may_sign =
-            before.as_ref().is_some_and(|key| api::identity::is_published(key, &self.root.load(), self.wall));
-        if is_another && (may_sign || self.ctx.older_signer.is_none()) {
-            self.ctx.older_signer = before;
-        }
-        self.ctx.sealer = Some(sealer);
-    }
-
-    /// Whether the call still waits: its caller may be gone, and its place be another's.
-    fn waits_for_key(&mut self, call: CallId) -> bool {
-        self.calls.active(call).is_some_and(|active| matches!(active.step(), Step::MakingKey))
     }
 }
 

@@ -11,12 +11,7 @@
 
 use std::time::Duration;
 
-use log::Level;
-
 use crate::base::time::Instant;
-
-use super::Server;
-use super::chores;
 
 /// Between two inputs at most, while somebody's word is awaited.
 const PULSE: Duration = Duration::from_secs(1);
@@ -38,8 +33,18 @@ impl Listening {
         self.pulse
     }
 
+    /// Everything that had arrived by then was handed in.
+    pub(super) fn on_heard(&mut self, until: Instant) {
+        self.heard = Some(until);
+    }
+
+    /// The time up to which somebody who was not heard was silent.
+    pub(super) fn heard_by(&self, now: Instant) -> Instant {
+        self.heard.map_or(now, |heard| heard.min(now))
+    }
+
     /// Takes the time of an input. For how long this server stood still before it, if it did.
-    fn step(&mut self, now: Instant, awaits: bool) -> Option<Duration> {
+    pub(super) fn step(&mut self, now: Instant, awaits: bool) -> Option<Duration> {
         let late = self.pulse.is_some_and(|pulse| now.since(pulse) >= LATE);
         let stood = late.then(|| now.since(self.last_input));
         self.last_input = now;
@@ -49,27 +54,6 @@ impl Listening {
             self.pulse = Some(now + PULSE);
         }
         stood
-    }
-}
-
-impl Server {
-    /// Everything that had arrived by then was handed in.
-    pub(super) fn on_heard(&mut self, until: Instant) {
-        self.listening.heard = Some(until);
-    }
-
-    /// The time up to which somebody who was not heard was silent.
-    pub(super) fn heard_by(&self, now: Instant) -> Instant {
-        self.listening.heard.map_or(now, |heard| heard.min(now))
-    }
-
-    /// Looks, before anything else is done with an input, whether this server stood still before it.
-    pub(super) fn watch_own_time(&mut self, now: Instant) {
-        let awaits = self.leader.known.is_self && self.chores.awaits_somebody();
-        let Some(time) = self.listening.step(now, awaits) else { return };
-        self.voice.log(Level::Warn, format!("this process was paused, nothing expires because of that: time={time:?}"));
-        self.peers.changes.stood_still(now);
-        self.do_chores(now, chores::Input::StoodStill(time));
     }
 }
 

@@ -24,8 +24,8 @@ use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::msgpack::Msg;
 
-use super::Server;
-use super::call_table::Step;
+use super::call_table::{LockPlace, Step, Turn};
+use super::reach::{Next, Reach};
 
 /// Callers that may wait for locks, all together.
 pub const MAX_LOCK_WAITERS: usize = 10_000;
@@ -36,9 +36,6 @@ pub const MAX_LOCK_WAITERS_A_PATH: usize = 1_000;
 const OTHERS_TURN: Duration = Duration::from_secs(1);
 /// It looks so often whether it can be refused.
 const OTHERS_LOOK: Duration = Duration::from_millis(20);
-
-/// A variable: its namespace and its path.
-pub(super) type LockPlace = (Arc<str>, Arc<str>);
 
 /// All lines.
 #[derive(Default)]
@@ -52,6 +49,7 @@ pub(super) struct LockQueue {
     asking: BTreeSet<CallId>,
     /// Writes on their way that may give a lock back, by the call that they came of; it may be gone.
     freeing: BTreeMap<CallId, LockPlace>,
+    next: VecDeque<(CallId, Next)>,
 }
 
 /// A call that is about to ask for a lock.
@@ -70,13 +68,6 @@ pub(super) enum Ask {
     Now(Option<Turn>),
     /// Wait for its turn.
     Wait(Queue),
-}
-
-/// What a call keeps of its place, also while it is run again.
-#[derive(Clone, Debug)]
-pub(super) struct Turn {
-    pub(super) place: LockPlace,
-    pub(super) deadline: Instant,
 }
 
 impl LockQueue {
@@ -220,7 +211,7 @@ impl LockQueue {
     }
 
     /// Everybody, line by line and in order.
-    fn all(&self) -> Vec<CallId> {
+    pub(super) fn all(&self) -> Vec<CallId> {
         self.lines.values().flatten().map(|(_, id)| *id).collect()
     }
 
@@ -242,122 +233,120 @@ fn is_free(state: &State, place: &LockPlace) -> bool {
     state.var(&place.0, &place.1).is_none_or(|var| var.lock.is_none())
 }
 
-impl Server {
+// The calls in the lines.
+impl LockQueue {
+    /// A call that waits in its line no longer, and what becomes of it.
+    pub(super) fn poll_next(&mut self) -> Option<(CallId, Next)> {
+        self.next.pop_front()
+    }
+
     /// The call waits for its turn; one that has a place already keeps it.
-    pub(super) fn queue(&mut self, now: Instant, id: CallId, queue: Queue) {
-        let most = self.settings.max_query_time;
-        let draining = self.ending.is_draining();
-        let Some(active) = self.calls.active(id) else { return };
+    pub(super) fn queue(&mut self, r: &mut Reach<'_>, id: CallId, queue: Queue) {
+        let most = r.settings.max_query_time;
+        let draining = r.ending.is_draining();
+        let Some(active) = r.calls.active(id) else { return };
         if active.last_run {
             // The handler was told not to wait.
-            return self.answer_error(now, id, "internal error");
+            return self.next.push_back((id, Next::fail("internal error")));
         }
         let (decided_at, since) = (active.decided_at, active.since);
-        if self.caller_has_gone(now, id) {
+        if r.caller_has_gone(id) {
             return;
         }
-        let Some(active) = self.calls.active(id) else { return };
+        let Some(active) = r.calls.active(id) else { return };
         let place = (queue.namespace, queue.path);
         let turn = match active.turn.as_deref() {
             Some(turn) if turn.place == place => turn.clone(),
             _ => {
                 let turn = Turn { place: place.clone(), deadline: turn_ends(since, queue.wait, most) };
-                self.leave_line(now, id);
-                if let Err(text) = self.lock_queue.enter(&place, since, id) {
-                    return self.answer_error(now, id, &text);
+                self.leave_line(r, id);
+                if let Err(text) = self.enter(&place, since, id) {
+                    return self.next.push_back((id, Next::Fail(text)));
                 }
                 turn
             }
         };
         let deadline = turn.deadline;
-        self.wait_in_line(id, Some(turn), deadline);
-        if draining || deadline <= now {
-            return self.run_turn(now, id, true);
+        self.wait_in_line(r, id, Some(turn), deadline);
+        if draining || deadline <= r.now {
+            return self.run_turn(r, id, true);
         }
         // The lock may have been given back since it was looked at; who looked at it last is not asked again.
-        if self.lock_queue.first(&place) != Some(id) || self.root.load().index().0 > decided_at {
-            self.step_line(now, &place);
+        if self.first(&place) != Some(id) || r.root.load().index().0 > decided_at {
+            self.step_line(r, &place);
         }
     }
 
-    fn wait_in_line(&mut self, id: CallId, turn: Option<Turn>, deadline: Instant) {
-        let Some(active) = self.calls.active(id) else { return };
+    fn wait_in_line(&mut self, r: &mut Reach<'_>, id: CallId, turn: Option<Turn>, deadline: Instant) {
+        let Some(active) = r.calls.active(id) else { return };
         if let Some(turn) = turn {
             active.turn = Some(Box::new(turn));
         }
         // Somebody serves it.
         active.tries.start_anew();
-        self.calls.enter(id, Step::Queued { deadline });
-        self.lock_queue.rest(id, true);
+        r.calls.enter(id, Step::Queued { deadline });
+        self.rest(id, true);
     }
 
     /// Whether a call that is about to ask for a lock has to wait: behind others, or until it can be refused.
-    pub(super) fn must_wait_for_lock(&mut self, now: Instant, id: CallId, finish: &Finish) -> bool {
+    pub(super) fn must_wait(&mut self, r: &mut Reach<'_>, id: CallId, finish: &Finish, may_free: bool) -> bool {
         let Finish::VarApply(finish) = finish else { return false };
-        let most = self.settings.max_query_time;
-        let Some(since) = self.calls.active(id).map(|active| active.since) else { return false };
-        match self.lock_queue.ask(&self.root.load(), &Asks { id, since, finish, most }) {
+        let most = r.settings.max_query_time;
+        let Some(since) = r.calls.active(id).map(|active| active.since) else { return false };
+        match self.ask(&r.root.load(), &Asks { id, since, finish, most }) {
             Ask::Wait(queue) => {
-                self.queue(now, id, queue);
+                self.queue(r, id, queue);
                 return true;
             }
             Ask::Now(None) => {}
             Ask::Now(Some(turn)) => {
-                if let Some(active) = self.calls.active(id) {
+                if let Some(active) = r.calls.active(id) {
                     active.turn = Some(Box::new(turn));
                 }
             }
         }
-        let turn = self.calls.active(id).and_then(|active| active.turn.clone());
+        let turn = r.calls.active(id).and_then(|active| active.turn.clone());
         let Some(turn) = turn.filter(|_| finish.kind == VarOpKind::LockAcquire) else { return false };
-        let (told, may_free) = (self.notified_index, self.chores.ends.ends_locks());
-        let waits = self.lock_queue.lets_the_first_go_first((now, id), &turn, &self.root.load(), told, may_free);
+        let told = r.notified_index;
+        let waits = self.lets_the_first_go_first((r.now, id), &turn, &r.root.load(), told, may_free);
         if waits {
-            self.wait_in_line(id, None, now + OTHERS_LOOK);
+            self.wait_in_line(r, id, None, r.now + OTHERS_LOOK);
         }
         waits
     }
 
     /// The variable or its line has changed: the first in line has its turn if the lock is free.
-    fn step_line(&mut self, now: Instant, place: &LockPlace) {
-        let next = self.lock_queue.turn(&self.root.load(), place);
+    fn step_line(&mut self, r: &mut Reach<'_>, place: &LockPlace) {
+        let next = self.turn(&r.root.load(), place);
         if let Some(next) = next {
-            self.run_turn(now, next, false);
+            self.run_turn(r, next, false);
         }
     }
 
     /// These variables were written.
-    pub(super) fn step_lines(&mut self, now: Instant, touched: &[LockPlace], everything: bool) {
-        for place in self.lock_queue.lines_of(touched, everything) {
-            self.step_line(now, &place);
+    pub(super) fn step_lines(&mut self, r: &mut Reach<'_>, touched: &[LockPlace], everything: bool) {
+        for place in self.lines_of(touched, everything) {
+            self.step_line(r, &place);
         }
     }
 
     /// Runs a call that waits for its turn, from the start.
-    pub(super) fn run_turn(&mut self, now: Instant, id: CallId, last: bool) {
-        let Some(active) = self.calls.active(id) else { return };
+    pub(super) fn run_turn(&mut self, r: &mut Reach<'_>, id: CallId, last: bool) {
+        let Some(active) = r.calls.active(id) else { return };
         if !matches!(active.step(), Step::Queued { .. }) {
             return;
         }
         active.last_run = last;
-        self.lock_queue.rest(id, false);
-        self.route_call(now, id);
-    }
-
-    /// Runs all that wait: they are held until somebody leads, and keep their places; or, at the `last`, they are told how
-    /// it stands.
-    pub(super) fn run_lines(&mut self, now: Instant, last: bool) {
-        for id in self.lock_queue.all() {
-            self.run_turn(now, id, last);
-        }
+        self.rest(id, false);
+        self.next.push_back((id, Next::Route));
     }
 
     /// The call is answered or gone: whoever is first now is looked at.
-    pub(super) fn leave_line(&mut self, now: Instant, id: CallId) {
-        let Some(active) = self.calls.active(id) else { return };
+    pub(super) fn leave_line(&mut self, r: &mut Reach<'_>, id: CallId) {
+        let Some(active) = r.calls.active(id) else { return };
         let Some(turn) = active.turn.take() else { return };
-        self.lock_queue.leave(&turn.place, id);
-        self.step_line(now, &turn.place);
+        self.leave(&turn.place, id);
+        self.step_line(r, &turn.place);
     }
 }
 

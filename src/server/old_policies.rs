@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use log::Level;
 
 use crate::base::id::Index;
+use crate::state::State;
 
-use super::Server;
+use super::voice::Voice;
 
 /// Policies that one look tells of, each in a line.
 const TOLD_MAX: usize = 20;
@@ -21,20 +22,19 @@ pub(super) struct OldPolicies {
     told: BTreeSet<(String, u64)>,
 }
 
-impl Server {
+impl OldPolicies {
     /// Looks through the policies, when any has changed.
-    pub(super) fn look_at_policies(&mut self) {
-        let index = self.root.load().policies_index();
-        if self.old_policies.looked_at.replace(index) == Some(index) {
+    pub(super) fn look(&mut self, state: &State, voice: &mut Voice) {
+        let index = state.policies_index();
+        if self.looked_at.replace(index) == Some(index) {
             return;
         }
-        let state = self.root.load_full();
         let old = state.policies_from("").filter_map(|policy| {
             let key = (policy.body.name.clone(), policy.body.modify_index);
             Some((key, policy.rules.refused()?.to_owned()))
         });
         let (mut old, mut left_out) = (old.collect::<Vec<_>>(), 0);
-        let told = std::mem::replace(&mut self.old_policies.told, old.iter().map(|(key, _)| key.clone()).collect());
+        let told = std::mem::replace(&mut self.told, old.iter().map(|(key, _)| key.clone()).collect());
         old.retain(|(key, _)| !told.contains(key));
         if old.len() > TOLD_MAX {
             left_out = old.len() - TOLD_MAX;
@@ -42,11 +42,11 @@ impl Server {
         }
         for ((name, _), why) in old {
             let text = format!("a stored policy would be refused if it were written now: name={name:?} error={why:?}");
-            self.voice.log(Level::Warn, text);
+            voice.log(Level::Warn, text);
         }
         if left_out > 0 {
             let text = format!("more such policies, see \"holdfast acl policy list\": left_out={left_out}");
-            self.voice.log(Level::Warn, text);
+            voice.log(Level::Warn, text);
         }
     }
 }

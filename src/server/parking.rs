@@ -1,224 +1,231 @@
 //! Calls that wait for a change: parked, woken together, run once for all that are equal, answered in slices.
 
+use std::collections::VecDeque;
+use std::time::Duration;
+
 use crate::api::outcome::{Outcome, Park, Reply, ReplyResult};
 use crate::api::{self, Access};
 use crate::base::id::{CallId, Index};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
-use crate::forward::route::after_hold;
 use crate::state::watch::{Touched, WatchKey};
 use crate::wire::body::query::route_fields;
 use crate::wire::class::NO_LEADER;
 
-use super::Server;
-use super::call_table::{Call, Origin, Phase, Step};
-use super::calls::JITTER_FRACTION;
-use super::jobs::Wanted;
-use super::park::Query;
+use super::call_table::{Active, Call, Calls, Phase, Step};
+use super::holding::JITTER_FRACTION;
+use super::park::{Parked, Query};
+use super::reach::{Next, Reach};
+use super::voice::Voice;
 
 /// Answers given out in one step of a wake-up, so that other connections are served in between.
 const ANSWERS_A_STEP: usize = 256;
 
 /// Groups of parked queries run in one step of a wake-up, for the same reason.
-const RUNS_A_STEP: usize = 64;
+pub(super) const RUNS_A_STEP: usize = 64;
+
+/// Parked queries that are moved to another leader in one step.
+const MOVED_A_STEP: usize = 256;
+
+/// Parked queries, and those that are on their way out.
+#[derive(Default)]
+pub(super) struct Parking {
+    pub(super) parked: Parked,
+    woken: VecDeque<Key>,
+    fanouts: VecDeque<Fanout>,
+    /// Queries that go to another leader.
+    moving: VecDeque<CallId>,
+}
 
 /// An answer for many.
 pub(super) struct Fanout {
-    query: Query,
-    result: ReplyResult,
-    waiters: std::vec::IntoIter<CallId>,
+    pub(super) query: Query,
+    pub(super) result: ReplyResult,
+    pub(super) waiters: std::vec::IntoIter<CallId>,
 }
 
 /// Whether only the leader can answer a query.
-pub(super) fn needs_leader(query: &Query) -> bool {
+fn needs_leader(query: &Query) -> bool {
     let fields = route_fields(&query.body, query.base).unwrap_or_default();
     matches!(query.method.access, Access::Read) && !fields.allow_stale && !fields.consistent
 }
 
-impl Server {
-    pub(super) fn park(&mut self, now: Instant, id: CallId, park: Park) {
-        let (max, default) = (self.settings.max_query_time, self.settings.default_query_time);
-        let wait = if park.max_query_time.is_zero() { default } else { park.max_query_time }.min(max);
-        // Jitter comes after the clamp (R1.92).
-        let deadline = now + wait + self.rng.jitter(wait / JITTER_FRACTION);
-        let draining = self.ending.is_draining();
-        let Some(active) = self.calls.active(id) else { return };
-        let Step::Running { seen } = *active.step() else { return };
-        // One that comes from another leader goes on waiting for as long as it would have there.
-        let deadline = active.until.unwrap_or(deadline);
-        if draining || deadline <= now {
-            active.last_run = true;
-            return self.run_call(now, id);
-        }
-        let query = active.query.clone();
-        if self.caller_has_gone(now, id) {
-            return;
-        }
-        self.effects_for(now, id, park.effects);
-        let Some(place) = self.parked.park(id, query, &park.keys, seen) else { return self.run_call(now, id) };
-        self.calls.park(id, place, deadline);
+/// Whether an answer that was made here is true now: nobody else can lead, or whoever asked takes an older one too.
+/// After a pause the answers come first, and the news of another leader behind them.
+pub(super) fn is_true_now(r: &Reach<'_>, query: &Query) -> bool {
+    r.leader.leads_alone(r.now) || !needs_leader(query)
+}
+
+/// Until when a call is to wait that asks for so long; or what becomes of it, if it is not to wait.
+pub(super) fn deadline(r: &mut Reach<'_>, id: CallId, asked: Duration) -> Result<Instant, Next> {
+    let (max, default) = (r.settings.max_query_time, r.settings.default_query_time);
+    let wait = if asked.is_zero() { default } else { asked }.min(max);
+    // Jitter comes after the clamp (R1.92).
+    let deadline = r.now + wait + r.rng.jitter(wait / JITTER_FRACTION);
+    let draining = r.ending.is_draining();
+    let Some(active) = r.calls.active(id) else { return Err(Next::Wait) };
+    let Step::Running { .. } = active.step() else { return Err(Next::Wait) };
+    // One that comes from another leader goes on waiting for as long as it would have there.
+    let deadline = active.until.unwrap_or(deadline);
+    if draining || deadline <= r.now {
+        active.last_run = true;
+        return Err(Next::Run);
+    }
+    if r.caller_has_gone(id) { Err(Next::Wait) } else { Ok(deadline) }
+}
+
+/// A query whose group was answered with what may be of the past goes on waiting where it is served now.
+pub(super) fn pass_on(r: &mut Reach<'_>, id: CallId, query: &Query) -> Next {
+    let Some(&Call { phase: Phase::Parked { deadline, .. }, .. }) = r.calls.get(id) else { return Next::Wait };
+    r.calls.take_up(id, r.now, query.clone(), r.notified_index, deadline);
+    route_anew(r, id)
+}
+
+/// A query that waited here goes on waiting where it is served now.
+fn route_anew(r: &mut Reach<'_>, id: CallId) -> Next {
+    if let Some(active) = r.calls.active(id) {
+        active.last_run = false;
+    }
+    r.voice.metrics.count(Id::ForwardRetry);
+    Next::Route
+}
+
+impl Parking {
+    /// Whether a next step is wanted at once.
+    pub(super) fn goes_on(&self) -> bool {
+        !self.woken.is_empty() || !self.fanouts.is_empty() || !self.moving.is_empty()
     }
 
-    /// Whether the caller has said that it sends no more, which came before the call was to wait (R1.97): its
-    /// connection is closed then.
-    pub(super) fn caller_has_gone(&mut self, now: Instant, id: CallId) -> bool {
-        let Some(Call { origin: Origin::Rpc { conn, .. } | Origin::Http { conn, .. }, .. }) = self.calls.get(id) else {
-            return true;
-        };
-        let conn = *conn;
-        if !self.conns.has_peer_finished(conn) {
-            return false;
-        }
-        self.conns.with(now, conn, |now, c| c.close(now));
-        true
+    /// Parks a call, unless what it reads has changed since its run.
+    pub(super) fn park(&mut self, calls: &mut Calls, id: CallId, keys: &[WatchKey], deadline: Instant) -> Next {
+        let Some(active) = calls.active(id) else { return Next::Wait };
+        let Step::Running { seen } = *active.step() else { return Next::Wait };
+        let Some(seat) = self.parked.park(id, active.query.clone(), keys, seen) else { return Next::Run };
+        calls.park(id, seat, deadline);
+        Next::Wait
+    }
+
+    /// How a call waits without a run, where an equal query waits: the last run of that one found nothing newer, and
+    /// nothing was touched since.
+    pub(super) fn like_another(&self, active: &Active) -> Option<Park> {
+        let max_query_time = Duration::from_nanos(u64::try_from(active.fields.max_query_time).unwrap_or(0));
+        let waits = !active.last_run && self.parked.has_idle(&active.query);
+        waits.then(|| Park { keys: Vec::new(), max_query_time, effects: Vec::new() })
     }
 
     /// Takes a parked call out of its group, to be run alone.
-    pub(super) fn unpark(&mut self, now: Instant, id: CallId) -> bool {
-        let Some(Call { phase: Phase::Parked { place, deadline }, .. }) = self.calls.get(id) else { return false };
+    pub(super) fn unpark(&mut self, r: &mut Reach<'_>, id: CallId) -> bool {
+        let Some(Call { phase: Phase::Parked { place, deadline }, .. }) = r.calls.get(id) else { return false };
         let (place, deadline) = (*place, *deadline);
         let query = self.parked.query(place.group).cloned();
         if let Some(moved) = self.parked.leave(place) {
-            self.calls.moves_to(moved, place.at);
+            r.calls.moves_to(moved, place.at);
         }
         let Some(query) = query else { return false };
-        self.calls.take_up(id, now, query, self.notified_index, deadline);
+        r.calls.take_up(id, r.now, query, r.notified_index, deadline);
         true
     }
 
-    /// Whether an answer that was made here is true now: nobody else can lead, or whoever asked takes an older one too.
-    /// After a pause the answers come first, and the news of another leader behind them.
-    fn is_true_now(&self, now: Instant, query: &Query) -> bool {
-        self.leads_alone(now) || !needs_leader(query)
+    /// Wakes those that read what the entry at this index changed.
+    pub(super) fn touch(&mut self, touched: &Touched, index: Index) {
+        self.woken.extend(self.parked.touch(touched, index.0));
     }
 
-    /// Runs some of the groups that were woken.
-    pub(super) fn step_wakes(&mut self, now: Instant) {
-        for _ in 0..RUNS_A_STEP {
-            let Some(group) = self.woken.pop_front() else { return };
-            self.run_group(now, group);
-        }
+    /// Wakes those of a kind.
+    pub(super) fn recheck(&mut self, concerns: impl Fn(&Query) -> bool) {
+        self.woken.extend(self.parked.recheck(concerns));
     }
 
-    fn run_group(&mut self, now: Instant, group: Key) {
-        if !self.parked.start(group) {
-            return;
-        }
-        let Some(query) = self.parked.query(group).cloned() else { return };
-        self.voice.metrics.count(Id::RpcQuery);
-        let seen = self.notified_index;
-        if self.is_heavy(&query) {
-            self.run_heavy(query, false, Wanted::Group(group, seen));
-        } else {
-            let outcome = self.run_light(now, &query, false);
-            self.on_group_outcome(now, group, seen, outcome);
-        }
+    /// Relays that wait for another table of servers get it.
+    pub(super) fn wake_relays(&mut self) {
+        self.recheck(|query| query.method.name == "Holdfast.Servers");
     }
 
-    pub(super) fn on_group_outcome(&mut self, now: Instant, group: Key, seen: u64, outcome: Outcome) {
+    /// The next group that was woken.
+    pub(super) fn pop_woken(&mut self) -> Option<Key> {
+        self.woken.pop_front()
+    }
+
+    /// The query of a group that is to run now.
+    pub(super) fn start(&mut self, group: Key) -> Option<Query> {
+        self.parked.start(group).then(|| self.parked.query(group).cloned())?
+    }
+
+    /// A group has run with all up to the index `seen`. True when it is to run again.
+    pub(super) fn on_outcome(&mut self, r: &mut Reach<'_>, group: Key, seen: u64, outcome: Outcome) -> bool {
         match outcome {
-            Outcome::Park(park) => {
-                if self.parked.wait_on(group, &park.keys, seen) {
-                    self.run_group(now, group);
-                }
-            }
+            Outcome::Park(park) => return self.parked.wait_on(group, &park.keys, seen),
             // No answer for anybody: each looks again where it is served.
             Outcome::Reply(Reply { result: ReplyResult::Error(text), .. }) if api::lacks_a_key(&text) => {
-                let waiters = self.parked.disband(group);
-                self.forwarding.move_on(waiters);
+                self.moving.extend(self.parked.disband(group));
             }
-            Outcome::Reply(_) if self.parked.query(group).is_some_and(|query| !self.is_true_now(now, query)) => {
-                let waiters = self.parked.disband(group);
-                self.forwarding.move_on(waiters);
+            Outcome::Reply(_) if self.parked.query(group).is_some_and(|query| !is_true_now(r, query)) => {
+                self.moving.extend(self.parked.disband(group));
             }
-            Outcome::Reply(reply) => self.resolve_group(group, reply.result),
+            Outcome::Reply(reply) => self.resolve(r.voice, group, reply.result),
             Outcome::Propose { .. }
             | Outcome::ToNode(_)
             | Outcome::Queue(_)
             | Outcome::MakeKey { .. }
             | Outcome::Cluster { .. } => {
-                self.resolve_group(group, ReplyResult::Error("internal error".to_owned()));
+                self.resolve(r.voice, group, ReplyResult::Error("internal error".to_owned()));
             }
         }
+        false
     }
 
     /// The answer of a group is known. Its waiters stay parked until it is their turn: to touch each of very many now
     /// would hold up whoever wrote.
-    pub(super) fn resolve_group(&mut self, group: Key, result: ReplyResult) {
+    pub(super) fn resolve(&mut self, voice: &mut Voice, group: Key, result: ReplyResult) {
         let Some(query) = self.parked.query(group).cloned() else { return };
         let waiters = self.parked.resolve(group);
-        self.voice.metrics.add(Id::RpcQueryShared, waiters.len().saturating_sub(1) as u64);
+        voice.metrics.add(Id::RpcQueryShared, waiters.len().saturating_sub(1) as u64);
         self.fanouts.push_back(Fanout { query, result, waiters: waiters.into_iter() });
     }
 
-    /// Gives out some of the answers that many wait for.
-    pub(super) fn step_fanouts(&mut self, now: Instant) {
-        let mut left = ANSWERS_A_STEP;
-        while let Some(mut fanout) = self.fanouts.pop_front() {
-            let is_true_now = self.is_true_now(now, &fanout.query);
-            for id in fanout.waiters.by_ref().take(left) {
-                left -= 1;
-                // Some may have gone since; their timers went with them.
-                if let Some(Call { phase: Phase::Parked { deadline, .. }, .. }) = self.calls.get(id) {
-                    let deadline = *deadline;
-                    if is_true_now {
-                        self.send_answer(now, id, Some(&fanout.query), &fanout.result);
-                        continue;
-                    }
-                    self.calls.take_up(id, now, fanout.query.clone(), self.notified_index, deadline);
-                    self.route_anew(now, id);
-                }
-            }
-            if fanout.waiters.len() > 0 {
-                self.fanouts.push_front(fanout);
-                return;
+    /// The answers that are given out in this step. Some of their waiters may have gone since.
+    pub(super) fn take_answers(&mut self) -> Vec<Fanout> {
+        let (mut answers, mut left) = (Vec::new(), ANSWERS_A_STEP);
+        while let Some(whole) = self.fanouts.pop_front_if(|fanout| fanout.waiters.len() <= left) {
+            left -= whole.waiters.len();
+            answers.push(whole);
+        }
+        if let Some(Fanout { query, result, waiters }) = self.fanouts.front_mut() {
+            let waiters = waiters.take(left).collect::<Vec<_>>().into_iter();
+            answers.push(Fanout { query: query.clone(), result: result.clone(), waiters });
+        }
+        answers
+    }
+
+    /// Queries that were parked here while this server led go to whoever leads now: what they would be answered with
+    /// here may be of the past (R1.89, R1.99).
+    pub(super) fn leave_to_leader(&mut self) {
+        for group in self.parked.all() {
+            let Some(query) = self.parked.query(group) else { continue };
+            if needs_leader(query) {
+                self.moving.extend(self.parked.waiters_of(group));
             }
         }
     }
 
-    /// Everything parked answers with what there is, at the end.
-    pub(super) fn answer_all_parked(&mut self, now: Instant) {
-        for id in self.calls.ids() {
-            if self.unpark(now, id) {
-                // Who passed it on has another server go on with it, for the time that is left.
-                match self.calls.active(id) {
-                    Some(active) if active.fields.caller.is_some() => self.answer_error(now, id, NO_LEADER),
-                    _ => self.run_call(now, id),
-                }
-            } else if self.calls.active(id).is_some_and(|active| active.fields.min_query_index > 0)
-                && self.leave_elsewhere(now, id).is_some()
-            {
-                // One that waits at another server is answered with what there is now.
-                self.route_call(now, id);
-            }
-        }
-        self.run_lines(now, true);
-        // Who stops in order has handed over: what waited for that goes to the next leader.
-        if self.known_leader(now).elsewhere {
-            return self.retry_held(now);
-        }
-        for id in self.calls.all_held() {
-            let leader = self.leader.view();
-            self.answer_error(now, id, after_hold(leader));
-        }
+    /// Those that move in this step: very many may wait.
+    pub(super) fn take_moving(&mut self) -> Vec<CallId> {
+        self.moving.drain(..self.moving.len().min(MOVED_A_STEP)).collect()
     }
 
-    /// The entry at this index changed this.
-    pub(super) fn on_touched(&mut self, now: Instant, index: Index, touched: &Touched) {
-        self.notified_index = self.notified_index.max(index.0);
-        let groups = self.parked.touch(touched, index.0);
-        self.woken.extend(groups);
-        self.step_lines(now, &touched.vars, touched.everything);
-        if touched.everything {
-            self.sources.events.begin_anew(index.0);
-            self.streams(now, |sources, h| sources.close_subscribers(h, index.0));
-            self.chores.ends.grace_again();
-            self.recheck_rights(now);
-            self.recheck_all_nodes(now);
-        } else if touched.keys.contains(&WatchKey::acl()) {
-            self.recheck_rights(now);
-        }
+    /// Moves one of them.
+    pub(super) fn move_on(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
+        if self.unpark(r, id) { route_anew(r, id) } else { Next::Wait }
+    }
+
+    /// This server stops: a call is answered with what there is. `None` for one that is not parked.
+    pub(super) fn cut_short(&mut self, r: &mut Reach<'_>, id: CallId) -> Option<Next> {
+        self.unpark(r, id).then(|| match r.calls.active(id) {
+            // Who passed it on has another server go on with it, for the time that is left.
+            Some(active) if active.fields.caller.is_some() => Next::fail(NO_LEADER),
+            _ => Next::Run,
+        })
     }
 }
 
@@ -245,10 +252,10 @@ mod tests {
             rig.call("Namespace.ListNamespaces", &GenericRequest { query: query.clone() });
         }
         rig.wait(Duration::from_millis(1_599));
-        assert_eq!(rig.server.parked.waiters(), 64, "none ends before its time");
+        assert_eq!(rig.server.parking.parked.waiters(), 64, "none ends before its time");
         rig.wait(Duration::from_millis(51));
-        assert!((8..56).contains(&rig.server.parked.waiters()), "{} wait", rig.server.parked.waiters());
+        assert!((8..56).contains(&rig.server.parking.parked.waiters()), "{} wait", rig.server.parking.parked.waiters());
         rig.wait(Duration::from_millis(50));
-        assert_eq!(rig.server.parked.waiters(), 0, "a sixteenth is over");
+        assert_eq!(rig.server.parking.parked.waiters(), 0, "a sixteenth is over");
     }
 }

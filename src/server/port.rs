@@ -2,6 +2,8 @@
 //!
 //! One file over five hundred lines: the whole border, so that both sides read it in one place.
 
+mod cluster;
+
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +29,7 @@ use crate::state::State;
 use crate::wire::http::HttpReply;
 use crate::wire::raft::{KeyFile, SecretFile};
 
-pub use super::cluster_port::ClusterOutput;
+pub use self::cluster::ClusterOutput;
 
 use super::chores::backups::{BackupReport, BackupWish};
 use super::chores::reseal::Batch;
@@ -437,6 +439,11 @@ pub struct Relay {
 }
 
 impl Settings {
+    /// Whether everything is passed on to other servers.
+    pub(super) fn is_relay(&self) -> bool {
+        self.relay.as_ref().is_some_and(|relay| !relay.servers.is_empty())
+    }
+
     /// Whether calls and streams are taken to another server when theirs ends.
     pub fn migrates(&self) -> bool {
         self.relay.as_ref().is_none_or(|relay| relay.migrates)

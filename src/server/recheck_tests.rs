@@ -78,7 +78,7 @@ fn a_parked_query_ends_with_the_right_to_it() {
     let ask = QueryOptions { min_query_index: 1 << 40, ..query() };
     let conn = rig.call("Node.List", &NodeListRequest { query: ask, ..NodeListRequest::default() });
     allow(&mut rig, "node {\n policy = \"write\"\n}\n");
-    assert!(rig.heard(conn).is_empty() && rig.server.parked.waiters() == 1, "it waits on");
+    assert!(rig.heard(conn).is_empty() && rig.server.parking.parked.waiters() == 1, "it waits on");
     allow(&mut rig, "");
     assert_eq!(rig.answer::<NodeListResponse>(conn).unwrap_err(), "Permission denied");
 }

@@ -13,22 +13,19 @@ use log::Level;
 
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::{Access, Method, Weight};
-use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::conn::report::Cause;
 use crate::forward::outbound::{Letter, Ticket};
-use crate::forward::patch::{Patch, has_field, patched};
+use crate::forward::patch::has_field;
 use crate::forward::servers::Neighbour;
-use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
-use crate::wire::body::operator::{RelayMoveRequest, RelayResponse, RelayServer};
-use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions};
+use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
 use crate::wire::msgpack::Msg;
 
-use super::Server;
-use super::forwarding::Purpose;
+use super::forwarding::{Forwarding, Purpose};
 use super::port::Relay;
+use super::reach::Reach;
 use super::voice::Voice;
 
 /// Servers that are asked at a time.
@@ -43,15 +40,10 @@ const LOOK_AGAIN: Duration = Duration::from_secs(15);
 /// Ends the text of who does not know a method.
 const UNKNOWN_METHOD: &str = "can't find ";
 
-/// Calls that a relay answers itself: they are about this process. All but the last are for whoever is on its machine.
-const OWN_METHODS: [&str; 5] =
-    ["Holdfast.Connections", "Holdfast.Drain", "Holdfast.Relay", "Holdfast.RelayMove", "Status.Ping"];
 /// Names of methods that only the servers know, and that are remembered.
 const FOREIGN_METHODS_MAX: usize = 1024;
 /// Bytes of such a name.
 const NAME_BYTES_MAX: usize = 128;
-/// Streams in one list of them.
-const LISTED_MAX: usize = 10_000;
 
 /// One server that is asked.
 #[derive(Debug, Default)]
@@ -72,7 +64,7 @@ pub(super) struct Scout {
     lookouts: [Lookout; LOOKOUTS],
     /// Of the newest table.
     term: u64,
-    leader: Arc<str>,
+    pub(super) leader: Arc<str>,
     turn: usize,
     /// The servers know no sessions, and do not tell who leads.
     are_others: bool,
@@ -86,13 +78,8 @@ impl Scout {
         Scout { given: given.collect(), ..Scout::default() }
     }
 
-    pub(super) fn is_relay(&self) -> bool {
+    fn is_relay(&self) -> bool {
         !self.given.is_empty()
-    }
-
-    /// Whether its servers are known to keep no sessions of writes.
-    pub(super) fn keeps_none(&self) -> bool {
-        self.are_others
     }
 
     /// A method that is not known here, for passing it on. Queries have fields of their own, by which they are told from
@@ -246,150 +233,54 @@ impl Scout {
     }
 }
 
-impl Server {
-    /// Answers a call that is about this relay; false for another one.
-    pub(super) fn answers_itself(&mut self, now: Instant, id: CallId) -> bool {
-        let Some(active) = self.calls.active(id) else { return true };
-        let query = active.query.clone();
-        let name = query.method.name;
-        if !OWN_METHODS.contains(&name) {
-            return false;
-        }
-        let is_here = query.caller.peer.ip().to_canonical().is_loopback();
-        match name {
-            "Status.Ping" => self.run_call(now, id),
-            _ if !is_here => {
-                self.answer_error(now, id, "RPC Error:: 403,a relay is asked this on its own machine alone")
-            }
-            "Holdfast.Relay" => self.answer_body(now, id, &self.relay_table()),
-            "Holdfast.RelayMove" => match RelayMoveRequest::from_bytes(&query.body) {
-                Ok(request) => {
-                    self.leave(now, &request.server);
-                    self.answer_body(now, id, &GenericResponse::default());
-                }
-                Err(error) => self.answer_error(now, id, &error.to_string()),
-            },
-            _ => self.run_call(now, id),
-        }
+impl Scout {
+    /// Asks the next server for its table; false when no question is due.
+    pub(super) fn ask_next(&mut self, r: &mut Reach<'_>, forwarding: &mut Forwarding) -> bool {
+        let Some((nth, to, known)) = self.pop_due(r.now, forwarding.servers.neighbours()) else { return false };
+        let query = QueryOptions { region: r.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
+        let letter = if self.are_others {
+            Letter::call("Status.Peers", GenericRequest { query }.to_shared())
+        } else {
+            Letter::call("Holdfast.Servers", ServersRequest { known, query }.to_shared())
+        };
+        let ticket = forwarding.call(r, &to, Purpose::Table(nth), letter);
+        self.lookouts[nth].asked = Some((to, Some(ticket)));
         true
     }
 
-    fn answer_body(&mut self, now: Instant, id: CallId, body: &impl Msg) {
-        let result = ReplyResult::Body(body.to_shared());
-        self.answer(now, id, Reply { result, effects: Vec::new() });
-    }
-
-    /// What goes on here.
-    fn relay_table(&self) -> RelayResponse {
-        let streams = self.sources.carried(&self.conns);
-        let row = |server: &Neighbour| RelayServer {
-            address: server.address.to_string(),
-            name: server.name.clone(),
-            alive: server.is_alive,
-            leader: server.leads,
-            calls: self.forwarding.outbound.under_way().filter(|(_, to, _)| **to == server.address).count() as u64,
-            streams: streams.iter().filter(|stream| *stream.server == *server.address).count() as u64,
-            nodes: self.stand_ins.at(&server.address) as u64,
-        };
-        let mut servers: Vec<RelayServer> = self.forwarding.servers.neighbours().iter().map(row).collect();
-        servers.sort_by(|one, other| one.address.cmp(&other.address));
-        let total = streams.len() as u64;
-        RelayResponse { servers, streams: streams.into_iter().take(LISTED_MAX).collect(), total }
-    }
-
-    /// An answer of a server as a client of this relay is to have it. Agents go to the servers that they are told of: for
-    /// those behind a relay it is the relay.
-    pub(super) fn as_told(&self, method: &str, body: Box<[u8]>) -> Box<[u8]> {
-        if !self.scout.is_relay() || !matches!(method, "Node.Register" | "Node.UpdateStatus") {
-            return body;
+    /// A server has told of the others, or could not be asked. True when the table is another one now.
+    pub(super) fn on_answer(
+        &mut self,
+        r: &mut Reach<'_>,
+        forwarding: &mut Forwarding,
+        asked: (usize, &Arc<str>),
+        result: Result<Box<[u8]>, Refusal>,
+    ) -> bool {
+        let (now, leader) = (r.now, Arc::clone(&self.leader));
+        let neighbours = self.on_table(now, r.voice, asked, result);
+        forwarding.stamps.are_unknown = self.are_others;
+        if self.leader != leader {
+            forwarding.leader_changed();
         }
-        let servers = NodeUpdateResponse::from_bytes(&body).ok().and_then(|told| told.servers);
-        let Some(first) = servers.and_then(|servers| servers.into_iter().next()) else { return body };
-        let itself = NodeServerInfo { rpc_advertise_addr: self.settings.advertise_rpc.clone(), ..first };
-        let patch = Patch { servers: Some(&[itself]), ..Patch::default() };
-        patched(&body, &patch).map_or(body, Vec::into_boxed_slice)
-    }
-
-    /// An operator wants a server to be left: what can go elsewhere does, and what cannot stays.
-    fn leave(&mut self, now: Instant, server: &str) {
-        self.forwarding.servers.leave(server);
-        for conn in self.conns.pooled(|address| address == server) {
-            self.streams(now, |sources, h| sources.leave_server(h, conn));
+        if !neighbours.is_some_and(|neighbours| forwarding.servers.set_neighbours(neighbours)) {
+            return false;
         }
-        self.leave_with_stand_ins(now, |to| to == server);
-        let waits = |purpose: &Purpose, to: &Arc<str>| match purpose {
-            Purpose::Call(id) if **to == *server => Some(*id),
-            _ => None,
-        };
-        let calls = self.forwarding.outbound.under_way().filter_map(|(purpose, to, _)| waits(purpose, to));
-        for id in calls.collect::<Vec<_>>() {
-            if self.calls.active(id).is_some_and(|active| active.fields.min_query_index > 0) {
-                self.leave_elsewhere(now, id);
-                self.route_call(now, id);
-            }
-        }
-    }
-
-    /// Asks servers for their tables.
-    pub(super) fn look_for_servers(&mut self, now: Instant) {
-        loop {
-            let due = self.scout.pop_due(now, self.forwarding.servers.neighbours());
-            let Some((nth, to, known)) = due else { return };
-            let letter = if self.scout.are_others {
-                Letter::call("Status.Peers", GenericRequest { query: self.own_query() }.to_shared())
-            } else {
-                let request = ServersRequest { known, query: self.own_query() };
-                Letter::call("Holdfast.Servers", request.to_shared())
-            };
-            let ticket = self.call_out(now, |calls, conns| calls.call(now, conns, &to, Purpose::Table(nth), letter));
-            if let Some(Lookout { asked: Some((_, its)), .. }) = self.scout.lookouts.get_mut(nth) {
-                its.get_or_insert(ticket);
-            }
-        }
-    }
-
-    fn own_query(&self) -> QueryOptions {
-        QueryOptions { region: self.settings.region.clone(), allow_stale: true, ..QueryOptions::default() }
-    }
-
-    /// A server has told of the others, or could not be asked.
-    pub(super) fn on_table(&mut self, now: Instant, nth: usize, to: &Arc<str>, result: Result<Box<[u8]>, Refusal>) {
-        let leader = Arc::clone(&self.scout.leader);
-        let Some(neighbours) = self.scout.on_table(now, &mut self.voice, (nth, to), result) else { return };
-        if self.scout.leader != leader {
-            self.forwarding.leader_changed();
-        }
-        self.take_table(now, neighbours);
-    }
-
-    fn take_table(&mut self, now: Instant, neighbours: Vec<Neighbour>) {
-        let is_served = neighbours.iter().any(|server| server.is_alive);
-        if self.forwarding.servers.set_neighbours(neighbours) {
-            self.ctx.leader_rpc_addr = Arc::clone(&self.scout.leader);
-            self.ctx.known_leader = !self.scout.leader.is_empty();
-            // Whoever is asked and stands still says nothing any more.
-            for nth in 0..LOOKOUTS {
-                let Some((at, ticket)) = self.scout.lookouts[nth].asked.clone() else {
-                    // There may be somebody to ask again.
-                    let lookout = &mut self.scout.lookouts[nth];
-                    lookout.next_at = lookout.next_at.min(now + AFTER_NEWS);
-                    continue;
-                };
-                if !self.forwarding.servers.is_alive(&at) {
+        for nth in 0..LOOKOUTS {
+            let lookout = &mut self.lookouts[nth];
+            match &lookout.asked {
+                // There may be somebody to ask again.
+                None => lookout.next_at = lookout.next_at.min(now + AFTER_NEWS),
+                Some((at, _)) if forwarding.servers.is_alive(at) => {}
+                // Whoever is asked and stands still says nothing any more.
+                Some((_, ticket)) => {
                     if let Some(ticket) = ticket {
-                        self.call_out(now, |calls, conns| calls.give_up(now, conns, ticket));
+                        forwarding.outbound.give_up(now, &mut r.conns.table, *ticket);
                     }
-                    self.scout.end(now, nth, Some(Duration::ZERO));
+                    self.end(now, nth, Some(Duration::ZERO));
                 }
             }
-            let servers = self.forwarding.servers.clone();
-            self.leave_with_stand_ins(now, |to| !servers.is_alive(to));
-            self.on_leader_news(now);
         }
-        if is_served {
-            self.say_ready();
-            self.say_status();
-        }
+        true
     }
 }
 

@@ -9,14 +9,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use log::Level;
 use ring::digest::{SHA256, digest};
 
-use crate::api::snapshot::{self, RESTORE_FAILED};
+use crate::api::snapshot::RESTORE_FAILED;
 use crate::base::id::Index;
-use crate::base::metric::Id;
 use crate::base::slab::Key;
-use crate::base::time::Instant;
 use crate::consensus::Resolution;
 use crate::state::{ApplyResult, State};
 use crate::wire::archive::{self, MAX_ARCHIVE_BYTES, Meta};
@@ -25,11 +22,6 @@ use crate::wire::entry::Command;
 use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use crate::wire::msgpack::{Bytes, Messages, Msg};
 use crate::wire::streaming::StreamErrWrapper;
-
-use super::Server;
-use super::jobs::Wanted;
-use super::port::Work;
-use super::writing::Internal;
 
 /// Bytes of the state in one entry.
 const CHUNK_BYTES: usize = 512 * 1024;
@@ -353,57 +345,5 @@ impl Upload {
         let wrong = |error: &dyn fmt::Display| format!("{RESTORE_FAILED}{error}");
         let Some(frame) = self.frames.next(max_bytes).map_err(|error| wrong(&error))? else { return Ok(None) };
         StreamErrWrapper::from_bytes(frame).map(Some).map_err(|error| wrong(&error))
-    }
-}
-
-impl Server {
-    /// Works on the restore, then does what that takes.
-    pub(super) fn restores<R>(&mut self, now: Instant, work: impl FnOnce(&mut Restores) -> R) -> R {
-        let result = work(&mut self.restores);
-        while let Some(act) = self.restores.poll_act() {
-            match act {
-                Act::Unpack { run, archive } => {
-                    self.fresh_ctx(false);
-                    self.hand_over_job(Work::Restore { archive }, self.own_caller(), Wanted::Restore(run));
-                }
-                Act::Propose(command, id) => self.writes.propose_own(command, Internal::Restore(id)),
-                Act::Ended(caller, result) => {
-                    self.on_restored(now, &result);
-                    if let Some(caller) = caller {
-                        self.tell_restored(now, caller, result);
-                    }
-                }
-                Act::Tell(caller, result) => self.tell_restored(now, caller, result),
-            }
-        }
-        result
-    }
-
-    fn on_restored(&mut self, now: Instant, result: &Restored<Index>) {
-        match result {
-            Ok(index) => {
-                self.voice.metrics.count(Id::SnapshotRestored);
-                let nodes = self.root.load().node_count();
-                self.voice.log(Level::Info, format!("snapshot restored: index={index} nodes={nodes}"));
-                // Nodes are others, keys may be: as if leadership began.
-                self.chores.silence.heartbeats.clear_all();
-                if self.ctx.is_leader {
-                    self.begin_to_lead(now);
-                }
-            }
-            Err((_, text)) => self.voice.log(Level::Warn, format!("snapshot not restored: error={text:?}")),
-        }
-    }
-
-    /// Tells the caller the end, by the source that the archive came by.
-    pub(super) fn tell_restored(&mut self, now: Instant, caller: Key, result: Restored<Index>) {
-        let message = match result {
-            Ok(index) => {
-                self.fresh_ctx(false);
-                snapshot::restored(&self.ctx, index.0)
-            }
-            Err((code, text)) => snapshot::response(code, &text),
-        };
-        self.streams(now, |sources, h| sources.send_last(h, caller, message.into()));
     }
 }

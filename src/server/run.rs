@@ -11,7 +11,7 @@ use crate::api::Request;
 use crate::state::State;
 
 use super::chores::reseal::reseal;
-use super::http::show;
+use super::http_desk::show;
 use super::port::{Job, JobOutcome, Work};
 use super::restore::unpack;
 

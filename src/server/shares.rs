@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::forward::patch::text_at;
 
-use super::Server;
+use super::reach::Reach;
 
 /// A namespace that has taken this part of its share is told of.
 const NEARLY: f64 = 0.8;
@@ -67,11 +68,11 @@ impl Newcomers {
     }
 }
 
-impl Server {
+impl Watched {
     /// Looks how full namespaces are.
-    pub(super) fn look_at_shares(&mut self, now: Instant) {
-        let shares = self.ctx.server.shares;
-        let state = self.root.load_full();
+    pub(super) fn look(&mut self, r: &mut Reach<'_>) {
+        let shares = r.ctx.server.shares;
+        let state = r.root.load_full();
         let taken = state.used().map(|(namespace, used)| (namespace, shares.taken(used)));
         let mut fullest: f64 = 0.0;
         let mut nearly = Vec::new();
@@ -81,32 +82,35 @@ impl Server {
                 nearly.push((Arc::clone(namespace), taken));
             }
         }
-        self.voice.metrics.set(Id::FullestNamespace, fullest);
-        if !self.ctx.is_leader {
+        r.voice.metrics.set(Id::FullestNamespace, fullest);
+        if !r.ctx.is_leader {
             return;
         }
-        self.watched.told.retain(|_, at| now.since(*at) < TOLD_EVERY);
+        self.told.retain(|_, at| r.now.since(*at) < TOLD_EVERY);
         for (namespace, taken) in nearly {
-            if self.watched.told.contains_key(&namespace) || self.watched.told.len() >= TOLD_MAX {
+            if self.told.contains_key(&namespace) || self.told.len() >= TOLD_MAX {
                 continue;
             }
             let percent = taken * 100.0;
             let limits = "limits.variables_per_namespace, limits.variable_bytes_per_namespace";
             let text = format!("namespace is nearly full: namespace={namespace} taken={percent:.0}% limits={limits:?}");
-            self.voice.log(Level::Warn, text);
-            self.watched.told.insert(namespace, now);
+            r.voice.log(Level::Warn, text);
+            self.told.insert(namespace, r.now);
         }
     }
 
     /// Why a registration is refused: it is of a new node, and its address has registered too many of those.
-    pub(super) fn refuse_newcomer(&mut self, now: Instant, address: IpAddr, body: &[u8]) -> Option<String> {
-        let most = self.ctx.server.shares.new_nodes;
+    pub(super) fn refuse_newcomer(&mut self, r: &mut Reach<'_>, id: CallId, from_server: bool) -> Option<String> {
+        // What another server passes on was looked at there; a relay leaves it to servers.
+        let active = r.calls.active(id).filter(|active| !(active.fields.forwarded && from_server))?;
+        let (body, address) = (&active.query.body, active.query.caller.peer.ip());
+        let most = r.ctx.server.shares.new_nodes;
         let node_id = text_at(body, &["Node", "ID"])?;
-        if most == 0 || self.root.load().node(node_id).is_some() {
+        if most == 0 || r.root.load().node(node_id).is_some() {
             return None;
         }
         let address = address.to_canonical();
-        let is_in = self.watched.newcomers.admit(now, address, node_id, most);
+        let is_in = self.newcomers.admit(r.now, address, node_id, most);
         let why = "which is limits.new_nodes_per_client: the next ones may come later, or from another address";
         (!is_in).then(|| format!("address {address} has registered {most} new nodes within an hour, {why}"))
     }

@@ -9,17 +9,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use log::Level;
-
 use crate::api::{ServerEntry, ServerStatus};
 use crate::base::id::ReplicaId;
-use crate::base::metric::Id;
 use crate::base::time::Instant;
-use crate::consensus;
-use crate::consensus::raft::{self, Disks};
+use crate::consensus::raft::Disks;
 use crate::wire::raft::DiskRoom;
-
-use super::Server;
 
 /// Between two tries to hand leadership over for lack of room.
 const RETRY: Duration = Duration::from_secs(5);
@@ -217,54 +211,6 @@ impl Space {
             }
             _ => "writes refused: the disks of other servers are short of room".to_owned(),
         })
-    }
-}
-
-impl Server {
-    /// How much room the disk has.
-    pub(super) fn note_space(&mut self, now: Instant, free: Option<u64>) {
-        let Some(free_bytes) = free else { return };
-        let floor_bytes = self.settings.min_free_bytes;
-        let is_news = self.space.read(free_bytes, floor_bytes);
-        self.voice.metrics.set(Id::DiskFree, free_bytes as f64);
-        self.voice.metrics.set(Id::DiskFloor, floor_bytes as f64);
-        let mut servers = self.ctx.servers.to_vec();
-        let itself = servers.iter_mut().filter(|server| server.id == self.settings.server_id);
-        itself.for_each(|server| server.disk = self.space.own);
-        self.ctx.servers = servers.into();
-        self.look_at_space(now);
-        if is_news && !self.is_alone() {
-            // The others know before anybody is elected.
-            self.say_how_it_is(now);
-        }
-    }
-
-    /// Looks at all disks, and does what follows.
-    pub(super) fn look_at_space(&mut self, now: Instant) {
-        let leads = self.leader.known.is_self;
-        let servers = Servers {
-            all: &self.ctx.servers,
-            own: self.settings.replica,
-            is_alone: self.is_alone(),
-            leads,
-            may_hand_over: leads && self.leader.known.ready && !self.ending.is_leaving(),
-            is_lax: self.leader.lax.is_some(),
-        };
-        self.space.look(now, &servers);
-        while let Some(act) = self.space.poll_act() {
-            match act {
-                Act::Refuses(refuses, text) => {
-                    self.voice.metrics.set(Id::WritesRefused, f64::from(u8::from(refuses)));
-                    self.voice.log(if refuses { Level::Error } else { Level::Info }, text);
-                    self.say_status();
-                }
-                Act::Tell(disks) => self.to_consensus.push(consensus::Input::Raft(raft::Input::Disks(disks))),
-                Act::LeadElsewhere(to, what) => {
-                    self.voice.log(Level::Warn, what.clone());
-                    self.transfer_for_space(to, what);
-                }
-            }
-        }
     }
 }
 

@@ -7,26 +7,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api;
-use crate::api::outcome::ToNode;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
-use crate::conn::{Answer, RpcCall};
-use crate::forward::outbound;
+use crate::forward::outbound::{self, Outbound};
+use crate::forward::servers::Servers;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::msgpack::Msg;
 
-use super::Server;
-use super::call_table::Origin;
-use super::conns::{Busy, Via};
+use super::conns::Via;
 use super::forwarding::Purpose;
+use super::reach::Reach;
 
 /// Before a node's session is begun anew after a failure; doubled each time.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// What a server is told of a node that is gone.
-const NO_PATH: &str = "No path to node";
+pub(super) const NO_PATH: &str = "No path to node";
 
 /// The session of one node.
 #[derive(Debug)]
@@ -113,99 +110,89 @@ impl StandIns {
     }
 }
 
-impl Server {
+// Their connections.
+impl StandIns {
     /// A connection of a node: where this is a relay, a server is to know the way to it.
-    pub(super) fn stand_for(&mut self, now: Instant, conn: ConnId, node_id: &Arc<str>) {
-        if !self.scout.is_relay() || !self.conns.nodes.of(node_id).any(|(its, _)| its == conn) {
+    pub(super) fn stand_for(&mut self, r: &mut Reach<'_>, conn: ConnId, node_id: &Arc<str>) {
+        if !r.settings.is_relay() || !r.conns.nodes.of(node_id).any(|(its, _)| its == conn) {
             return;
         }
-        let proven = self.conns.caller_of(conn).and_then(|caller| caller.proven_node.clone());
+        let proven = r.conns.caller_of(conn).and_then(|caller| caller.proven_node.clone());
         if let Some(proven) = proven.filter(|proven| proven.id == *node_id) {
-            self.stand_ins.enter(now, node_id, &proven.secret_id);
+            self.enter(r.now, node_id, &proven.secret_id);
         }
     }
 
     /// A connection of a node has ended.
-    pub(super) fn node_left(&mut self, now: Instant, node_id: &Arc<str>) {
-        if self.scout.is_relay()
-            && self.conns.nodes.of(node_id).next().is_none()
-            && let Some(conn) = self.stand_ins.leave(node_id)
+    pub(super) fn node_left(&mut self, r: &mut Reach<'_>, node_id: &Arc<str>) {
+        if r.settings.is_relay()
+            && r.conns.nodes.of(node_id).next().is_none()
+            && let Some(conn) = self.leave(node_id)
         {
-            self.conns.with(now, conn, |now, c| c.close(now));
+            r.with(conn, |now, c| c.close(now));
         }
     }
 
     /// Begins sessions that are due.
-    pub(super) fn begin_sessions_of_nodes(&mut self, now: Instant) {
-        while let Some(node_id) = self.stand_ins.pop_due(now) {
-            let Some(to) = self.forwarding.servers.alive_drawn(&mut self.rng).pop() else {
-                self.stand_ins.failed(now, &node_id);
+    pub(super) fn on_due(&mut self, r: &mut Reach<'_>, servers: &mut Servers) {
+        while let Some(node_id) = self.pop_due(r.now) {
+            let Some(to) = servers.alive_drawn(r.rng).pop() else {
+                self.failed(r.now, &node_id);
                 continue;
             };
-            if let Some(one) = self.stand_ins.by_node.get_mut(&node_id) {
+            if let Some(one) = self.by_node.get_mut(&node_id) {
                 one.to = Arc::clone(&to);
             }
-            self.dial(Via::Node(node_id, to));
+            r.dial(Via::Node(node_id, to));
         }
     }
 
-    pub(super) fn on_stand_in_failed(&mut self, now: Instant, node_id: &Arc<str>, conn: Option<ConnId>) {
+    /// A session has ended, or could not be dialled.
+    pub(super) fn on_failed(&mut self, now: Instant, node_id: &Arc<str>, conn: Option<ConnId>) {
         // One that was given up for another says nothing of that.
-        if self.stand_ins.by_node.get(node_id).is_some_and(|one| one.conn == conn) {
-            self.stand_ins.failed(now, node_id);
+        if self.by_node.get(node_id).is_some_and(|one| one.conn == conn) {
+            self.failed(now, node_id);
         }
     }
 
     /// A session is open: the server learns whose it is by the query that each node makes.
-    pub(super) fn on_stand_in_ready(&mut self, now: Instant, conn: ConnId, node_id: &Arc<str>) {
-        let region = self.settings.region.clone();
-        let Some(one) = self.stand_ins.by_node.get_mut(node_id) else {
-            self.conns.with(now, conn, |now, c| c.close(now));
+    pub(super) fn on_ready(
+        &mut self,
+        r: &mut Reach<'_>,
+        outbound: &mut Outbound<Purpose>,
+        conn: ConnId,
+        node_id: &Arc<str>,
+    ) {
+        let region = r.settings.region.clone();
+        let Some(one) = self.by_node.get_mut(node_id) else {
+            r.with(conn, |now, c| c.close(now));
             return;
         };
         let secret_id = one.secret_id.to_string();
         let query = QueryOptions { region, auth_token: secret_id.clone(), ..QueryOptions::default() };
         let request = NodeSpecificRequest { node_id: node_id.to_string(), secret_id, query };
         let (body, purpose) = (request.to_bytes(), Purpose::Introduced(Arc::clone(node_id), conn));
-        self.call_out(now, |calls, conns| {
-            calls.call_over(now, conns, conn, purpose, ("Node.GetClientAllocs", &body));
-        });
+        outbound.call_over(r.now, &mut r.conns.table, conn, purpose, ("Node.GetClientAllocs", &body));
     }
 
     /// The server knows the node now, or does not want to.
-    pub(super) fn on_introduced(&mut self, now: Instant, node_id: &Arc<str>, conn: ConnId, how: outbound::Ended) {
+    pub(super) fn on_introduced(&mut self, r: &mut Reach<'_>, node_id: &Arc<str>, conn: ConnId, how: outbound::Ended) {
         match how.answer() {
             Ok(_) => {
-                if let Some(one) = self.stand_ins.by_node.get_mut(node_id) {
+                if let Some(one) = self.by_node.get_mut(node_id) {
                     one.failures = 0;
                 }
             }
-            Err(_) => drop(self.conns.with(now, conn, |now, c| c.close(now))),
+            Err(_) => drop(r.with(conn, |now, c| c.close(now))),
         }
     }
 
     /// Sessions at servers of this kind go elsewhere.
-    pub(super) fn leave_with_stand_ins(&mut self, now: Instant, is_left: impl Fn(&str) -> bool) {
-        let left = self.stand_ins.by_node.values().filter(|one| is_left(&one.to));
+    pub(super) fn leave_servers(&mut self, r: &mut Reach<'_>, is_left: impl Fn(&str) -> bool) {
+        let left = self.by_node.values().filter(|one| is_left(&one.to));
         for conn in left.filter_map(|one| one.conn).collect::<Vec<_>>() {
-            self.conns.with(now, conn, |now, c| c.close(now));
+            r.with(conn, |now, c| c.close(now));
         }
-    }
-
-    /// A server calls a node that this relay stands for.
-    pub(super) fn on_call_for_node(&mut self, now: Instant, conn: ConnId, node_id: Arc<str>, call: RpcCall) {
-        let (Ok(method), Some(caller)) = (api::method(&call.method), self.conns.caller_of(conn)) else {
-            let text = format!("rpc: can't find method {}", call.method);
-            self.conns.with(now, conn, |now, c| {
-                c.reply(now, call.stream, call.seq, &call.method, Answer::Error(&text));
-            });
-            return;
-        };
-        let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
-        let body: Arc<[u8]> = call.body.into();
-        let id = self.begin(now, origin, method, Arc::clone(&body), call.base, caller);
-        self.conns.set_busy(conn, call.stream, Some(Busy::Call(id)));
-        self.call_node(now, id, &ToNode { node_id, method: call.method, body, no_path: NO_PATH.into() });
     }
 }
 

@@ -1,20 +1,25 @@
 //! What the init system is told of the server: that it serves, and a line for whoever looks at the unit.
 
+use log::Level;
+
 use crate::base::time::WallTime;
 use crate::forward::route::LeaderView;
+
+use super::port::Output;
+use super::reach::Reach;
 
 /// A certificate that ends sooner is told of.
 const CERTIFICATE_WARNING_DAYS: i64 = 30;
 
 /// What is true of the server.
-pub(super) struct Facts<'a> {
-    pub(super) is_relay: bool,
-    pub(super) leader: LeaderView,
-    pub(super) has_leader: bool,
-    pub(super) region: &'a str,
+struct Facts<'a> {
+    is_relay: bool,
+    leader: LeaderView,
+    has_leader: bool,
+    region: &'a str,
     /// Why writes are refused, and why this server does not lead.
-    pub(super) troubles: [Option<&'a str>; 2],
-    pub(super) wall: WallTime,
+    troubles: [Option<&'a str>; 2],
+    wall: WallTime,
 }
 
 /// What was told, and what there is to tell of certificates.
@@ -29,9 +34,36 @@ pub(super) struct UnitStatus {
 }
 
 impl UnitStatus {
-    /// The server serves now. True when that is news.
-    pub(super) fn becomes_ready(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_ready, true)
+    /// The server serves now, a relay by so many servers. That is told once.
+    pub(super) fn say_ready(&mut self, r: &mut Reach<'_>, servers: usize) {
+        if std::mem::replace(&mut self.is_ready, true) {
+            return;
+        }
+        let state = r.root.load_full();
+        let (nodes, variables) = (state.node_count(), state.var_count());
+        let text = if r.settings.is_relay() {
+            format!("serving requests: servers={servers}")
+        } else {
+            format!("serving requests: nodes={nodes} variables={variables} index={}", state.index())
+        };
+        r.voice.log(Level::Info, text);
+        r.voice.output(Output::Ready);
+    }
+
+    /// Tells the init system, when it is news.
+    pub(super) fn say(&mut self, r: &mut Reach<'_>) {
+        let space = r.space.status();
+        let facts = Facts {
+            is_relay: r.settings.is_relay(),
+            leader: r.leader.view(),
+            has_leader: r.leader.known.leader.is_some(),
+            region: &r.settings.region,
+            troubles: [space.as_deref(), r.leader.lax.as_deref()],
+            wall: r.ctx.wall,
+        };
+        if let Some(line) = self.news(&facts) {
+            r.voice.output(Output::Status(line));
+        }
     }
 
     /// The cluster is not founded so far, and why.
@@ -45,7 +77,7 @@ impl UnitStatus {
     }
 
     /// The line, when it is another one than before.
-    pub(super) fn news(&mut self, facts: &Facts<'_>) -> Option<String> {
+    fn news(&mut self, facts: &Facts<'_>) -> Option<String> {
         let role = match (facts.leader.is_self, facts.leader.ready) {
             _ if facts.is_relay => "relay",
             (true, true) => "leader",

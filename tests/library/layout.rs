@@ -1,7 +1,7 @@
 //! Holds the source to the table of rooms in the docs of `src/lib.rs`: who may import whom, and who may touch the
 //! kernel. Says what to use instead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -133,6 +133,48 @@ fn every_room_keeps_to_its_row() {
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+}
+
+/// For each module of the server, the names that it takes from the server's top: other modules, and `Server`.
+fn imports_within_the_server() -> BTreeMap<String, BTreeSet<String>> {
+    let (mut files, room) = (Vec::new(), root().join("src/server"));
+    sources(&room, &mut files);
+    let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for file in files {
+        let name = file.strip_prefix(&room).expect("in the room").with_extension("").display().to_string();
+        if name.contains("tests") || name.contains("/whole/") || name == "rig" || name == "mod" {
+            continue;
+        }
+        let path: Vec<&str> = name.trim_end_matches("/mod").split('/').collect();
+        let code = code(&fs::read_to_string(&file).expect("a source file"));
+        let code = code.replace("crate::server::", "@").replace(&"super::".repeat(path.len()), "@");
+        let taken = imports(&code.replace("crate::", "").replace('@', "crate::"));
+        all.entry(path[0].to_owned()).or_default().extend(taken.into_iter().filter(|other| other != path[0]));
+    }
+    all
+}
+
+#[test]
+fn no_machine_knows_the_server() {
+    let knows = |taken: &BTreeSet<String>| taken.contains("Server") || taken.contains("dispatch");
+    let all = imports_within_the_server();
+    let knowing: Vec<&String> = all.iter().filter(|(_, taken)| knows(taken)).map(|(module, _)| module).collect();
+    // `machine` is the trait by which the server is driven.
+    assert_eq!(knowing, ["dispatch", "machine"], "return what is to be done, and let `dispatch` pass it on");
+}
+
+#[test]
+fn the_modules_of_the_server_import_each_other_without_a_cycle() {
+    let mut left = imports_within_the_server();
+    // What imports nothing that is left, or is imported by nothing that is left, is in no cycle.
+    while let Some(outside) = left.iter().find_map(|(module, taken)| {
+        let is_between =
+            taken.iter().any(|other| left.contains_key(other)) && left.values().any(|its| its.contains(module));
+        (!is_between).then(|| module.clone())
+    }) {
+        left.remove(&outside);
+    }
+    assert!(left.is_empty(), "these import each other: {:?}", left.keys());
 }
 
 #[test]

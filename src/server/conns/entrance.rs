@@ -13,12 +13,14 @@ use crate::conn::Conn;
 use crate::conn::report::Cause;
 use crate::conn::tls::PeerCertificate;
 use crate::server::admit::{CountedBy, Places};
-use crate::server::http;
+use crate::server::http_desk::bare_reply;
 use crate::server::port::{Listener, Settings};
 use crate::server::voice::Voice;
 use crate::wire::http::HttpRequest;
 
-use super::{Connections, Facts, Via};
+use super::Connections;
+use super::Facts;
+use super::Via;
 
 /// The answer to a connection over a limit, in the words of Nomad's agents.
 const TOO_MANY_TEXT: &str = "Your IP is issuing too many concurrent connections, please rate limit your calls";
@@ -67,7 +69,7 @@ impl Connections {
         let mut place = if proxied { CountedBy::Unnamed(peer.ip()) } else { CountedBy::Address(peer.ip()) };
         if !self.places(listener).enter(&place) && !self.enter_crowd(now, voice, id, listener, &mut place) {
             self.tell_crowded(now, voice, listener, peer, &place);
-            let answer = (listener == Listener::Http).then(|| http::bare_reply(429, TOO_MANY_TEXT));
+            let answer = (listener == Listener::Http).then(|| bare_reply(429, TOO_MANY_TEXT));
             return self.table.refuse(id, answer);
         }
         let limits = self.limits();
@@ -87,7 +89,13 @@ impl Connections {
     }
 
     /// A balancer has said who its client is: from here on the connection is the client's in everything.
-    pub(super) fn on_proxied(&mut self, now: Instant, voice: &mut Voice, id: ConnId, client: Option<SocketAddr>) {
+    pub(in crate::server) fn on_proxied(
+        &mut self,
+        now: Instant,
+        voice: &mut Voice,
+        id: ConnId,
+        client: Option<SocketAddr>,
+    ) {
         let Some(facts) = self.facts(id) else { return };
         let Via::Accepted(listener) = facts.via else { return };
         let peer = client.unwrap_or(facts.peer);
@@ -101,7 +109,7 @@ impl Connections {
 
     /// TLS is done: a client with a certificate is counted by its name at its address, so that it shares no places with
     /// others behind the same address.
-    pub(super) fn on_secured(
+    pub(in crate::server) fn on_secured(
         &mut self,
         now: Instant,
         voice: &mut Voice,
@@ -149,7 +157,7 @@ impl Connections {
         self.tell_crowded(now, voice, listener, peer, place);
         self.with(now, id, |now, c| match listener {
             Listener::Rpc | Listener::Local => c.close(now),
-            Listener::Http => c.turn_away(now, &http::bare_reply(429, TOO_MANY_TEXT)),
+            Listener::Http => c.turn_away(now, &bare_reply(429, TOO_MANY_TEXT)),
         });
     }
 
@@ -233,7 +241,7 @@ impl Connections {
     }
 
     /// Gives back the place of a connection that has ended.
-    pub(super) fn leave_place(&mut self, id: ConnId, facts: &Facts) {
+    pub(in crate::server) fn leave_place(&mut self, id: ConnId, facts: &Facts) {
         if let (Via::Accepted(listener), Some(place)) = (&facts.via, &facts.place) {
             self.give_back(id, *listener, place, facts.streaming_place);
             if facts.has_unread {
@@ -243,7 +251,7 @@ impl Connections {
     }
 
     /// A connection that asks for streaming takes one of the fewer places for that, or is closed.
-    pub(super) fn admit_streaming(&mut self, now: Instant, voice: &mut Voice, id: ConnId) {
+    pub(in crate::server) fn admit_streaming(&mut self, now: Instant, voice: &mut Voice, id: ConnId) {
         let Some(facts) = self.facts(id) else { return };
         let (peer, place) = (facts.peer, facts.place.clone());
         let Some(place) = place else {

@@ -7,8 +7,7 @@ use crate::api::outcome::ReplyResult;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
-use crate::server::Server;
-use crate::server::call_table::{Origin, Phase};
+use crate::server::call_table::{Calls, Origin, Phase};
 use crate::server::park::Query;
 use crate::server::voice::Voice;
 
@@ -27,12 +26,14 @@ pub(super) struct Late {
     running: Option<CallId>,
 }
 
-impl Server {
+impl Connections {
     /// Whether the reply to a read is dropped for want of room. Its call is run again then. Writes are never run twice:
-    /// their replies are small, and are kept.
+    /// their replies are small, and are kept. Every entry up to `seen` was told to the parked queries.
     pub(in crate::server) fn is_too_late(
         &mut self,
         now: Instant,
+        calls: &mut Calls,
+        seen: u64,
         id: CallId,
         parked: Option<&Query>,
         result: &ReplyResult,
@@ -41,7 +42,7 @@ impl Server {
         if body.len() <= SMALL_BYTES {
             return false;
         }
-        let Some(call) = self.calls.get(id) else { return false };
+        let Some(call) = calls.get(id) else { return false };
         let Origin::Rpc { conn, stream, .. } = call.origin else { return false };
         let query = match &call.phase {
             Phase::Active(active) => &active.query,
@@ -54,12 +55,12 @@ impl Server {
             return false;
         }
         let query = query.clone();
-        if self.conns.has_room(now, conn, stream, body.len()) {
+        if self.has_room(now, conn, stream, body.len()) {
             return false;
         }
         // It has waited for a change as long as it had to.
-        self.calls.take_up(id, now, query, self.notified_index, now);
-        if let Some(facts) = self.conns.facts(conn) {
+        calls.take_up(id, now, query, seen, now);
+        if let Some(facts) = self.facts(conn) {
             let late = facts.late.get_or_insert_default();
             late.running = late.running.filter(|running| *running != id);
             late.waiting.push((id, stream, body.len()));
@@ -67,30 +68,41 @@ impl Server {
         true
     }
 
-    /// Runs a call again whose reply has room now; one at a time, since each may take all of it.
-    pub(super) fn make_up(&mut self, now: Instant, conn: ConnId) {
-        let Some(mut late) = self.conns.facts(conn).and_then(|facts| facts.late.take()) else { return };
-        late.waiting.retain(|(id, _, _)| self.calls.get(*id).is_some());
-        late.running = late.running.filter(|id| self.calls.get(*id).is_some());
+    /// A call to run again, whose reply has room now; one at a time, since each may take all of it.
+    fn make_up(&mut self, now: Instant, calls: &Calls, conn: ConnId) -> Option<CallId> {
+        let mut late = self.facts(conn)?.late.take()?;
+        late.waiting.retain(|(id, _, _)| calls.get(*id).is_some());
+        late.running = late.running.filter(|id| calls.get(*id).is_some());
         let mut next = None;
         if late.running.is_none() {
-            let fits =
-                late.waiting.iter().position(|(_, stream, bytes)| self.conns.has_room(now, conn, *stream, *bytes));
+            let fits = late.waiting.iter().position(|(_, stream, bytes)| self.has_room(now, conn, *stream, *bytes));
             next = fits.map(|at| late.waiting.remove(at).0);
             late.running = next;
         }
         if (late.running.is_some() || !late.waiting.is_empty())
-            && let Some(facts) = self.conns.facts(conn)
+            && let Some(facts) = self.facts(conn)
         {
             facts.late = Some(late);
         }
-        if let Some(id) = next {
-            self.route_call(now, id);
-        }
+        next
     }
-}
 
-impl Connections {
+    /// Nothing more comes of a connection now: is its peer behind? Returns a call that is to run again.
+    pub(in crate::server) fn on_settled(
+        &mut self,
+        now: Instant,
+        voice: &mut Voice,
+        calls: &Calls,
+        id: ConnId,
+    ) -> Option<CallId> {
+        let (conn, facts) = self.table.get(id)?;
+        if !facts.has_unread && facts.late.is_none() && facts.unread_bytes(conn) < COUNTED_BYTES_MIN {
+            return None;
+        }
+        self.count_unread(now, voice, id);
+        self.make_up(now, calls, id)
+    }
+
     /// Whether a connection takes a reply of this size. One whose client reads nothing of it takes all that comes, until
     /// its client has too much and is without its oldest one: to wait would hold up all that it still asks for.
     fn has_room(&mut self, now: Instant, id: ConnId, stream: StreamId, bytes: usize) -> bool {

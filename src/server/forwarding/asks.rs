@@ -9,16 +9,16 @@ use crate::base::id::CallId;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::forward::outbound::Letter;
+use crate::server::call_table::{Step, Toward};
+use crate::server::reach::{Next, Reach};
 use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::status::NodeConnQueryResponse;
 use crate::wire::msgpack::Msg;
 
-use super::super::Server;
-use super::super::call_table::Step;
-use super::carry::Toward;
-use super::{Purpose, streams};
+use super::Forwarding;
+use super::Purpose;
 
 /// Servers that have not answered by then are taken to have no connection.
 const ASK_LIMIT: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ const MAX_ASKED: usize = 16;
 
 /// Questions under way.
 #[derive(Debug, Default)]
-pub(super) struct Asks {
+pub(in crate::server) struct Asks {
     by_id: BTreeMap<u64, Asked>,
     last: u64,
 }
@@ -52,14 +52,14 @@ pub(in crate::server) enum Who {
 
 /// What came of a question.
 #[derive(Debug)]
-pub(super) struct Verdict {
+pub(in crate::server) struct Verdict {
     ask: u64,
-    who: Who,
+    pub(in crate::server) who: Who,
     /// The server that the node is connected to; `None` when there is none.
-    to: Option<Arc<str>>,
+    pub(super) to: Option<Arc<str>>,
     no_path: String,
     /// What to tell when there is none.
-    error: String,
+    pub(super) error: String,
 }
 
 impl Asks {
@@ -78,7 +78,7 @@ impl Asks {
     }
 
     /// A server has answered, or cannot.
-    pub(super) fn on_answer(
+    pub(in crate::server) fn on_answer(
         &mut self,
         now: Instant,
         ask: u64,
@@ -101,7 +101,7 @@ impl Asks {
     }
 
     /// The next one whose time is over.
-    pub(super) fn pop_due(&mut self, now: Instant) -> Option<Verdict> {
+    pub(in crate::server) fn pop_due(&mut self, now: Instant) -> Option<Verdict> {
         let ask = *self.by_id.first_key_value().filter(|(_, asked)| asked.deadline <= now)?.0;
         self.end(now, ask)
     }
@@ -115,42 +115,32 @@ impl Asks {
     }
 }
 
-impl Server {
-    /// Asks the other servers for a node that is not connected here.
-    pub(in crate::server) fn ask_for_node(&mut self, now: Instant, who: Who, to_node: &ToNode) {
-        let others: Vec<Arc<str>> = self.forwarding.servers.alive().take(MAX_ASKED).cloned().collect();
-        let ask = self.forwarding.asks.begin(now, who, &to_node.no_path, others.len());
+impl Forwarding {
+    /// Asks the other servers for a node that is not connected here. The verdict, when there is nobody to ask.
+    pub(super) fn ask_for_node(&mut self, r: &mut Reach<'_>, who: Who, to_node: &ToNode) -> Option<Verdict> {
+        let others: Vec<Arc<str>> = self.servers.alive().take(MAX_ASKED).cloned().collect();
+        let ask = self.asks.begin(r.now, who, &to_node.no_path, others.len());
         if let Who::Call(id) = who {
-            self.calls.enter(id, Step::Asking { ask });
+            r.calls.enter(id, Step::Asking { ask });
         }
-        let query = QueryOptions { region: self.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
+        let query = QueryOptions { region: r.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
         let request = NodeSpecificRequest { node_id: to_node.node_id.to_string(), query, ..Default::default() };
         let body: Arc<[u8]> = request.to_shared();
         for address in &others {
             let letter = Letter::call("Status.HasNodeConn", Arc::clone(&body));
-            self.call_out(now, |calls, conns| calls.call(now, conns, address, Purpose::Ask(ask), letter));
+            self.call(r, address, Purpose::Ask(ask), letter);
         }
-        if let Some(verdict) = self.forwarding.asks.end(now, ask) {
-            self.on_found(now, verdict);
-        }
+        self.asks.end(r.now, ask)
     }
 
-    /// It is known which server a node is connected to, or that none says so.
-    pub(super) fn on_found(&mut self, now: Instant, Verdict { ask, who, to, no_path, error }: Verdict) {
-        match (who, to) {
-            (Who::Call(id), to) => {
-                // It may be gone, or its place in the table another's.
-                if !matches!(self.calls.active(id).map(|active| active.step()), Some(Step::Asking { ask: its }) if *its == ask)
-                {
-                    return;
-                }
-                match to {
-                    Some(to) => self.carry(now, id, to, Toward::Node { no_path }),
-                    None => self.answer_error(now, id, &error),
-                }
-            }
-            (Who::Stream(key), Some(to)) => self.open_stream(now, key, to, streams::Toward::Server(false)),
-            (Who::Stream(key), None) => self.refuse_stream(now, key, &error),
+    /// It is known for a call which server its node is connected to, or that none says so.
+    pub(in crate::server) fn on_found_for_call(&mut self, r: &mut Reach<'_>, id: CallId, verdict: Verdict) -> Next {
+        // It may be gone, or its place in the table another's.
+        let step = r.calls.active(id).map(|active| active.step());
+        match verdict.to {
+            _ if !matches!(step, Some(Step::Asking { ask }) if *ask == verdict.ask) => Next::Wait,
+            Some(to) => self.carry(r, id, to, Toward::Node { no_path: verdict.no_path }),
+            None => Next::Fail(verdict.error),
         }
     }
 }

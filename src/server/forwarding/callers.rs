@@ -10,13 +10,15 @@ use crate::api::auth::is_of_nodes;
 use crate::api::outcome::Effect;
 use crate::api::{Caller, Ctx, ProvenNode};
 use crate::base::id::ConnId;
-use crate::forward::patch::text_at;
+use crate::forward::patch::{Patch, patched, text_at};
+use crate::server::call_table::Active;
+use crate::server::park::Query;
+use crate::server::port::Settings;
+use crate::server::reach::Reach;
 use crate::state::State;
+use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
 use crate::wire::body::query::{CallerNote, route_fields};
-
-use super::super::Server;
-use super::super::call_table::Active;
-use super::super::park::Query;
+use crate::wire::msgpack::Msg;
 
 /// Whether a connection is one of a server of the cluster or of a relay, which are believed in what they say of other
 /// callers.
@@ -143,13 +145,24 @@ pub(super) fn effects_of(active: &Active, own_region: &str, state: &State) -> Ve
     proven.map(Effect::ProveNode).into_iter().chain(bind).collect()
 }
 
-impl Server {
-    /// Who a stream is for, that came by a connection with this argument.
-    pub(in crate::server) fn caller_of_stream(&mut self, conn: ConnId, argument: &[u8]) -> Option<Arc<Caller>> {
-        let own = self.conns.caller_of(conn)?;
-        let note = route_fields(argument, 0).ok().and_then(|fields| fields.caller);
-        Some(as_told(own, note.as_deref(), &self.root.load(), &self.ctx))
+/// Who a stream is for, that came by a connection with this argument.
+pub(in crate::server) fn caller_of_stream(r: &mut Reach<'_>, conn: ConnId, argument: &[u8]) -> Option<Arc<Caller>> {
+    let own = r.conns.caller_of(conn)?;
+    let note = route_fields(argument, 0).ok().and_then(|fields| fields.caller);
+    Some(as_told(own, note.as_deref(), &r.root.load(), r.ctx))
+}
+
+/// An answer of a server as a client of this relay is to have it. Agents go to the servers that they are told of: for
+/// those behind a relay it is the relay.
+pub(super) fn for_client(settings: &Settings, method: &str, body: Box<[u8]>) -> Box<[u8]> {
+    if !settings.is_relay() || !matches!(method, "Node.Register" | "Node.UpdateStatus") {
+        return body;
     }
+    let servers = NodeUpdateResponse::from_bytes(&body).ok().and_then(|told| told.servers);
+    let Some(first) = servers.and_then(|servers| servers.into_iter().next()) else { return body };
+    let itself = NodeServerInfo { rpc_advertise_addr: settings.advertise_rpc.clone(), ..first };
+    let patch = Patch { servers: Some(&[itself]), ..Patch::default() };
+    patched(&body, &patch).map_or(body, Vec::into_boxed_slice)
 }
 
 #[cfg(test)]

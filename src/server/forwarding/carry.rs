@@ -11,18 +11,19 @@ use crate::base::time::Instant;
 use crate::conn::report::Cause;
 use crate::forward::outbound::{self, Letter, Ticket};
 use crate::forward::patch::{Patch, patched};
-use crate::forward::retry::{self, Ended, Kind, LOST_AFTER_SENT, Next};
+use crate::forward::retry::{self, Ended, Kind, LOST_AFTER_SENT};
 use crate::forward::tries::Stay;
+use crate::server::call_table::{Active, Elsewhere, Step, Toward};
+use crate::server::holding::JITTER_FRACTION;
+use crate::server::lock_queue::turn_ends;
+use crate::server::port::Settings;
+use crate::server::reach::{Next, Reach};
 use crate::state::State;
 use crate::wire::class::{Class, NO_LEADER};
 
-use super::super::Server;
-use super::super::call_table::{Active, Step};
-use super::super::calls::JITTER_FRACTION;
-use super::super::lock_queue::turn_ends;
-use super::super::port::Settings;
+use super::Forwarding;
 use super::Purpose;
-use super::callers::{early_effects, effects_of, node_of, note_of, token_for};
+use super::callers::{early_effects, effects_of, for_client, node_of, note_of, token_for};
 use super::stamps::Stamping;
 
 /// A read that does not wait for a change is answered by another server within this and the hold timeout.
@@ -34,104 +35,73 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(11);
 /// A deposed leader has at least so long to settle a write that it was given.
 const LEAST_PATIENCE: Duration = Duration::from_secs(1);
 
-/// A call that is with another server, or on the way there.
-pub(in crate::server) struct Elsewhere {
-    ticket: Ticket,
-    since: Instant,
-    to: Arc<str>,
-    toward: Toward,
-    pub(in crate::server) deadline: Instant,
-}
-
-/// Why it goes there.
-pub(super) enum Toward {
-    /// That server leads.
-    Leader,
-    /// Any server will do; others that would.
-    Any { rest: Vec<Arc<str>> },
-    /// It is of the region that was asked for; others of it, and why those before could not be reached.
-    Region { rest: Vec<Arc<str>>, causes: Vec<String> },
-    /// A node is connected to it.
-    Node { no_path: String },
-}
-
-impl Server {
+impl Forwarding {
     /// The leader is to serve it.
-    pub(in crate::server) fn forward_to_leader(&mut self, now: Instant, id: CallId) {
-        match self.forwarding.servers.leader().cloned() {
-            Some(address) => self.carry(now, id, address, Toward::Leader),
-            None => self.hold(now, id),
+    pub(in crate::server) fn forward_to_leader(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
+        match self.servers.leader().cloned() {
+            Some(address) => self.carry(r, id, address, Toward::Leader),
+            None => Next::Hold,
         }
     }
 
     /// Any server is to serve it, or to pass it on: for a relay.
-    pub(in crate::server) fn forward_to_any(&mut self, now: Instant, id: CallId) {
-        let mut rest = self.forwarding.servers.alive_drawn(&mut self.rng);
+    pub(in crate::server) fn forward_to_any(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
+        let mut rest = self.servers.alive_drawn(r.rng);
         match rest.pop() {
-            Some(first) => self.carry(now, id, first, Toward::Any { rest }),
-            None => self.hold(now, id),
+            Some(first) => self.carry(r, id, first, Toward::Any { rest }),
+            None => Next::Hold,
         }
     }
 
     /// A server of the region that it names is to serve it (R1.64).
-    pub(in crate::server) fn forward_to_region(&mut self, now: Instant, id: CallId) {
-        let Some(region) = self.calls.active(id).map(|active| active.fields.region.clone()) else { return };
-        let mut rest = self.forwarding.servers.drawn(&region, &mut self.rng);
-        let Some(first) = rest.pop() else { return self.no_path_to_region(now, id) };
-        self.voice.metrics.count_labelled(Id::RpcCrossRegion, &region);
-        self.carry(now, id, first, Toward::Region { rest, causes: Vec::new() });
-    }
-
-    /// No server of its region is known.
-    pub(in crate::server) fn no_path_to_region(&mut self, now: Instant, id: CallId) {
-        let Some(active) = self.calls.active(id) else { return };
-        let (asked, method) = (active.fields.region.clone(), active.query.method.name);
-        let text = format!("{}: region={asked:?} method={method}", Cause::Region.text());
-        self.voice.log_limited(now, Cause::Region, Cause::Region.level(), text);
-        self.answer_error(now, id, "No path to region");
+    pub(in crate::server) fn forward_to_region(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
+        let Some(region) = r.calls.active(id).map(|active| active.fields.region.clone()) else { return Next::Wait };
+        let mut rest = self.servers.drawn(&region, r.rng);
+        let Some(first) = rest.pop() else { return no_path_to_region(r, id) };
+        r.voice.metrics.count_labelled(Id::RpcCrossRegion, &region);
+        self.carry(r, id, first, Toward::Region { rest, causes: Vec::new() })
     }
 
     /// Sends a call to another server.
-    pub(super) fn carry(&mut self, now: Instant, id: CallId, to: Arc<str>, toward: Toward) {
-        let own_region = self.settings.region.clone();
-        let Some(active) = self.calls.active(id) else { return };
+    pub(super) fn carry(&mut self, r: &mut Reach<'_>, id: CallId, to: Arc<str>, toward: Toward) -> Next {
+        let now = r.now;
+        let own_region = &*r.settings.region;
+        let Some(active) = r.calls.active(id) else { return Next::Wait };
         let is_own = active.fields.region == own_region || active.fields.region.is_empty();
         let is_of_us = matches!(toward, Toward::Leader) || (is_own && matches!(toward, Toward::Any { .. }));
-        if is_of_us && self.stamp(now, id, true) == Stamping::Waits {
-            return self.hold(now, id);
+        if is_of_us && self.stamps.give(r, id, true) == Stamping::Waits {
+            return Next::Hold;
         }
-        let state = self.root.load_full();
-        let Some(active) = self.calls.active(id) else { return };
-        let effects = early_effects(active, &own_region, &state);
-        self.effects_for(now, id, effects);
-        let is_leaving = self.ending.is_draining();
-        let Some(active) = self.calls.active(id) else { return };
-        if is_leaving && active.fields.min_query_index > 0 {
+        let state = r.root.load();
+        let Some(active) = r.calls.active(id) else { return Next::Wait };
+        let effects = early_effects(active, own_region, &state);
+
+        if r.ending.is_draining() && active.fields.min_query_index > 0 {
             // Nobody waits for a change while this server stops: the answer is what there is now.
             active.until = Some(now);
         }
-        let Some(body) = body_for(now, active, &self.settings, &state, &toward) else {
+        let Some(body) = body_for(now, active, r.settings, &state, &toward) else {
             // It cannot be read: the handler says so, in the words of the decoder.
-            return self.run_call(now, id);
+            return Next::Run;
         };
-        let hold = self.settings.hold_timeout;
-        let Some(active) = self.calls.active(id) else { return };
+        let hold = r.settings.hold_timeout;
         let deadline = match toward {
             Toward::Leader => active.tries.wait(now) + hold,
             Toward::Any { .. } | Toward::Region { .. } | Toward::Node { .. } => now + CONNECT_LIMIT,
         };
         let letter = Letter { newer_than: active.tries.newer_than(), ..Letter::call(active.query.method.name, body) };
-        let ticket = self.forwarding.outbound.call(now, &mut self.conns.table, &to, Purpose::Call(id), letter);
-        self.calls.enter(id, Step::Elsewhere(Box::new(Elsewhere { ticket, since: now, to, toward, deadline })));
-        self.follow_outbound(now);
+        let ticket = self.outbound.call(now, &mut r.conns.table, &to, Purpose::Call(id), letter);
+        r.calls.enter(id, Step::Elsewhere(Box::new(Elsewhere { ticket, since: now, to, toward, deadline })));
+        Next::Sent(effects)
     }
 
     // What becomes of it.
 
     /// It was sent: from now on its own time limit counts.
-    pub(super) fn on_carried(&mut self, now: Instant, id: CallId, ticket: Ticket) {
-        let (hold, max) = (self.settings.hold_timeout, self.settings.max_query_time);
-        let Some(active) = self.calls.active(id) else { return };
+    pub(in crate::server) fn on_carried(&mut self, r: &mut Reach<'_>, id: CallId, ticket: Ticket) {
+        let now = r.now;
+        let (hold, max) = (r.settings.hold_timeout, r.settings.max_query_time);
+        let Some(active) = r.calls.active(id) else { return };
         let deadline = match active.until {
             Some(until) => until.max(now) + max / JITTER_FRACTION + hold + SLACK,
             None if is_repeatable(active.query.method) => now + hold + READ_LIMIT,
@@ -140,101 +110,108 @@ impl Server {
         };
         let Some(elsewhere) = active.elsewhere().filter(|elsewhere| elsewhere.ticket == ticket) else { return };
         elsewhere.since = now;
-        self.calls.put_off(id, deadline);
+        r.calls.put_off(id, deadline);
     }
 
     /// It is with another server no longer; a stream that it is on still is reset.
-    pub(in crate::server) fn leave_elsewhere(&mut self, now: Instant, id: CallId) -> Option<Elsewhere> {
-        self.calls.active(id)?.elsewhere()?;
-        let Some(Step::Elsewhere(elsewhere)) = self.calls.enter(id, Step::Running { seen: 0 }) else { return None };
-        self.forwarding.outbound.give_up(now, &mut self.conns.table, elsewhere.ticket);
+    pub(in crate::server) fn leave_elsewhere(&mut self, r: &mut Reach<'_>, id: CallId) -> Option<Elsewhere> {
+        r.calls.active(id)?.elsewhere()?;
+        let Some(Step::Elsewhere(elsewhere)) = r.calls.enter(id, Step::Running { seen: 0 }) else { return None };
+        self.outbound.give_up(r.now, &mut r.conns.table, elsewhere.ticket);
         Some(*elsewhere)
     }
 
     /// It came back, or did not.
-    pub(super) fn on_carried_end(&mut self, now: Instant, id: CallId, ticket: Ticket, how: outbound::Ended) {
+    pub(in crate::server) fn on_carried_end(
+        &mut self,
+        r: &mut Reach<'_>,
+        id: CallId,
+        ticket: Ticket,
+        how: outbound::Ended,
+    ) -> Next {
         let is_it = |elsewhere: &mut Elsewhere| elsewhere.ticket == ticket;
-        if !self.calls.active(id).and_then(Active::elsewhere).is_some_and(is_it) {
-            return;
+        if !r.calls.active(id).and_then(Active::elsewhere).is_some_and(is_it) {
+            return Next::Wait;
         }
         match how {
             outbound::Ended::Answered(Ok(body)) => {
-                self.leave_elsewhere(now, id);
-                self.voice.metrics.count_labelled(Id::Forwarded, "ok");
-                let (own_region, state) = (self.settings.region.clone(), self.root.load_full());
-                let Some(active) = self.calls.active(id) else { return };
+                self.leave_elsewhere(r, id);
+                r.voice.metrics.count_labelled(Id::Forwarded, "ok");
+                let (own_region, state) = (&*r.settings.region, r.root.load());
+                let Some(active) = r.calls.active(id) else { return Next::Wait };
                 active.carried = true;
-                let effects = effects_of(active, &own_region, &state);
+                let effects = effects_of(active, own_region, &state);
                 let method = active.query.method.name;
-                let body = self.as_told(method, body);
-                self.answer(now, id, Reply { result: ReplyResult::Body(body.into()), effects });
+                let body = for_client(r.settings, method, body);
+                Next::Answer(Reply { result: ReplyResult::Body(body.into()), effects })
             }
             outbound::Ended::Answered(Err(refusal)) => {
-                self.voice.metrics.count_labelled(Id::Forwarded, "error");
-                self.carried_ended(now, id, Ended::Error(&refusal.text, refusal.class));
+                r.voice.metrics.count_labelled(Id::Forwarded, "error");
+                self.carried_ended(r, id, Ended::Error(&refusal.text, refusal.class))
             }
             outbound::Ended::Lost | outbound::Ended::Opened(..) => {
-                self.voice.metrics.count_labelled(Id::Forwarded, "lost");
-                self.carried_ended(now, id, Ended::Lost);
+                r.voice.metrics.count_labelled(Id::Forwarded, "lost");
+                self.carried_ended(r, id, Ended::Lost)
             }
             outbound::Ended::Unsent { error, had_connection } => {
-                if had_connection && let Some(active) = self.calls.active(id) {
-                    active.tries.lose(now);
-                    self.voice.metrics.count(Id::PoolRetry);
+                if had_connection && let Some(active) = r.calls.active(id) {
+                    active.tries.lose(r.now);
+                    r.voice.metrics.count(Id::PoolRetry);
                 }
-                self.voice.metrics.count_labelled(Id::Forwarded, "unsent");
-                self.unsent(now, id, &error);
+                r.voice.metrics.count_labelled(Id::Forwarded, "unsent");
+                self.unsent(r, id, &error)
             }
         }
     }
 
     /// Its time is over.
-    pub(in crate::server) fn on_elsewhere_due(&mut self, now: Instant, id: CallId) {
-        self.voice.metrics.count_labelled(Id::Forwarded, "timeout");
-        let ticket = self.calls.active(id).and_then(Active::elsewhere).map(|elsewhere| elsewhere.ticket);
-        match ticket.map(|ticket| self.forwarding.outbound.is_sent(ticket)) {
-            Some(true) => self.carried_ended(now, id, Ended::TimedOut),
-            Some(false) => self.unsent(now, id, "i/o timeout"),
-            None => {}
+    pub(in crate::server) fn on_elsewhere_due(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
+        r.voice.metrics.count_labelled(Id::Forwarded, "timeout");
+        let ticket = r.calls.active(id).and_then(Active::elsewhere).map(|elsewhere| elsewhere.ticket);
+        match ticket.map(|ticket| self.outbound.is_sent(ticket)) {
+            Some(true) => self.carried_ended(r, id, Ended::TimedOut),
+            Some(false) => self.unsent(r, id, "i/o timeout"),
+            None => Next::Wait,
         }
     }
 
     /// Not a byte of it has left.
-    fn unsent(&mut self, now: Instant, id: CallId, error: &str) {
-        let Some(elsewhere) = self.leave_elsewhere(now, id) else { return };
+    fn unsent(&mut self, r: &mut Reach<'_>, id: CallId, error: &str) -> Next {
+        let Some(elsewhere) = self.leave_elsewhere(r, id) else { return Next::Wait };
         match elsewhere.toward {
-            Toward::Leader => self.hold(now, id),
+            Toward::Leader => Next::Hold,
             Toward::Any { mut rest } => match rest.pop() {
-                Some(next) => self.carry(now, id, next, Toward::Any { rest }),
-                None => self.hold(now, id),
+                Some(next) => self.carry(r, id, next, Toward::Any { rest }),
+                None => Next::Hold,
             },
-            Toward::Node { no_path } => self.answer_error(now, id, &no_path),
+            Toward::Node { no_path } => Next::fail(no_path),
             Toward::Region { mut rest, mut causes } => {
                 causes.push(format!("{}: {error}", elsewhere.to));
                 if let Some(next) = rest.pop() {
-                    return self.carry(now, id, next, Toward::Region { rest, causes });
+                    return self.carry(r, id, next, Toward::Region { rest, causes });
                 }
                 // R8.24: the log says where, the caller gets what peers would say.
-                let region = self.calls.active(id).map(|active| active.fields.region.clone()).unwrap_or_default();
+                let region = r.calls.active(id).map(|active| active.fields.region.clone()).unwrap_or_default();
                 let text = format!("no server of a region can be reached: region={region} tried={causes:?}");
-                self.voice.log_limited(now, Cause::Region, log::Level::Warn, text);
-                self.answer_error(now, id, &retry::no_connection(error));
+                r.voice.log_limited(r.now, Cause::Region, log::Level::Warn, text);
+                Next::fail(retry::no_connection(error))
             }
         }
     }
 
     /// It was sent, and came to no good end.
-    fn carried_ended(&mut self, now: Instant, id: CallId, ended: Ended<'_>) {
-        let (hold, most) = (self.settings.hold_timeout, self.settings.max_query_time);
-        let Some(elsewhere) = self.leave_elsewhere(now, id) else { return };
-        let leader = self.forwarding.servers.leader();
+    fn carried_ended(&mut self, r: &mut Reach<'_>, id: CallId, ended: Ended<'_>) -> Next {
+        let now = r.now;
+        let (hold, most) = (r.settings.hold_timeout, r.settings.max_query_time);
+        let Some(elsewhere) = self.leave_elsewhere(r, id) else { return Next::Wait };
+        let leader = self.servers.leader();
         let leads_another = matches!(elsewhere.toward, Toward::Leader)
-            && (self.leads_alone(now) || leader.is_some_and(|leader| *leader != elsewhere.to));
-        let Some(active) = self.calls.active(id) else { return };
-        let kind = kind_of(active, &self.settings);
+            && (r.leader.leads_alone(now) || leader.is_some_and(|leader| *leader != elsewhere.to));
+        let Some(active) = r.calls.active(id) else { return Next::Wait };
+        let kind = kind_of(active, r.settings);
         active.unsure |= kind == Kind::Stamped && ended.leaves_unsure();
         if let Ended::Error(text, Class::SessionExpired) = ended {
-            return self.session_refused(now, id, text);
+            return self.stamps.on_refused(r, id, text);
         }
         let stay = Stay {
             was_lost: ended == Ended::Lost,
@@ -244,51 +221,52 @@ impl Server {
             leads_another,
         };
         let next = match (retry::after(ended, kind), &elsewhere.toward) {
-            (Next::Again, _) if ended == Ended::Lost && !self.settings.migrates() => Next::Tell,
+            (retry::Next::Again, _) if ended == Ended::Lost && !r.settings.migrates() => retry::Next::Tell,
             // Another region, or a node's server, has held it already.
-            (Next::Again, Toward::Region { .. } | Toward::Node { .. }) if ended != Ended::Lost => Next::Tell,
+            (retry::Next::Again, Toward::Region { .. } | Toward::Node { .. }) if ended != Ended::Lost => {
+                retry::Next::Tell
+            }
             (next, _) => next,
         };
         match next {
-            Next::Again => {
+            retry::Next::Again => {
                 if !active.tries.goes_on(now, hold, &stay) {
-                    return self.answer_error(now, id, NO_LEADER);
+                    return Next::fail(NO_LEADER);
                 }
-                self.voice.metrics.count(Id::ForwardRetry);
+                r.voice.metrics.count(Id::ForwardRetry);
                 if ended == Ended::Lost {
-                    self.voice.metrics.count(Id::PoolRetry);
+                    r.voice.metrics.count(Id::PoolRetry);
                 }
                 match elsewhere.toward {
                     // At once could be at the same server again, and again.
-                    Toward::Leader | Toward::Node { .. } => self.hold(now, id),
+                    Toward::Leader | Toward::Node { .. } => Next::Hold,
                     Toward::Any { mut rest } => match rest.pop() {
-                        Some(next) if ended == Ended::Lost => self.carry(now, id, next, Toward::Any { rest }),
-                        _ => self.hold(now, id),
+                        Some(next) if ended == Ended::Lost => self.carry(r, id, next, Toward::Any { rest }),
+                        _ => Next::Hold,
                     },
                     Toward::Region { rest, mut causes } => {
                         causes.push(format!("{}: stream closed", elsewhere.to));
-                        self.after_region_loss(now, id, (rest, elsewhere.to), causes);
+                        self.after_region_loss(r, id, (rest, elsewhere.to), causes)
                     }
                 }
             }
-            Next::Unknown if matches!(elsewhere.toward, Toward::Node { .. }) => {
-                self.answer_error(now, id, &retry::told("connection to the node's server ended before it answered"));
+            retry::Next::Unknown if matches!(elsewhere.toward, Toward::Node { .. }) => {
+                Next::fail(retry::told("connection to the node's server ended before it answered"))
             }
-            Next::Unknown => {
-                self.voice.metrics.count(Id::OutcomeUnknown);
-                self.answer_error(now, id, LOST_AFTER_SENT);
+            retry::Next::Unknown => {
+                r.voice.metrics.count(Id::OutcomeUnknown);
+                Next::fail(LOST_AFTER_SENT)
             }
-            Next::Tell => {
+            retry::Next::Tell => {
                 if let Ended::Error(text, class) = ended {
                     active.carried = true;
-                    let result = ReplyResult::Error(retry::told(text));
-                    self.send_answer_of(now, id, None, &result, class);
+                    Next::FailAs(retry::told(text), class)
                 } else {
                     let text = match ended {
                         Ended::Lost => "stream closed".to_owned(),
                         _ => format!("no answer in time: {}", elsewhere.to),
                     };
-                    self.answer_error(now, id, &retry::told(&text));
+                    Next::fail(retry::told(&text))
                 }
             }
         }
@@ -298,49 +276,76 @@ impl Server {
     /// made for it (R3.11).
     fn after_region_loss(
         &mut self,
-        now: Instant,
+        r: &mut Reach<'_>,
         id: CallId,
         (mut rest, last): (Vec<Arc<str>>, Arc<str>),
         causes: Vec<String>,
-    ) {
-        let may_repeat = self.calls.active(id).is_some_and(|active| active.tries.may_repeat());
+    ) -> Next {
+        let may_repeat = r.calls.active(id).is_some_and(|active| active.tries.may_repeat());
         match rest.pop() {
-            Some(next) => self.carry(now, id, next, Toward::Region { rest, causes }),
-            None if may_repeat => self.carry(now, id, last, Toward::Region { rest, causes }),
-            None => self.answer_error(now, id, &retry::told("stream closed")),
+            Some(next) => self.carry(r, id, next, Toward::Region { rest, causes }),
+            None if may_repeat => self.carry(r, id, last, Toward::Region { rest, causes }),
+            None => Next::fail(retry::told("stream closed")),
         }
     }
 
     /// Another server leads than the one that a call went to: what changes nothing, and what was not sent, is taken
     /// there; a write has a little time left to be answered by the old one.
-    pub(super) fn take_back(&mut self, now: Instant, id: CallId, leader: Option<&Arc<str>>) {
+    pub(in crate::server) fn take_back(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
         // Who was deposed and still runs settles what it has within an election's time; who is stopped says nothing.
-        let patience = (self.settings.election_timeout * 2).max(LEAST_PATIENCE).min(self.settings.hold_timeout);
-        let Some(active) = self.calls.active(id) else { return };
-        let Some(elsewhere) = active.elsewhere() else { return };
+        let patience = (r.settings.election_timeout * 2).max(LEAST_PATIENCE).min(r.settings.hold_timeout);
+        let Some(active) = r.calls.active(id) else { return Next::Wait };
+        let Some(elsewhere) = active.elsewhere() else { return Next::Wait };
         let stays = match elsewhere.toward {
-            Toward::Leader => leader == Some(&elsewhere.to),
-            Toward::Any { .. } => self.forwarding.servers.is_alive(&elsewhere.to),
+            Toward::Leader => self.servers.leader() == Some(&elsewhere.to),
+            Toward::Any { .. } => self.servers.is_alive(&elsewhere.to),
             Toward::Region { .. } | Toward::Node { .. } => true,
         };
-        let Some(elsewhere) = self.calls.active(id).and_then(Active::elsewhere).filter(|_| !stays) else { return };
+        let Some(elsewhere) = r.calls.active(id).and_then(Active::elsewhere).filter(|_| !stays) else {
+            return Next::Wait;
+        };
         let ticket = elsewhere.ticket;
-        let is_sent = self.forwarding.outbound.is_sent(ticket);
-        let Some(active) = self.calls.active(id) else { return };
-        if is_sent && !self.settings.migrates() {
-            return;
+        let is_sent = self.outbound.is_sent(ticket);
+        let Some(active) = r.calls.active(id) else { return Next::Wait };
+        if is_sent && !r.settings.migrates() {
+            return Next::Wait;
         }
-        if kind_of(active, &self.settings) != Kind::Write || !is_sent {
+        if kind_of(active, r.settings) != Kind::Write || !is_sent {
             active.unsure |= active.stamp.is_some() && is_sent;
             active.tries.start_anew();
-            self.leave_elsewhere(now, id);
-            self.voice.metrics.count(Id::ForwardRetry);
-            return self.route_call(now, id);
+            self.leave_elsewhere(r, id);
+            r.voice.metrics.count(Id::ForwardRetry);
+            return Next::Route;
         }
-        let Some(elsewhere) = active.elsewhere() else { return };
-        let deadline = elsewhere.deadline.min(now + patience);
-        self.calls.put_off(id, deadline);
+        let Some(elsewhere) = active.elsewhere() else { return Next::Wait };
+        let deadline = elsewhere.deadline.min(r.now + patience);
+        r.calls.put_off(id, deadline);
+        Next::Wait
     }
+
+    /// A query that waits for a change at another server is routed anew. Other calls stay where they are.
+    pub(in crate::server) fn recall_query(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
+        let is_query = r.calls.active(id).is_some_and(|active| active.fields.min_query_index > 0);
+        if is_query && self.leave_elsewhere(r, id).is_some() { Next::Route } else { Next::Wait }
+    }
+
+    /// The calls that are at servers of this kind, or on the way there.
+    pub(in crate::server) fn carried_to(&self, is_meant: impl Fn(&str) -> bool) -> Vec<CallId> {
+        let calls = self.outbound.under_way().filter_map(|(purpose, to, _)| match purpose {
+            Purpose::Call(id) if is_meant(to) => Some(*id),
+            _ => None,
+        });
+        calls.collect()
+    }
+}
+
+/// No server of its region is known.
+pub(super) fn no_path_to_region(r: &mut Reach<'_>, id: CallId) -> Next {
+    let Some(active) = r.calls.active(id) else { return Next::Wait };
+    let (asked, method) = (active.fields.region.clone(), active.query.method.name);
+    let text = format!("{}: region={asked:?} method={method}", Cause::Region.text());
+    r.voice.log_limited(r.now, Cause::Region, Cause::Region.level(), text);
+    Next::fail("No path to region")
 }
 
 impl Active {

@@ -40,12 +40,12 @@ fn a_query_that_wakes_before_the_key_ring_is_there_is_served_by_the_leader() {
     let mut rig = with_a_variable(Some(2));
     let seen = rig.root.load().index().0;
     let conns = [read_variable(&mut rig, seen), read_variable(&mut rig, seen)];
-    assert_eq!((rig.server.parked.waiters(), rig.server.parked.groups()), (2, 1));
+    assert_eq!((rig.server.parking.parked.waiters(), rig.server.parking.parked.groups()), (2, 1));
     let again = rig.proposed.last().unwrap().clone();
     let (index, applied) = rig.apply(again);
     rig.feed(Input::Notices(vec![Notice::Applied { index, touched: applied.touched, events: applied.events }]));
     assert!(conns.iter().all(|conn| rig.heard(*conn).is_empty()), "nobody is told of keys");
-    assert_eq!((rig.server.parked.waiters(), rig.server.parked.groups()), (0, 0));
+    assert_eq!((rig.server.parking.parked.waiters(), rig.server.parking.parked.groups()), (0, 0));
     connect(&mut rig, SECOND);
     for (_, conn, stream) in in_flight(&rig.server.forwarding) {
         let now = rig.now;

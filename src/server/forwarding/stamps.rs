@@ -8,8 +8,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use log::Level;
-
 use crate::api;
 use crate::base::id::{CallId, Index};
 use crate::base::metric::Id;
@@ -17,6 +15,9 @@ use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::consensus::Resolution;
 use crate::forward::outbound::Letter;
+use crate::server::call_table::{Call, Phase};
+use crate::server::reach::{Next, Reach};
+use crate::server::writing::Internal;
 use crate::wire::body::query::WriteRequest;
 use crate::wire::body::session::{SessionKey, SessionOpenRequest, SessionReply, SessionRequest, WriteStamp};
 use crate::wire::class::{Class, without_prefixes};
@@ -24,8 +25,7 @@ use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionOpen;
 use crate::wire::msgpack::Msg;
 
-use super::super::Server;
-use super::super::writing::Internal;
+use super::Forwarding;
 use super::Purpose;
 
 /// How long a session of a server lives without a sign of life: longer than most stops of a whole cluster.
@@ -73,7 +73,7 @@ pub(in crate::server) enum Opening {
 
 impl Opening {
     /// Of the answer to Session.Open.
-    pub(super) fn answered(result: Result<Box<[u8]>, Refusal>) -> Opening {
+    pub(in crate::server) fn answered(result: Result<Box<[u8]>, Refusal>) -> Opening {
         match result {
             Ok(body) => match SessionReply::from_bytes(&body) {
                 Ok(reply) => Opening::Opened(reply.id, reply.key),
@@ -97,6 +97,8 @@ impl Opening {
 /// The sessions of this server.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Stamps {
+    /// The servers of this relay keep no sessions.
+    pub(in crate::server) are_unknown: bool,
     acts: VecDeque<Act>,
     current: Option<Own>,
     /// Those with writes under way that no new ones are put into.
@@ -178,7 +180,7 @@ impl Stamps {
     }
 
     /// What came of the wish for a session. True when writes that wait for one are to look again.
-    fn on_opening(&mut self, now: Instant, opening: Opening) -> bool {
+    pub(in crate::server) fn on_opening(&mut self, now: Instant, opening: Opening) -> bool {
         match opening {
             Opening::Opened(id, key) => {
                 (self.opening, self.refusals) = (None, 0);
@@ -239,14 +241,14 @@ impl Stamps {
     }
 
     /// Whoever leads was told that a session lives.
-    pub(super) fn on_sign(&mut self, id: u64, result: &Result<Box<[u8]>, Refusal>) {
+    pub(in crate::server) fn on_sign(&mut self, id: u64, result: &Result<Box<[u8]>, Refusal>) {
         if result.as_ref().is_err_and(|refusal| refusal.class == Class::SessionExpired) {
             self.forget(id);
         }
     }
 
     /// Keeps those that are used seldom, and lets the last one go when nobody writes any more.
-    pub(super) fn on_due(&mut self, now: Instant) {
+    pub(in crate::server) fn on_due(&mut self, now: Instant) {
         if self.keep_alive_at.is_none_or(|at| at > now) {
             return;
         }
@@ -261,54 +263,73 @@ impl Stamps {
     }
 }
 
-impl Server {
+// The calls that are stamped.
+impl Stamps {
     /// Gives a write that brought none a place in a session of this server, when it is a plain one.
-    pub(super) fn stamp(&mut self, now: Instant, id: CallId, may_wait: bool) -> Stamping {
-        if self.scout.keeps_none() || !self.calls.active(id).is_some_and(|active| active.can_be_stamped()) {
+    pub(in crate::server) fn give(&mut self, r: &mut Reach<'_>, id: CallId, may_wait: bool) -> Stamping {
+        if self.are_unknown || !r.calls.active(id).is_some_and(|active| active.can_be_stamped()) {
             return Stamping::Without;
         }
-        let stamping = self.forwarding.stamps.stamp(now, may_wait);
+        let stamping = self.stamp(r.now, may_wait);
         if let Stamping::Given(stamp) = &stamping {
-            self.voice.metrics.count(Id::Stamped);
-            if let Some(active) = self.calls.active(id) {
+            r.voice.metrics.count(Id::Stamped);
+            if let Some(active) = r.calls.active(id) {
                 active.stamp = Some(Arc::clone(stamp));
             }
         }
         stamping
     }
 
-    /// Sees to the place of a write that is served here: its caller's, or our own, which keeps it when leadership is
-    /// lost. `Given` is one that the write had before, so that an earlier try may have settled it.
-    pub(in crate::server) fn stamp_for_here(&mut self, now: Instant, id: CallId) -> Stamping {
-        let before = self.calls.active(id).and_then(|active| active.stamp.clone());
-        // It is worth it where somebody else could lead. Who is about to stop holds nobody.
-        if before.is_none() && self.peers.has_other_voters() {
-            let stamping = self.stamp(now, id, !self.ending.is_draining());
-            // A number that is new was never answered.
-            return if stamping == Stamping::Waits { stamping } else { Stamping::Without };
+    /// The session of a write is over, or not its caller's. One of ours is given up; a write that was not sent before is
+    /// tried anew.
+    pub(in crate::server) fn on_refused(&mut self, r: &mut Reach<'_>, id: CallId, text: &str) -> Next {
+        let Some(active) = r.calls.active(id) else { return Next::Wait };
+        let ours = active.stamp.take_if(|_| active.fields.stamp.is_none());
+        let Some(stamp) = ours else { return Next::fail(text) };
+        let unsure = active.unsure;
+        if unsure {
+            active.stamp = Some(Arc::clone(&stamp));
         }
-        before.map_or(Stamping::Without, Stamping::Given)
+        if Class::of_text(text) == Class::SessionExpired {
+            self.forget(stamp.id);
+        }
+        if unsure {
+            return Next::fail(text);
+        }
+        // Nobody asks for that place again.
+        self.release(&stamp);
+        Next::Hold
     }
 
-    /// What came of the wish for a session.
-    pub(in crate::server) fn on_opening(&mut self, now: Instant, opening: Opening) {
-        if let Opening::Refused(text) = &opening {
-            self.voice.log(Level::Debug, format!("no session for forwarded writes: error={text:?}"));
-        }
-        if self.forwarding.stamps.on_opening(now, opening) {
-            self.retry_held(now);
+    /// Nobody waits for a call any more.
+    pub(in crate::server) fn call_is_over(&mut self, call: &Call) {
+        if let Phase::Active(active) = &call.phase
+            && let Some(stamp) = active.stamp.as_ref().filter(|_| active.fields.stamp.is_none())
+        {
+            self.release(stamp);
         }
     }
 
-    /// Asks whoever leads for what the sessions want, without waiting for what becomes of it. False when they want
-    /// nothing.
-    pub(in crate::server) fn see_to_sessions(&mut self, now: Instant) -> bool {
-        let Some(act) = self.forwarding.stamps.acts.pop_front() else { return false };
-        if self.known_leader(now).here {
+    /// Whether something is wanted of whoever leads.
+    pub(in crate::server) fn has_wish(&self) -> bool {
+        !self.acts.is_empty()
+    }
+
+    /// Whether that is a new session, for which chance is needed.
+    pub(in crate::server) fn wishes_to_open(&self) -> bool {
+        matches!(self.acts.front(), Some(Act::Open))
+    }
+}
+
+impl Forwarding {
+    /// Asks whoever leads for the next thing that the sessions want, without waiting for what becomes of it. The id of
+    /// the cluster and the pass show the leader that a server asks.
+    pub(in crate::server) fn see_to_sessions(&mut self, r: &mut Reach<'_>, cluster_id: &str, pass: SessionKey) {
+        let Some(act) = self.stamps.acts.pop_front() else { return };
+        if self.known_leader(r).here {
             let (command, internal) = match act {
                 Act::Open => {
-                    self.fresh_ctx(false);
-                    let (key, settings) = (api::session_key(&self.ctx), &self.settings);
+                    let (key, settings) = (api::session_key(r.ctx), r.settings);
                     let open = SessionOpen {
                         key: key.clone(),
                         ttl: go_duration(OWN_TTL),
@@ -321,24 +342,22 @@ impl Server {
                 Act::Close(id, _) => (Command::SessionClose { id }, Internal::Other),
                 Act::KeepAlive(id, _) => (Command::SessionKeepAlive { id }, Internal::Other),
             };
-            self.writes.propose_own(command, internal);
-            return true;
+            r.writes.propose_own(command, internal);
+            return;
         }
-        let relay = self.settings.relay.as_ref();
+        let relay = r.settings.relay.as_ref();
         let auth_token = relay.map(|relay| relay.token.0.clone()).unwrap_or_default();
-        let region = self.settings.region.clone();
+        let region = r.settings.region.clone();
         let write = WriteRequest { region, forwarded: true, auth_token, ..WriteRequest::default() };
         let (purpose, method, body) = match act {
             Act::Open => {
-                let machine = &self.peers.machine;
                 let request = SessionOpenRequest {
                     ttl: go_duration(OWN_TTL),
-                    name: self.settings.name.clone(),
+                    name: r.settings.name.clone(),
                     // A relay is a client like others.
-                    server_id: if relay.is_some() { String::new() } else { self.settings.server_id.clone() },
-                    // Not as handlers know it: none may have run since this server began.
-                    cluster_id: machine.cluster_id().to_owned(),
-                    pass: self.leader.known.leader.map(|leader| machine.own_pass(leader.0)).unwrap_or_default(),
+                    server_id: if relay.is_some() { String::new() } else { r.settings.server_id.clone() },
+                    cluster_id: cluster_id.to_owned(),
+                    pass,
                     write,
                 };
                 (Purpose::Session, "Session.Open", request.to_bytes())
@@ -350,15 +369,14 @@ impl Server {
                 (Purpose::SessionSign(id), "Session.KeepAlive", SessionRequest { id, key, write }.to_bytes())
             }
         };
-        let servers = &self.forwarding.servers;
+        let servers = &self.servers;
         match servers.leader().or_else(|| relay.and_then(|_| servers.alive().next())).cloned() {
             Some(to) => {
                 let letter = Letter::call(method, body.into());
-                self.call_out(now, |calls, conns| calls.call(now, conns, &to, purpose, letter));
+                self.call(r, &to, purpose, letter);
             }
-            None => self.on_opening(now, Opening::Unsent),
+            None => self.stamps.opening = None,
         }
-        true
     }
 }
 

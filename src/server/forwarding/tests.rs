@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Forwarding, Purpose};
+use crate::api::outcome::Outcome;
 use crate::api::{ServerEntry, ServerStatus};
 use crate::base::id::{ConnId, ReplicaId, StreamId, Term};
 use crate::base::metric::Id;
@@ -13,7 +14,9 @@ use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::consensus::{LEASE_FOR_EVER, Leadership, Notice};
 use crate::forward::retry::LOST_AFTER_SENT;
+use crate::server::handlers;
 use crate::server::port::{Input, Settings};
+use crate::server::reach::reach;
 use crate::server::rig::{Rig, settings};
 use crate::state::State;
 use crate::wire::body::node::go_time;
@@ -39,7 +42,7 @@ pub(super) fn rig_with(settings: Settings) -> Rig {
         ..ServerEntry::default()
     };
     rig.server.ctx.servers = Arc::new([own, other(2, SECOND), other(3, THIRD)]);
-    rig.server.tell_neighbours();
+    rig.server.tell_neighbours(rig.now);
     rig
 }
 
@@ -244,9 +247,9 @@ fn queries_parked_at_a_deposed_leader_go_to_the_new_one() {
     };
     let consistent = rig.call("Namespace.ListNamespaces", &GenericRequest { query: ask(false) });
     let stale = rig.call("Namespace.ListNamespaces", &GenericRequest { query: ask(true) });
-    assert_eq!(rig.server.parked.waiters(), 2);
+    assert_eq!(rig.server.parking.parked.waiters(), 2);
     follow(&mut rig, Some(2));
-    assert_eq!(rig.server.parked.waiters(), 1, "who allows stale answers stays");
+    assert_eq!(rig.server.parking.parked.waiters(), 1, "who allows stale answers stays");
     connect(&mut rig, SECOND);
     answer(&mut rig, Ok(b"\x80".to_vec()));
     assert!(!rig.heard(consistent).is_empty() && rig.heard(stale).is_empty());
@@ -263,7 +266,7 @@ fn what_changed_before_a_pause_is_not_told_after_it() {
         ..QueryOptions::default()
     };
     let conn = rig.call("Namespace.ListNamespaces", &GenericRequest { query });
-    assert_eq!(rig.server.parked.waiters(), 1);
+    assert_eq!(rig.server.parking.parked.waiters(), 1);
     let command = crate::wire::entry::Command::NamespaceUpsert { namespaces: vec![Default::default()] };
     let (index, applied) = rig.apply(command);
     rig.feed(Input::Notices(vec![Notice::Lease(rig.now + Duration::from_secs(1))]));
@@ -334,8 +337,8 @@ fn a_node_is_looked_for_at_all_other_servers() {
         let origin = crate::server::call_table::Origin::Rpc { conn, stream: StreamId(0), seq: 1 };
         let method = crate::api::method("ClientStats.Stats").unwrap();
         let now = rig.now;
-        let id = rig.server.begin(now, origin, method, to_node.body.clone(), 0, caller);
-        rig.server.call_node(now, id, &to_node);
+        let id = handlers::begin(reach!(rig.server, now), origin, method, to_node.body.clone(), 0, caller);
+        rig.server.on_outcome(now, id, Outcome::ToNode(to_node));
         rig.feed(Input::Timeout);
         id
     };
@@ -395,7 +398,7 @@ fn what_a_key_is_missing_for_is_read_at_the_leader() {
         let caller = rig.server.conns.caller_of(conn).unwrap();
         let origin = crate::server::call_table::Origin::Rpc { conn, stream: StreamId(0), seq: 1 };
         let (now, method) = (rig.now, crate::api::method("Variables.Read").unwrap());
-        let id = rig.server.begin(now, origin, method, body, 0, caller);
+        let id = handlers::begin(reach!(rig.server, now), origin, method, body, 0, caller);
         let result = crate::api::outcome::ReplyResult::Error(text.to_owned());
         let reply = crate::api::outcome::Reply { result, effects: Vec::new() };
         rig.server.on_outcome(now, id, crate::api::outcome::Outcome::Reply(reply));

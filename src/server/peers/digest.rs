@@ -5,22 +5,19 @@
 //! it. Its cost follows from the size of the state; `digest_entries` says how often it is paid.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use log::Level;
 
 use crate::base::id::Index;
 use crate::base::metric::Id;
-use crate::base::time::Instant;
-use crate::consensus::{self, Leadership};
-use crate::state::State;
+use crate::consensus::{self};
+use crate::server::reach::Reach;
+use crate::server::writing::Internal;
 use crate::state::table_digests::differing_tables;
 use crate::wire::entry::Command;
 
-use super::super::Server;
-use super::super::jobs::Wanted;
-use super::super::port::Work;
-use super::super::writing::Internal;
+use super::News;
+use super::Peers;
 
 /// Marks whose digests are remembered.
 const MARKS_MAX: usize = 4;
@@ -73,77 +70,74 @@ impl Digests {
     }
 }
 
-impl Server {
-    /// An entry asks all replicas to compare themselves; this is the state at it.
-    pub(in crate::server) fn on_marked(&mut self, index: Index, state: Arc<State>) {
-        let digests = &mut self.peers.digests;
+impl Peers {
+    /// An entry asks all replicas to compare themselves. True when a digest of the state at it is to be taken.
+    pub(in crate::server) fn on_marked(&mut self, index: Index) -> bool {
+        let digests = &mut self.digests;
         digests.marked_at = digests.marked_at.max(index.0);
         if let Some(passed) = &mut digests.running
             && *passed < PASSED_OVER_MAX
         {
             *passed += 1;
-            return;
+            return false;
         }
         digests.running = Some(0);
-        self.fresh_ctx(false);
-        self.hand_over_job(Work::Digest { index: index.0, state }, self.own_caller(), Wanted::Digest);
+        true
     }
 
     /// It could not be made: the next mark is looked at again.
     pub(in crate::server) fn on_digest_failed(&mut self) {
-        self.peers.digests.running = None;
+        self.digests.running = None;
     }
 
     /// The digest of a mark is there.
-    pub(in crate::server) fn on_digested(&mut self, now: Instant, index: u64, digest: Vec<u8>) {
-        let own = self.settings.replica.0;
-        let digests = &mut self.peers.digests;
+    pub(in crate::server) fn on_digested(&mut self, r: &mut Reach<'_>, index: u64, digest: Vec<u8>) {
+        let own = r.settings.replica.0;
+        let digests = &mut self.digests;
         digests.running = None;
         digests.note(index, own, &digest);
         digests.own = Some((index, digest));
-        self.compare(now);
+        self.compare(r);
     }
 
     /// Takes what beats brought, and asks for the next mark when it is time.
-    pub(super) fn look_at_digests(&mut self, now: Instant) {
+    pub(super) fn look_at_digests(&mut self, r: &mut Reach<'_>) {
         let mut news = false;
-        for (_, peer) in self.peers.machine.book.peers() {
+        for (_, peer) in self.machine.book.peers() {
             let beat = &peer.beat;
-            news |= self.peers.digests.note(beat.digest_index, peer.server.replica, &beat.digest);
+            news |= self.digests.note(beat.digest_index, peer.server.replica, &beat.digest);
         }
         if news {
-            self.compare(now);
+            self.compare(r);
         }
-        let (every, index) = (self.settings.digest_entries, self.notified_index);
-        let leads = self.leader.known.is_self && self.leader.known.ready && self.peers.shares_keys();
-        if leads && every > 0 && index >= self.peers.digests.marked_at.saturating_add(every) {
-            self.peers.digests.marked_at = index;
-            self.writes.propose_own(Command::DigestMark, Internal::Other);
+        let (every, index) = (r.settings.digest_entries, r.notified_index);
+        let leads = r.leader.known.is_self && r.leader.known.ready && self.shares_keys();
+        if leads && every > 0 && index >= self.digests.marked_at.saturating_add(every) {
+            self.digests.marked_at = index;
+            r.writes.propose_own(Command::DigestMark, Internal::Other);
         }
     }
 
-    fn compare(&mut self, now: Instant) {
-        if self.leader.diverged {
+    fn compare(&mut self, r: &mut Reach<'_>) {
+        if r.leader.diverged {
             return;
         }
-        let Some(members) = &self.peers.members else { return };
+        let Some(members) = &self.members else { return };
         let voters: Vec<u64> = members.voters.iter().map(|replica| replica.0).collect();
-        let leader = self.leader.known.leader.map_or(0, |leader| leader.0);
-        let own = self.settings.replica.0;
-        let Some((mark, theirs)) = self.peers.digests.verdict(own, &voters, leader) else { return };
-        let mine = self.peers.digests.by_mark.get(&mark).and_then(|found| found.get(&own));
+        let leader = r.leader.known.leader.map_or(0, |leader| leader.0);
+        let own = r.settings.replica.0;
+        let Some((mark, theirs)) = self.digests.verdict(own, &voters, leader) else { return };
+        let mine = self.digests.by_mark.get(&mark).and_then(|found| found.get(&own));
         let tables = differing_tables(mine.map_or(&[], Vec::as_slice), theirs).join(", ");
         let text = "this server's state differs from the others', it stops serving; start it with an empty data folder and \
                     the cluster's secret";
-        self.voice.log(Level::Error, format!("{text}: index={mark} tables={tables:?}"));
-        self.voice.metrics.set(Id::RaftDiverged, 1.0);
-        self.leader.diverged = true;
-        if self.leader.known.is_self {
-            let _ = self.hand_over();
-            self.to_consensus.push(consensus::Input::Stop);
+        r.voice.log(Level::Error, format!("{text}: index={mark} tables={tables:?}"));
+        r.voice.metrics.set(Id::RaftDiverged, 1.0);
+        if r.leader.known.is_self {
+            let _ = self.hand_over(r);
+            r.writes.tell(consensus::Input::Stop);
         }
-        let term = self.leader.known.term;
-        self.on_leadership(now, Leadership { term, ..Leadership::default() });
+        self.news.push_back(News::Diverged);
     }
 }
 

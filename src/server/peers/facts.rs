@@ -3,34 +3,34 @@
 use std::time::Duration;
 
 use crate::api::{ServerEntry, ServerStatus};
-use crate::base::time::Instant;
+use crate::server::reach::Reach;
 use crate::wire::entry::server::ServerRecord;
 
-use super::super::Server;
+use super::Peers;
 use super::book::Peer;
 use super::links::Pace;
 
 /// A server that was not heard for so long counts as failed, or longer with a long election timeout.
 const FAILED_AFTER: Duration = Duration::from_secs(2);
 
-impl Server {
+impl Peers {
     /// Whether no other server is known, and none is a member.
     pub(in crate::server) fn is_alone(&self) -> bool {
-        let members = self.peers.members.as_ref();
+        let members = self.members.as_ref();
         let several = members.is_some_and(|members| members.voters.len() + members.learners.len() > 1);
-        !several && self.peers.machine.links.is_empty() && self.peers.machine.book.peers().next().is_none()
+        !several && self.machine.links.is_empty() && self.machine.book.peers().next().is_none()
     }
 
-    /// Makes the facts about servers true. Cheap enough for each beat: there are few servers.
-    pub(in crate::server) fn refresh_servers(&mut self, now: Instant) {
-        let state = self.root.load_full();
-        let mut entries = vec![self.own_entry()];
-        let cluster_id = self.peers.machine.cluster_id();
-        for (id, peer) in self.peers.machine.book.peers() {
+    /// All servers, this one included. Cheap enough for each beat: there are few servers.
+    pub(in crate::server) fn entries(&self, r: &Reach<'_>) -> Vec<ServerEntry> {
+        let state = r.root.load_full();
+        let mut entries = vec![self.own_entry(r)];
+        let cluster_id = self.machine.cluster_id();
+        for (id, peer) in self.machine.book.peers() {
             let is_ours = peer.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == cluster_id);
             let replica = peer.server.replica;
-            if self.peers.is_member(replica) || state.server(id).is_some() || is_ours {
-                entries.push(self.peer_entry(now, peer));
+            if self.is_member(replica) || state.server(id).is_some() || is_ours {
+                entries.push(self.peer_entry(r, peer));
             }
         }
         for record in state.servers() {
@@ -39,76 +39,60 @@ impl Server {
             }
         }
         entries.sort_by(|a, b| a.id.cmp(&b.id));
-        self.compare_rules(now, &mut entries);
-        self.ctx.servers = entries.into();
-        self.tell_neighbours();
-        let passes = self.peers.machine.passes();
-        if *self.ctx.passes != passes {
-            self.ctx.passes = passes.into();
-        }
-        self.look_at_space(now);
-        let address = self.leader_rpc_addr();
-        if *self.ctx.leader_rpc_addr != *address {
-            let known = !address.is_empty();
-            self.ctx.leader_rpc_addr = address.into();
-            if known {
-                self.on_leader_news(now);
-                self.begin_to_follow();
-            }
-        }
+        entries
     }
 
     /// Where the leader is reached: as it said itself, else as the consensus thread has it. Empty when that is not
     /// known.
-    pub(in crate::server) fn leader_rpc_addr(&self) -> String {
-        let known = &self.leader.known;
+    pub(in crate::server) fn leader_rpc_addr(&self, r: &Reach<'_>) -> String {
+        let known = &r.leader.known;
         if known.is_self {
-            return self.settings.advertise_rpc.clone();
+            return r.settings.advertise_rpc.clone();
         }
-        let peer = known.leader.and_then(|leader| self.peers.machine.book.by_replica(leader.0));
+        let peer = known.leader.and_then(|leader| self.machine.book.by_replica(leader.0));
         peer.map_or_else(|| known.address.clone(), |peer| peer.server.rpc_addr.clone())
     }
 
-    fn own_entry(&self) -> ServerEntry {
-        let own = self.settings.replica;
+    fn own_entry(&self, r: &Reach<'_>) -> ServerEntry {
+        let own = r.settings.replica;
         // A server that knows of no configuration yet is shown as a voter, as a lone one is.
-        let knows = self.peers.members.as_ref().is_some_and(|members| !members.voters.is_empty());
-        let index = self.notified_index;
+        let knows = self.members.as_ref().is_some_and(|members| !members.voters.is_empty());
+        let index = r.notified_index;
         ServerEntry {
-            name: self.settings.name.clone(),
-            id: self.settings.server_id.clone(),
-            rpc_addr: self.settings.advertise_rpc.clone(),
-            datacenter: self.settings.datacenter.clone(),
-            voter: !knows || self.peers.is_voter(own.0),
-            is_member: !knows || self.peers.is_member(own.0),
+            name: r.settings.name.clone(),
+            id: r.settings.server_id.clone(),
+            rpc_addr: r.settings.advertise_rpc.clone(),
+            datacenter: r.settings.datacenter.clone(),
+            voter: !knows || self.is_voter(own.0),
+            is_member: !knows || self.is_member(own.0),
             replica: own.0,
-            http_addr: self.settings.advertise_http.clone(),
-            build: self.settings.version.clone(),
-            status: match self.peers.machine.is_removed() || self.ending.is_leaving() {
+            http_addr: r.settings.advertise_http.clone(),
+            build: r.settings.version.clone(),
+            status: match self.machine.is_removed() || r.ending.is_leaving() {
                 true => ServerStatus::Left,
                 false => ServerStatus::Alive,
             },
             last_heard: Some(Duration::ZERO),
-            patience: Pace::of(self.settings.election_timeout).beat * 2,
+            patience: Pace::of(r.settings.election_timeout).beat * 2,
             last_index: index,
-            last_term: self.leader.known.term.0,
+            last_term: r.leader.known.term.0,
             // By the same look as the others', up to a second old: else all of them seem to be behind.
-            matched: match self.peers.progress.get(&own.0) {
-                _ if !self.leader.known.is_self => 0,
+            matched: match self.progress.get(&own.0) {
+                _ if !r.leader.known.is_self => 0,
                 Some(progress) => progress.matched.0,
                 None => index,
             },
-            stable_since: self.leader.since,
-            disk: self.space.own,
+            stable_since: r.leader.since,
+            disk: r.space.own,
             lax: None,
         }
     }
 
-    fn peer_entry(&self, now: Instant, peer: &Peer) -> ServerEntry {
+    fn peer_entry(&self, r: &Reach<'_>, peer: &Peer) -> ServerEntry {
         let server = &peer.server;
-        let progress = self.peers.progress.get(&server.replica).filter(|_| self.leader.known.is_self);
-        let heard = peer.heard.max(progress.and_then(|progress| progress.heard)).map(|heard| now.since(heard));
-        let limit = FAILED_AFTER.max(self.settings.election_timeout * 3);
+        let progress = self.progress.get(&server.replica).filter(|_| r.leader.known.is_self);
+        let heard = peer.heard.max(progress.and_then(|progress| progress.heard)).map(|heard| r.now.since(heard));
+        let limit = FAILED_AFTER.max(r.settings.election_timeout * 3);
         let has_left = peer.beat.leaving || peer.told.as_ref().is_some_and(|told| told.removed);
         let status = match heard {
             _ if has_left => ServerStatus::Left,
@@ -120,14 +104,14 @@ impl Server {
             id: server.id.clone(),
             rpc_addr: server.rpc_addr.clone(),
             datacenter: server.datacenter.clone(),
-            voter: self.peers.is_voter(server.replica),
-            is_member: self.peers.is_member(server.replica),
+            voter: self.is_voter(server.replica),
+            is_member: self.is_member(server.replica),
             replica: server.replica,
             http_addr: server.http_addr.clone(),
             build: server.build.clone(),
             status,
             last_heard: heard,
-            patience: Pace::of(self.settings.election_timeout).beat * 2,
+            patience: Pace::of(r.settings.election_timeout).beat * 2,
             last_index: peer.beat.last_index.max(progress.map_or(0, |progress| progress.matched.0)),
             last_term: peer.beat.term,
             matched: progress.map_or(0, |progress| progress.matched.0),
@@ -143,8 +127,8 @@ impl Server {
             id: record.id.clone(),
             rpc_addr: record.rpc_addr.clone(),
             datacenter: record.datacenter.clone(),
-            voter: self.peers.is_voter(record.replica),
-            is_member: self.peers.is_member(record.replica),
+            voter: self.is_voter(record.replica),
+            is_member: self.is_member(record.replica),
             replica: record.replica,
             http_addr: record.http_addr.clone(),
             build: record.build.clone(),

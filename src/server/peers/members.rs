@@ -5,31 +5,25 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use log::Level;
-
-use crate::api::outcome::{ClusterChange, Reply};
-use crate::base::id::{CallId, ReplicaId};
+use crate::base::id::ReplicaId;
 use crate::base::time::{Instant, WallTime};
-use crate::consensus::raft::{self, MemberChange, Progress};
-use crate::consensus::{self, Membership, Resolution};
+use crate::consensus::Membership;
+use crate::consensus::raft::{MemberChange, Progress};
+use crate::server::port::Settings;
+use crate::server::reach::Reach;
+use crate::server::writing::Internal;
 use crate::state::State;
 use crate::wire::body::operator::AutopilotConfig;
-use crate::wire::class::LEADERSHIP_LOST;
 use crate::wire::entry::Command;
 use crate::wire::entry::server::ServerRecord;
 use crate::wire::raft::{Beat, RaftFrame, ServerHello};
 
-use super::super::Server;
-use super::super::audit::Written;
-use super::super::port::Settings;
-use super::super::writing::Internal;
+use super::News;
 use super::Peers;
 use super::machine::REMOVED;
 
 /// Between two looks of a leader at its members.
-const LOOK: Duration = Duration::from_secs(1);
-/// A change that was not settled by then is given up; a look finds it done or not.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const LOOK: Duration = Duration::from_secs(1);
 
 /// What the leader is about to change.
 #[derive(Debug, Default)]
@@ -37,13 +31,13 @@ pub(in crate::server) struct Changes {
     /// When members are looked at next; none while there is nothing to look at.
     pub(super) look_at: Option<Instant>,
     /// Until then no other change is begun: one is under way, or was refused just now.
-    under_way: Option<Instant>,
+    pub(super) under_way: Option<Instant>,
     /// Records that were proposed and not settled.
     writing: usize,
     /// Since when this server leads, for those who were never heard in that time.
     leads_since: Option<Instant>,
     /// Replicas that this leader removed.
-    removed: BTreeSet<u64>,
+    pub(super) removed: BTreeSet<u64>,
 }
 
 impl Changes {
@@ -51,19 +45,6 @@ impl Changes {
     pub(in crate::server) fn stood_still(&mut self, now: Instant) {
         self.leads_since = self.leads_since.map(|_| now);
     }
-}
-
-/// A change of the cluster and who waits for it.
-#[derive(Clone, Debug)]
-pub(in crate::server) struct Change {
-    call: Option<(CallId, Box<Reply>)>,
-    what: String,
-    /// The replica that is none any more, once this is done.
-    removes: Option<u64>,
-    /// Whoever leads then is asked again: this server removes itself by handing over first.
-    again: bool,
-    /// Leadership goes to a server whose disk has room.
-    for_space: bool,
 }
 
 /// How a member is, for the decision whether it goes.
@@ -240,214 +221,86 @@ impl Peers {
     }
 }
 
-impl Server {
-    pub(in crate::server) fn on_members(&mut self, now: Instant, members: Membership) {
-        let own = self.settings.replica;
-        let was = self.peers.is_member(own.0);
-        self.peers.machine.on_members(now, &members);
-        self.peers.members = Some(members);
-        if was && !self.peers.is_member(own.0) {
-            self.peers.machine.set_removed(now, "the log");
+impl Peers {
+    pub(in crate::server) fn on_members(&mut self, r: &mut Reach<'_>, members: Membership) {
+        let now = r.now;
+        let own = r.settings.replica;
+        let was = self.is_member(own.0);
+        self.machine.on_members(now, &members);
+        self.members = Some(members);
+        if was && !self.is_member(own.0) {
+            self.machine.set_removed(now, "the log");
         }
-        self.perform_peers(now);
-        self.refresh_servers(now);
-        self.look_soon(now);
-        self.exchange(now, |keys, ring, _| keys.look(ring));
+        self.perform(r);
+        self.news.push_back(News::Servers);
+        self.look_soon(r);
+        self.exchange(r, |keys, ring, _| keys.look(ring));
     }
 
-    pub(in crate::server) fn on_progress(&mut self, now: Instant, progress: Vec<Progress>) {
+    pub(in crate::server) fn on_progress(&mut self, r: &mut Reach<'_>, progress: Vec<Progress>) {
         // What was written since is not yet anybody's lag.
-        self.peers.progress_index = self.notified_index;
-        self.peers.progress = progress.into_iter().map(|one| (one.replica.0, one)).collect();
-        self.refresh_servers(now);
+        self.progress_index = r.notified_index;
+        self.progress = progress.into_iter().map(|one| (one.replica.0, one)).collect();
+        self.news.push_back(News::Servers);
     }
 
     /// Leadership begins or ends here.
-    pub(in crate::server) fn on_leading(&mut self, now: Instant) {
-        let leads = self.leader.known.is_self;
-        self.peers.changes = Changes { leads_since: leads.then_some(now), ..Changes::default() };
+    pub(in crate::server) fn on_leading(&mut self, r: &mut Reach<'_>) {
+        let leads = r.leader.known.is_self;
+        self.changes = Changes { leads_since: leads.then_some(r.now), ..Changes::default() };
         if !leads {
-            self.peers.progress.clear();
-            self.look_at_secret(now);
+            self.progress.clear();
+            self.look_at_secret(r);
         }
-        self.peers.machine.book.each(|peer| peer.stable = None);
-        self.look_soon(now);
+        self.machine.book.each(|peer| peer.stable = None);
+        self.look_soon(r);
     }
 
     /// Something changed that a leader may act on.
-    pub(super) fn look_soon(&mut self, now: Instant) {
-        if self.leader.known.is_self && !self.is_alone() {
-            self.peers.changes.look_at = Some(now);
+    pub(super) fn look_soon(&mut self, r: &mut Reach<'_>) {
+        if r.leader.known.is_self && !self.is_alone() {
+            self.changes.look_at = Some(r.now);
         }
     }
 
     /// Looks at the members, on the leader.
-    pub(super) fn look_at_members(&mut self, now: Instant) {
-        if self.peers.changes.look_at.is_none_or(|at| now < at) {
+    pub(super) fn look_at_members(&mut self, r: &mut Reach<'_>) {
+        let now = r.now;
+        if self.changes.look_at.is_none_or(|at| now < at) {
             return;
         }
-        self.peers.changes.look_at = None;
-        if !self.leader.known.is_self || self.is_alone() {
+        self.changes.look_at = None;
+        if !r.leader.known.is_self || self.is_alone() {
             return;
         }
-        self.peers.changes.look_at = Some(now + LOOK);
-        if !self.leader.known.ready {
+        self.changes.look_at = Some(now + LOOK);
+        if !r.leader.known.ready {
             return;
         }
-        let state = self.root.load_full();
-        let look = Look { now, wall: self.wall, state: &state, settings: &self.settings };
-        self.peers.note_stability(&look);
-        let change = self.peers.next_change(&look);
-        self.peers.tell_removed();
-        self.look_at_secret(now);
-        if self.peers.changes.writing == 0 {
-            let commands = self.peers.records(&state);
-            self.peers.changes.writing = commands.len();
-            commands.into_iter().for_each(|command| self.writes.propose_own(command, Internal::ServerWritten));
+        let state = r.root.load_full();
+        let look = Look { now, wall: r.ctx.wall, state: &state, settings: r.settings };
+        self.note_stability(&look);
+        let change = self.next_change(&look);
+        self.tell_removed();
+        self.look_at_secret(r);
+        if self.changes.writing == 0 {
+            let commands = self.records(&state);
+            self.changes.writing = commands.len();
+            commands.into_iter().for_each(|command| r.writes.propose_own(command, Internal::ServerWritten));
         }
-        if self.peers.changes.under_way.is_some_and(|until| now < until) || self.ending.is_draining() {
+        if self.changes.under_way.is_some_and(|until| now < until) || r.ending.is_draining() {
             return;
         }
-        self.peers.changes.under_way = None;
+        self.changes.under_way = None;
         if let Some((change, what)) = change {
-            let removes = if let MemberChange::Remove(replica) = change { Some(replica.0) } else { None };
-            self.voice.log(Level::Info, format!("changing the members of the cluster: {what}"));
-            self.change_member(now, change, Change { removes, ..Change::own(what) });
+            self.change_unasked(r, change, what);
         }
     }
 
     /// A record was written, or was not.
-    pub(in crate::server) fn on_server_written(&mut self, now: Instant) {
-        self.peers.changes.writing = self.peers.changes.writing.saturating_sub(1);
-        self.refresh_servers(now);
-    }
-
-    fn change_member(&mut self, now: Instant, change: MemberChange, waits: Change) {
-        self.peers.changes.under_way = Some(now + CHANGE_TIMEOUT);
-        let id = self.writes.id_of(Internal::Member(Box::new(waits)));
-        self.to_consensus.push(consensus::Input::Raft(raft::Input::ChangeMember { id, change }));
-    }
-
-    /// What became of a change.
-    pub(in crate::server) fn on_change_resolved(&mut self, now: Instant, change: Change, resolution: Resolution) {
-        // What was refused would be refused again at once: it is tried at the next look.
-        let is_done = matches!(resolution, Resolution::Applied { .. });
-        self.peers.changes.under_way = (!is_done).then_some(now + LOOK);
-        if change.for_space {
-            self.space.on_led_elsewhere();
-        }
-        if let (Some(replica), Resolution::Applied { .. }) = (change.removes, &resolution) {
-            self.peers.changes.removed.insert(replica);
-        }
-        let (level, text) = change.told(&resolution);
-        self.voice.log(level, text);
-        self.look_soon(now);
-        let Some((call, reply)) = change.call else { return };
-        if self.calls.active(call).is_none() {
-            return;
-        }
-        match resolution {
-            Resolution::Applied { .. } if change.again => self.hold(now, call),
-            Resolution::Applied { index, .. } => {
-                if let Some(active) = self.calls.active(call) {
-                    active.written = Some(Written::at(index));
-                }
-                self.answer(now, call, *reply);
-            }
-            Resolution::NotLeader => self.hold(now, call),
-            Resolution::Rejected(why) => self.answer_error(now, call, &why),
-            Resolution::Unknown => self.answer_error(now, call, LEADERSHIP_LOST),
-        }
-    }
-
-    /// Does what an operator asked for, on the leader.
-    pub(in crate::server) fn change_cluster(
-        &mut self,
-        now: Instant,
-        call: CallId,
-        change: ClusterChange,
-        reply: Reply,
-    ) {
-        if !self.leader.view().is_self {
-            return self.hold(now, call);
-        }
-        let (id, is_transfer) = match &change {
-            ClusterChange::RemovePeer { id } => (id, false),
-            ClusterChange::TransferLeadership { to: Some(id) } => (id, true),
-            ClusterChange::TransferLeadership { to: None } => {
-                return self.transfer(None, Change::asked(call, reply, "handing leadership over".to_owned()));
-            }
-            ClusterChange::RotateSecret => return self.rotate_secret(now, call, reply),
-        };
-        let server = self.ctx.servers.iter().find(|server| server.id == *id && server.is_member);
-        let replica = server.map(|server| ReplicaId(server.replica));
-        let Some(replica) = replica else {
-            let text = format!("id {id:?} was not found in the Raft configuration");
-            return self.answer_error(now, call, &text);
-        };
-        let is_self = replica == self.settings.replica;
-        match is_transfer {
-            true if is_self => self.answer(now, call, reply),
-            true => {
-                let what = format!("handing leadership over: to={id}");
-                self.transfer(Some(replica), Change::asked(call, reply, what));
-            }
-            false if is_self => {
-                let what = format!("handing leadership over before removal: id={id}");
-                self.transfer(None, Change { again: true, ..Change::asked(call, reply, what) });
-            }
-            false => {
-                let what = format!("removing a server as asked: id={id}");
-                let waits = Change { removes: Some(replica.0), ..Change::asked(call, reply, what) };
-                self.change_member(now, MemberChange::Remove(replica), waits);
-            }
-        }
-    }
-
-    fn transfer(&mut self, to: Option<ReplicaId>, waits: Change) {
-        let id = self.writes.id_of(Internal::Member(Box::new(waits)));
-        self.to_consensus.push(consensus::Input::Transfer { id, to });
-    }
-
-    /// Hands leadership over before this server stops. False when there is nobody to hand it to.
-    pub(in crate::server) fn hand_over(&mut self) -> bool {
-        let voters = self.peers.members.as_ref().map_or(0, |members| members.voters.len());
-        if !self.leader.known.is_self || voters < 2 {
-            return false;
-        }
-        let what = "handing leadership over before the stop".to_owned();
-        self.transfer(None, Change::own(what));
-        true
-    }
-
-    /// Hands leadership over for the room on another server's disk.
-    pub(in crate::server) fn transfer_for_space(&mut self, to: ReplicaId, what: String) {
-        self.transfer(Some(to), Change { for_space: true, ..Change::own(what) });
-    }
-}
-
-impl Change {
-    /// What the log says of its end.
-    fn told(&self, resolution: &Resolution) -> (Level, String) {
-        let what = &self.what;
-        match resolution {
-            Resolution::Applied { .. } => (Level::Info, format!("cluster changed: {what}")),
-            Resolution::NotLeader => {
-                (Level::Info, format!("members of the cluster not changed, leadership lost: {what}"))
-            }
-            Resolution::Rejected(why) => {
-                (Level::Warn, format!("members of the cluster not changed: {what} error={why:?}"))
-            }
-            Resolution::Unknown => (Level::Warn, format!("members of the cluster may have changed: {what}")),
-        }
-    }
-
-    fn asked(call: CallId, reply: Reply, what: String) -> Change {
-        Change { call: Some((call, Box::new(reply))), ..Change::own(what) }
-    }
-
-    fn own(what: String) -> Change {
-        Change { call: None, what, removes: None, again: false, for_space: false }
+    pub(in crate::server) fn on_server_written(&mut self) {
+        self.changes.writing = self.changes.writing.saturating_sub(1);
+        self.news.push_back(News::Servers);
     }
 }
 

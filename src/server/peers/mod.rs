@@ -4,6 +4,7 @@
 //! thread.
 
 mod book;
+mod changing;
 mod digest;
 mod facts;
 mod founding;
@@ -12,8 +13,9 @@ mod keys;
 mod lines;
 mod links;
 mod machine;
-pub(super) mod members;
+mod members;
 mod proof;
+mod rules;
 mod secret;
 mod snapshots;
 #[cfg(test)]
@@ -21,38 +23,63 @@ mod tests;
 #[cfg(test)]
 mod whole;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use log::Level;
 
-use crate::base::id::{ConnId, ReplicaId};
+use crate::api::identity::Signer;
+use crate::api::seal::Sealer;
+use crate::base::id::{CallId, ConnId, ReplicaId};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::raft::{self, Progress};
-use crate::consensus::{self, Membership};
+use crate::consensus::{self, Leadership, Membership};
 use crate::wire::entry::is_known_to;
 use crate::wire::raft::{Beat, RaftFrame, RaftMessage};
 
 use self::book::Peer;
+use self::changing::Change;
 use self::digest::Digests;
-pub(super) use self::keys::Fresh;
 use self::keys::{Exchange, Ring};
 use self::lines::ServerLines;
 use self::machine::{Act, Machine, Passed};
 use self::members::Changes;
 use self::secret::Rotation;
 use self::snapshots::Transfers;
-use super::Server;
 use super::conns::Via;
 use super::port::{ClusterOutput, Output, Settings};
+use super::reach::{Next, Reach};
+
+pub(super) use self::keys::Fresh;
 
 /// Between two looks at servers, keys and members, while there are other servers.
 const LOOK: Duration = Duration::from_millis(250);
 
+/// A server that says nothing for so long may stand still: they beat several times a second.
+const SERVER_SILENCE: Duration = Duration::from_secs(2);
+
+/// What concerns the rest of the server.
+pub(super) enum News {
+    /// [`Peers::entries`] may be others now.
+    Servers,
+    /// Another server told of regions and their servers.
+    Regions(Vec<(String, Vec<String>)>),
+    /// The cluster is not founded, and why.
+    Waits(String),
+    /// A message of the leader came.
+    LeaderHeard,
+    /// These keys are on enough disks to be used.
+    Keys(Arc<Signer>, Arc<Sealer>),
+    /// The call of an operator waits no longer.
+    Call(CallId, Next),
+    /// Leadership was handed to a server whose disk has room, or could not be.
+    LedElsewhere,
+    /// This server's state differs from the others'.
+    Diverged,
+}
+
 /// What is known of other servers.
-#[derive(Debug)]
 pub(super) struct Peers {
     pub(super) machine: Machine,
     /// Who is a member, once that is told.
@@ -65,6 +92,9 @@ pub(super) struct Peers {
     pub(super) keys: Exchange,
     pub(super) transfers: Transfers,
     pub(super) digests: Digests,
+    /// Changes that are with the consensus thread.
+    unsettled: BTreeMap<CallId, Change>,
+    news: VecDeque<News>,
     rotations: Vec<Rotation>,
     /// Replicas that the consensus thread was told of as unreachable, until something was sent again.
     unreachable: BTreeSet<u64>,
@@ -85,6 +115,8 @@ impl Peers {
             keys: Exchange::default(),
             transfers: Transfers::default(),
             digests: Digests::default(),
+            unsettled: BTreeMap::new(),
+            news: VecDeque::new(),
             rotations: Vec::new(),
             unreachable: BTreeSet::new(),
             look_at: None,
@@ -144,226 +176,237 @@ impl Peers {
     }
 }
 
-impl Server {
-    pub(super) fn on_peers_due(&mut self, now: Instant) {
-        // Links whose other end was not heard end by this: what came until then is read first.
-        let heard = self.heard_by(now);
-        if self.peers.next().is_none_or(|due| heard < due) {
+// Links, and what travels on them.
+impl Peers {
+    /// What the rest of the server is to know, in order.
+    pub(super) fn poll_news(&mut self) -> Option<News> {
+        self.news.pop_front()
+    }
+
+    /// Something may be due. Links whose other end is silent end by `heard`, up to which everything was read.
+    pub(super) fn on_due(&mut self, r: &mut Reach<'_>, heard: Instant) {
+        let now = r.now;
+
+        if self.next().is_none_or(|due| heard < due) {
             return;
         }
-        self.refresh_own_beat();
-        self.peers.machine.on_due(heard);
-        self.perform_peers(now);
-        self.transfers(now, |transfers, lines| transfers.on_due(now, lines));
-        self.exchange(now, |keys, ring, lines| keys.on_due(ring, lines));
-        self.look_at_members(now);
-        if self.peers.look_at.is_some_and(|at| at <= now) {
-            self.peers.look_at = None;
-            self.peers.unreachable.clear();
-            self.exchange(now, |keys, ring, _| keys.look(ring));
-            self.look_at_digests(now);
-            self.refresh_servers(now);
+        self.refresh_own_beat(r);
+        self.machine.on_due(heard);
+        self.perform(r);
+        self.transfers(r, |transfers, lines| transfers.on_due(now, lines));
+        self.exchange(r, |keys, ring, lines| keys.on_due(ring, lines));
+        self.look_at_members(r);
+        if self.look_at.is_some_and(|at| at <= now) {
+            self.look_at = None;
+            self.unreachable.clear();
+            self.exchange(r, |keys, ring, _| keys.look(ring));
+            self.look_at_digests(r);
+            self.news.push_back(News::Servers);
         }
-        self.perform_peers(now);
+        self.perform(r);
     }
 
     /// What beats say of this server.
-    fn refresh_own_beat(&mut self) {
-        let (known, own) = (&self.leader.known, self.settings.replica.0);
-        let (digest_index, digest) = self.peers.digests.own();
-        self.peers.machine.own_beat = Beat {
+    fn refresh_own_beat(&mut self, r: &mut Reach<'_>) {
+        let (known, own) = (&r.leader.known, r.settings.replica.0);
+        let (digest_index, digest) = self.digests.own();
+        self.machine.own_beat = Beat {
             number: 0,
             term: known.term.0,
-            applied: self.notified_index,
+            applied: r.notified_index,
             // Who reads a log that the servers share need not have been a member for that.
-            last_index: if self.settings.shares_log && !self.peers.is_member(own) { 0 } else { self.notified_index },
+            last_index: if r.settings.shares_log && !self.is_member(own) { 0 } else { r.notified_index },
             leader: known.leader.map_or(0, |leader| leader.0),
-            leaving: self.ending.is_leaving(),
+            leaving: r.ending.is_leaving(),
             digest_index,
             digest,
-            disk: self.space.own,
+            disk: r.space.own,
         };
     }
 
     /// Does what the machine wants done.
-    fn perform_peers(&mut self, now: Instant) {
-        if self.peers.look_at.is_none() && !self.is_alone() {
-            self.peers.look_at = Some(now + LOOK);
+    fn perform(&mut self, r: &mut Reach<'_>) {
+        if self.look_at.is_none() && !self.is_alone() {
+            self.look_at = Some(r.now + LOOK);
         }
-        while let Some(act) = self.peers.machine.poll_act() {
+        while let Some(act) = self.machine.poll_act() {
             match act {
-                Act::Dial(address) => self.dial(Via::Raft(address)),
+                Act::Dial(address) => r.dial(Via::Raft(address)),
                 Act::Admit(conn) => {
-                    self.conns.with(now, conn, |now, c| c.admit(now));
+                    r.with(conn, |now, c| c.admit(now));
                 }
                 Act::Send(conn, frame) => {
-                    self.conns.with(now, conn, |now, c| c.send_raft(now, &frame));
+                    r.with(conn, |now, c| c.send_raft(now, &frame));
                 }
                 Act::Close(conn) => {
-                    self.conns.with(now, conn, |now, c| c.close(now));
+                    r.with(conn, |now, c| c.close(now));
                 }
-                Act::Keep(file) => self.voice.output(ClusterOutput::KeepCluster(file)),
-                Act::KeepSecret(file) => self.voice.output(ClusterOutput::KeepSecret(file)),
-                Act::Found(voters) => self.to_consensus.push(consensus::Input::Raft(raft::Input::Bootstrap(voters))),
-                Act::Regions(regions) => self.learn_regions(&regions),
-                Act::Log(level, text) => self.voice.log(level, text),
-                Act::Waits(text) => {
-                    self.status.waits_for(&text);
-                    self.voice.log(Level::Info, text);
-                    self.say_status();
-                }
+                Act::Keep(file) => r.voice.output(ClusterOutput::KeepCluster(file)),
+                Act::KeepSecret(file) => r.voice.output(ClusterOutput::KeepSecret(file)),
+                Act::Found(voters) => r.writes.tell(consensus::Input::Raft(raft::Input::Bootstrap(voters))),
+                Act::Regions(regions) => self.news.push_back(News::Regions(regions)),
+                Act::Log(level, text) => r.voice.log(level, text),
+                Act::Waits(text) => self.news.push_back(News::Waits(text)),
             }
         }
     }
 
     /// A server, or somebody who says so, wants to send us raft's messages. Its frames come once it is admitted.
-    pub(super) fn on_raft_accepted(&mut self, now: Instant, id: ConnId, _peer: SocketAddr) {
-        self.peers.machine.on_accepted(now, id);
-        self.perform_peers(now);
+    pub(super) fn on_raft_accepted(&mut self, r: &mut Reach<'_>, id: ConnId) {
+        self.machine.on_accepted(r.now, id);
+        self.perform(r);
     }
 
     /// A link that we dialled can be used.
-    pub(super) fn on_raft_ready(&mut self, now: Instant, id: ConnId, address: &Arc<str>) {
-        self.peers.machine.on_ready(now, id, address);
-        self.perform_peers(now);
+    pub(super) fn on_raft_ready(&mut self, r: &mut Reach<'_>, id: ConnId, address: &Arc<str>) {
+        self.machine.on_ready(r.now, id, address);
+        self.perform(r);
     }
 
-    pub(super) fn on_raft_dial_failed(&mut self, now: Instant, address: &Arc<str>, error: &str) {
-        self.peers.machine.on_dial_failed(now, address, error);
-        self.perform_peers(now);
+    pub(super) fn on_raft_dial_failed(&mut self, r: &mut Reach<'_>, address: &Arc<str>, error: &str) {
+        self.machine.on_dial_failed(r.now, address, error);
+        self.perform(r);
     }
 
     /// A link has ended; `address` of one that we dialled.
-    pub(super) fn on_raft_closed(&mut self, now: Instant, id: ConnId, address: Option<&Arc<str>>) {
-        let server = self.peers.machine.on_closed(now, id, address);
-        let replica = server.and_then(|id| Some(self.peers.machine.book.peer(&id)?.server.replica));
+    pub(super) fn on_raft_closed(&mut self, r: &mut Reach<'_>, id: ConnId, address: Option<&Arc<str>>) {
+        let now = r.now;
+        let server = self.machine.on_closed(now, id, address);
+        let replica = server.and_then(|id| Some(self.machine.book.peer(&id)?.server.replica));
         if let Some(replica) = replica {
-            self.transfers(now, |transfers, _| transfers.pause(replica));
+            self.transfers(r, |transfers, _| transfers.pause(replica));
         }
-        self.perform_peers(now);
+        self.perform(r);
     }
 
-    pub(super) fn on_raft_frame(&mut self, now: Instant, id: ConnId, frame: RaftFrame) {
-        self.refresh_own_beat();
-        let passed = self.peers.machine.on_frame(now, id, frame);
-        self.perform_peers(now);
+    pub(super) fn on_raft_frame(&mut self, r: &mut Reach<'_>, id: ConnId, frame: RaftFrame) {
+        let now = r.now;
+        self.refresh_own_beat(r);
+        let passed = self.machine.on_frame(now, id, frame);
+        self.perform(r);
         match passed {
             None => {}
             Some(Passed::News) => {
-                self.refresh_servers(now);
-                self.look_soon(now);
+                self.news.push_back(News::Servers);
+                self.look_soon(r);
             }
             Some(Passed::Up(replica)) => {
-                self.peers.unreachable.remove(&replica);
-                self.transfers(now, |transfers, lines| transfers.begin(lines, replica));
-                self.warn_of_clear_keys();
-                self.refresh_servers(now);
-                self.look_soon(now);
+                self.unreachable.remove(&replica);
+                self.transfers(r, |transfers, lines| transfers.begin(lines, replica));
+                self.warn_of_clear_keys(r);
+                self.news.push_back(News::Servers);
+                self.look_soon(r);
             }
             Some(Passed::Frame { replica, incoming, frame }) => match frame {
-                RaftFrame::Message(message) if incoming => self.take_message(now, replica, *message),
+                RaftFrame::Message(message) if incoming => self.take_message(r, replica, *message),
                 RaftFrame::KeysWanted { .. } | RaftFrame::Key { .. } | RaftFrame::KeyKept { .. } => {
                     // Keys are for members alone.
-                    if self.peers.is_member(replica) {
-                        self.exchange(now, |keys, ring, lines| keys.on_frame(ring, lines, id, replica, frame));
+                    if self.is_member(replica) {
+                        self.exchange(r, |keys, ring, lines| keys.on_frame(ring, lines, id, replica, frame));
                     }
                 }
-                _ => self.transfers(now, |transfers, lines| transfers.on_frame(now, lines, id, replica, frame)),
+                _ => self.transfers(r, |transfers, lines| transfers.on_frame(now, lines, id, replica, frame)),
             },
         }
     }
 
-    // What travels beside raft's messages.
-
     /// Works on snapshots that are on their way, then does what that takes.
-    pub(super) fn transfers(&mut self, now: Instant, work: impl FnOnce(&mut Transfers, &mut ServerLines<'_>)) {
-        let has_room = self.space.takes_snapshots();
-        let Peers { transfers, machine, .. } = &mut self.peers;
-        work(transfers, &mut ServerLines { now, links: &machine.links, conns: &mut self.conns.table, has_room });
-        while let Some(act) = self.peers.transfers.poll_act() {
+    pub(super) fn transfers(&mut self, r: &mut Reach<'_>, work: impl FnOnce(&mut Transfers, &mut ServerLines<'_>)) {
+        let now = r.now;
+        let has_room = r.space.takes_snapshots();
+        let Peers { transfers, machine, .. } = self;
+        work(transfers, &mut ServerLines { now, links: &machine.links, conns: &mut r.conns.table, has_room });
+        while let Some(act) = self.transfers.poll_act() {
             match act {
-                snapshots::Act::Want(output) => self.voice.output(output),
-                snapshots::Act::Tell(input) => self.to_consensus.push(input.into()),
-                snapshots::Act::Log(level, text) => self.voice.log(level, text),
+                snapshots::Act::Want(output) => r.voice.output(output),
+                snapshots::Act::Tell(input) => r.writes.tell(input.into()),
+                snapshots::Act::Log(level, text) => r.voice.log(level, text),
             }
         }
     }
 
     /// Works on keys that are on their way, then does what that takes.
-    pub(super) fn exchange(&mut self, now: Instant, work: impl FnOnce(&mut Exchange, &Ring<'_>, &mut ServerLines<'_>)) {
-        let (state, is_shared, has_room) =
-            (self.root.load_full(), self.peers.shares_keys(), self.space.takes_snapshots());
-        let (shares_log, waits) = (self.settings.shares_log, self.leader.lacks_keys());
-        let Peers { keys, machine, members, .. } = &mut self.peers;
+    pub(super) fn exchange(
+        &mut self,
+        r: &mut Reach<'_>,
+        work: impl FnOnce(&mut Exchange, &Ring<'_>, &mut ServerLines<'_>),
+    ) {
+        let now = r.now;
+        let (state, is_shared, has_room) = (r.root.load_full(), self.shares_keys(), r.space.takes_snapshots());
+        let (shares_log, waits) = (r.settings.shares_log, r.leader.lacks_keys());
+        let Peers { keys, machine, members, .. } = self;
         let voters = members.as_ref().map_or(&[][..], |members| &members.voters);
-        let mut lines = ServerLines { now, links: &machine.links, conns: &mut self.conns.table, has_room };
+        let mut lines = ServerLines { now, links: &machine.links, conns: &mut r.conns.table, has_room };
         let ring = Ring { now, state: &state, voters, is_shared, shares_log, waits };
         work(keys, &ring, &mut lines);
-        while let Some(act) = self.peers.keys.poll_act() {
+        while let Some(act) = self.keys.poll_act() {
             match act {
-                keys::Act::Want(output) => self.voice.output(output),
+                keys::Act::Want(output) => r.voice.output(output),
                 keys::Act::Load(key_id) => {
-                    self.voice.output(Output::MakeSigningKey { key_id: Some(key_id), fresh: false })
+                    r.voice.output(Output::MakeSigningKey { key_id: Some(key_id), fresh: false })
                 }
-                keys::Act::Propose(command, internal) => self.writes.propose_own(command, internal),
-                keys::Act::Use(signer, sealer) => {
-                    self.use_keys(signer, sealer);
-                    self.begin_to_serve(now);
-                }
-                keys::Act::Log(level, text) => self.voice.log(level, text),
+                keys::Act::Propose(command, internal) => r.writes.propose_own(command, internal),
+                keys::Act::Use(signer, sealer) => self.news.push_back(News::Keys(signer, sealer)),
+                keys::Act::Log(level, text) => r.voice.log(level, text),
             }
         }
     }
 
-    /// Sends a frame on a link; false when the link is gone or has too much to send.
-    fn send_frame(&mut self, now: Instant, conn: ConnId, frame: &RaftFrame) -> bool {
-        self.conns.with(now, conn, |now, c| c.send_raft(now, frame)).unwrap_or(false)
-    }
-
     /// All servers are told at once how this one is: that it stops, or that its disk is short of room.
-    pub(super) fn say_how_it_is(&mut self, now: Instant) {
-        self.refresh_own_beat();
-        self.peers.machine.beat_now(now);
-        self.perform_peers(now);
+    pub(super) fn say_how_it_is(&mut self, r: &mut Reach<'_>) {
+        self.refresh_own_beat(r);
+        self.machine.beat_now(r.now);
+        self.perform(r);
     }
 
     /// Without TLS whoever listens between servers reads the keys.
-    fn warn_of_clear_keys(&mut self) {
-        if self.settings.dial_tls.is_none() && !std::mem::replace(&mut self.peers.warned_of_clear_keys, true) {
+    fn warn_of_clear_keys(&mut self, r: &mut Reach<'_>) {
+        if r.settings.dial_tls.is_none() && !std::mem::replace(&mut self.warned_of_clear_keys, true) {
             let text = "the servers connect without TLS: they send each other the keys of the key ring unencrypted";
-            self.voice.log(Level::Warn, text.to_owned());
+            r.voice.log(Level::Warn, text.to_owned());
         }
     }
 
-    /// Hands a message to the consensus thread; those of one turn together.
-    fn take_message(&mut self, now: Instant, from: u64, message: RaftMessage) {
-        if self.leader.known.leader == Some(ReplicaId(from)) {
-            self.leader.heard = Some(now);
+    /// Hands a message to the consensus thread.
+    fn take_message(&mut self, r: &mut Reach<'_>, from: u64, message: RaftMessage) {
+        if r.leader.known.leader == Some(ReplicaId(from)) {
+            self.news.push_back(News::LeaderHeard);
         }
-        if let Some(consensus::Input::Raft(raft::Input::Messages(batch))) = self.to_consensus.last_mut() {
-            batch.push(message);
-        } else {
-            self.to_consensus.push(consensus::Input::Raft(raft::Input::Messages(vec![message])));
-        }
+        r.writes.tell_message(message);
     }
 
     /// Sends a message of raft, or says that it is lost.
-    pub(super) fn on_raft_send(&mut self, now: Instant, message: RaftMessage) {
+    pub(super) fn on_raft_send(&mut self, r: &mut Reach<'_>, message: RaftMessage) {
         let to = message.to;
-        let link = self.peers.machine.links.to_replica(to);
-        let link = link.filter(|_| !self.peers.machine.removed);
+        let link = self.machine.links.to_replica(to);
+        let link = link.filter(|_| !self.machine.removed);
         let frame = RaftFrame::Message(Box::new(message));
-        if link.is_some_and(|conn| self.send_frame(now, conn, &frame)) {
-            self.peers.unreachable.remove(&to);
-        } else if self.peers.unreachable.insert(to) {
-            self.to_consensus.push(consensus::Input::Raft(raft::Input::Unreachable(ReplicaId(to))));
+        if link.and_then(|conn| r.with(conn, |now, c| c.send_raft(now, &frame))) == Some(true) {
+            self.unreachable.remove(&to);
+        } else if self.unreachable.insert(to) {
+            r.writes.tell(consensus::Input::Raft(raft::Input::Unreachable(ReplicaId(to))));
         }
     }
 
-    pub(super) fn on_cluster_kept(&mut self, now: Instant) {
-        self.peers.machine.on_kept(now);
-        self.perform_peers(now);
-        self.refresh_servers(now);
-        self.look_soon(now);
+    pub(super) fn on_cluster_kept(&mut self, r: &mut Reach<'_>) {
+        self.machine.on_kept(r.now);
+        self.perform(r);
+        self.news.push_back(News::Servers);
+        self.look_soon(r);
+    }
+
+    /// The last word of a member that is silent just now.
+    pub(super) fn silent_server(&self, heard: Instant) -> Option<Instant> {
+        let peers = self.machine.book.peers().map(|(_, peer)| peer);
+        let members = peers.filter(|peer| self.is_member(peer.server.replica));
+        members.filter_map(|peer| peer.heard).filter(|word| heard.since(*word) > SERVER_SILENCE).max()
+    }
+
+    /// Where the engine knows who leads, servers need not be told of each other.
+    pub(super) fn link_to_leader(&mut self, now: Instant, known: &Leadership) {
+        let links = &mut self.machine.links;
+        if !known.is_self && known.leader.is_some_and(|leader| links.to_replica(leader.0).is_none()) {
+            links.add_target(now, &known.address, None, false);
+        }
     }
 }

@@ -12,9 +12,11 @@ use log::Level;
 use crate::api::outcome::Reply;
 use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
+use crate::server::reach::{Next, Reach};
 use crate::wire::raft::{KeyFile, RaftFrame, SecretFile};
 
-use super::super::Server;
+use super::News;
+use super::Peers;
 use super::machine::{Act, Machine};
 
 /// How long a server on a link may take to show what it was given.
@@ -156,39 +158,36 @@ pub(super) struct Rotation {
     reply: Box<Reply>,
 }
 
-impl Server {
+impl Peers {
     /// Sees to the cluster's secret, on the leader.
-    pub(in crate::server) fn look_at_secret(&mut self, now: Instant) {
-        if !self.leader.view().is_self || !self.leader.view().ready {
+    pub(in crate::server) fn look_at_secret(&mut self, r: &mut Reach<'_>) {
+        if !r.leader.serves() {
             // Whoever leads then is asked.
-            for rotation in std::mem::take(&mut self.peers.rotations) {
-                self.hold(now, rotation.call);
-            }
+            self.news.extend(self.rotations.drain(..).map(|rotation| News::Call(rotation.call, Next::Hold)));
             return;
         }
-        self.peers.machine.look_at_secret(self.leader.known.term.0);
-        self.perform_peers(now);
-        let machine = &self.peers.machine;
-        let done = self.peers.rotations.extract_if(.., |rotation| machine.most_have_secret(rotation.number));
-        for rotation in done.collect::<Vec<_>>() {
-            self.answer(now, rotation.call, *rotation.reply);
-        }
+        self.machine.look_at_secret(r.leader.known.term.0);
+        self.perform(r);
+        let machine = &self.machine;
+        let done = self.rotations.extract_if(.., |rotation| machine.most_have_secret(rotation.number));
+        self.news.extend(done.map(|rotation| News::Call(rotation.call, Next::Answer(*rotation.reply))));
     }
 
-    pub(in crate::server) fn on_secret_kept(&mut self, now: Instant) {
-        self.peers.machine.on_secret_kept(now);
-        self.perform_peers(now);
-        self.look_at_secret(now);
+    pub(in crate::server) fn on_secret_kept(&mut self, r: &mut Reach<'_>) {
+        self.machine.on_secret_kept(r.now);
+        self.perform(r);
+        self.look_at_secret(r);
     }
 
     /// An operator wants another secret, of this server as the leader.
-    pub(super) fn rotate_secret(&mut self, now: Instant, call: CallId, reply: Reply) {
-        match self.peers.machine.rotate_secret(self.leader.known.term.0) {
+    pub(super) fn rotate_secret(&mut self, r: &mut Reach<'_>, call: CallId, reply: Reply) -> Next {
+        match self.machine.rotate_secret(r.leader.known.term.0) {
             Ok(number) => {
-                self.peers.rotations.push(Rotation { number, call, reply: Box::new(reply) });
-                self.perform_peers(now);
+                self.rotations.push(Rotation { number, call, reply: Box::new(reply) });
+                self.perform(r);
+                Next::Wait
             }
-            Err(why) => self.answer_error(now, call, &why),
+            Err(why) => Next::fail(why),
         }
     }
 }

@@ -3,32 +3,24 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::api::StreamingMethod;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
+use crate::server::conns::Busy;
+use crate::server::hands::Hands;
+use crate::server::http_stream::{Act, BLOCKED_MAX, HttpCall, HttpStream};
 use crate::wire::http::HttpReply;
 
-use super::super::conns::Busy;
-use super::super::hands::Hands;
-use super::super::http_stream::{Act, BLOCKED_MAX, Form, HttpStream};
-use super::{Kind, Source, Sources};
+use super::Kind;
+use super::Source;
+use super::Sources;
 
 /// The stream of an HTTP connection.
 const STREAM: StreamId = StreamId(0);
 
 /// How a server that ends answers who waited for a stream to begin.
 const STOPPING: &str = "server is shutting down";
-
-/// A request that is a streaming call.
-pub(in crate::server) struct HttpCall {
-    pub(in crate::server) method: &'static StreamingMethod,
-    pub(in crate::server) argument: Vec<u8>,
-    pub(in crate::server) form: Form,
-    /// What is there of an upload, and whether that is all.
-    pub(in crate::server) upload: (Vec<u8>, bool),
-}
 
 impl Sources {
     /// Begins a streaming call whose messages are the reply to a request.

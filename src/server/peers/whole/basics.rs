@@ -90,7 +90,7 @@ fn replicas_compare_themselves_and_one_that_differs_stops_serving() {
     digest[3] ^= 1;
     let now = world.now;
     let server = world.hosts[wrong].server.as_mut().unwrap();
-    server.on_digested(now, mark, digest);
+    server.with_peers(now, |peers, r| peers.on_digested(r, mark, digest));
     world.drain(wrong);
     world.run(Duration::from_secs(1));
     assert!(world.server(wrong).leader.diverged);

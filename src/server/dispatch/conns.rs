@@ -7,21 +7,40 @@ use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::{Conn, Event, Protocol, table};
 use crate::server::Server;
+use crate::server::conns::{Busy, Via};
+use crate::server::dials;
 use crate::server::port::{Listener, Output};
+use crate::server::reach::reach;
 use crate::wire::first_byte::FirstByte;
 
-use super::unread::COUNTED_BYTES_MIN;
-use super::{Busy, Facts, Via};
-
 impl Server {
-    /// A connection that we dialled.
-    pub(in crate::server) fn adopt(&mut self, now: Instant, id: ConnId, via: Via, peer: SocketAddr, conn: Conn) {
-        self.conns.table.insert(id, conn, Facts::new(via, peer, None));
+    pub(super) fn on_dialled(&mut self, now: Instant, ticket: u64, id: ConnId, peer: SocketAddr) {
+        let Some(via) = self.dials.end(&mut self.voice, ticket, None) else {
+            return self.voice.output(Output::Close { conn: id, linger: false, abort: false });
+        };
+        let Some(conn) = dials::open(now, &self.settings, &mut self.conns, &self.forwarding.servers, &via, peer) else {
+            return;
+        };
+        match &via {
+            Via::Raft(address) => self.peers.machine.links.on_dialled(now, address, id),
+            Via::Node(node_id, _) => self.stand_ins.is_dialled(node_id, id),
+            Via::Pool(_) | Via::Accepted(_) => {}
+        }
+        self.conns.adopt(id, via, peer, conn);
         self.settle(now, id);
     }
 
+    pub(super) fn on_dial_failed(&mut self, now: Instant, ticket: u64, error: &str) {
+        match self.dials.end(&mut self.voice, ticket, Some(error)) {
+            Some(Via::Raft(address)) => self.with_peers(now, |peers, r| peers.on_raft_dial_failed(r, &address, error)),
+            Some(Via::Pool(address)) => self.call_out(now, |calls, _| calls.on_dial_failed(now, &address, error)),
+            Some(Via::Node(node_id, _)) => self.stand_ins.on_failed(now, &node_id, None),
+            Some(Via::Accepted(_)) | None => {}
+        }
+    }
+
     /// Works on a connection, then takes what came of it.
-    pub(in crate::server) fn drive(&mut self, now: Instant, id: ConnId, work: impl FnOnce(Instant, &mut Conn)) {
+    pub(super) fn drive(&mut self, now: Instant, id: ConnId, work: impl FnOnce(Instant, &mut Conn)) {
         if self.conns.with(now, id, work).is_some() {
             self.settle(now, id);
         }
@@ -29,7 +48,7 @@ impl Server {
 
     /// The peer sends no more. A call in hand is still answered, since `nc -N` closes its half at once; one that is
     /// parked, or a reply without an end, is not worth a place for minutes: whoever closed has gone, as far as can be told (R1.97).
-    pub(in crate::server) fn on_eof(&mut self, now: Instant, id: ConnId) {
+    pub(super) fn on_eof(&mut self, now: Instant, id: ConnId) {
         self.drive(now, id, |now, c| c.handle_eof(now));
         let endless = match self.conns.busy(id, StreamId(0)) {
             Some(Busy::Call(call)) => self.calls.is_parked(call),
@@ -41,8 +60,15 @@ impl Server {
         }
     }
 
+    pub(super) fn on_failed(&mut self, now: Instant, conn: ConnId, error: &str) {
+        self.conns.with(now, conn, |now, c| c.handle_failure(now, error));
+        self.settle_all(now);
+        self.on_closed(now, conn, false);
+        self.conns.table.forget(conn);
+    }
+
     /// Takes what came of all that was done with connections.
-    pub(in crate::server) fn settle_all(&mut self, now: Instant) {
+    pub(super) fn settle_all(&mut self, now: Instant) {
         while let Some((id, event)) = self.conns.table.poll_event() {
             self.on_event(now, id, event);
         }
@@ -50,7 +76,7 @@ impl Server {
     }
 
     /// The same for one, for whoever can go on only then.
-    pub(in crate::server) fn settle(&mut self, now: Instant, id: ConnId) {
+    pub(super) fn settle(&mut self, now: Instant, id: ConnId) {
         while let Some(event) = self.conns.table.poll_event_of(id) {
             self.on_event(now, id, event);
         }
@@ -67,21 +93,11 @@ impl Server {
         }
     }
 
-    /// Nothing more comes of a connection now: is its peer behind?
-    fn on_settled(&mut self, now: Instant, id: ConnId) {
-        let Some((conn, facts)) = self.conns.table.get(id) else { return };
-        if facts.has_unread || facts.late.is_some() || facts.unread_bytes(conn) >= COUNTED_BYTES_MIN {
-            self.conns.count_unread(now, &mut self.voice, id);
-            self.make_up(now, id);
-        }
-    }
-
     fn on_event(&mut self, now: Instant, id: ConnId, event: Event) {
         match event {
             Event::Protocol(Protocol::Rpc(FirstByte::Raft)) => {
-                let Some(peer) = self.conns.facts(id).map(|facts| facts.peer) else { return };
                 self.voice.metrics.count(Id::RpcRaftHandoff);
-                self.on_raft_accepted(now, id, peer);
+                self.with_peers(now, |peers, r| peers.on_raft_accepted(r, id));
             }
             Event::Protocol(Protocol::Rpc(FirstByte::Streaming)) => {
                 self.conns.admit_streaming(now, &mut self.voice, id);
@@ -102,7 +118,7 @@ impl Server {
             Event::Bytes { stream, bytes } => self.streams(now, |sources, h| sources.on_bytes(h, id, stream, bytes)),
             Event::Finished(stream) => self.streams(now, |sources, h| sources.on_finished(h, id, stream)),
             Event::Gone(stream) => {
-                if let Some(busy) = self.conns.facts(id).and_then(|facts| facts.take_busy(stream)) {
+                if let Some(busy) = self.conns.take_busy(id, stream) {
                     self.end_busy(now, id, stream, busy);
                 }
             }
@@ -113,11 +129,14 @@ impl Server {
             Event::Acked { stream, error } => self.streams(now, |sources, h| sources.on_acked(h, id, stream, &error)),
             Event::Http(request) => self.on_http(now, id, request),
             Event::Report(report) => self.conns.report(now, &mut self.voice, id, &report),
-            Event::Raft(frame) => self.on_raft_frame(now, id, *frame),
+            Event::Raft(frame) => self.with_peers(now, |peers, r| peers.on_raft_frame(r, id, *frame)),
             Event::Ready => match self.conns.via(id) {
-                Some(Via::Raft(address)) => self.on_raft_ready(now, id, &address),
+                Some(Via::Raft(address)) => self.with_peers(now, |peers, r| peers.on_raft_ready(r, id, &address)),
                 Some(Via::Pool(address)) => self.call_out(now, |calls, conns| calls.on_ready(now, conns, id, &address)),
-                Some(Via::Node(node_id, _)) => self.on_stand_in_ready(now, id, &node_id),
+                Some(Via::Node(node_id, _)) => {
+                    self.stand_ins.on_ready(reach!(self, now), &mut self.forwarding.outbound, id, &node_id);
+                    self.follow_outbound(now);
+                }
                 Some(Via::Accepted(_)) | None => {}
             },
             Event::Lost { stream, written } => self.call_out(now, |calls, _| calls.on_lost(now, id, stream, written)),
@@ -131,12 +150,16 @@ impl Server {
                 _ => {}
             },
             Event::Closed => self.on_closed(now, id, true),
-            Event::Settled => self.on_settled(now, id),
+            Event::Settled => {
+                if let Some(late) = self.conns.on_settled(now, &mut self.voice, &self.calls, id) {
+                    self.route_call(now, late);
+                }
+            }
         }
     }
 
     /// The connection has ended; `open` while its socket is still ours to close.
-    pub(in crate::server) fn on_closed(&mut self, now: Instant, id: ConnId, open: bool) {
+    fn on_closed(&mut self, now: Instant, id: ConnId, open: bool) {
         let Some((conn, facts)) = self.conns.remove(id) else { return };
         for (stream, busy) in &facts.busy {
             self.end_busy(now, id, *stream, *busy);
@@ -144,15 +167,15 @@ impl Server {
         let pooled = if let Via::Pool(address) = &facts.via { Some(address) } else { None };
         self.call_out(now, |calls, _| calls.on_closed(now, id, pooled));
         match &facts.via {
-            Via::Raft(address) => self.on_raft_closed(now, id, Some(address)),
+            Via::Raft(address) => self.with_peers(now, |peers, r| peers.on_raft_closed(r, id, Some(address))),
             Via::Accepted(Listener::Rpc) if conn.protocol() == Protocol::Rpc(FirstByte::Raft) => {
-                self.on_raft_closed(now, id, None);
+                self.with_peers(now, |peers, r| peers.on_raft_closed(r, id, None));
             }
-            Via::Node(node_id, _) => self.on_stand_in_failed(now, node_id, Some(id)),
+            Via::Node(node_id, _) => self.stand_ins.on_failed(now, node_id, Some(id)),
             Via::Accepted(_) | Via::Pool(_) => {}
         }
         if let Some(node_id) = &facts.node {
-            self.node_left(now, node_id);
+            self.stand_ins.node_left(reach!(self, now), node_id);
         }
         if open {
             self.conns.table.part(id, conn);

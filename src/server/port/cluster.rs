@@ -7,7 +7,7 @@ use crate::consensus;
 use crate::state::State;
 use crate::wire::raft::{KeyFile, SecretFile};
 
-use super::port::{ClusterFile, Output};
+use super::{ClusterFile, Output};
 
 /// About other servers: connections to them, what is kept of them, and snapshots that come and go.
 #[derive(Debug)]
@@ -15,8 +15,8 @@ pub enum ClusterOutput {
     /// Tell the consensus thread, before any proposal that waits (R8.23).
     Consensus(Vec<consensus::Input>),
     /// Dial an address; a name is resolved each time (R8.19). Answered with
-    /// [`Input::Dialled`](super::port::Input::Dialled) or
-    /// [`Input::DialFailed`](super::port::Input::DialFailed).
+    /// [`Input::Dialled`](super::Input::Dialled) or
+    /// [`Input::DialFailed`](super::Input::DialFailed).
     Dial {
         /// Names the wish.
         ticket: u64,
@@ -26,10 +26,10 @@ pub enum ClusterOutput {
         timeout: Duration,
     },
     /// Keep this on disk before anything rests on it; answered with
-    /// [`Input::ClusterKept`](super::port::Input::ClusterKept).
+    /// [`Input::ClusterKept`](super::Input::ClusterKept).
     KeepCluster(ClusterFile),
     /// Keep the cluster's secret, in a file of its own; answered with
-    /// [`Input::SecretKept`](super::port::Input::SecretKept).
+    /// [`Input::SecretKept`](super::Input::SecretKept).
     KeepSecret(SecretFile),
     /// Make the chunks of a snapshot, from this one on; each is given when [`ClusterOutput::NextChunk`] asks for it.
     ReadSnapshot {
@@ -40,7 +40,7 @@ pub enum ClusterOutput {
         /// The first one that is wanted.
         from: u32,
     },
-    /// Give the next chunk, as [`Input::SnapshotChunk`](super::port::Input::SnapshotChunk).
+    /// Give the next chunk, as [`Input::SnapshotChunk`](super::Input::SnapshotChunk).
     NextChunk {
         /// Of which snapshot.
         ticket: u64,
@@ -58,7 +58,7 @@ pub enum ClusterOutput {
         number: u32,
         /// The chunk.
         bytes: Vec<u8>,
-        /// Nothing follows: answer with [`Input::SnapshotWhole`](super::port::Input::SnapshotWhole).
+        /// Nothing follows: answer with [`Input::SnapshotWhole`](super::Input::SnapshotWhole).
         last: bool,
     },
     /// Forget the chunks that were kept.
@@ -66,9 +66,9 @@ pub enum ClusterOutput {
         /// Of which snapshot.
         ticket: u64,
     },
-    /// Read keys' files; answered with [`Input::KeyFiles`](super::port::Input::KeyFiles).
+    /// Read keys' files; answered with [`Input::KeyFiles`](super::Input::KeyFiles).
     ReadKeys(Vec<String>),
-    /// Keep a key that another server gave; answered with [`Input::KeyKept`](super::port::Input::KeyKept).
+    /// Keep a key that another server gave; answered with [`Input::KeyKept`](super::Input::KeyKept).
     KeepKey {
         /// Which.
         key_id: String,

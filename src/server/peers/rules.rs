@@ -6,13 +6,11 @@
 
 use std::cmp::Reverse;
 
-use log::Level;
-
 use crate::api::{ServerEntry, ServerStatus};
-use crate::base::time::Instant;
+use crate::server::reach::Reach;
 use crate::wire::raft::Rules;
 
-use super::Server;
+use super::Peers;
 
 /// The stricter, the higher. ACLs come first, so that of any servers one is the strictest.
 fn strictness(rules: &Rules) -> (bool, Reverse<u64>, u64) {
@@ -48,12 +46,17 @@ fn stricter<'a>(own: &Rules, known: &'a [Voter<'a>], voters: usize) -> Option<&'
     stricter().max_by_key(|voter| (voter.is_alive, strictness(voter.rules))).filter(|_| counts)
 }
 
-impl Server {
-    /// Notes of each server whether it accepts more than others, and draws the conclusions for this one.
-    pub(super) fn compare_rules(&mut self, now: Instant, entries: &mut [ServerEntry]) {
-        let machine = &self.peers.machine;
+impl Peers {
+    /// Notes of each server whether it accepts more than others. Returns in what this one does, and whether it is
+    /// barred from answering.
+    pub(in crate::server) fn compare_rules(
+        &self,
+        r: &Reach<'_>,
+        entries: &mut [ServerEntry],
+    ) -> (Option<String>, bool) {
+        let machine = &self.machine;
         let rules_of = |id: &str| match machine.book.peer(id) {
-            _ if id == self.settings.server_id => Some(&machine.rules),
+            _ if id == r.settings.server_id => Some(&machine.rules),
             peer => peer?.told.as_ref()?.rules.as_ref(),
         };
         let voters = entries.iter().filter(|entry| entry.voter && entry.is_member);
@@ -72,38 +75,17 @@ impl Server {
         let is_open = !machine.rules.acl_enabled
             && stricter(&machine.rules, &known, count).is_some_and(|other| other.rules.acl_enabled);
         // Nobody has said yet how it is with the others: where tokens were made they may be asked for.
-        let members = entries.iter().filter(|entry| entry.is_member && entry.id != self.settings.server_id);
+        let members = entries.iter().filter(|entry| entry.is_member && entry.id != r.settings.server_id);
         let is_told = |entry: &ServerEntry| machine.book.peer(&entry.id).is_some_and(|peer| peer.told.is_some());
         let is_unsure = !machine.rules.acl_enabled
             && members.clone().next().is_some()
             && !members.clone().any(is_told)
-            && self.root.load().acl_bootstrap_index().0 > 0;
+            && r.root.load().acl_bootstrap_index().0 > 0;
         for (entry, lax) in entries.iter_mut().zip(all) {
             entry.lax = lax;
         }
-        let own = entries.iter().find(|entry| entry.id == self.settings.server_id);
-        self.note_own_rules(now, own.and_then(|entry| entry.lax.clone()), is_open || is_unsure);
-    }
-
-    fn note_own_rules(&mut self, now: Instant, lax: Option<String>, is_barred: bool) {
-        if lax != self.leader.lax {
-            match &lax {
-                Some(text) => self.voice.log(Level::Error, text.clone()),
-                None => {
-                    self.voice.log(Level::Info, "this server accepts no more than the others: it may lead".to_owned())
-                }
-            }
-            self.leader.lax = lax;
-            self.say_status();
-        }
-        if is_barred != self.leader.is_barred {
-            self.leader.is_barred = is_barred;
-            let view = self.leader.view();
-            self.ctx.is_leader = view.is_self && view.ready;
-            if !is_barred {
-                self.retry_held(now);
-            }
-        }
+        let own = entries.iter().find(|entry| entry.id == r.settings.server_id);
+        (own.and_then(|entry| entry.lax.clone()), is_open || is_unsure)
     }
 }
 

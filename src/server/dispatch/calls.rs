@@ -1,0 +1,309 @@
+//! A call from its arrival to its answer: each machine says what comes next, and the call is taken there.
+
+use std::ops::ControlFlow;
+
+use crate::api::outcome::{Effect, Finish, Outcome, Reply, ReplyResult, Resolved};
+use crate::api::{self, Access};
+use crate::base::id::{CallId, ConnId, StreamId};
+use crate::base::metric::Id;
+use crate::base::time::Instant;
+use crate::conn::{Answer, RpcCall};
+use crate::consensus::Resolution;
+use crate::server::Server;
+use crate::server::answers;
+use crate::server::call_table::{Due, Origin, Phase, Step};
+use crate::server::chores;
+use crate::server::conns::Busy;
+use crate::server::forwarding::{Opening, is_of_a_server};
+use crate::server::handlers::{self, is_heavy};
+use crate::server::holding;
+use crate::server::http::Need;
+use crate::server::jobs::Wanted;
+use crate::server::park::Query;
+use crate::server::port::{Output, Work};
+use crate::server::proposing;
+use crate::server::reach::{Next, reach};
+use crate::server::relay_calls;
+use crate::server::sessions;
+use crate::server::writing::Internal;
+use crate::state::answers::Answered;
+use crate::wire::class::Class;
+use crate::wire::http::HttpRequest;
+
+impl Server {
+    /// A call came by RPC.
+    pub(super) fn on_call(&mut self, now: Instant, conn: ConnId, call: RpcCall) {
+        let known = api::method(&call.method);
+        let method = match known.or_else(|unknown| self.scout.foreign_method(&call.method, &call.body).ok_or(unknown)) {
+            Ok(method) => method,
+            Err(unknown) => {
+                self.voice.metrics.count(Id::RpcRequestError);
+                self.conns.with(now, conn, |now, c| {
+                    c.reply(now, call.stream, call.seq, &call.method, Answer::LastError(&unknown.0));
+                });
+                return;
+            }
+        };
+        let Some(caller) = self.conns.caller_of(conn) else { return };
+        let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
+        let registrar = (method.name == "Node.Register").then(|| is_of_a_server(&caller, &self.ctx));
+        let id = handlers::begin(reach!(self, now), origin, method, call.body.into(), call.base, caller);
+        self.conns.set_busy(conn, call.stream, Some(Busy::Call(id)));
+        if let Some(from_server) = registrar
+            && let Some(why) = self.watched.refuse_newcomer(reach!(self, now), id, from_server)
+        {
+            return self.answer_error(now, id, &why);
+        }
+        self.route_call(now, id);
+    }
+
+    /// A request came by HTTP.
+    pub(super) fn on_http(&mut self, now: Instant, conn: ConnId, request: HttpRequest) {
+        match self.hands(now).1.on_http(conn, request) {
+            None => {}
+            Some(Need::Metrics { prometheus, pretty, gzip }) => {
+                self.refresh_gauges();
+                let mut hands = self.hands(now).1;
+                hands.http_send(conn, hands.http_metrics(prometheus, pretty), gzip);
+            }
+            Some(Need::Call { method, body, view }) => {
+                let Some(caller) = self.conns.caller_of(conn) else { return };
+                let id =
+                    handlers::begin(reach!(self, now), Origin::Http { conn, view }, method, body.into(), 0, caller);
+                self.conns.set_busy(conn, StreamId(0), Some(Busy::Call(id)));
+                self.route_call(now, id);
+            }
+            Some(Need::Stream(call)) => self.streams(now, |sources, h| sources.begin_http(h, conn, call)),
+        }
+    }
+
+    /// Takes a call to where a machine said.
+    pub(super) fn go_on(&mut self, now: Instant, id: CallId, next: Next) {
+        match next {
+            Next::Wait => {}
+            Next::Route => self.route_call(now, id),
+            Next::Run => self.run_call(now, id),
+            Next::Hold => self.forward(now, id, |forwarding, r| holding::hold(r, id, forwarding.known_leader(r))),
+            Next::Sent(effects) => {
+                self.effects_for(now, id, effects);
+                self.follow_outbound(now);
+            }
+            Next::Answer(Reply { result, effects }) => {
+                self.effects_for(now, id, effects);
+                self.answer(now, id, None, &result, answers::class_of(&result));
+            }
+            Next::Repeat(answered) => self.answer_again(now, id, &answered),
+            Next::Fail(text) => self.answer_error(now, id, &text),
+            Next::FailAs(text, class) => self.answer(now, id, None, &ReplyResult::Error(text), class),
+        }
+    }
+
+    /// Has it decided where a call is served.
+    pub(super) fn route_call(&mut self, now: Instant, id: CallId) {
+        if self.settings.is_relay()
+            && let Some(wish) = self.calls.active(id).and_then(|active| relay_calls::wish_of(&active.query))
+        {
+            return self.on_relay_call(now, id, wish);
+        }
+        self.forward(now, id, |forwarding, r| forwarding.route_call(r, id));
+    }
+
+    /// A leader is there: everything held looks again, in the order in which it came, as some may compete.
+    pub(super) fn retry_held(&mut self, now: Instant) {
+        for id in self.calls.all_held() {
+            if self.calls.active(id).is_some_and(|active| matches!(active.step(), Step::Held { .. })) {
+                self.route_call(now, id);
+            }
+        }
+    }
+
+    /// Runs a call's handler: light ones now, heavy ones on the pool.
+    pub(super) fn run_call(&mut self, now: Instant, id: CallId) {
+        let (seen, decided_at) = (self.notified_index, self.root.load().index().0);
+        self.calls.enter(id, Step::Running { seen });
+        let Some(active) = self.calls.active(id) else { return };
+        active.decided_at = decided_at;
+        let (query, last_run) = (active.query.clone(), active.last_run);
+        let has_other_voters = self.peers.has_other_voters();
+        if let Some(next) = sessions::before_run(reach!(self, now), &mut self.forwarding.stamps, id, has_other_voters) {
+            return self.go_on(now, id, next);
+        }
+        let heavy = is_heavy(&self.root, &query);
+        if heavy && let Some(park) = self.calls.active(id).and_then(|active| self.parking.like_another(active)) {
+            return self.park(now, id, park);
+        }
+        if matches!(query.method.access, Access::Read | Access::AnyServer) && !last_run {
+            self.voice.metrics.count(Id::RpcQuery);
+        }
+        self.ctx.stamp = self.calls.active(id).and_then(|active| active.stamp.clone());
+        if heavy {
+            self.run_heavy(query, last_run, Wanted::Call(id));
+            self.ctx.stamp = None;
+        } else {
+            let outcome = self.run_light(now, &query, last_run);
+            self.ctx.stamp = None;
+            self.on_outcome(now, id, outcome);
+        }
+    }
+
+    /// A write that was applied before is answered as it was then.
+    fn answer_again(&mut self, now: Instant, id: CallId, answered: &Answered) {
+        let Some(active) = self.calls.active(id) else { return };
+        let (query, stamp) = (active.query.clone(), active.stamp.clone());
+        self.fresh_ctx(query.method.heartbeat);
+        self.ctx.stamp = stamp;
+        let outcome = sessions::answer_again(reach!(self, now), &query, answered);
+        self.ctx.stamp = None;
+        self.on_outcome(now, id, outcome);
+    }
+
+    /// A handler has run.
+    pub(in crate::server) fn on_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) {
+        match outcome {
+            Outcome::Reply(reply) => self.forward(now, id, |forwarding, r| forwarding.on_reply(r, id, reply)),
+            Outcome::Park(park) => self.park(now, id, park),
+            Outcome::Propose { command, finish } => {
+                let may_free = self.chores.ends.ends_locks();
+                if self.with_lines(now, |lines, r| lines.must_wait(r, id, &finish, may_free)) {
+                    return;
+                }
+                if let Some(text) = self.space.refusal().or_else(|| self.peers.all_know(command.tag()).err()) {
+                    return self.answer_error(now, id, &text);
+                }
+                self.lock_queue.note_write(id, &command);
+                proposing::propose(reach!(self, now), id, command, finish);
+            }
+            Outcome::ToNode(to_node) => self.forward(now, id, |forwarding, r| forwarding.call_node(r, id, &to_node)),
+            Outcome::Queue(queue) => self.with_lines(now, |lines, r| lines.queue(r, id, queue)),
+            Outcome::MakeKey { finish } => self.make_key(now, id, finish),
+            Outcome::Cluster { change, reply } => {
+                let next = self.with_peers(now, |peers, r| peers.change_cluster(r, id, change, *reply));
+                self.go_on(now, id, next);
+            }
+        }
+    }
+
+    /// What became of a proposal.
+    pub(super) fn on_resolved(&mut self, now: Instant, id: CallId, resolution: Resolution) {
+        self.lock_queue.is_settled(id);
+        match self.writes.settle(id) {
+            None => match proposing::settle(reach!(self, now), &mut self.forwarding.stamps, id, resolution) {
+                ControlFlow::Continue((finish, resolved)) => self.finish(now, id, &finish, &resolved),
+                ControlFlow::Break(next) => self.go_on(now, id, next),
+            },
+            Some(Internal::Chore(errand)) => self.do_chores(now, chores::Input::Settled(errand, &resolution)),
+            Some(Internal::NewKey) => self.keyring(now, |keys, _| keys.on_settled(resolution)),
+            Some(Internal::Restore(id)) => self.restores(now, |restores| restores.on_settled(id, resolution)),
+            Some(Internal::ServerWritten) => self.with_peers(now, |peers, _| peers.on_server_written()),
+            Some(Internal::Member) => self.with_peers(now, |peers, r| peers.on_change_resolved(r, id, resolution)),
+            Some(Internal::OwnSession(key)) => self.on_opening(now, Opening::settled(key, resolution)),
+            Some(Internal::Other) => {}
+        }
+    }
+
+    /// Runs the second half of a handler.
+    pub(super) fn finish(&mut self, now: Instant, id: CallId, finish: &Finish, resolved: &Resolved) {
+        let heartbeat = self.calls.active(id).is_some_and(|active| active.query.method.heartbeat);
+        self.fresh_ctx(heartbeat);
+        let outcome = api::finish(finish, resolved, &self.root.load(), &self.ctx);
+        self.on_outcome(now, id, outcome);
+    }
+
+    /// The consensus thread did not take a proposal in time (R1.81).
+    pub(super) fn on_not_enqueued(&mut self, now: Instant, id: CallId) {
+        let text = "timed out enqueuing operation";
+        if self.writes.is_own(id) {
+            self.on_resolved(now, id, Resolution::Rejected(text.to_owned()));
+        } else {
+            self.lock_queue.is_settled(id);
+            self.answer_error(now, id, text);
+        }
+    }
+
+    /// A call's deadline is due.
+    pub(super) fn on_call_due(&mut self, now: Instant, id: CallId) {
+        match self.calls.due(now, id) {
+            // R1.89: not an error, the last result; of whoever leads now.
+            Some(Due::Parked) if self.parking.unpark(reach!(self, now), id) => self.route_call(now, id),
+            Some(Due::Held) => self.route_call(now, id),
+            Some(Due::Elsewhere) => self.forward(now, id, |forwarding, r| forwarding.on_elsewhere_due(r, id)),
+            Some(Due::Queued) => self.with_lines(now, |lines, r| lines.run_turn(r, id, true)),
+            Some(Due::AtNode) => self.forward(now, id, |forwarding, r| forwarding.on_node_due(r, id)),
+            Some(Due::Parked) | None => {}
+        }
+    }
+
+    /// The caller is gone: nobody waits for the answer (R1.97).
+    pub(super) fn abandon(&mut self, now: Instant, id: CallId) {
+        self.parking.unpark(reach!(self, now), id);
+        self.with_lines(now, |lines, r| lines.leave_line(r, id));
+        self.forwarding.leave_node(reach!(self, now), id);
+        self.forwarding.leave_elsewhere(reach!(self, now), id);
+        if let Some(call) = self.calls.remove(id) {
+            self.forwarding.stamps.call_is_over(&call);
+        }
+    }
+
+    /// Ends a call with an error of this server.
+    pub(super) fn answer_error(&mut self, now: Instant, id: CallId, text: &str) {
+        let text = answers::own_error(reach!(self, now), id, text);
+        let class = Class::of_text(&text);
+        self.answer(now, id, None, &ReplyResult::Error(text), class);
+    }
+
+    /// Ends a call. `parked` is for calls that were parked and do not know their query any more.
+    pub(super) fn answer(
+        &mut self,
+        now: Instant,
+        id: CallId,
+        parked: Option<&Query>,
+        result: &ReplyResult,
+        class: Class,
+    ) {
+        if self.conns.is_too_late(now, &mut self.calls, self.notified_index, id, parked, result) {
+            return;
+        }
+        self.with_lines(now, |lines, r| lines.leave_line(r, id));
+        let Some(call) = self.calls.remove(id) else { return };
+        self.forwarding.stamps.call_is_over(&call);
+        answers::deliver(reach!(self, now), &call, parked, result, class);
+        let Origin::Http { conn, view } = call.origin else { return };
+        let (is_shared, warning) = (matches!(call.phase, Phase::Parked { .. }), self.space.warning());
+        if let Some(large) = self.hands(now).1.http_answer(conn, view, result, is_shared, &warning)
+            && let Some(caller) = self.conns.caller_of(conn)
+        {
+            self.hand_over_job(Work::Show { view, result: result.clone() }, caller, Wanted::Show(large));
+        }
+    }
+
+    pub(super) fn effects_for(&mut self, now: Instant, id: CallId, effects: Vec<Effect>) {
+        let Some(call) = self.calls.get(id) else { return };
+        let (Origin::Rpc { conn, .. } | Origin::Http { conn, .. }) = call.origin;
+        let passed_on = matches!(&call.phase, Phase::Active(active) if active.fields.hop);
+        for effect in effects {
+            self.on_effect(now, conn, passed_on, effect);
+        }
+    }
+
+    fn on_effect(&mut self, now: Instant, conn: ConnId, passed_on: bool, effect: Effect) {
+        match effect {
+            Effect::ProveNode(node_id) => self.conns.prove_node(conn, node_id),
+            Effect::BindNode(node_id) => {
+                self.conns.bind_node(conn, &node_id, self.ctx.wall);
+                self.stand_ins.stand_for(reach!(self, now), conn, &node_id);
+            }
+            Effect::ResetHeartbeat(node_id) => {
+                if self.leader.view().is_self {
+                    self.chores.silence.heartbeats.reset(now, &node_id, self.ctx.heartbeat_ttl, passed_on);
+                }
+            }
+            Effect::ClearHeartbeat(node_id) => self.chores.silence.heartbeats.clear(&node_id),
+            Effect::Propose(command) => self.writes.propose_own(command, Internal::Other),
+            Effect::Reload => self.voice.output(Output::Reload),
+            // Whoever asked is answered first.
+            Effect::Drain => self.voice.output(Output::Stop),
+            Effect::Reseal => self.do_chores(now, chores::Input::Reseal),
+            Effect::ForgetKey(key_id) => self.voice.output(Output::ForgetKey { key_id }),
+        }
+    }
+}

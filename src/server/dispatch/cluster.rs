@@ -1,0 +1,250 @@
+//! News of the other servers and of who leads, and the machines that have to know it.
+
+use std::sync::Arc;
+
+use log::Level;
+
+use crate::api::ServerFacts;
+use crate::base::metric::Id;
+use crate::base::time::Instant;
+use crate::consensus::{self, Leadership, lease, raft};
+use crate::server::Server;
+use crate::server::chores;
+use crate::server::handlers::use_keys;
+use crate::server::keyring::Keys;
+use crate::server::peers::{News, Peers};
+use crate::server::port::Output;
+use crate::server::reach::{Reach, reach};
+use crate::server::space;
+use crate::server::writing::Internal;
+use crate::state::node::NodeStatus;
+use crate::wire::entry::Command;
+
+impl Server {
+    /// Works on what is known of other servers, then passes on what is new.
+    pub(in crate::server) fn with_peers<R>(
+        &mut self,
+        now: Instant,
+        work: impl FnOnce(&mut Peers, &mut Reach<'_>) -> R,
+    ) -> R {
+        let result = work(&mut self.peers, reach!(self, now));
+        while let Some(news) = self.peers.poll_news() {
+            self.on_news(now, news);
+        }
+        result
+    }
+
+    fn on_news(&mut self, now: Instant, news: News) {
+        match news {
+            News::Servers => self.refresh_servers(now),
+            News::Regions(regions) => self.learn_regions(&regions),
+            News::Waits(text) => {
+                self.status.waits_for(&text);
+                self.voice.log(Level::Info, text);
+                self.status.say(reach!(self, now));
+            }
+            News::LeaderHeard => self.leader.heard = Some(now),
+            News::Keys(signer, sealer) => {
+                use_keys(&mut self.ctx, &self.root.load(), signer, sealer);
+                self.begin_to_serve(now);
+            }
+            News::Call(id, next) => self.go_on(now, id, next),
+            News::LedElsewhere => self.space.on_led_elsewhere(),
+            News::Diverged => {
+                self.leader.diverged = true;
+                self.on_leadership(now, self.leader.known.clone());
+            }
+        }
+    }
+
+    /// Makes the facts about servers true.
+    fn refresh_servers(&mut self, now: Instant) {
+        let mut entries = self.peers.entries(reach!(self, now));
+        let (lax, is_barred) = self.peers.compare_rules(reach!(self, now), &mut entries);
+        self.note_own_rules(now, lax, is_barred);
+        self.ctx.servers = entries.into();
+        self.tell_neighbours(now);
+        let passes = self.peers.machine.passes();
+        if *self.ctx.passes != passes {
+            self.ctx.passes = passes.into();
+        }
+        self.look_at_space(now);
+        let address = self.peers.leader_rpc_addr(reach!(self, now));
+        if *self.ctx.leader_rpc_addr != *address {
+            let known = !address.is_empty();
+            self.ctx.leader_rpc_addr = address.into();
+            if known {
+                self.on_leader_news(now);
+                self.begin_to_follow(now);
+            }
+        }
+    }
+
+    fn note_own_rules(&mut self, now: Instant, lax: Option<String>, is_barred: bool) {
+        if lax != self.leader.lax {
+            match &lax {
+                Some(text) => self.voice.log(Level::Error, text.clone()),
+                None => {
+                    self.voice.log(Level::Info, "this server accepts no more than the others: it may lead".to_owned())
+                }
+            }
+            self.leader.lax = lax;
+            self.status.say(reach!(self, now));
+        }
+        if is_barred != self.leader.is_barred {
+            self.leader.is_barred = is_barred;
+            self.ctx.is_leader = self.leader.serves();
+            if !is_barred {
+                self.retry_held(now);
+            }
+        }
+    }
+
+    pub(in crate::server) fn tell_neighbours(&mut self, now: Instant) {
+        if self.forwarding.note_neighbours(reach!(self, now)) {
+            self.parking.wake_relays();
+        }
+    }
+
+    /// Another server told of regions and their servers.
+    pub(in crate::server) fn learn_regions(&mut self, told: &[(String, Vec<String>)]) {
+        let is_new = self.forwarding.learn(told);
+        self.peers.machine.regions = self.forwarding.servers.table();
+        if is_new {
+            let regions = self.forwarding.servers.names();
+            self.ctx.server = Arc::new(ServerFacts { regions, ..(*self.ctx.server).clone() });
+        }
+    }
+
+    pub(super) fn on_leadership(&mut self, now: Instant, known: Leadership) {
+        let news = self.leader.on_leadership(now, self.ctx.wall, known);
+        let view = self.leader.view();
+        self.tell_neighbours(now);
+        if news.is_another {
+            self.forwarding.leader_changed();
+        }
+        self.peers.link_to_leader(now, &self.leader.known);
+        self.ctx.leader_rpc_addr = self.peers.leader_rpc_addr(reach!(self, now)).into();
+        self.ctx.is_leader = self.leader.serves();
+        self.ctx.known_leader = self.leader.known.leader.is_some();
+        if news.is_about_self {
+            self.with_peers(now, Peers::on_leading);
+            self.parking.wake_relays();
+        }
+        if news.begins {
+            let term = self.leader.known.term;
+            self.voice.log(Level::Info, format!("cluster leadership acquired: term={term}"));
+            self.begin_to_lead(now);
+        } else if news.is_about_self && !view.is_self {
+            self.voice.log(Level::Info, "cluster leadership lost".to_owned());
+            self.chores.silence.heartbeats.clear_all();
+            self.run_lines(now, false);
+            self.chores.resealing.stop();
+            self.peers.keys.stop_spreading();
+            self.with_peers(now, |peers, r| peers.transfers(r, |sent, _| sent.end_all()));
+        }
+        self.end_when_led_elsewhere(now);
+        self.backups_lead(now);
+        if !self.peers.is_alone() {
+            self.refresh_servers(now);
+        }
+        self.begin_to_follow(now);
+        self.status.say(reach!(self, now));
+        if view.ready || news.is_about_self {
+            self.retry_held(now);
+        }
+    }
+
+    /// Nobody else leads before then. What was held because the last lease was over is served.
+    pub(super) fn on_lease(&mut self, now: Instant, until: Instant) {
+        if until == Instant::ZERO {
+            self.writes.tell(consensus::Input::Lease(lease::port::Input::StoodDown));
+        }
+        if self.leader.on_lease(now, until) {
+            self.retry_held(now);
+        }
+    }
+
+    pub(super) fn begin_to_lead(&mut self, now: Instant) {
+        // Locks get their grace first: renewals that waited for a leader come behind it in the log.
+        self.do_chores(now, chores::Input::Begins);
+        let state = self.root.load_full();
+        let alive = state.nodes_from("").filter(|node| node.status != NodeStatus::Down);
+        self.chores.silence.heartbeats.lead(now, alive.map(|node| &node.id));
+        for node in state.nodes_from("").filter(|node| node.drain.is_some()) {
+            let node_id = node.id.to_string();
+            self.writes.propose_own(Command::NodeDrainComplete { node_id }, Internal::Other);
+        }
+        if self.peers.shares_keys() {
+            return self.keyring(now, Keys::use_shared);
+        }
+        let key_id = state.signing_keys().last().map(|key| key.key_id.clone());
+        self.voice.output(Output::MakeSigningKey { key_id, fresh: false });
+    }
+
+    /// The keys are there: what was held is served, since nothing of it needs to be told to come again.
+    pub(super) fn begin_to_serve(&mut self, now: Instant) {
+        if self.ctx.sealer.is_none() || !self.leader.on_keys() {
+            return;
+        }
+        self.ctx.is_leader = self.leader.serves();
+        self.backups_lead(now);
+        self.with_peers(now, Peers::look_at_secret);
+        self.status.say_ready(reach!(self, now), self.forwarding.servers.neighbours().len());
+        self.status.say(reach!(self, now));
+        self.retry_held(now);
+    }
+
+    /// Another server leads, and can be asked: whatever comes is passed on to it.
+    fn begin_to_follow(&mut self, now: Instant) {
+        if self.leader.is_another() && !self.ctx.leader_rpc_addr.is_empty() {
+            self.status.say_ready(reach!(self, now), self.forwarding.servers.neighbours().len());
+        }
+    }
+
+    /// How much room the disk has.
+    pub(super) fn note_space(&mut self, now: Instant, free: Option<u64>) {
+        let Some(free_bytes) = free else { return };
+        let floor_bytes = self.settings.min_free_bytes;
+        let is_news = self.space.read(free_bytes, floor_bytes);
+        self.voice.metrics.set(Id::DiskFree, free_bytes as f64);
+        self.voice.metrics.set(Id::DiskFloor, floor_bytes as f64);
+        let mut servers = self.ctx.servers.to_vec();
+        let itself = servers.iter_mut().filter(|server| server.id == self.settings.server_id);
+        itself.for_each(|server| server.disk = self.space.own);
+        self.ctx.servers = servers.into();
+        self.look_at_space(now);
+        if is_news && !self.peers.is_alone() {
+            // The others know before anybody is elected.
+            self.with_peers(now, Peers::say_how_it_is);
+        }
+    }
+
+    /// Looks at all disks, and does what follows.
+    fn look_at_space(&mut self, now: Instant) {
+        let leads = self.leader.known.is_self;
+        let servers = space::Servers {
+            all: &self.ctx.servers,
+            own: self.settings.replica,
+            is_alone: self.peers.is_alone(),
+            leads,
+            may_hand_over: leads && self.leader.known.ready && !self.ending.is_leaving(),
+            is_lax: self.leader.lax.is_some(),
+        };
+        self.space.look(now, &servers);
+        while let Some(act) = self.space.poll_act() {
+            match act {
+                space::Act::Refuses(refuses, text) => {
+                    self.voice.metrics.set(Id::WritesRefused, f64::from(u8::from(refuses)));
+                    self.voice.log(if refuses { Level::Error } else { Level::Info }, text);
+                    self.status.say(reach!(self, now));
+                }
+                space::Act::Tell(disks) => self.writes.tell(consensus::Input::Raft(raft::Input::Disks(disks))),
+                space::Act::LeadElsewhere(to, what) => {
+                    self.voice.log(Level::Warn, what.clone());
+                    self.peers.transfer_for_space(&mut self.writes, to, what);
+                }
+            }
+        }
+    }
+}

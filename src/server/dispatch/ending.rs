@@ -1,0 +1,83 @@
+//! The way to the end of the process: each step is told to the machines that still hold something.
+
+use log::Level;
+
+use crate::base::time::Instant;
+use crate::forward::route::after_hold;
+use crate::server::Server;
+use crate::server::ending;
+use crate::server::peers::Peers;
+use crate::server::port::Output;
+use crate::server::reach::reach;
+use crate::server::sources::Sources;
+
+impl Server {
+    /// Takes no more, answers what waits, and ends; the second wish ends at once.
+    pub(super) fn on_stop(&mut self, now: Instant) {
+        let has_heir = !self.ending.is_leaving() && self.peers.hand_over(reach!(self, now));
+        let act = self.ending.on_stop(now, has_heir);
+        self.end_by(now, act);
+    }
+
+    /// Whoever was served here is served elsewhere from now on, if another server leads.
+    pub(super) fn end_when_led_elsewhere(&mut self, now: Instant) {
+        let act = self.ending.on_leader(now, self.leader.is_another());
+        self.end_by(now, act);
+    }
+
+    pub(super) fn end_when_drained(&mut self, now: Instant) {
+        let conns = &self.conns;
+        let act = self.ending.look(now, || conns.accepted() == 0 && !conns.table.has_parting());
+        self.end_by(now, act);
+    }
+
+    /// Goes the next step towards the end.
+    pub(super) fn end_by(&mut self, now: Instant, act: Option<ending::Act>) {
+        match act {
+            None => {}
+            Some(ending::Act::HandOver) => {
+                self.with_peers(now, Peers::say_how_it_is);
+                self.backups_lead(now);
+            }
+            Some(ending::Act::Drain) => self.drain(now),
+            Some(ending::Act::Exit { status, in_time }) => {
+                if !in_time {
+                    let (open, calls) = (self.conns.table.len(), self.calls.len());
+                    let text = format!("drain timeout: closing what is left: connections={open} calls={calls}");
+                    self.voice.log(Level::Warn, text);
+                }
+                self.voice.output(Output::Exit { status });
+            }
+        }
+    }
+
+    fn drain(&mut self, now: Instant) {
+        self.voice.log(Level::Info, "closing server RPC connection: draining".to_owned());
+        self.conns.is_draining = true;
+        self.backups_lead(now);
+        self.voice.output(Output::StopAccepting);
+        // What is answered from now on says that its connection ends.
+        self.conns.drain_http(now);
+        self.answer_all_parked(now);
+        self.streams(now, Sources::end_all);
+        self.with_peers(now, Peers::say_how_it_is);
+        self.conns.drain(now);
+    }
+
+    /// Everything parked answers with what there is, at the end.
+    fn answer_all_parked(&mut self, now: Instant) {
+        for id in self.calls.ids() {
+            let parked = self.parking.cut_short(reach!(self, now), id);
+            self.forward(now, id, |forwarding, r| parked.unwrap_or_else(|| forwarding.recall_query(r, id)));
+        }
+        self.run_lines(now, true);
+        // Who stops in order has handed over: what waited for that goes to the next leader.
+        if self.forwarding.known_leader(reach!(self, now)).elsewhere {
+            return self.retry_held(now);
+        }
+        for id in self.calls.all_held() {
+            let leader = self.leader.view();
+            self.answer_error(now, id, after_hold(leader));
+        }
+    }
+}

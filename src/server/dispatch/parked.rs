@@ -1,0 +1,131 @@
+//! Calls that wait for a change or for a lock, and the changes that wake them.
+
+use crate::api::auth::is_of_nodes;
+use crate::api::outcome::{Outcome, Park};
+use crate::base::id::{CallId, Index};
+use crate::base::metric::Id;
+use crate::base::slab::Key;
+use crate::base::time::Instant;
+use crate::server::Server;
+use crate::server::answers;
+use crate::server::call_table::{Call, Phase};
+use crate::server::handlers::{is_heavy, own_caller};
+use crate::server::jobs::Wanted;
+use crate::server::lock_queue::LockQueue;
+use crate::server::parking::{self, Fanout};
+use crate::server::reach::{Reach, reach};
+use crate::server::rechecks;
+use crate::state::watch::{Touched, WatchKey};
+
+impl Server {
+    pub(super) fn park(&mut self, now: Instant, id: CallId, park: Park) {
+        let next = match parking::deadline(reach!(self, now), id, park.max_query_time) {
+            Ok(deadline) => {
+                self.effects_for(now, id, park.effects);
+                self.parking.park(&mut self.calls, id, &park.keys, deadline)
+            }
+            Err(next) => next,
+        };
+        self.go_on(now, id, next);
+    }
+
+    /// Moves, runs and answers some of them.
+    pub(super) fn step_parked(&mut self, now: Instant) {
+        for id in self.parking.take_moving() {
+            let next = self.parking.move_on(reach!(self, now), id);
+            self.go_on(now, id, next);
+        }
+        for _ in 0..parking::RUNS_A_STEP {
+            let Some(group) = self.parking.pop_woken() else { break };
+            self.run_group(now, group);
+        }
+        for Fanout { query, result, waiters } in self.parking.take_answers() {
+            let (is_true_now, class) = (parking::is_true_now(reach!(self, now), &query), answers::class_of(&result));
+            for id in waiters {
+                if !is_true_now {
+                    let next = parking::pass_on(reach!(self, now), id, &query);
+                    self.go_on(now, id, next);
+                } else if let Some(Call { phase: Phase::Parked { .. }, .. }) = self.calls.get(id) {
+                    self.answer(now, id, Some(&query), &result, class);
+                }
+            }
+        }
+    }
+
+    fn run_group(&mut self, now: Instant, group: Key) {
+        let Some(query) = self.parking.start(group) else { return };
+        self.voice.metrics.count(Id::RpcQuery);
+        let seen = self.notified_index;
+        if is_heavy(&self.root, &query) {
+            self.run_heavy(query, false, Wanted::Group(group, seen));
+        } else {
+            let outcome = self.run_light(now, &query, false);
+            self.on_group_outcome(now, group, seen, outcome);
+        }
+    }
+
+    pub(super) fn on_group_outcome(&mut self, now: Instant, group: Key, seen: u64, outcome: Outcome) {
+        if self.parking.on_outcome(reach!(self, now), group, seen, outcome) {
+            self.run_group(now, group);
+        }
+    }
+
+    /// Works on the lines at locks, then takes on the calls whose turn it is.
+    pub(super) fn with_lines<R>(&mut self, now: Instant, work: impl FnOnce(&mut LockQueue, &mut Reach<'_>) -> R) -> R {
+        let result = work(&mut self.lock_queue, reach!(self, now));
+        while let Some((id, next)) = self.lock_queue.poll_next() {
+            self.go_on(now, id, next);
+        }
+        result
+    }
+
+    /// Runs all that wait: they are held until somebody leads, and keep their places; or, at the `last`, they are told how
+    /// it stands.
+    pub(super) fn run_lines(&mut self, now: Instant, last: bool) {
+        for id in self.lock_queue.all() {
+            self.with_lines(now, |lines, r| lines.run_turn(r, id, last));
+        }
+    }
+
+    /// The entry at this index changed this.
+    pub(super) fn on_touched(&mut self, now: Instant, index: Index, touched: &Touched) {
+        self.notified_index = self.notified_index.max(index.0);
+        self.parking.touch(touched, index);
+        self.with_lines(now, |lines, r| lines.step_lines(r, &touched.vars, touched.everything));
+        if touched.everything {
+            self.sources.events.begin_anew(index.0);
+            self.streams(now, |sources, h| sources.close_subscribers(h, index.0));
+            self.chores.ends.grace_again();
+            self.recheck_rights(now);
+            let index = self.root.load().index();
+            for id in self.conns.nodes.ids() {
+                self.recheck_node(now, index, &id);
+            }
+        } else if touched.keys.contains(&WatchKey::acl()) {
+            self.recheck_rights(now);
+        }
+    }
+
+    /// Tokens, policies or roles changed, or a token has ended: subscriptions, streams and parked queries.
+    pub(super) fn recheck_rights(&mut self, now: Instant) {
+        if !self.settings.acl_enabled {
+            return;
+        }
+        self.fresh_ctx(false);
+        let (state, ctx, caller) = (self.root.load_full(), self.ctx.clone(), own_caller());
+        self.streams(now, |sources, h| {
+            sources.recheck_subscribers(h, &state, &ctx);
+            sources.recheck_streams(h, &state, &ctx, &caller);
+        });
+        // Nodes have their rights from their secrets; there may be very many of them.
+        self.parking.recheck(|query| !is_of_nodes(query.method.name));
+    }
+
+    /// Connections of whoever had this id before lead to the node no longer, and its query is looked at anew.
+    pub(super) fn recheck_node(&mut self, now: Instant, index: Index, id: &str) {
+        for conn in rechecks::unbind_others(&mut self.conns, &self.root.load(), id) {
+            self.streams(now, |sources, h| sources.end_bridges_over(h, conn));
+        }
+        self.parking.touch(&Touched::from([WatchKey::node_allocs(id)]), index);
+    }
+}

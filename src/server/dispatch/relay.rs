@@ -1,0 +1,80 @@
+//! What only a relay meets: calls about itself, calls for its nodes, and tables of servers.
+
+use std::sync::Arc;
+
+use crate::api;
+use crate::api::outcome::{Outcome, ReplyResult, ToNode};
+use crate::base::id::{CallId, ConnId};
+use crate::base::time::Instant;
+use crate::conn::{Answer, Refusal, RpcCall};
+use crate::server::Server;
+use crate::server::call_table::Origin;
+use crate::server::conns::Busy;
+use crate::server::handlers;
+use crate::server::reach::{Next, reach};
+use crate::server::relay_calls::{self, Wish};
+use crate::server::stand_ins::NO_PATH;
+use crate::wire::body::query::GenericResponse;
+use crate::wire::msgpack::Msg;
+
+impl Server {
+    /// A call is about this relay.
+    pub(super) fn on_relay_call(&mut self, now: Instant, id: CallId, wish: Result<Wish, String>) {
+        let body = match wish {
+            Err(text) => return self.answer_error(now, id, &text),
+            Ok(Wish::Run) => return self.run_call(now, id),
+            Ok(Wish::Table) => {
+                relay_calls::table(&self.forwarding, &self.stand_ins, &self.sources, &self.conns).to_shared()
+            }
+            Ok(Wish::Leave(server)) => {
+                self.leave(now, &server);
+                GenericResponse::default().to_shared()
+            }
+        };
+        self.go_on(now, id, Next::answer(ReplyResult::Body(body)));
+    }
+
+    /// An operator wants a server to be left: what can go elsewhere does, and what cannot stays.
+    fn leave(&mut self, now: Instant, server: &str) {
+        self.forwarding.servers.leave(server);
+        for conn in self.conns.pooled(|address| address == server) {
+            self.streams(now, |sources, h| sources.leave_server(h, conn));
+        }
+        self.stand_ins.leave_servers(reach!(self, now), |to| to == server);
+        for id in self.forwarding.carried_to(|to| to == server) {
+            self.forward(now, id, |forwarding, r| forwarding.recall_query(r, id));
+        }
+    }
+
+    /// A server has told of the others, or could not be asked.
+    pub(super) fn on_table(&mut self, now: Instant, nth: usize, to: &Arc<str>, result: Result<Box<[u8]>, Refusal>) {
+        if self.scout.on_answer(reach!(self, now), &mut self.forwarding, (nth, to), result) {
+            self.ctx.leader_rpc_addr = Arc::clone(&self.scout.leader);
+            self.ctx.known_leader = !self.scout.leader.is_empty();
+            self.follow_outbound(now);
+            self.stand_ins.leave_servers(reach!(self, now), |to| !self.forwarding.servers.is_alive(to));
+            self.on_leader_news(now);
+        }
+        if self.forwarding.servers.alive().next().is_some() {
+            self.status.say_ready(reach!(self, now), self.forwarding.servers.neighbours().len());
+            self.status.say(reach!(self, now));
+        }
+    }
+
+    /// A server calls a node that this relay stands for.
+    pub(super) fn on_call_for_node(&mut self, now: Instant, conn: ConnId, node_id: Arc<str>, call: RpcCall) {
+        let (Ok(method), Some(caller)) = (api::method(&call.method), self.conns.caller_of(conn)) else {
+            let text = format!("rpc: can't find method {}", call.method);
+            self.conns.with(now, conn, |now, c| {
+                c.reply(now, call.stream, call.seq, &call.method, Answer::Error(&text));
+            });
+            return;
+        };
+        let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
+        let body: Arc<[u8]> = call.body.into();
+        let id = handlers::begin(reach!(self, now), origin, method, Arc::clone(&body), call.base, caller);
+        self.conns.set_busy(conn, call.stream, Some(Busy::Call(id)));
+        let to_node = ToNode { node_id, method: call.method, body, no_path: NO_PATH.into() };
+        self.on_outcome(now, id, Outcome::ToNode(to_node));
+    }
+}

@@ -1,0 +1,69 @@
+//! Calls that are carried to a node over the connection that it dialled.
+
+use std::time::Duration;
+
+use crate::api::outcome::{ReplyResult, ToNode};
+use crate::base::id::{CallId, ConnId};
+use crate::forward::outbound::Ended;
+use crate::server::call_table::Step;
+use crate::server::reach::{Next, Reach};
+
+use super::Forwarding;
+use super::Purpose;
+use super::Who;
+
+/// A node that is called must have answered by then.
+const NODE_CALL_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The error of a call whose node went away.
+const NODE_LOST: &str = "connection to the node ended before it answered";
+
+impl Forwarding {
+    /// Carries a call to its node.
+    pub(in crate::server) fn call_node(&mut self, r: &mut Reach<'_>, id: CallId, to_node: &ToNode) -> Next {
+        let conns: Vec<ConnId> = r.conns.nodes.of(&to_node.node_id).map(|(conn, _)| conn).collect();
+        for conn in conns {
+            let letter = (to_node.method.as_ref(), to_node.body.as_ref());
+            let outbound = &mut self.outbound;
+            if let Some(ticket) = outbound.call_over(r.now, &mut r.conns.table, conn, Purpose::NodeCall(id), letter) {
+                r.calls.enter(id, Step::AtNode { ticket, deadline: r.now + NODE_CALL_TIMEOUT });
+                return Next::Wait;
+            }
+        }
+        // None here: another server may have one (R1.61).
+        let is_relay = r.settings.is_relay();
+        match r.calls.active(id) {
+            Some(active) if !active.fields.hop && !is_relay => match self.ask_for_node(r, Who::Call(id), to_node) {
+                Some(verdict) => self.on_found_for_call(r, id, verdict),
+                None => Next::Sent(Vec::new()),
+            },
+            _ => Next::fail(to_node.no_path.as_str()),
+        }
+    }
+
+    /// The node answered, or its stream is gone.
+    pub(in crate::server) fn on_node_answer(&mut self, r: &mut Reach<'_>, id: CallId, how: Ended) -> Next {
+        if !self.leave_node(r, id) {
+            return Next::Wait;
+        }
+        Next::answer(match how {
+            Ended::Answered(Ok(body)) => ReplyResult::Body(body.into()),
+            Ended::Answered(Err(refusal)) => ReplyResult::Error(refusal.text),
+            _ => ReplyResult::Error(NODE_LOST.to_owned()),
+        })
+    }
+
+    /// The node has had its time.
+    pub(in crate::server) fn on_node_due(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
+        if self.leave_node(r, id) { Next::fail("node did not answer in time") } else { Next::Wait }
+    }
+
+    /// A call waits for its node no longer; false when it did not.
+    pub(in crate::server) fn leave_node(&mut self, r: &mut Reach<'_>, id: CallId) -> bool {
+        let Some(Step::AtNode { ticket, .. }) = r.calls.active(id).map(|active| active.step()) else { return false };
+        let ticket = *ticket;
+        r.calls.enter(id, Step::Running { seen: 0 });
+        self.outbound.give_up(r.now, &mut r.conns.table, ticket);
+        true
+    }
+}

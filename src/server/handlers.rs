@@ -1,0 +1,151 @@
+//! Handlers: what they are told of the server, which of them run on the loop, and such a run.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use log::Level;
+
+use crate::api::identity::Signer;
+use crate::api::outcome::{Outcome, Reply, ReplyResult};
+use crate::api::seal::Sealer;
+use crate::api::{self, Access, Caller, Ctx, Method, RaftFacts, Request, ServerEntry, ServerFacts, Weight};
+use crate::base::id::CallId;
+use crate::base::metric::Id;
+use crate::base::time::WallTime;
+use crate::forward::servers::Servers;
+use crate::state::State;
+use crate::wire::body::query::{RouteFields, has_filter, route_fields};
+
+use super::call_table::Origin;
+use super::forwarding::as_told;
+use super::park::Query;
+use super::port::Settings;
+use super::reach::Reach;
+use super::run::panic_text;
+
+/// So few rows are read faster than they are handed to another thread.
+const SMALL_STATE_ROWS: usize = 64;
+
+/// What handlers know of a server that has just started.
+pub(super) fn first_ctx(settings: &Settings, wall: WallTime) -> Ctx {
+    let facts = ServerFacts {
+        name: settings.name.clone(),
+        id: settings.server_id.clone(),
+        region: settings.region.clone(),
+        datacenter: settings.datacenter.clone(),
+        regions: Servers::new(&settings.region, &settings.regions).names(),
+        rpc_addr: settings.advertise_rpc.clone(),
+        bootstrap_expect: settings.bootstrap_expect,
+        verify_tls_names: settings.verify_tls_names,
+        proxies: settings.proxy_protocol_from.as_slice().into(),
+        acl_enabled: settings.acl_enabled,
+        variables_max_bytes: settings.variables_max_bytes,
+        locks_min_ttl: settings.locks_min_ttl,
+        shares: settings.shares,
+        entropy: settings.entropy.clone(),
+        config_json: settings.config_json.clone(),
+    };
+    let itself = ServerEntry {
+        name: facts.name.clone(),
+        id: facts.id.clone(),
+        rpc_addr: facts.rpc_addr.clone(),
+        datacenter: facts.datacenter.clone(),
+        voter: true,
+        is_member: true,
+        replica: settings.replica.0,
+        http_addr: settings.advertise_http.clone(),
+        build: settings.version.clone(),
+        last_heard: Some(Duration::ZERO),
+        ..ServerEntry::default()
+    };
+    Ctx {
+        server: Arc::new(facts),
+        leader_rpc_addr: "".into(),
+        is_leader: false,
+        raft: RaftFacts::default(),
+        servers: Arc::new([itself]),
+        last_contact: Duration::MAX,
+        known_leader: false,
+        wall,
+        heartbeat_ttl: Duration::ZERO,
+        seed: 0,
+        stamp: None,
+        cluster_id: "".into(),
+        passes: Arc::default(),
+        signer: None,
+        older_signer: None,
+        sealer: None,
+        acl_bootstrap_reset: None,
+        lock_waiters: 0,
+        stats_json: None,
+        node_conn_established: None,
+        node_heard: None,
+        connections: None,
+    }
+}
+
+/// Handlers sign and seal with these keys from now on.
+pub(super) fn use_keys(ctx: &mut Ctx, state: &State, signer: Arc<Signer>, sealer: Arc<Sealer>) {
+    let before = ctx.signer.replace(signer);
+    let is_another = before.as_ref().map(|key| key.key_id()) != ctx.signer.as_ref().map(|key| key.key_id());
+    // One that is too fresh to sign itself leaves the older one in its place.
+    let may_sign = before.as_ref().is_some_and(|key| api::identity::is_published(key, state, ctx.wall));
+    if is_another && (may_sign || ctx.older_signer.is_none()) {
+        ctx.older_signer = before;
+    }
+    ctx.sealer = Some(sealer);
+}
+
+/// Whether a run of the query belongs on the pool: it may read much, and there is much; or it has a filter, which takes
+/// long to read alone when it holds regular expressions.
+pub(super) fn is_heavy(root: &ArcSwap<State>, query: &Query) -> bool {
+    query.method.weight == Weight::Heavy && (root.load().row_count() > SMALL_STATE_ROWS || has_filter(&query.body))
+}
+
+/// Runs a handler on the loop.
+pub(super) fn run_light(r: &mut Reach<'_>, query: &Query, last_run: bool) -> Outcome {
+    let request =
+        Request { method: query.method.name, body: &query.body, base: query.base, caller: &query.caller, last_run };
+    let state = r.root.load();
+    // Everything is shared and immutable here, so that a panic leaves nothing half done.
+    let run = AssertUnwindSafe(|| (query.method.run)(&request, &state, r.ctx));
+    match catch_unwind(run) {
+        Ok(outcome) => outcome,
+        Err(payload) => {
+            drop(state);
+            r.voice.metrics.count(Id::HandlerPanic);
+            let text = panic_text(payload.as_ref());
+            r.voice.log(Level::Error, format!("a handler failed, please report this: {}: {text}", query.method.name));
+            let result = ReplyResult::Error("internal error".to_owned());
+            Outcome::Reply(Reply { result, effects: Vec::new() })
+        }
+    }
+}
+
+/// Takes a call into the table.
+pub(super) fn begin(
+    r: &mut Reach<'_>,
+    origin: Origin,
+    method: &'static Method,
+    body: Arc<[u8]>,
+    base: u64,
+    caller: Arc<Caller>,
+) -> CallId {
+    r.voice.metrics.count(Id::RpcRequest);
+    // A body that cannot be read is refused by its handler, in the words of the decoder.
+    let fields = match method.access {
+        Access::Local => RouteFields::default(),
+        _ => route_fields(&body, base)
+            .unwrap_or_else(|_| RouteFields { region: r.settings.region.clone(), ..RouteFields::default() }),
+    };
+    let caller = as_told(caller, fields.caller.as_deref(), &r.root.load(), r.ctx);
+    r.calls.begin(r.now, origin, Query { method, body, base, caller }, fields)
+}
+
+/// Who asks for what the server does on its own account.
+pub(super) fn own_caller() -> Arc<Caller> {
+    let peer = ([0, 0, 0, 0], 0).into();
+    Arc::new(Caller { peer, tls_names: None, proven_node: None })
+}

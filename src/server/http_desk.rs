@@ -1,0 +1,78 @@
+//! What HTTP replies are made with: the date, the packer, and the last answer that many waited for.
+
+use std::sync::Arc;
+
+use crate::api::http as paths;
+use crate::api::http::{HttpFacts, View, Visitors};
+use crate::api::outcome::ReplyResult;
+use crate::base::time::WallTime;
+use crate::wire::gzip::Packer;
+use crate::wire::http::HttpReply;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// What is kept for HTTP.
+pub(super) struct HttpDesk {
+    pub(super) facts: HttpFacts,
+    pub(super) packer: Packer,
+    /// The second that `date` tells.
+    date_second: i64,
+    date: String,
+    /// The last answer that many waited for.
+    pub(super) shared: Option<Shared>,
+}
+
+/// The reply that was made of a body.
+pub(super) struct Shared {
+    pub(super) body: Arc<[u8]>,
+    pub(super) view: View,
+    pub(super) reply: HttpReply,
+}
+
+impl HttpDesk {
+    pub(super) fn new(region: &str, visitors: Visitors, ui: bool) -> HttpDesk {
+        HttpDesk {
+            facts: HttpFacts { region: region.into(), visitors: Arc::new(visitors), is_loopback: false, ui },
+            packer: Packer::default(),
+            date_second: i64::MIN,
+            date: String::new(),
+            shared: None,
+        }
+    }
+
+    pub(super) fn date(&mut self, wall: WallTime) -> String {
+        if self.date_second != wall.unix_seconds() {
+            self.date_second = wall.unix_seconds();
+            self.date = wall.http_date();
+        }
+        self.date.clone()
+    }
+}
+
+/// The answer to a call, packed where that is wanted: what a job of the pool does.
+pub(super) fn show(view: &View, result: &ReplyResult) -> HttpReply {
+    pack(&mut Packer::default(), paths::render(view, result), view.gzip)
+}
+
+/// Packs a body for whoever takes it so.
+pub(super) fn pack(packer: &mut Packer, mut reply: HttpReply, gzip: bool) -> HttpReply {
+    if gzip && !reply.body.is_empty() {
+        reply.body = packer.pack(&reply.body);
+        reply.headers.push(("Content-Encoding", "gzip".to_owned()));
+    }
+    reply
+}
+
+pub(super) fn text_reply(status: u16, text: &str) -> HttpReply {
+    HttpReply { status, headers: vec![("Content-Type", TEXT.to_owned())], body: text.as_bytes().to_vec() }
+}
+
+/// A whole reply for a connection whose request is not read.
+pub(super) fn bare_reply(status: u16, text: &str) -> Vec<u8> {
+    let reason = if status == 429 { "Too Many Requests" } else { "Error" };
+    format!(
+        "HTTP/1.1 {status} {reason}\r\nContent-Type: {TEXT}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{text}",
+        text.len()
+    )
+    .into_bytes()
+}

@@ -1,4 +1,4 @@
-//! Waits for a message on another thread's behalf without using the processor meanwhile.
+//! Waits for a message from another thread without using the processor meanwhile.
 //!
 //! `recv` of crossbeam-channel looks for a message again and again, and yields in between, before it sleeps. A thread
 //! whose next message is a sync or a call away finds nothing in that time, and takes it from the others.

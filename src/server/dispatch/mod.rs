@@ -1,6 +1,9 @@
 //! The methods of [`Server`]: they hand each input to the machine that it concerns, and what that machine says to the
 //! next one. No other module knows the server.
 
+// `reach!` lends all for writing, also to a machine that only reads.
+#![allow(clippy::unnecessary_mut_passed)]
+
 mod calls;
 mod chores;
 mod cluster;

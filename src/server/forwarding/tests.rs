@@ -401,7 +401,7 @@ fn what_a_key_is_missing_for_is_read_at_the_leader() {
         let id = handlers::begin(reach!(rig.server, now), origin, method, body, 0, caller);
         let result = crate::api::outcome::ReplyResult::Error(text.to_owned());
         let reply = crate::api::outcome::Reply { result, effects: Vec::new() };
-        rig.server.on_outcome(now, id, crate::api::outcome::Outcome::Reply(reply));
+        rig.server.on_outcome(now, id, Outcome::Reply(reply));
         assert_eq!(in_flight(&rig.server.forwarding).len(), usize::from(asked), "{text}");
         if asked {
             answer(&mut rig, Ok(b"\x80".to_vec()));

@@ -13,9 +13,11 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
+use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_setfl};
+use rustix::io::Errno;
 
 use super::files::sync;
+use super::os::ranges_without_place;
 
 /// Compared at once, bytes.
 const PIECE_BYTES: usize = 1024 * 1024;
@@ -36,6 +38,32 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
             path.display()
         ))),
     }
+}
+
+/// The same for a file that is written in place, and whose last sync may have failed.
+///
+/// Some kernels refuse to read blocks whose first write failed until the file system is mounted anew, and give zeros for
+/// them after that. They are made zeros here. A block that has a place on the disk is never touched: it may hold what was
+/// acknowledged.
+///
+/// # Errors
+/// As [`open`].
+pub(crate) fn open_log(path: &Path) -> io::Result<File> {
+    match open(path) {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => {
+            clear_failed_writes(path).map_err(|_| error).and_then(|()| open(path))
+        }
+        opened => opened,
+    }
+}
+
+fn clear_failed_writes(path: &Path) -> io::Result<()> {
+    let file = File::options().write(true).open(path)?;
+    for lost in ranges_without_place(&file)? {
+        log::warn!("dropping a write that never reached the disk: file={} bytes={lost:?}", path.display());
+        fallocate(&file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, lost.start, lost.end - lost.start)?;
+    }
+    Ok(())
 }
 
 /// Opens a file of which memory holds nothing that could be dropped.

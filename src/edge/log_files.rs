@@ -160,7 +160,7 @@ impl FileSystem for LogFiles {
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, perm: Permission) -> io::Result<LogHandle> {
-        let held = from_disk::open(path.as_ref()).map_err(|e| self.shared.failed("reading", path.as_ref(), e))?;
+        let held = from_disk::open_log(path.as_ref()).map_err(|e| self.shared.failed("reading", path.as_ref(), e))?;
         check_head(path.as_ref(), &held).map_err(|why| self.shared.note(why))?;
         self.wrap(path.as_ref(), DefaultFileSystem.open(&path, perm), "opening")
     }

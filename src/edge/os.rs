@@ -1,12 +1,16 @@
-//! What the system offers only by way of `unsafe`: descriptors that a parent process left open for us.
+//! What the system offers only by way of `unsafe`: descriptors that a parent process left open for us, and the map of
+//! a file's blocks.
 
 #![allow(unsafe_code)]
 
+use std::fs::File;
 use std::io;
 use std::net::TcpListener;
+use std::ops::Range;
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
 
+use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 use rustix::net::sockopt;
 use rustix::net::{AddressFamily, SocketType};
 
@@ -49,11 +53,71 @@ fn inherited(number: RawFd, is_wanted: fn(AddressFamily) -> bool, wrong: &str) -
     Ok(owned)
 }
 
+/// `struct fiemap` of `linux/fiemap.h`, without its extents.
+#[derive(Default)]
+#[repr(C)]
+struct MapHead {
+    start: u64,
+    length: u64,
+    flags: u32,
+    mapped: u32,
+    room: u32,
+    reserved: u32,
+}
+
+/// The same with one `struct fiemap_extent` behind it.
+#[derive(Default)]
+#[repr(C)]
+struct Map {
+    head: MapHead,
+    start: u64,
+    physical: u64,
+    length: u64,
+    reserved: [u64; 2],
+    flags: u32,
+    more_reserved: [u32; 3],
+}
+
+/// The bytes of a file that were written, and have no place on the disk even after a sync.
+///
+/// # Errors
+/// The file system has no such map, or the sync fails.
+pub(super) fn ranges_without_place(file: &File) -> io::Result<Vec<Range<u64>>> {
+    const FS_IOC_FIEMAP: Opcode = opcode::read_write::<MapHead>(b'f', 11);
+    const FIEMAP_FLAG_SYNC: u32 = 1;
+    const FIEMAP_EXTENT_DELALLOC: u32 = 4;
+    let (mut ranges, mut start, end) = (Vec::new(), 0, file.metadata()?.len());
+    while start < end {
+        let head = MapHead { start, length: end - start, flags: FIEMAP_FLAG_SYNC, room: 1, ..MapHead::default() };
+        let mut map = Map { head, ..Map::default() };
+        // SAFETY: the request takes a `struct fiemap` with as many extents behind it as its head says, which `Map` is.
+        // Any bits are a value of it.
+        unsafe { ioctl(file, Updater::<FS_IOC_FIEMAP, Map>::new(&mut map)) }?;
+        let extent = map.start..map.start.saturating_add(map.length);
+        if map.head.mapped == 0 || extent.end <= start {
+            break;
+        }
+        start = extent.end;
+        if map.flags & FIEMAP_EXTENT_DELALLOC != 0 {
+            ranges.push(extent);
+        }
+    }
+    Ok(ranges)
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use std::os::fd::AsRawFd;
+
+    #[test]
+    fn what_can_be_synced_has_a_place() {
+        let mut file = tempfile::tempfile().unwrap();
+        io::Write::write_all(&mut file, &[1; 100_000]).unwrap();
+        assert_eq!(ranges_without_place(&file).unwrap_or_default(), []);
+        assert_eq!((size_of::<MapHead>(), size_of::<Map>()), (32, 32 + 56));
+    }
 
     #[test]
     fn only_a_listening_socket_is_taken() {

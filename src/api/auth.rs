@@ -101,7 +101,7 @@ pub(super) fn prove(node: &Node, shown: &Shown<'_>, caller: &Caller, state: &Sta
     }
     match shown.identity() {
         Some(identity) if identity.node_id() == &*node.id => {
-            match identity.check(state, ctx.signer.as_deref(), ctx.wall) {
+            match identity.check_for(Some(node), state, ctx.signer.as_deref(), ctx.wall) {
                 Checked::Valid => Proof::Proven,
                 Checked::Expired | Checked::UnknownKey => Proof::Stale,
                 Checked::Forged => Proof::Wrong,

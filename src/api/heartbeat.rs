@@ -3,6 +3,8 @@
 //! Decodes once, looks a node up once and writes nothing when nothing changed. Source: Nomad
 //! `nomad/node_endpoint.go`.
 
+use std::sync::Arc;
+
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
@@ -45,11 +47,8 @@ pub(super) fn update_status(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
         Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND.into()),
         Proof::Wrong => return Err(PERMISSION_DENIED.into()),
     }
-    let sign = if args.force_identity_renewal {
-        knows_identities(&node.version)
-    } else {
-        wants_identity(node, &shown, state, ctx)
-    };
+    let sign =
+        (args.force_identity_renewal || wants_identity(node, &shown, state, ctx)) && knows_identities(&node.version);
     let key_id = sign.then(|| signs(state, ctx)).flatten().map_or("", |signer| signer.key_id());
     let direct = !args.write.forwarded;
     let changes = node.status != status
@@ -138,21 +137,20 @@ pub(super) fn knows_identities(version: &str) -> bool {
 /// not given another with every heartbeat, since signing costs ten times all the rest.
 fn wants_identity(node: &Node, shown: &Shown<'_>, state: &State, ctx: &Ctx) -> bool {
     let Some(signer) = signs(state, ctx) else { return false };
-    if !knows_identities(&node.version) {
-        return false;
-    }
     let Some(identity) = shown.identity() else { return signer.key_id() != &*node.identity_signing_key_id };
+    let its =
+        if *identity.node_id() == *node.id { Some(node) } else { state.node(identity.node_id()).map(Arc::as_ref) };
     // Where the connection has proven the node, nobody has looked at the signature. One that is good is remembered.
-    identity.is_due(state, Some(signer), ctx.wall)
+    identity.is_due(its, state, Some(signer), ctx.wall)
         || !identity.describes(&node.node_pool, &node.node_class, &node.datacenter)
-        || identity.check(state, Some(signer), ctx.wall) != Checked::Valid
+        || identity.check_for(its, state, Some(signer), ctx.wall) != Checked::Valid
 }
 
 /// Whether a node that registers with this token gets an identity: it shows none that is good.
 pub(super) fn registers_for_identity(head: &Head, token: &str, state: &State, ctx: &Ctx) -> bool {
     let Some(signer) = signs(state, ctx) else { return false };
     let good = |identity: Identity<'_>| {
-        !identity.is_due(state, Some(signer), ctx.wall)
+        !identity.is_due(state.node(identity.node_id()).map(Arc::as_ref), state, Some(signer), ctx.wall)
             && identity.describes(pool_of(head), &head.node_class, &head.datacenter)
     };
     knows_identities(&head.attributes.version) && !Identity::parse(token).is_some_and(good)

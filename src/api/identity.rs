@@ -6,6 +6,8 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -94,7 +96,7 @@ impl Signer {
         let claims = Signer::claims(node, region, now, lasts, seed);
         let token = self.token(&claims);
         if let Ok(key) = self.public_key().try_into() {
-            let said = Arc::new(Said::new(Some(self.key_id()), claims));
+            let said = Arc::new(Said::new(Some(self.key_id().into()), claims));
             verified::remember(Mark::of(&token), (said, key), state.node_count());
         }
         token
@@ -328,13 +330,12 @@ pub(super) struct Said {
 
 impl Said {
     fn of(token: Token<'_, Claims>) -> Said {
-        let key_id = token.key_id().map(str::to_owned);
-        Said::new(key_id.as_deref(), token.claims)
+        Said::new(token.key_id().map(Box::from), token.claims)
     }
 
-    fn new(key_id: Option<&str>, claims: Claims) -> Said {
+    fn new(key_id: Option<Box<str>>, claims: Claims) -> Said {
         Said {
-            key_id: key_id.map(Box::from),
+            key_id,
             is_of_node: claims.aud == AUDIENCE && claims.sub.starts_with("node:"),
             exp: claims.exp,
             iat: claims.iat,
@@ -383,12 +384,23 @@ impl<'a> Identity<'a> {
 
     /// Whether the signature holds and it is in its time.
     pub(super) fn check(&self, state: &State, signer: Option<&Signer>, now: WallTime) -> Checked {
+        self.check_for(state.node(self.node_id()).map(Arc::as_ref), state, signer, now)
+    }
+
+    /// The same for a caller that has looked up the node with its id.
+    pub(super) fn check_for(
+        &self,
+        node: Option<&Node>,
+        state: &State,
+        signer: Option<&Signer>,
+        now: WallTime,
+    ) -> Checked {
         let Some(key) = self.said.key(state, signer) else { return Checked::UnknownKey };
         let holds = self.is_signed_by(key, state);
         let (said, now) = (&self.said, now.unix_seconds());
         if !holds || !said.is_of_node || said.nbf > now.saturating_add(LEEWAY_SECONDS) {
             Checked::Forged
-        } else if said.exp.saturating_add(LEEWAY_SECONDS) < now || self.is_of_another(state) {
+        } else if said.exp.saturating_add(LEEWAY_SECONDS) < now || self.is_of_another(node) {
             Checked::Expired
         } else {
             Checked::Valid
@@ -415,17 +427,18 @@ impl<'a> Identity<'a> {
     }
 
     /// Whether the node that it was signed for is gone, whoever has its id now.
-    fn is_of_another(&self, state: &State) -> bool {
+    fn is_of_another(&self, node: Option<&Node>) -> bool {
         let registered = self.said.registered;
-        registered != 0 && state.node(self.node_id()).is_none_or(|node| node.create_index != registered)
+        registered != 0 && node.is_none_or(|node| node.create_index != registered)
     }
 
     /// Whether it is to be replaced: less than a third of its time is left, or its key is not known here. Does not
     /// look at the signature: it decides only whether somebody who is known already gets a new one.
-    pub(super) fn is_due(&self, state: &State, signer: Option<&Signer>, now: WallTime) -> bool {
+    /// `node` is the one with its id.
+    pub(super) fn is_due(&self, node: Option<&Node>, state: &State, signer: Option<&Signer>, now: WallTime) -> bool {
         let left = self.said.exp.saturating_sub(now.unix_seconds());
         let whole = self.said.exp.saturating_sub(self.said.iat);
-        left < whole / 3 || whole <= 0 || self.is_of_another(state) || self.said.key(state, signer).is_none()
+        left < whole / 3 || whole <= 0 || self.is_of_another(node) || self.said.key(state, signer).is_none()
     }
 
     /// Whether it says of the node what is true: an agent whose pool, class or datacenter has changed needs another one.
@@ -435,71 +448,16 @@ impl<'a> Identity<'a> {
     }
 }
 
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-
 /// Base64 with the URL alphabet, without padding (RFC 4648, section 5).
 pub(crate) fn base64url(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    push_base64url(&mut text, bytes);
-    text
+    URL_SAFE_NO_PAD.encode(bytes)
 }
 
 fn push_base64url(text: &mut String, bytes: &[u8]) {
-    for chunk in bytes.chunks(3) {
-        let bits = chunk.iter().fold(0u32, |bits, b| bits << 8 | u32::from(*b)) << (8 * (3 - chunk.len()));
-        for place in 0..=chunk.len() {
-            let sextet = (bits >> (18 - 6 * place)) & 0x3f;
-            text.push(char::from(ALPHABET[sextet as usize]));
-        }
-    }
-}
-
-/// The value of each digit, and [`NO_DIGIT`] for every other byte.
-static DIGITS: [u8; 256] = digits();
-
-const NO_DIGIT: u8 = 0xff;
-
-const fn digits() -> [u8; 256] {
-    let mut digits = [NO_DIGIT; 256];
-    let mut value = 0;
-    while value < ALPHABET.len() {
-        digits[ALPHABET[value] as usize] = value as u8;
-        value += 1;
-    }
-    digits
+    URL_SAFE_NO_PAD.encode_string(bytes, text);
 }
 
 /// The bytes of such a text; `None` for any other.
 pub(crate) fn from_base64url(text: &str) -> Option<Vec<u8>> {
-    let fours = text.as_bytes().chunks_exact(4);
-    let (rest, unused) = match fours.remainder() {
-        [] => (None, 0),
-        two @ [_, _] => (Some(bits(two)?), 4),
-        three @ [_, _, _] => (Some(bits(three)?), 2),
-        _ => return None,
-    };
-    let mut bytes = vec![0; text.len() * 6 / 8];
-    let mut threes = bytes.chunks_exact_mut(3);
-    for (four, three) in fours.zip(&mut threes) {
-        let [_, value @ ..] = bits(four)?.to_be_bytes();
-        three.copy_from_slice(&value);
-    }
-    if let Some(rest) = rest {
-        // One text for one value: bits that carry nothing are 0.
-        if rest & ((1 << unused) - 1) != 0 {
-            return None;
-        }
-        let last = threes.into_remainder();
-        let value = (rest >> unused).to_be_bytes();
-        last.copy_from_slice(value.get(4 - last.len()..).unwrap_or_default());
-    }
-    Some(bytes)
-}
-
-/// Up to four digits as one number.
-fn bits(digits: &[u8]) -> Option<u32> {
-    digits.iter().try_fold(0, |bits, byte| match DIGITS[usize::from(*byte)] {
-        NO_DIGIT => None,
-        value => Some(bits << 6 | u32::from(value)),
-    })
+    URL_SAFE_NO_PAD.decode(text).ok()
 }

@@ -4,7 +4,7 @@
 use crate::wire::body::node::NodeEvent;
 use crate::wire::body::node_call::with_whole;
 use crate::wire::body::query::WriteRequest;
-use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result};
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result, kept};
 use crate::wire_structs;
 
 /// The attribute with the agent's version.
@@ -94,12 +94,8 @@ impl Msg for Attributes {
 
 /// A text, counted as if it were copied.
 fn text<'a>(d: &mut Decoder<'a>) -> Result<&'a str> {
-    const BLOCK_BYTES: usize = 16;
     let text = d.str()?;
-    if !text.is_empty() {
-        d.charge(text.len().saturating_add(BLOCK_BYTES))?;
-    }
-    Ok(text)
+    kept(d, text.len()).map(|()| text)
 }
 
 #[cfg(test)]

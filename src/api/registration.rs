@@ -153,7 +153,7 @@ fn check(head: &Head) -> Result<(), Failure> {
 /// The node with the key that signs its identity in place.
 fn signed_by(node: &Raw, key_id: &str) -> Decoded<Raw> {
     let mut d = Decoder::new(&node.0);
-    let mut kept = Encoder::new();
+    let mut kept = Encoder { out: Vec::with_capacity(node.0.len()) };
     let mut count = 0;
     for _ in 0..d.map()?.unwrap_or(0) {
         let (key, value) = (d.bytes()?, d.raw()?);

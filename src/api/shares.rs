@@ -31,6 +31,14 @@ impl Shares {
     /// # Errors
     /// Which namespace, which limit.
     pub(super) fn check(&self, ops: &[VarOp], state: &State) -> Result<(), Failure> {
+        // What fits beside all that is there need not look up what it replaces.
+        if let [op] = ops {
+            let mut at_most = state.used_by(&op.namespace);
+            at_most += written_by(op);
+            if self.taken(at_most) < 1.0 {
+                return Ok(());
+            }
+        }
         let mut namespaces: SmallVec<[(&str, Used, Used); 1]> = SmallVec::new();
         for op in ops {
             let stored = state.var(&op.namespace, &op.path);
@@ -40,15 +48,13 @@ impl Shares {
                 namespaces.push((&op.namespace, Used::default(), Used::default()));
             }
             let Some((_, less, more)) = namespaces.get_mut(place) else { continue };
-            let items = op.sealed.as_ref().map_or(0, |sealed| sealed.bytes.0.len());
-            let written = Used { variables: 1, bytes: (op.path.len() + items) as u64 };
             let old = stored.map(|var| Used::of(var)).unwrap_or_default();
             *less += old;
             *more += match op.kind {
                 VarOpKind::Delete | VarOpKind::DeleteCas => Used::default(),
                 VarOpKind::LockRelease => old,
                 VarOpKind::LockAcquire if op.keep_items && stored.is_some() => old,
-                VarOpKind::Set | VarOpKind::Cas | VarOpKind::LockAcquire => written,
+                VarOpKind::Set | VarOpKind::Cas | VarOpKind::LockAcquire => written_by(op),
             };
         }
         for (namespace, less, more) in namespaces {
@@ -68,4 +74,10 @@ impl Shares {
         }
         Ok(())
     }
+}
+
+/// What a write brings.
+fn written_by(op: &VarOp) -> Used {
+    let items = op.sealed.as_ref().map_or(0, |sealed| sealed.bytes.0.len());
+    Used { variables: 1, bytes: (op.path.len() + items) as u64 }
 }

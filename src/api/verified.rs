@@ -14,15 +14,15 @@ use super::identity::Said;
 /// An Ed25519 key.
 pub(super) type PublicKey = [u8; 32];
 
-/// Stands for a token: no other has the same.
+/// Stands for a token: no other has the same. Numbers, which are compared without a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Mark([u8; 32]);
+pub(super) struct Mark(u128, u128);
 
 impl Mark {
     pub(super) fn of(token: &str) -> Mark {
-        let mut mark = [0; 32];
-        mark.copy_from_slice(digest(&SHA256, token.as_bytes()).as_ref());
-        Mark(mark)
+        let hash = digest(&SHA256, token.as_bytes());
+        let (halves, _) = hash.as_ref().as_chunks();
+        Mark(u128::from_ne_bytes(halves[0]), u128::from_ne_bytes(halves[1]))
     }
 }
 

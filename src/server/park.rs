@@ -134,7 +134,7 @@ const RECENT_TOUCHES: usize = 4096;
 struct Recent {
     last: BTreeMap<WatchKey, u64>,
     /// Variables that were touched, in the order of the entries: the prefixes of all their paths were too.
-    vars: VecDeque<(u64, Arc<str>, Arc<str>)>,
+    vars: VecDeque<(u64, WatchKey, Arc<str>, Arc<str>)>,
     /// Touches up to this index may have been forgotten.
     floor: u64,
     index: u64,
@@ -385,8 +385,7 @@ impl Recent {
             self.last.insert(*key, index);
         }
         for (namespace, path) in &touched.vars {
-            self.last.insert(WatchKey::var(namespace, path), index);
-            self.vars.push_back((index, Arc::clone(namespace), Arc::clone(path)));
+            self.vars.push_back((index, WatchKey::var(namespace, path), Arc::clone(namespace), Arc::clone(path)));
         }
         if touched.everything || self.last.len() > RECENT_TOUCHES {
             self.last.clear();
@@ -403,16 +402,24 @@ impl Recent {
     fn touched_after(&self, keys: &[WatchKey], since: u64) -> bool {
         since < self.floor
             || keys.iter().any(|key| match key.prefix_bytes() {
-                None => self.last.get(key).is_some_and(|index| *index > since),
+                None => {
+                    self.last.get(key).is_some_and(|index| *index > since)
+                        || self.vars_after(since).any(|(_, var, ..)| var == key)
+                }
                 Some(length) => self.prefix_touched_after(*key, length, since),
             })
     }
 
+    fn vars_after(&self, since: u64) -> impl Iterator<Item = &(u64, WatchKey, Arc<str>, Arc<str>)> {
+        self.vars.iter().rev().take_while(move |(index, ..)| *index > since)
+    }
+
     fn prefix_touched_after(&self, key: WatchKey, length: usize, since: u64) -> bool {
-        let newer = self.vars.iter().rev().take_while(|(index, ..)| *index > since);
-        newer.filter_map(|(_, namespace, path)| Some((namespace, path.get(..length)?))).any(|(namespace, prefix)| {
-            key == WatchKey::vars_under(namespace, prefix) || key == WatchKey::vars_under(EVERY_NAMESPACE, prefix)
-        })
+        self.vars_after(since).filter_map(|(_, _, namespace, path)| Some((namespace, path.get(..length)?))).any(
+            |(namespace, prefix)| {
+                key == WatchKey::vars_under(namespace, prefix) || key == WatchKey::vars_under(EVERY_NAMESPACE, prefix)
+            },
+        )
     }
 }
 

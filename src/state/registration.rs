@@ -9,10 +9,13 @@ use std::sync::Arc;
 use smallvec::{SmallVec, smallvec};
 
 use crate::state::node;
-use crate::wire::msgpack::{Decoder, Encoder, Kind, Result};
+use crate::wire::msgpack::{Decoder, Kind, Result, shared};
 
 /// Maps and lists within each other in one field of a node. Agents send eight at most.
 const MAX_FIELD_DEPTH: usize = 64;
+
+/// Names with their values.
+type Texts<'a> = Vec<(&'a str, &'a str)>;
 
 /// What a Node.Register says of its node.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -28,8 +31,8 @@ pub(super) struct Registration<'a> {
     pub(super) status_description: &'a str,
     pub(super) eligibility: &'a str,
     pub(super) identity_signing_key_id: &'a str,
-    attributes: BTreeMap<&'a str, &'a str>,
-    meta: BTreeMap<&'a str, &'a str>,
+    attributes: Texts<'a>,
+    meta: Texts<'a>,
     rest: BTreeMap<(usize, &'a str), &'a [u8]>,
 }
 
@@ -73,15 +76,14 @@ impl<'a> Registration<'a> {
     }
 
     fn take_other(&mut self, key: &'a str, d: &mut Decoder<'a>) -> Result<()> {
-        check_value(d.clone())?;
+        match key {
+            "Attributes" => self.attributes = texts(d)?,
+            "Meta" => self.meta = texts(d)?,
+            _ => check_value(d.clone())?,
+        }
         if node::is_column(key) {
             // The server's own; what an agent thinks of them does not count.
             return d.skip();
-        }
-        match key {
-            "Attributes" => self.attributes = texts(d.clone())?,
-            "Meta" => self.meta = texts(d.clone())?,
-            _ => {}
         }
         self.rest.insert(node::rest_place(key), d.raw()?);
         Ok(())
@@ -89,17 +91,18 @@ impl<'a> Registration<'a> {
 
     /// Every key that the server does not own, with its value, and how many there are.
     pub(super) fn rest(&self) -> (Arc<[u8]>, usize) {
-        let mut e = Encoder::new();
-        for ((_, key), value) in &self.rest {
-            e.str(key);
-            e.raw(value);
-        }
-        (e.out.into(), self.rest.len())
+        let rest = shared(|e| {
+            for ((_, key), value) in &self.rest {
+                e.str(key);
+                e.raw(value);
+            }
+        });
+        (rest, self.rest.len())
     }
 
     /// The agent's version, empty when it says none.
     pub(super) fn version(&self) -> &'a str {
-        self.attributes.get("nomad.version").copied().unwrap_or_default()
+        self.attributes.iter().find(|(name, _)| *name == "nomad.version").map_or("", |(_, version)| version)
     }
 
     /// Whether the agent is of the 1.1 line or older, which sets its status as it registers.
@@ -125,9 +128,20 @@ impl<'a> Registration<'a> {
     }
 }
 
-fn texts<'a>(mut d: Decoder<'a>) -> Result<BTreeMap<&'a str, &'a str>> {
-    let len = d.map()?.unwrap_or(0);
-    (0..len).map(|_| Ok((d.str()?, d.str()?))).collect()
+/// The map of texts that comes next, by name. Of a name that comes twice, the last counts.
+fn texts<'a>(next: &Decoder<'a>) -> Result<Texts<'a>> {
+    let mut d = next.clone();
+    let pairs =
+        d.map().and_then(|len| (0..len.unwrap_or(0)).map(|_| Ok((d.str()?, d.str()?))).collect::<Result<Texts<'a>>>());
+    // Texts pass the check of all values, but for a name that is nil and reads as empty.
+    if !pairs.as_ref().is_ok_and(|pairs| pairs.iter().all(|(name, _)| !name.is_empty())) {
+        check_value(next.clone())?;
+    }
+    let mut pairs = pairs?;
+    pairs.reverse();
+    pairs.sort_by_key(|(name, _)| *name);
+    pairs.dedup_by_key(|(name, _)| *name);
+    Ok(pairs)
 }
 
 /// Looks at one value, without recursion: whether it nests too deeply, and whether JSON has a form for it.
@@ -153,7 +167,9 @@ fn check_value(mut d: Decoder<'_>) -> Result<()> {
             Kind::Ext => return Err(at),
             _ => d.skip().map(|()| None)?,
         };
-        open.extend(children);
+        if let Some(children) = children {
+            open.push(children);
+        }
         if open.len() > MAX_FIELD_DEPTH + 1 {
             return Err(d.error("nested too deeply"));
         }

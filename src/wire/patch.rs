@@ -112,7 +112,7 @@ pub fn patched(body: &[u8], patch: &Patch<'_>) -> Option<Vec<u8>> {
             _ => return None,
         },
     };
-    let mut fields = Encoder { out: Vec::with_capacity(body.len() + 96) };
+    let mut fields = Encoder { out: Vec::with_capacity(body.len() + 256) };
     let mut count = patch.write(&mut fields);
     for _ in 0..len {
         let key = d.raw().ok()?;
@@ -152,11 +152,10 @@ pub fn text_at<'a>(body: &'a [u8], path: &[&str]) -> Option<&'a str> {
         return None;
     }
     for _ in 0..d.map().ok()?? {
-        let key = d.bytes().ok()?;
-        let value = d.raw().ok()?;
-        if key == first.as_bytes() {
-            return if rest.is_empty() { Decoder::new(value).str().ok() } else { text_at(value, rest) };
+        if d.bytes().ok()? == first.as_bytes() {
+            return if rest.is_empty() { d.str().ok() } else { text_at(body.get(d.position()..)?, rest) };
         }
+        d.skip().ok()?;
     }
     None
 }

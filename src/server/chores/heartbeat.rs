@@ -75,12 +75,14 @@ impl Heartbeats {
     /// That takes nothing of what it was told before: an old heartbeat may arrive late, over a slow way, when the node has
     /// the answer to a later one and goes by that.
     pub fn reset(&mut self, now: Instant, node_id: &Arc<str>, ttl: Duration, passed_on: bool) {
-        let key = self.by_node.get(node_id);
-        let told = key.and_then(|key| self.slots.get(*key)).map_or(Instant::ZERO, |timer| timer.told);
-        let at = told.max(now + ttl + self.times.grace);
-        self.set(at, node_id, passed_on);
-        if let Some(timer) = self.by_node.get(node_id).and_then(|key| self.slots.get_mut(*key)) {
-            (timer.told, timer.heard) = (at, Some(now));
+        let at = now + ttl + self.times.grace;
+        let key = self.key_of(node_id, at);
+        let Some(timer) = self.slots.get_mut(key) else { return };
+        (timer.told, timer.heard, timer.passed_on) = (timer.told.max(at), Some(now), passed_on);
+        if timer.at != timer.told {
+            self.timers.cancel(timer.at, key);
+            timer.at = timer.told;
+            self.timers.set(timer.at, key);
         }
     }
 
@@ -91,17 +93,13 @@ impl Heartbeats {
 
     /// The node is missed at this time unless it is heard before, or was heard meanwhile and has a timer already.
     pub fn retry(&mut self, at: Instant, node_id: &Arc<str>) {
-        if !self.by_node.contains_key(node_id) {
-            self.set(at, node_id, false);
-        }
+        self.key_of(node_id, at);
     }
 
     /// This server leads from now on: every node that is not down has the failover TTL to be heard.
     pub fn lead<'a>(&mut self, now: Instant, nodes: impl Iterator<Item = &'a Arc<str>>) {
         for node_id in nodes {
-            if !self.by_node.contains_key(node_id) {
-                self.set(now + self.times.failover_ttl, node_id, false);
-            }
+            self.key_of(node_id, now + self.times.failover_ttl);
         }
     }
 
@@ -118,26 +116,14 @@ impl Heartbeats {
         }
     }
 
-    fn set(&mut self, at: Instant, node_id: &Arc<str>, passed_on: bool) {
-        let key = match self.by_node.get(node_id) {
-            Some(key) => *key,
-            None => {
-                let key = self.slots.insert(Timer {
-                    node_id: node_id.clone(),
-                    at,
-                    told: Instant::ZERO,
-                    passed_on,
-                    heard: None,
-                });
-                self.by_node.insert(node_id.clone(), key);
-                key
-            }
-        };
-        if let Some(timer) = self.slots.get_mut(key) {
-            self.timers.cancel(timer.at, key);
-            (timer.at, timer.passed_on) = (at, passed_on);
+    /// The timer of a node. One that it gets now runs until `at`.
+    fn key_of(&mut self, node_id: &Arc<str>, at: Instant) -> Key {
+        *self.by_node.entry(Arc::clone(node_id)).or_insert_with(|| {
+            let timer = Timer { node_id: Arc::clone(node_id), at, told: Instant::ZERO, passed_on: false, heard: None };
+            let key = self.slots.insert(timer);
             self.timers.set(at, key);
-        }
+            key
+        })
     }
 
     /// The node is gone or down: nothing is awaited of it.

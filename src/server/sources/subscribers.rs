@@ -28,7 +28,7 @@ impl Sources {
 
     /// New events are in the buffer: every subscriber is to be told.
     pub(in crate::server) fn tell_subscribers(&mut self) {
-        self.telling.again = true;
+        self.telling.again |= !self.by_key.is_empty();
     }
 
     /// Tells some of those that are still to be told.

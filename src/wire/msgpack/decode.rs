@@ -2,7 +2,7 @@
 
 use rmp::Marker;
 
-use super::scan::shape;
+use super::scan::{leaves, shape};
 use super::{DecodeError, Result};
 
 /// What kind of value comes next.
@@ -155,6 +155,14 @@ impl<'a> Decoder<'a> {
         Ok(taken)
     }
 
+    /// Steps over the next value if it is this one byte.
+    #[inline]
+    pub(super) fn passes(&mut self, byte: u8) -> bool {
+        let is_next = self.bytes.get(self.pos) == Some(&byte);
+        self.pos += usize::from(is_next);
+        is_next
+    }
+
     /// Reads a nil if one is next.
     ///
     /// # Errors
@@ -247,7 +255,19 @@ impl<'a> Decoder<'a> {
     ///
     /// # Errors
     /// Another kind of value, or one that is cut off.
+    #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8]> {
+        // Every name of a field is a short string.
+        if let [first @ 0xa0..=0xbf, rest @ ..] = self.rest()
+            && let Some(payload) = rest.get(..usize::from(first & 0x1f))
+        {
+            self.pos += 1 + payload.len();
+            return Ok(payload);
+        }
+        self.any_bytes()
+    }
+
+    fn any_bytes(&mut self) -> Result<&'a [u8]> {
         let (len, head) = match self.marker()? {
             Marker::Null => (0, 1),
             Marker::FixStr(n) => (u32::from(n), 1),
@@ -330,8 +350,11 @@ impl<'a> Decoder<'a> {
     ///
     /// # Errors
     /// As [`Decoder::raw`].
+    #[inline]
     pub fn skip(&mut self) -> Result<()> {
-        self.raw().map(|_| ())
+        let (end, count) = leaves(self.bytes, self.pos, 1);
+        self.pos = end;
+        if count == 1 { Ok(()) } else { self.raw().map(|_| ()) }
     }
 
     fn pass(&mut self) -> Result<()> {
@@ -345,6 +368,10 @@ impl<'a> Decoder<'a> {
             if owed > self.rest().len() as u64 {
                 return Err(self.error("unexpected EOF"));
             }
+            // Only as far as a byte is left for each value that is owed: an error is found above, in its place.
+            let safe = self.bytes.len().saturating_sub(usize::try_from(owed).unwrap_or(usize::MAX));
+            let (end, count) = leaves(&self.bytes[..safe], self.pos, owed);
+            (self.pos, owed) = (end, owed - count);
         }
         Ok(())
     }

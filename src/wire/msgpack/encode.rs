@@ -59,7 +59,7 @@ impl Encoder {
 
     fn head<const N: usize>(&mut self, marker: Marker, digits: [u8; N]) {
         self.out.push(marker.to_u8());
-        self.out.extend(digits);
+        self.out.extend_from_slice(&digits);
     }
 
     /// Writes nil.
@@ -105,12 +105,18 @@ impl Encoder {
     }
 
     /// Writes a byte string in the old raw family. At most 4 GiB, which no message comes near.
+    #[inline]
     pub fn bytes(&mut self, value: &[u8]) {
-        self.len(value.len(), 31, Marker::FixStr, Marker::Str16, Marker::Str32);
+        match u8::try_from(value.len()) {
+            // For the name of a field the compiler knows this, and copies it without a call.
+            Ok(len @ ..=31) => self.out.push(Marker::FixStr(len).to_u8()),
+            _ => self.len(value.len(), 31, Marker::FixStr, Marker::Str16, Marker::Str32),
+        }
         self.out.extend_from_slice(value);
     }
 
     /// Writes a string.
+    #[inline]
     pub fn str(&mut self, value: &str) {
         self.bytes(value.as_bytes());
     }
@@ -138,6 +144,7 @@ impl Encoder {
     }
 
     /// Writes bytes that are values already.
+    #[inline]
     pub fn raw(&mut self, encoded: &[u8]) {
         self.out.extend_from_slice(encoded);
     }

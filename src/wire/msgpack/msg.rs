@@ -91,6 +91,7 @@ macro_rules! plain {
                 let $v = self;
                 $write
             }
+            #[inline]
             fn decode($d: &mut Decoder<'_>) -> Result<Self> {
                 $read
             }
@@ -107,7 +108,7 @@ plain! {
     i64: |d| d.i64(), |v, e| e.i64(*v);
     i32: |d| d.narrow(), |v, e| e.i64(i64::from(*v));
     f64: |d| d.f64(), |v, e| e.f64(*v);
-    String: |d| d.str().and_then(|s| kept(d, s.len()).map(|()| s.to_owned())), |v, e| e.str(v);
+    String: |d| if d.passes(EMPTY_TEXT) { Ok(String::new()) } else { string(d) }, |v, e| e.str(v);
     Arc<str>: |d| d.str().and_then(|s| kept(d, s.len()).map(|()| Arc::from(s))), |v, e| e.str(v);
     Bytes: |d| d.bytes().and_then(|b| kept(d, b.len()).map(|()| Bytes(b.to_vec()))), |v, e| e.bytes(&v.0);
     SharedBytes: |d| d.bytes().and_then(|b| kept(d, b.len()).map(|()| SharedBytes(b.into()))), |v, e| e.bytes(&v.0);
@@ -115,11 +116,18 @@ plain! {
         |v, e| if v.0.is_empty() { e.nil() } else { e.raw(&v.0) };
 }
 
+/// Go peers send every field, and most texts are empty.
+const EMPTY_TEXT: u8 = 0xa0;
+
+fn string(d: &mut Decoder<'_>) -> Result<String> {
+    d.str().and_then(|text| kept(d, text.len()).map(|()| text.to_owned()))
+}
+
 /// What the heap takes beside each block of it.
 const BLOCK_BYTES: usize = 16;
 
 /// Counts bytes that are copied to the heap.
-fn kept(d: &mut Decoder<'_>, bytes: usize) -> Result<()> {
+pub(crate) fn kept(d: &mut Decoder<'_>, bytes: usize) -> Result<()> {
     if bytes == 0 { Ok(()) } else { d.charge(bytes.saturating_add(BLOCK_BYTES)) }
 }
 

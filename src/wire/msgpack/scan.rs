@@ -49,6 +49,13 @@ impl Scanner {
             let Some(rest) = bytes.get(self.pos..).filter(|rest| !rest.is_empty()) else { return Ok(Scan::Partial) };
             let Some(shape) = shape(rest).map_err(|what| error_at(self.pos, what))? else { return Ok(Scan::Partial) };
             self.pass(shape, max_bytes)?;
+            // With room for all that came and all that is owed, none of these can be over the cap.
+            if let Some(left) = self.open.last_mut()
+                && (bytes.len() as u64).saturating_add(self.owed) <= max_bytes as u64
+            {
+                let (end, count) = leaves(bytes, self.pos, *left);
+                (self.pos, self.owed, *left) = (end, self.owed - count, *left - count);
+            }
         }
         Ok(if bytes.len() >= self.pos { Scan::Complete(self.pos) } else { Scan::Partial })
     }
@@ -97,7 +104,47 @@ pub(super) struct Shape {
     pub(super) children: u64,
 }
 
+/// By first byte: the length of a value that this byte alone tells, and that has no children; 0 for the others. Most
+/// values are of this kind, and a table costs no jump that the processor could guess wrong.
+static LEAF_BYTES: [u8; 256] = {
+    let (mut lengths, mut first) = ([0; 256], 0);
+    while first < lengths.len() {
+        lengths[first] = match Marker::from_u8(first as u8) {
+            Marker::FixPos(_) | Marker::FixNeg(_) | Marker::Null | Marker::True | Marker::False => 1,
+            Marker::FixStr(n) => 1 + n,
+            Marker::U8 | Marker::I8 => 2,
+            Marker::U16 | Marker::I16 | Marker::FixExt1 => 3,
+            Marker::FixExt2 => 4,
+            Marker::U32 | Marker::I32 | Marker::F32 => 5,
+            Marker::FixExt4 => 6,
+            Marker::U64 | Marker::I64 | Marker::F64 => 9,
+            Marker::FixExt8 => 10,
+            Marker::FixExt16 => 18,
+            _ => 0,
+        };
+        first += 1;
+    }
+    lengths
+};
+
+/// Steps from `pos` over at most `most` values of [`LEAF_BYTES`], as far as they are whole. Returns where they end, and how
+/// many they were.
+#[inline]
+pub(super) fn leaves(bytes: &[u8], mut pos: usize, most: u64) -> (usize, u64) {
+    let mut count = 0;
+    while count < most && pos < bytes.len() {
+        let len = LEAF_BYTES[bytes[pos] as usize] as usize;
+        if len == 0 || len > bytes.len() - pos {
+            break;
+        }
+        pos += len;
+        count += 1;
+    }
+    (pos, count)
+}
+
 /// The shape of the value that begins `bytes`; `None` when its head is not whole.
+#[inline]
 pub(super) fn shape(bytes: &[u8]) -> std::result::Result<Option<Shape>, &'static str> {
     let Some(&first) = bytes.first() else { return Ok(None) };
     let number =
@@ -109,14 +156,8 @@ pub(super) fn shape(bytes: &[u8]) -> std::result::Result<Option<Shape>, &'static
     };
     let nest = |width: usize, each: u64| Some(Shape { len: 1 + width, children: number(width)?.saturating_mul(each) });
     Ok(match Marker::from_u8(first) {
-        Marker::FixPos(_) | Marker::FixNeg(_) | Marker::Null | Marker::True | Marker::False => leaf(1),
         Marker::FixMap(n) => Some(Shape { len: 1, children: 2 * u64::from(n) }),
         Marker::FixArray(n) => Some(Shape { len: 1, children: u64::from(n) }),
-        Marker::FixStr(n) => leaf(1 + usize::from(n)),
-        Marker::U8 | Marker::I8 => leaf(2),
-        Marker::U16 | Marker::I16 => leaf(3),
-        Marker::U32 | Marker::I32 | Marker::F32 => leaf(5),
-        Marker::U64 | Marker::I64 | Marker::F64 => leaf(9),
         Marker::Str8 | Marker::Bin8 => sized(1, 0),
         Marker::Str16 | Marker::Bin16 => sized(2, 0),
         Marker::Str32 | Marker::Bin32 => sized(4, 0),
@@ -124,15 +165,11 @@ pub(super) fn shape(bytes: &[u8]) -> std::result::Result<Option<Shape>, &'static
         Marker::Array32 => nest(4, 1),
         Marker::Map16 => nest(2, 2),
         Marker::Map32 => nest(4, 2),
-        Marker::FixExt1 => leaf(3),
-        Marker::FixExt2 => leaf(4),
-        Marker::FixExt4 => leaf(6),
-        Marker::FixExt8 => leaf(10),
-        Marker::FixExt16 => leaf(18),
         Marker::Ext8 => sized(1, 1),
         Marker::Ext16 => sized(2, 1),
         Marker::Ext32 => sized(4, 1),
         Marker::Reserved => return Err("reserved byte c1"),
+        _ => leaf(usize::from(LEAF_BYTES[usize::from(first)])),
     })
 }
 

@@ -24,6 +24,9 @@ const SNAPSHOT_PER_LOG: u64 = 4;
 /// The bytes of a state that cost nothing to write.
 const SMALL_STATE_BYTES: u64 = 4 * 1024 * 1024;
 
+/// Notices of each kind that room is kept for between two rounds.
+const NOTICES_KEPT: usize = 128;
+
 /// The state, and all that is told of it.
 pub(crate) struct Applying {
     state: State,
@@ -279,12 +282,18 @@ impl Applying {
 
     /// All that the last input brought about, in order: the lease, what was applied, what ended, the rest.
     pub(crate) fn publish(&mut self) -> Option<Output> {
-        let mut round = std::mem::take(&mut self.round);
-        let mut notices: Vec<Notice> = round.lease.map(Notice::Lease).into_iter().collect();
+        let round = &mut self.round;
+        let count =
+            usize::from(round.lease.is_some()) + round.applied.len() + round.resolved.len() + round.others.len();
+        let mut notices = Vec::with_capacity(count);
+        notices.extend(round.lease.take().map(Notice::Lease));
         notices.append(&mut round.applied);
         notices.append(&mut round.resolved);
         notices.append(&mut round.others);
-        let root = round.root_changed.then(|| self.root());
+        for list in [&mut round.applied, &mut round.resolved, &mut round.others] {
+            list.shrink_to(NOTICES_KEPT);
+        }
+        let root = std::mem::take(&mut round.root_changed).then(|| self.root());
         (root.is_some() || !notices.is_empty()).then_some(Output::Publish { root, notices })
     }
 

@@ -16,6 +16,7 @@ impl RaftReplica {
             }
         }
         self.node.advance_apply_to(self.applying.index().0);
+        self.forget_applied();
     }
 
     fn apply_one(&mut self, raft_entry: &RaftEntry) -> Result<(), String> {

@@ -167,6 +167,15 @@ impl RaftReplica {
         }
     }
 
+    /// A group of one keeps few applied entries in memory, however far off the next snapshot is. Whoever joins it gets the
+    /// state.
+    pub(super) fn forget_applied(&mut self) {
+        let applied = self.applying.index().0;
+        if applied >= self.node.raft.raft_log.first_index() + 2 * TAIL_ENTRIES && self.is_alone() {
+            self.node.mut_store().compact(applied, TAIL_ENTRIES, TAIL_BYTES);
+        }
+    }
+
     /// Entries, and bytes of them, that stay in memory behind a snapshot at `index`: for replicas that are a little
     /// behind, and for those that get a snapshot now and go on from its end.
     fn tail(&self, index: u64) -> (u64, u64) {

@@ -188,8 +188,15 @@ impl Storage for MemoryLog {
             return Err(raft::Error::Store(StorageError::Unavailable));
         }
         let wanted = usize::try_from(high.saturating_sub(low)).unwrap_or(usize::MAX);
-        let mut entries: Vec<Entry> = self.after(low - 1).take(wanted).cloned().collect();
-        raft::util::limit_size(&mut entries, max_size.into());
+        let (max_size, mut bytes) = (max_size.into(), 0);
+        // A replica that is far behind asks for all the rest each time.
+        let may_fit = |entry: &&Entry| {
+            let before = bytes;
+            bytes += entry.data.len() as u64;
+            max_size.is_none_or(|max| before <= max)
+        };
+        let mut entries: Vec<Entry> = self.after(low - 1).take(wanted).take_while(may_fit).cloned().collect();
+        raft::util::limit_size(&mut entries, max_size);
         Ok(entries)
     }
 

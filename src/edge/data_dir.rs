@@ -52,9 +52,17 @@ impl DataDir {
         format::check_and_mark(path)?;
         let snapshots = SnapshotFiles::open(path)?;
         has_log(path, &snapshots)?;
-        let mut log = RaftEngineLog::open(path)?;
         let mut warnings = Vec::new();
-        let recovered = recover(&snapshots, &mut log, &mut warnings)?;
+        // Side by side: each waits for the disk much of its time.
+        let (mut log, newest) = thread::scope(|scope| {
+            let opening =
+                thread::Builder::new().name("log-read".to_owned()).spawn_scoped(scope, || RaftEngineLog::open(path));
+            let opening = opening.map_err(|error| format!("starting the thread that reads the log: {error}"))?;
+            let newest = read_newest(&snapshots, &mut warnings);
+            let log = opening.join().unwrap_or_else(|panic| Err(log_store::panic_text(&*panic)));
+            log.map(|log| (log, newest))
+        })?;
+        let recovered = recover(newest?, &mut log, &mut warnings)?;
         Ok(DataDir { log, snapshots, recovered, warnings, lock })
     }
 }
@@ -82,7 +90,13 @@ fn has_log(data_dir: &Path, snapshots: &SnapshotFiles) -> Result<(), String> {
     }
 }
 
-fn recover(files: &SnapshotFiles, log: &mut RaftEngineLog, warnings: &mut Vec<String>) -> Result<Recovered, String> {
+/// The newest snapshot that is whole, and the damaged ones that are newer.
+struct Newest {
+    snapshot: Option<(SnapshotMeta, State)>,
+    set_aside: Vec<PathBuf>,
+}
+
+fn read_newest(files: &SnapshotFiles, warnings: &mut Vec<String>) -> Result<Newest, String> {
     let mut set_aside = Vec::new();
     let mut snapshot = None;
     for path in files.list()? {
@@ -98,8 +112,12 @@ fn recover(files: &SnapshotFiles, log: &mut RaftEngineLog, warnings: &mut Vec<St
             Err(Unread::Refused(why)) => return Err(why),
         }
     }
-    let (index, term) =
-        snapshot.as_ref().map_or((Index(0), Term(0)), |(meta, _): &(SnapshotMeta, State)| (meta.index, meta.term));
+    Ok(Newest { snapshot, set_aside })
+}
+
+fn recover(newest: Newest, log: &mut RaftEngineLog, warnings: &mut Vec<String>) -> Result<Recovered, String> {
+    let Newest { snapshot, set_aside } = newest;
+    let (index, term) = snapshot.as_ref().map_or((Index(0), Term(0)), |(meta, _)| (meta.index, meta.term));
     let entries = log.entries_behind(index, term).and_then(|entries| {
         // What is left must hold all that the damaged snapshots did.
         let reaches = index.0.max(entries.last().map_or(0, |entry| entry.index.0));

@@ -21,6 +21,7 @@ use crate::consensus::lease::port as lease;
 use crate::consensus::proposals::resolved;
 use crate::consensus::raft::{self, Log, Persist};
 use crate::consensus::{Append, Input, Membership, Notice, Output, Proposal, Replica, Resolution, SnapshotMeta};
+use crate::edge::batching::Batching;
 use crate::edge::disk_thread::{Disk, Done, Job};
 use crate::edge::log_store::panic_text;
 use crate::state::State;
@@ -108,6 +109,7 @@ pub fn spawn_with(parts: ConsensusParts, lease: Option<LeaseLane>) -> io::Result
             told: Vec::new(),
             members: Membership::default(),
             snapshot: None,
+            batching: Batching::default(),
             stopping: false,
         };
         let ended = catch_unwind(AssertUnwindSafe(|| thread.run()));
@@ -157,6 +159,7 @@ struct ConsensusThread {
     /// As told last: a server that is alone writes its log here.
     members: Membership,
     snapshot: Option<Writing>,
+    batching: Batching,
     stopping: bool,
 }
 
@@ -207,18 +210,20 @@ impl ConsensusThread {
 
     /// Sleeps until there is something to do. Without a deadline there is no timer.
     fn wait(&mut self) -> Woken {
-        let deadline = self.replica.poll_timeout();
-        if deadline.is_some_and(|at| at <= self.clock.now()) {
+        let (now, deadline) = (self.clock.now(), self.replica.poll_timeout());
+        if deadline.is_some_and(|at| at <= now) {
             return Woken::Deadline;
         }
-        let timer = deadline.map_or_else(never, |at| after(at.since(self.clock.now())));
+        let gathers = self.batching.gathers_until(now);
+        let timer = deadline.into_iter().chain(gathers).min().map_or_else(never, |at| after(at.since(now)));
         let (no_snapshot, no_store, no_lease) = (never(), never(), never());
         let told = self.lease.as_ref().map_or(&no_lease, |lease| &lease.answers);
         let written = self.snapshot.as_ref().map_or(&no_snapshot, |writing| &writing.done);
         let stored = self.disk.done().unwrap_or(&no_store);
         // While stopping, a channel that nobody fills would wake the thread for ever.
         let quiet = never();
-        let commands = if self.stopping && self.commands.is_empty() { &quiet } else { &self.commands };
+        let commands =
+            if gathers.is_some() || (self.stopping && self.commands.is_empty()) { &quiet } else { &self.commands };
         select! {
             recv(self.inputs) -> inputs => match inputs {
                 Ok(inputs) => Woken::Inputs(inputs),
@@ -239,7 +244,10 @@ impl ConsensusThread {
             recv(written) -> written => {
                 Woken::Written(written.unwrap_or_else(|_| Err("the snapshot writer ended".to_owned())))
             }
-            recv(timer) -> _ => Woken::Deadline,
+            recv(timer) -> _ => {
+                self.batching.stop_gathering();
+                Woken::Deadline
+            }
         }
     }
 
@@ -291,6 +299,7 @@ impl ConsensusThread {
             next = self.commands.try_recv().ok();
         }
         if !batches.is_empty() {
+            self.batching.on_batch(now, count);
             self.input(Input::ProposeSince(batches))?;
         }
         if stop { self.stop() } else { self.tell() }
@@ -325,7 +334,7 @@ impl ConsensusThread {
                     if let Some(root) = root {
                         self.root.store(root);
                     }
-                    self.told.extend(notices);
+                    if self.told.is_empty() { self.told = notices } else { self.told.extend(notices) }
                 }
                 Output::Raft(raft::Output::Step(text)) => log::debug!(target: "holdfast::raft", "{text}"),
                 Output::Raft(raft::Output::Persist(persist)) => self.write(Job::Persist(persist))?,
@@ -373,8 +382,10 @@ impl ConsensusThread {
             return Ok(());
         }
         for notice in &self.told {
-            if let Notice::Members(members) = notice {
-                self.members = members.clone();
+            match notice {
+                Notice::Members(members) => self.members = members.clone(),
+                Notice::Resolved { .. } => self.batching.stop_gathering(),
+                _ => {}
             }
         }
         let fatal = self.told.iter().any(Notice::is_last);

@@ -23,6 +23,7 @@ use crate::base::id::{Index, ReplicaId, Term};
 use crate::consensus::raft::HardState;
 use crate::edge::files::{START_ANEW, sync, unusable};
 use crate::edge::from_disk;
+use crate::edge::log_room::{BLOCK_BYTES, LogRoom};
 
 type PlainHandle = <DefaultFileSystem as FileSystem>::Handle;
 type PlainFile = <DefaultFileSystem as FileSystem>::Reader;
@@ -176,12 +177,12 @@ impl FileSystem for LogFiles {
 
     fn new_reader(&self, handle: Arc<LogHandle>) -> io::Result<LogFile> {
         let plain = DefaultFileSystem.new_reader(Arc::clone(&handle.plain))?;
-        Ok(LogFile { plain, handle, at: 0 })
+        Ok(LogFile { plain, handle, at: 0, room: LogRoom::default() })
     }
 
     fn new_writer(&self, handle: Arc<LogHandle>) -> io::Result<LogFile> {
         let plain = DefaultFileSystem.new_writer(Arc::clone(&handle.plain))?;
-        Ok(LogFile { plain, handle, at: 0 })
+        Ok(LogFile { plain, handle, at: 0, room: LogRoom::default() })
     }
 }
 
@@ -227,6 +228,7 @@ pub(crate) struct LogFile {
     plain: PlainFile,
     handle: Arc<LogHandle>,
     at: u64,
+    room: LogRoom,
 }
 
 impl Read for LogFile {
@@ -252,7 +254,17 @@ impl Seek for LogFile {
 
 impl Write for LogFile {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        self.plain.write(buf).map_err(|e| self.handle.failed("writing", e))
+        let written = self.plain.write(buf).map_err(|e| self.handle.failed("writing", e))?;
+        let record = self.at..self.at + written as u64;
+        self.at = record.end;
+        // Block by block: the kernel would keep a longer write in one large page, and go through all of it at each sync.
+        for at in self.room.on_record(record).step_by(BLOCK_BYTES as usize) {
+            // Nothing rests on them. A disk that is full says so to the record that needs the room.
+            if self.handle.plain.write(at as usize, &[0; BLOCK_BYTES as usize]).is_err() {
+                break;
+            }
+        }
+        Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -262,11 +274,16 @@ impl Write for LogFile {
 
 impl WriteExt for LogFile {
     fn truncate(&mut self, offset: usize) -> io::Result<()> {
-        WriteExt::truncate(&mut self.plain, offset).map_err(|e| self.handle.failed("truncating", e))
+        WriteExt::truncate(&mut self.plain, offset).map_err(|e| self.handle.failed("truncating", e))?;
+        self.room.on_resized(offset as u64);
+        self.seek(SeekFrom::Start(offset as u64)).map(drop)
     }
 
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
-        self.plain.allocate(offset, size)
+        self.plain.allocate(offset, size)?;
+        // Where the file system reserves nothing, the engine says nothing of it.
+        self.room.on_resized(self.handle.file_size()? as u64);
+        Ok(())
     }
 }
 

@@ -6,6 +6,7 @@
 mod any_name;
 mod audit;
 pub mod backup_folder;
+mod batching;
 pub mod bootstrap_reset;
 pub mod certificates;
 pub mod clock;
@@ -36,6 +37,7 @@ pub mod keyring;
 mod listeners;
 mod listening;
 pub(crate) mod log_files;
+mod log_room;
 pub mod log_store;
 pub mod logging;
 mod members;

@@ -51,8 +51,8 @@
 //! call to the server.
 //!
 //! `src/server/dispatch/calls.rs` adds the call to the table of calls (`src/server/call_table.rs`) and takes it from
-//! one state machine to the next. First [`forward::route`] says who
-//! must answer it: this server, the leader, a server in another region, or nobody yet.
+//! one state machine to the next. First [`forward::route`] says who must answer it: this server, the leader, a server in
+//! another region, or nobody yet.
 //!
 //! If this server must answer, it runs the method's handler. Handlers are in [`api`]. They are plain functions of the
 //! request and of the [`state`] at the time they start. Quick handlers run on the event loop, the others on the threads

@@ -355,7 +355,9 @@ impl Client {
             // A server that passed the call on says so.
             Outcome::Refused(head.error.trim_start_matches("rpc error: ").to_owned())
         };
-        ground.note(&format!("client {} {asked:?} -> {outcome:?}", self.number));
+        if ground.options.keep_log {
+            ground.note(&format!("client {} {asked:?} -> {outcome:?}", self.number));
+        }
         ground.history.end(operation, ground.now, outcome.clone());
         let wait = held.role.learn(ground, asked, &outcome);
         held.busy = None;

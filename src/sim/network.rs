@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use crate::base::sorted::SortedMap;
 use crate::base::time::Instant;
 
 use super::cuts::{Held, Slow};
@@ -162,6 +163,8 @@ impl Link {
 #[derive(Debug, Default)]
 pub struct Network {
     pub(super) links: BTreeMap<LinkId, Link>,
+    /// Wires on which bytes may wait to be read, at either end.
+    unread: SortedMap<LinkId, ()>,
     next: LinkId,
     /// Ways on which nothing gets through: from and to.
     pub(super) cuts: BTreeSet<(Party, Party)>,
@@ -274,6 +277,7 @@ impl Ground {
                 end.unread_since = now;
             }
             end.arrived.extend(bytes);
+            self.network.unread.insert(id, ());
         }
         self.queue_read(id, to);
     }
@@ -332,6 +336,9 @@ impl Ground {
         let bytes = Vec::from(rest);
         let unblocks = std::mem::take(&mut end.other_blocked);
         let latency = link.latency;
+        if link.ends.iter().all(|end| end.arrived.is_empty()) {
+            self.network.unread.remove(id);
+        }
         if unblocks {
             self.after(latency, Event::Net(Net::Writable(id, side.other())));
         }
@@ -342,7 +349,7 @@ impl Ground {
     /// A time by which everything that had reached a server's machine was read: the first byte that waits came then.
     pub fn heard_at(&self, site: SiteNumber) -> Instant {
         let own = Party::Site(site);
-        let ends = self.network.links.values().flat_map(|link| {
+        let ends = self.network.unread.keys().filter_map(|id| self.network.link(id)).flat_map(|link| {
             let sides = [Side::Client, Side::Server].into_iter().zip(&link.ends);
             sides.filter(move |(side, end)| {
                 link.place(*side) == own && (link.accepted || *side == Side::Client) && {
@@ -420,6 +427,7 @@ impl Ground {
     fn forget_if_over(&mut self, id: LinkId) {
         if self.network.links.get(&id).is_some_and(|link| link.ends.iter().all(|end| !end.open)) {
             self.network.links.remove(&id);
+            self.network.unread.remove(id);
         }
     }
 }

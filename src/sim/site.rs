@@ -28,12 +28,14 @@ pub struct SiteClock {
     pub lost: u64,
 }
 
-const MILLION: i128 = 1_000_000;
+const MILLION: u64 = 1_000_000;
 
 impl SiteClock {
     /// What the clock shows at a time of the world.
     pub fn read(&self, world: Instant) -> Instant {
-        let gone = i128::from(world.as_nanos()) * (MILLION + i128::from(self.ppm)) / MILLION;
+        // Millions apart from the rest: a division of 128 bits takes long, and clocks are read all the time.
+        let (millions, rest) = (world.as_nanos() / MILLION, world.as_nanos() % MILLION);
+        let gone = i128::from(millions) * i128::from(self.rate()) + i128::from(rest * self.rate() / MILLION);
         let shown = i128::from(self.offset) + gone - i128::from(self.lost);
         Instant::from_nanos(u64::try_from(shown.max(0)).unwrap_or(u64::MAX))
     }
@@ -41,9 +43,15 @@ impl SiteClock {
     /// The first time of the world at which the clock shows this, or more.
     pub fn when(&self, shown: Instant) -> Instant {
         let gone = i128::from(shown.as_nanos()) - i128::from(self.offset) + i128::from(self.lost);
-        let rate = MILLION + i128::from(self.ppm);
-        let world = (gone.max(0) * MILLION + rate - 1) / rate;
-        Instant::from_nanos(u64::try_from(world).unwrap_or(u64::MAX))
+        let (gone, rate) = (u64::try_from(gone.max(0)).unwrap_or(u64::MAX), self.rate());
+        Instant::from_nanos(
+            (gone / rate).saturating_mul(MILLION).saturating_add((gone % rate * MILLION).div_ceil(rate)),
+        )
+    }
+
+    /// What it counts in a million nanoseconds of the world.
+    fn rate(&self) -> u64 {
+        MILLION.saturating_add_signed(self.ppm)
     }
 }
 

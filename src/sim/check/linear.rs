@@ -123,7 +123,7 @@ fn search(spans: &[Span<'_>], node: NodeNumber, most: usize, lost_first: bool) -
     let mut seen = BTreeSet::new();
     let known: BTreeSet<u64> = spans.iter().filter_map(|span| span.index).collect();
     let mut stack = vec![Placed { first: 0, bits: Vec::new(), node: Node::nothing() }];
-    let (mut best, mut stuck) = (0, String::new());
+    let (mut best, mut stuck) = (0, None);
     while let Some(placed) = stack.pop() {
         if seen.len() > most {
             return Verdict::TooLarge;
@@ -142,7 +142,7 @@ fn search(spans: &[Span<'_>], node: NodeNumber, most: usize, lost_first: bool) -
         let done = spans.len() - left;
         if done > best {
             best = done;
-            stuck = describe(spans, &placed, node);
+            stuck = Some(placed.clone());
         }
         // The log orders writes by their indexes: none with a higher one can go first.
         let lowest = spans.iter().enumerate().skip(placed.first).filter(|(at, _)| !placed.has(*at));
@@ -188,7 +188,7 @@ fn search(spans: &[Span<'_>], node: NodeNumber, most: usize, lost_first: bool) -
             }
         }
     }
-    Verdict::Wrong(stuck)
+    Verdict::Wrong(stuck.map(|placed| describe(spans, &placed, node)).unwrap_or_default())
 }
 
 fn same_effect(a: &Asked, b: &Asked) -> bool {

@@ -23,11 +23,12 @@ silent() {
 same() { if [ "$2" = "$3" ]; then ok "$1"; else bad "$1" "wanted $2, got $3"; fi; }
 # await SECONDS COMMAND...: until it succeeds.
 await() {
-    local end=$((SECONDS + $1))
+    local end=$((SECONDS + $1)) pause_ms=10
     shift
     until "$@" >/dev/null 2>&1; do
         [ "$SECONDS" -lt "$end" ] || return 1
-        sleep 0.2
+        sleep "${pause_ms}e-3"
+        [ "$pause_ms" -gt 100 ] || pause_ms=$((pause_ms * 2))
     done
 }
 
@@ -74,8 +75,9 @@ boot() {
     ) </dev/null >"$cache/$name.console" 2>&1 &
     machines+=("$!")
     local parent=$!
-    await 20 pgrep -P "$parent" || return 1
-    leader=$(pgrep -P "$parent" | sed -n 1p)
+    # It has other children before that one.
+    await 20 pgrep -x systemd -P "$parent" || return 1
+    leader=$(pgrep -x systemd -P "$parent" | sed -n 1p)
     eval "inside_$name=$leader"
     # shellcheck disable=SC2016
     await 60 on "$name" sh -c 'case $(systemctl is-system-running) in running | degraded) ;; *) exit 1 ;; esac'

@@ -449,8 +449,8 @@ fn an_entry_that_cannot_be_read_stops_it_loudly() {
 #[test]
 fn a_group_of_one_keeps_few_entries_in_memory_and_all_on_disk() {
     let mut rig = Rig::one(limits());
-    for batch in 0..50 {
-        let nothing = |nth| Proposal { id: CallId(batch * 100 + nth), session: None, command: Command::Noop };
+    for batch in 0u64..50 {
+        let nothing = |nth: u64| Proposal { id: CallId(batch * 100 + nth), session: None, command: Command::Noop };
         rig.input(Input::Propose((0..100).map(nothing).collect()));
         rig.settle();
         assert!(rig.replica.node.store().after(0).count() <= 2048);

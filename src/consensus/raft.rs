@@ -53,8 +53,8 @@ const MESSAGE_BYTES: u64 = 1024 * 1024;
 /// Messages with entries to one replica that are not answered.
 const MESSAGES_IN_FLIGHT: usize = 256;
 
-/// Bytes of entries that are applied before the next input is looked at.
-const COMMITTED_BYTES: u64 = 16 * 1024 * 1024;
+/// Bytes of entries that are applied in one go. What is left waits behind ticks and messages (R8.23).
+const COMMITTED_BYTES: u64 = 2 * 1024 * 1024;
 
 /// Election time-outs after which a proposal of a lost leadership is given up as unknown.
 const SETTLE_ELECTIONS: u32 = 10;
@@ -100,6 +100,8 @@ pub struct RaftReplica {
     outputs: VecDeque<consensus::Output>,
     steps: Steps,
     next_tick: Option<Instant>,
+    /// Since when committed entries are left to be applied.
+    unapplied_since: Option<Instant>,
     stopping: bool,
     failed: bool,
 }
@@ -150,10 +152,11 @@ impl RaftReplica {
             votes_from: Instant::ZERO,
             offer: None,
             arriving: None,
-            disk: Disk::default(),
+            disk: Disk::new(recovered.hard_state.term),
             outputs: VecDeque::new(),
             steps,
             next_tick: None,
+            unapplied_since: None,
             stopping: false,
             failed: false,
         };
@@ -167,6 +170,9 @@ impl RaftReplica {
             replica.applying.tell(consensus::Notice::Members(Membership::default()));
         }
         replica.advance(now);
+        while replica.unapplied_since.is_some() {
+            replica.advance(now);
+        }
         replica.finish_round(now);
         Ok(replica)
     }
@@ -221,11 +227,17 @@ impl RaftReplica {
         }
     }
 
-    /// Takes from the crate all it has to say, and elects a group of one.
+    /// Takes from the crate what it has to say, and elects a group of one.
     fn advance(&mut self, now: Instant) {
+        self.unapplied_since = None;
+        let mut applied_bytes = 0;
         loop {
             while self.node.has_ready() && !self.failed {
-                self.handle_ready(now);
+                if applied_bytes >= COMMITTED_BYTES && !self.is_alone() {
+                    self.unapplied_since = Some(now);
+                    return;
+                }
+                applied_bytes += self.handle_ready(now);
             }
             let leads = self.node.raft.state == StateRole::Leader;
             if self.failed || !self.is_alone() || leads || !self.may_campaign() {
@@ -238,7 +250,8 @@ impl RaftReplica {
         }
     }
 
-    fn handle_ready(&mut self, now: Instant) {
+    /// Takes one batch of the crate. Says how many bytes of entries it applied.
+    fn handle_ready(&mut self, now: Instant) -> u64 {
         let mut ready = self.node.ready();
         let number = ready.number();
         self.send(ready.take_messages());
@@ -256,6 +269,7 @@ impl RaftReplica {
         let must_sync = ready.must_sync() && !installs;
         self.store(hard_state, &ready.take_entries(), must_sync, number);
         let committed = ready.take_committed_entries();
+        let applied_bytes = committed.iter().map(|entry| entry.data.len() as u64).sum();
         let read_states = ready.take_read_states();
         self.node.advance_append_async(ready);
         self.promise_if_idle(number);
@@ -263,6 +277,7 @@ impl RaftReplica {
         self.apply(committed);
         self.take_read_states(now, read_states);
         self.note_leadership(now);
+        applied_bytes
     }
 
     /// Tells who leads, when that changed. Marks only: what waits is settled by entries or by its deadline (R2.17).

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft::eraftpb::{Entry as RaftEntry, Message, Snapshot};
+use raft::eraftpb::{Entry as RaftEntry, Message, MessageType, Snapshot};
 use raft::{ProgressState, StateRole};
 
 use super::{RaftReplica, wire};
@@ -42,6 +42,8 @@ pub(super) struct Disk {
     /// When [`RaftReplica::watch_disk`] looked last.
     looked_at: Option<Instant>,
     last_ticket: u64,
+    /// The term that a restart would find.
+    stored_term: Term,
     /// Messages that rest on what is pending (with its number) or in flight.
     messages: VecDeque<(u64, Vec<Message>)>,
     /// A snapshot of the leader that is to replace everything; before `pending`.
@@ -53,6 +55,8 @@ struct InFlight {
     ticket: u64,
     /// The crate's number of the last batch in it.
     number: u64,
+    /// The term that is on disk afterwards.
+    term: Term,
     since: Instant,
     stalled: bool,
     install: Option<Install>,
@@ -66,6 +70,20 @@ struct Install {
 }
 
 impl Disk {
+    /// A disk that holds this term, and was asked for nothing.
+    pub(super) fn new(stored_term: Term) -> Disk {
+        Disk { stored_term, ..Disk::default() }
+    }
+
+    /// Whether a message may overtake what is being written. The answer to a heartbeat promises no entry, only the term.
+    /// If it waited for every sync, slow disks would make the leader take its followers for lost (R8.23).
+    fn may_overtake(&self, message: &Message) -> bool {
+        message.get_msg_type() == MessageType::MsgHeartbeatResponse
+            && message.term == self.stored_term.0
+            && !self.is_installing()
+            && !self.is_stalled()
+    }
+
     /// Whether a leader's snapshot is on its way to the disk: what the crate believes and what is applied here differ.
     pub(super) fn is_installing(&self) -> bool {
         self.install.is_some() || self.in_flight.as_ref().is_some_and(|request| request.install.is_some())
@@ -122,7 +140,10 @@ impl RaftReplica {
         self.disk.install = Some(Install { meta, state, number });
     }
 
-    pub(super) fn hold(&mut self, number: u64, messages: Vec<Message>) {
+    /// Keeps messages back until the disk has what they rest on.
+    pub(super) fn hold(&mut self, number: u64, mut messages: Vec<Message>) {
+        let early = messages.extract_if(.., |message| self.disk.may_overtake(message)).collect();
+        self.send(early);
         if !messages.is_empty() {
             self.disk.messages.push_back((number, messages));
         }
@@ -130,6 +151,7 @@ impl RaftReplica {
 
     pub(super) fn persisted(&mut self, now: Instant, ticket: u64) {
         let Some(request) = self.disk.in_flight.take_if(|request| request.ticket == ticket) else { return };
+        self.disk.stored_term = request.term;
         self.promised(request.number);
         if let Some(install) = request.install {
             self.finish_install(now, &install);
@@ -202,12 +224,13 @@ impl RaftReplica {
             let (term, vote) = (Term(raft.term), ReplicaId(raft.vote));
             let hard_state = HardState { term, vote, commit: meta.index };
             let number = install.number;
-            let request = InFlight { ticket, number, since: now, stalled: false, install: Some(install) };
+            let request = InFlight { ticket, number, term, since: now, stalled: false, install: Some(install) };
             disk.in_flight = Some(request);
             self.outputs.push_back(Output::Raft(port::Output::Install { ticket, meta, state, hard_state }));
         } else if disk.pending_must_sync {
             let number = disk.pending_number;
-            disk.in_flight = Some(InFlight { ticket, number, since: now, stalled: false, install: None });
+            let term = disk.pending.hard_state.map_or(disk.stored_term, |stored| stored.term);
+            disk.in_flight = Some(InFlight { ticket, number, term, since: now, stalled: false, install: None });
             disk.pending_must_sync = false;
             let persist = Persist { ticket, ..std::mem::take(&mut disk.pending) };
             self.outputs.push_back(Output::Raft(port::Output::Persist(persist)));

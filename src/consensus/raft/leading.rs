@@ -281,7 +281,7 @@ impl RaftReplica {
         let handing_over = self.handing_over.as_ref().map(|one| one.until);
         let change = self.change_until.filter(|_| self.changing.is_some());
         let all = [self.next_tick, self.applying.poll_timeout(), disk, handing_over, change, self.reads.poll_timeout()];
-        all.into_iter().flatten().min()
+        all.into_iter().flatten().chain(self.unapplied_since).min()
     }
 
     /// Tells a read's end.

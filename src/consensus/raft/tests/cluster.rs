@@ -3,6 +3,7 @@
 //!
 //! One file over five hundred lines: the world, and the tests that live in it.
 
+mod busy;
 mod late;
 mod space;
 
@@ -40,6 +41,8 @@ struct World {
     /// Whether messages are lost, doubled and delayed.
     rough: bool,
     cut: Vec<u64>,
+    /// Whose disks finish nothing at present.
+    slow_disks: Vec<u64>,
     /// Leases as told: by whom, until when.
     leases: BTreeMap<u64, Instant>,
     members: BTreeMap<u64, Membership>,
@@ -74,6 +77,7 @@ impl World {
             sent: 0,
             rough: false,
             cut: Vec::new(),
+            slow_disks: Vec::new(),
             leases: BTreeMap::new(),
             members: BTreeMap::new(),
             ended: BTreeMap::new(),
@@ -231,6 +235,7 @@ impl World {
                 self.input(n, Input::Timeout);
             }
             if (!self.rough || self.rng.chance(2, 3))
+                && !self.slow_disks.contains(&n)
                 && let Some(Some(rig)) = self.rigs.get_mut(&n)
             {
                 rig.now = self.now;

@@ -1,0 +1,59 @@
+//! Replicas that have much to write or to apply still hear each other (R8.23).
+
+use std::time::Duration;
+
+use raft::eraftpb::MessageType;
+
+use super::{World, cluster_limits, proposal};
+use crate::consensus::raft::port;
+use crate::consensus::{Input, Limits, Replica, Resolution};
+use crate::wire::raft::RaftMessage;
+
+fn led(limits: Limits) -> (World, u64) {
+    let mut world = World::new(3, 3, limits);
+    let leader = world.elect();
+    world.run(Duration::from_millis(200));
+    (world, leader)
+}
+
+#[test]
+fn slow_disks_of_all_followers_delay_a_write_and_cause_no_election() {
+    let (mut world, leader) = led(cluster_limits());
+    let before = world.rig(leader).replica.leadership().clone();
+    world.slow_disks = (1..=3).filter(|n| *n != leader).collect();
+    world.propose(leader, 1);
+    world.run(Duration::from_secs(3));
+    assert_eq!(world.rig(leader).replica.leadership(), &before);
+    assert!(world.ended.is_empty(), "one disk alone has it");
+    world.slow_disks.clear();
+    world.settle_and_check();
+    assert!(matches!(world.ended[&1], Resolution::Applied { .. }));
+}
+
+#[test]
+fn a_heartbeat_of_a_new_term_is_answered_once_the_term_is_on_disk() {
+    let (mut world, from) = led(cluster_limits());
+    let (to, term) = (from % 3 + 1, world.rig(from).replica.leadership().term.0 + 1);
+    let beat = RaftMessage { kind: MessageType::MsgHeartbeat as u8, from, to, term, ..RaftMessage::default() };
+    let rig = world.rigs.get_mut(&to).unwrap().as_mut().unwrap();
+    rig.input(Input::Raft(port::Input::Messages(vec![beat])));
+    assert!(rig.outbox.is_empty());
+    rig.settle();
+    assert_eq!(rig.outbox.len(), 1);
+}
+
+#[test]
+fn much_that_is_committed_at_once_is_applied_in_parts() {
+    let (mut world, leader) = led(Limits { max_entry_bytes: 16 << 20, ..cluster_limits() });
+    world.slow_disks = vec![leader];
+    world.input(leader, Input::Propose((0..24).map(|call| proposal(call, 512 << 10)).collect()));
+    world.run(Duration::from_millis(200));
+    let rig = world.rigs.get_mut(&leader).unwrap().as_mut().unwrap();
+    rig.sync();
+    let mut parts = vec![rig.resolved().len()];
+    while parts.len() < 24 && rig.replica.poll_timeout().is_some_and(|at| at <= rig.now) {
+        rig.input(Input::Timeout);
+        parts.push(rig.resolved().len());
+    }
+    assert!(parts[0] < 24 && parts.iter().sum::<usize>() == 24, "{parts:?}");
+}

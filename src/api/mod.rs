@@ -380,6 +380,36 @@ pub struct Ctx {
     pub connections: Option<Arc<ConnectionsResponse>>,
 }
 
+impl Ctx {
+    /// The context of a server that knows no leader, no other server and no key.
+    pub fn new(server: ServerFacts, wall: WallTime) -> Ctx {
+        Ctx {
+            server: Arc::new(server),
+            leader_rpc_addr: "".into(),
+            is_leader: false,
+            raft: RaftFacts::default(),
+            servers: Arc::new([]),
+            last_contact: Duration::MAX,
+            known_leader: false,
+            wall,
+            heartbeat_ttl: Duration::ZERO,
+            seed: 0,
+            stamp: None,
+            cluster_id: "".into(),
+            passes: Arc::default(),
+            signer: None,
+            older_signer: None,
+            sealer: None,
+            acl_bootstrap_reset: None,
+            lock_waiters: 0,
+            stats_json: None,
+            node_conn_established: None,
+            node_heard: None,
+            connections: None,
+        }
+    }
+}
+
 /// What a raft replica says of itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftFacts {

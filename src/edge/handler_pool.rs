@@ -106,7 +106,7 @@ mod tests {
     use std::sync::Mutex;
 
     use crate::api::outcome::{Outcome, Reply, ReplyResult};
-    use crate::api::{Access, Caller, Ctx, Method, RaftFacts, Request, ServerFacts, Weight};
+    use crate::api::{Access, Caller, Ctx, Method, Request, ServerFacts, Weight};
     use crate::base::id::CallId;
     use crate::base::time::WallTime;
     use crate::edge::inbox::Bell;
@@ -131,28 +131,10 @@ mod tests {
             config_json: "{}".into(),
         };
         Ctx {
-            server: Arc::new(server),
-            leader_rpc_addr: Arc::from(""),
             is_leader: true,
-            raft: RaftFacts::default(),
-            servers: Arc::new([]),
             last_contact: Duration::ZERO,
             known_leader: true,
-            wall: WallTime::default(),
-            heartbeat_ttl: Duration::ZERO,
-            seed: 0,
-            stamp: None,
-            cluster_id: "".into(),
-            passes: Arc::default(),
-            signer: None,
-            older_signer: None,
-            sealer: None,
-            acl_bootstrap_reset: None,
-            lock_waiters: 0,
-            stats_json: None,
-            node_conn_established: None,
-            node_heard: None,
-            connections: None,
+            ..Ctx::new(server, WallTime::default())
         }
     }
 

@@ -10,7 +10,7 @@ use log::Level;
 use crate::api::identity::Signer;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::seal::Sealer;
-use crate::api::{self, Access, Caller, Ctx, Method, RaftFacts, Request, ServerEntry, ServerFacts, Weight};
+use crate::api::{self, Access, Caller, Ctx, Method, Request, ServerEntry, ServerFacts, Weight};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::WallTime;
@@ -60,30 +60,7 @@ pub(super) fn first_ctx(settings: &Settings, wall: WallTime) -> Ctx {
         last_heard: Some(Duration::ZERO),
         ..ServerEntry::default()
     };
-    Ctx {
-        server: Arc::new(facts),
-        leader_rpc_addr: "".into(),
-        is_leader: false,
-        raft: RaftFacts::default(),
-        servers: Arc::new([itself]),
-        last_contact: Duration::MAX,
-        known_leader: false,
-        wall,
-        heartbeat_ttl: Duration::ZERO,
-        seed: 0,
-        stamp: None,
-        cluster_id: "".into(),
-        passes: Arc::default(),
-        signer: None,
-        older_signer: None,
-        sealer: None,
-        acl_bootstrap_reset: None,
-        lock_waiters: 0,
-        stats_json: None,
-        node_conn_established: None,
-        node_heard: None,
-        connections: None,
-    }
+    Ctx { servers: Arc::new([itself]), ..Ctx::new(facts, wall) }
 }
 
 /// Handlers sign and seal with these keys from now on.

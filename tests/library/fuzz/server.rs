@@ -116,28 +116,15 @@ pub fn ctx() -> Ctx {
         config_json: "{}".into(),
     };
     Ctx {
-        server: Arc::new(facts),
         leader_rpc_addr: "127.0.0.1:4647".into(),
         is_leader: true,
         raft: RaftFacts { last_term: 2, last_index: 77, ..RaftFacts::default() },
         servers: Arc::from([server]),
         last_contact: Duration::ZERO,
         known_leader: true,
-        wall: WallTime::from_unix_nanos(NOW),
         heartbeat_ttl: Duration::from_secs(14),
         seed: 7,
-        stamp: None,
-        cluster_id: "".into(),
-        passes: Arc::default(),
-        signer: None,
-        older_signer: None,
-        sealer: None,
-        acl_bootstrap_reset: None,
-        lock_waiters: 0,
-        stats_json: None,
-        node_conn_established: None,
-        node_heard: None,
-        connections: None,
+        ..Ctx::new(facts, WallTime::from_unix_nanos(NOW))
     }
 }
 

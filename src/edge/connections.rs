@@ -3,7 +3,6 @@
 //! **Invariant:** an event, a list entry or a timer that names a connection that is gone finds nothing, also when its
 //! slot is used again: ids carry a generation.
 
-use std::collections::VecDeque;
 use std::mem;
 
 use mio::event::Event;
@@ -13,6 +12,7 @@ use mio::{Interest, Registry, Token};
 use crate::base::id::ConnId;
 use crate::base::slab::Slab;
 
+use super::read_order::ReadOrder;
 use super::socket::Socket;
 
 /// Tokens below this are not connections.
@@ -25,7 +25,7 @@ pub(super) struct Connections {
     /// The id in each slot, for events: their token is the slot.
     ids: Vec<ConnId>,
     /// Those that may have something to read and whose owner wants it.
-    to_read: VecDeque<ConnId>,
+    to_read: ReadOrder,
     /// Those that may have something to write.
     to_write: Vec<ConnId>,
     /// Those on their way to somebody, of which the system has said something.
@@ -107,7 +107,14 @@ impl Connections {
         let wanted = socket.reading || socket.parting.is_some();
         if socket.dialling.is_none() && socket.readable && wanted && !socket.eof && !socket.queued {
             socket.queued = true;
-            self.to_read.push_back(conn);
+            self.to_read.push_fresh(conn);
+        }
+    }
+
+    /// Puts a connection back on that list that has more to read than its share.
+    pub(super) fn queue_rest(&mut self, conn: ConnId) {
+        if self.sockets.get_mut(conn.0).is_some_and(|socket| !mem::replace(&mut socket.queued, true)) {
+            self.to_read.push_backlog(conn);
         }
     }
 
@@ -125,9 +132,9 @@ impl Connections {
         self.sockets.len()
     }
 
-    /// How many wait to be read.
-    pub(super) fn reads_waiting(&self) -> usize {
-        self.to_read.len()
+    /// Whether any waits to be read.
+    pub(super) fn has_reads(&self) -> bool {
+        !self.to_read.is_empty()
     }
 
     /// Whether any waits to be written.
@@ -135,13 +142,18 @@ impl Connections {
         !self.to_write.is_empty()
     }
 
-    /// The next one to read.
-    pub(super) fn next_read(&mut self) -> Option<ConnId> {
-        let conn = self.to_read.pop_front()?;
+    /// See [`ReadOrder::begin_turn`].
+    pub(super) fn begin_reads(&mut self) -> bool {
+        self.to_read.begin_turn()
+    }
+
+    /// The next one to read in this turn, and its share in bytes.
+    pub(super) fn next_read(&mut self) -> Option<(ConnId, usize)> {
+        let (conn, share) = self.to_read.pop()?;
         if let Some(socket) = self.sockets.get_mut(conn.0) {
             socket.queued = false;
         }
-        Some(conn)
+        Some((conn, share))
     }
 
     /// All to write; the list is empty afterwards.

@@ -280,7 +280,7 @@ impl<M: Machine> EventLoop<M> {
         self.listening.before_poll(now, self.connections.len());
         let busy = self.more_messages
             || !self.follow_ups.is_empty()
-            || self.connections.reads_waiting() > 0
+            || self.connections.has_reads()
             || self.connections.has_writes()
             || self.is_knocked_at();
         let timeout = if busy {
@@ -332,8 +332,9 @@ impl<M: Machine> EventLoop<M> {
         // Whoever is accepted now may have sent something before: that is reported by the next poll.
         let knocks = self.is_knocked_at();
         self.accept();
-        self.read_sockets();
-        self.listening.after_reads(knocks || self.connections.reads_waiting() > 0);
+        if self.read_sockets() {
+            self.listening.after_reads(knocks || self.connections.has_reads());
+        }
         self.ring_alarms();
         for _ in 0..self.follow_ups.len() {
             if let Some(input) = self.follow_ups.pop_front() {

@@ -9,9 +9,9 @@
 
 use crate::base::time::Instant;
 
-/// Turns after which a round is over, although some socket still has bytes. So often read from, each has given more than
+/// Passes through all sockets after which a round is over, although some still have bytes. Each has then given more than
 /// the system usually keeps for it.
-const TURNS_MAX: u32 = 16;
+const PASSES_MAX: u32 = 16;
 
 /// The rounds of one loop.
 #[derive(Debug, Default)]
@@ -26,14 +26,14 @@ struct Round {
     began: Instant,
     /// Sockets that may have been ready then and were not reported yet.
     unreported: usize,
-    /// Turns since all were.
-    turns: u32,
+    /// Passes since all were.
+    passes: u32,
 }
 
 impl Listening {
     /// A poll of so many sockets is about to begin.
     pub(super) fn before_poll(&mut self, now: Instant, sockets: usize) {
-        self.round.get_or_insert(Round { began: now, unreported: sockets.max(1), turns: 0 });
+        self.round.get_or_insert(Round { began: now, unreported: sockets.max(1), passes: 0 });
     }
 
     /// The poll reported so many events, of `most` that it can. A socket that was reported comes again only behind all
@@ -51,11 +51,11 @@ impl Listening {
         }
     }
 
-    /// Sockets were read; `left` says whether there may be more to read.
+    /// Each socket that waited was read once more; `left` says whether there may be more to read.
     pub(super) fn after_reads(&mut self, left: bool) {
         let Some(round) = self.round.as_mut().filter(|round| round.unreported == 0) else { return };
-        round.turns += 1;
-        if !left || round.turns >= TURNS_MAX {
+        round.passes += 1;
+        if !left || round.passes >= PASSES_MAX {
             self.heard = self.heard.max(round.began);
             self.round = None;
         }
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn a_peer_that_sends_without_end_holds_nobody_up_for_ever() {
         let mut listening = Listening::default();
-        for turn in 1..=u64::from(TURNS_MAX) {
+        for turn in 1..=u64::from(PASSES_MAX) {
             assert_eq!(listening.heard(), at(0));
             listening.before_poll(at(turn), 10);
             listening.after_poll(1, 1024);

@@ -48,6 +48,7 @@ mod perform;
 mod postgres;
 mod process_facts;
 pub mod proposals;
+mod read_order;
 mod receive;
 pub mod recover;
 mod relay;

@@ -17,8 +17,6 @@ use super::socket::{ReadStep, WriteStep};
 
 /// Connections accepted by each listener in a turn.
 const ACCEPTS_PER_TURN: usize = 256;
-/// Bytes read from each connection in a turn.
-const READ_BYTES_PER_TURN: usize = 256 * 1024;
 /// Bytes written to each connection in a turn.
 const WRITE_BYTES_PER_TURN: usize = 1024 * 1024;
 /// Bytes that a closed connection may still have to write; the rest is dropped with it.
@@ -67,18 +65,19 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    pub(super) fn read_sockets(&mut self) {
+    /// Reads the sockets of one turn. Says whether that completes a pass through all that wait.
+    pub(super) fn read_sockets(&mut self) -> bool {
         let mut buffer = mem::take(&mut self.buffer);
-        for _ in 0..self.connections.reads_waiting() {
-            if let Some(conn) = self.connections.next_read() {
-                self.read_socket(conn, &mut buffer);
-            }
+        let completes_pass = self.connections.begin_reads();
+        while let Some((conn, share)) = self.connections.next_read() {
+            self.read_socket(conn, share, &mut buffer);
         }
         self.buffer = buffer;
+        completes_pass
     }
 
-    fn read_socket(&mut self, conn: ConnId, buffer: &mut [u8]) {
-        let mut left = READ_BYTES_PER_TURN;
+    fn read_socket(&mut self, conn: ConnId, share: usize, buffer: &mut [u8]) {
+        let mut left = share;
         loop {
             let Some(socket) = self.connections.get_mut(conn) else { return };
             if socket.parting.is_some() {
@@ -89,7 +88,7 @@ impl<M: Machine> EventLoop<M> {
             }
             if left == 0 {
                 // The others first.
-                return self.connections.queue_read(conn);
+                return self.connections.queue_rest(conn);
             }
             match socket.read(buffer) {
                 ReadStep::Bytes(count) => {

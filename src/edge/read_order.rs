@@ -1,0 +1,88 @@
+//! In which order the loop reads its sockets (R8.23).
+//!
+//! A socket that has just become readable is read in the same turn, but only a little: that is all of a heartbeat or of a
+//! usual call. One that has more joins the backlog, of which a turn takes a few. Many large requests at once therefore
+//! make for many short turns, and not for one in which the other servers hear nothing of their leader.
+
+use std::collections::VecDeque;
+
+use crate::base::id::ConnId;
+
+/// Bytes read from a socket that has just become readable.
+const FRESH_BYTES: usize = 64 * 1024;
+/// Bytes read from a socket of the backlog.
+const BACKLOG_BYTES: usize = 256 * 1024;
+/// Sockets of the backlog in a turn.
+const BACKLOG_PER_TURN: usize = 8;
+
+/// The sockets that wait to be read.
+#[derive(Debug, Default)]
+pub(super) struct ReadOrder {
+    fresh: VecDeque<ConnId>,
+    backlog: VecDeque<ConnId>,
+    /// What this turn still takes of `fresh`.
+    fresh_due: usize,
+    /// And of `backlog`.
+    backlog_due: usize,
+    /// Sockets that the present pass through the backlog leaves to later turns.
+    pass_left: usize,
+}
+
+impl ReadOrder {
+    /// A socket has become readable.
+    pub(super) fn push_fresh(&mut self, conn: ConnId) {
+        self.fresh.push_back(conn);
+    }
+
+    /// A socket had more than its share.
+    pub(super) fn push_backlog(&mut self, conn: ConnId) {
+        self.backlog.push_back(conn);
+    }
+
+    /// Chooses the sockets of a turn. Says whether they complete a pass, in which every socket has had its share.
+    pub(super) fn begin_turn(&mut self) -> bool {
+        if self.pass_left == 0 {
+            self.pass_left = self.backlog.len();
+        }
+        self.fresh_due = self.fresh.len();
+        self.backlog_due = self.pass_left.min(BACKLOG_PER_TURN);
+        self.pass_left -= self.backlog_due;
+        self.pass_left == 0
+    }
+
+    /// The next socket of this turn, and its share in bytes.
+    pub(super) fn pop(&mut self) -> Option<(ConnId, usize)> {
+        if self.fresh_due > 0 {
+            self.fresh_due -= 1;
+            return Some((self.fresh.pop_front()?, FRESH_BYTES));
+        }
+        self.backlog_due = self.backlog_due.checked_sub(1)?;
+        Some((self.backlog.pop_front()?, BACKLOG_BYTES))
+    }
+
+    /// Whether no socket waits.
+    pub(super) fn is_empty(&self) -> bool {
+        self.fresh.is_empty() && self.backlog.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fresh_socket_is_read_in_every_turn_and_the_backlog_by_turns() {
+        let mut order = ReadOrder::default();
+        (0..20).for_each(|nth| order.push_backlog(ConnId(nth)));
+        for (sockets, completes) in [(0..8, false), (8..16, false), (16..20, true), (0..8, false)] {
+            order.push_fresh(ConnId(99));
+            assert_eq!(order.begin_turn(), completes);
+            assert_eq!(order.pop(), Some((ConnId(99), FRESH_BYTES)));
+            for nth in sockets {
+                assert_eq!(order.pop(), Some((ConnId(nth), BACKLOG_BYTES)));
+                order.push_backlog(ConnId(nth));
+            }
+            assert_eq!(order.pop(), None);
+        }
+    }
+}

@@ -21,13 +21,10 @@ use crate::consensus::lease::port as lease;
 use crate::consensus::proposals::resolved;
 use crate::consensus::raft::{self, Log, Persist};
 use crate::consensus::{Append, Input, Membership, Notice, Output, Proposal, Replica, Resolution, SnapshotMeta};
-use crate::edge::batching::Batching;
+use crate::edge::batching::{BatchSize, Batching};
 use crate::edge::disk_thread::{Disk, Done, Job};
 use crate::edge::log_store::panic_text;
 use crate::state::State;
-
-/// Proposals that are handed over at once; the rest wait for the next sync, and for raft's messages before it.
-const MAX_GATHERED: usize = 4096;
 
 /// Batches of other inputs that are taken before proposals are looked at.
 const MAX_INPUTS: usize = 256;
@@ -274,10 +271,10 @@ impl ConsensusThread {
         if messages.is_empty() { Ok(()) } else { self.input(Input::Raft(raft::Input::Messages(messages))) }
     }
 
-    /// Takes all proposals that wait, in order, and hands them over as one.
+    /// Takes proposals that wait, in order, and hands them over as one batch.
     fn gather(&mut self, first: ConsensusCommand) -> Result<(), End> {
         let mut batches = Vec::new();
-        let mut count = 0;
+        let mut size = BatchSize::default();
         let mut next = Some(first);
         let mut stop = false;
         let now = self.clock.now();
@@ -285,7 +282,7 @@ impl ConsensusThread {
             match command {
                 ConsensusCommand::Propose(since, more) if now.since(since) > PROPOSAL_AGE_MAX => self.reject(&more),
                 ConsensusCommand::Propose(since, more) => {
-                    count += more.len();
+                    size.add(&more);
                     batches.push((since, more));
                 }
                 ConsensusCommand::Stop => {
@@ -293,13 +290,13 @@ impl ConsensusThread {
                     break;
                 }
             }
-            if count >= MAX_GATHERED {
+            if size.is_full() {
                 break;
             }
             next = self.commands.try_recv().ok();
         }
         if !batches.is_empty() {
-            self.batching.on_batch(now, count);
+            self.batching.on_batch(now, size.proposals);
             self.input(Input::ProposeSince(batches))?;
         }
         if stop { self.stop() } else { self.tell() }

@@ -15,6 +15,9 @@ use crate::base::id::{ReplicaId, Term};
 use crate::base::time::WallTime;
 use crate::consensus::raft::{self, HardState, Persist, RaftReplica};
 use crate::consensus::{AppendError, Leadership, Recovered};
+use crate::edge::batching::MAX_GATHERED;
+use crate::wire::entry::Command;
+use crate::wire::msgpack::Raw;
 use crate::wire::raft::RaftMessage;
 
 /// Goes on when it is told to.
@@ -255,13 +258,20 @@ impl Replica for Recorder {
 // R8.23: a flood of writes holds up no message by more than one batch
 #[test]
 fn messages_are_looked_at_between_batches_of_a_flood() {
-    const BATCH: usize = 1500;
+    flood(&proposal(0).command, 1500, MAX_GATHERED);
+    flood(&Command::NodeRegister { node: Raw(vec![0; 1 << 20].into()) }, 1, 4);
+}
+
+/// Sends `together` of these writes sixty times. A batch is to be full with `most` of them.
+fn flood(command: &Command, together: usize, most: usize) {
     let seen: Arc<Mutex<Vec<usize>>> = Arc::default();
     let (lane, inputs) = bounded(16);
     let (commands, inbox) = bounded(64);
     let (told, _notices) = unbounded();
     for batch in 0..60 {
-        let proposals = (0..BATCH as u64).map(|nth| proposal(batch * 10_000 + nth)).collect();
+        let proposals = (0..together as u64)
+            .map(|nth| Proposal { command: command.clone(), ..proposal(batch * 10_000 + nth) })
+            .collect();
         commands.send(ConsensusCommand::Propose(Instant::ZERO, proposals)).unwrap();
     }
     commands.send(ConsensusCommand::Stop).unwrap();
@@ -278,8 +288,8 @@ fn messages_are_looked_at_between_batches_of_a_flood() {
     };
     spawn(parts).unwrap().join().unwrap();
     let seen = seen.lock().unwrap();
-    assert_eq!(seen.iter().sum::<usize>(), 60 * BATCH);
-    assert!(seen.iter().all(|count| *count < MAX_GATHERED + BATCH), "{seen:?}");
+    assert_eq!(seen.iter().sum::<usize>(), 60 * together);
+    assert!(seen.iter().all(|count| *count < most + together), "{seen:?}");
     let batches: Vec<usize> = (0..seen.len()).filter(|at| seen[*at] > 0).collect();
     assert!(batches.len() > 10);
     for pair in batches.windows(2) {

@@ -194,7 +194,7 @@ pub struct ServerHello {
 /// What a server says of itself now and then.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Beat {
-    /// Counted by the dialler; an answer carries the same number.
+    /// Counted by the dialler; an answer carries the same number, and a beat that nobody asked for 0.
     pub number: u64,
     /// Its term.
     pub term: u64,

@@ -93,6 +93,8 @@ struct Incoming {
     id: Option<String>,
     replica: u64,
     deadline: Instant,
+    /// When this server last sent a beat back.
+    answered: Instant,
     over: bool,
 }
 
@@ -217,7 +219,7 @@ impl Links {
         if self.incoming.len() >= INCOMING_MAX {
             return false;
         }
-        let link = Incoming { id: None, replica: 0, deadline: now + HELLO_TIMEOUT, over: false };
+        let link = Incoming { id: None, replica: 0, deadline: now + HELLO_TIMEOUT, answered: now, over: false };
         self.incoming.insert(conn, link);
         true
     }
@@ -320,6 +322,13 @@ impl Links {
         {
             link.deadline = now + SILENCE_MAX;
         }
+    }
+
+    /// Whether a frame on a link that came in is answered with a beat. A beat always is. So is any other frame when the last
+    /// answer is long ago: the dialler's beats wait behind much data then, and it would take a busy link for dead.
+    pub(super) fn answers(&mut self, now: Instant, conn: ConnId, is_beat: bool) -> bool {
+        let is_due = |link: &&mut Incoming| is_beat || now.since(link.answered) >= self.pace.dead / 2;
+        self.incoming.get_mut(&conn).filter(is_due).map(|link| link.answered = now).is_some()
     }
 
     /// The address of a link leads to this server.

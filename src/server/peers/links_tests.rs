@@ -51,6 +51,16 @@ fn a_link_without_an_answer_is_closed_and_dialled_anew() {
     assert!(links.next().is_some_and(|next| next <= at(1252 + 50)), "at once, nearly");
 }
 
+// R8.23
+#[test]
+fn a_link_that_is_too_busy_for_beats_is_answered_all_the_same() {
+    let mut links = links();
+    assert!(links.on_accepted(at(0), ConnId(7)));
+    assert!(links.answers(at(250), ConnId(7), true));
+    let answered: Vec<u64> = (251..2000).filter(|ms| links.answers(at(*ms), ConnId(7), false)).collect();
+    assert_eq!(answered, [750, 1250, 1750]);
+}
+
 #[test]
 fn two_addresses_of_one_server_make_one_link() {
     let mut links = links();

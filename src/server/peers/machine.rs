@@ -316,8 +316,7 @@ impl Machine {
             (Kind::Incoming(Some(id)), RaftFrame::Beat(beat)) => {
                 let number = beat.number;
                 self.hear(now, id, Some(beat));
-                let beat = Beat { number, ..self.own_beat.clone() };
-                self.acts.push_back(Act::Send(conn, RaftFrame::Beat(beat)));
+                self.answer(now, conn, Some(number));
                 return None;
             }
             (Kind::Incoming(Some(id)), RaftFrame::Refused { reason }) => {
@@ -332,6 +331,7 @@ impl Machine {
             (Kind::Incoming(Some(id)), frame) => (id.clone(), frame),
         };
         self.hear(now, &id, None);
+        self.answer(now, conn, None);
         let replica = self.links.sender(conn)?;
         if let RaftFrame::Message(message) = &frame
             && message.from != replica
@@ -341,6 +341,14 @@ impl Machine {
             return None;
         }
         Some(Passed::Frame { replica, incoming: true, frame })
+    }
+
+    /// Shows the dialler that its link is read; `asked` is the number of its beat, if that is what came.
+    fn answer(&mut self, now: Instant, conn: ConnId, asked: Option<u64>) {
+        if self.links.answers(now, conn, asked.is_some()) {
+            let beat = Beat { number: asked.unwrap_or(0), ..self.own_beat.clone() };
+            self.acts.push_back(Act::Send(conn, RaftFrame::Beat(beat)));
+        }
     }
 
     fn hear(&mut self, now: Instant, id: &str, beat: Option<Beat>) {

@@ -36,8 +36,8 @@ await() {
 
 in_root=systemd,systemd-sysv,iproute2,procps,netcat-openbsd,ncat,curl,openssl,man-db,jq,gzip,libpq5
 
-# fresh_root FOLDER: a minimal Debian of the release that this machine has, from a copy that is kept in $cache.
-fresh_root() {
+# kept_root: the path of an archive in $cache with a minimal Debian of the release that this machine has.
+kept_root() {
     local kept mirror release
     kept=$cache/debian-root-$(echo "$in_root" | cksum | cut -d' ' -f1).tar
     if [ ! -s "$kept" ]; then
@@ -46,9 +46,19 @@ fresh_root() {
         rm -rf "$cache/debian-new"
         # It ends with an error beside what it made when the machine lets it do without something; what counts is dpkg.
         debootstrap --variant=minbase --include="$in_root" "$release" "$cache/debian-new" "$mirror" >"$cache/debootstrap.log" 2>&1 || return 1
+        # The machines have no network, speak English and are thrown away: this halves the copy, and spares the disk.
+        rm -rf "$cache"/debian-new/{var/lib/apt/lists/*_*,var/cache/apt/archives/*.deb,usr/share/locale/*}
+        echo force-unsafe-io >"$cache/debian-new/etc/dpkg/dpkg.cfg.d/no-sync"
         tar -C "$cache/debian-new" -cf "$kept.new" . && mv "$kept.new" "$kept"
         rm -rf "$cache/debian-new"
     fi
+    echo "$kept"
+}
+
+# fresh_root FOLDER: a new copy of it.
+fresh_root() {
+    local kept
+    kept=$(kept_root) || return 1
     rm -rf "$1"
     mkdir -p "$1" && tar -C "$1" -xpf "$kept"
 }

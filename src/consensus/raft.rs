@@ -13,6 +13,7 @@
 mod apply;
 pub(crate) mod changes;
 mod check;
+mod commit_news;
 mod disk;
 mod leading;
 pub(crate) mod log;
@@ -39,6 +40,7 @@ use crate::state::State;
 use crate::wire::entry::Entry;
 
 use self::log::MemoryLog;
+use commit_news::CommitNews;
 use disk::Disk;
 use leading::HandingOver;
 use members::Changing;
@@ -84,6 +86,7 @@ pub struct RaftReplica {
     lease_barred: bool,
     beats: u64,
     ticks_since_beat: usize,
+    commit_news: CommitNews,
     reads: Reads,
     /// On a leader: when each member was heard last.
     heard: BTreeMap<u64, Instant>,
@@ -145,6 +148,7 @@ impl RaftReplica {
             lease_barred: false,
             beats: 0,
             ticks_since_beat: 0,
+            commit_news: CommitNews::default(),
             reads: Reads::default(),
             heard: BTreeMap::new(),
             active: BTreeSet::new(),
@@ -197,11 +201,11 @@ impl RaftReplica {
             return self.applying.turn_away(&batches);
         }
         let stamped = self.applying.stamp(now, wall, batches);
-        self.append(stamped);
+        self.append(now, stamped);
     }
 
     /// Hands entries to the crate as one message: their indexes follow one another.
-    fn append(&mut self, stamped: Vec<Stamped>) {
+    fn append(&mut self, now: Instant, stamped: Vec<Stamped>) {
         if stamped.is_empty() {
             return;
         }
@@ -220,6 +224,9 @@ impl RaftReplica {
         if self.node.raft.step(message).is_err() {
             taken.into_iter().for_each(|one| self.applying.resolve(one.id, Resolution::NotLeader));
             return;
+        }
+        if !self.is_alone() {
+            self.commit_news.on_append(now, self.node.raft.raft_log.committed);
         }
         let term = Term(self.node.raft.term);
         for (index, waiting) in (first..).zip(taken) {
@@ -384,6 +391,7 @@ impl Replica for RaftReplica {
             return;
         }
         self.renew_offer();
+        self.node.skip_bcast_commit(self.commit_news.waits());
         match input {
             consensus::Input::Propose(proposals) => self.propose(now, wall, vec![(now, proposals)]),
             consensus::Input::ProposeSince(batches) => self.propose(now, wall, batches),
@@ -404,6 +412,7 @@ impl Replica for RaftReplica {
         self.ask_reads(now);
         self.advance(now);
         self.watch_hand_over(now);
+        self.tell_commit(now);
         self.advance(now);
         self.finish_round(now);
     }

@@ -5,7 +5,7 @@
 
 use raft::{ProgressState, StateRole};
 
-use super::{RaftReplica, reads};
+use super::{CommitNews, RaftReplica, reads};
 use crate::base::id::{CallId, ReplicaId};
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
@@ -100,6 +100,14 @@ impl RaftReplica {
         } else {
             self.beats += 1;
             self.node.read_index(reads::context(reads::LEASE, self.id, self.seed, self.beats, now));
+        }
+    }
+
+    /// Tells the followers what is committed, if no entries have taken the news along in time.
+    pub(super) fn tell_commit(&mut self, now: Instant) {
+        let raft = &mut self.node.raft;
+        if self.commit_news.on_committed(now, raft.raft_log.committed) && raft.state == StateRole::Leader {
+            raft.bcast_append();
         }
     }
 
@@ -247,6 +255,7 @@ impl RaftReplica {
 
     /// Leadership came or went.
     pub(super) fn leadership_changed(&mut self, now: Instant, gained: bool) {
+        self.commit_news = CommitNews::default();
         self.heard.clear();
         self.active.clear();
         self.progress_at = None;
@@ -281,7 +290,7 @@ impl RaftReplica {
         let handing_over = self.handing_over.as_ref().map(|one| one.until);
         let change = self.change_until.filter(|_| self.changing.is_some());
         let all = [self.next_tick, self.applying.poll_timeout(), disk, handing_over, change, self.reads.poll_timeout()];
-        all.into_iter().flatten().chain(self.unapplied_since).min()
+        all.into_iter().flatten().chain(self.unapplied_since).chain(self.commit_news.poll_timeout()).min()
     }
 
     /// Tells a read's end.

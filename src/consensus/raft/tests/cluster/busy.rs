@@ -1,10 +1,10 @@
-//! Replicas that have much to write or to apply still hear each other (R8.23).
+//! Replicas that have much to write or to apply still hear each other (R8.23), and say no more than they must.
 
 use std::time::Duration;
 
 use raft::eraftpb::MessageType;
 
-use super::{World, cluster_limits, proposal};
+use super::{Packet, World, cluster_limits, proposal};
 use crate::consensus::raft::port;
 use crate::consensus::{Input, Limits, Replica, Resolution};
 use crate::wire::raft::RaftMessage;
@@ -56,4 +56,35 @@ fn much_that_is_committed_at_once_is_applied_in_parts() {
         parts.push(rig.resolved().len());
     }
     assert!(parts[0] < 24 && parts.iter().sum::<usize>() == 24, "{parts:?}");
+}
+
+#[test]
+fn in_a_series_of_writes_a_commit_travels_with_the_next_entries_or_soon_after() {
+    let (mut world, leader) = led(cluster_limits());
+    let mut messages = Vec::new();
+    for call in 0..20 {
+        let before = world.sent;
+        world.propose(leader, call);
+        deliver_at_once(&mut world);
+        assert!(matches!(world.ended[&call], Resolution::Applied { .. }));
+        messages.push(world.sent - before);
+    }
+    assert!(messages[1] >= 8 && messages[19] == 4, "{messages:?}");
+    let due = world.rig(leader).replica.poll_timeout().unwrap();
+    assert_eq!(due.since(world.now), Duration::from_millis(2));
+    world.now = due;
+    world.input(leader, Input::Timeout);
+    deliver_at_once(&mut world);
+    assert!((1..=3).all(|n| world.rig(n).root.index() == world.rig(leader).root.index()));
+}
+
+/// Lets all messages arrive and all disks finish, while no time passes.
+fn deliver_at_once(world: &mut World) {
+    while let Some((_, Packet::Message(message))) = world.queue.pop_first() {
+        world.input(message.to, Input::Raft(port::Input::Messages(vec![message])));
+        for n in 1..=3 {
+            world.rigs.get_mut(&n).unwrap().as_mut().unwrap().settle();
+            world.collect(n);
+        }
+    }
 }

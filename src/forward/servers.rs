@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::base::rng::Rng;
 
 /// Regions that are learned from others.
-const MAX_REGIONS: usize = 256;
+pub(crate) const MAX_REGIONS: usize = 256;
 /// Servers of a region that are learned from others.
 const MAX_SERVERS: usize = 32;
 /// Bytes of a region's name, and of an address.
@@ -117,7 +117,7 @@ impl Servers {
 
     /// Takes what another server knows; true when there is a region more than before.
     pub fn learn(&mut self, told: &[(String, Vec<String>)]) -> bool {
-        let before = self.names().len();
+        let mut is_new = false;
         for (name, addresses) in told {
             let fits = |text: &str| !text.is_empty() && text.len() <= MAX_NAME;
             if *name == self.own || !fits(name) || addresses.is_empty() {
@@ -126,6 +126,7 @@ impl Servers {
             if !self.learned.contains_key(name) && self.learned.len() >= MAX_REGIONS {
                 continue;
             }
+            is_new |= !self.knows(name);
             let known = self.learned.entry(name.clone()).or_default();
             for address in addresses.iter().filter(|address| fits(address)) {
                 if !known.iter().any(|held| **held == **address) {
@@ -135,7 +136,7 @@ impl Servers {
                 }
             }
         }
-        self.names().len() != before
+        is_new
     }
 
     /// A region's servers as they are now, from one of them: who is not named any more is forgotten, but for those that
@@ -186,12 +187,13 @@ impl Servers {
     /// All other regions with their servers, for telling others.
     pub fn table(&self) -> Vec<(String, Vec<String>)> {
         let others = self.names().into_iter().filter(|name| *name != self.own);
-        others
-            .map(|name| {
-                let servers = self.servers(&name).iter().map(ToString::to_string).collect();
-                (name, servers)
-            })
-            .collect()
+        others.map(|name| self.row(name)).collect()
+    }
+
+    /// One row of that table.
+    pub(crate) fn row(&self, region: String) -> (String, Vec<String>) {
+        let servers = self.servers(&region).iter().map(ToString::to_string).collect();
+        (region, servers)
     }
 }
 

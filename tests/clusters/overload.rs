@@ -159,6 +159,18 @@ fn strangers_that_would_be_servers_are_few_and_brief() {
     eventually("the end of all", || (raft() == 0.0).then_some(()));
 }
 
+// R1.64: news of one region costs no work for all others, and a hello does not name them all.
+#[test]
+fn servers_that_know_very_many_regions_found_a_cluster() {
+    let closed = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    closed.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
+    let address = closed.local_addr().unwrap().as_socket().unwrap();
+    let regions: String = (0..10_000).map(|nth| format!("region-{nth} = [\"{address}\"]\n")).collect();
+    let cluster = Cluster::start(Shape::of(3).tables(&format!("[regions]\n{regions}")));
+    let known = call_once(cluster.daemon(0).rpc, "Region.List", &json!({})).ok();
+    assert_eq!(known.as_array().map(Vec::len), Some(10_001));
+}
+
 /// Each with one write of 700 KiB under way: together nearly twice of what may wait to be agreed on.
 const FLOODERS: u64 = 160;
 

@@ -109,7 +109,7 @@ impl Server {
     /// Another server told of regions and their servers.
     pub(in crate::server) fn learn_regions(&mut self, told: &[(String, Vec<String>)]) {
         let is_new = self.forwarding.learn(told);
-        self.peers.machine.regions = self.forwarding.servers.table();
+        self.peers.machine.regions = self.forwarding.servers.table().into_iter().collect();
         if is_new {
             let regions = self.forwarding.servers.names();
             self.ctx.server = Arc::new(ServerFacts { regions, ..(*self.ctx.server).clone() });

@@ -108,7 +108,7 @@ impl Server {
                     let text = format!("servers of a region could not be asked for: region={region} server={to}");
                     self.voice.log(Level::Debug, format!("{text} error={error:?}"));
                 }
-                self.peers.machine.regions = self.forwarding.servers.table();
+                self.peers.machine.regions.extend([self.forwarding.servers.row(region)]);
             }
             (Purpose::Introduced(node_id, conn), how) => {
                 self.stand_ins.on_introduced(reach!(self, now), &node_id, conn, how)

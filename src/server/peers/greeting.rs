@@ -10,6 +10,7 @@ use log::Level;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::conn::Security;
+use crate::forward::servers::MAX_REGIONS;
 use crate::wire::body::session::SessionKey;
 use crate::wire::entry::NEWEST_COMMAND;
 use crate::wire::raft::{Hello, KeyFile, RaftFrame, ServerHello};
@@ -36,7 +37,8 @@ impl Machine {
             bootstrap_expect: self.founding.expect(),
             founders: self.founding.founders().to_vec(),
             known: self.book.known(),
-            regions: self.regions.clone(),
+            // Nobody learns more, and a hello has a limit.
+            regions: self.regions.iter().take(MAX_REGIONS).map(|(name, at)| (name.clone(), at.clone())).collect(),
             removed: self.removed,
             challenge: KeyFile(challenge),
             rules: Some(self.rules.clone()),

@@ -82,7 +82,7 @@ pub(in crate::server) struct Machine {
     /// This server was a member and is none any more.
     pub(super) removed: bool,
     /// What other servers are told of other regions.
-    pub(in crate::server) regions: Vec<(String, Vec<String>)>,
+    pub(in crate::server) regions: BTreeMap<String, Vec<String>>,
     pub(super) acts: VecDeque<Act>,
     said: BTreeMap<String, Instant>,
     /// What hellos say has changed since they were sent.
@@ -129,7 +129,7 @@ impl Machine {
             },
             own_beat: Beat::default(),
             removed: false,
-            regions: settings.regions.clone(),
+            regions: settings.regions.iter().cloned().collect(),
             acts: VecDeque::new(),
             said: BTreeMap::new(),
             hello_is_old: false,

@@ -132,6 +132,8 @@ fn streams_go_through_whichever_server_is_asked() {
     let stale = web.get("/v1/operator/snapshot?stale");
     assert_eq!((stale.status, cluster.daemon(one).metric("holdfast.snapshot.saved")), (200, 1.0));
     cluster.put(other, "kept", 2).unwrap();
+    // Or a server that is behind would seem to have restored already.
+    (0..3).for_each(|at| cluster.until_held(at, "kept", 2));
     let mut upload = Web::dial(cluster.http(other));
     for archive in [&b"garbage"[..], &saved.body[..saved.body.len() / 2]] {
         let answer = upload.ask("PUT", "/v1/operator/snapshot", &[], archive);
@@ -145,6 +147,7 @@ fn streams_go_through_whichever_server_is_asked() {
     (0..3).for_each(|at| cluster.until_held(at, "kept", 1));
     // In chunks, after a word.
     cluster.put(leader, "kept", 3).unwrap();
+    (0..3).for_each(|at| cluster.until_held(at, "kept", 3));
     upload.peer.write(&request(
         "PUT",
         "/v1/operator/snapshot",

@@ -10,8 +10,8 @@ use crate::base::time::Instant;
 
 /// Appends that are no further apart than this form a series.
 const GAP_MAX: Duration = Duration::from_millis(10);
-/// Appends of a series after which another one is expected.
-const SERIES_MIN: u32 = 8;
+/// Appends of a series after which another one is expected. So many come from lasting load, not from a few commands.
+const SERIES_MIN: u32 = 64;
 /// How long the news waits for it.
 const WAIT_MAX: Duration = Duration::from_millis(2);
 

@@ -62,14 +62,14 @@ fn much_that_is_committed_at_once_is_applied_in_parts() {
 fn in_a_series_of_writes_a_commit_travels_with_the_next_entries_or_soon_after() {
     let (mut world, leader) = led(cluster_limits());
     let mut messages = Vec::new();
-    for call in 0..20 {
+    for call in 0..80 {
         let before = world.sent;
         world.propose(leader, call);
         deliver_at_once(&mut world);
         assert!(matches!(world.ended[&call], Resolution::Applied { .. }));
         messages.push(world.sent - before);
     }
-    assert!(messages[1] >= 8 && messages[19] == 4, "{messages:?}");
+    assert!(messages[60] >= 8 && messages[79] == 4, "{messages:?}");
     let due = world.rig(leader).replica.poll_timeout().unwrap();
     assert_eq!(due.since(world.now), Duration::from_millis(2));
     world.now = due;

@@ -5,6 +5,8 @@
 //! nothing to do. It never touches a socket. What a failed append means, the replica says; after any other error of the
 //! disk the thread stops: nothing is synced twice.
 
+mod running;
+
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -22,8 +24,9 @@ use crate::consensus::proposals::resolved;
 use crate::consensus::raft::{self, Log, Persist};
 use crate::consensus::{Append, Input, Membership, Notice, Output, Proposal, Replica, Resolution, SnapshotMeta};
 use crate::edge::batching::{BatchSize, Batching};
-use crate::edge::disk_thread::{Disk, Done, Job};
+use crate::edge::disk_thread::{Disk, Done, Job, Writer};
 use crate::edge::log_store::panic_text;
+use crate::edge::sync_pace::SyncPace;
 use crate::state::State;
 
 /// Batches of other inputs that are taken before proposals are looked at.
@@ -67,7 +70,7 @@ pub struct ConsensusParts {
     pub inputs: Receiver<Vec<Input>>,
     /// Where the root is published.
     pub root: Arc<ArcSwap<State>>,
-    /// Notices to the server, all of a round together. After [`Notice::Fatal`] the thread has ended.
+    /// Notices to the server, all of a round together. After [`Notice::Fatal`] nothing more is done.
     pub notices: Sender<Vec<Notice>>,
     /// Called after each send.
     pub wake: Box<dyn Fn() + Send>,
@@ -92,7 +95,7 @@ pub fn spawn_with(parts: ConsensusParts, lease: Option<LeaseLane>) -> io::Result
     Builder::new().name("consensus".to_owned()).spawn(move || {
         let ConsensusParts { replica, log, write_snapshot, commands, inputs, root, notices, wake, clock } = parts;
         let disk = Disk::new(log, Arc::clone(&write_snapshot));
-        let mut thread = ConsensusThread {
+        running::run(ConsensusThread {
             replica,
             disk,
             write_snapshot,
@@ -107,28 +110,11 @@ pub fn spawn_with(parts: ConsensusParts, lease: Option<LeaseLane>) -> io::Result
             members: Membership::default(),
             snapshot: None,
             batching: Batching::default(),
+            pace: SyncPace::default(),
+            emptied_inputs: false,
             stopping: false,
-        };
-        let ended = catch_unwind(AssertUnwindSafe(|| thread.run()));
-        let why = match ended {
-            Ok(Ok(())) => match thread.disk.end() {
-                Ok(()) => return,
-                Err(why) => {
-                    let _ = thread.notices.send(vec![Notice::Fatal(why)]);
-                    (thread.wake)();
-                    return;
-                }
-            },
-            Ok(Err(End::Told)) => None,
-            Ok(Err(End::Failed(why))) => Some(why),
-            Err(panic) => Some(format!("the consensus thread panicked: {}", panic_text(&*panic))),
-        };
-        if let Some(why) = why {
-            let _ = thread.notices.send(vec![Notice::Fatal(why)]);
-            (thread.wake)();
-        }
-        // The log is not closed in order: that would sync what already failed, or wait for it. The process ends now.
-        std::mem::forget(thread);
+            failed: false,
+        });
     })
 }
 
@@ -157,7 +143,11 @@ struct ConsensusThread {
     members: Membership,
     snapshot: Option<Writing>,
     batching: Batching,
+    pace: SyncPace,
+    /// The last step has emptied the lane.
+    emptied_inputs: bool,
     stopping: bool,
+    failed: bool,
 }
 
 /// A snapshot that is being written.
@@ -179,22 +169,30 @@ enum Woken {
 }
 
 impl ConsensusThread {
-    fn run(&mut self) -> Result<(), End> {
-        self.follow_outputs()?;
-        while !(self.stopping && self.replica.poll_timeout().is_none()) {
-            self.empty_inputs()?;
-            match self.wait() {
-                Woken::Inputs(inputs) => self.take_inputs(inputs)?,
-                Woken::Command(command) => self.gather(command)?,
-                Woken::Stored(done) => self.stored(done)?,
-                Woken::Lease(input) => self.input(Input::Lease(input))?,
-                Woken::Written(written) => self.snapshot_written(written)?,
-                Woken::Deadline => self.input(Input::Timeout)?,
-                Woken::Alone => self.stop()?,
-                Woken::Again => {}
-            }
+    /// In turn: empties the lane, and waits for one thing of any kind.
+    fn step(&mut self) -> Result<(), End> {
+        self.emptied_inputs = !self.emptied_inputs;
+        if self.emptied_inputs {
+            return self.empty_inputs();
         }
-        // A snapshot that is on its way is finished; what was still sent here is answered.
+        match self.wait() {
+            Woken::Inputs(inputs) => self.take_inputs(inputs),
+            Woken::Command(command) => self.gather(command),
+            Woken::Stored(done) => self.stored(done),
+            Woken::Lease(input) => self.input(Input::Lease(input)),
+            Woken::Written(written) => self.snapshot_written(written),
+            Woken::Deadline => self.input(Input::Timeout),
+            Woken::Alone => self.stop(),
+            Woken::Again => Ok(()),
+        }
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.stopping && self.replica.poll_timeout().is_none()
+    }
+
+    /// A snapshot that is on its way is finished; what was still sent here is answered.
+    fn finish(&mut self) -> Result<(), End> {
         if let Some(writing) = &self.snapshot {
             let written = writing.done.recv().unwrap_or_else(|_| Err("the snapshot writer ended".to_owned()));
             self.snapshot_written(written)?;
@@ -202,7 +200,7 @@ impl ConsensusThread {
         while let Ok(command) = self.commands.try_recv() {
             self.gather(command)?;
         }
-        Ok(())
+        self.disk.end().map_err(End::Failed)
     }
 
     /// Sleeps until there is something to do. Without a deadline there is no timer.
@@ -358,19 +356,41 @@ impl ConsensusThread {
     fn write(&mut self, job: Job) -> Result<(), End> {
         // Nobody waits for a sync that is not his.
         self.tell()?;
-        let alone = self.members.voters.len() <= 1
-            && self.members.learners.is_empty()
-            && self.members.voters_outgoing.is_empty();
-        // A database may keep its writer waiting for longer than a lease lasts.
-        let at_once = alone && self.lease.is_none() && !matches!(job, Job::Install(..));
-        if let Some(answer) = self.disk.write(job, at_once).map_or(Ok(None), answer)? {
+        let writer = self.writer_of(&job);
+        if let Some(done) = self.disk.write(job, writer).map_err(End::Failed)?
+            && let Some(answer) = answer(done)?
+        {
             self.hand_in(answer);
         }
         Ok(())
     }
 
+    fn writer_of(&mut self, job: &Job) -> Writer {
+        let alone = self.members.voters.len() <= 1
+            && self.members.learners.is_empty()
+            && self.members.voters_outgoing.is_empty();
+        match job {
+            // A database may keep its writer waiting for longer than a lease lasts.
+            _ if self.lease.is_some() => Writer::LogThread,
+            Job::Persist(_) | Job::Compact(_) if alone => Writer::AtOnce,
+            Job::Persist(persist) if !self.stopping => {
+                let bytes = persist.entries.iter().map(|entry| entry.data.len()).sum();
+                if self.pace.on_begin(self.clock.now(), bytes) { Writer::Own } else { Writer::LogThread }
+            }
+            _ => Writer::LogThread,
+        }
+    }
+
+    /// Takes the end of a write, if one has ended.
+    fn take_stored(&mut self) -> Result<(), End> {
+        self.disk.done().and_then(|done| done.try_recv().ok()).map_or(Ok(()), |done| self.stored(done))
+    }
+
     fn stored(&mut self, done: Done) -> Result<(), End> {
-        self.disk.took_note();
+        self.disk.took_note(&done).map_err(End::Failed)?;
+        if done.ticket.is_some() {
+            self.pace.on_end(self.clock.now());
+        }
         answer(done)?.map_or(Ok(()), |answer| self.input(answer))
     }
 

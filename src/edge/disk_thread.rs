@@ -1,6 +1,4 @@
-//! Writes of the log, in order: on the thread that asks while the group is one server, which saves a change of threads
-//! for each sync, and otherwise on a thread of their own, so that a leader whose disk stands still goes on ticking and
-//! can step down (R8.4). One write is one sync either way.
+//! Writes of the log, in order, each by the [`Writer`] that is named for it. One write is one sync, whoever makes it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -49,96 +47,191 @@ impl Done {
     pub(super) fn broken(why: String) -> Done {
         Done { ticket: None, result: Err(AppendError::Broken(why)) }
     }
+
+    fn is_broken(&self) -> bool {
+        matches!(self.result, Err(AppendError::Broken(_)))
+    }
+}
+
+/// Who makes a write. Behind another write that is not done, it is always the log's thread.
+#[derive(Clone, Copy)]
+pub(super) enum Writer {
+    /// The thread that asks, before it goes on: for a group of one server, which has nothing else to do.
+    AtOnce,
+    /// The thread that asks, by [`Disk::take_own_write`]: it can leave its work to a deputy first.
+    Own,
+    /// A thread that does nothing else, so that a leader whose disk is slow goes on ticking (R8.4).
+    LogThread,
 }
 
 /// The log and who writes it.
 pub(super) struct Disk {
-    log: Arc<Mutex<Box<dyn Log + Send>>>,
-    write_snapshot: Arc<SnapshotWriter>,
-    thread: Option<DiskThread>,
-    /// Given to the thread, and not done.
+    store: Arc<Store>,
+    done: Receiver<Done>,
+    thread: Option<LogThread>,
+    own: Option<Own>,
+    /// Writes whose end is still to be noted.
     under_way: usize,
 }
 
-struct DiskThread {
+/// What all writers share.
+struct Store {
+    log: Mutex<Box<dyn Log + Send>>,
+    write_snapshot: Arc<SnapshotWriter>,
+    done: Sender<Done>,
+}
+
+struct LogThread {
     jobs: Sender<Job>,
-    done: Receiver<Done>,
     thread: JoinHandle<()>,
+}
+
+/// A write of [`Writer::Own`], until its end is noted.
+struct Own {
+    /// `None` once it was taken.
+    job: Option<Job>,
+    /// Asked for meanwhile. On the log's thread they could overtake it.
+    behind: Vec<Job>,
+}
+
+/// A write that can be made without the [`Disk`].
+pub(super) struct OwnWrite(Arc<Store>, Job);
+
+impl OwnWrite {
+    /// Writes; [`Disk::done`] tells the end.
+    pub(super) fn perform(self) {
+        self.0.perform_and_tell(self.1);
+    }
 }
 
 impl Disk {
     pub(super) fn new(log: Box<dyn Log + Send>, write_snapshot: Arc<SnapshotWriter>) -> Disk {
-        Disk { log: Arc::new(Mutex::new(log)), write_snapshot, thread: None, under_way: 0 }
+        let (sender, done) = bounded(JOBS_MAX * 2);
+        let store = Arc::new(Store { log: Mutex::new(log), write_snapshot, done: sender });
+        Disk { store, done, thread: None, own: None, under_way: 0 }
     }
 
     /// Writes at once, or has it written: then [`Disk::done`] tells the end. `None` for the latter.
-    pub(super) fn write(&mut self, job: Job, at_once: bool) -> Option<Done> {
-        if at_once && self.under_way == 0 {
-            return Some(perform(&self.log, &*self.write_snapshot, job));
+    pub(super) fn write(&mut self, job: Job, writer: Writer) -> Result<Option<Done>, String> {
+        match (writer, &mut self.own) {
+            (_, Some(own)) => own.behind.push(job),
+            (Writer::AtOnce, _) if self.under_way == 0 => return Ok(Some(self.store.perform(job))),
+            (Writer::Own, _) if self.under_way == 0 => self.own = Some(Own { job: Some(job), behind: Vec::new() }),
+            _ => self.hand_over(job)?,
         }
-        let thread = match self.thread.take().map_or_else(|| self.start(), Ok) {
-            Ok(thread) => self.thread.insert(thread),
-            Err(why) => return Some(Done::broken(why)),
-        };
         self.under_way += 1;
-        match thread.jobs.send(job) {
-            Ok(()) => None,
-            Err(_) => Some(Done::broken("the thread that writes the log has ended".to_owned())),
-        }
+        Ok(None)
     }
 
-    /// Where the thread tells what it has done; `None` while there is nothing to wait for.
+    /// The write that waits for the thread that asked for it.
+    pub(super) fn take_own_write(&mut self) -> Option<OwnWrite> {
+        self.own.as_mut()?.job.take().map(|job| OwnWrite(Arc::clone(&self.store), job))
+    }
+
+    /// Whether one was taken, and its end is not noted.
+    pub(super) fn is_in_own_write(&self) -> bool {
+        self.own.as_ref().is_some_and(|own| own.job.is_none())
+    }
+
+    /// Where the ends of writes are told; `None` while there is nothing to wait for.
     pub(super) fn done(&self) -> Option<&Receiver<Done>> {
-        self.thread.as_ref().filter(|_| self.under_way > 0).map(|thread| &thread.done)
+        (self.under_way > 0).then_some(&self.done)
     }
 
-    /// One of the thread's writes was taken note of.
-    pub(super) fn took_note(&mut self) {
+    /// The end of the oldest write was taken note of.
+    pub(super) fn took_note(&mut self, done: &Done) -> Result<(), String> {
         self.under_way = self.under_way.saturating_sub(1);
+        let Some(own) = self.own.take().filter(|_| !done.is_broken()) else { return Ok(()) };
+        own.behind.into_iter().try_for_each(|job| self.hand_over(job))
     }
 
-    /// Waits for what is under way.
-    pub(super) fn end(mut self) -> Result<(), String> {
-        let Some(DiskThread { jobs, done, thread }) = self.thread.take() else { return Ok(()) };
+    /// Waits for what the log's thread has to write.
+    pub(super) fn end(&mut self) -> Result<(), String> {
+        let Some(LogThread { jobs, thread }) = self.thread.take() else { return Ok(()) };
         drop(jobs);
-        let failed = done.iter().find_map(|done| done.result.err());
+        let failed = self.done.iter().take(self.under_way).find_map(|done| done.result.err());
         let _ = thread.join();
         failed.map_or(Ok(()), |error| Err(error.to_string()))
     }
 
-    fn start(&self) -> Result<DiskThread, String> {
-        let (jobs, inbox) = bounded::<Job>(JOBS_MAX);
-        let (outbox, done) = bounded(JOBS_MAX * 2);
-        let (log, write_snapshot) = (Arc::clone(&self.log), Arc::clone(&self.write_snapshot));
-        let work = move || {
-            while let Some(job) = next_message(&inbox) {
-                let ticket = job.ticket();
-                let written = catch_unwind(AssertUnwindSafe(|| perform(&log, &*write_snapshot, job)));
-                let done = written
-                    .unwrap_or_else(|panic| Done { ticket, result: Err(AppendError::Broken(panic_text(&*panic))) });
-                let is_broken = matches!(done.result, Err(AppendError::Broken(_)));
-                if outbox.send(done).is_err() || is_broken {
-                    return;
-                }
-            }
-        };
+    fn hand_over(&mut self, job: Job) -> Result<(), String> {
+        let thread = self.thread.take().map_or_else(|| self.start(), Ok)?;
+        self.thread.insert(thread).jobs.send(job).map_err(|_| "the thread that writes the log has ended".to_owned())
+    }
+
+    fn start(&self) -> Result<LogThread, String> {
+        let (jobs, inbox) = bounded(JOBS_MAX);
+        let store = Arc::clone(&self.store);
+        let work = move || while next_message(&inbox).is_some_and(|job| store.perform_and_tell(job)) {};
         let thread = Builder::new().name("log".to_owned()).spawn(work);
         let thread = thread.map_err(|e| format!("starting the thread that writes the log: {e}"))?;
-        Ok(DiskThread { jobs, done, thread })
+        Ok(LogThread { jobs, thread })
     }
 }
 
-fn perform(log: &Mutex<Box<dyn Log + Send>>, write_snapshot: &SnapshotWriter, job: Job) -> Done {
-    let mut log = log.lock().unwrap_or_else(PoisonError::into_inner);
-    let ticket = job.ticket();
-    let result = match job {
-        Job::Persist(persist) => log.persist(&persist),
-        Job::Compact(index) => log.compact(index).map_err(AppendError::Broken),
-        Job::Install(_, meta, state, hard_state) => {
-            // The snapshot first: a crash between finds it whole, and drops what the old log holds behind it.
-            let written = write_snapshot(&meta, &state).and_then(|()| log.begin_anew(hard_state));
-            written.map_err(AppendError::Broken)
+impl Store {
+    /// Says whether more may be written.
+    fn perform_and_tell(&self, job: Job) -> bool {
+        let ticket = job.ticket();
+        let done = catch_unwind(AssertUnwindSafe(|| self.perform(job)))
+            .unwrap_or_else(|panic| Done { ticket, result: Err(AppendError::Broken(panic_text(&*panic))) });
+        let is_broken = done.is_broken();
+        self.done.send(done).is_ok() && !is_broken
+    }
+
+    fn perform(&self, job: Job) -> Done {
+        let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        let ticket = job.ticket();
+        let result = match job {
+            Job::Persist(persist) => log.persist(&persist),
+            Job::Compact(index) => log.compact(index).map_err(AppendError::Broken),
+            Job::Install(_, meta, state, hard_state) => {
+                // The snapshot first: a crash between finds it whole, and drops what the old log holds behind it.
+                let written = (self.write_snapshot)(&meta, &state).and_then(|()| log.begin_anew(hard_state));
+                written.map_err(AppendError::Broken)
+            }
+        };
+        Done { ticket, result }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    /// Fails each append, or none.
+    struct FakeLog(bool);
+
+    impl Log for FakeLog {
+        fn persist(&mut self, _: &Persist) -> Result<(), AppendError> {
+            if self.0 { Err(AppendError::Broken("no disk".to_owned())) } else { Ok(()) }
         }
-    };
-    Done { ticket, result }
+
+        fn compact(&mut self, _: Index) -> Result<(), String> {
+            Ok(())
+        }
+
+        fn begin_anew(&mut self, _: HardState) -> Result<(), String> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn nothing_overtakes_an_own_write_or_follows_one_that_failed() {
+        for fails in [false, true] {
+            let mut disk = Disk::new(Box::new(FakeLog(fails)), Arc::new(|_, _| Ok(())));
+            disk.write(Job::Persist(Persist::default()), Writer::Own).unwrap();
+            let write = disk.take_own_write().unwrap();
+            for writer in [Writer::AtOnce, Writer::Own, Writer::LogThread] {
+                assert!(disk.write(Job::Compact(Index(1)), writer).unwrap().is_none());
+            }
+            assert!(disk.is_in_own_write() && disk.thread.is_none());
+            write.perform();
+            let done = disk.done().unwrap().recv().unwrap();
+            disk.took_note(&done).unwrap();
+            assert_eq!((disk.is_in_own_write(), disk.thread.is_none()), (false, fails));
+            disk.end().unwrap();
+        }
+    }
 }

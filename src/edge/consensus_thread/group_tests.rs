@@ -40,11 +40,15 @@ impl Clock for HandClock {
     }
 }
 
-/// Stands still while it is told to.
+/// Stands still while it is told to, and knows the thread that wrote last.
 #[derive(Clone, Default)]
-struct HangingLog(Arc<(Mutex<bool>, Condvar)>);
+struct HangingLog(Arc<(Mutex<bool>, Condvar)>, Arc<Mutex<String>>);
 
 impl HangingLog {
+    fn writer(&self) -> String {
+        self.1.lock().unwrap().clone()
+    }
+
     fn hang(&self, hangs: bool) {
         *self.0.0.lock().unwrap() = hangs;
         self.0.1.notify_all();
@@ -53,6 +57,7 @@ impl HangingLog {
 
 impl Log for HangingLog {
     fn persist(&mut self, _what: &Persist) -> Result<(), AppendError> {
+        *self.1.lock().unwrap() = std::thread::current().name().unwrap().to_owned();
         let hangs = self.0.0.lock().unwrap();
         drop(self.0.1.wait_while(hangs, |hangs| *hangs).unwrap());
         Ok(())
@@ -95,11 +100,15 @@ fn start(replica: Box<dyn Replica + Send>, log: Box<dyn Log + Send>, lane: usize
     Running { commands, inputs, notices, clock, thread: spawn(parts).unwrap() }
 }
 
+const STRIDE: Duration = Duration::from_millis(50);
+
 /// Two replicas beside the thread's, on disks that never wait.
 struct Others {
     replicas: Vec<RaftReplica>,
     told: Vec<Notice>,
     to_first: VecDeque<RaftMessage>,
+    /// Passes with each step.
+    stride: Duration,
 }
 
 impl Others {
@@ -126,7 +135,7 @@ impl Others {
 
     /// Time passes; what was said is heard. Only the thread's replica counts time, so that it leads.
     fn step(&mut self, running: &Running) {
-        running.clock.pass(Duration::from_millis(50));
+        running.clock.pass(self.stride);
         let now = running.clock.now();
         for _ in 0..2 {
             // The second one is taken when all of the first is done.
@@ -148,8 +157,14 @@ impl Others {
         self.settle(now);
     }
 
+    fn write(&mut self, running: &Running, nth: u64) {
+        running.commands.send(ConsensusCommand::Propose(running.clock.now(), vec![proposal(nth)])).unwrap();
+        self.until(running, |notice| matches!(notice, Notice::Resolved { id, .. } if id.0 == nth));
+    }
+
     fn until(&mut self, running: &Running, what: impl Fn(&Notice) -> bool) -> Notice {
-        for _ in 0..5_000 {
+        let began = std::time::Instant::now();
+        while began.elapsed() < Duration::from_secs(60) {
             if let Some(at) = self.told.iter().position(&what) {
                 return self.told.drain(..=at).next_back().unwrap();
             }
@@ -159,9 +174,8 @@ impl Others {
     }
 }
 
-// R8.4
-#[test]
-fn a_leader_whose_disk_stands_still_steps_down_and_ends() {
+/// A leader of three whose disk hangs in a write on the thread with this name.
+fn hanging_in(writer: &str) -> (Running, Others, HangingLog) {
     let voters: Vec<ReplicaId> = (1..=3).map(ReplicaId).collect();
     let replica = |id| {
         let voters = Some(voters.clone());
@@ -169,13 +183,55 @@ fn a_leader_whose_disk_stands_still_steps_down_and_ends() {
     };
     let log = HangingLog::default();
     let running = start(Box::new(replica(1)), Box::new(log.clone()), 0);
-    let mut others = Others { replicas: vec![replica(2), replica(3)], told: Vec::new(), to_first: VecDeque::new() };
+    let mut others =
+        Others { replicas: vec![replica(2), replica(3)], told: Vec::new(), to_first: VecDeque::new(), stride: STRIDE };
     others.settle(Instant::ZERO);
     let ready = others.until(&running, |notice| matches!(notice, Notice::Leadership(known) if known.ready));
     assert!(matches!(ready, Notice::Leadership(known) if known.term > Term(0)));
+    // While no time passes the disk is fast.
+    others.stride = Duration::ZERO;
+    for id in (100..5_000).take_while(|_| log.writer() != writer) {
+        others.write(&running, id);
+    }
     log.hang(true);
+    log.1.lock().unwrap().clear();
+    running.commands.send(ConsensusCommand::Propose(running.clock.now(), vec![proposal(1)])).unwrap();
+    while log.writer().is_empty() {
+        others.step(&running);
+    }
+    assert_eq!(log.writer(), writer);
+    others.stride = STRIDE;
+    (running, others, log)
+}
+
+// R8.4
+#[test]
+fn a_leader_goes_on_during_a_slow_write_of_its_own_and_after_it() {
+    let (running, mut others, log) = hanging_in("consensus");
+    let later = running.clock.now() + Duration::from_secs(3);
+    others.until(&running, |notice| matches!(notice, Notice::Lease(until) if *until > later));
+    log.hang(false);
+    others.stride = Duration::ZERO;
+    others.write(&running, 2);
+    assert_eq!(log.writer(), "log", "the disk is not fast any more");
+}
+
+// R8.4
+#[test]
+fn a_leader_whose_disk_stands_still_steps_down_and_ends() {
+    let (running, log) = steps_down_and_gives_up("log");
+    running.thread.join().unwrap();
+    log.hang(false);
+
+    let (running, log) = steps_down_and_gives_up("consensus");
+    log.hang(false);
+    running.thread.join().unwrap();
+    assert!(running.notices.is_empty(), "the late end of the write counts for nothing");
+}
+
+fn steps_down_and_gives_up(writer: &str) -> (Running, HangingLog) {
+    let (running, mut others, log) = hanging_in(writer);
     let since = running.clock.now();
-    running.commands.send(ConsensusCommand::Propose(since, vec![proposal(1)])).unwrap();
     let lost = others.until(&running, |notice| {
         matches!(notice, Notice::Raft(raft::Notice::DiskStalled { .. }))
             || matches!(notice, Notice::Leadership(known) if !known.is_self)
@@ -186,8 +242,7 @@ fn a_leader_whose_disk_stands_still_steps_down_and_ends() {
     others.until(&running, |notice| matches!(notice, Notice::Leadership(known) if !known.is_self));
     others.until(&running, |notice| matches!(notice, Notice::Fatal(why) if why.contains("has not finished a sync")));
     assert!(running.clock.now().since(since) >= limits().stalled_sync * 3);
-    running.thread.join().unwrap();
-    log.hang(false);
+    (running, log)
 }
 
 // R8.23

@@ -1,7 +1,7 @@
 //! The loop's work for the cluster: what the machine asks of the consensus thread, of files and of snapshots, and what
 //! their threads answer.
 
-use crate::base::time::Clock;
+use crate::base::time::{Clock, Instant};
 use crate::consensus;
 use crate::server::machine::Machine;
 use crate::server::port::{ClusterOutput, Input};
@@ -36,20 +36,20 @@ impl<M: Machine> EventLoop<M> {
 
     fn tell_consensus(&mut self, inputs: Vec<consensus::Input>) {
         self.hands.consensus.send(inputs);
-        self.set_consensus_alarm();
+        self.set_consensus_alarm(self.clock.now());
     }
 
     /// Tries to hand over what the consensus thread had no room for.
-    pub(super) fn retry_consensus(&mut self) {
+    pub(super) fn retry_consensus(&mut self, now: Instant) {
         self.hands.consensus.retry();
-        self.set_consensus_alarm();
+        self.set_consensus_alarm(now);
     }
 
-    fn set_consensus_alarm(&mut self) {
+    fn set_consensus_alarm(&mut self, now: Instant) {
         if let Some(old) = self.consensus_alarm.take() {
             self.timers.cancel(old, Alarm::Consensus);
         }
-        self.consensus_alarm = self.hands.consensus.next_retry(self.clock.now());
+        self.consensus_alarm = self.hands.consensus.next_retry(now);
         if let Some(at) = self.consensus_alarm {
             self.timers.set(at, Alarm::Consensus);
         }

@@ -456,8 +456,8 @@ impl<M: Machine> EventLoop<M> {
             self.feed(Input::Timeout);
         }
         // Room may have come with the notices of this turn.
-        self.retry_consensus();
-        self.retry_proposals();
+        self.retry_consensus(now);
+        self.retry_proposals(now);
     }
 
     fn ring(&mut self, now: Instant, alarm: Alarm) {

@@ -1,6 +1,6 @@
 //! The loop's work beside sockets: each output that is not about bytes, and what other threads answer to it.
 
-use crate::base::time::Clock;
+use crate::base::time::{Clock, Instant};
 use crate::server::backups::BackupReport;
 use crate::server::machine::Machine;
 use crate::server::port::{Input, Output};
@@ -25,7 +25,7 @@ impl<M: Machine> EventLoop<M> {
             Output::Propose(proposals) => {
                 let refused = self.hands.proposals.propose(self.clock.now(), proposals);
                 self.follow_ups.extend(refused.into_iter().map(|id| Input::NotEnqueued { id }));
-                self.set_proposals_alarm();
+                self.set_proposals_alarm(self.clock.now());
             }
             Output::Audit(line) => {
                 if let Some(audit) = &self.hands.audit {
@@ -69,18 +69,18 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    pub(super) fn retry_proposals(&mut self) {
-        let late = self.hands.proposals.retry(self.clock.now());
+    pub(super) fn retry_proposals(&mut self, now: Instant) {
+        let late = self.hands.proposals.retry(now);
         self.follow_ups.extend(late.into_iter().map(|id| Input::NotEnqueued { id }));
-        self.set_proposals_alarm();
+        self.set_proposals_alarm(now);
     }
 
     /// One alarm at a time is enough: when it rings, or in any turn before, all that waits is tried.
-    fn set_proposals_alarm(&mut self) {
+    fn set_proposals_alarm(&mut self, now: Instant) {
         if let Some(old) = self.proposals_alarm.take() {
             self.timers.cancel(old, Alarm::Proposals);
         }
-        self.proposals_alarm = self.hands.proposals.next_retry(self.clock.now());
+        self.proposals_alarm = self.hands.proposals.next_retry(now);
         if let Some(at) = self.proposals_alarm {
             self.timers.set(at, Alarm::Proposals);
         }

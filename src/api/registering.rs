@@ -84,8 +84,8 @@ impl Msg for Attributes {
         d.charge(attributes.count.saturating_mul(size_of::<(String, String)>()))?;
         for _ in 0..attributes.count {
             let (name, value) = (text(d)?, text(d)?);
-            if name == VERSION {
-                value.clone_into(&mut attributes.version);
+            if name == VERSION.as_bytes() {
+                attributes.version = String::from_utf8_lossy(value).into_owned();
             }
         }
         Ok(attributes)
@@ -93,8 +93,8 @@ impl Msg for Attributes {
 }
 
 /// A text, counted as if it were copied.
-fn text<'a>(d: &mut Decoder<'a>) -> Result<&'a str> {
-    let text = d.str()?;
+fn text<'a>(d: &mut Decoder<'a>) -> Result<&'a [u8]> {
+    let text = d.str_bytes()?;
     kept(d, text.len()).map(|()| text)
 }
 

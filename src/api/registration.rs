@@ -153,19 +153,21 @@ fn check(head: &Head) -> Result<(), Failure> {
 /// The node with the key that signs its identity in place.
 fn signed_by(node: &Raw, key_id: &str) -> Decoded<Raw> {
     let mut d = Decoder::new(&node.0);
-    let mut kept = Encoder { out: Vec::with_capacity(node.0.len()) };
-    let mut count = 0;
-    for _ in 0..d.map()?.unwrap_or(0) {
-        let (key, value) = (d.bytes()?, d.raw()?);
-        if key != SIGNING_KEY.as_bytes() {
-            kept.bytes(key);
-            kept.raw(value);
-            count += 1;
+    let mut count = d.map()?.unwrap_or(0);
+    let (mut kept, mut from) = (Vec::new(), d.position());
+    for _ in 0..count {
+        let (start, key) = (d.position(), d.bytes()?);
+        d.skip()?;
+        if key == SIGNING_KEY.as_bytes() {
+            kept.push(from..start);
+            from = d.position();
         }
     }
+    count -= kept.len();
+    kept.push(from..d.position());
     Ok(Raw(shared(|e| {
         e.map(count + 1);
-        e.raw(&kept.out);
+        kept.into_iter().for_each(|pairs| e.raw(&node.0[pairs]));
         e.str(SIGNING_KEY);
         e.str(key_id);
     })))

@@ -153,13 +153,13 @@ const COLUMNS: usize = {
 const DRAIN: &str = "Drain";
 
 /// Where a key of `rest` stands among the others: declared ones first, in order, then the unknown ones by name.
-pub(super) fn rest_place(key: &str) -> (usize, &str) {
-    (DECLARED.iter().position(|(name, _)| *name == key).unwrap_or(DECLARED.len()), key)
-}
-
-/// Whether a key is one that the server owns, and so never in `rest`.
-pub(super) fn is_column(key: &str) -> bool {
-    DECLARED.iter().any(|(name, source)| *name == key && matches!(source, Column(_)))
+/// `None` for a key that the server owns, which is never in `rest`.
+pub(super) fn rest_place(key: &str) -> Option<(usize, &str)> {
+    match DECLARED.iter().enumerate().find(|(_, (name, _))| *name == key) {
+        Some((_, (_, Column(_)))) => None,
+        Some((place, _)) => Some((place, key)),
+        None => Some((DECLARED.len(), key)),
+    }
 }
 
 impl Node {

@@ -14,8 +14,11 @@ use crate::wire::msgpack::{Decoder, Kind, Result, shared};
 /// Maps and lists within each other in one field of a node. Agents send eight at most.
 const MAX_FIELD_DEPTH: usize = 64;
 
-/// Names with their values.
-type Texts<'a> = Vec<(&'a str, &'a str)>;
+/// Few nodes have more attributes.
+const USUAL_TEXTS: usize = 128;
+
+/// Names with their values, all UTF-8.
+type Texts<'a> = Vec<(&'a [u8], &'a [u8])>;
 
 /// What a Node.Register says of its node.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -76,16 +79,15 @@ impl<'a> Registration<'a> {
     }
 
     fn take_other(&mut self, key: &'a str, d: &mut Decoder<'a>) -> Result<()> {
-        match key {
-            "Attributes" => self.attributes = texts(d)?,
-            "Meta" => self.meta = texts(d)?,
-            _ => check_value(d.clone())?,
+        let ((), value) = d.with_raw(|d| match key {
+            "Attributes" => texts(d).map(|texts| self.attributes = texts),
+            "Meta" => texts(d).map(|texts| self.meta = texts),
+            _ => check_value(d),
+        })?;
+        // What an agent thinks of the server's own keys does not count.
+        if let Some(place) = node::rest_place(key) {
+            self.rest.insert(place, value);
         }
-        if node::is_column(key) {
-            // The server's own; what an agent thinks of them does not count.
-            return d.skip();
-        }
-        self.rest.insert(node::rest_place(key), d.raw()?);
         Ok(())
     }
 
@@ -102,7 +104,8 @@ impl<'a> Registration<'a> {
 
     /// The agent's version, empty when it says none.
     pub(super) fn version(&self) -> &'a str {
-        self.attributes.iter().find(|(name, _)| *name == "nomad.version").map_or("", |(_, version)| version)
+        let found = self.attributes.iter().find(|(name, _)| *name == b"nomad.version");
+        found.and_then(|(_, version)| str::from_utf8(version).ok()).unwrap_or_default()
     }
 
     /// Whether the agent is of the 1.1 line or older, which sets its status as it registers.
@@ -114,10 +117,10 @@ impl<'a> Registration<'a> {
     /// A hash of what schedulers compare: nodes that differ only in their `unique.` keys have the same.
     pub(super) fn computed_class(&self) -> Arc<str> {
         let mut hash = Fnv::default();
-        hash.text(self.datacenter);
-        hash.text(self.node_class);
+        hash.text(self.datacenter.as_bytes());
+        hash.text(self.node_class.as_bytes());
         for map in [&self.attributes, &self.meta] {
-            for (key, value) in map.iter().filter(|(key, _)| !key.starts_with("unique.")) {
+            for (key, value) in map.iter().filter(|(key, _)| !key.starts_with(b"unique.")) {
                 hash.text(key);
                 hash.text(value);
             }
@@ -129,25 +132,31 @@ impl<'a> Registration<'a> {
 }
 
 /// The map of texts that comes next, by name. Of a name that comes twice, the last counts.
-fn texts<'a>(next: &Decoder<'a>) -> Result<Texts<'a>> {
-    let mut d = next.clone();
-    let pairs =
-        d.map().and_then(|len| (0..len.unwrap_or(0)).map(|_| Ok((d.str()?, d.str()?))).collect::<Result<Texts<'a>>>());
+fn texts<'a>(d: &mut Decoder<'a>) -> Result<Texts<'a>> {
+    let mut again = d.clone();
+    let mut pairs = Vec::new();
+    let read = d.map().map(Option::unwrap_or_default).and_then(|len| {
+        pairs.reserve(len.min(USUAL_TEXTS));
+        for _ in 0..len {
+            pairs.push((d.str_bytes()?, d.str_bytes()?));
+        }
+        Ok(())
+    });
     // Texts pass the check of all values, but for a name that is nil and reads as empty.
-    if !pairs.as_ref().is_ok_and(|pairs| pairs.iter().all(|(name, _)| !name.is_empty())) {
-        check_value(next.clone())?;
+    if read.is_err() || pairs.iter().any(|(name, _)| name.is_empty()) {
+        check_value(&mut again)?;
     }
-    let mut pairs = pairs?;
+    read?;
     pairs.reverse();
     pairs.sort_by_key(|(name, _)| *name);
     pairs.dedup_by_key(|(name, _)| *name);
     Ok(pairs)
 }
 
-/// Looks at one value, without recursion: whether it nests too deeply, and whether JSON has a form for it.
-fn check_value(mut d: Decoder<'_>) -> Result<()> {
+/// Passes one value, without recursion. Checks whether it nests too deeply, and whether JSON has a form for it.
+fn check_value(d: &mut Decoder<'_>) -> Result<()> {
     // What is still to come of each open map or list, and whether it is a map: there every other value is a key.
-    let mut open: SmallVec<[(usize, bool); 4]> = smallvec![(1, false)];
+    let mut open: SmallVec<[(usize, bool); 8]> = smallvec![(1, false)];
     while let Some((left, is_map)) = open.last_mut() {
         let Some(fewer) = left.checked_sub(1) else {
             open.pop();
@@ -194,9 +203,9 @@ impl Fnv {
     }
 
     /// With its length in front, so that two texts are never taken for one.
-    fn text(&mut self, text: &str) {
+    fn text(&mut self, text: &[u8]) {
         self.number(text.len() as u64);
-        text.bytes().for_each(|byte| self.byte(byte));
+        text.iter().for_each(|byte| self.byte(*byte));
     }
 
     fn byte(&mut self, byte: u8) {

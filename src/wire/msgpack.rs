@@ -19,7 +19,6 @@ mod scan;
 pub use decode::{Decoder, Kind};
 pub use encode::{Encoder, owned, shared};
 pub use messages::Messages;
-#[cfg(feature = "server")]
 pub(crate) use msg::kept;
 pub use msg::{Bytes, Fields, Msg, Raw, SharedBytes, decode_struct};
 pub use scan::{MAX_DEPTH, Scan, Scanner};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent};
 use crate::wire::body::query::{QueryMeta, QueryOptions, WriteMeta, WriteRequest};
-use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg, Raw, Result};
+use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg, Raw, Result, kept};
 use crate::wire_structs;
 
 wire_structs! {
@@ -313,9 +313,9 @@ pub(crate) fn with_whole<H: Msg>(d: &mut Decoder<'_>) -> Result<Option<(H, Raw)>
     match d.kind()? {
         Kind::Nil => d.nil().map(|_| None),
         Kind::Map => {
-            let mut again = d.clone();
-            let raw = Raw::decode(d)?;
-            Ok(Some((H::decode(&mut again)?, raw)))
+            let (head, raw) = d.with_raw(H::decode)?;
+            kept(d, raw.len())?;
+            Ok(Some((head, Raw(raw.into()))))
         }
         _ => Err(d.error("a node is a map")),
     }

@@ -295,6 +295,28 @@ impl<'a> Decoder<'a> {
         })
     }
 
+    /// The same as bytes, which is quicker for the many short texts that are only compared.
+    ///
+    /// # Errors
+    /// As [`Decoder::str`].
+    #[inline]
+    pub fn str_bytes(&mut self) -> Result<&'a [u8]> {
+        let start = self.pos;
+        let bytes = self.bytes()?;
+        if bytes.is_ascii() {
+            return Ok(bytes);
+        }
+        self.pos = start;
+        self.str().map(str::as_bytes)
+    }
+
+    /// Reads with `read`, and also gives the bytes that it has passed. What `read` charges counts only within it.
+    pub(crate) fn with_raw<T>(&mut self, read: impl FnOnce(&mut Decoder<'a>) -> Result<T>) -> Result<(T, &'a [u8])> {
+        let mut ahead = self.clone();
+        let value = read(&mut ahead)?;
+        Ok((value, self.take(ahead.pos - self.pos)?))
+    }
+
     /// Reads the head of an array; nil is `None`. The elements follow.
     ///
     /// # Errors

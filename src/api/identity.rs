@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
+use ring::signature::{ED25519, UnparsedPublicKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,7 @@ use crate::state::State;
 use crate::state::node::Node;
 
 use super::Ctx;
+use super::signing_key::SigningKey;
 use super::verified::{self, Mark, PublicKey};
 
 /// How long an identity holds, seconds (24 h, the default of a node pool).
@@ -38,7 +39,7 @@ const AUDIENCE: &str = "nomadproject.io";
 /// The key that signs identities.
 pub struct Signer {
     key_id: String,
-    pair: Ed25519KeyPair,
+    key: SigningKey,
     /// What each token begins with.
     header: String,
 }
@@ -56,11 +57,11 @@ impl Signer {
     /// # Errors
     /// Bytes that are no such key.
     pub fn new(key_id: &str, pkcs8: &[u8]) -> Result<Signer, String> {
-        let pair = Ed25519KeyPair::from_pkcs8(pkcs8).map_err(|e| format!("not an Ed25519 key in PKCS#8 v2: {e}"))?;
+        let key = SigningKey::from_pkcs8(pkcs8)?;
         let header = Header { alg: "EdDSA".to_owned(), kid: key_id.to_owned(), typ: "JWT".to_owned() };
         let mut text = String::new();
         push_base64url(&mut text, &json(&header));
-        Ok(Signer { key_id: key_id.to_owned(), pair, header: text })
+        Ok(Signer { key_id: key_id.to_owned(), key, header: text })
     }
 
     /// The key's id.
@@ -70,7 +71,7 @@ impl Signer {
 
     /// The raw public key, 32 bytes.
     pub fn public_key(&self) -> &[u8] {
-        self.pair.public_key().as_ref()
+        self.key.public_key()
     }
 
     /// An identity for a node, from now on for [`IDENTITY_TTL_SECONDS`]. `seed` makes its id.
@@ -114,7 +115,7 @@ impl Signer {
             node_datacenter: node.datacenter.to_string(),
             node_id: node.id.to_string(),
             node_pool: node.node_pool.to_string(),
-            sub: format!("node:{region}:{}:{}:default", node.node_pool, node.id),
+            sub: ["node", region, &node.node_pool, &node.id, "default"].join(":"),
             registered: node.create_index,
         }
     }
@@ -150,9 +151,9 @@ impl Signer {
         token.push_str(&self.header);
         token.push('.');
         push_base64url(&mut token, &claims);
-        let signature = self.pair.sign(token.as_bytes());
+        let signature = self.key.sign(token.as_bytes());
         token.push('.');
-        push_base64url(&mut token, signature.as_ref());
+        push_base64url(&mut token, &signature);
         token
     }
 }

@@ -4,10 +4,11 @@
 //! Nothing has to be forgotten when a key goes or a node changes: whoever asks names the key, and judges what the
 //! identity says each time.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use ring::digest::{SHA256, digest};
+
+use crate::base::lookup::Lookup;
 
 use super::identity::Said;
 
@@ -15,7 +16,7 @@ use super::identity::Said;
 pub(super) type PublicKey = [u8; 32];
 
 /// Stands for a token: no other has the same. Numbers, which are compared without a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Mark(u128, u128);
 
 impl Mark {
@@ -32,13 +33,13 @@ type Good = (Arc<Said>, PublicKey);
 /// The older half is forgotten when the newer one is full.
 #[derive(Debug)]
 struct Remembered<T> {
-    newer: BTreeMap<Mark, T>,
-    older: BTreeMap<Mark, T>,
+    newer: Lookup<Mark, T>,
+    older: Lookup<Mark, T>,
 }
 
 impl<T> Remembered<T> {
-    const fn new() -> Remembered<T> {
-        Remembered { newer: BTreeMap::new(), older: BTreeMap::new() }
+    fn new() -> Remembered<T> {
+        Remembered { newer: Lookup::default(), older: Lookup::default() }
     }
 }
 
@@ -61,7 +62,7 @@ impl<T: Clone> Remembered<T> {
     }
 }
 
-static GOOD: Mutex<Remembered<Good>> = Mutex::new(Remembered::new());
+static GOOD: LazyLock<Mutex<Remembered<Good>>> = LazyLock::new(|| Mutex::new(Remembered::new()));
 
 /// What is known of a token.
 pub(super) fn recall(mark: &Mark) -> Option<Good> {

@@ -8,6 +8,8 @@ pub mod crc32c;
 mod histogram;
 pub mod host;
 pub mod id;
+#[cfg(feature = "server")]
+pub(crate) mod lookup;
 pub mod metric;
 pub mod nearest;
 pub mod network;

@@ -1,15 +1,15 @@
 //! Which connections lead to which node (R1.55 to R1.59).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::id::ConnId;
+use crate::base::lookup::Lookup;
 use crate::base::time::WallTime;
 
 /// Connections by node, the latest last.
 #[derive(Clone, Debug, Default)]
 pub struct NodeConns {
-    by_node: BTreeMap<Arc<str>, Vec<(ConnId, WallTime)>>,
+    by_node: Lookup<Arc<str>, Vec<(ConnId, WallTime)>>,
 }
 
 impl NodeConns {
@@ -37,7 +37,7 @@ impl NodeConns {
 
     /// All nodes that are connected.
     pub fn ids(&self) -> Vec<Arc<str>> {
-        self.by_node.keys().cloned().collect()
+        self.by_node.sorted_keys()
     }
 
     /// How many nodes are connected.

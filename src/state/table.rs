@@ -4,17 +4,56 @@
 //!
 //! **Invariant:** the index never falls, but when a snapshot takes the place of the whole state.
 
-use std::ops::Bound;
+use std::cmp::Ordering;
 use std::sync::Arc;
 
+use equivalent::{Comparable, Equivalent};
 use imbl::OrdMap;
 
 use crate::base::id::Index;
 
+/// A key, in the order of its text. Most comparisons of ids end at the head, without fetching the text from memory.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    head: u64,
+    text: Arc<str>,
+}
+
+/// A key that is looked for.
+struct Wanted<'a> {
+    head: u64,
+    text: &'a str,
+}
+
+impl Wanted<'_> {
+    fn new(text: &str) -> Wanted<'_> {
+        Wanted { head: head_of(text), text }
+    }
+}
+
+impl Equivalent<Key> for Wanted<'_> {
+    fn equivalent(&self, key: &Key) -> bool {
+        self.compare(key).is_eq()
+    }
+}
+
+impl Comparable<Key> for Wanted<'_> {
+    #[inline]
+    fn compare(&self, key: &Key) -> Ordering {
+        self.head.cmp(&key.head).then_with(|| self.text.cmp(&key.text))
+    }
+}
+
+/// The first eight bytes, filled up with zeros.
+fn head_of(text: &str) -> u64 {
+    let filled = || std::array::from_fn(|at| text.as_bytes().get(at).copied().unwrap_or(0));
+    u64::from_be_bytes(text.as_bytes().first_chunk().copied().unwrap_or_else(filled))
+}
+
 /// Rows by key, and the index of the last change of any.
 #[derive(Clone, Debug)]
 pub struct Table<T> {
-    rows: OrdMap<Arc<str>, Arc<T>>,
+    rows: OrdMap<Key, Arc<T>>,
     index: Index,
 }
 
@@ -27,33 +66,33 @@ impl<T> Default for Table<T> {
 impl<T> Table<T> {
     /// The row of a key.
     pub fn row(&self, key: &str) -> Option<&Arc<T>> {
-        self.rows.get(key)
+        self.rows.get(&Wanted::new(key))
     }
 
     /// The last row, with its key.
     pub(super) fn last(&self) -> Option<(&Arc<str>, &Arc<T>)> {
-        self.rows.get_max().map(|(key, row)| (key, row))
+        self.rows.get_max().map(|(key, row)| (&key.text, row))
     }
 
     /// A key as it is kept here, to be shared.
     pub(super) fn key(&self, key: &str) -> Option<&Arc<str>> {
-        self.rows.get_key_value(key).map(|(key, _)| key)
+        self.rows.get_key_value(&Wanted::new(key)).map(|(key, _)| &key.text)
     }
 
     /// The row of a key, to be changed. Whoever changes it calls [`Table::touch`] too, if it counts as a change.
     pub(super) fn row_mut(&mut self, key: &str) -> Option<&mut Arc<T>> {
-        self.rows.get_mut(key)
+        self.rows.get_mut(&Wanted::new(key))
     }
 
     /// Adds or replaces a row.
     pub fn put(&mut self, index: Index, key: Arc<str>, row: Arc<T>) {
-        self.rows.insert(key, row);
+        self.rows.insert(Key { head: head_of(&key), text: key }, row);
         self.touch(index);
     }
 
     /// Removes a row, if it is there, and hands it back.
     pub fn remove(&mut self, index: Index, key: &str) -> Option<Arc<T>> {
-        let removed = self.rows.remove(key)?;
+        let removed = self.rows.remove(&Wanted::new(key))?;
         self.touch(index);
         Some(removed)
     }
@@ -71,8 +110,8 @@ impl<T> Table<T> {
     /// Makes of each row what `lowered` makes of it, if it makes something of it, and sets the table's own index: the
     /// one change that may let it fall, when a snapshot takes the place of the state.
     pub(super) fn lower(&mut self, most: Index, lowered: impl Fn(&T) -> Option<T>) {
-        let changed: Vec<(Arc<str>, Arc<T>)> =
-            self.rows.iter().filter_map(|(key, row)| Some((Arc::clone(key), Arc::new(lowered(row)?)))).collect();
+        let changed: Vec<(Key, Arc<T>)> =
+            self.rows.iter().filter_map(|(key, row)| Some((key.clone(), Arc::new(lowered(row)?)))).collect();
         self.rows.extend(changed);
         self.index = most;
     }
@@ -94,7 +133,7 @@ impl<T> Table<T> {
 
     /// Rows in the order of their keys, from the first key at or after `from`.
     pub fn rows_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<T>> + use<'a, T> {
-        self.rows.range::<_, str>((Bound::Included(from), Bound::Unbounded)).map(|(_, row)| row)
+        self.rows.range(Wanted::new(from)..).map(|(_, row)| row)
     }
 }
 
@@ -112,6 +151,14 @@ mod tests {
 
     fn texts(table: &Table<u32>, from: &str) -> Vec<u32> {
         table.rows_from(from).map(|row| **row).collect()
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn keys_are_in_the_order_of_their_texts(a in "a{0,9}[\0aé]{0,3}", b in "a{0,9}[\0aé]{0,3}") {
+            let key = |text: &str| Key { head: head_of(text), text: text.into() };
+            assert_eq!((key(&a).cmp(&key(&b)), Wanted::new(&a).compare(&key(&b))), (a.cmp(&b), a.cmp(&b)));
+        }
     }
 
     #[test]

@@ -24,7 +24,7 @@ const KERNEL: &[(&str, &str)] = &[
     ("log::warn!", "give an output that says it"),
     ("log::error!", "give an output that says it"),
     ("log::debug!", "give an output that says it"),
-    ("HashMap", "iteration order is behaviour: use BTreeMap, imbl::OrdMap or an index"),
+    ("HashMap", "iteration order is behaviour: use BTreeMap, imbl::OrdMap, base::lookup or an index"),
 ];
 
 /// Rooms that may touch the kernel.
@@ -127,7 +127,9 @@ fn every_room_keeps_to_its_row() {
             }
         }
         if !EFFECTS.contains(&room) {
-            for (what, instead) in KERNEL.iter().filter(|(what, _)| code.contains(what)) {
+            // That one hides the order of its map.
+            let may = |what: &str| (name.as_str(), what) == ("base/lookup.rs", "HashMap");
+            for (what, instead) in KERNEL.iter().filter(|(what, _)| code.contains(what) && !may(what)) {
                 wrong.push(format!("{name}: `{what}` in a pure room: {instead}"));
             }
         }

@@ -2,10 +2,10 @@
 //!
 //! Source: Nomad `nomad/heartbeat.go`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::lookup::Lookup;
 use crate::base::rng::Rng;
 use crate::base::slab::{Key, Slab};
 use crate::base::time::Instant;
@@ -48,14 +48,14 @@ pub struct Missed {
 pub struct Heartbeats {
     times: Times,
     slots: Slab<Timer>,
-    by_node: BTreeMap<Arc<str>, Key>,
+    by_node: Lookup<Arc<str>, Key>,
     timers: Timers<Key>,
 }
 
 impl Heartbeats {
     /// No timers.
     pub fn new(times: Times) -> Heartbeats {
-        Heartbeats { times, slots: Slab::default(), by_node: BTreeMap::new(), timers: Timers::default() }
+        Heartbeats { times, slots: Slab::default(), by_node: Lookup::default(), timers: Timers::default() }
     }
 
     /// A TTL for a node to be told: at least the minimum, more when there are many nodes, and up to twice that by
@@ -138,7 +138,7 @@ impl Heartbeats {
     /// This server does not lead any more.
     pub fn clear_all(&mut self) {
         self.slots = Slab::default();
-        self.by_node.clear();
+        self.by_node = Lookup::default();
         self.timers.clear();
     }
 

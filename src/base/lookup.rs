@@ -1,0 +1,93 @@
+//! A hash map for tables that grow with the fleet: a look-up costs the same at any size.
+//!
+//! Its order differs from process to process, so it never shows it. A run still replays from its seed.
+
+use std::borrow::Borrow;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::fmt;
+use std::hash::Hash;
+
+/// Values by key.
+#[derive(Clone)]
+pub(crate) struct Lookup<K, V>(HashMap<K, V>);
+
+impl<K, V> Default for Lookup<K, V> {
+    fn default() -> Lookup<K, V> {
+        Lookup(HashMap::new())
+    }
+}
+
+impl<K, V> fmt::Debug for Lookup<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Lookup({} keys)", self.0.len())
+    }
+}
+
+impl<K: Hash + Eq, V> Lookup<K, V> {
+    pub(crate) fn get<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        self.0.get(key)
+    }
+
+    pub(crate) fn get_mut<Q: Hash + Eq + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+    {
+        self.0.get_mut(key)
+    }
+
+    pub(crate) fn sorted_keys(&self) -> Vec<K>
+    where
+        K: Clone + Ord,
+    {
+        let mut keys: Vec<K> = self.0.keys().cloned().collect();
+        keys.sort_unstable();
+        keys
+    }
+
+    pub(crate) fn entry(&mut self, key: K) -> Entry<'_, K, V> {
+        self.0.entry(key)
+    }
+
+    pub(crate) fn insert(&mut self, key: K, value: V) {
+        self.0.insert(key, value);
+    }
+
+    /// Gives memory back when most of it is unused.
+    pub(crate) fn remove<Q: Hash + Eq + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let removed = self.0.remove(key);
+        if self.0.len() < self.0.capacity() / 8 {
+            self.0.shrink_to(self.0.len() * 2);
+        }
+        removed
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_shrinks_with_its_contents() {
+        let mut all = Lookup::default();
+        (0..10_000).for_each(|n| all.insert(n, n));
+        assert!((10..10_000).all(|n| all.remove(&n) == Some(n)));
+        assert!((0..10).all(|n| all.get(&n) == Some(&n)));
+        assert_eq!(all.sorted_keys(), Vec::from_iter(0..10));
+        assert!(all.0.capacity() < 200);
+    }
+}

@@ -85,6 +85,15 @@ impl Book {
         }
     }
 
+    /// The session was full for a write that acknowledged all below `lowest`. Gives up that number if its outcome is
+    /// unknown. Says whether the write would acknowledge more now.
+    pub(crate) fn make_room(&mut self, id: u64, lowest: u64) -> bool {
+        if self.unknown.contains(&lowest) {
+            self.settle(id, lowest);
+        }
+        self.current() == Some(id) && self.unanswered.first().is_some_and(|first| *first > lowest)
+    }
+
     /// The outcome of a write is unknown: the server is to remember it, for a while.
     pub(crate) fn forget_later(&mut self, id: u64, sequence: u64) {
         if id != self.id {

@@ -17,6 +17,7 @@ use crate::wire::body::query::{QueryOptions, WriteMeta, WriteRequest};
 use crate::wire::body::session::{
     SessionKey, SessionOpenRequest, SessionOutcomeReply, SessionOutcomeRequest, SessionReply, SessionRequest,
 };
+use crate::wire::class::SESSION_FULL;
 use crate::wire::msgpack::Msg;
 
 /// How long the end of the last handle waits for the servers to hear of it.
@@ -199,6 +200,9 @@ impl Session {
     /// Asks the servers for the outcome of a write whose outcome is unknown. The write may belong to this session or to
     /// an earlier one of this handle.
     ///
+    /// Ask soon. When later writes have filled the session, after 4,096 at most, the client gives the write up, and the
+    /// outcome is [`Outcome::Acknowledged`].
+    ///
     /// # Errors
     /// Returns the same errors as [`Client::call`], and an error if the session never belonged to this handle.
     pub fn outcome(&self, place: Place) -> Result<Outcome, Error> {
@@ -349,13 +353,24 @@ impl SessionCore {
         let Place { session, sequence } = place;
         let mut sent = None;
         let mut is_nameless = false;
-        let answer = self.client.core.perform(method, Kind::Repeatable, deadline, &mut || {
-            let stamp = self.book().stamp(session, sequence)?;
-            let stamped = stamped(body, &stamp);
-            is_nameless = stamped.is_none();
-            sent = stamped.is_some().then(Instant::now).or(sent);
-            stamped
-        });
+        let (mut lowest, mut may_be_done) = (sequence, false);
+        let answer = loop {
+            let answer = self.client.core.perform(method, Kind::Repeatable, deadline, &mut || {
+                let stamp = self.book().stamp(session, sequence)?;
+                lowest = stamp.acknowledged_below;
+                let stamped = stamped(body, &stamp);
+                is_nameless = stamped.is_none();
+                sent = stamped.is_some().then(Instant::now).or(sent);
+                stamped
+            });
+            let Err(failed) = answer else { break answer };
+            may_be_done |= failed.may_be_done;
+            // An outcome that nobody asks for would keep the session full for ever.
+            let is_full = matches!(&failed.error, Error::Answered { text, .. } if text.contains(SESSION_FULL));
+            if !(is_full && self.book().make_room(session, lowest)) {
+                break Err(Failed { may_be_done, ..failed });
+            }
+        };
         match (answer, sent) {
             (Ok(reply), sent) => {
                 self.renewed(sent.unwrap_or_else(Instant::now));

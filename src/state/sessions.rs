@@ -15,7 +15,7 @@ use crate::state::answers::Answered;
 use crate::state::nodes::At;
 use crate::state::secret::same_secret_bytes;
 use crate::state::{Applied, ApplyResult, State};
-use crate::wire::class::SESSION_EXPIRED;
+use crate::wire::class::{SESSION_EXPIRED, SESSION_FULL};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::{SessionOpen, SessionStamp};
 
@@ -159,11 +159,11 @@ impl Sessions {
         self.answer_bytes -= before - session.answer_bytes;
         match session.place(stamp.sequence, Some(tag)) {
             Place::Free if session.answers.len() >= MAX_ANSWERS => {
-                Place::Refused(format!("session {} has {MAX_ANSWERS} unacknowledged answers", session.id))
+                Place::Refused(format!("session {} has {MAX_ANSWERS} {SESSION_FULL}", session.id))
             }
             Place::Free if !has_room(session.answer_bytes, self.answer_bytes) => {
                 let (id, bytes) = (session.id, session.answer_bytes);
-                Place::Refused(format!("session {id} has unacknowledged answers of {bytes} bytes"))
+                Place::Refused(format!("session {id} has {SESSION_FULL} of {bytes} bytes"))
             }
             place => place,
         }

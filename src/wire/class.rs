@@ -33,6 +33,9 @@ pub const OUTCOME_UNKNOWN: &str = "outcome unknown";
 /// The text of a write in a session that is over.
 pub const SESSION_EXPIRED: &str = "session expired";
 
+/// Part of the text of a write in a session that has no room for another answer.
+pub(crate) const SESSION_FULL: &str = "unacknowledged answers";
+
 /// The text where state bound to a leadership outlived it.
 pub const STALE_BINDING: &str = "stale binding";
 

@@ -26,6 +26,8 @@ struct World {
     kept_alive: u64,
     seen: Vec<u64>,
     opened: u64,
+    /// Replies that a session can keep.
+    room: Option<usize>,
 }
 
 /// The value of a field of a body.
@@ -88,6 +90,9 @@ impl World {
         assert!(stamp.sequence >= *below, "write {} was acknowledged: below {below}", stamp.sequence);
         *below = (*below).max(stamp.acknowledged_below);
         *replies = replies.split_off(below);
+        if self.room == Some(replies.len()) && !replies.contains_key(&stamp.sequence) {
+            return Err("session 1 has 4096 unacknowledged answers");
+        }
         let index = *replies.entry(stamp.sequence).or_insert_with(|| {
             self.applied += 1;
             index
@@ -246,4 +251,24 @@ fn a_session_is_kept_alive_and_closed() {
         std::thread::yield_now();
     }
     assert_eq!(world.lock().unwrap().closed, [id.unwrap()]);
+}
+
+// R2.25
+#[test]
+fn an_unknown_outcome_that_nobody_asks_for_does_not_fill_the_session() {
+    let lost_below = Arc::new(AtomicU64::new(u64::MAX));
+    let limit = Arc::clone(&lost_below);
+    let (address, world) = server(move |nth| nth < limit.load(Ordering::SeqCst));
+    world.lock().unwrap().room = Some(5);
+    let session = muxed(&address).session(options(Duration::from_secs(600))).unwrap();
+    let write =
+        |seconds| session.call_within::<_, GenericResponse>(WRITE, &WriteMeta::default(), Duration::from_secs(seconds));
+    for _ in 0..2 {
+        assert!(write(2).unwrap_err().is_outcome_unknown());
+    }
+    lost_below.store(0, Ordering::SeqCst);
+    for _ in 0..20 {
+        write(60).unwrap();
+    }
+    assert_eq!(world.lock().unwrap().applied, 22);
 }

@@ -1,5 +1,5 @@
-//! Connections that we dial, to other servers: TLS where it is on, the byte that says what follows, then calls and
-//! streams or raft frames.
+//! Outbound connections to other servers: the TLS handshake if configured, the protocol byte, then calls and streams or
+//! raft frames.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,34 +22,35 @@ use super::streams::Streams;
 use super::tls::Tls;
 use super::tls::TlsClient;
 
-/// A connection that we dialled and whose TLS handshake is not done by then is given up.
+/// Timeout for the TLS handshake of an outbound connection.
 pub const DIAL_HANDSHAKE: Duration = Duration::from_secs(10);
 
-/// What a connection is dialled for.
+/// Purpose of an outbound connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dialled {
     /// Raft's frames.
     Raft,
     /// Calls and streams to the peer.
     Calls,
-    /// The same, and calls and streams of the peer to a node that we stand for.
+    /// Calls and streams to the peer, and also from the peer to a node that we represent.
     Node,
 }
 
 impl Conn {
-    /// A connection that we dialled for calls and streams: 0x04 and a TLS handshake where there is TLS, then 0x06.
-    /// [`Event::Ready`] comes once it can be used; nothing is served to the peer.
+    /// Creates an outbound connection for calls and streams. Sends 0x04 and performs a handshake if `tls` is set, then
+    /// sends 0x06. [`Event::Ready`] reports when it is usable. The peer cannot make calls on it.
     pub fn dial_mux(now: Instant, limits: Arc<Limits>, tls: Option<(&TlsClient, &str)>) -> Conn {
         Conn::dial(now, limits, tls, Dialled::Calls)
     }
 
-    /// The same on behalf of a node: what the peer asks of the node comes as [`Event::Call`] and [`Event::Streaming`].
+    /// Like [`Conn::dial_mux`], but on behalf of a node: the peer's calls to the node are reported as [`Event::Call`]
+    /// and [`Event::Streaming`].
     pub fn dial_for_node(now: Instant, limits: Arc<Limits>, tls: Option<(&TlsClient, &str)>) -> Conn {
         Conn::dial(now, limits, tls, Dialled::Node)
     }
 
-    /// A connection that we dialled for raft: 0x04 and a TLS handshake where there is TLS, then 0x02 and frames.
-    /// [`Event::Ready`] comes once they can be sent.
+    /// Creates an outbound raft link. Sends 0x04 and performs a handshake if `tls` is set, then sends 0x02.
+    /// [`Event::Ready`] reports when frames can be sent.
     pub fn dial_raft(now: Instant, limits: Arc<Limits>, tls: Option<(&TlsClient, &str)>) -> Conn {
         Conn::dial(now, limits, tls, Dialled::Raft)
     }
@@ -74,13 +75,13 @@ impl Conn {
         conn
     }
 
-    /// A connection that was dialled just now begins with these bytes: a PROXY header.
+    /// Prepends a PROXY header to the output of a connection that has just been dialled.
     pub fn beginning_with(mut self, header: &[u8]) -> Conn {
         self.outbox.tail().splice(0..0, header.iter().copied());
         self
     }
 
-    /// Says what follows, and goes on with it.
+    /// Sends the protocol byte and switches to that protocol's layer.
     pub(super) fn begin_dialled(&mut self, now: Instant, dialled: Dialled) {
         let speaks = if dialled == Dialled::Raft { FirstByte::Raft } else { FirstByte::MultiplexV2 };
         self.protocol = Protocol::Rpc(speaks);
@@ -93,9 +94,10 @@ impl Conn {
         self.events.push_back(Event::Ready);
     }
 
-    /// Sends a frame on a raft link, dialled or accepted and admitted. False, and nothing is sent, while more than
-    /// [`Limits::max_raft_unsent_bytes`] wait: who is behind is told again. False too when there is no link (any
-    /// more).
+    /// Sends a frame on a raft link, either dialled or accepted and admitted.
+    ///
+    /// Returns false and sends nothing if the connection is not a live raft link, or while more than
+    /// [`Limits::max_raft_unsent_bytes`] are queued. Raft retransmits to a peer that has fallen behind.
     pub fn send_raft(&mut self, now: Instant, frame: &RaftFrame) -> bool {
         let (mut world, Layer::Raft(link)) = self.parts(now) else { return false };
         let sent = link.send(&mut world, frame);
@@ -103,9 +105,9 @@ impl Conn {
         sent
     }
 
-    /// Why a pooled connection should not be used for another call, if so (R3.5): it is over, the peer said that it
-    /// goes away, bytes came that nobody asked for, or stream ids are used up. Such a connection ends by itself once
-    /// no call is under way on it, but for the last case: that one is for its owner to drain.
+    /// Returns the reason, if any, why a pooled connection must not be used for another call (R3.5): it is closed, the
+    /// peer sent GoAway, unsolicited bytes arrived, or its stream IDs are exhausted. In the last case the owner must
+    /// drain it; in the others it closes itself once no call is in progress.
     pub fn unusable(&self) -> Option<&'static str> {
         let look = match &self.layer {
             Layer::Over => Look::End,

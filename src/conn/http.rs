@@ -1,8 +1,7 @@
-//! One HTTP/1.1 exchange after another (RFC 9112). Never knows what a path means.
+//! The HTTP/1.1 layer of a connection (RFC 9112). Handles one exchange at a time and does not interpret paths.
 //!
-//! How requests are read is in `reading`, how they are answered in `answering`. A request that cannot be read is
-//! answered with its status and a line of text, and the connection is closed (section 9.6): what follows it has no
-//! meaning.
+//! `reading` parses requests and `answering` writes replies. A malformed request gets an error status and a line of
+//! text, and the connection is closed (section 9.6), because the bytes after it cannot be framed.
 
 mod answering;
 mod reading;
@@ -21,16 +20,16 @@ use super::stream::World;
 
 use self::answering::Framing;
 
-/// A connection on which no request begins, whatever empty lines come, is closed after this time.
+/// Time after which a new connection is closed if no request has begun. Empty lines do not extend it.
 const SILENT_MAX: Duration = Duration::from_secs(30);
 
-/// Bytes of further requests that wait while one is in hand; over it nothing is read.
+/// Maximum bytes of pipelined requests buffered while one is being served. Reading pauses at this limit.
 const MAX_PIPELINED_BYTES: usize = 16 * 1024;
 
-/// Bytes of an upload that the owner was given and has not used; over it nothing is read.
+/// Maximum bytes of an upload that the owner has received but not consumed. Reading pauses at this limit.
 pub(super) const UPLOAD_WINDOW_BYTES: usize = 64 * 1024;
 
-/// How far the current exchange is.
+/// Stage of the current exchange.
 #[derive(Debug)]
 enum Stage {
     /// Between two requests.
@@ -47,14 +46,14 @@ enum Stage {
     Over,
 }
 
-/// What of a body is still to come.
+/// The part of a body that has yet to arrive.
 #[derive(Debug)]
 enum Remaining {
     Bytes(u64),
     Chunks(ChunkedBody),
 }
 
-/// Whether more can be done with the bytes that are there.
+/// Whether a parsing step made progress with the buffered input.
 #[derive(PartialEq, Eq)]
 enum Progress {
     Made,
@@ -66,23 +65,23 @@ enum Progress {
 pub(super) struct Http {
     stage: Stage,
     deadline: Option<Instant>,
-    /// Bytes that were not used so far.
+    /// Input that has not been parsed yet.
     input: Vec<u8>,
-    /// How many of them were searched for the end of the head.
+    /// Number of bytes of `input` already searched for the end of the head.
     searched: usize,
-    /// What is known of the request in hand.
+    /// Whether the current request's method is `HEAD`.
     is_head: bool,
     keeps_alive: bool,
     minor_version: u8,
-    /// The client of an upload waits to be told to go on.
+    /// Whether the client is waiting for `100 Continue` before it sends an upload.
     expects_continue: bool,
     /// Bytes of an upload that the owner has not used.
     unused_bytes: usize,
-    /// A reply in pieces has begun.
+    /// Framing of the streamed reply in progress, if any.
     answering: Option<Framing>,
-    /// The owner waits until the outbox has room.
+    /// Whether the owner is waiting for space in the outbox.
     starved: bool,
-    /// What comes is dropped: the rest of an upload that was answered before its end.
+    /// Whether input is discarded, because an upload was answered before its end.
     deaf: bool,
     peer_finished: bool,
     draining: bool,
@@ -115,8 +114,8 @@ impl Http {
         }
     }
 
-    /// The peer sends no more; the request in hand is still answered. Whether that is worth the while, the owner
-    /// knows ([`super::Conn::peer_finished`]).
+    /// Handles the end of input. The current request is still answered; the owner can check
+    /// [`super::Conn::peer_finished`] to decide whether that is worthwhile.
     pub(super) fn eof(&mut self, world: &mut World<'_>) {
         self.peer_finished = true;
         self.advance(world);
@@ -129,7 +128,7 @@ impl Http {
         self.over();
     }
 
-    /// A head or body that does not come is told of; an idle connection is closed without a word.
+    /// Replies 408 if a head or body is overdue. Closes an idle connection silently.
     pub(super) fn timeout(&mut self, world: &mut World<'_>) {
         if self.deadline.is_some_and(|deadline| deadline <= world.now) {
             match self.stage {
@@ -143,7 +142,7 @@ impl Http {
         self.deadline
     }
 
-    /// The socket took bytes.
+    /// Resumes work after the socket has accepted bytes.
     pub(super) fn sent(&mut self, world: &mut World<'_>) {
         if matches!(self.stage, Stage::Idle) {
             if world.waiting_bytes > 0 && !self.draining {
@@ -162,14 +161,14 @@ impl Http {
         }
     }
 
-    /// The owner has used bytes of an upload.
+    /// Records that the owner has consumed `count` bytes of an upload.
     pub(super) fn consumed(&mut self, world: &mut World<'_>, count: usize) {
         self.unused_bytes = self.unused_bytes.saturating_sub(count);
         self.advance(world);
     }
 
-    /// No request is taken after the one that has begun, or that comes soon: a client that has kept the connection may be
-    /// sending it.
+    /// Closes the connection after the current request. If it is idle, waits briefly for one more request, which a
+    /// keep-alive client may already be sending.
     pub(super) fn drain(&mut self, now: Instant) {
         self.draining = true;
         if matches!(self.stage, Stage::Idle) {
@@ -190,7 +189,7 @@ impl Http {
         }
     }
 
-    /// Bytes that came and wait to be used.
+    /// Returns the number of received bytes not yet consumed.
     #[cfg(test)]
     pub(super) fn held_bytes(&self) -> usize {
         let body = match &self.stage {
@@ -200,7 +199,7 @@ impl Http {
         self.input.len() + self.unused_bytes + body
     }
 
-    /// The owner knows of a request that was not answered.
+    /// Whether the owner has received a request that it has not answered.
     fn is_with_owner(&self) -> bool {
         matches!(self.stage, Stage::InHand | Stage::Upload(_))
     }
@@ -215,8 +214,8 @@ impl Http {
         }
     }
 
-    /// Nothing follows what is there. An upload may wait for its owner, and a request for the client to read, rather
-    /// than for bytes.
+    /// Ends the connection at the end of input, unless progress is still possible: a buffered upload may be waiting for
+    /// the owner, and a buffered request for the client to read.
     fn end_of_input(&mut self, world: &mut World<'_>) {
         match self.stage {
             Stage::InHand => {}

@@ -1,5 +1,5 @@
-//! From the socket's bytes to the layer that understands them, and back: the part of [`Conn`] that moves bytes.
-//! Decides nothing that a layer can decide.
+//! Moves bytes between the socket and the current protocol layer of a [`Conn`], and switches between layers. Protocol
+//! decisions are left to the layers.
 
 use crate::base::time::Instant;
 use crate::wire::first_byte::FirstByte;
@@ -25,24 +25,24 @@ use super::streams::Streams;
 use super::tls::Tls;
 use super::tls::TlsServer;
 
-/// What a client is told that speaks HTTP in clear where TLS is wanted.
+/// Reply to a client that sends plaintext HTTP to a TLS port.
 const IN_CLEAR: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\
     Content-Length: 72\r\n\r\nClient sent an HTTP request to an HTTPS server: write https:// instead.\n";
 
-/// What the bytes of a connection mean now, TLS apart.
+/// The layer that currently interprets a connection's bytes, after any TLS decryption.
 pub(super) enum Layer {
-    /// A PROXY header, before everything else.
+    /// Reading the PROXY header, which precedes everything else.
     Proxied(Box<Awaited>),
-    /// It is whole; the owner has to admit the connection. What came meanwhile is kept.
+    /// The PROXY header is complete and the owner must admit the connection. Holds the bytes received meanwhile.
     Introduced(Vec<u8>),
-    /// The next byte says what comes; until then.
+    /// Waiting for the protocol byte, with an optional deadline.
     Sniff(Option<Instant>),
-    /// A TLS handshake; until then.
+    /// In the TLS handshake of an accepted connection, with an optional deadline.
     Handshake(Option<Instant>),
-    /// A TLS handshake with a server that we dialled; until then. Afterwards this is spoken.
+    /// In the TLS handshake of an outbound connection. `dialled` selects the protocol that follows.
     Dialling { deadline: Instant, dialled: Dialled },
-    /// The owner has to admit it first; a raft link until then, since its peer may be none of ours. What came meanwhile
-    /// is kept.
+    /// Waiting for the owner to admit the connection; `held` buffers the bytes received meanwhile. A raft link has a
+    /// deadline, because its peer may not be a holdfast server.
     Waiting { byte: FirstByte, held: Vec<u8>, deadline: Option<Instant> },
     /// One stream without yamux.
     Single(Box<Single>),
@@ -52,12 +52,12 @@ pub(super) enum Layer {
     Streams(Box<Streams>),
     /// HTTP.
     Http(Box<Http>),
-    /// Nothing any more.
+    /// The connection is closed.
     Over,
 }
 
 impl Conn {
-    /// What a layer works with, and the layer.
+    /// Splits the connection into the current layer and the context that the layer needs.
     pub(super) fn parts(&mut self, now: Instant) -> (World<'_>, &mut Layer) {
         let (waiting_bytes, sent_bytes) = (self.outbox.len(), self.outbox.total_sent());
         let out = match &mut self.tls {
@@ -81,12 +81,12 @@ impl Conn {
         }
     }
 
-    /// Bytes after the header that a balancer sends.
+    /// Processes the bytes that follow the PROXY header, if there is one.
     pub(super) fn take_plain_bytes(&mut self, now: Instant, bytes: &[u8]) {
         if self.tls.is_some() { self.decrypt(now, bytes) } else { self.understand(now, bytes) }
     }
 
-    /// What a listener expects of a client at first.
+    /// Selects the first layer of an accepted connection from the listener's settings.
     pub(super) fn begin_accepted(&mut self, now: Instant) {
         match (self.is_http, self.security.tls.clone()) {
             (false, _) => self.layer = Layer::Sniff(self.handshake_deadline(now)),
@@ -119,9 +119,9 @@ impl Conn {
         }
     }
 
-    /// Passes bytes, out of TLS if that is on, to whoever they are for.
+    /// Passes plaintext bytes to the current layer.
     fn understand(&mut self, now: Instant, bytes: &[u8]) {
-        // No first byte of ours is a letter, and each request begins with one.
+        // No RPC protocol byte is a letter, and every HTTP request begins with one.
         if self.takes_http
             && matches!(self.layer, Layer::Sniff(_))
             && bytes.first().is_some_and(u8::is_ascii_alphabetic)
@@ -190,8 +190,8 @@ impl Conn {
         }
     }
 
-    /// It is to end, and has not said what it speaks: a call may be on its way all the same, and is answered when it comes
-    /// soon.
+    /// Starts draining a connection whose protocol is not known yet. Shortens its deadline instead of closing it, so
+    /// that a call already in flight still gets a reply.
     pub(super) fn hurry(&mut self, now: Instant) {
         self.leaves = true;
         let soon = now + LINGER;
@@ -237,7 +237,7 @@ impl Conn {
         self.events.push_back(Event::Protocol(protocol));
     }
 
-    /// The handshake has a deadline of its own, that covers all of it (R1.22).
+    /// Starts the server side of a TLS handshake, with one deadline for the whole handshake (R1.22).
     pub(super) fn begin_tls(&mut self, now: Instant, server: &TlsServer) {
         self.layer = Layer::Handshake(self.handshake_deadline(now));
         match Tls::accept(server) {
@@ -246,7 +246,7 @@ impl Conn {
         }
     }
 
-    /// A peer that was verified may take its time for the inner byte; another may not (R1.24).
+    /// Continues after the TLS handshake. Only an unverified peer has a deadline for the inner protocol byte (R1.24).
     fn secured(&mut self, now: Instant) {
         let certificate = self.certificate().cloned();
         let verified = certificate.is_some();
@@ -261,7 +261,7 @@ impl Conn {
         self.layer = Layer::Sniff(deadline.filter(|_| !verified || self.leaves));
     }
 
-    /// TLS broke. rustls has an alert ready, which only a peer that speaks TLS gets (R1.23).
+    /// Handles a TLS error. The alert from rustls is sent only to a peer that speaks TLS (R1.23).
     fn tls_failed(&mut self, now: Instant, error: &str) {
         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.speaks_tls()) {
             tls.flush(self.outbox.tail());
@@ -287,7 +287,7 @@ impl Conn {
         }
     }
 
-    /// The peer sends no more, by TLS or by the socket.
+    /// Handles the end of input, signalled by either TLS or the socket.
     fn finished(&mut self, now: Instant) {
         self.peer_finished = true;
         self.pass_eof(now);
@@ -330,7 +330,7 @@ impl Conn {
         let leaves = self.leaves;
         let (mut world, layer) = self.parts(now);
         match layer {
-            // It was to end, and nothing came that could be answered.
+            // The connection was draining, and no request arrived.
             Layer::Sniff(Some(deadline)) | Layer::Handshake(Some(deadline)) if leaves && *deadline <= now => self.end(),
             Layer::Sniff(Some(deadline)) if *deadline <= now => self.refuse(Cause::FirstByte, TIMEOUT),
             Layer::Handshake(Some(deadline)) if *deadline <= now => self.refuse(Cause::Handshake, TIMEOUT),
@@ -346,8 +346,7 @@ impl Conn {
         }
     }
 
-    /// After every step: what the layer wants sent goes to the outbox, and a layer that has ended ends the
-    /// connection.
+    /// Moves the layer's output to the outbox, and closes the connection if the layer has ended. Runs after every step.
     pub(super) fn settle(&mut self, now: Instant) {
         let (world, layer) = self.parts(now);
         if let Layer::Streams(streams) = layer {
@@ -379,7 +378,7 @@ impl Conn {
         self.end();
     }
 
-    /// Says these last bytes, within TLS if that is on, and no more; what was told and not taken is not to be done.
+    /// Sends `bytes`, over TLS if it is in use, and closes the connection. Drops pending events except reports.
     pub(super) fn end_with(&mut self, now: Instant, bytes: &[u8]) {
         if matches!(self.layer, Layer::Over) {
             return;
@@ -393,7 +392,7 @@ impl Conn {
         self.end();
     }
 
-    /// Bytes that came and wait to be understood or answered.
+    /// Returns the number of received bytes that are waiting to be parsed or served.
     #[cfg(test)]
     pub(super) fn held_bytes(&self) -> usize {
         match &self.layer {
@@ -407,7 +406,7 @@ impl Conn {
         }
     }
 
-    /// The connection is over, once what waits is sent.
+    /// Closes the connection, leaving queued bytes to be sent.
     pub(super) fn end(&mut self) {
         if matches!(self.layer, Layer::Over) {
             return;

@@ -1,32 +1,30 @@
-//! The last moments of a connection that we end: how long it stays open for peers that do not know so, and what they
-//! are told.
+//! Lingering close: how long a draining connection stays open for late calls, and the reply that they get.
 //!
-//! A peer that keeps a connection, or a stream of it, for its next call may be sending that call while we close. It would
-//! find the end of the connection in place of an answer, and could not tell whether its write was applied. So a
-//! connection that is to end goes on to listen for a while, and every call that comes is answered with an error that
-//! sends the peer to another server. Nomad's pool (`helper/pool`) needs this: it uses the streams that it has kept
-//! whatever a GoAway says.
+//! A peer that keeps a connection or stream for reuse may be sending a call just as we close. It would see EOF instead
+//! of a reply and could not tell whether its write was applied. A draining connection therefore keeps reading for a
+//! while, and answers every call with an error that sends the peer to another server. Nomad's pool (`helper/pool`)
+//! needs this, because it reuses its idle streams even after a GoAway.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::wire::class::NO_LEADER;
 
-/// The error of a call that comes too late: agents try it again at once, at another server.
+/// Error returned for a late call. Agents retry it immediately on another server.
 pub(super) const LAST_WORD: &str = NO_LEADER;
 
-/// A connection that is to end is closed when no call has come for so long.
+/// Time without a call after which a draining connection is closed.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
 
-/// And after so long in any case, when nothing is under way on it: some peers would go on for ever.
+/// Upper bound on lingering while no call is in progress, because some peers would keep calling forever.
 const LINGER_MAX: Duration = Duration::from_secs(5);
 
-/// The time in which calls are refused in words.
+/// The period in which a draining session answers new calls with an error.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Farewell {
     quiet_at: Instant,
     end: Instant,
-    /// Calls are under way, whose streams may be used again once they are answered.
+    /// Whether calls are in progress. The peer may reuse their streams once they are answered.
     waits: bool,
 }
 
@@ -35,12 +33,12 @@ impl Farewell {
         Farewell { quiet_at: now + LINGER, end: now + LINGER_MAX, waits: false }
     }
 
-    /// The peer has made a call.
+    /// Extends the period after a call from the peer, up to its limit.
     pub(super) fn heard(&mut self, now: Instant) {
         self.quiet_at = (now + LINGER).min(self.end);
     }
 
-    /// Whether calls are under way now: the time begins anew when none are any more.
+    /// Records whether calls are in progress, and restarts the period when the last one ends.
     pub(super) fn watch(&mut self, now: Instant, is_busy: bool) {
         if self.waits && !is_busy {
             *self = Farewell::new(now);
@@ -48,7 +46,7 @@ impl Farewell {
         self.waits = is_busy;
     }
 
-    /// When the connection can be closed.
+    /// Returns the time at which the connection can be closed, or `None` while calls are in progress.
     pub(super) fn deadline(&self) -> Option<Instant> {
         (!self.waits).then_some(self.quiet_at)
     }

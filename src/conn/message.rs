@@ -1,7 +1,7 @@
-//! Where calls and answers end in the bytes of a stream, and the bytes that wait until they are whole.
+//! Finds message boundaries in a stream, and buffers partly received and partly sent messages.
 //!
-//! A call is a head and a body without any length before them (net-rpc-msgpackrpc `codec.go`), so both are looked
-//! at as they arrive and never twice.
+//! A call is a head and a body with no length prefix (net-rpc-msgpackrpc `codec.go`), so both are scanned
+//! incrementally, and no byte is scanned twice.
 
 use crate::wire::msgpack;
 use crate::wire::msgpack::DecodeError;
@@ -13,10 +13,10 @@ use crate::wire::rpc::RequestHead;
 
 use super::stream::Context;
 
-/// What the scanner says of a value over the cap.
+/// The scanner's error text for a value that exceeds the size limit.
 const TOO_LARGE: &str = "message is too large";
 
-/// What is said of the stream whose bytes went over `max_partial_bytes`.
+/// Error text for the stream that exceeds `max_partial_bytes`.
 pub(super) const TOO_MUCH: &str = "too many bytes of unfinished requests on the connection";
 
 /// Looks for the end of one value. The position of an error counts from the stream's start, where `base` is the
@@ -35,12 +35,12 @@ pub(super) fn scan_value(
     }
 }
 
-/// Why a value cannot be taken.
+/// Reason for rejecting a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Malformed {
-    /// It is no msgpack, or not what it should be.
+    /// The value is not valid msgpack, or has the wrong shape.
     Value(DecodeError),
-    /// It is over the cap.
+    /// The value exceeds the size limit.
     TooLarge,
 }
 
@@ -75,10 +75,10 @@ impl Head for ReplyHead {
     }
 }
 
-/// A place within a message: a head, then a body.
+/// Progress of the scan through one message: a head, then a body.
 #[derive(Debug)]
 pub(super) struct MessageScan<H> {
-    /// Once it is whole: the head, and where it ends.
+    /// The decoded head and its end offset, once it is complete.
     pub(super) head: Option<(H, usize)>,
     scanner: Scanner,
 }
@@ -90,8 +90,8 @@ impl<H> Default for MessageScan<H> {
 }
 
 impl<H: Head> MessageScan<H> {
-    /// Looks further in `bytes`, which begin where the message begins: its length once it is whole. A head is
-    /// refused as soon as it is there, whatever of the body has come.
+    /// Continues scanning `bytes`, which start at the beginning of the message. Returns the message's length once it is
+    /// complete. An invalid head is rejected without waiting for the body.
     pub(super) fn scan(&mut self, bytes: &[u8], max_bytes: usize, base: u64) -> Result<Option<usize>, Malformed> {
         let head_end = match &self.head {
             Some((_, end)) => *end,
@@ -116,23 +116,23 @@ impl<H: Head> MessageScan<H> {
         Ok(len.map(|len| head_end + len))
     }
 
-    /// The head and its length, after [`MessageScan::scan`] found the end of the message; then the next one begins.
+    /// Returns the head and its length after [`MessageScan::scan`] has found the end, and resets for the next message.
     pub(super) fn take(&mut self) -> Option<(H, usize)> {
         self.scanner = Scanner::default();
         self.head.take()
     }
 }
 
-/// Bytes of a stream that could not be passed on: a message that is not whole, or what came after the one in hand.
+/// Buffered input of a stream: an incomplete message, or bytes that follow the call being served.
 #[derive(Debug, Default)]
 pub(super) struct Input {
     bytes: Vec<u8>,
     start: usize,
-    /// How many of the last bytes still count against the peer's window.
+    /// Number of trailing bytes that still count against the peer's window.
     unconsumed: usize,
 }
 
-/// More bytes would wait than is permitted.
+/// Error returned when buffering more input would exceed `max_partial_bytes`.
 pub(super) struct OverCap;
 
 impl Input {
@@ -160,13 +160,13 @@ impl Input {
         Ok(())
     }
 
-    /// Grants the peer the room of all that waits: more is needed before any of it can be used.
+    /// Returns window credit for all buffered bytes, because more must arrive before any of them can be used.
     pub(super) fn consume_all(&mut self, cx: &mut Context<'_>) {
         cx.consume(self.unconsumed);
         self.unconsumed = 0;
     }
 
-    /// The first `count` bytes were used.
+    /// Removes the first `count` bytes and returns any window credit still owed for them.
     pub(super) fn take(&mut self, cx: &mut Context<'_>, count: usize) {
         let left = self.bytes().len().saturating_sub(count);
         let consumed = self.unconsumed.saturating_sub(left);
@@ -180,23 +180,23 @@ impl Input {
         }
     }
 
-    /// How many bytes wait.
+    /// Returns the number of buffered bytes.
     pub(super) fn len(&self) -> usize {
         self.bytes().len()
     }
 
-    /// Bytes came that nobody looked for more in.
+    /// Whether some buffered bytes still count against the window, which means that they have not been processed.
     pub(super) fn is_waiting(&self) -> bool {
         self.unconsumed > 0
     }
 }
 
-/// Bytes that wait for the peer's window, and how many of them went out.
+/// The part of an outgoing message that is blocked on the peer's window.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     bytes: Vec<u8>,
     sent: usize,
-    /// Some of it went out before it was kept.
+    /// Whether part of the message was sent before the rest was buffered.
     begun: bool,
 }
 
@@ -213,7 +213,7 @@ impl Output {
         Some(Output { bytes: rest, sent: 0, begun: sent > 0 })
     }
 
-    /// The same for a message with a large end, which is not copied to go out.
+    /// Like [`Output::send`], but takes a large body separately to avoid copying it.
     pub(super) fn send_parts(cx: &mut Context<'_>, head: Vec<u8>, body: &[u8]) -> Option<Output> {
         let sent = cx.send(&head);
         let (rest, begun) = if sent == head.len() {
@@ -226,13 +226,13 @@ impl Output {
         (!rest.is_empty()).then_some(Output { bytes: rest, sent: 0, begun })
     }
 
-    /// Keeps a message whose stream is not there so far.
+    /// Buffers a message whose stream is not open yet.
     pub(super) fn hold(cx: &mut Context<'_>, message: Vec<u8>) -> Output {
         cx.tally.unsent_bytes = cx.tally.unsent_bytes.saturating_add(message.len());
         Output { bytes: message, sent: 0, begun: false }
     }
 
-    /// Nothing of it went out.
+    /// Whether no byte of the message has been sent.
     pub(super) fn is_whole(&self) -> bool {
         !self.begun && self.sent == 0
     }
@@ -246,7 +246,7 @@ impl Output {
         self.len() == 0
     }
 
-    /// How many bytes wait.
+    /// Returns the number of unsent bytes.
     pub(super) fn len(&self) -> usize {
         self.bytes.len() - self.sent
     }

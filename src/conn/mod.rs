@@ -1,13 +1,12 @@
-//! One connection: the stack of layers from bytes to calls. A balancer's header, TLS, first byte, yamux, then calls,
-//! streams or HTTP.
+//! The protocol stack of one connection: PROXY header, TLS, first byte, yamux, and then calls, streams or HTTP.
 //!
-//! A state machine without I/O. Its owner hands in bytes and time, takes all events, then sends what is in the
-//! outbox. Knows no state, no leader and no other connection.
+//! [`Conn`] is a sans-IO state machine. Its owner passes in bytes and time, drains the events, then sends the contents
+//! of the outbox. It knows nothing of the replicated state, the leader or other connections.
 //!
-//! **Invariants:** no byte is lost where one layer hands over to the next, however the bytes are cut; what the peer
-//! has not read is never buffered beyond the caps in [`Limits`]; a connection that says nothing holds no buffer.
+//! **Invariants:** no byte is lost when one layer hands over to the next, however the input is split; data that the
+//! peer has not read is never buffered beyond the caps in [`Limits`]; a silent connection holds no buffer.
 //!
-//! Over 500 lines, since half of it is what the owner meets: limits, events, and a method for each thing to do.
+//! This file exceeds 500 lines because it holds the whole interface: limits, events and one method per operation.
 
 pub mod dial;
 pub mod http;
@@ -56,30 +55,31 @@ use self::tls::PeerCertificate;
 use self::tls::Tls;
 use self::tls::TlsServer;
 
-/// Room for all of a reply but its body, bytes.
+/// Bytes reserved for the head of a reply.
 const REPLY_HEAD_BYTES: usize = 256;
 
-/// A peer for whom no more than this waits is behind with nothing.
+/// Largest backlog of unsent bytes at which a peer still counts as keeping up.
 pub(crate) const HARDLY_ANY_BYTES: usize = 256 * 1024;
 
-/// Caps and times of a connection.
+/// Size limits and timeouts of a connection.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// For the first byte, for a TLS handshake, for the first byte of a v2 stream, and for a streaming header and
-    /// its argument. Zero: none.
+    /// Timeout for the first byte, a TLS handshake, the first byte of a v2 stream, and a streaming header and its
+    /// argument. Zero disables it.
     pub handshake_timeout: Duration,
-    /// One request or reply, head and body.
+    /// Maximum size of one request or reply, head and body together.
     pub max_message_bytes: usize,
-    /// Incomplete requests of all streams of a connection together. The stream that goes over it is reset.
+    /// Maximum total size of the incomplete requests on all streams of a connection. The stream that exceeds it is
+    /// reset.
     pub max_partial_bytes: usize,
-    /// Bytes that wait for the socket; over it the connection takes no more requests until the peer reads. Replies that
-    /// wait for the windows of their streams hold up no other stream: [`Conn::has_room`] says when they are too many.
+    /// Maximum bytes queued for the socket. Above it, the connection accepts no more requests until the peer reads.
+    /// Replies blocked on their stream's window do not hold up other streams; [`Conn::has_room`] limits those.
     pub max_unsent_bytes: usize,
     /// Idle streams that a dialled session keeps for further calls (64, as Nomad's servers).
     pub idle_streams: usize,
-    /// Frames of a raft link that wait for the peer to read.
+    /// Maximum bytes of frames queued on a raft link.
     pub max_raft_unsent_bytes: usize,
-    /// Yamux.
+    /// Limits of a yamux session.
     pub mux: session::Limits,
     /// HTTP: request line and headers together.
     pub http_max_head_bytes: usize,
@@ -91,36 +91,37 @@ pub struct Limits {
     pub http_body_timeout: Duration,
     /// HTTP: between two requests.
     pub http_idle_timeout: Duration,
-    /// HTTP: method and path of requests whose bodies come as [`Event::Bytes`] rather than whole; of any size.
+    /// HTTP: method and path of the requests whose bodies, of any size, are streamed as [`Event::Bytes`].
     pub http_uploads: &'static [(&'static str, &'static str)],
 }
 
-/// What kind of plain connections a listener lets in.
+/// TLS policy of a listener.
 #[derive(Clone, Debug, Default)]
 pub struct Security {
     /// Set when TLS is configured for this listener.
     pub tls: Option<Arc<TlsServer>>,
-    /// Plain connections are refused (RPC: `tls.rpc` without `rpc_upgrade_mode`).
+    /// Whether plaintext connections are refused (RPC: `tls.rpc` without `rpc_upgrade_mode`).
     pub require_tls: bool,
-    /// The name that a certificate must carry for raft's byte (`server.<region>.nomad`), when names are verified.
+    /// Name that the peer's certificate must carry to open a raft link (`server.<region>.nomad`), if names are
+    /// verified.
     pub raft_name: Option<Arc<str>>,
 }
 
-/// What a connection speaks, once that is known.
+/// The protocol of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {
-    /// Nothing said yet, or in a TLS handshake.
+    /// No first byte has arrived yet, or a TLS handshake is in progress.
     Unknown,
-    /// One of the first bytes but TLS.
+    /// The protocol selected by the first byte; never TLS.
     Rpc(FirstByte),
     /// HTTP/1.1.
     Http,
 }
 
-/// A call that came in.
+/// An incoming call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RpcCall {
-    /// The stream it came on; [`StreamId`] 0 on a plain connection.
+    /// Stream that carried the call; [`StreamId`] 0 on a connection without yamux.
     pub stream: StreamId,
     /// Echoed in the reply.
     pub seq: u64,
@@ -128,50 +129,50 @@ pub struct RpcCall {
     pub method: String,
     /// One msgpack value.
     pub body: Box<[u8]>,
-    /// Where the body began on its stream.
+    /// Offset of the body in its stream.
     pub base: u64,
 }
 
-/// What happened on a connection.
+/// An event that a connection reports to its owner.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// The PROXY header of a connection from a balancer: the client's address, or none where the balancer's own counts.
-    /// Comes first and once; what follows waits for [`Conn::admit`].
+    /// The PROXY header from a load balancer arrived. Holds the client's address, or `None` if the balancer's own
+    /// address applies. Reported first and once; further input waits for [`Conn::admit`].
     Proxied(Option<SocketAddr>),
-    /// It is known what the connection speaks. Comes once. `Rpc(Raft)` and `Rpc(Streaming)` wait for
-    /// [`Conn::admit`] before anything of theirs is read.
+    /// The protocol has been identified. Reported once. `Rpc(Raft)` and `Rpc(Streaming)` connections process no further
+    /// input until [`Conn::admit`].
     Protocol(Protocol),
     /// The TLS handshake is done.
     Secured(Option<Arc<PeerCertificate>>),
-    /// A call; the next one of its stream comes after [`Conn::reply`].
+    /// A call arrived. The next call on its stream is reported only after [`Conn::reply`].
     Call(RpcCall),
-    /// The header of a streaming call; go on with [`Conn::streaming_ack`].
+    /// The header of a streaming call arrived. Answer it with [`Conn::streaming_ack`].
     Streaming {
-        /// Its stream; 0 on a connection of its own.
+        /// Stream of the call; 0 if the call has a connection of its own.
         stream: StreamId,
-        /// The method named.
+        /// Method named in the header.
         method: String,
     },
     /// The argument of a streaming call that was acknowledged.
     Argument {
-        /// Its stream.
+        /// Stream of the call.
         stream: StreamId,
         /// One msgpack value.
         body: Box<[u8]>,
-        /// Where it began on its stream.
+        /// Offset of the argument in its stream.
         base: u64,
     },
     /// More bytes on a streaming stream, after the argument (or, on one that we opened, after the ack), or of an
     /// HTTP upload. They count against the window until [`Conn::consumed`].
     Bytes {
-        /// Its stream.
+        /// Stream that carried the bytes.
         stream: StreamId,
         /// The bytes.
         bytes: Vec<u8>,
     },
-    /// The peer sends no more on a stream with a streaming call, or on one that we opened; an HTTP upload is whole.
+    /// The peer has finished sending on a streaming call or on a stream that we opened, or an HTTP upload is complete.
     Finished(StreamId),
-    /// A stream is gone, and with it any call on it: the peer reset or closed it, or broke a rule on it.
+    /// A stream has ended, along with any call on it: the peer reset it, closed it or violated the protocol.
     Gone(StreamId),
     /// A streaming stream can take more bytes, after [`Conn::send_bytes`] took less than it was given.
     Writable(StreamId),
@@ -182,20 +183,21 @@ pub enum Event {
         /// A body, or the error.
         result: Result<Box<[u8]>, Refusal>,
     },
-    /// A call of ours has ended without an answer: its stream or its connection is gone. Its last event, in place of
-    /// [`Event::Gone`], which is of other streams.
+    /// An outgoing call ended without an answer because its stream or connection was lost. This is the call's last
+    /// event; it replaces [`Event::Gone`], which is used for other streams.
     Lost {
         /// The stream of [`Conn::call`].
         stream: StreamId,
-        /// Whether any byte of it may have been read by the peer (R3.9); when not, it has not happened and cannot
-        /// happen: none has left this process and none will, or the peer refused its stream unread.
+        /// Whether the peer may have read any byte of the call (R3.9). If false, the call has not been executed and
+        /// never will be: no byte has left or will leave this process, or the peer refused the stream without reading
+        /// it.
         written: bool,
     },
     /// A frame of a raft link.
     Raft(Box<RaftFrame>),
     /// A connection that we dialled is ready: its TLS handshake is done, and calls, streams or frames can be sent.
     Ready,
-    /// The peer takes no more calls and streams on this yamux session; what is in hand goes on.
+    /// The peer sent GoAway: it accepts no new calls or streams on this yamux session. Those in progress continue.
     GoesAway,
     /// The ack of a streaming stream that we opened: empty, or the error.
     Acked {
@@ -206,16 +208,16 @@ pub enum Event {
     },
     /// An HTTP request; the next one comes after its reply.
     Http(HttpRequest),
-    /// Something for the log, and for counters.
+    /// A problem to log and count.
     Report(Report),
     /// The connection is over: send what is in the outbox, then close it. No event follows.
     Closed,
-    /// Nothing more comes of what was done with it. Only a [`table::Table`] says so.
+    /// All events of the last operation have been delivered. Only a [`table::Table`] emits this.
     Settled,
 }
 
 impl Event {
-    /// The stream it is of, if it is of one.
+    /// Returns the stream that the event belongs to, if any.
     pub fn stream(&self) -> Option<StreamId> {
         match self {
             Event::Call(RpcCall { stream, .. })
@@ -245,9 +247,9 @@ impl Event {
 /// The error that a peer answered with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// In its words.
+    /// The peer's error text.
     pub text: String,
-    /// What it means, as the peer said, or as the text tells.
+    /// Class of the error, as sent by the peer or else inferred from the text.
     pub class: Class,
 }
 
@@ -257,29 +259,30 @@ impl From<&str> for Refusal {
     }
 }
 
-/// How a call is answered.
+/// The reply to a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer<'a> {
-    /// With a body.
+    /// A successful reply with this body.
     Body(&'a [u8]),
-    /// With the text of an error; the stream stays usable.
+    /// An error text. The stream stays usable.
     Error(&'a str),
-    /// The same, with what it means: for a peer that knows the field.
+    /// An error text and its class, for a peer that understands the class field. The stream stays usable.
     Classed(&'a str, Class),
-    /// With the text of an error, and then the stream is closed (unknown method, unreadable arguments).
+    /// An error text, after which the stream is closed (unknown method, undecodable arguments).
     LastError(&'a str),
 }
 
-/// A stream to the peer cannot be opened: not a yamux session, or it is closing, or has too many.
+/// Error returned when no stream can be opened: the connection is not a yamux session, is closing, or has too many
+/// streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CannotOpen;
 
-/// One connection.
+/// The state machine of one connection.
 ///
-/// After every call take all events, and send what is in the outbox. Of each stream, [`Event::Gone`] is the last
-/// event; so are [`Event::Lost`], an [`Event::Acked`] with an error, and [`Event::Answer`] until the stream is used for
-/// another call. An owner that answers within the loop
-/// over events may be told that a stream is gone after it was done with it.
+/// After every method call, drain the events and send the contents of the outbox. [`Event::Gone`] is the last event of
+/// a stream. So are [`Event::Lost`], an [`Event::Acked`] with an error, and [`Event::Answer`] until the stream is
+/// reused for another call. An owner that replies while draining events may receive `Gone` for a stream that it has
+/// already finished with.
 pub struct Conn {
     limits: Arc<Limits>,
     security: Security,
@@ -288,32 +291,32 @@ pub struct Conn {
     tls: Option<Box<Tls>>,
     layer: Layer,
     protocol: Protocol,
-    /// It came in on the HTTP port.
+    /// Whether the connection was accepted on the HTTP port.
     is_http: bool,
-    /// It may turn out to be an HTTP connection.
+    /// Whether the first byte may also select HTTP.
     takes_http: bool,
-    /// The peer sends no more.
+    /// Whether the peer has finished sending.
     peer_finished: bool,
-    /// It is drained as soon as it is known what it speaks.
+    /// Whether to drain the connection as soon as its protocol is known.
     leaves: bool,
 }
 
 impl Conn {
-    /// A connection accepted from a program on this machine: RPC or HTTP, as its first byte says, and no TLS.
+    /// Creates a connection accepted from a program on this host. The first byte selects RPC or HTTP; there is no TLS.
     pub fn accept_any(now: Instant, limits: Arc<Limits>) -> Conn {
         let mut conn = Conn::accept_rpc(now, limits, &Security::default());
         conn.takes_http = true;
         conn
     }
 
-    /// A connection accepted on the RPC port.
+    /// Creates a connection accepted on the RPC port.
     pub fn accept_rpc(now: Instant, limits: Arc<Limits>, security: &Security) -> Conn {
         let mut conn = Conn::new(limits, security, false);
         conn.begin_accepted(now);
         conn
     }
 
-    /// A connection accepted on the HTTP port. With TLS in `security` the handshake is expected at once.
+    /// Creates a connection accepted on the HTTP port. If `security` has TLS, the handshake is expected first.
     pub fn accept_http(now: Instant, limits: Arc<Limits>, security: &Security) -> Conn {
         let mut conn = Conn::new(limits, security, true);
         conn.begin_accepted(now);
@@ -336,31 +339,31 @@ impl Conn {
         }
     }
 
-    /// Takes bytes from the socket, all of them.
+    /// Processes bytes read from the socket, consuming all of them.
     pub fn handle_bytes(&mut self, now: Instant, bytes: &[u8]) {
         self.take_bytes(now, bytes);
         self.settle(now);
     }
 
-    /// The peer sends no more.
+    /// Handles the end of input from the peer.
     pub fn handle_eof(&mut self, now: Instant) {
         self.eof(now);
         self.settle(now);
     }
 
-    /// The socket failed; the text is the system's.
+    /// Handles a socket failure. `error` is the operating system's message.
     pub fn handle_failure(&mut self, now: Instant, error: &str) {
         self.failure(now, error);
         self.settle(now);
     }
 
-    /// Deadlines may be due.
+    /// Handles any deadlines that have passed.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.timeout(now);
         self.settle(now);
     }
 
-    /// The next event.
+    /// Returns the next event.
     pub fn poll_event(&mut self) -> Option<Event> {
         let event = self.events.pop_front();
         if let (Some(Event::Answer { stream, .. }), Layer::Streams(streams)) = (&event, &mut self.layer) {
@@ -372,7 +375,7 @@ impl Conn {
         event
     }
 
-    /// When [`Conn::handle_timeout`] is wanted next.
+    /// Returns the time at which [`Conn::handle_timeout`] must next be called.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         match &self.layer {
@@ -388,12 +391,12 @@ impl Conn {
         }
     }
 
-    /// Bytes to write next, empty when there are none. The rest comes after [`Conn::sent`].
+    /// Returns the next bytes to write, or an empty slice. More may follow after [`Conn::sent`].
     pub fn to_send(&self) -> &[u8] {
         self.outbox.waiting()
     }
 
-    /// The socket took this many of [`Conn::to_send`].
+    /// Records that the socket accepted the first `bytes` bytes of [`Conn::to_send`].
     pub fn sent(&mut self, now: Instant, bytes: usize) {
         self.outbox.sent(bytes);
         let (mut world, layer) = self.parts(now);
@@ -406,12 +409,12 @@ impl Conn {
         self.settle(now);
     }
 
-    /// False while so much waits to be sent, or to be served, that nothing more should be read from the socket.
+    /// Whether the socket should be read. False while too much data is waiting to be sent or served.
     ///
-    /// A reply that waits for a yamux window does not count: only reading brings the grant.
+    /// Replies blocked on a yamux window do not count, because the window update arrives only by reading.
     pub fn wants_read(&self) -> bool {
         let few_wait = self.outbox.len() <= self.limits.max_unsent_bytes;
-        // What comes on a link is little for what goes, and what goes has a cap of its own.
+        // A raft link receives little compared with what it sends, and its output has a separate cap.
         (few_wait || matches!(self.layer, Layer::Raft(_)))
             && match &self.layer {
                 Layer::Proxied(_) | Layer::Sniff(_) | Layer::Handshake(_) | Layer::Dialling { .. } => true,
@@ -424,14 +427,14 @@ impl Conn {
             }
     }
 
-    /// Lets a connection go on: one from a balancer after [`Event::Proxied`], a raft or streaming one after
-    /// [`Event::Protocol`].
+    /// Lets the connection proceed after [`Event::Proxied`], or after [`Event::Protocol`] for a raft or streaming
+    /// connection.
     pub fn admit(&mut self, now: Instant) {
         self.admitted(now);
         self.settle(now);
     }
 
-    /// Bytes of replies that wait for the peer to read; and a number that changes whenever it has read of them.
+    /// Returns the bytes of replies that the peer has yet to read, and a counter that changes whenever it reads some.
     pub fn unread(&self) -> (usize, u64) {
         let (socket, taken) = (self.outbox.len(), self.outbox.total_sent());
         match &self.layer {
@@ -445,9 +448,11 @@ impl Conn {
         }
     }
 
-    /// Whether the body of a reply, of so many bytes, finds room. One that the peer's window has room for always does, so
-    /// that unread replies on other streams never hold it up; so does any while hardly a byte waits. Else it must fit in
-    /// with what waits, and into `spare_bytes`.
+    /// Whether a reply with a body of `body_bytes` may be queued.
+    ///
+    /// A reply that fits the stream's window is allowed while the socket keeps up, so unread replies on other streams
+    /// never block it. Any reply is allowed while the backlog is negligible. Otherwise the reply must fit within the
+    /// connection's cap together with the backlog, and within `spare_bytes`.
     pub fn has_room(&self, stream: StreamId, body_bytes: usize, spare_bytes: usize) -> bool {
         let window = match &self.layer {
             Layer::Streams(streams) => streams.window(stream),
@@ -484,7 +489,7 @@ impl Conn {
         self.settle(now);
     }
 
-    /// Bytes that [`Conn::send_bytes`] would take now.
+    /// Returns the number of bytes that [`Conn::send_bytes`] would accept now.
     pub fn send_credit(&self, stream: StreamId) -> usize {
         let room = OUTBOX_BYTES.saturating_sub(self.outbox.len());
         match &self.layer {
@@ -495,8 +500,8 @@ impl Conn {
         }
     }
 
-    /// Sends on a streaming stream, or as a piece of an HTTP reply that was begun ([`StreamId`] 0); says how many
-    /// bytes were taken. 0 for one that is gone.
+    /// Sends bytes on a streaming call, or as part of a streamed HTTP reply ([`StreamId`] 0). Returns the number of
+    /// bytes accepted, which is 0 if the stream has ended.
     pub fn send_bytes(&mut self, now: Instant, stream: StreamId, bytes: &[u8]) -> usize {
         let (mut world, layer) = self.parts(now);
         let taken = match layer {
@@ -509,7 +514,7 @@ impl Conn {
         taken
     }
 
-    /// The bytes of [`Event::Bytes`] were used: the peer may send as many again.
+    /// Records that the owner has consumed `bytes` bytes from [`Event::Bytes`], so the peer may send that many more.
     pub fn consumed(&mut self, now: Instant, stream: StreamId, bytes: usize) {
         let (mut world, layer) = self.parts(now);
         match layer {
@@ -521,8 +526,8 @@ impl Conn {
         self.settle(now);
     }
 
-    /// We send no more on a streaming stream. What the peer still sends goes on to come, but for a connection that
-    /// is one streaming call: that one is over. An HTTP reply in pieces is whole then.
+    /// Closes the sending side of a streaming call; data from the peer is still delivered. A connection that carries a
+    /// single streaming call is closed instead. For HTTP, completes the streamed reply.
     pub fn finish(&mut self, now: Instant, stream: StreamId) {
         let (mut world, layer) = self.parts(now);
         match layer {
@@ -534,7 +539,7 @@ impl Conn {
         self.settle(now);
     }
 
-    /// Ends a stream at once. No further event comes of it.
+    /// Resets a stream. No further events are reported for it.
     pub fn reset(&mut self, now: Instant, stream: StreamId) {
         let (mut world, layer) = self.parts(now);
         world.events.retain(|event| event.stream() != Some(stream));
@@ -546,15 +551,16 @@ impl Conn {
         self.settle(now);
     }
 
-    /// Makes a call to the peer: [`Event::Answer`] or [`Event::Lost`] follows, one of them, once, unless the stream is
-    /// reset first. On a connection that we dialled it uses the stream that was idle last, or opens one (first byte
-    /// 0x01, head, body), or waits until one can be opened; after a success the stream is kept for the next call, up to
-    /// [`Limits::idle_streams`]. To a peer that dialled us each call has a stream of its own.
+    /// Sends a call to the peer. Exactly one of [`Event::Answer`] and [`Event::Lost`] follows, unless the stream is
+    /// reset first.
     ///
-    /// A stream is given to another call only after the owner has taken the answer to the one before.
+    /// On a connection that we dialled, the call uses the most recently idle stream, opens a new one (first byte 0x01,
+    /// head, body), or waits until one can be opened. After a success the stream is kept for reuse, up to
+    /// [`Limits::idle_streams`]. On an accepted connection each call has its own stream. A stream is reused only after
+    /// the owner has polled the previous call's answer.
     ///
     /// # Errors
-    /// When the call cannot be taken: no session, or one that ends or that too much waits on. Nothing was sent.
+    /// Fails if the connection is not a yamux session, is closing, or has too large a backlog. Nothing was sent.
     pub fn call(&mut self, now: Instant, method: &str, body: &[u8]) -> Result<StreamId, CannotOpen> {
         let (mut world, layer) = self.parts(now);
         let Layer::Streams(streams) = layer else { return Err(CannotOpen) };
@@ -580,8 +586,8 @@ impl Conn {
         matches!(&self.layer, Layer::Streams(streams) if streams.can_open())
     }
 
-    /// Begins an HTTP reply that comes in pieces: [`Conn::send_bytes`] and [`Conn::finish`] of [`StreamId`] 0 go on
-    /// with it, and [`Event::Writable`] tells of room.
+    /// Starts a streamed HTTP reply. Continue it with [`Conn::send_bytes`] and [`Conn::finish`] on [`StreamId`] 0;
+    /// [`Event::Writable`] reports when more can be sent.
     pub fn http_begin(&mut self, now: Instant, status: u16, headers: &[(&'static str, String)]) {
         let (mut world, layer) = self.parts(now);
         if let Layer::Http(http) = layer {
@@ -590,7 +596,7 @@ impl Conn {
         }
     }
 
-    /// Breaks an HTTP reply in pieces off: the client gets what waits, and sees that it is not whole.
+    /// Aborts a streamed HTTP reply. The client receives the bytes already queued and sees a truncated reply.
     pub fn http_abort(&mut self, now: Instant) {
         if let (_, Layer::Http(http)) = self.parts(now) {
             http.abort_reply();
@@ -598,7 +604,7 @@ impl Conn {
         }
     }
 
-    /// The upload whose head was given is wanted: a client that asks first is told to send it.
+    /// Accepts the current upload by sending `100 Continue`, if the client is waiting for it.
     pub fn http_continue(&mut self, now: Instant) {
         let (mut world, layer) = self.parts(now);
         if let Layer::Http(http) = layer {
@@ -616,9 +622,10 @@ impl Conn {
         }
     }
 
-    /// Ends the connection in order: GoAway(0) on yamux, `Connection: close` on HTTP. What is in hand goes on. What a peer
-    /// sends that has kept the connection for it is answered: an HTTP request as always, a call with an error that sends
-    /// it to another server. When nothing comes any more, [`Event::Closed`] does.
+    /// Starts a graceful shutdown: GoAway(0) on yamux, `Connection: close` on HTTP. Requests in progress continue.
+    ///
+    /// A request that the peer still sends on the connection gets a reply: an HTTP request is served normally, and a
+    /// call gets an error that sends the peer to another server. [`Event::Closed`] follows once the peer is quiet.
     pub fn drain(&mut self, now: Instant) {
         let (mut world, layer) = self.parts(now);
         match layer {
@@ -633,7 +640,7 @@ impl Conn {
         self.settle(now);
     }
 
-    /// Ends everything at once: what waits to be sent is dropped, and of what was in hand nothing more is told.
+    /// Closes the connection immediately, dropping unsent bytes and all pending events except reports.
     pub fn close(&mut self, _now: Instant) {
         if !matches!(self.layer, Layer::Over) {
             self.layer = Layer::Over;
@@ -643,22 +650,22 @@ impl Conn {
         }
     }
 
-    /// Does not let a connection in after all: these bytes are the last, within TLS where that is on.
+    /// Rejects the connection: sends `bytes`, over TLS if it is in use, and closes.
     pub fn turn_away(&mut self, now: Instant, bytes: &[u8]) {
         self.end_with(now, bytes);
     }
 
-    /// What it speaks.
+    /// Returns the connection's protocol.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// Whether the peer has said that it sends no more; what it asked for may still be wanted (`nc -N`).
+    /// Whether the peer has finished sending. It may still be waiting for replies (`nc -N`).
     pub fn peer_finished(&self) -> bool {
         self.peer_finished
     }
 
-    /// Whether it is inside TLS.
+    /// Whether the connection uses TLS.
     pub fn is_tls(&self) -> bool {
         self.tls.is_some()
     }

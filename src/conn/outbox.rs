@@ -1,25 +1,24 @@
-//! Bytes that wait for the socket. Never decides what is sent; holds nothing while it is empty.
+//! The send buffer of a connection. It holds no allocation while empty.
 
-/// What streaming calls may fill the outbox to, in bytes; replies to calls may go over it, up to
-/// `max_unsent_bytes`.
+/// Size in bytes up to which streaming calls may fill the outbox. Replies may exceed it, up to `max_unsent_bytes`.
 pub(crate) const OUTBOX_BYTES: usize = 256 * 1024;
 
-/// Bytes in the order in which they go out.
+/// A queue of bytes waiting for the socket.
 #[derive(Debug, Default)]
 pub struct Outbox {
     bytes: Vec<u8>,
     sent: usize,
-    /// Bytes that were taken from it since the connection began.
+    /// Total bytes sent since the connection began.
     total_sent: u64,
 }
 
 impl Outbox {
-    /// Bytes that were taken from it since the connection began.
+    /// Returns the total bytes sent since the connection began.
     pub fn total_sent(&self) -> u64 {
         self.total_sent
     }
 
-    /// How many bytes wait.
+    /// Returns the number of queued bytes.
     pub fn len(&self) -> usize {
         self.bytes.len() - self.sent
     }
@@ -29,12 +28,12 @@ impl Outbox {
         self.len() == 0
     }
 
-    /// What waits.
+    /// Returns the queued bytes.
     pub fn waiting(&self) -> &[u8] {
         self.bytes.get(self.sent..).unwrap_or_default()
     }
 
-    /// Where more is appended. An empty vector when nothing waits, so that a full one can be swapped in.
+    /// Returns the buffer to append to. It is empty when nothing is queued, so a full vector can be swapped in.
     pub fn tail(&mut self) -> &mut Vec<u8> {
         // Moving what is left costs no more than sending what went before it did.
         if self.sent > self.bytes.len() / 2 {
@@ -44,7 +43,7 @@ impl Outbox {
         &mut self.bytes
     }
 
-    /// The first `count` bytes are on their way.
+    /// Removes the first `count` bytes, which the socket has accepted.
     pub fn sent(&mut self, count: usize) {
         let count = count.min(self.len());
         self.sent += count;
@@ -54,7 +53,7 @@ impl Outbox {
         }
     }
 
-    /// Drops what waits.
+    /// Drops the queued bytes.
     pub fn clear(&mut self) {
         *self = Outbox { total_sent: self.total_sent, ..Outbox::default() };
     }

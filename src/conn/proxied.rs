@@ -1,7 +1,7 @@
-//! Before everything else on a connection from a balancer: the PROXY header, then the owner's leave to go on.
+//! Reads the PROXY header on a connection from a load balancer, then waits for the owner to admit the connection.
 //!
-//! Never decides who has to send a header. No byte after it is understood before the owner, who counts connections by
-//! the client's address, has let the connection in.
+//! The owner decides which sources must send a header. It counts connections by client address, so no byte after the
+//! header is processed until it has admitted the connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use super::layers::Layer;
 use super::report::Cause;
 use super::stream::TIMEOUT;
 
-/// How long a header may take where `handshake_timeout` sets no limit: a balancer sends it at once.
+/// Timeout for the header when `handshake_timeout` is disabled. A load balancer sends the header immediately.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A header on its way, and until when it has to be whole.
+/// A partly received PROXY header and its deadline.
 #[derive(Debug)]
 pub(super) struct Awaited {
     reader: ProxyReader,
@@ -36,8 +36,8 @@ impl Awaited {
 }
 
 impl Conn {
-    /// A connection accepted from a balancer, on the HTTP port or on the RPC port. [`Event::Proxied`] comes first, and
-    /// what follows the header waits for [`Conn::admit`].
+    /// Creates a connection accepted from a load balancer, on the HTTP or RPC port. [`Event::Proxied`] is reported
+    /// first, and the bytes after the header wait for [`Conn::admit`].
     pub fn accept_proxied(now: Instant, limits: Arc<Limits>, security: &Security, is_http: bool) -> Conn {
         let mut conn = Conn::new(limits, security, is_http);
         let deadline = conn.handshake_deadline(now).unwrap_or(now + HEADER_TIMEOUT);
@@ -45,7 +45,7 @@ impl Conn {
         conn
     }
 
-    /// Bytes of a header, and perhaps of what follows it.
+    /// Feeds bytes to the header parser, and buffers any that follow the header.
     pub(super) fn take_proxied(&mut self, mut bytes: &[u8]) {
         let Layer::Proxied(awaited) = &mut self.layer else { return };
         match awaited.reader.take(&mut bytes) {
@@ -58,7 +58,7 @@ impl Conn {
         }
     }
 
-    /// The owner lets the connection in whose header was told.
+    /// Processes the bytes after the header, once the owner has admitted the connection.
     pub(super) fn introduced(&mut self, now: Instant) {
         let Layer::Introduced(held) = &mut self.layer else { return };
         let held = std::mem::take(held);
@@ -69,7 +69,8 @@ impl Conn {
         }
     }
 
-    /// No more comes. Balancers look whether the port is open and say nothing: that is nobody's mistake.
+    /// Handles EOF or a failure before the header is complete. A connection that sent nothing is a load balancer's
+    /// health check and is not reported.
     pub(super) fn proxied_ended(&mut self, error: &str) {
         match &self.layer {
             Layer::Proxied(awaited) if !awaited.reader.is_untouched() => self.refuse(Cause::Proxy, error),
@@ -78,7 +79,7 @@ impl Conn {
         }
     }
 
-    /// The time for the header may be over.
+    /// Closes the connection if the header is overdue.
     pub(super) fn proxied_timeout(&mut self, now: Instant) {
         if matches!(&self.layer, Layer::Proxied(awaited) if awaited.deadline <= now) {
             if self.leaves { self.end() } else { self.refuse(Cause::Proxy, TIMEOUT) }

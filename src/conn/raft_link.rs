@@ -1,7 +1,7 @@
-//! A raft link: frames both ways on a connection of their own, behind 0x02.
+//! A raft link: a dedicated connection, selected by first byte 0x02, that carries frames in both directions.
 //!
-//! Knows no raft: who may send what is its owner's. A peer of another kind (raft of Nomad's servers has the same first
-//! byte) is dropped by the length that its first bytes make.
+//! This layer only does the framing; the owner decides who may send what. Nomad's raft uses the same first byte. Such a
+//! peer is dropped because its first bytes decode to an invalid frame length.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use super::stream::TIMEOUT;
 use super::stream::World;
 use super::stream::report;
 
-/// A link on which no frame came for this long is closed, of whichever side.
+/// Time without an incoming frame after which a link is closed, whichever side dialled it.
 pub const LINK_IDLE: Duration = Duration::from_secs(30);
 
-/// The frames of a link.
+/// The framing state of a raft link.
 #[derive(Debug)]
 pub(super) struct RaftLink {
     frames: Frames,
@@ -29,7 +29,7 @@ pub(super) struct RaftLink {
 }
 
 impl RaftLink {
-    /// A link that can be used from now on.
+    /// Creates a link and starts its idle timer.
     pub(super) fn new(now: Instant) -> RaftLink {
         RaftLink { frames: Frames::default(), deadline: now + LINK_IDLE, over: false }
     }
@@ -48,7 +48,7 @@ impl RaftLink {
         }
     }
 
-    /// Silent between two frames.
+    /// Ends the link. Reports an error only if the input ended within a frame.
     pub(super) fn eof(&mut self, world: &mut World<'_>) {
         if self.frames.is_within_frame() {
             self.fail(world, "unexpected EOF");
@@ -71,7 +71,7 @@ impl RaftLink {
         self.deadline
     }
 
-    /// False while too much waits for the peer.
+    /// Queues a frame. Returns false if the link has ended, too many bytes are queued, or the frame is too large.
     pub(super) fn send(&mut self, world: &mut World<'_>, frame: &RaftFrame) -> bool {
         if self.over || world.waiting_bytes > world.limits.max_raft_unsent_bytes {
             return false;

@@ -1,10 +1,10 @@
-//! What a connection has to tell the log: the peers' own texts and levels, so that operators' filters still work.
+//! Log messages about connections. Texts and levels match Nomad's, so that operators' filters keep working.
 //!
 //! Rules: R1.14 to R1.50. EOF and "closed" are never reported (R1.102).
 
 use log::Level;
 
-/// Why something is told. One rate limit each.
+/// Cause of a report. Each cause has its own log rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Cause {
     /// R1.15
@@ -37,9 +37,9 @@ pub enum Cause {
     Region,
     /// A malformed HTTP request, or one over a cap.
     Http,
-    /// Somebody speaks TLS to an HTTP port that has none.
+    /// A client attempted TLS on a plaintext HTTP port.
     HttpWithoutTls,
-    /// Somebody speaks HTTP in clear to a port that has TLS.
+    /// A client sent plaintext HTTP to a TLS port.
     HttpInClear,
     /// A link between servers that broke, or whose peer speaks another protocol.
     RaftLink,
@@ -51,7 +51,7 @@ pub enum Cause {
     Proxy,
     /// R1.8
     RpcCrowded,
-    /// The same on the HTTP port.
+    /// A client exceeded the connection limit on the HTTP port.
     HttpCrowded,
     /// R1.28
     StreamingCrowded,
@@ -60,7 +60,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// How severe it is.
+    /// Returns the log level.
     pub const fn level(self) -> Level {
         match self {
             Cause::NonTls
@@ -81,7 +81,7 @@ impl Cause {
         }
     }
 
-    /// The message.
+    /// Returns the log message.
     pub const fn text(self) -> &'static str {
         match self {
             Cause::FirstByte => "failed to read first RPC byte",
@@ -113,17 +113,17 @@ impl Cause {
     }
 }
 
-/// One thing to tell.
+/// A connection problem to be logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// Why.
+    /// Cause of the problem.
     pub cause: Cause,
-    /// Fields after the message, `key=value`, but for the peer's address; empty when there are none.
+    /// `key=value` fields that follow the message, excluding the peer's address. May be empty.
     pub fields: String,
 }
 
 impl Report {
-    /// What people have mixed up when they see this, and the remedy; empty when it is not known.
+    /// Returns a hint about the likely misconfiguration and its remedy, or an empty string.
     pub fn remark(&self) -> &'static str {
         match (self.cause, self.fields.strip_prefix("byte=0x")) {
             (Cause::UnknownByte, Some("16")) => ": TLS without the byte before it, as browsers and curl speak it",

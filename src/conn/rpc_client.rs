@@ -1,5 +1,5 @@
-//! Calls that we make on a stream, one at a time: on a session that we dialled the stream is kept for the next one, on
-//! a peer's it is closed after the answer.
+//! The calling side of an RPC stream, one call at a time. On a session that we dialled the stream is kept for reuse; on
+//! an accepted session it is closed after the answer.
 //!
 //! Each call ends with one event, [`Event::Answer`] or [`Event::Lost`], unless its owner resets the stream first.
 //! Source: Nomad `helper/pool/pool.go`: a stream is kept after a success only.
@@ -18,7 +18,7 @@ use super::stream::Context;
 use super::stream::Fate;
 use super::{Event, Refusal};
 
-/// What is said of a stream on which more came than its answer.
+/// Error text for a stream that received bytes beyond its answer.
 pub(super) const STRAY: &str = "data on a stream without a call";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,14 +38,14 @@ pub(super) struct RpcClient {
     /// The stream may be kept after the answer.
     keeps: bool,
     seq: u64,
-    /// Where in all that goes to the socket the first byte of the call is, or before it; `None` while it has no place.
+    /// Lower bound on the offset of the call's first byte in the socket's output. `None` until that byte is queued.
     place: Option<u64>,
     input: Input,
     scan: MessageScan<ReplyHead>,
     output: Option<Output>,
 }
 
-/// A call, as it goes out.
+/// An outgoing call.
 pub(super) struct Request<'a> {
     pub(super) seq: u64,
     pub(super) method: &'a str,
@@ -85,7 +85,7 @@ impl RpcClient {
         RpcClient { stage, keeps, seq, place: None, input, scan, output: None }
     }
 
-    /// The stream is open now.
+    /// Starts sending the waiting call once its stream is open.
     pub(super) fn opened(&mut self, cx: &mut Context<'_>) -> Fate {
         self.stage = Stage::Calling;
         self.writable(cx)
@@ -146,7 +146,7 @@ impl RpcClient {
         }
     }
 
-    /// A whole answer is there, the first `end` of `bytes`.
+    /// Handles a complete answer, which occupies the first `end` bytes of `bytes`.
     fn answered(&mut self, cx: &mut Context<'_>, head: Option<(ReplyHead, usize)>, bytes: &[u8], end: usize) -> Fate {
         let Some((head, head_len)) = head.filter(|(head, _)| head.seq == self.seq) else { return self.broken(cx) };
         let failed = !head.error.is_empty();
@@ -199,18 +199,19 @@ impl RpcClient {
         Fate::Open
     }
 
-    /// The stream is gone. What of the call is on its way, in whatever buffer, may reach the peer.
+    /// Reports the call as lost. It counts as written if any byte was queued, since that may still reach the peer.
     pub(super) fn lost(&mut self, cx: &mut Context<'_>) {
         self.tell_lost(cx, self.place.is_some());
     }
 
-    /// The peer did not take the stream: it has read nothing of the call.
+    /// Reports the call as lost and not written, because the peer refused the stream without reading it.
     pub(super) fn refused(&mut self, cx: &mut Context<'_>) -> Fate {
         self.tell_lost(cx, false);
         Fate::Open
     }
 
-    /// The connection is over, `sent` bytes of all were taken by the socket, and the rest is dropped.
+    /// Reports the call as lost when the connection ends. The socket accepted `sent` bytes in total and the rest is
+    /// dropped, so the call counts as written only if it began before that offset.
     pub(super) fn cut(&mut self, cx: &mut Context<'_>, sent: u64) {
         self.tell_lost(cx, self.place.is_some_and(|place| place < sent));
     }
@@ -230,12 +231,12 @@ impl RpcClient {
         self.stage != Stage::Kept
     }
 
-    /// Bytes held of the answer, and of the call.
+    /// Returns the buffered bytes of the answer and of the call.
     pub(super) fn held(&self) -> (usize, usize) {
         (self.input.len(), self.output.as_ref().map_or(0, Output::len))
     }
 
-    /// What came is no answer to this call.
+    /// Fails the call and resets the stream after input that is not a valid answer to it.
     fn broken(&mut self, cx: &mut Context<'_>) -> Fate {
         self.tell_lost(cx, true);
         Fate::Reset

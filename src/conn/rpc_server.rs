@@ -1,7 +1,7 @@
-//! Calls in, replies out, one at a time and in order on each stream.
+//! The serving side of an RPC stream: reads calls and writes replies, one at a time and in order.
 //!
-//! Source: net-rpc-msgpackrpc `codec.go`. A stream that waits for its next call, or for the reply to the one
-//! in hand, holds no buffer.
+//! Source: net-rpc-msgpackrpc `codec.go`. A stream holds no buffer while it waits for the next call or for the reply to
+//! the current one.
 
 use crate::wire::msgpack::Encoder;
 use crate::wire::rpc;
@@ -20,13 +20,13 @@ use super::report::Cause;
 use super::stream::Context;
 use super::stream::Fate;
 
-/// Larger bodies go out behind their heads rather than in one piece with them.
+/// Largest reply body that is copied into one buffer with its head. Larger bodies are sent separately.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
 
 /// The serving side of a stream of calls.
 #[derive(Debug, Default)]
 pub(super) struct RpcServer {
-    /// Bytes of the stream that were used, counted from its codec's start.
+    /// Bytes of the stream consumed since this codec started.
     position: u64,
     in_hand: bool,
     peer_finished: bool,
@@ -35,7 +35,7 @@ pub(super) struct RpcServer {
     more: Option<Box<More>>,
 }
 
-/// What most streams do not have at most times.
+/// Buffers that most streams rarely need, allocated on demand.
 #[derive(Debug, Default)]
 struct More {
     input: Input,
@@ -74,13 +74,13 @@ impl RpcServer {
         }
     }
 
-    /// The peer sends no more: what is in hand is still answered, and so is what came whole before (R1.42).
+    /// Handles the end of input. The current call and any complete buffered calls are still answered (R1.42).
     pub(super) fn finished(&mut self, cx: &mut Context<'_>) -> Fate {
         self.peer_finished = true;
         self.advance(cx)
     }
 
-    /// More of a reply may go out, or calls are taken again.
+    /// Sends more of a blocked reply, then resumes accepting calls.
     pub(super) fn writable(&mut self, cx: &mut Context<'_>) -> Fate {
         let more = self.more.as_deref_mut();
         if let Some(more) = more.filter(|more| more.output.is_some()) {
@@ -101,9 +101,9 @@ impl RpcServer {
         self.advance(cx)
     }
 
-    /// Answers the next call before it comes, and ends the stream. A peer that sends it all the same finds the answer,
-    /// and it is not served. Peers of Nomad's kind take the first answer on a stream for that of their call, whatever its
-    /// number (`CallWithCodec` in net-rpc-msgpackrpc).
+    /// Sends an error reply before the next call arrives, and ends the stream. A peer that still sends a call reads
+    /// this reply, and the call is not served. Nomad takes the first reply on a stream as the answer to its call,
+    /// whatever the sequence number (`CallWithCodec` in net-rpc-msgpackrpc).
     pub(super) fn say_last(&mut self, cx: &mut Context<'_>) -> Fate {
         if self.is_busy() {
             return Fate::Open;
@@ -121,23 +121,23 @@ impl RpcServer {
         }
     }
 
-    /// A call is in hand, or its reply is not out.
+    /// Whether a call is being served or its reply is not fully sent.
     pub(super) fn is_busy(&self) -> bool {
         self.in_hand || self.is_sending()
     }
 
-    /// Calls wait that may be taken once [`Context::takes_calls`] says so.
+    /// Whether buffered calls are waiting for [`Context::takes_calls`] to become true.
     pub(super) fn is_stalled(&self) -> bool {
         !self.is_busy() && self.more.as_deref().is_some_and(|more| more.input.is_waiting())
     }
 
-    /// A request has come in part, with nothing but its rest owed.
+    /// Whether the stream is waiting only for the rest of a partly received request.
     pub(super) fn is_partial(&self) -> bool {
         let more = self.more.as_deref();
         !self.is_busy() && more.is_some_and(|more| !more.input.is_empty() && !more.input.is_waiting())
     }
 
-    /// Bytes held of requests, and of replies.
+    /// Returns the buffered bytes of requests and of replies.
     pub(super) fn held(&self) -> (usize, usize) {
         self.more.as_deref().map_or((0, 0), |more| (more.input.len(), more.output.as_ref().map_or(0, Output::len)))
     }
@@ -146,7 +146,7 @@ impl RpcServer {
         self.more.as_deref().is_some_and(|more| more.output.is_some())
     }
 
-    /// Takes the next call if nothing is in hand, and ends the stream when nothing can follow.
+    /// Starts the next call if none is in progress, and ends the stream when no more can follow.
     fn advance(&mut self, cx: &mut Context<'_>) -> Fate {
         if self.is_busy() {
             return Fate::Open;
@@ -231,7 +231,8 @@ impl RpcServer {
         }
     }
 
-    /// A head that is none ends the stream without a reply; a body that is none gets a reply first (R1.45).
+    /// Rejects a malformed request. An invalid head ends the stream without a reply; an invalid body gets an error
+    /// reply first (R1.45).
     fn refuse(&mut self, cx: &mut Context<'_>, wrong: &Malformed, head: Option<RequestHead>) -> Fate {
         cx.report(Cause::Rpc, &wrong.text());
         match (wrong, head) {

@@ -16,7 +16,7 @@ use super::stream::Tally;
 use super::stream::World;
 use super::streaming::Streaming;
 
-/// The stream's name in events.
+/// Stream ID used in the events of a connection without yamux.
 pub(super) const STREAM: StreamId = StreamId(0);
 
 /// The only stream of a connection.
@@ -26,10 +26,10 @@ pub(super) struct Single {
     tally: Tally,
     /// Calls are refused from now on.
     draining: bool,
-    /// While it drains and no call is in hand: when it is closed, unless one comes.
+    /// Time at which a draining, idle connection closes unless a call arrives.
     quiet_at: Option<Instant>,
     over: bool,
-    /// A sender waits until the outbox has room.
+    /// Whether a sender is waiting for space in the outbox.
     starved: bool,
 }
 
@@ -77,7 +77,7 @@ impl Single {
         self.stream.deadline().into_iter().chain(self.quiet_at).min()
     }
 
-    /// The socket took bytes.
+    /// Resumes work after the socket has accepted bytes.
     pub(super) fn sent(&mut self, world: &mut World<'_>) {
         if self.starved && world.waiting_bytes <= OUTBOX_BYTES / 2 {
             self.starved = false;
@@ -125,18 +125,18 @@ impl Single {
         });
     }
 
-    /// We send no more; a connection that is one call ends with it.
+    /// Finishes sending on a streaming call, which ends the connection.
     pub(super) fn finish(&mut self) {
         self.over |= matches!(self.stream, Stream::Streaming(_));
     }
 
-    /// What is in hand is still answered. A call that comes behind it is refused, and is the last one.
+    /// Starts draining. The current call is still answered; the next one is refused and ends the connection.
     pub(super) fn drain(&mut self, now: Instant) {
         self.draining = true;
         self.listen_on(now);
     }
 
-    /// A peer that has kept the connection may be sending its next call.
+    /// Restarts the linger timer of a draining, idle connection, because the peer may be sending its next call.
     fn listen_on(&mut self, now: Instant) {
         let waits = self.draining && !self.over && !self.stream.is_busy();
         self.quiet_at = waits.then(|| now + LINGER);
@@ -147,7 +147,7 @@ impl Single {
         self.over || (self.draining && !self.stream.is_busy() && !may_call)
     }
 
-    /// Bytes that came and wait to be used.
+    /// Returns the number of received bytes not yet consumed.
     pub(super) fn held_bytes(&self) -> usize {
         match &self.stream {
             Stream::Rpc(rpc) => rpc.held().0,
@@ -156,7 +156,7 @@ impl Single {
         }
     }
 
-    /// Whether what comes is needed at once, because nothing is in hand.
+    /// Whether the stream needs more input to make progress, as opposed to waiting for the owner.
     pub(super) fn is_reading(&self) -> bool {
         match &self.stream {
             Stream::Rpc(rpc) => !rpc.is_busy() && !rpc.is_stalled(),

@@ -1,7 +1,8 @@
-//! The first byte of a connection, plain or within TLS: what it asks for, and whether it is granted.
+//! Decides which protocol the first byte of a connection selects, in plaintext or inside TLS, and whether it is
+//! allowed.
 //!
-//! Source: Nomad `nomad/rpc.go`, `handleConn`. Rules: R1.17 to R1.29. A table without state; that no byte after it
-//! is lost is [`super::Conn`]'s.
+//! Source: Nomad `nomad/rpc.go`, `handleConn`. Rules: R1.17 to R1.29. The decision is stateless; [`super::Conn`]
+//! preserves the bytes that follow.
 
 use crate::wire::first_byte::FirstByte;
 
@@ -10,21 +11,21 @@ use super::report::Cause;
 use super::report::Report;
 use super::tls::PeerCertificate;
 
-/// What a first byte asks for.
+/// The decision on a first byte.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// A TLS handshake, then another first byte.
     Handshake,
     /// One of the other protocols.
     Protocol(FirstByte),
-    /// Nothing that is granted: the connection is closed without a byte.
+    /// The byte is not allowed. The connection is closed without a reply.
     Refused(Report),
 }
 
-/// Within what a first byte came.
+/// The transport that carried a first byte.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Within<'a> {
-    /// Nothing.
+    /// Plaintext.
     Plain,
     /// TLS, with the certificate that was verified.
     Tls(Option<&'a PeerCertificate>),
@@ -45,7 +46,7 @@ pub(super) fn judge(byte: u8, within: Within<'_>, security: &Security) -> Verdic
     }
 }
 
-/// Raft is for servers: where names are verified, one of the certificate's must say so (R1.26).
+/// Whether the peer may open a raft link. If names are verified, its certificate must carry the server name (R1.26).
 fn is_server(within: Within<'_>, security: &Security) -> bool {
     let Some(wanted) = &security.raft_name else { return true };
     match within {

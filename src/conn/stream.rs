@@ -1,5 +1,5 @@
-//! One stream of calls, whatever carries it: a yamux stream, or a whole connection. Holds what they share; the
-//! codecs are in [`super::rpc_server`], [`super::rpc_client`] and [`super::streaming`].
+//! State shared by all kinds of RPC stream, whether carried by yamux or by a whole connection. The codecs are in
+//! [`super::rpc_server`], [`super::rpc_client`] and [`super::streaming`].
 
 use std::collections::VecDeque;
 
@@ -16,17 +16,17 @@ use super::rpc_client::RpcClient;
 use super::rpc_server::RpcServer;
 use super::streaming::Streaming;
 
-/// What a deadline that passed is called, as Go peers do.
+/// Error text for an expired deadline, the same as Go's.
 pub(super) const TIMEOUT: &str = "i/o timeout";
 
-/// What becomes of a stream after it was served.
+/// A codec's decision about its stream after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// It goes on.
+    /// Keep the stream open.
     Open,
-    /// We send no more on it, and what still comes is dropped.
+    /// Close the sending side and discard further input.
     Finish,
-    /// It ends at once.
+    /// Reset the stream.
     Reset,
 }
 
@@ -35,23 +35,23 @@ pub(super) enum Fate {
 pub(super) struct Tally {
     pub(super) partial_bytes: usize,
     pub(super) unsent_bytes: usize,
-    /// Of the bytes that waited for the peer's windows: how many went out since the connection began.
+    /// Total bytes sent, since the connection began, that had been blocked on the peer's windows.
     pub(super) moved_bytes: u64,
     /// Streams of ours that are kept for further calls.
     pub(super) kept: usize,
-    /// Bytes came that nobody asked for.
+    /// Whether unsolicited bytes have arrived.
     pub(super) stray: bool,
 }
 
-/// What carries a stream.
+/// The transport of a stream.
 pub(super) enum Pipe<'a> {
-    /// Nothing but the connection itself: it has no window, all is taken.
+    /// The connection itself, which has no window and accepts every byte.
     Outbox(&'a mut Vec<u8>),
     /// A yamux session.
     Mux(&'a mut MuxSession),
 }
 
-/// What a codec works with.
+/// The parts of a connection that a stream's codec uses.
 pub(super) struct Context<'a> {
     pub(super) now: Instant,
     pub(super) stream: StreamId,
@@ -68,7 +68,8 @@ pub(super) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Where in all that goes to the socket the next byte will be, or before it: within TLS it is later.
+    /// Returns a lower bound on the offset of the next byte in the socket's output. TLS overhead increases the real
+    /// offset.
     pub(super) fn position(&self) -> u64 {
         let waiting = match &self.pipe {
             Pipe::Outbox(out) => out.len(),
@@ -77,8 +78,8 @@ impl Context<'_> {
         self.queued.saturating_add(waiting as u64)
     }
 
-    /// Sends what the peer's window permits and says how much that was. On a stream that is gone all is taken and
-    /// dropped: its end comes as an event of its own.
+    /// Sends as much as the peer's window permits and returns the byte count. A stream that has ended accepts and drops
+    /// everything; its end is reported by a separate event.
     pub(super) fn send(&mut self, bytes: &[u8]) -> usize {
         match &mut self.pipe {
             Pipe::Outbox(out) => {
@@ -89,7 +90,7 @@ impl Context<'_> {
         }
     }
 
-    /// Grants the peer as many bytes more.
+    /// Returns `count` bytes of window credit to the peer.
     pub(super) fn consume(&mut self, count: usize) {
         if let (Pipe::Mux(mux), 1..) = (&mut self.pipe, count) {
             mux.consume(self.stream, count);
@@ -105,16 +106,16 @@ impl Context<'_> {
     }
 }
 
-/// What a layer works with.
+/// The parts of a connection that a protocol layer uses.
 pub(super) struct World<'a> {
     pub(super) now: Instant,
     pub(super) limits: &'a Limits,
     pub(super) events: &'a mut VecDeque<Event>,
-    /// Where the layer's bytes go.
+    /// Buffer for the layer's output.
     pub(super) out: &'a mut Vec<u8>,
     /// Bytes that the socket has not taken.
     pub(super) waiting_bytes: usize,
-    /// Bytes that it has taken since the connection began.
+    /// Total bytes that the socket has accepted since the connection began.
     pub(super) sent_bytes: u64,
 }
 
@@ -129,14 +130,14 @@ impl World<'_> {
         OUTBOX_BYTES.saturating_sub(self.waiting_bytes)
     }
 
-    /// Whether the socket takes what it is given, so that calls may be taken. What waits for the window of one stream
-    /// does not count: it must not hold up another.
+    /// Whether the socket's backlog is small enough to accept calls. Bytes blocked on a stream's window do not count,
+    /// so that one stream cannot hold up another.
     pub(super) fn takes_calls(&self) -> bool {
         self.waiting_bytes <= self.limits.max_unsent_bytes
     }
 }
 
-/// A report with an error.
+/// Builds a report event with an `error` field.
 pub(super) fn report(cause: Cause, error: &str) -> Event {
     Event::Report(Report { cause, fields: format!("error={error:?}") })
 }
@@ -144,7 +145,7 @@ pub(super) fn report(cause: Cause, error: &str) -> Event {
 /// A stream and its codec.
 #[derive(Debug)]
 pub(super) enum Stream {
-    /// Nothing came on it so far. It has until then for its first byte, if that is limited.
+    /// No data has arrived yet. Holds the deadline for the first byte, if any.
     Fresh(Option<Instant>),
     /// Calls of the peer.
     Rpc(RpcServer),
@@ -152,7 +153,7 @@ pub(super) enum Stream {
     Streaming(Box<Streaming>),
     /// A call that we made.
     Client(Box<RpcClient>),
-    /// We have finished it. What comes is neither read nor granted.
+    /// We have finished the stream. Further input is ignored and earns no window credit.
     Spent,
 }
 
@@ -166,7 +167,7 @@ impl Stream {
         }
     }
 
-    /// The peer sends no more.
+    /// Handles the end of the peer's input on this stream.
     pub(super) fn finished(&mut self, cx: &mut Context<'_>) -> Fate {
         match self {
             Stream::Fresh(_) => Fate::Finish,
@@ -177,7 +178,7 @@ impl Stream {
         }
     }
 
-    /// The peer granted more.
+    /// Handles new window credit from the peer.
     pub(super) fn writable(&mut self, cx: &mut Context<'_>) -> Fate {
         match self {
             Stream::Rpc(rpc) => rpc.writable(cx),
@@ -190,8 +191,8 @@ impl Stream {
         }
     }
 
-    /// The stream is lost. `error` is the peer's doing; `None` when the whole connection ends, which is told once
-    /// and elsewhere.
+    /// Handles the loss of the stream. `error` describes what the peer did; it is `None` when the whole connection
+    /// ends, which is reported once by the caller.
     pub(super) fn lost(&mut self, cx: &mut Context<'_>, error: Option<&str>) {
         match self {
             Stream::Rpc(rpc) => rpc.lost(cx, error),
@@ -201,7 +202,7 @@ impl Stream {
         }
     }
 
-    /// The peer did not take a stream of ours up.
+    /// Handles the peer's refusal of a stream that we opened.
     pub(super) fn refused(&mut self, cx: &mut Context<'_>) -> Fate {
         match self {
             Stream::Client(client) => client.refused(cx),
@@ -212,7 +213,7 @@ impl Stream {
         }
     }
 
-    /// When [`Stream::timeout`] is wanted.
+    /// Returns the time at which [`Stream::timeout`] must be called.
     pub(super) fn deadline(&self) -> Option<Instant> {
         match self {
             Stream::Fresh(deadline) => *deadline,
@@ -221,7 +222,7 @@ impl Stream {
         }
     }
 
-    /// The deadline is due.
+    /// Fails the stream because its deadline has passed.
     pub(super) fn timeout(&mut self, cx: &mut Context<'_>) -> Fate {
         if let Stream::Streaming(streaming) = self {
             streaming.failed(cx, TIMEOUT);
@@ -229,7 +230,7 @@ impl Stream {
         Fate::Reset
     }
 
-    /// Whether something is in hand that a draining connection waits for.
+    /// Whether a call is in progress that a draining connection must wait for.
     pub(super) fn is_busy(&self) -> bool {
         match self {
             Stream::Rpc(rpc) => rpc.is_busy(),
@@ -239,7 +240,7 @@ impl Stream {
         }
     }
 
-    /// Bytes held of what comes, and of what goes out.
+    /// Returns the buffered bytes of input and of output.
     pub(super) fn held(&self) -> (usize, usize) {
         match self {
             Stream::Rpc(rpc) => rpc.held(),
@@ -249,7 +250,7 @@ impl Stream {
         }
     }
 
-    /// Gives back what the stream held; it is spent from now on.
+    /// Subtracts the stream's buffers from `tally` and marks the stream as spent.
     pub(super) fn release(&mut self, tally: &mut Tally) {
         let (partial, unsent) = self.held();
         tally.partial_bytes = tally.partial_bytes.saturating_sub(partial);

@@ -1,6 +1,7 @@
-//! A streaming call, of either side: header, ack, argument, then bytes both ways as credit allows.
+//! The codec of a streaming call, for either side: header, ack, argument, then bytes in both directions as credit
+//! allows.
 //!
-//! Source: Nomad `nomad/structs/streaming_rpc.go`. Never looks into what flows after the argument.
+//! Source: Nomad `nomad/structs/streaming_rpc.go`. The bytes after the argument are opaque to this module.
 
 use crate::base::time::Instant;
 use crate::wire::first_byte::FirstByte;
@@ -18,17 +19,17 @@ use super::report::Cause;
 use super::stream::Context;
 use super::stream::Fate;
 
-/// Bytes of a header or of an ack.
+/// Maximum size of a header or an ack.
 pub(super) const MAX_HEADER_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Of the peer's call.
+    /// Waiting for the header of an incoming call.
     Header,
     /// The owner has the header and owes the ack.
     Acking,
     Argument,
-    /// Of our call: the peer owes the ack.
+    /// Waiting for the peer's ack of an outgoing call.
     Opening,
     Open,
 }
@@ -37,11 +38,11 @@ enum Stage {
 #[derive(Debug)]
 pub(super) struct Streaming {
     stage: Stage,
-    /// We opened it.
+    /// Whether we opened the stream.
     ours: bool,
     peer_finished: bool,
     we_finished: bool,
-    /// For the header, and then for the argument.
+    /// Deadline for the header, and then for the argument.
     pub(super) deadline: Option<Instant>,
     scanner: Scanner,
     input: Input,
@@ -51,7 +52,7 @@ pub(super) struct Streaming {
 }
 
 impl Streaming {
-    /// A call of the peer, whose header comes next.
+    /// Creates the state for an incoming call, whose header comes next.
     pub(super) fn accept(cx: &Context<'_>) -> Streaming {
         Streaming { deadline: deadline(cx), ..Streaming::new(Stage::Header, false) }
     }
@@ -118,7 +119,7 @@ impl Streaming {
         self.advance(cx)
     }
 
-    /// The owner has used bytes: says how many of them were really passed on.
+    /// Returns window credit for `count` bytes that the owner has consumed, but never for more than were delivered.
     pub(super) fn consumed(&mut self, cx: &mut Context<'_>, count: usize) {
         let count = count.min(self.unused_bytes);
         self.unused_bytes -= count;
@@ -130,7 +131,7 @@ impl Streaming {
         !self.we_finished && matches!(self.stage, Stage::Argument | Stage::Open)
     }
 
-    /// We send no more. False when that was said before.
+    /// Marks the sending side as finished. Returns false if it already was.
     pub(super) fn finish(&mut self) -> bool {
         !std::mem::replace(&mut self.we_finished, true)
     }
@@ -143,7 +144,7 @@ impl Streaming {
         self.tell_gone(cx);
     }
 
-    /// The peer did not send what it should have, or not in time.
+    /// Reports that the peer sent invalid data or missed a deadline.
     pub(super) fn failed(&mut self, cx: &mut Context<'_>, error: &str) {
         if !self.ours {
             cx.report(Cause::StreamingRpc, error);
@@ -151,7 +152,8 @@ impl Streaming {
         self.tell_gone(cx);
     }
 
-    /// The call is running: the peer's until we have finished, ours until both have.
+    /// Whether the call is running. An incoming call runs until we have finished, an outgoing one until both sides
+    /// have.
     pub(super) fn is_busy(&self) -> bool {
         if self.ours {
             !(self.we_finished && self.peer_finished)
@@ -160,17 +162,17 @@ impl Streaming {
         }
     }
 
-    /// What comes is needed at once: nobody else has the stream in hand.
+    /// Whether the codec is waiting for the header or the argument, and so needs more input.
     pub(super) fn is_reading(&self) -> bool {
         matches!(self.stage, Stage::Header | Stage::Argument)
     }
 
-    /// Bytes held of header and argument.
+    /// Returns the buffered bytes of the header and the argument.
     pub(super) fn held(&self) -> usize {
         self.input.len()
     }
 
-    /// Goes as far as the bytes that wait permit.
+    /// Parses as much of the buffered input as possible.
     fn advance(&mut self, cx: &mut Context<'_>) -> Fate {
         loop {
             let max_bytes = match self.stage {
@@ -194,7 +196,7 @@ impl Streaming {
         }
     }
 
-    /// The value of this stage is there: the first `len` bytes.
+    /// Handles the complete value of the current stage, which occupies the first `len` buffered bytes.
     fn value(&mut self, cx: &mut Context<'_>, len: usize) -> Fate {
         let stream = cx.stream;
         let value = self.input.bytes().get(..len).unwrap_or_default();
@@ -239,7 +241,7 @@ impl Streaming {
         Fate::Open
     }
 
-    /// What came together with the argument, or with the ack, belongs to the handler (R1.52).
+    /// Delivers to the handler any bytes that arrived together with the argument or the ack (R1.52).
     fn open(&mut self, cx: &mut Context<'_>) {
         let rest = std::mem::take(&mut self.input);
         cx.tally.partial_bytes = cx.tally.partial_bytes.saturating_sub(rest.len());
@@ -256,7 +258,8 @@ impl Streaming {
         cx.event(Event::Bytes { stream: cx.stream, bytes: bytes.to_vec() });
     }
 
-    /// The peer finished within a value: silent (R1.49), but its owner is told if it has one.
+    /// Handles input that ends within a value. Nothing is logged (R1.49), but the owner is notified if it knows the
+    /// call.
     fn cut_short(&mut self, cx: &mut Context<'_>) -> Fate {
         self.tell_gone(cx);
         Fate::Finish

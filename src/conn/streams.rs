@@ -1,7 +1,7 @@
-//! The streams of one yamux session (0x03 and 0x06): which codec each speaks, and their deadlines.
+//! The streams of one yamux session (0x03 and 0x06), with the codec and deadline of each.
 //!
-//! Source: Nomad `nomad/rpc.go`. Rules: R1.34 to R1.43. Unlike Go peers, a stream that stays
-//! silent, or ends before its byte, harms no other (R1.40).
+//! Source: Nomad `nomad/rpc.go`. Rules: R1.34 to R1.43. Unlike in Nomad, a stream that stays silent or ends before its
+//! first byte does not affect the others (R1.40).
 
 mod calling;
 mod draining;
@@ -52,22 +52,23 @@ pub(super) struct Streams {
     /// The sequence number of the next call that we make.
     next_seq: u64,
     draining: bool,
-    /// While it drains: calls are taken until then, or until the peer has read that we go away.
+    /// End of the grace period of a draining session. Calls are accepted until then, or until the peer has read our
+    /// GoAway.
     grace: Option<Instant>,
-    /// After that: calls are refused, and until when.
+    /// The period after the grace period, in which calls are refused.
     farewell: Option<Farewell>,
     peer_gone: bool,
     over: bool,
     blocked: bool,
-    /// Calls wait on some stream until fewer replies do.
+    /// Whether some stream has calls that wait for the backlog of replies to shrink.
     stalled: bool,
-    /// Streams whose sender waits until the outbox has room.
+    /// Streams whose sender is waiting for space in the outbox.
     starved: BTreeSet<StreamId>,
     /// Kept streams whose last answer the owner has taken.
     idle: Vec<StreamId>,
-    /// Calls that wait until their streams can be opened, the first one first.
+    /// Calls that wait for their streams to be opened, oldest first.
     waiting: VecDeque<StreamId>,
-    /// Calls were given up of which nothing had left: what waits for the socket must not go out.
+    /// Whether the outbox must be discarded, because it may hold calls that were reported as lost and not written.
     drops_unsent: bool,
 }
 
@@ -117,7 +118,7 @@ impl Streams {
         self.settle(world, bytes);
     }
 
-    /// The session is over without a word, unless it was cut within a frame (R1.36).
+    /// Ends the session. Reports an error only if the input ended within a frame (R1.36).
     pub(super) fn eof(&mut self, world: &mut World<'_>) {
         let cut = self.mux.is_within_frame().then_some("unexpected EOF");
         self.end(world, cut);
@@ -144,7 +145,7 @@ impl Streams {
         self.mux.poll_timeout().into_iter().chain(self.timers.next()).chain(self.grace).chain(self.quiet_at()).min()
     }
 
-    /// The socket took bytes.
+    /// Resumes work after the socket has accepted bytes.
     pub(super) fn sent(&mut self, world: &mut World<'_>) {
         if world.waiting_bytes <= OUTBOX_BYTES / 2 {
             for stream in std::mem::take(&mut self.starved) {
@@ -189,7 +190,7 @@ impl Streams {
         }
         let (now, later) = bytes.split_at(bytes.len().min(world.room()));
         let sent = self.mux.send(stream, now).unwrap_or(0);
-        // What the window does not permit, the session tells of itself.
+        // If the window was the limit, the session emits `Writable` itself.
         if sent == now.len() && !later.is_empty() {
             self.starved.insert(stream);
         }
@@ -205,7 +206,7 @@ impl Streams {
         });
     }
 
-    /// We send no more on a streaming stream.
+    /// Closes the sending side of a streaming call.
     pub(super) fn finish(&mut self, world: &mut World<'_>, stream: StreamId) {
         let Some(Stream::Streaming(streaming)) = self.streams.get_mut(stream) else { return };
         if streaming.finish() {
@@ -224,12 +225,12 @@ impl Streams {
         self.open(world, |cx| Streaming::start(cx, method).map(|streaming| Stream::Streaming(Box::new(streaming))))
     }
 
-    /// Bytes of replies that wait for windows, and how many such have gone out so far.
+    /// Returns the bytes of replies blocked on windows, and the total of such bytes sent so far.
     pub(super) fn unread(&self) -> (usize, u64) {
         (self.tally.unsent_bytes, self.tally.moved_bytes)
     }
 
-    /// What the peer has room for on a stream, bytes.
+    /// Returns the stream's send window in bytes.
     pub(super) fn window(&self, stream: StreamId) -> usize {
         self.mux.credit(stream)
     }
@@ -242,7 +243,7 @@ impl Streams {
         self.mux.streams()
     }
 
-    /// Bytes of unfinished requests; the tally is what the streams hold.
+    /// Returns the bytes of incomplete requests, and asserts that the tally matches the streams' buffers.
     #[cfg(test)]
     pub(super) fn held_bytes(&self) -> usize {
         let held: usize = self.streams.values().map(|stream| stream.held().0).sum();
@@ -251,7 +252,7 @@ impl Streams {
         held
     }
 
-    /// Frames to be sent.
+    /// Moves the session's outgoing frames to `out`.
     pub(super) fn take_output(&mut self, out: &mut Vec<u8>) {
         if self.mux.has_output() {
             self.mux.take_output(out);
@@ -290,7 +291,7 @@ impl Streams {
         Ok(stream)
     }
 
-    /// Serves all that the session has to tell, until there is nothing more.
+    /// Handles the session's events, stalled calls and waiting calls until none can make progress.
     fn settle(&mut self, world: &mut World<'_>, bytes: &[u8]) {
         while !self.over {
             let Some(event) = self.mux.poll_event() else {
@@ -301,13 +302,13 @@ impl Streams {
             };
             self.serve(world, event, bytes);
         }
-        // After all that came with the sign.
+        // Checked last, so that calls that arrived together with the probe's answer are still served.
         if self.grace.is_some() && self.mux.is_probe_answered() {
             self.end_grace(world.now);
         }
     }
 
-    /// Takes calls that had to wait; false when there are none.
+    /// Resumes stalled calls. Returns false if there are none or the backlog is still too large.
     fn resume(&mut self, world: &mut World<'_>) -> bool {
         if !self.stalled || !world.takes_calls() {
             return false;
@@ -329,7 +330,7 @@ impl Streams {
                 if matches!(self.streams.get(stream), Some(Stream::Fresh(_))) {
                     self.first_data(world, stream, data);
                 } else if self.peer_gone && self.is_kept(stream) {
-                    // The last word of a server that goes away, for those who would call it all the same.
+                    // A server that is shutting down sends an error on idle streams, for peers that ignore GoAway.
                     self.mux.reset(stream);
                     self.forget(stream);
                 } else {
@@ -362,7 +363,7 @@ impl Streams {
         }
     }
 
-    /// It stays in the backlog until something comes on it.
+    /// Registers a stream that the peer opened. It stays in the accept backlog until data arrives on it.
     fn opened(&mut self, world: &World<'_>, stream: StreamId) {
         let limited = self.first_bytes && !world.limits.handshake_timeout.is_zero();
         let deadline = limited.then(|| world.now + world.limits.handshake_timeout);
@@ -399,7 +400,7 @@ impl Streams {
         });
     }
 
-    /// Lets a stream's codec act, then does what it decided.
+    /// Runs `act` on a stream's codec, then applies the resulting [`Fate`].
     fn act(&mut self, world: &mut World<'_>, id: StreamId, act: impl FnOnce(&mut Stream, &mut Context<'_>) -> Fate) {
         let Some(stream) = self.streams.get_mut(id) else { return };
         // A request whose first part came in time is served.
@@ -450,7 +451,7 @@ impl Streams {
         stream.release(&mut self.tally);
     }
 
-    /// Ends the session and all on it; `error` is why, if that is worth a word.
+    /// Ends the session and all its streams, and reports `error` if there is one.
     fn end(&mut self, world: &mut World<'_>, error: Option<&str>) {
         if let Some(error) = error {
             let cause = match (self.dialled, self.first_bytes) {
@@ -486,7 +487,7 @@ fn is_stalled(stream: &Stream) -> bool {
     matches!(stream, Stream::Rpc(rpc) if rpc.is_stalled())
 }
 
-/// The texts are those of Go's library where it has one.
+/// Returns the error text for `reason`, using the text of Go's yamux where it has one.
 fn text(reason: &EndReason) -> &'static str {
     match reason {
         EndReason::Violation(what) => what,

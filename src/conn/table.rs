@@ -1,7 +1,7 @@
-//! All connections of a process by id. Its owner hands in bytes and time, and takes what comes of them as
-//! `(connection, event)`.
+//! The table of a process's connections, by ID. Its owner passes in bytes and time, and polls for `(connection, event)`
+//! pairs.
 //!
-//! Knows no server: beside each connection stands a `T`, which is the owner's and is never looked at here.
+//! The table knows nothing of the server. It stores an opaque `T` for the owner beside each connection.
 //!
 //! To drive it: [`Table::work`] on a connection, then [`Table::poll_event`] until `None`, then [`Table::poll_output`]
 //! until `None`, then sleep until [`Table::poll_timeout`].
@@ -14,23 +14,23 @@ use crate::base::timers::Timers;
 
 use super::{Conn, Event};
 
-/// What the owner of the sockets is to do.
+/// A socket operation for the owner to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Read from a connection, or stop reading.
     Read {
-        /// Which.
+        /// ID of the connection.
         conn: ConnId,
         /// Whether to read.
         on: bool,
     },
-    /// [`Table::to_send`] has bytes for it.
+    /// Write the bytes that [`Table::to_send`] has for this connection.
     Flush(ConnId),
-    /// Close it, after [`Table::to_send`] has given its last bytes.
+    /// Close a connection after writing its last bytes from [`Table::to_send`].
     Close {
-        /// Which.
+        /// ID of the connection.
         conn: ConnId,
-        /// Whether the peer is given time to read them.
+        /// Whether to give the peer time to read the last bytes.
         linger: bool,
     },
 }
@@ -39,14 +39,14 @@ struct Entry<T> {
     id: ConnId,
     conn: Conn,
     own: T,
-    /// The deadline that is set for it.
+    /// Deadline registered for the connection in `timers`.
     timer: Option<Instant>,
     reading: bool,
-    /// Worked on, and not settled since.
+    /// Whether the connection has been worked on since it was last settled.
     touched: bool,
 }
 
-/// What a connection that is over still has to send.
+/// The unsent bytes of a connection in lingering close.
 enum Parting {
     Bytes(Vec<u8>, usize),
     Conn(Box<Conn>),
@@ -68,14 +68,14 @@ impl Parting {
     }
 }
 
-/// Connections, and what their owner keeps of each.
+/// A set of connections, each with the owner's data.
 pub struct Table<T> {
-    /// By the lower half of the id.
+    /// Entries, indexed by the low 32 bits of the ID.
     slots: Vec<Option<Box<Entry<T>>>>,
     open: usize,
     parting: BTreeMap<ConnId, Parting>,
     touched: Vec<ConnId>,
-    /// The one whose events are being taken.
+    /// Connection whose events are being polled.
     current: Option<ConnId>,
     timers: Timers<ConnId>,
     outputs: VecDeque<Output>,
@@ -108,9 +108,9 @@ impl<T> Table<T> {
         self.slots.get_mut(slot_of(id))?.as_deref_mut().filter(|entry| entry.id == id)
     }
 
-    // Coming and going.
+    // Insertion and removal.
 
-    /// Takes a connection in.
+    /// Adds a connection.
     pub fn insert(&mut self, id: ConnId, conn: Conn, own: T) {
         let slot = slot_of(id);
         if slot >= self.slots.len() {
@@ -121,8 +121,8 @@ impl<T> Table<T> {
         self.touched.push(id);
     }
 
-    /// Takes a connection out that has ended: after [`Event::Closed`], or since its socket failed. Hand it to
-    /// [`Table::part`] while its socket is open.
+    /// Removes a connection after [`Event::Closed`] or a socket failure. If its socket is still open, pass it to
+    /// [`Table::part`].
     pub fn remove(&mut self, id: ConnId) -> Option<(Conn, T)> {
         self.entry(id)?;
         let entry = self.slots.get_mut(slot_of(id)).and_then(Option::take)?;
@@ -133,7 +133,7 @@ impl<T> Table<T> {
         Some((entry.conn, entry.own))
     }
 
-    /// Sends what a connection still has to say, then closes it.
+    /// Sends the remaining bytes of a removed connection, then closes it.
     pub fn part(&mut self, id: ConnId, conn: Conn) {
         if !conn.to_send().is_empty() {
             self.parting.insert(id, Parting::Conn(Box::new(conn)));
@@ -142,7 +142,7 @@ impl<T> Table<T> {
         self.outputs.push_back(Output::Close { conn: id, linger: true });
     }
 
-    /// Closes a connection that was never taken in, with these last bytes if there are any.
+    /// Closes a connection that was never inserted, after sending `bytes` if given.
     pub fn refuse(&mut self, id: ConnId, bytes: Option<Vec<u8>>) {
         let linger = bytes.is_some();
         if let Some(bytes) = bytes {
@@ -152,19 +152,19 @@ impl<T> Table<T> {
         self.outputs.push_back(Output::Close { conn: id, linger });
     }
 
-    /// The socket has failed: nothing more is sent.
+    /// Drops the unsent bytes of a closing connection whose socket has failed.
     pub fn forget(&mut self, id: ConnId) {
         self.parting.remove(&id);
     }
 
-    // Looking.
+    // Accessors.
 
-    /// How many are open.
+    /// Returns the number of open connections.
     pub fn len(&self) -> usize {
         self.open
     }
 
-    /// True when none is.
+    /// Whether no connection is open.
     pub fn is_empty(&self) -> bool {
         self.open == 0
     }
@@ -179,24 +179,25 @@ impl<T> Table<T> {
         self.slots.iter().flatten().map(|entry| (entry.id, &entry.conn, &entry.own))
     }
 
-    /// A connection, to look at.
+    /// Returns a connection.
     pub fn conn(&self, id: ConnId) -> Option<&Conn> {
         self.entry(id).map(|entry| &entry.conn)
     }
 
-    /// What the owner keeps of a connection, to look at.
+    /// Returns the owner's data for a connection.
     pub fn own(&self, id: ConnId) -> Option<&T> {
         self.entry(id).map(|entry| &entry.own)
     }
 
-    /// A connection, to look at, and what its owner keeps of it.
+    /// Returns a connection and a mutable reference to the owner's data for it.
     pub fn get(&mut self, id: ConnId) -> Option<(&Conn, &mut T)> {
         self.entry_mut(id).map(|entry| (&entry.conn, &mut entry.own))
     }
 
     // Driving.
 
-    /// Does something with a connection; what comes of it is told by [`Table::poll_event`]. `None` when it is gone.
+    /// Runs `work` on a connection; [`Table::poll_event`] returns the resulting events. Returns `None` if the
+    /// connection is not in the table.
     pub fn work<R>(&mut self, id: ConnId, work: impl FnOnce(&mut Conn) -> R) -> Option<R> {
         let entry = self.entry_mut(id)?;
         let result = work(&mut entry.conn);
@@ -220,7 +221,8 @@ impl<T> Table<T> {
         }
     }
 
-    /// The next event of one connection, for whoever can go on only after it. The last one is [`Event::Settled`].
+    /// Returns the next event of one connection, for a caller that must settle it before continuing. The last event is
+    /// [`Event::Settled`].
     pub fn poll_event_of(&mut self, id: ConnId) -> Option<Event> {
         let entry = self.entry_mut(id)?;
         if let Some(event) = entry.conn.poll_event() {
@@ -250,17 +252,18 @@ impl<T> Table<T> {
         Some(Event::Settled)
     }
 
-    /// What is to be done with sockets.
+    /// Returns the next socket operation.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// When the first deadline is due.
+    /// Returns the earliest deadline.
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.timers.next()
     }
 
-    /// A connection whose deadline is due by then: [`Conn::handle_timeout`] is to be called on it.
+    /// Returns a connection whose deadline is at or before `until`. The caller must call [`Conn::handle_timeout`] on
+    /// it.
     pub fn pop_due(&mut self, until: Instant) -> Option<ConnId> {
         let (at, id) = self.timers.pop_due(until)?;
         if let Some(entry) = self.entry_mut(id)
@@ -271,12 +274,12 @@ impl<T> Table<T> {
         Some(id)
     }
 
-    /// Has [`Table::pop_due`] give a connection then, whatever else is due.
+    /// Makes [`Table::pop_due`] return the connection at `at`, in addition to its own deadline.
     pub fn look_at(&mut self, at: Instant, id: ConnId) {
         self.timers.set(at, id);
     }
 
-    /// Bytes that wait for a socket.
+    /// Returns the bytes queued for a connection's socket.
     pub fn to_send(&self, id: ConnId) -> &[u8] {
         match self.entry(id) {
             Some(entry) => entry.conn.to_send(),
@@ -284,7 +287,7 @@ impl<T> Table<T> {
         }
     }
 
-    /// The socket took this many of them.
+    /// Records that the socket accepted the first `bytes` bytes of [`Table::to_send`].
     pub fn sent(&mut self, now: Instant, id: ConnId, bytes: usize) {
         if self.work(id, |conn| conn.sent(now, bytes)).is_none()
             && let Some(parting) = self.parting.get_mut(&id)

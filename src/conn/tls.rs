@@ -1,7 +1,7 @@
-//! TLS by rustls, fed from buffers. Never inside TLS; never touches a file.
+//! The TLS layer of a connection: rustls driven from buffers. It is never nested and reads no files.
 //!
-//! Rules: R1.22 to R1.24. rustls keeps a read buffer of 4 KiB for each connection once bytes have
-//! come; what is to be sent is moved out of it at once, so that it holds nothing else while idle.
+//! Rules: R1.22 to R1.24. rustls keeps a 4 KiB read buffer per connection once bytes have arrived. Output is moved out
+//! of it immediately, so it holds nothing else while idle.
 
 use std::fmt;
 use std::io::Read;
@@ -16,16 +16,16 @@ use x509_parser::prelude::X509Certificate;
 
 use crate::base::time::WallTime;
 
-/// What stands for a name that nothing looks at.
+/// Placeholder for an invalid server name when names are not verified.
 const UNVERIFIED_NAME: &str = "server.invalid";
 
-/// Bytes of a name that connections are counted by: no DNS name is longer.
+/// Maximum length of a name used to count connections. No DNS name is longer.
 const COUNTED_NAME_BYTES_MAX: usize = 253;
 
-/// How connections are secured on a listener, made from files by the edge.
+/// TLS settings of a listener, which `edge` loads from files.
 #[derive(Clone)]
 pub struct TlsServer {
-    /// What rustls works by.
+    /// The rustls server configuration.
     pub config: Arc<rustls::ServerConfig>,
     /// Checks a client's chain again, after a reload of the revocation list; `None` when clients are not verified.
     pub verifier: Option<Arc<dyn rustls::server::danger::ClientCertVerifier>>,
@@ -38,7 +38,8 @@ impl fmt::Debug for TlsServer {
 }
 
 impl TlsServer {
-    /// Why a certificate that was let in before is refused now: revoked, run out, or of another CA.
+    /// Verifies a previously accepted certificate again. Returns the reason if it is no longer valid: revoked, expired,
+    /// or from another CA.
     pub fn refuses(&self, certificate: &PeerCertificate, wall: WallTime) -> Option<String> {
         let verifier = self.verifier.as_ref()?;
         let mut chain = certificate.chain.iter().map(|der| CertificateDer::from(der.as_slice()));
@@ -49,13 +50,13 @@ impl TlsServer {
     }
 }
 
-/// How a server is dialled with TLS, made from files by the edge.
+/// TLS settings for dialling a server, which `edge` loads from files.
 #[derive(Clone)]
 pub struct TlsClient {
-    /// What rustls works by.
+    /// The rustls client configuration.
     pub config: Arc<rustls::ClientConfig>,
-    /// The name that the other's certificate must carry (`server.<region>.nomad`), by region; the address when names
-    /// are not verified.
+    /// Whether the server's certificate must carry its region's name (`server.<region>.nomad`). If not, the server is
+    /// dialled by its address.
     pub verify_names: bool,
 }
 
@@ -70,14 +71,14 @@ impl fmt::Debug for TlsClient {
 pub struct PeerCertificate {
     /// Common name and DNS names.
     pub names: Arc<[String]>,
-    /// What connections are counted by: the first DNS name, else the common name.
+    /// Name by which connections are counted: the first DNS name, else the common name.
     pub counted_name: Option<Arc<str>>,
     /// The chain in DER, the peer's own first.
     pub chain: Vec<Vec<u8>>,
 }
 
 impl PeerCertificate {
-    /// From a chain in DER. A certificate that cannot be read has no names.
+    /// Parses a DER chain. A certificate that cannot be parsed has no names.
     pub fn from_chain(chain: Vec<Vec<u8>>) -> PeerCertificate {
         let (common, dns) = chain.first().map(|own| names(own)).unwrap_or_default();
         let counted_name = dns.first().or(common.first()).and_then(|name| counted(name));
@@ -103,8 +104,8 @@ fn names(der: &[u8]) -> (Vec<String>, Vec<String>) {
     (common.map(str::to_owned).collect(), dns.collect())
 }
 
-/// A name as it is counted by and logged: of one case, without what is no letter, and not too long. Those that are the
-/// same then share their places.
+/// Normalizes a name for counting and logging: lowercases it, replaces whitespace and control characters, and truncates
+/// it. Names that normalize alike share one connection limit.
 fn counted(name: &str) -> Option<Arc<str>> {
     let plain = |c: char| if c.is_control() || c.is_whitespace() { '?' } else { c.to_ascii_lowercase() };
     let mut counted = String::new();
@@ -117,10 +118,10 @@ fn counted(name: &str) -> Option<Arc<str>> {
     (!counted.is_empty()).then(|| counted.into())
 }
 
-/// What came of bytes that were read.
+/// Result of processing received TLS bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Received {
-    /// The handshake was completed by them.
+    /// Whether these bytes completed the handshake.
     pub(super) established: bool,
     /// The peer sends no more.
     pub(super) finished: bool,
@@ -134,7 +135,7 @@ pub(super) struct Tls {
     first: [Option<u8>; 2],
     pub(super) established: bool,
     pub(super) certificate: Option<Arc<PeerCertificate>>,
-    /// What the layers above want sent.
+    /// Plaintext from the upper layers, waiting to be encrypted.
     pub(super) plain: Vec<u8>,
 }
 
@@ -150,9 +151,9 @@ impl Tls {
         })
     }
 
-    /// The dialling side, which expects a certificate of this name.
+    /// Creates the client side of a session, which expects a certificate for `name`.
     pub(super) fn dial(client: &TlsClient, name: &str) -> Result<Tls, String> {
-        // Where names are not verified, nothing looks at what stands in for one that cannot be written.
+        // If names are not verified, a placeholder can replace a name that rustls rejects.
         let name = match ServerName::try_from(name.to_owned()) {
             Err(_) if !client.verify_names => ServerName::try_from(UNVERIFIED_NAME),
             other => other,
@@ -169,7 +170,7 @@ impl Tls {
         })
     }
 
-    /// Nothing came so far.
+    /// Whether no bytes have been received.
     pub(super) fn is_untouched(&self) -> bool {
         self.first[0].is_none()
     }
@@ -179,12 +180,12 @@ impl Tls {
         self.first == [Some(0x16), Some(0x03)]
     }
 
-    /// The peer's first byte was a letter, as requests begin with.
+    /// Whether the peer's first byte was an uppercase letter, as in an HTTP method.
     pub(super) fn speaks_http(&self) -> bool {
         self.first[0].is_some_and(|byte| byte.is_ascii_uppercase())
     }
 
-    /// Takes some of `bytes`, and appends to `plain` what they hold for the layers above.
+    /// Consumes some of `bytes` and appends the decrypted data to `plain`.
     pub(super) fn receive(&mut self, bytes: &mut &[u8], plain: &mut Vec<u8>) -> Result<Received, String> {
         for (seen, byte) in self.first.iter_mut().filter(|seen| seen.is_none()).zip(bytes.iter()) {
             *seen = Some(*byte);
@@ -203,7 +204,7 @@ impl Tls {
         Ok(Received { established, finished: taken == 0 || state.peer_has_closed() })
     }
 
-    /// Encrypts what the layers above want sent, and appends it and what the handshake wants sent to `out`.
+    /// Encrypts the pending plaintext, and appends it and any handshake messages to `out`.
     pub(super) fn seal(&mut self, out: &mut Vec<u8>) {
         let plain = std::mem::take(&mut self.plain);
         let mut rest = plain.as_slice();
@@ -218,7 +219,7 @@ impl Tls {
         }
     }
 
-    /// Tells the peer that we send no more, when it can be told.
+    /// Sends `close_notify` if the handshake has completed.
     pub(super) fn close(&mut self, out: &mut Vec<u8>) {
         if self.established {
             self.session.send_close_notify();

@@ -1,6 +1,6 @@
-//! Replies: whole, or in pieces as they come. Never decides when a request is answered.
+//! Writes HTTP replies, either complete or streamed. The owner decides when to reply.
 //!
-//! A reply in pieces is chunked (RFC 9112 section 7.1), or for HTTP/1.0 ends with the connection (section 6.3).
+//! A streamed reply is chunked (RFC 9112 section 7.1), or for HTTP/1.0 ends with the connection (section 6.3).
 
 use crate::conn::Event;
 use crate::conn::report::Cause;
@@ -14,7 +14,7 @@ use super::Http;
 use super::Stage;
 use super::after;
 
-/// How the end of a reply in pieces is told.
+/// The way the end of a streamed reply is marked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Framing {
     /// By a last chunk.
@@ -24,7 +24,7 @@ pub(super) enum Framing {
 }
 
 impl Http {
-    /// A whole reply.
+    /// Sends a complete reply.
     pub(in crate::conn) fn reply(&mut self, world: &mut World<'_>, reply: &HttpReply) {
         if !self.is_with_owner() || self.answering.is_some() {
             return;
@@ -35,7 +35,7 @@ impl Http {
         self.answered(world);
     }
 
-    /// Begins a reply in pieces. What is left of an upload is dropped as it comes.
+    /// Starts a streamed reply. The rest of an upload is discarded as it arrives.
     pub(in crate::conn) fn begin_reply(&mut self, world: &mut World<'_>, status: u16, headers: &[(&str, String)]) {
         if !self.is_with_owner() || self.answering.is_some() {
             return;
@@ -58,12 +58,12 @@ impl Http {
         http::encode_reply_head(world.out, status, headers.chain(added.into_iter().flatten()));
     }
 
-    /// A reply in pieces has begun and not ended.
+    /// Whether a streamed reply is in progress.
     pub(in crate::conn) fn can_send(&self) -> bool {
         self.answering.is_some()
     }
 
-    /// A piece of the reply, as much as the outbox has room for; says how much that was.
+    /// Sends as much of `bytes` as fits in the outbox, and returns the number of bytes accepted.
     pub(in crate::conn) fn send_bytes(&mut self, world: &mut World<'_>, bytes: &[u8]) -> usize {
         let Some(framing) = self.answering else { return 0 };
         if self.is_head {
@@ -78,14 +78,14 @@ impl Http {
         now.len()
     }
 
-    /// The reply in pieces is not whole, and that is all there will be of it.
+    /// Closes the connection without completing the streamed reply.
     pub(in crate::conn) fn abort_reply(&mut self) {
         if self.answering.is_some() {
             self.over();
         }
     }
 
-    /// The reply in pieces is whole.
+    /// Completes the streamed reply.
     pub(in crate::conn) fn end_reply(&mut self, world: &mut World<'_>) {
         let Some(framing) = self.answering.take() else { return };
         if framing == Framing::Chunked && !self.is_head {
@@ -94,19 +94,19 @@ impl Http {
         self.answered(world);
     }
 
-    /// Tells a client that waits for it to send its upload.
+    /// Sends `100 Continue` if the client is waiting for it.
     pub(in crate::conn) fn go_on(&mut self, world: &mut World<'_>) {
         if std::mem::take(&mut self.expects_continue) && matches!(self.stage, Stage::Upload(_)) {
             http::encode_reply_head(world.out, 100, []);
         }
     }
 
-    /// Refuses what came, and all that follows it.
+    /// Replies with an error status and closes the connection.
     pub(super) fn refuse(&mut self, world: &mut World<'_>, status: u16, text: &str) {
         self.refuse_for(world, Cause::Http, status, text);
     }
 
-    /// The same, told as something else than a bad request.
+    /// Like [`Http::refuse`], but reports `cause` instead of a bad request.
     pub(super) fn refuse_for(&mut self, world: &mut World<'_>, cause: Cause, status: u16, text: &str) {
         if matches!(self.stage, Stage::Upload(_)) {
             world.events.push_back(Event::Gone(STREAM));
@@ -118,7 +118,7 @@ impl Http {
         self.over();
     }
 
-    /// The request in hand is answered: on to the next one, or to the end.
+    /// Moves on to the next request after a reply, or closes the connection.
     fn answered(&mut self, world: &mut World<'_>) {
         self.starved = false;
         if !self.keeps_alive {
@@ -151,7 +151,7 @@ impl Http {
     }
 }
 
-/// Whoever answers wants no more of an upload.
+/// Drops the pending events of an upload that has been answered.
 fn forget_upload(world: &mut World<'_>) {
     world.events.retain(|event| !matches!(event, Event::Bytes { .. } | Event::Finished(_)));
 }

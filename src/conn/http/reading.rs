@@ -1,4 +1,4 @@
-//! Requests: heads, bodies, uploads. Never knows what a path means.
+//! Parses HTTP requests: heads, bodies and uploads. Does not interpret paths.
 
 use crate::base::host::Host;
 use crate::conn::Event;
@@ -21,7 +21,7 @@ use super::Stage;
 use super::UPLOAD_WINDOW_BYTES;
 use super::after;
 
-/// What a TLS client says first.
+/// First byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
 
 impl Http {
@@ -30,7 +30,7 @@ impl Http {
         let blank = self.input.iter().take_while(|b| matches!(b, b'\r' | b'\n')).count();
         self.input.drain(..blank);
         let Some(first) = self.input.first() else { return Progress::Waits };
-        // Whoever does not read is not answered further, however much it has asked before.
+        // Serve no further pipelined requests while the client is not reading its replies.
         if !world.takes_calls() {
             return Progress::Waits;
         }
@@ -159,7 +159,7 @@ impl Http {
         Progress::Waits
     }
 
-    /// Passes on as much of an upload as its owner takes. Time runs only while bytes are awaited.
+    /// Delivers as much of an upload as the owner's window allows. The body timeout runs only while input is awaited.
     pub(super) fn read_upload(&mut self, world: &mut World<'_>) -> Progress {
         let room = UPLOAD_WINDOW_BYTES.saturating_sub(self.unused_bytes);
         let Stage::Upload(remaining) = &mut self.stage else { return Progress::Waits };
@@ -211,7 +211,7 @@ fn is_upload(world: &World<'_>, request: &HttpRequest) -> bool {
     world.limits.http_uploads.contains(&(&*request.method, &*request.path))
 }
 
-/// `None` for a target that is neither a path nor a whole address nor `*`.
+/// Builds a request from its head. Returns `None` if the target is not a path, an absolute URL or `*`.
 fn request(head: RequestHead) -> Option<HttpRequest> {
     let (path, query) = http::split_target(&head.target)?;
     Some(HttpRequest {

@@ -1,7 +1,7 @@
-//! Calls of ours on a session: on a stream that is idle, on a fresh one, or in line for one.
+//! Outgoing calls on a yamux session. A call reuses an idle stream, opens a new one, or queues for one.
 //!
-//! Source: Nomad `helper/pool/pool.go`; yamux `session.go`: at most 256 streams may wait to be taken up, so that a
-//! burst of more calls has to wait; the stream used last is used next.
+//! Source: Nomad `helper/pool/pool.go`; yamux `session.go`. At most 256 streams may be waiting for the peer to accept
+//! them, so a larger burst of calls must queue. The most recently used stream is reused first.
 
 use crate::base::id::StreamId;
 use crate::conn::CannotOpen;
@@ -16,7 +16,7 @@ use crate::mux::event::OpenError;
 
 use super::Streams;
 
-/// Calls of a session that wait for a stream; one more is refused.
+/// Maximum number of calls per session that may queue for a stream.
 const MAX_WAITING_CALLS: usize = 4096;
 
 impl Streams {
@@ -79,7 +79,7 @@ impl Streams {
         opened
     }
 
-    /// No stream will be opened any more: calls that wait for one have not happened.
+    /// Fails the queued calls as not written, because no more streams will be opened.
     pub(super) fn give_up_waiting(&mut self, world: &mut World<'_>) {
         for stream in std::mem::take(&mut self.waiting) {
             if self.is_waiting(stream) {
@@ -93,30 +93,30 @@ impl Streams {
         matches!(self.streams.get(stream), Some(Stream::Client(client)) if client.is_waiting())
     }
 
-    /// The owner has taken the answer of a stream's call: another call may use it.
+    /// Makes a stream available for reuse once the owner has polled its answer.
     pub(in crate::conn) fn answer_taken(&mut self, stream: StreamId) {
         if matches!(self.streams.get(stream), Some(Stream::Client(client)) if client.is_kept()) {
             self.idle.push(stream);
         }
     }
 
-    /// What the bytes so far mean for whoever wants to use the session.
+    /// Returns the session's state for the liveness check.
     pub(in crate::conn) fn meant(&self) -> Meant {
         let gone_away = self.peer_gone || self.draining;
         Meant::Session { over: self.over, gone_away, data: self.tally.stray }
     }
 
-    /// Whether streams can be opened for ever, as far as ids go.
+    /// Whether the session has stream IDs left.
     pub(in crate::conn) fn has_ids(&self) -> bool {
         self.mux.has_ids()
     }
 
-    /// What waits for the socket must not go out any more.
+    /// Whether the bytes queued for the socket must be discarded.
     pub(in crate::conn) fn drops_unsent(&self) -> bool {
         self.drops_unsent
     }
 
-    /// Goes on with ids from here.
+    /// Sets the next stream ID.
     #[cfg(test)]
     pub(in crate::conn) fn skip_ids(&mut self, next: u32) {
         self.mux.skip_ids(next);

@@ -1,8 +1,8 @@
-//! The orderly end of a session: nothing new, what was on its way is still taken, and then it is over.
+//! Graceful shutdown of a yamux session: announce the end, serve the calls in flight, then close.
 //!
-//! A peer that heeds our GoAway makes no more calls on the session, but some may be on their way: a probe behind the
-//! GoAway tells when those have come, so that none is cut off with its fate unknown (R1.37, R3.15). Other peers go on to
-//! use the streams that they have kept: see [`crate::conn::leaving`].
+//! A peer that honours our GoAway makes no more calls, but some may already be in flight. A probe sent after the GoAway
+//! shows when they have all arrived, so that none is cut off with an unknown outcome (R1.37, R3.15). Other peers keep
+//! using their idle streams: see [`crate::conn::leaving`].
 
 use std::time::Duration;
 
@@ -17,11 +17,11 @@ use crate::wire::yamux::GoAway;
 
 use super::Streams;
 
-/// A peer that does not say that it has read our GoAway is not waited for any longer.
+/// Maximum wait for the peer to confirm that it has read our GoAway.
 const DRAIN_GRACE: Duration = Duration::from_secs(1);
 
 impl Streams {
-    /// Says that we go away. Calls that the peer sends before it knows are still taken.
+    /// Sends GoAway. Calls that the peer sends before reading it are still accepted.
     pub(in crate::conn) fn drain(&mut self, world: &mut World<'_>) {
         if self.dialled {
             self.mux.go_away(GoAway::Normal);
@@ -48,13 +48,13 @@ impl Streams {
         self.streams.values().any(|stream| stream.is_busy() || is_partial(stream))
     }
 
-    /// What the peer sent before it knew has come: what comes now is refused.
+    /// Ends the grace period. Later calls are refused.
     pub(super) fn end_grace(&mut self, now: Instant) {
         self.grace = None;
         self.farewell = Some(Farewell::new(now));
     }
 
-    /// To be called after each step: calls may have begun or ended in it.
+    /// Updates the linger period. Must run after each step, since calls may have begun or ended.
     pub(in crate::conn) fn watch_farewell(&mut self, now: Instant) {
         if self.farewell.is_some() {
             let is_busy = self.is_busy();
@@ -62,12 +62,13 @@ impl Streams {
         }
     }
 
-    /// When [`Streams::end_farewell`] is wanted.
+    /// Returns the time at which [`Streams::end_farewell`] must be called.
     pub(super) fn quiet_at(&self) -> Option<Instant> {
         self.farewell.as_ref().and_then(Farewell::deadline)
     }
 
-    /// Ends a session on which no more calls come. Whoever calls at this very moment finds the answer on the stream.
+    /// Ends the session once no more calls arrive. Writes an error to each idle stream, for a peer that is calling at
+    /// that moment.
     pub(super) fn end_farewell(&mut self, world: &mut World<'_>) {
         self.watch_farewell(world.now);
         if self.quiet_at().is_none_or(|at| at > world.now) {
@@ -100,7 +101,7 @@ impl Streams {
     }
 }
 
-/// Whether the rest of a request is owed.
+/// Whether the stream is waiting for the rest of a request.
 pub(super) fn is_partial(stream: &Stream) -> bool {
     matches!(stream, Stream::Rpc(rpc) if rpc.is_partial())
 }

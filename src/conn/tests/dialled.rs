@@ -1,4 +1,4 @@
-//! Sessions that we dial: two ends back to back, whole and byte by byte, and a peer that is played by hand.
+//! Tests of outbound sessions, against a real server end (whole and byte by byte) and against a scripted peer.
 
 use super::*;
 use crate::conn::Answer;
@@ -57,7 +57,7 @@ impl Pair {
     }
 }
 
-/// How a call of ours ended: an answer, or a loss and whether it was written.
+/// Outcome of an outgoing call: its answer, or for a lost call whether it was written.
 type End = Result<Result<Vec<u8>, String>, bool>;
 
 impl Rig {
@@ -74,7 +74,7 @@ impl Rig {
     }
 }
 
-/// A session that we dialled, whose peer is played by hand.
+/// Returns an outbound session whose peer the test scripts.
 fn dialled() -> Rig {
     let mut rig = Rig::of(Conn::dial_mux(Instant::ZERO, Arc::new(limits()), None));
     rig.settle();

@@ -1,4 +1,4 @@
-//! The first byte: which, when, and what of it is told.
+//! Tests of the first byte: protocol selection, timeouts and reports.
 
 use super::*;
 use crate::conn::Protocol;

@@ -1,4 +1,4 @@
-//! HTTP: replies that come in pieces, and uploads.
+//! Tests of streamed HTTP replies and uploads.
 
 use super::*;
 use crate::conn::http::UPLOAD_WINDOW_BYTES;
@@ -50,7 +50,7 @@ fn sent(rig: &mut Rig) -> String {
     String::from_utf8(std::mem::take(&mut rig.sent)).unwrap()
 }
 
-/// What came of an upload, and whether it is whole.
+/// Returns the upload bytes delivered so far, and whether the upload is complete.
 fn uploaded(rig: &Rig) -> (Vec<u8>, bool) {
     let mut body = Vec::new();
     for event in &rig.events {

@@ -1,4 +1,4 @@
-//! Raft links, and all that we dial within TLS: two ends back to back, whole and byte by byte.
+//! Tests of raft links and outbound TLS connections, with both ends connected, whole and byte by byte.
 
 use super::dialled::Pair;
 use super::*;

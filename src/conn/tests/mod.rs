@@ -1,4 +1,4 @@
-//! What the tests of this room share: a connection with a clock that stands still, its peer, and frames by hand.
+//! Shared test fixtures: a connection with a manual clock, its peer, and builders for raw frames.
 
 #![allow(clippy::unwrap_used)]
 
@@ -57,7 +57,7 @@ pub(super) fn limits() -> Limits {
     }
 }
 
-/// A connection, and what came of it so far.
+/// A connection and the events and bytes that it has produced.
 pub(super) struct Rig {
     pub(super) conn: Conn,
     pub(super) now: Instant,

@@ -269,7 +269,7 @@ fn a_peer_that_does_not_answer_pings_is_dropped() {
     assert!(rig.is_closed());
 }
 
-/// What a call is told that comes while its server ends.
+/// Returns the error reply to a call that arrives while its server shuts down.
 fn elsewhere(seq: u64, method: &str) -> Vec<u8> {
     reply(seq, method, "No cluster leader", &[0x80])
 }

@@ -1,5 +1,5 @@
-//! Whatever a peer sends, however it is cut, and whatever the owner does: nothing panics, no event is of a stream
-//! that is gone, and no more is held than the limits permit.
+//! Property tests: for any input, any split and any behaviour of the owner, nothing panics, no event refers to a stream
+//! that has ended, and buffering stays within the limits.
 
 use super::*;
 use crate::conn::Answer;
@@ -16,7 +16,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
-/// What the owner knows of a stream.
+/// The owner's view of a stream.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Known {
     InCall,
@@ -28,12 +28,12 @@ enum Known {
     Opening,
 }
 
-/// An owner that does what it is told by dice, and holds the connection to what events promise.
+/// An owner that acts randomly and checks the guarantees of the connection's events.
 struct Owner {
     conn: Conn,
     now: Instant,
     known: BTreeMap<StreamId, Known>,
-    /// Streams of which nothing more may be told.
+    /// Streams for which no further event is allowed.
     dead: BTreeSet<StreamId>,
     http_in_hand: bool,
     dialled: bool,
@@ -186,7 +186,7 @@ impl Owner {
         self.known.remove(&STREAM);
     }
 
-    /// What the owner does of its own accord.
+    /// Performs a random action that no event prompted.
     fn act(&mut self) {
         let now = self.now;
         match self.roll() % if self.dialled { 6 } else { 24 } {
@@ -294,7 +294,7 @@ fn run(how: How, pieces: &[Vec<u8>], dice: u32, end: bool) -> usize {
     owner.calls
 }
 
-/// What a peer does, good and bad.
+/// A valid or invalid action of the peer.
 #[derive(Clone, Debug)]
 enum Does {
     /// Opens the next stream.

@@ -1,4 +1,4 @@
-//! A balancer's header before everything else: taken, waited for, refused, and what follows it kept for later.
+//! Tests of the PROXY header: acceptance, timeouts, rejection, and buffering of the bytes after it.
 
 use super::property::PROXY_HEADER as HEADER;
 use super::*;

@@ -1,9 +1,9 @@
-//! Applies entries and tells what came of it: the state, the time stamps, who waits for which entry, the order of
-//! notices, and when a snapshot is due. The same for every engine, so that the same entries give the same state and
-//! the same answers.
+//! Applies committed entries and reports the results. This module owns the state, entry timestamps, pending proposals,
+//! the order of notices and the snapshot schedule. All engines share it, so that the same entries give the same state
+//! and the same answers.
 //!
-//! The engine decides what is agreed, and hands it in by index and term. Never knows how that was agreed, and asks for
-//! nothing itself: what is to be published is fetched with [`Applying::publish`], once an input.
+//! The engine decides what is committed and passes it in by index and term. This module emits no output itself: the
+//! engine calls [`Applying::publish`] once per input.
 
 use std::sync::Arc;
 
@@ -14,20 +14,20 @@ use crate::consensus::{Limits, Notice, Output, Proposal, Resolution};
 use crate::state::State;
 use crate::wire::entry::{Command, Entry};
 
-/// Bytes that an entry costs in a log beside its data, about.
+/// Approximate bytes that an entry occupies in the log in addition to its data.
 pub(crate) const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
-/// Bytes of snapshots that are written for each byte of log at most, until [`Limits::snapshot_bytes`] are reached: a large
-/// state is not written anew for a few entries.
+/// Maximum bytes of snapshot written per byte of log, until the log reaches [`Limits::snapshot_bytes`]. This keeps a
+/// large state from being rewritten after a few entries.
 const SNAPSHOT_PER_LOG: u64 = 4;
 
-/// The bytes of a state that cost nothing to write.
+/// Size up to which a snapshot counts as free to write.
 const SMALL_STATE_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Notices of each kind that room is kept for between two rounds.
+/// Capacity that each list of notices retains between rounds.
 const NOTICES_KEPT: usize = 128;
 
-/// The state, and all that is told of it.
+/// The replicated state, with its pending proposals and unpublished notices.
 pub(crate) struct Applying {
     state: State,
     /// The time of the last entry stamped or applied.
@@ -39,42 +39,42 @@ pub(crate) struct Applying {
     round: Round,
 }
 
-/// A proposal on its way into the log.
+/// A timestamped, encoded proposal that is ready to be appended.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Stamped {
-    /// Names it in [`Notice::Resolved`].
+    /// ID that identifies the proposal in [`Notice::Resolved`].
     pub(crate) id: CallId,
-    /// The entry's bytes, its time in them.
+    /// The encoded entry, including its timestamp.
     pub(crate) data: Vec<u8>,
-    /// The entry itself, which need not be read from its bytes once it is agreed on, where [`is_kept`] says so.
+    /// The decoded entry, if [`is_kept`] allows it. Saves decoding once the entry is committed.
     pub(crate) entry: Option<Box<Entry>>,
 }
 
-/// Bytes of the largest entry that is kept beside its bytes: it takes its memory twice.
+/// Size of the largest entry that is also kept in decoded form, which doubles its memory use.
 const KEPT_BYTES_MAX: usize = 16 * 1024;
 
-/// Whether to keep the entry of a proposal. Only writes of variables, which are by far the most: they are read exactly as
-/// they were written. Others may hold fields that were left empty and are nil once they are read, and whoever applied
-/// them so would have another state than the other servers.
+/// Whether to keep a proposal's decoded entry. Only variable writes qualify: they are by far the most common, and they
+/// decode to exactly what was encoded. Other commands may have empty fields that decode as nil, so applying the
+/// original would make this server's state diverge.
 fn is_kept(command: &Command, bytes: usize) -> bool {
     matches!(command, Command::VarApply(_)) && bytes <= KEPT_BYTES_MAX
 }
 
-/// When to take a snapshot, and which there are.
+/// Bookkeeping that decides when to take a snapshot.
 struct Snapshots {
-    /// The one whose writing is under way.
+    /// Index of the snapshot being written.
     writing: Option<Index>,
-    /// The last one written, or found when the process began.
+    /// Index of the last snapshot written, or recovered at startup.
     last: Index,
-    /// Where counting for the next one began: the last one asked for.
+    /// Index of the last snapshot requested, from which entries are counted towards the next.
     counted_from: Index,
     bytes_since: u64,
-    /// Fewer bytes of log are not worth the next one, however many entries they are.
+    /// Minimum bytes of log that justify another snapshot, regardless of the number of entries.
     bytes_worth: u64,
 }
 
 impl Snapshots {
-    /// The last one is of this state.
+    /// Starts counting from a snapshot of `state`.
     fn from(state: &State) -> Snapshots {
         let last = state.index();
         let bytes_worth = state.bytes_about().saturating_sub(SMALL_STATE_BYTES) / SNAPSHOT_PER_LOG;
@@ -82,11 +82,11 @@ impl Snapshots {
     }
 }
 
-/// What one input brought about, for one [`Output::Publish`].
+/// The effects of one input, collected for one [`Output::Publish`].
 #[derive(Default)]
 struct Round {
     root_changed: bool,
-    /// First of all: a lease that ends must be over before anything rests on its end.
+    /// New expiry of the lease. Published first, so that the lease has ended before anything that relies on its end.
     lease: Option<Instant>,
     applied: Vec<Notice>,
     resolved: Vec<Notice>,
@@ -94,7 +94,7 @@ struct Round {
 }
 
 impl Applying {
-    /// Goes on from this state, which is in a snapshot (or empty).
+    /// Starts from `state`, which is empty or comes from a snapshot.
     pub(crate) fn new(state: State, limits: &Limits) -> Applying {
         Applying {
             last_time_unix_nanos: state.time_unix_nanos(),
@@ -107,17 +107,17 @@ impl Applying {
         }
     }
 
-    /// The state as it is now.
+    /// Returns the current state.
     pub(crate) fn root(&self) -> Arc<State> {
         Arc::new(self.state.clone())
     }
 
-    /// The last entry applied.
+    /// Returns the index of the last applied entry.
     pub(crate) fn index(&self) -> Index {
         self.state.index()
     }
 
-    /// Where a server is reached, as the log has it; empty when it says nothing.
+    /// Returns a server's RPC address from the state, or an empty string if none is recorded.
     pub(crate) fn address_of(&self, replica: ReplicaId) -> String {
         let record = self.state.servers().find(|record| record.replica == replica.0);
         record.map(|record| record.rpc_addr.clone()).unwrap_or_default()
@@ -125,9 +125,9 @@ impl Applying {
 
     // Proposals.
 
-    /// Gives proposals their time and their form in the log. Answers those that cannot be taken.
+    /// Timestamps and encodes proposals, and rejects those that exceed a limit.
     ///
-    /// Each part comes with the time when it was taken up, which is its time in the log too.
+    /// Each batch carries the time at which it was accepted, which becomes its timestamp in the log.
     pub(crate) fn stamp(
         &mut self,
         now: Instant,
@@ -136,7 +136,7 @@ impl Applying {
     ) -> Vec<Stamped> {
         let mut taken = Vec::with_capacity(batches.iter().map(|(_, proposals)| proposals.len()).sum());
         let mut taken_bytes = 0;
-        // While a lock is held its end must not come nearer or go away because somebody sets the calendar.
+        // While a lock is held, a change of the wall clock must not move its expiry.
         let follows = self.state.lock_count() == 0 && self.waiting.is_empty();
         let time_now = self.time.read(now, wall, self.last_time_unix_nanos, follows);
         for (since, proposal) in
@@ -163,7 +163,7 @@ impl Applying {
         taken
     }
 
-    /// Nobody leads here: all of these proposals end so.
+    /// Resolves all the proposals as [`Resolution::NotLeader`].
     pub(crate) fn turn_away(&mut self, batches: &[(Instant, Vec<Proposal>)]) {
         for proposal in batches.iter().flat_map(|(_, proposals)| proposals) {
             self.resolve(proposal.id, Resolution::NotLeader);
@@ -177,12 +177,12 @@ impl Applying {
         self.waiting.refuse(bytes, more, more_bytes)
     }
 
-    /// A proposal of so many bytes has this place in the log: what is applied there says how it ends.
+    /// Registers a proposal at its index and term. The entry applied at that index decides its outcome.
     pub(crate) fn wait(&mut self, index: Index, term: Term, waiting: Waiting) {
         self.waiting.insert(index, term, waiting);
     }
 
-    /// Entries from this one on are surely not in the log: others take their places.
+    /// Resolves the proposals at `from` and later, which are known not to be in the log. Their indexes will be reused.
     pub(crate) fn withdraw(&mut self, from: Index, resolution: &Resolution) {
         self.waiting.withdraw(from, resolution, &mut self.round.resolved);
     }
@@ -192,7 +192,7 @@ impl Applying {
         !self.waiting.is_empty()
     }
 
-    /// Leadership was lost, or is given up: proposals that are not settled by then end as unknown.
+    /// Sets the deadline after which pending proposals resolve as unknown. Called when leadership is lost or given up.
     pub(crate) fn settle_until(&mut self, deadline: Instant) {
         self.waiting.leadership_lost(deadline);
     }
@@ -202,22 +202,22 @@ impl Applying {
         self.round.resolved.extend(self.waiting.expire(now));
     }
 
-    /// When [`Applying::expire`] is wanted.
+    /// Returns the time at which [`Applying::expire`] must be called.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.waiting.poll_timeout()
     }
 
-    /// The log holds an entry of this time: none is stamped before it.
+    /// Records the timestamp of an entry in the log, so that no new entry gets an earlier one.
     pub(crate) fn note_time(&mut self, time_unix_nanos: i64) {
         self.last_time_unix_nanos = self.last_time_unix_nanos.max(time_unix_nanos);
     }
 
     // Entries.
 
-    /// Applies the next entry that is agreed on. One without data is a barrier of the engine's own.
+    /// Applies the next committed entry. An entry without data is an engine-internal barrier.
     ///
     /// # Errors
-    /// It cannot be read: an invariant is broken, and nothing may be applied after it.
+    /// Fails if the entry cannot be decoded. This breaks an invariant, and no later entry may be applied.
     pub(crate) fn apply(&mut self, index: Index, term: Term, data: &[u8]) -> Result<(), String> {
         if data.is_empty() {
             self.pass(index, term, 0);
@@ -235,7 +235,7 @@ impl Applying {
         Ok(())
     }
 
-    /// The next entry is the engine's own, of so many bytes: to the state an index passes, and no time.
+    /// Applies an engine-internal entry of `bytes` bytes as a no-op: advances the index but not the state's clock.
     pub(crate) fn pass(&mut self, index: Index, term: Term, bytes: usize) {
         let entry = Entry { time_unix_nanos: self.state.time_unix_nanos(), session: None, command: Command::Noop };
         self.apply_entry(index, term, &entry, bytes);
@@ -253,7 +253,7 @@ impl Applying {
         self.waiting.settle(index, term, done.result, &mut self.round.resolved);
     }
 
-    /// A snapshot takes the place of all entries up to its end.
+    /// Replaces the state with a snapshot, skipping all entries up to its index.
     pub(crate) fn install(&mut self, state: &State) {
         self.state = state.clone();
         let index = self.index();
@@ -265,22 +265,22 @@ impl Applying {
 
     // Notices.
 
-    /// A proposal, or another wish with an id, has come to its end.
+    /// Queues the outcome of a proposal or of another request with an ID.
     pub(crate) fn resolve(&mut self, id: CallId, resolution: Resolution) {
         self.round.resolved.push(resolved(id, resolution));
     }
 
-    /// Something else is to be told.
+    /// Queues a notice, to be published after the applied entries and resolutions.
     pub(crate) fn tell(&mut self, notice: Notice) {
         self.round.others.push(notice);
     }
 
-    /// The lease ends then.
+    /// Queues the lease's new expiry time.
     pub(crate) fn tell_lease(&mut self, until: Instant) {
         self.round.lease = Some(until);
     }
 
-    /// All that the last input brought about, in order: the lease, what was applied, what ended, the rest.
+    /// Returns the effects of the last input, if any. Notices are ordered: lease, applied entries, resolutions, others.
     pub(crate) fn publish(&mut self) -> Option<Output> {
         let round = &mut self.round;
         let count =
@@ -308,15 +308,16 @@ impl Applying {
         is_long && snapshots.writing.is_none() && index != snapshots.last
     }
 
-    /// The state as it is now is being written.
+    /// Marks a snapshot as in progress and returns the state to write.
     pub(crate) fn begin_snapshot(&mut self) -> Arc<State> {
         let index = self.index();
         self.snapshots = Snapshots { writing: Some(index), last: self.snapshots.last, ..Snapshots::from(&self.state) };
         self.root()
     }
 
-    /// A snapshot is written. Gives the one before: the log is kept back to that, so that this one may turn out
-    /// damaged. `None` when this one is not waited for.
+    /// Records that a snapshot is on disk, and returns the previous snapshot's index. The log is kept back to that
+    /// index in case the new snapshot turns out to be damaged. Returns `None` if the snapshot was not expected or is
+    /// obsolete.
     pub(crate) fn snapshot_written(&mut self, index: Index) -> Option<Index> {
         let snapshots = &mut self.snapshots;
         snapshots.writing.take_if(|writing| *writing == index)?;

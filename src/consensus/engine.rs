@@ -1,4 +1,4 @@
-//! Which engine agrees: chosen here, for the daemon and for the simulation. Knows nothing else of them.
+//! Selects and starts a consensus engine, for both the daemon and the simulation.
 
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
@@ -8,7 +8,7 @@ use crate::consensus::memory::MemoryReplica;
 use crate::consensus::raft::RaftReplica;
 use crate::consensus::{Limits, Recovered, Replica};
 
-/// The engines there are.
+/// The available consensus engines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Engine {
     /// A group of one to seven servers with a log each.
@@ -21,26 +21,26 @@ pub enum Engine {
     Memory,
 }
 
-/// What a replica begins with, whatever the engine.
+/// Parameters for starting a replica, common to all engines.
 pub struct Beginning {
-    /// Its number.
+    /// ID of the replica.
     pub id: ReplicaId,
-    /// Where all chance begins; differs from process to process.
+    /// Seed of all randomness. Must differ between processes.
     pub seed: u64,
     /// Settings.
     pub limits: Limits,
-    /// What the log and the snapshots held.
+    /// Contents of the log and the latest snapshot.
     pub recovered: Recovered,
-    /// The server begins its cluster alone, when nothing was recovered.
+    /// Whether the server bootstraps a single-server cluster if nothing was recovered.
     pub founds_alone: bool,
-    /// Of the lease, where there is one.
+    /// Lease timing, for the engine that uses a lease.
     pub lease: Times,
     /// The time.
     pub now: Instant,
 }
 
 impl Engine {
-    /// As it is called in the log and in the configuration.
+    /// Returns the engine's name in logs and in the configuration.
     pub fn name(self) -> &'static str {
         match self {
             Engine::Raft => "raft",
@@ -49,10 +49,10 @@ impl Engine {
         }
     }
 
-    /// Begins a replica. Outputs wait to be polled at once.
+    /// Starts a replica. The caller must poll its outputs immediately.
     ///
     /// # Errors
-    /// What was recovered does not fit together, or is not this engine's. Names what.
+    /// Fails with a description if the recovered data is inconsistent or belongs to another engine.
     pub fn start(self, beginning: Beginning) -> Result<Box<dyn Replica + Send>, String> {
         let Beginning { id, seed, limits, recovered, founds_alone, lease, now } = beginning;
         match self {

@@ -1,14 +1,14 @@
-//! An engine whose log is a table in a database, and whose leader is whoever holds a lease there.
+//! A consensus engine whose log is a database table, and whose leader is the holder of a lease in that database.
 //!
-//! The database says who has the lease, by its own clock, and takes entries of that one only: an entry carries the lease's
-//! epoch as its term, and is refused once there is another. So a holder that stood still can do no harm. Other replicas
-//! read the log. All that decides is here; the statements are the edge's.
+//! The database decides by its own clock who holds the lease, and accepts entries only from the holder: an entry
+//! carries the lease's epoch as its term, and is refused once a newer epoch exists. A stalled holder therefore cannot
+//! corrupt the log. The other replicas read the log. All decisions are made here; the SQL statements are in `edge`.
 //!
-//! **Invariants:** a leader answers reads only until its lease would be over by its own clock, less one refresh; it writes
-//! nothing of a new epoch before it has read all of the old ones; and it gives the lease back only once its server has
-//! stopped to answer.
+//! **Invariants:** a leader serves reads only until one refresh interval before its lease expires by its own clock; it
+//! writes nothing in a new epoch until it has read all entries of earlier epochs; and it releases the lease only after
+//! its server has stopped serving.
 //!
-//! One file over five hundred lines: the steps of a lease share its fields, and a reader checks the invariants over all.
+//! This file exceeds 500 lines because the lease's transitions share their fields, and the invariants span all of them.
 
 pub mod port;
 mod reads;
@@ -34,38 +34,38 @@ use crate::wire::msgpack::Msg;
 use self::port::{Claim, MEMBERS, Times};
 use self::reads::Reads;
 
-/// What this process is to the lease.
+/// This process's role with respect to the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
-    /// Follows the log, and asks for the lease if it may.
+    /// Follows the log, and claims the lease if eligible.
     Standby,
-    /// Has the lease, and reads what came before it.
+    /// Holds the lease and is reading the entries of earlier epochs.
     Winning,
-    /// Writes.
+    /// Holds the lease and appends entries.
     Leading,
     /// Had the lease, and may have lost it by now.
     Lapsed,
-    /// Gives the lease back, once nothing is on its way and the server answers nothing more.
+    /// Releases the lease once no append is in flight and the server has stopped serving.
     Yielding(Yield),
-    /// Another process has taken the lease. What was on its way is settled until then, and the process ends.
+    /// Another process has taken the lease. Appends in flight are resolved until this deadline, then the process exits.
     Overtaken(Instant),
 }
 
-/// How the lease is given back.
+/// Progress of releasing the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Yield {
-    /// Who hears when another leads.
+    /// Transfer request to resolve once another replica leads.
     call: Option<CallId>,
     heir: Option<ReplicaId>,
-    /// The server answers nothing more.
+    /// Whether the server has stopped serving as leader.
     stood_down: bool,
-    /// The database was asked to give it to another.
+    /// Whether the release has been sent to the database.
     asked: bool,
     released: bool,
     until: Instant,
 }
 
-/// One server of two or more beside a database.
+/// A replica of the lease engine: one of two or more servers that share a database.
 pub struct LeaseReplica {
     id: ReplicaId,
     times: Times,
@@ -76,9 +76,9 @@ pub struct LeaseReplica {
     members: Vec<ReplicaId>,
     leadership: Leadership,
     role: Role,
-    /// Of the lease held last.
+    /// Epoch of the lease that this replica held last.
     epoch: Term,
-    /// The end of the lease by this machine's clock; of another's, while following.
+    /// Expiry of the lease by this host's clock. On a follower, that of the leader's lease.
     until: Instant,
     claiming: bool,
     claim_at: Instant,
@@ -90,7 +90,8 @@ pub struct LeaseReplica {
 }
 
 impl LeaseReplica {
-    /// A replica that knows nothing: all there is comes from the database. Outputs wait to be polled at once.
+    /// Creates an empty replica, which loads everything from the database. The caller must poll its outputs
+    /// immediately.
     pub fn new(id: ReplicaId, seed: u64, limits: &Limits, times: Times, now: Instant) -> LeaseReplica {
         let mut replica = LeaseReplica {
             id,
@@ -119,7 +120,7 @@ impl LeaseReplica {
 
     // The lease.
 
-    /// Whether this replica may lead: a member, or the first of all.
+    /// Whether this replica may take the lease. It must be a member, unless there are no members yet.
     fn may_claim(&self) -> bool {
         let is_member = self.members.is_empty() || self.members.contains(&self.id);
         let is_yielding = matches!(self.role, Role::Yielding(_) | Role::Overtaken(_));
@@ -178,7 +179,7 @@ impl LeaseReplica {
                 }
             }
             _ => {
-                // Whoever wrote before this can do so no more: what is read from now on is all there is.
+                // Earlier holders are fenced off, so a read that starts now sees all their entries.
                 self.give_up_unsent();
                 self.role = Role::Winning;
                 self.epoch = epoch;
@@ -188,7 +189,7 @@ impl LeaseReplica {
         }
     }
 
-    /// All of the log was read since the lease was won: this epoch's first entries go behind it.
+    /// Appends the first entries of the new epoch, once the whole log has been read since the lease was won.
     fn begin_epoch(&mut self, now: Instant) {
         if self.role != Role::Winning || !self.reads.is_up_to_date() || !self.tail.is_idle() {
             return;
@@ -206,13 +207,13 @@ impl LeaseReplica {
         self.tail.push(self.epoch, 0, Vec::new());
     }
 
-    /// The lease is over as far as this machine can tell, and nobody else may have it yet.
+    /// Stands down because the lease has expired by this host's clock, although no other replica may hold it yet.
     fn lapse(&mut self, now: Instant) {
         self.role = Role::Lapsed;
         self.stand_down(now);
     }
 
-    /// Answers nothing more as the leader. What is on its way is settled by the log, or is unknown.
+    /// Stops serving as leader. Proposals in flight are resolved by the log, or else become unknown.
     fn stand_down(&mut self, now: Instant) {
         self.applying.tell_lease(Instant::ZERO);
         self.give_up_unsent();
@@ -235,7 +236,7 @@ impl LeaseReplica {
         self.reads.want_anew(now);
     }
 
-    /// Nothing more can come of what was on its way.
+    /// Ends an overtaken replica once its proposals in flight are resolved or the deadline has passed.
     fn end_overtaken(&mut self, now: Instant) {
         let Role::Overtaken(until) = self.role else { return };
         let is_settled = self.reads.is_up_to_date() && self.tail.is_idle();
@@ -256,7 +257,7 @@ impl LeaseReplica {
         }
     }
 
-    // Giving it back.
+    // Releasing the lease.
 
     fn transfer(&mut self, now: Instant, call: CallId, to: Option<ReplicaId>) {
         let why = match to {
@@ -324,7 +325,7 @@ impl LeaseReplica {
         }
         let mut voters = self.members.clone();
         match change {
-            // Nobody is counted: whoever is a member may lead.
+            // There is no quorum, so learners and voters are the same: any member may lead.
             MemberChange::AddLearner(replica) | MemberChange::Promote(replica) => voters.push(replica),
             MemberChange::Remove(replica) => voters.retain(|voter| *voter != replica),
             MemberChange::Replace { old, new } => {
@@ -391,7 +392,7 @@ impl LeaseReplica {
             AppendError::Unsent(_) => {
                 self.tail.put_off(ticket, now + self.times.refresh / 4, false);
             }
-            // After a try whose end nobody knows, an answer to the next one says nothing of it.
+            // After an attempt with an unknown outcome, a refused retry does not prove that nothing was written.
             AppendError::Refused(_) | AppendError::Unknown(_)
                 if self.tail.is_unsure() || matches!(error, AppendError::Unknown(_)) =>
             {
@@ -504,7 +505,7 @@ impl LeaseReplica {
         }
         match self.role {
             Role::Leading | Role::Winning => self.lapse(now),
-            // Nobody was heard of for as long as a lease lasts.
+            // No leader has been seen for a whole lease duration.
             Role::Standby if self.leadership.leader.is_some() => {
                 self.follow(Leadership { term: self.leadership.term, ..Leadership::default() });
             }

@@ -1,8 +1,8 @@
-//! An engine of one server, without votes: whoever writes the log leads. It keeps nothing but memory of its own; its
-//! entries go wherever [`Output::Append`] is performed. For tests only: they show with it what belongs to every engine.
+//! A single-server engine without elections, used only to test behaviour common to all engines. It keeps its own data
+//! in memory; entries go wherever the driver performs [`Output::Append`].
 //!
-//! **Invariants:** nothing is applied before the log has promised it; at most one append is unanswered; each life has a
-//! term of its own.
+//! **Invariants:** no entry is applied before the log has acknowledged it; at most one append is in flight; each
+//! restart begins a new term.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use crate::consensus::{
 };
 use crate::state::State;
 
-/// At the end, for proposals that the log has not answered.
+/// Time that shutdown waits for proposals that the log has not acknowledged.
 const SETTLE_WAIT: Duration = Duration::from_secs(10);
 
-/// Appends in a row whose end nobody knows. After one more the log is taken for broken.
+/// Maximum consecutive appends with an unknown outcome. After one more the log counts as broken.
 const UNKNOWN_MAX: u32 = 10;
 
-/// The only server.
+/// The only replica of the memory engine.
 pub struct MemoryReplica {
     id: ReplicaId,
     applying: Applying,
@@ -33,7 +33,7 @@ pub struct MemoryReplica {
     tail: Tail,
     /// The term of the last entry applied.
     applied_term: Term,
-    /// Between two tries.
+    /// Delay before retrying an append.
     wait: Duration,
     outputs: VecDeque<Output>,
     stopping: bool,
@@ -41,10 +41,11 @@ pub struct MemoryReplica {
 }
 
 impl MemoryReplica {
-    /// Goes on from what the log held: with one writer, all of it is agreed on. Outputs wait to be polled at once.
+    /// Starts from the recovered log, all of which is committed because there is only one writer. The caller must poll
+    /// outputs immediately.
     ///
     /// # Errors
-    /// The log is raft's, or has a gap.
+    /// Fails if raft wrote the log, or if it has a gap.
     pub fn new(id: ReplicaId, limits: &Limits, recovered: Recovered) -> Result<MemoryReplica, String> {
         let Recovered { snapshot, entries, hard_state } = recovered;
         if hard_state != HardState::default() || entries.iter().any(|entry| entry.kind != 0) {
@@ -84,7 +85,7 @@ impl MemoryReplica {
         applied.map_err(|why| format!("entry {} of the log cannot be applied: {why}", entry.index))
     }
 
-    /// Gives an entry its place; one without data is the barrier that a leadership begins with.
+    /// Queues an entry and returns its index. An entry without data is the barrier that begins a term.
     fn push(&mut self, data: Vec<u8>) -> Index {
         self.tail.push(self.leadership.term, 0, data)
     }

@@ -1,7 +1,8 @@
-//! Who leads and what is agreed: a machine that takes proposals, ticks and what the disk has promised, and gives
-//! entries to write, entries applied, and who leads. Knows no connection, no file and no clock.
+//! Leader election and log replication as a sans-IO state machine.
 //!
-//! Two engines are behind [`Replica`]: [`raft`], and a [`lease`] in a database.
+//! A [`Replica`] takes proposals, timeouts and the results of writes. It outputs entries to write, applied entries and
+//! leadership changes. It uses no connection, file or clock. Two engines implement it: [`raft`], and a [`lease`] in a
+//! database.
 
 pub(crate) mod applying;
 pub mod engine;
@@ -24,89 +25,89 @@ use crate::state::watch::Touched;
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionStamp;
 
-/// A replica: one server's part in the agreement.
+/// One server's participant in consensus.
 pub trait Replica {
-    /// Takes an input. Then poll outputs until there is none.
+    /// Handles an input. The caller must then drain [`Replica::poll_output`].
     fn handle_input(&mut self, now: Instant, wall: WallTime, input: Input);
-    /// The next thing to do, in order.
+    /// Returns the next output. Outputs must be performed in order.
     fn poll_output(&mut self) -> Option<Output>;
-    /// When [`Input::Timeout`] is wanted next.
+    /// Returns the time at which [`Input::Timeout`] is next needed.
     fn poll_timeout(&self) -> Option<Instant>;
-    /// The root that is reached now, also before the first [`Output::Publish`].
+    /// Returns the current state. Available even before the first [`Output::Publish`].
     fn root(&self) -> Arc<State>;
-    /// Who leads, as last told.
+    /// Returns the leadership that was last reported.
     fn leadership(&self) -> &Leadership;
 }
 
-/// A write to be agreed on.
+/// A write to be committed to the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Proposal {
-    /// Names it in [`Notice::Resolved`].
+    /// ID that identifies the proposal in [`Notice::Resolved`].
     pub id: CallId,
-    /// The place in the writer's session, when it has one.
+    /// The writer's session ID and sequence number, if it has a session.
     pub session: Option<SessionStamp>,
-    /// What to write.
+    /// Command to apply.
     pub command: Command,
 }
 
-/// All that can be told to a replica.
+/// An input to a replica.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// Proposals that came together; they share a sync.
     Propose(Vec<Proposal>),
-    /// The same for proposals that had to wait, in order: each part with the time when it was taken up, which is its
-    /// time in the log too. A lock that is renewed in time is renewed, however long a disk keeps everybody waiting.
+    /// Batches of proposals that had to wait, in order. Each has the time at which it was accepted, which becomes its
+    /// timestamp in the log. A lock renewal that arrived in time thus counts, however long a slow disk delays it.
     ProposeSince(Vec<(Instant, Vec<Proposal>)>),
-    /// What the request of this ticket asked for is in the log.
+    /// A write request has completed and its data is in the log.
     Persisted {
-        /// Which request.
+        /// Ticket of the request.
         ticket: u64,
     },
-    /// It is not, or nobody knows: what that means is the engine's to say.
+    /// A write request has failed, or its outcome is unknown. The engine decides what follows.
     AppendFailed {
-        /// Which request.
+        /// Ticket of the request.
         ticket: u64,
-        /// In which way.
+        /// The kind of failure.
         error: AppendError,
     },
-    /// What [`Output::WriteSnapshot`] asked for is on disk.
+    /// The snapshot requested by [`Output::WriteSnapshot`] is on disk.
     SnapshotWritten {
         /// The last index it holds.
         index: Index,
     },
-    /// Wants to read what is true now: answered with [`Notice::ReadReady`].
+    /// Requests a linearizable read. Answered with [`Notice::ReadReady`].
     ReadIndex {
-        /// Names it.
+        /// ID that identifies the read in the answer.
         id: CallId,
     },
-    /// Hands leadership over; answered with [`Notice::Resolved`] once another leads (Applied, at any index), or not in
-    /// time (Rejected). Nothing is proposed meanwhile.
+    /// Transfers leadership. Answered with [`Notice::Resolved`]: `Applied`, at an arbitrary index, once another replica
+    /// leads, or `Rejected` on timeout. Nothing is proposed meanwhile.
     Transfer {
-        /// Names it.
+        /// ID that identifies the transfer in the answer.
         id: CallId,
-        /// To whom; the member that is farthest along when it does not matter.
+        /// The new leader, or `None` for the most up-to-date member.
         to: Option<ReplicaId>,
     },
     /// A deadline may be due.
     Timeout,
-    /// Stop leading and settle what can be settled: the server is about to end.
+    /// The server is shutting down: stop leading and resolve as many proposals as possible.
     Stop,
-    /// What only raft is told; other engines ignore it, but for changes of members.
+    /// An input for the raft engine. The lease engine handles membership changes too; other engines ignore the rest.
     Raft(raft::Input),
-    /// What only an engine with a lease is told; others ignore it.
+    /// An input for the lease engine. Other engines ignore it.
     Lease(lease::port::Input),
 }
 
-/// Why entries are not in the log, or not known to be. Each has a sentence that names the log, and what it said.
+/// The reason why an append failed or has an unknown outcome. Each text names the log and quotes its error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AppendError {
-    /// Surely nothing was written, and the log can be asked again.
+    /// Nothing was written. The log remains usable.
     Refused(String),
-    /// Surely nothing was written: the log could not be reached, or is busy; the same can be asked for again.
+    /// Nothing was written because the log was unreachable or busy. The same append can be retried.
     Unsent(String),
-    /// Surely nothing was written: the log is another's.
+    /// Nothing was written because another server owns the log.
     Fenced,
-    /// Written or not, nobody knows; the log can be asked again.
+    /// The entries may or may not have been written. The log remains usable.
     Unknown(String),
     /// The log is not to be used again in this process.
     Broken(String),
@@ -124,201 +125,201 @@ impl fmt::Display for AppendError {
     }
 }
 
-/// All that a replica can ask for.
+/// An action that a replica requests of its driver.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// Publish the root, then tell the notices, in this order: no reader may be woken before it can see the change.
+    /// Publish the state, then deliver the notices. The order matters: no reader may wake before it can see the change.
     Publish {
-        /// The new root, when entries were applied.
+        /// The new state, if entries were applied.
         root: Option<Arc<State>>,
-        /// For the server.
+        /// Notices for the server.
         notices: Vec<Notice>,
     },
     /// Write to the end of the log and sync once, then answer with [`Input::Persisted`] or [`Input::AppendFailed`].
     Append(Append),
-    /// Write this snapshot to disk, beside everything else; answer with [`Input::SnapshotWritten`].
+    /// Write this snapshot to disk in the background, then answer with [`Input::SnapshotWritten`].
     WriteSnapshot(SnapshotMeta, Arc<State>),
     /// The log up to this index is in a snapshot on disk and can be dropped.
     Compact(Index),
-    /// What only raft asks for.
+    /// An output of the raft engine.
     Raft(raft::Output),
-    /// What only an engine with a lease asks for.
+    /// An output of the lease engine.
     Lease(lease::port::Output),
 }
 
-/// Entries for the end of a log that has one writer. Where the same were written before, they change nothing.
+/// Entries to append to a single-writer log. Repeating an append has no effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Append {
-    /// Names the request.
+    /// Ticket that identifies the request in its answer.
     pub ticket: u64,
-    /// They follow one another, and what the log has.
+    /// Consecutive entries that continue the log without a gap.
     pub entries: Vec<LogEntry>,
 }
 
 /// An entry as the log keeps it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its place.
+    /// Position in the log.
     pub index: Index,
     /// The term it was proposed in.
     pub term: Term,
-    /// What kind of entry the engine made of it (raft: 0 normal, 1 and 2 membership).
+    /// Engine-specific kind of the entry (raft: 0 normal, 1 and 2 membership).
     pub kind: u8,
     /// The bytes; empty for a barrier of the engine's own.
     pub data: Vec<u8>,
 }
 
-/// What a snapshot stands for.
+/// The log position and membership of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotMeta {
-    /// The last entry it holds.
+    /// Index of the last entry included.
     pub index: Index,
-    /// That entry's term.
+    /// Term of the last entry included.
     pub term: Term,
     /// The members with a vote, at that index.
     pub voters: Vec<ReplicaId>,
-    /// The members without one.
+    /// The members without a vote, at that index.
     pub learners: Vec<ReplicaId>,
 }
 
-/// What the server is told.
+/// A notification from a replica to the server.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Notice {
-    /// Entries up to this index are in the root; these keys changed, and this happened.
+    /// Entries up to this index have been applied to the current state.
     Applied {
-        /// The entry.
+        /// Index of the applied entry.
         index: Index,
-        /// What changed.
+        /// Keys that the entry changed.
         touched: Touched,
-        /// What happened.
+        /// Events that the entry produced.
         events: Events,
     },
-    /// A [`Command::DigestMark`] was applied, and this is the state at it: to be compared with that of other replicas.
+    /// A [`Command::DigestMark`] was applied. Holds the state at that entry, for comparison with other replicas.
     Marked {
-        /// The entry.
+        /// Index of the mark.
         index: Index,
-        /// Shares all with the root; later entries do not change it.
+        /// State at the mark. It shares memory with the current state, and later entries do not change it.
         state: Arc<State>,
     },
-    /// A proposal has come to its end.
+    /// A proposal has been resolved.
     Resolved {
-        /// Which.
+        /// ID of the proposal.
         id: CallId,
-        /// How.
+        /// Outcome of the proposal.
         resolution: Resolution,
     },
-    /// Who leads, as far as this replica knows, changed, or where it is reached.
+    /// This replica's view of the leader, or of the leader's address, has changed.
     Leadership(Leadership),
-    /// Who is a member, as far as entries were applied here. Every engine tells it first when the replica begins, and at
-    /// each change: keys are spread, and leadership is handed over, by this list.
+    /// The membership according to the entries applied here. Every engine reports it at startup and on each change. Key
+    /// distribution and leadership transfer use this list.
     Members(Membership),
-    /// The leader knows that nobody else can lead before this time: until then its state answers reads (Raft
-    /// dissertation 6.4.1). A group of one has it for ever: [`LEASE_FOR_EVER`].
+    /// No other replica can lead before this time, so the leader may serve reads from its own state until then (Raft
+    /// dissertation 6.4.1). A single-member group's lease never expires: [`LEASE_FOR_EVER`].
     Lease(Instant),
-    /// What [`Input::ReadIndex`] asked for: the root that is published holds all that was true when it was asked.
+    /// The answer to [`Input::ReadIndex`]: the published state includes every write committed before the request.
     ReadReady {
-        /// Which.
+        /// ID of the read.
         id: CallId,
         /// False when no leader answered in time.
         ok: bool,
     },
-    /// The state was replaced by a leader's snapshot, and is published: everything that waits for a change is to be
-    /// run again (R1.95).
+    /// The state was replaced by a snapshot from the leader and has been published. Everything that waits for a change
+    /// must be run again (R1.95).
     Installed {
-        /// The last entry in it.
+        /// Index of the last entry in the snapshot.
         index: Index,
     },
-    /// An entry above [`Limits::warn_entry_bytes`] was let through: to be logged, `attempting to apply large raft
-    /// entry` in Nomad.
+    /// An entry larger than [`Limits::warn_entry_bytes`] was accepted and should be logged. Nomad's message is
+    /// `attempting to apply large raft entry`.
     LargeEntry {
-        /// What it does, as Nomad names it in `raft_type`.
+        /// Type of the command, as Nomad names it in `raft_type`.
         kind: &'static str,
-        /// Its encoded length.
+        /// Encoded length of the entry.
         bytes: usize,
     },
-    /// All that was agreed by then is in the root, as the leader's log says; on a replica that follows a log which it
-    /// shares with the leader.
+    /// The current state includes everything committed before this time. Reported by a follower that reads the same log
+    /// as the leader.
     Heard(Instant),
-    /// Another process has taken what this one led by. Nothing follows; the process is to end, and begins anew.
+    /// Another process has taken this leader's lease. No notice follows; the process must exit and restart.
     Overtaken,
-    /// The replica cannot go on: a disk that failed, or a broken invariant. Nothing follows; the process is to end.
+    /// The replica cannot continue because a disk failed or an invariant is broken. No notice follows; the process must
+    /// exit.
     Fatal(String),
-    /// What only raft tells.
+    /// A notice of the raft engine.
     Raft(raft::Notice),
 }
 
 impl Notice {
-    /// Whether the replica has ended with it.
+    /// Whether this notice is the replica's last.
     pub fn is_last(&self) -> bool {
         matches!(self, Notice::Fatal(_) | Notice::Overtaken)
     }
 }
 
-/// How a proposal ended.
+/// Outcome of a proposal.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Resolution {
     /// Applied.
     Applied {
-        /// At this index.
+        /// Index of the entry.
         index: Index,
-        /// With this result.
+        /// Result of applying the entry.
         result: ApplyResult,
     },
-    /// Surely not applied: this replica does not lead.
+    /// Not applied, because this replica is not the leader.
     NotLeader,
-    /// Surely not applied, for a reason of its own (`entry of N bytes is over the limit of M`).
+    /// Not applied, for the given reason (`entry of N bytes is over the limit of M`).
     Rejected(String),
-    /// Leadership was lost between append and commit: applied or not, nobody here knows.
+    /// Leadership was lost between append and commit, so the entry may or may not be applied.
     Unknown,
 }
 
-/// Who leads.
+/// A replica's view of the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The term.
     pub term: Term,
     /// The leader, when one is known.
     pub leader: Option<ReplicaId>,
-    /// Where it is reached, as the engine knows: from the log, or from where the leader is agreed on. Empty when that
-    /// does not say.
+    /// The leader's address, from the log or from the lease record. Empty if unknown.
     pub address: String,
-    /// Whether it is this replica.
+    /// Whether this replica is the leader.
     pub is_self: bool,
     /// Whether this replica leads and has applied an entry of its own term, so that its reads are consistent.
     pub ready: bool,
 }
 
-/// The end of a lease that has none.
+/// Expiry time of a lease that never expires.
 pub const LEASE_FOR_EVER: Instant = Instant::from_nanos(u64::MAX);
 
-/// Who is a member.
+/// The members of the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// With a vote; of a joint configuration, those of the new one.
+    /// Members with a vote. In a joint configuration, the voters of the new one.
     pub voters: Vec<ReplicaId>,
-    /// Without one.
+    /// Members without a vote.
     pub learners: Vec<ReplicaId>,
-    /// Voters of the configuration that is being left, while it is.
+    /// Voters of the old configuration during joint consensus; otherwise empty.
     pub voters_outgoing: Vec<ReplicaId>,
 }
 
-/// What the disk held when the process began.
+/// The contents of the disk at startup.
 #[derive(Clone, Default)]
 pub struct Recovered {
     /// The newest whole snapshot.
     pub snapshot: Option<(SnapshotMeta, State)>,
-    /// The entries after it, or after the beginning.
+    /// Entries after the snapshot, or the whole log if there is none.
     pub entries: Vec<LogEntry>,
-    /// The last one stored; of raft.
+    /// The last hard state that raft stored.
     pub hard_state: raft::HardState,
 }
 
 /// Settings of a replica, as plain numbers.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// A larger encoded entry is rejected where it is proposed.
+    /// Maximum size of an encoded entry. A larger proposal is rejected.
     pub max_entry_bytes: usize,
-    /// An entry above this is let through with a warning (1 MiB, as in Nomad).
+    /// Size above which an entry is accepted with a warning (1 MiB, as in Nomad).
     pub warn_entry_bytes: usize,
     /// Entries between snapshots.
     pub snapshot_entries: u64,

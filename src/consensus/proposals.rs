@@ -1,8 +1,8 @@
-//! What was proposed and is not resolved yet, by the index it was given.
+//! Pending proposals, keyed by the index and term that they were assigned.
 //!
-//! A proposal is settled by its index and term (R2.18): applied with its term, it succeeded, even if leadership was
-//! lost between; another entry applied at its index, it surely did not happen. Only what neither settles in time is
-//! unknown. Never guesses from leadership alone.
+//! A proposal is resolved by index and term (R2.18). If the entry applied at its index has its term, it succeeded, even
+//! if leadership was lost meanwhile. If another entry is applied there, it did not happen. The outcome is unknown only
+//! if neither occurs in time; it is never inferred from leadership alone.
 
 use std::collections::BTreeMap;
 
@@ -17,31 +17,31 @@ pub(crate) const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 
 /// The waiting proposals.
 pub(crate) struct Proposals {
-    /// By index and term: one index can be given twice, when leadership was lost and won again.
+    /// Proposals by index and term. An index can be assigned twice if leadership is lost and regained.
     by_place: BTreeMap<(Index, Term), Waiting>,
     bytes: usize,
     max_waiting: usize,
-    /// When those that are left become unknown; set when leadership was lost.
+    /// Time at which the remaining proposals become unknown. Set when leadership is lost.
     deadline: Option<Instant>,
 }
 
-/// A proposal that has a place in the log.
+/// A proposal that has been assigned a log index.
 pub(crate) struct Waiting {
     pub(crate) id: CallId,
-    /// Of its entry.
+    /// Encoded size of the entry.
     pub(crate) bytes: usize,
-    /// Its entry, unless it is to be read from the log.
+    /// The decoded entry, or `None` if it must be decoded from the log.
     pub(crate) entry: Option<Box<Entry>>,
 }
 
 impl Proposals {
-    /// None waits; at most `max_waiting` will.
+    /// Creates an empty set that holds at most `max_waiting` proposals.
     pub(crate) fn new(max_waiting: usize) -> Proposals {
         Proposals { by_place: BTreeMap::new(), bytes: 0, max_waiting, deadline: None }
     }
 
-    /// Why no proposal of this many bytes can be taken beside `more` others of `more_bytes` that are on their way
-    /// in; `None` when it can.
+    /// Returns the reason, if any, for rejecting a proposal of `bytes` bytes, counting `more` accepted proposals of
+    /// `more_bytes` in total that have not been inserted yet.
     pub(crate) fn refuse(&self, bytes: usize, more: usize, more_bytes: usize) -> Option<String> {
         if self.by_place.len() + more >= self.max_waiting {
             return Some(format!("too many writes wait to be agreed on (limit {})", self.max_waiting));
@@ -52,7 +52,7 @@ impl Proposals {
         None
     }
 
-    /// Whether none waits.
+    /// Whether no proposal is pending.
     pub(crate) fn is_empty(&self) -> bool {
         self.by_place.is_empty()
     }
@@ -63,12 +63,13 @@ impl Proposals {
         self.by_place.insert((index, term), waiting);
     }
 
-    /// Gives away the entry of the proposal at this place. Where both are the same, so is the entry (Raft's log matching).
+    /// Takes the decoded entry of the proposal at `index` and `term`. Equal index and term imply an equal entry (Raft's
+    /// log matching).
     pub(crate) fn entry_at(&mut self, index: Index, term: Term) -> Option<Box<Entry>> {
         self.by_place.get_mut(&(index, term))?.entry.take()
     }
 
-    /// The entry at `index` was applied: adds what that says to those that wait there.
+    /// Resolves the proposals up to `index`, now that the entry with this index and term has been applied.
     pub(crate) fn settle(&mut self, index: Index, term: Term, result: ApplyResult, notices: &mut Vec<Notice>) {
         let mut result = Some(result);
         while let Some(first) = self.by_place.first_entry().filter(|first| first.key().0 <= index) {
@@ -85,7 +86,7 @@ impl Proposals {
         }
     }
 
-    /// A leader's snapshot took the place of all entries up to `index`: what they were cannot be known here.
+    /// Resolves the proposals up to `index` as unknown, because a leader's snapshot replaced those entries.
     pub(crate) fn skip_to(&mut self, index: Index, notices: &mut Vec<Notice>) {
         while let Some(first) = self.by_place.first_entry().filter(|first| first.key().0 <= index) {
             let waiting = first.remove();
@@ -97,7 +98,7 @@ impl Proposals {
         }
     }
 
-    /// Entries from `index` on did not come into the log: ends the wait of their proposals in this way.
+    /// Resolves the proposals from `index` on with `resolution`, because their entries did not reach the log.
     pub(crate) fn withdraw(&mut self, index: Index, resolution: &Resolution, notices: &mut Vec<Notice>) {
         for waiting in self.by_place.split_off(&(index, Term(0))).into_values() {
             self.bytes -= waiting.bytes;
@@ -108,19 +109,19 @@ impl Proposals {
         }
     }
 
-    /// Leadership was lost, or is given up: who waits gets until `deadline`.
+    /// Gives the pending proposals until `deadline` to resolve, after leadership is lost or given up.
     pub(crate) fn leadership_lost(&mut self, deadline: Instant) {
         if !self.by_place.is_empty() && self.deadline.is_none() {
             self.deadline = Some(deadline);
         }
     }
 
-    /// When [`Proposals::expire`] is wanted.
+    /// Returns the time at which [`Proposals::expire`] must be called.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.deadline
     }
 
-    /// Ends the wait of all, once the deadline has passed.
+    /// Resolves all pending proposals as unknown once the deadline has passed.
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<Notice> {
         if self.deadline.is_none_or(|deadline| now < deadline) {
             return Vec::new();

@@ -1,14 +1,15 @@
-//! Drives the raft crate: input to ready to output. Knows no connection, no file and no clock.
+//! The raft engine: drives the raft crate and turns its `Ready` batches into outputs. It uses no connection, file or
+//! clock.
 //!
-//! The log is mirrored in memory (`log.rs`), so the crate never waits; what it wants on disk is
-//! gathered while one request is under way and leaves in the next, so that all who wait share a sync. A group of
-//! one elects itself at once and needs no tick: an idle replica has no timeout at all.
+//! The log is mirrored in memory (`log.rs`), so the crate never blocks. Writes accumulate while one disk request is in
+//! flight and go out with the next, so that they share a sync. A single-member group elects itself immediately and
+//! needs no ticks, so when idle it has no timeout.
 //!
-//! **Invariants:** nothing is applied, and no message sent, before the disk has promised what it rests on (but for the
-//! first voters of a new group, which are the same whenever they are written); at most one request to the disk is
-//! unanswered; the crate's own random election time-out is replaced before each tick, so that a run replays from its
-//! seed; no message of a peer reaches the crate before `check.rs` has judged it. (Raft dissertation, chapters 3, 4, 6.4
-//! and 9.6; raft crate 0.7.)
+//! **Invariants:** nothing is applied and no message is sent before the data it depends on is durable (except for the
+//! initial voters of a new group, which are identical whenever they are written); at most one disk request is in
+//! flight; the crate's random election timeout is overridden before each tick, so that a run replays from its seed; no
+//! message from a peer reaches the crate until `check.rs` has validated it. (Raft dissertation, chapters 3, 4, 6.4 and
+//! 9.6; raft crate 0.7.)
 
 mod apply;
 pub(crate) mod changes;
@@ -52,16 +53,16 @@ pub use port::{Disks, HardState, Input, Log, MemberChange, Notice, Output, Persi
 /// Bytes of entries in one message to another replica.
 const MESSAGE_BYTES: u64 = 1024 * 1024;
 
-/// Messages with entries to one replica that are not answered.
+/// Maximum unacknowledged append messages to one replica.
 const MESSAGES_IN_FLIGHT: usize = 256;
 
-/// Bytes of entries that are applied in one go. What is left waits behind ticks and messages (R8.23).
+/// Bytes of entries applied in one step. The rest waits until ticks and messages have been handled (R8.23).
 const COMMITTED_BYTES: u64 = 2 * 1024 * 1024;
 
-/// Election time-outs after which a proposal of a lost leadership is given up as unknown.
+/// Election timeouts after a loss of leadership until pending proposals resolve as unknown.
 const SETTLE_ELECTIONS: u32 = 10;
 
-/// How often a leader tells how far the members are.
+/// Interval at which a leader reports the members' replication progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
 /// One server's part in a raft group.
@@ -72,17 +73,17 @@ pub struct RaftReplica {
     limits: Limits,
     applying: Applying,
     leadership: Leadership,
-    /// As last told.
+    /// The membership that was last reported.
     members: Membership,
     changing: Option<Changing>,
-    /// As last told.
+    /// The disk conditions from the last [`Input::Disks`].
     disks: Disks,
-    /// When a change that a lost leadership left behind is given up.
+    /// Deadline for a membership change that was pending when leadership was lost.
     change_until: Option<Instant>,
     handing_over: Option<HandingOver>,
-    /// As last told; zero without one.
+    /// The lease expiry that was last reported; zero if there is no lease.
     lease: Instant,
-    /// Until the next leadership there is no lease: somebody may have the right to take this one away.
+    /// Whether leases are suspended, because another replica may be entitled to take over leadership at once.
     lease_barred: bool,
     beats: u64,
     ticks_since_beat: usize,
@@ -90,12 +91,13 @@ pub struct RaftReplica {
     reads: Reads,
     /// On a leader: when each member was heard last.
     heard: BTreeMap<u64, Instant>,
-    /// Who of them counted as there when the progress was told last.
+    /// Members that counted as active in the last progress report.
     active: BTreeSet<u64>,
     progress_at: Option<Instant>,
-    /// No vote is given before: until then an earlier life may have promised a leader its patience.
+    /// Earliest time to grant a vote. Before a restart, this replica may have acknowledged a leader whose lease lasts
+    /// until then.
     votes_from: Instant,
-    /// What the crate may offer to a replica that is too far behind.
+    /// State that the crate may send as a snapshot to a replica that is too far behind.
     offer: Option<Arc<State>>,
     /// The state of the snapshot that is being handed to the crate.
     arriving: Option<Arc<State>>,
@@ -103,22 +105,21 @@ pub struct RaftReplica {
     outputs: VecDeque<consensus::Output>,
     steps: Steps,
     next_tick: Option<Instant>,
-    /// Since when committed entries are left to be applied.
+    /// Time at which applying was paused with committed entries remaining.
     unapplied_since: Option<Instant>,
     stopping: bool,
     failed: bool,
 }
 
 impl RaftReplica {
-    /// A replica that goes on from what the disk held.
+    /// Starts a replica from the recovered data. The caller must poll its outputs immediately.
     ///
-    /// On an empty disk `bootstrap` names the first voters of the group, the same list on each of them; with `None`
-    /// it has no configuration and waits for [`Input::Bootstrap`], or for a leader that adds it. A disk that holds
-    /// something decides by itself. `seed` fixes all chance, and differs from process to process. Outputs wait to be
-    /// polled at once.
+    /// On an empty disk, `bootstrap` lists the initial voters and must be the same on each of them. With `None` the
+    /// replica has no configuration, and waits for [`Input::Bootstrap`] or for a leader to add it. Otherwise the disk's
+    /// contents decide. `seed` determines all randomness and must differ between processes.
     ///
     /// # Errors
-    /// What was recovered does not fit together, or limits that the raft crate refuses. Names what.
+    /// Fails with a description if the recovered data is inconsistent or the raft crate rejects the limits.
     pub fn new(
         id: ReplicaId,
         seed: u64,
@@ -170,7 +171,7 @@ impl RaftReplica {
         replica.found(&bootstrap.unwrap_or_default())?;
         replica.note_members();
         if is_new && replica.members == Membership::default() {
-            // That there is no group yet is to be known too: only then may one be founded.
+            // Report the empty membership too: the server bootstraps a group only once it knows that there is none.
             replica.applying.tell(consensus::Notice::Members(Membership::default()));
         }
         replica.advance(now);
@@ -181,7 +182,7 @@ impl RaftReplica {
         Ok(replica)
     }
 
-    /// Begins the group, when this replica is empty.
+    /// Bootstraps the group with `voters`, if this replica is empty.
     fn found(&mut self, voters: &[ReplicaId]) -> Result<(), String> {
         let raft = &self.node.raft;
         let is_empty = raft.term == 0 && raft.raft_log.last_index() == 0;
@@ -234,7 +235,7 @@ impl RaftReplica {
         }
     }
 
-    /// Takes from the crate what it has to say, and elects a group of one.
+    /// Processes the crate's `Ready` batches, and campaigns if this replica is the only member.
     fn advance(&mut self, now: Instant) {
         self.unapplied_since = None;
         let mut applied_bytes = 0;
@@ -257,7 +258,7 @@ impl RaftReplica {
         }
     }
 
-    /// Takes one batch of the crate. Says how many bytes of entries it applied.
+    /// Processes one `Ready` batch. Returns the bytes of entries applied.
     fn handle_ready(&mut self, now: Instant) -> u64 {
         let mut ready = self.node.ready();
         let number = ready.number();
@@ -287,7 +288,8 @@ impl RaftReplica {
         applied_bytes
     }
 
-    /// Tells who leads, when that changed. Marks only: what waits is settled by entries or by its deadline (R2.17).
+    /// Reports a change of leadership. Pending proposals are not failed here: applied entries or their deadline resolve
+    /// them (R2.17).
     fn note_leadership(&mut self, now: Instant) {
         let raft = &self.node.raft;
         let is_self = raft.state == StateRole::Leader;
@@ -320,7 +322,7 @@ impl RaftReplica {
         }
     }
 
-    /// The latest time among entries that are not applied; a new leader stamps none before it.
+    /// Returns the latest timestamp among unapplied entries. A new leader must not assign an earlier one.
     fn newest_time(&self) -> i64 {
         let log = self.node.store();
         let times = log.after(self.applying.index().0).filter_map(|entry| Entry::decode(&entry.data).ok());
@@ -341,14 +343,14 @@ impl RaftReplica {
         self.applying.tell(consensus::Notice::Fatal(why));
     }
 
-    /// The same, and nothing that was asked for before is wanted any more.
+    /// Fails the replica and drops all queued outputs except publications.
     fn stop_at_once(&mut self, now: Instant, why: String) {
         self.outputs.retain(|output| matches!(output, consensus::Output::Publish { .. }));
         self.fail(why);
         self.finish_round(now);
     }
 
-    /// Queues what the input brought about: first what can be told, then what is to be written.
+    /// Queues the outputs of the current input: first the publication, then disk requests.
     fn finish_round(&mut self, now: Instant) {
         self.fit_lease();
         self.outputs.extend(self.applying.publish());
@@ -362,7 +364,7 @@ impl RaftReplica {
         self.next_tick = ticking.then(|| self.next_tick.unwrap_or(now + self.limits.tick));
     }
 
-    /// What only raft is told.
+    /// Handles a raft-specific input.
     fn take(&mut self, now: Instant, input: Input) {
         match input {
             Input::Messages(messages) => self.take_messages(now, messages),
@@ -379,7 +381,7 @@ impl RaftReplica {
         }
     }
 
-    /// Whether a stop waits for something that only others can bring about.
+    /// Whether a transfer, membership change or proposal is pending, which needs other replicas to finish.
     fn has_unsettled(&self) -> bool {
         self.handing_over.is_some() || self.changing.is_some() || self.applying.is_awaited()
     }
@@ -396,7 +398,7 @@ impl Replica for RaftReplica {
             consensus::Input::Propose(proposals) => self.propose(now, wall, vec![(now, proposals)]),
             consensus::Input::ProposeSince(batches) => self.propose(now, wall, batches),
             consensus::Input::Persisted { ticket } => self.persisted(now, ticket),
-            // What is not in the log was taken for written here already: this replica cannot go on, whatever the log says.
+            // The in-memory log already contains the entries, so the replica cannot continue after any kind of failure.
             consensus::Input::AppendFailed { error, .. } => return self.stop_at_once(now, error.to_string()),
             consensus::Input::SnapshotWritten { index } => self.snapshot_written(index),
             consensus::Input::ReadIndex { id } => self.read(now, id),
@@ -448,7 +450,7 @@ fn start_node(
         id: id.0,
         election_tick: limits.election_ticks,
         max_election_tick: limits.election_ticks.saturating_mul(leading::WAIT_ELECTIONS_MAX),
-        // The replica sends its heartbeats itself, each with a lease's question; the crate's own come late.
+        // The replica sends heartbeats itself, each as a lease renewal, so the crate's own are made rare.
         heartbeat_tick: limits.election_ticks.saturating_sub(1),
         applied,
         max_size_per_msg: MESSAGE_BYTES,

@@ -1,7 +1,7 @@
-//! The end of a log that has one writer: entries that have a place, and the one append that is not answered.
+//! The unwritten tail of a single-writer log: entries that have been assigned an index, and the one append in flight.
 //!
-//! **Invariant:** an append of which nobody knows what became of it is asked for again, with the same entries at the same
-//! places, until that is known. Nothing else gets their places before.
+//! **Invariant:** an append with an unknown outcome is retried, with the same entries at the same indexes, until its
+//! outcome is known. No other entry is assigned those indexes before then.
 
 use crate::base::id::{Index, Term};
 use crate::base::time::Instant;
@@ -9,36 +9,36 @@ use crate::consensus::applying::{Applying, Stamped};
 use crate::consensus::proposals::Waiting;
 use crate::consensus::{Append, LogEntry};
 
-/// What is on its way into the log.
+/// The entries that are queued for the log or being appended to it.
 #[derive(Debug)]
 pub(crate) struct Tail {
-    /// The last entry that has a place, in the log or on its way there.
+    /// The last index assigned, whether or not its entry is in the log yet.
     last: Index,
-    /// For the next append.
+    /// Entries for the next append.
     pending: Vec<LogEntry>,
     /// The append that is not answered.
     asked: Option<Append>,
     last_ticket: u64,
-    /// The log is left alone until then.
+    /// Earliest time for the next append.
     again_at: Option<Instant>,
-    /// Appends in a row whose end nobody knows.
+    /// Number of consecutive appends with an unknown outcome.
     unknown: u32,
 }
 
 impl Tail {
-    /// Goes on behind this entry.
+    /// Creates an empty tail that continues after index `last`.
     pub(crate) fn new(last: Index) -> Tail {
         Tail { last, pending: Vec::new(), asked: None, last_ticket: 0, again_at: None, unknown: 0 }
     }
 
-    /// Gives an entry its place; one without data is a barrier.
+    /// Queues an entry and returns its index. An entry without data is a barrier.
     pub(crate) fn push(&mut self, term: Term, kind: u8, data: Vec<u8>) -> Index {
         self.last = Index(self.last.0 + 1);
         self.pending.push(LogEntry { index: self.last, term, kind, data });
         self.last
     }
 
-    /// Gives proposals their places; what is applied there says how each ends.
+    /// Queues proposals and registers them with `applying`, which resolves each when its index is applied.
     pub(crate) fn enter(&mut self, term: Term, stamped: Vec<Stamped>, applying: &mut Applying) {
         for Stamped { id, data, entry } in stamped {
             let bytes = data.len();
@@ -46,7 +46,7 @@ impl Tail {
         }
     }
 
-    /// What to write next, when the last append is answered.
+    /// Returns the next append, unless one is in flight or a retry delay is running.
     pub(crate) fn next_append(&mut self) -> Option<Append> {
         if self.asked.is_some() || self.again_at.is_some() || self.pending.is_empty() {
             return None;
@@ -57,25 +57,25 @@ impl Tail {
         Some(append)
     }
 
-    /// Whether nothing is on its way.
+    /// Whether no entry is queued or in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.asked.is_none() && self.pending.is_empty()
     }
 
-    /// Whether entries may be in the log of which nobody knows.
+    /// Whether an earlier append has an unknown outcome.
     pub(crate) fn is_unsure(&self) -> bool {
         self.unknown > 0
     }
 
-    /// The log has what this append was for.
+    /// Completes the append with this ticket and returns its entries.
     pub(crate) fn persisted(&mut self, ticket: u64) -> Option<Vec<LogEntry>> {
         let done = self.asked.take_if(|asked| asked.ticket == ticket)?;
         self.unknown = 0;
         Some(done.entries)
     }
 
-    /// The log has surely nothing of this append, but for what an earlier try may have brought there: its first entry.
-    /// That place is given again.
+    /// Drops a refused append and all queued entries, and returns its first index, which will be assigned again. The
+    /// log holds none of the entries, unless an earlier attempt wrote them.
     pub(crate) fn refused(&mut self, ticket: u64) -> Option<Index> {
         let asked = self.asked.take_if(|asked| asked.ticket == ticket)?;
         let first = asked.entries.first().map_or(self.last, |entry| entry.index);
@@ -84,8 +84,8 @@ impl Tail {
         Some(first)
     }
 
-    /// This append is made again then. `is_unknown` says that nobody knows what became of it. Gives how often that was so
-    /// in a row.
+    /// Schedules the append for a retry at `again_at`. `is_unknown` says that its outcome is unknown. Returns the
+    /// number of consecutive unknown outcomes.
     pub(crate) fn put_off(&mut self, ticket: u64, again_at: Instant, is_unknown: bool) -> Option<u32> {
         let mut asked = self.asked.take_if(|asked| asked.ticket == ticket)?;
         asked.entries.append(&mut self.pending);
@@ -95,12 +95,12 @@ impl Tail {
         Some(self.unknown)
     }
 
-    /// Leaves the log alone until then.
+    /// Delays the next append until `at`.
     pub(crate) fn rest_until(&mut self, at: Instant) {
         self.again_at = Some(at);
     }
 
-    /// Entries that were never sent lose their places: gives the first one.
+    /// Drops the entries that were never sent, and returns the first of their indexes.
     pub(crate) fn drop_unsent(&mut self) -> Option<Index> {
         if self.is_unsure() && self.asked.is_none() {
             return None;
@@ -111,12 +111,12 @@ impl Tail {
         Some(first)
     }
 
-    /// A deadline may be due.
+    /// Ends the retry delay if it has passed.
     pub(crate) fn on_due(&mut self, now: Instant) {
         self.again_at.take_if(|at| *at <= now);
     }
 
-    /// When [`Tail::on_due`] is wanted.
+    /// Returns the time at which [`Tail::on_due`] must be called.
     pub(crate) fn next(&self) -> Option<Instant> {
         self.again_at
     }

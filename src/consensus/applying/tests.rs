@@ -1,4 +1,4 @@
-//! The part that all engines share, without any engine.
+//! Tests of applying entries, without an engine.
 
 #![allow(clippy::unwrap_used)]
 
@@ -38,7 +38,7 @@ fn stamp(applying: &mut Applying, wall: i64, proposals: Vec<Proposal>) -> Vec<St
     applying.stamp(Instant::ZERO, WallTime::from_unix_nanos(wall), vec![(Instant::ZERO, proposals)])
 }
 
-/// What was told since this was asked last, and whether there is a new root.
+/// Returns whether the state has changed, and the notices since the last call.
 fn told(applying: &mut Applying) -> (bool, Vec<Notice>) {
     match applying.publish() {
         Some(Output::Publish { root, notices }) => (root.is_some(), notices),

@@ -1,4 +1,4 @@
-//! What a replica asks of the database that holds its lease and its log, and what it hears from there.
+//! The inputs and outputs between a lease replica and the database that holds its lease and log.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,23 +8,23 @@ use crate::base::time::Instant;
 use crate::consensus::{LogEntry, SnapshotMeta};
 use crate::state::State;
 
-/// An entry that names the members rather than changing the state.
+/// Kind of an entry that lists the members instead of changing the state.
 pub const MEMBERS: u8 = 1;
 
-/// Times of a lease.
+/// Timing of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Times {
-    /// How long it lasts.
+    /// Time for which a claim is valid.
     pub duration: Duration,
-    /// How often it is renewed, or asked for.
+    /// Interval between renewals, or between a standby's claims.
     pub refresh: Duration,
 }
 
-/// Followers read at once what was written in this part of a refresh.
+/// Number of [`Times::news_gap`] intervals in one refresh interval.
 const NEWS_GAP_PARTS: u32 = 50;
 
 impl Times {
-    /// Followers are told of new entries, and read them, no more often than this.
+    /// Returns the minimum interval at which followers are notified of new entries and read them.
     pub fn news_gap(self) -> Duration {
         self.refresh / NEWS_GAP_PARTS
     }
@@ -36,81 +36,82 @@ impl Default for Times {
     }
 }
 
-/// What the database is asked for. Each is answered once, in whatever time; but for the last, one at a time.
+/// A request to the database. Each is answered exactly once, with no time limit. Except for the last kind, requests are
+/// made one at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Take the lease, or renew it; or only tell who has it.
+    /// Take or renew the lease, or only report its holder.
     Claim {
-        /// Whether it is to be taken.
+        /// Whether to take the lease rather than only query it.
         takes: bool,
     },
     /// Give the lease back.
     Release {
-        /// Who is to have it next, if that matters.
+        /// Preferred next holder, if any.
         heir: Option<ReplicaId>,
     },
-    /// Read entries behind this one.
+    /// Read the entries that follow `after`.
     Read {
-        /// The last entry that is here.
+        /// Index of the last entry that this replica has.
         after: Index,
-        /// Its epoch: whether it is still there is looked at too.
+        /// Epoch of that entry, used to check that the database still has it.
         epoch: Term,
     },
 }
 
-/// What came of it.
+/// A result or notification for a lease replica.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A claim was answered.
     Claimed {
-        /// When it was begun, before the database heard of it.
+        /// Time at which the claim started, before the database received it.
         began: Instant,
-        /// With this.
+        /// Result of the claim.
         claim: Claim,
     },
-    /// The lease is given back, or nobody can tell.
+    /// The release has completed, or its outcome is unknown.
     Released,
     /// Entries were read.
     Read {
-        /// When that was begun.
+        /// Time at which the read started.
         began: Instant,
-        /// In order, without a gap behind the entry that was asked for.
+        /// Consecutive entries that directly follow the requested index.
         entries: Vec<LogEntry>,
-        /// Whether the log ended there.
+        /// Whether the read reached the end of the log.
         is_end: bool,
     },
-    /// Entries behind the one that was asked for are gone: this holds them.
+    /// The requested entries have been compacted; this snapshot covers them.
     Snapshot(SnapshotMeta, Arc<State>),
-    /// Nothing could be read.
+    /// The read failed.
     NotRead,
-    /// The entry that was asked for is gone, or is another one: the database has lost what it had confirmed.
+    /// The replica's last entry is missing from the database or differs: the database has lost confirmed writes.
     Replaced,
-    /// Somebody wrote to the log, or gave the lease back.
+    /// Another process has written to the log or released the lease.
     News {
-        /// The latter.
+        /// Whether the holder released the lease.
         is_free: bool,
     },
-    /// The server has taken note that its lease is over: it answers nothing more as the leader.
+    /// The server has seen that its lease has ended, and has stopped serving as leader.
     StoodDown,
 }
 
-/// How a claim was answered.
+/// Result of a claim on the lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Claim {
     /// This process has the lease.
     Held(Term),
     /// Another process has it, or had it last.
     Others {
-        /// Which term.
+        /// Epoch of the lease.
         epoch: Term,
-        /// Its replica.
+        /// Replica ID of the holder.
         replica: ReplicaId,
-        /// Where it is reached.
+        /// Address of the holder.
         address: String,
-        /// Whether it still holds, by the database's clock.
+        /// Whether the lease is unexpired by the database's clock.
         is_valid: bool,
     },
-    /// Nobody ever had it, and this process did not want it.
+    /// The lease has never been held, and this process did not ask to take it.
     Nobody,
     /// The database did not answer, or refused.
     Failed,

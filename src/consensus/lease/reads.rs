@@ -1,29 +1,30 @@
-//! When the log is read to its end, and who waits for that: one read at a time, begun anew when somebody asked meanwhile.
+//! Schedules reads of the log to its end, and tracks the calls that wait for them. One read runs at a time; a request
+//! that arrives during a read triggers another.
 
 use std::time::Duration;
 
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 
-/// Reads that wait, at most; whoever comes then is told to come again.
+/// Maximum number of calls that wait for a read. Further calls are not recorded, and get no answer from the replica.
 const WAITING_MAX: usize = 4096;
 
-/// Readings of the log, numbered as they begin.
+/// The schedule of log reads, which are numbered as they begin.
 #[derive(Debug)]
 pub(super) struct Reads {
     begun: u64,
-    /// The last one that came to the end.
+    /// Number of the last read that reached the end of the log.
     ended: u64,
-    /// What this one finds is wanted, or a later one.
+    /// Number of the earliest read that satisfies all requests so far.
     wanted: u64,
-    /// The next page of the one that is under way is to be asked for.
+    /// Whether to request the next page of the read in progress.
     goes_on: bool,
     under_way: bool,
-    /// Not before then.
+    /// Earliest time at which the next read may begin.
     rests_until: Instant,
-    /// Followers look then, whoever says what.
+    /// Time of a follower's next periodic read, which needs no notification.
     poll_at: Instant,
-    /// They were told of more.
+    /// Time of the read that a notification of new entries has scheduled.
     news_at: Option<Instant>,
     ended_at: Instant,
     waiting: Vec<(u64, CallId)>,
@@ -45,23 +46,23 @@ impl Reads {
         }
     }
 
-    /// There may be more in the log.
+    /// Requests another read, because the log may have grown.
     pub(super) fn want(&mut self) {
         self.wanted = self.begun + 1;
     }
 
-    /// The same for followers, who read what came in `gap` at once rather than each entry by itself.
+    /// Schedules a follower's read for `gap` after the last one, so that entries are read in batches.
     pub(super) fn want_soon(&mut self, gap: Duration) {
         self.news_at.get_or_insert(self.ended_at + gap);
     }
 
-    /// There is more, and nothing that was read before counts.
+    /// Requests a read that begins no earlier than `at`. Reads that have already begun do not satisfy it.
     pub(super) fn want_anew(&mut self, at: Instant) {
         self.wanted = self.begun + 1;
         self.rests_until = at;
     }
 
-    /// Somebody wants to read what is true now.
+    /// Makes a linearizable read wait for the next read of the log.
     pub(super) fn wait(&mut self, id: CallId) {
         self.want();
         if self.waiting.len() < WAITING_MAX {
@@ -69,7 +70,7 @@ impl Reads {
         }
     }
 
-    /// Whether all that was wanted was read.
+    /// Whether every requested read has completed.
     pub(super) fn is_up_to_date(&self) -> bool {
         self.ended >= self.wanted
     }
@@ -79,7 +80,7 @@ impl Reads {
         self.ended > 0
     }
 
-    /// Whether entries are to be asked for now.
+    /// Starts a read or its next page if one is due. Returns whether the caller must request entries.
     pub(super) fn begin(&mut self, now: Instant, follows: bool) -> bool {
         if std::mem::take(&mut self.goes_on) {
             return true;
@@ -93,26 +94,26 @@ impl Reads {
         true
     }
 
-    /// A page came, and there is more.
+    /// Continues the current read with its next page.
     pub(super) fn go_on(&mut self) {
         self.goes_on = self.under_way;
     }
 
-    /// The end was reached: gives those who waited for it.
+    /// Completes the current read and returns the calls that it satisfies.
     pub(super) fn ended(&mut self, now: Instant, poll_at: Instant) -> Vec<CallId> {
         (self.under_way, self.ended, self.ended_at, self.poll_at) = (false, self.begun, now, poll_at);
         let ended = self.ended;
         self.waiting.extract_if(.., |(number, _)| *number <= ended).map(|(_, id)| id).collect()
     }
 
-    /// Nothing could be read: gives all who waited.
+    /// Fails the current read, schedules a retry, and returns all waiting calls.
     pub(super) fn failed(&mut self, again_at: Instant) -> Vec<CallId> {
         (self.under_way, self.rests_until) = (false, again_at);
         self.wanted = self.begun + 1;
         std::mem::take(&mut self.waiting).into_iter().map(|(_, id)| id).collect()
     }
 
-    /// When [`Reads::begin`] is wanted.
+    /// Returns the time at which [`Reads::begin`] must next be called.
     pub(super) fn next(&self, follows: bool) -> Option<Instant> {
         if self.under_way {
             return None;

@@ -1,4 +1,4 @@
-//! What a replica makes of the database's answers, one by one. What may happen in between is tried by the simulation.
+//! Tests of how a lease replica handles each answer from the database. The simulation covers their interleavings.
 
 #![allow(clippy::unwrap_used)]
 
@@ -42,7 +42,7 @@ impl Rig {
         rig
     }
 
-    /// One that leads.
+    /// Returns a rig whose replica is the leader.
     fn leading() -> Rig {
         let mut rig = Rig::new();
         rig.read();
@@ -114,7 +114,7 @@ impl Rig {
         self.input(Input::Timeout);
     }
 
-    /// How proposals have ended since the last look.
+    /// Returns the resolutions since the last call.
     fn ends(&mut self) -> Vec<(u64, Resolution)> {
         let ended = std::mem::take(&mut self.notices).into_iter().filter_map(|notice| match notice {
             Notice::Resolved { id, resolution } => Some((id.0, resolution)),

@@ -1,4 +1,4 @@
-//! The engine of one server, and what it makes of each way in which an append fails.
+//! Tests of the memory engine, including each kind of append failure.
 
 #![allow(clippy::unwrap_used)]
 
@@ -71,7 +71,7 @@ impl Rig {
         self.input(Input::Propose(vec![Proposal { id: CallId(id), session: None, command }]));
     }
 
-    /// How proposals ended since this was asked last: applied at an index, or why not.
+    /// Returns the proposals resolved since the last call, each with its index or the reason why it was not applied.
     fn ended(&mut self) -> Vec<(u64, Result<u64, Resolution>)> {
         let ended = self.notices.drain(..).filter_map(|notice| match notice {
             Notice::Resolved { id, resolution: Resolution::Applied { index, .. } } => Some((id.0, Ok(index.0))),

@@ -1,4 +1,4 @@
-//! What a committed entry does: to the state, as with every engine, and to the configuration.
+//! Applies committed raft entries to the state and to the group's configuration.
 
 use raft::eraftpb::{Entry as RaftEntry, EntryType};
 
@@ -35,7 +35,8 @@ impl RaftReplica {
     fn change_configuration(&mut self, entry: &RaftEntry) -> Result<(), String> {
         let change = read_change(entry.get_entry_type(), &entry.data)?.ok_or("it changes no member")?;
         if change.enter_joint().is_some() && self.applying.index().0 > 0 {
-            // A snapshot names one set of voters: this is the last state for a while that can be offered.
+            // A snapshot lists one set of voters, so this is the last state to offer until the joint configuration
+            // ends.
             self.make_offer();
         }
         self.node.apply_conf_change(&change).map(drop).map_err(|e| e.to_string())?;

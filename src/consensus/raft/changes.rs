@@ -1,7 +1,7 @@
-//! Changes of members as raft's entries hold them. They are protobuf and also come from other servers.
+//! Decodes membership changes from raft entries. They are protobuf, and may come from other servers.
 //!
-//! protobuf 2.28 skips groups it does not know by recursion, one level for each byte (RUSTSEC-2024-0437): a long run of
-//! them would end the process. **Invariant:** nothing longer than [`CHANGE_BYTES_MAX`] is handed to it.
+//! protobuf 2.28 skips unknown groups recursively, one level per byte (RUSTSEC-2024-0437), so a long run of them would
+//! overflow the stack. **Invariant:** it is never given more than [`CHANGE_BYTES_MAX`] bytes.
 
 use protobuf::{Message, ProtobufEnum as _};
 use raft::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2, EntryType};
@@ -9,10 +9,10 @@ use raft::eraftpb::{ConfChange, ConfChangeSingle, ConfChangeV2, EntryType};
 /// A change of members is at most this long, in bytes. One that replaces all of seven servers takes 140.
 const CHANGE_BYTES_MAX: usize = 1024;
 
-/// The change that an entry of this kind makes; `None` for an entry that changes no member.
+/// Decodes the membership change in an entry. Returns `None` for a normal entry.
 ///
 /// # Errors
-/// It cannot be read.
+/// Fails if the change is too long or cannot be decoded.
 pub(crate) fn read_change(kind: EntryType, data: &[u8]) -> Result<Option<ConfChangeV2>, String> {
     match kind {
         EntryType::EntryNormal => Ok(None),
@@ -28,10 +28,10 @@ pub(crate) fn read_change(kind: EntryType, data: &[u8]) -> Result<Option<ConfCha
     }
 }
 
-/// The same for the kind as the log stores it.
+/// Like [`read_change`], but takes the kind as the log stores it.
 ///
 /// # Errors
-/// As [`read_change`], also for a kind that nobody writes.
+/// As [`read_change`], and for an unknown kind.
 pub(crate) fn read_stored_change(kind: u8, data: &[u8]) -> Result<Option<ConfChangeV2>, String> {
     let kind = EntryType::from_i32(i32::from(kind)).ok_or_else(|| format!("no entry is of kind {kind}"))?;
     read_change(kind, data)

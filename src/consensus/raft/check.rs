@@ -1,5 +1,5 @@
-//! What a peer sends, judged before the raft crate sees it: the crate ends the process where a message contradicts
-//! what it believes, and here nobody's bytes may do that. (raft crate 0.7, the places that call `fatal!`.)
+//! Validates messages from peers before the raft crate sees them. The crate panics when a message contradicts its
+//! state, and network input must never end the process. (raft crate 0.7, the places that call `fatal!`.)
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::consensus::raft::changes::read_change;
 /// Terms and indexes from here on are refused, so that counting on never overflows.
 const TOO_HIGH: u64 = 1 << 62;
 
-/// What the judgement needs of the replica.
+/// The parts of the replica's state that validation needs.
 pub(super) struct Seen {
     pub(super) id: u64,
     pub(super) term: u64,
@@ -21,7 +21,7 @@ pub(super) struct Seen {
     pub(super) knows_sender: bool,
 }
 
-/// Why a message is dropped; `None` when the crate can take it.
+/// Returns the reason to drop a message, or `None` if the crate can safely handle it.
 pub(super) fn objection(seen: &Seen, message: &Message) -> Option<&'static str> {
     let kind = message.get_msg_type();
     let numbers =
@@ -102,7 +102,7 @@ fn snapshot(message: &Message) -> Option<&'static str> {
     None
 }
 
-/// Snapshots are taken where the configuration is not joint, and nobody is in it twice.
+/// Whether a snapshot's configuration is valid: not joint, with at least one voter, and no duplicate or zero ID.
 fn is_plain(snapshot: &Snapshot) -> bool {
     let conf = snapshot.get_metadata().get_conf_state();
     let all: BTreeSet<u64> = conf.voters.iter().chain(&conf.learners).copied().collect();

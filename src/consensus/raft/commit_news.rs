@@ -1,8 +1,9 @@
-//! When a leader tells its followers that entries are committed.
+//! Decides when a leader sends the commit index to its followers.
 //!
-//! A message of its own for that, with its answer, wakes five threads for each follower. The next entries carry the same
-//! news for nothing. While writes follow each other closely, the leader therefore waits a moment for those. Writers never
-//! wait for it, nor do consistent reads: only stale ones at a follower see the last write of a series that much later.
+//! A separate message for the index, with its reply, wakes five threads per follower, whereas the next append carries
+//! it for free. While writes arrive in quick succession, the leader therefore waits briefly for the next append. Writes
+//! and consistent reads are never delayed by this. Only stale reads on a follower see the last write of a series that
+//! much later.
 
 use std::time::Duration;
 
@@ -10,12 +11,12 @@ use crate::base::time::Instant;
 
 /// Appends that are no further apart than this form a series.
 const GAP_MAX: Duration = Duration::from_millis(10);
-/// Appends of a series after which another one is expected. So many come from lasting load, not from a few commands.
+/// Length of a series after which another append is expected. This many indicate sustained load, not a few commands.
 const SERIES_MIN: u32 = 64;
-/// How long the news waits for it.
+/// Maximum time that a new commit index waits for the next append.
 const WAIT_MAX: Duration = Duration::from_millis(2);
 
-/// What the followers were told.
+/// The commit index last sent to followers, and the timing of recent appends.
 #[derive(Debug, Default)]
 pub(super) struct CommitNews {
     last_append: Instant,
@@ -25,18 +26,18 @@ pub(super) struct CommitNews {
 }
 
 impl CommitNews {
-    /// Entries go to the followers, with this commit index.
+    /// Records that an append has carried `committed` to the followers.
     pub(super) fn on_append(&mut self, now: Instant, committed: u64) {
         let series = if now.since(self.last_append) <= GAP_MAX { self.series.saturating_add(1) } else { 1 };
         *self = CommitNews { last_append: now, series, told: committed, due: None };
     }
 
-    /// Whether the news waits. Otherwise the crate sends it at once.
+    /// Whether a new commit index waits for the next append. Otherwise the crate sends it immediately.
     pub(super) fn waits(&self) -> bool {
         self.series >= SERIES_MIN
     }
 
-    /// Takes note of the commit index. Says whether it is to be sent by itself now.
+    /// Records the commit index. Returns whether it must be sent in a separate message now.
     pub(super) fn on_committed(&mut self, now: Instant, committed: u64) -> bool {
         let is_due = self.waits() && committed > self.told && *self.due.get_or_insert(now + WAIT_MAX) <= now;
         if is_due {
@@ -45,7 +46,7 @@ impl CommitNews {
         is_due
     }
 
-    /// When [`CommitNews::on_committed`] is wanted again.
+    /// Returns the time at which [`CommitNews::on_committed`] must be called again.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.due
     }

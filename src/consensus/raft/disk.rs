@@ -1,5 +1,6 @@
-//! What the disk is asked for: entries and hard state, a leader's snapshot in place of everything, snapshots of its
-//! own. One request is under way at a time; what comes meanwhile leaves with the next, so that all share a sync.
+//! The raft replica's disk requests: persisting entries and hard state, installing a leader's snapshot, and writing
+//! local snapshots. One request is in flight at a time; writes that arrive meanwhile go out with the next and share a
+//! sync.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,41 +20,41 @@ use crate::state::State;
 /// Entries kept in memory behind a snapshot by a group of one.
 const TAIL_ENTRIES: u64 = 1024;
 
-/// Bytes of such entries.
+/// Maximum total bytes of the [`TAIL_ENTRIES`] entries.
 const TAIL_BYTES: u64 = 1024 * 1024;
 
 /// A sync that lasts this many times the limit ends the process.
 const STALLS_TO_END: u32 = 3;
 
-/// Between two looks at the disk there is a tick at most. After so long without one the process stood still, and the
-/// thread that writes with it.
+/// Gap between two disk checks that indicates a stall of the whole process, including the writing thread. Normally
+/// checks are at most one tick apart.
 const STANDSTILL: Duration = Duration::from_secs(1);
 
-/// What the disk was asked for, and what it is asked for next.
+/// The disk request in flight and the data for the next one.
 #[derive(Default)]
 pub(super) struct Disk {
-    /// Goes with the next request.
+    /// Data for the next request.
     pub(super) pending: Persist,
-    /// Whether `pending` must be on disk before anything rests on it; a commit index alone need not be.
+    /// Whether `pending` must be durable before anything depends on it. A commit index alone need not be.
     pub(super) pending_must_sync: bool,
-    /// The crate's number of the last batch that is in `pending` or before.
+    /// Number of the last `Ready` batch included in `pending` or in an earlier request.
     pending_number: u64,
     in_flight: Option<InFlight>,
-    /// When [`RaftReplica::watch_disk`] looked last.
+    /// Time of the last call to [`RaftReplica::watch_disk`].
     looked_at: Option<Instant>,
     last_ticket: u64,
     /// The term that a restart would find.
     stored_term: Term,
-    /// Messages that rest on what is pending (with its number) or in flight.
+    /// Messages held until their `Ready` batch is durable, with that batch's number.
     messages: VecDeque<(u64, Vec<Message>)>,
-    /// A snapshot of the leader that is to replace everything; before `pending`.
+    /// A leader's snapshot that replaces the log and the state. It is written before `pending`.
     install: Option<Install>,
 }
 
 /// A request that is not answered.
 struct InFlight {
     ticket: u64,
-    /// The crate's number of the last batch in it.
+    /// Number of the last `Ready` batch in the request.
     number: u64,
     /// The term that is on disk afterwards.
     term: Term,
@@ -62,7 +63,7 @@ struct InFlight {
     install: Option<Install>,
 }
 
-/// A snapshot that came, and the batch in which the crate took it.
+/// A received snapshot and the `Ready` batch in which the crate accepted it.
 struct Install {
     meta: SnapshotMeta,
     state: Arc<State>,
@@ -70,13 +71,13 @@ struct Install {
 }
 
 impl Disk {
-    /// A disk that holds this term, and was asked for nothing.
+    /// Creates the state for an idle disk that holds `stored_term`.
     pub(super) fn new(stored_term: Term) -> Disk {
         Disk { stored_term, ..Disk::default() }
     }
 
-    /// Whether a message may overtake what is being written. The answer to a heartbeat promises no entry, only the term.
-    /// If it waited for every sync, slow disks would make the leader take its followers for lost (R8.23).
+    /// Whether a message may be sent before pending writes are durable. A heartbeat response acknowledges only the
+    /// term, not entries. If it waited for every sync, a leader would consider followers with slow disks lost (R8.23).
     fn may_overtake(&self, message: &Message) -> bool {
         message.get_msg_type() == MessageType::MsgHeartbeatResponse
             && message.term == self.stored_term.0
@@ -84,7 +85,7 @@ impl Disk {
             && !self.is_stalled()
     }
 
-    /// Whether a leader's snapshot is on its way to the disk: what the crate believes and what is applied here differ.
+    /// Whether a leader's snapshot is being written. Meanwhile the crate is ahead of the applied state.
     pub(super) fn is_installing(&self) -> bool {
         self.install.is_some() || self.in_flight.as_ref().is_some_and(|request| request.install.is_some())
     }
@@ -98,7 +99,7 @@ impl Disk {
         self.in_flight.is_none() && self.install.is_none()
     }
 
-    /// When [`RaftReplica::watch_disk`] is wanted, for this limit.
+    /// Returns the time at which [`RaftReplica::watch_disk`] must be called, given the sync time `limit`.
     pub(super) fn poll_timeout(&self, limit: Duration) -> Option<Instant> {
         let request = self.in_flight.as_ref()?;
         Some(request.since + if request.stalled { limit.saturating_mul(STALLS_TO_END) } else { limit })
@@ -106,7 +107,7 @@ impl Disk {
 }
 
 impl RaftReplica {
-    /// Takes from a batch what is to be written.
+    /// Adds a `Ready` batch's hard state and entries to the next disk request.
     pub(super) fn store(&mut self, hard_state: Option<HardState>, entries: &[RaftEntry], must_sync: bool, number: u64) {
         if hard_state.is_some() {
             self.disk.pending.hard_state = hard_state;
@@ -120,14 +121,14 @@ impl RaftReplica {
         self.disk.pending_number = number;
     }
 
-    /// With nothing to wait for, a batch counts as stored: a commit index can be found again.
+    /// Treats a batch as durable if the disk is idle and no sync is needed. A lost commit index can be learned again.
     pub(super) fn promise_if_idle(&mut self, number: u64) {
         if !self.disk.pending_must_sync && self.disk.is_idle() {
             self.promised(number);
         }
     }
 
-    /// The crate has taken a leader's snapshot: the log begins anew behind it, and the disk is to follow.
+    /// Resets the in-memory log to a leader's snapshot that the crate has accepted, and queues it for the disk.
     pub(super) fn begin_install(&mut self, snapshot: &Snapshot, number: u64) {
         let meta = wire::meta_of(snapshot);
         let Some(state) = self.arriving.take().filter(|state| state.index() == meta.index) else {
@@ -140,7 +141,7 @@ impl RaftReplica {
         self.disk.install = Some(Install { meta, state, number });
     }
 
-    /// Keeps messages back until the disk has what they rest on.
+    /// Holds messages until the batch that they depend on is durable.
     pub(super) fn hold(&mut self, number: u64, mut messages: Vec<Message>) {
         let early = messages.extract_if(.., |message| self.disk.may_overtake(message)).collect();
         self.send(early);
@@ -161,7 +162,7 @@ impl RaftReplica {
         }
     }
 
-    /// All batches up to this number of the crate's are on disk, or need not be.
+    /// Marks the batches up to `number` as durable and sends the messages that waited for them.
     fn promised(&mut self, number: u64) {
         self.node.on_persist_ready(number);
         while self.disk.messages.front().is_some_and(|(after, _)| *after <= number) {
@@ -189,8 +190,8 @@ impl RaftReplica {
         }
     }
 
-    /// A group of one keeps few applied entries in memory, however far off the next snapshot is. Whoever joins it gets the
-    /// state.
+    /// Drops most applied entries from memory in a single-member group, without waiting for a snapshot. A joining
+    /// member receives the state instead.
     pub(super) fn forget_applied(&mut self) {
         let applied = self.applying.index().0;
         if applied >= self.node.raft.raft_log.first_index() + 2 * TAIL_ENTRIES && self.is_alone() {
@@ -198,8 +199,8 @@ impl RaftReplica {
         }
     }
 
-    /// Entries, and bytes of them, that stay in memory behind a snapshot at `index`: for replicas that are a little
-    /// behind, and for those that get a snapshot now and go on from its end.
+    /// Returns the number and bytes of entries to keep in memory before a snapshot at `index`. They serve replicas that
+    /// lag slightly, and those that are receiving a snapshot and will continue from its end.
     fn tail(&self, index: u64) -> (u64, u64) {
         if self.is_alone() {
             return (TAIL_ENTRIES, TAIL_BYTES);
@@ -240,8 +241,8 @@ impl RaftReplica {
         disk.last_ticket = ticket;
     }
 
-    /// A sync over its limit: a leader that others can follow no longer leads, and one that lasts ends the process
-    /// (R8.4). A group of one has nobody to lead in its place.
+    /// Checks for a slow sync. Past the limit, a leader with other voters steps down; past [`STALLS_TO_END`] times the
+    /// limit, the process ends (R8.4). A single-member group is exempt, since no other replica could lead.
     pub(super) fn watch_disk(&mut self, now: Instant) {
         let limit = self.limits.stalled_sync;
         let since_last = self.disk.looked_at.replace(now).map_or(Duration::ZERO, |last| now.since(last));
@@ -250,7 +251,7 @@ impl RaftReplica {
         }
         let Some(request) = self.disk.in_flight.as_mut() else { return };
         if since_last >= STANDSTILL.max(self.limits.tick * 2) {
-            // No stall of the disk.
+            // The process stalled, not the disk.
             request.since += since_last;
         }
         let took = now.since(request.since);
@@ -269,7 +270,7 @@ impl RaftReplica {
         if self.stopping || !self.applying.is_snapshot_due() {
             return;
         }
-        // While a snapshot of the leader replaces everything, what is applied here is the past.
+        // The applied state is obsolete while a leader's snapshot is being installed.
         if self.disk.is_installing() {
             return;
         }

@@ -1,7 +1,8 @@
-//! Time on a replica: ticks, a leader's heartbeats and the lease they renew, handing over, stopping.
+//! The timed behaviour of a raft replica: ticks, heartbeats and the leader lease, leadership transfer, and shutdown.
 //!
-//! **Invariant:** a lease ends before any follower that answered its heartbeat could help elect another: it runs from
-//! the time the heartbeat was sent, and the follower's patience from the time it came. (Raft dissertation 6.4.1.)
+//! **Invariant:** a lease expires before any follower that answered its heartbeat could help elect another leader. The
+//! lease runs from when the heartbeat was sent, and the follower's election timeout from when it arrived. (Raft
+//! dissertation 6.4.1.)
 
 use raft::{ProgressState, StateRole};
 
@@ -12,40 +13,39 @@ use crate::base::time::Instant;
 use crate::consensus::{LEASE_FOR_EVER, Notice, Resolution};
 use crate::state::ApplyResult;
 
-/// Reads under way at most while the leader asks for a lease too.
+/// Number of pending reads at which heartbeats stop requesting a lease renewal.
 const READS_MAX: usize = 1024;
 
-/// Election time-outs of silence after which a replica whose disk is short of room stands for election, while another
-/// voter has room: by then each of those has had its turn. It does not wait for ever: its log may be the only one that
-/// can win.
+/// Election timeouts that a replica low on disk space waits before campaigning, if another voter has enough space. By
+/// then each such voter has had a chance. It cannot wait forever, because its log may be the only one that can win.
 const GIVES_WAY_ELECTIONS: usize = 3;
 
 /// Election time-outs that any replica waits at most, the random part included.
 pub(super) const WAIT_ELECTIONS_MAX: usize = GIVES_WAY_ELECTIONS + 1;
 
-/// Entries that a voter may lack and still be preferred for the room on its disk.
+/// Maximum entries by which a voter may lag and still be preferred for its free disk space.
 const PREFERRED_LAG_MAX: u64 = 1000;
 
-/// Leadership on its way to another.
+/// A leadership transfer in progress.
 pub(super) struct HandingOver {
-    /// Who waits for it, and how he is answered when it went well.
+    /// The call that waits for the transfer, and the reason, which determines its answer on success.
     asked: Option<(CallId, Asked)>,
-    /// When it has failed.
+    /// Deadline of the transfer.
     until: Instant,
-    /// The other one was told to campaign, with the right to be heard by those who follow this leader.
+    /// Whether the target was told to campaign. Followers accept that campaign even while they hear from this leader.
     told: bool,
 }
 
-/// What handing over was asked for.
+/// Reason for a leadership transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Asked {
     Transfer,
-    /// So that another removes this one.
+    /// This replica is to be removed, which the next leader must do.
     Removal,
 }
 
 impl RaftReplica {
-    /// Ticks from a leader's silence to an election, as a time.
+    /// Returns the election timeout as a duration.
     pub(super) fn election_timeout(&self) -> std::time::Duration {
         let ticks = u32::try_from(self.limits.election_ticks).unwrap_or(u32::MAX);
         self.limits.tick.saturating_mul(ticks)
@@ -73,13 +73,13 @@ impl RaftReplica {
         }
     }
 
-    /// Whether another voter is to be elected rather than this one, for the room on their disks.
+    /// Whether to delay campaigning because this replica is low on disk space and another voter is not.
     fn gives_way(&self) -> bool {
         let short = &self.disks.short;
         short.contains(&self.id) && self.members.voters.iter().any(|voter| !short.contains(voter))
     }
 
-    /// Whether an election could be won and led from here.
+    /// Whether this replica is in a condition to campaign and lead.
     pub(super) fn may_campaign(&self) -> bool {
         let raft = &self.node.raft;
         // With no other voter the crate elects itself on the spot, and takes all of its log for stored.
@@ -87,7 +87,8 @@ impl RaftReplica {
         stored && !self.stopping && !self.disk.is_installing() && !self.disk.is_stalled()
     }
 
-    /// One round of heartbeats. As a read of the leader's own it tells when a quorum has answered.
+    /// Sends a round of heartbeats. Where possible it is sent as a read-index request, whose result shows when a quorum
+    /// has answered and renews the lease.
     pub(super) fn beat(&mut self, now: Instant) {
         self.ticks_since_beat = 0;
         let raft = &self.node.raft;
@@ -103,7 +104,7 @@ impl RaftReplica {
         }
     }
 
-    /// Tells the followers what is committed, if no entries have taken the news along in time.
+    /// Sends the commit index to the followers if no append has carried it in time.
     pub(super) fn tell_commit(&mut self, now: Instant) {
         let raft = &mut self.node.raft;
         if self.commit_news.on_committed(now, raft.raft_log.committed) && raft.state == StateRole::Leader {
@@ -111,7 +112,7 @@ impl RaftReplica {
         }
     }
 
-    /// A quorum has answered a heartbeat sent at this time.
+    /// Extends the lease after a quorum has answered a heartbeat sent at `sent`.
     pub(super) fn renew_lease(&mut self, sent: Instant) {
         if self.node.raft.state != StateRole::Leader || self.lease_barred || self.lease == LEASE_FOR_EVER {
             return;
@@ -158,8 +159,7 @@ impl RaftReplica {
         Ok(())
     }
 
-    /// The voter that is farthest along, among those that were heard lately; one whose disk has room before one whose
-    /// disk has not.
+    /// Returns the most up-to-date of the recently heard voters, preferring those with enough disk space.
     fn successor(&self, now: Instant) -> Option<ReplicaId> {
         let raft = &self.node.raft;
         let heard = |id: &ReplicaId| self.heard.get(&id.0).is_some_and(|at| now.since(*at) < self.election_timeout());
@@ -171,14 +171,14 @@ impl RaftReplica {
         able.max_by_key(|(id, one)| (has_room(id) && one.matched >= enough, one.matched)).map(|(id, _)| id)
     }
 
-    /// Another replica is being told to campaign at once.
+    /// Records that the transfer's target is being told to campaign immediately.
     pub(super) fn told_to_campaign(&mut self) {
         if let Some(handing_over) = &mut self.handing_over {
             handing_over.told = true;
         }
     }
 
-    /// Ends a hand-over that has come to its end, in time or not.
+    /// Completes a leadership transfer that has succeeded or timed out.
     pub(super) fn watch_hand_over(&mut self, now: Instant) {
         let Some(handing_over) = &self.handing_over else { return };
         let leads = self.node.raft.state == StateRole::Leader;
@@ -215,7 +215,7 @@ impl RaftReplica {
         }
     }
 
-    /// Gives leadership up where it does harm, to the one that can go on at once if there is one.
+    /// Gives up leadership immediately, and tells the successor to campaign if it is fully caught up.
     pub(super) fn step_down(&mut self, now: Instant) {
         self.set_lease(Instant::ZERO);
         self.lease_barred = true;
@@ -234,7 +234,7 @@ impl RaftReplica {
         self.node.raft.become_follower(term, raft::INVALID_ID);
     }
 
-    /// The server is about to end: another leads, if there is one, and what waits gets a while.
+    /// Starts shutdown: transfers leadership if possible, and sets a deadline for pending proposals and changes.
     pub(super) fn stop(&mut self, now: Instant) {
         if self.stopping {
             return;
@@ -253,7 +253,7 @@ impl RaftReplica {
         }
     }
 
-    /// Leadership came or went.
+    /// Resets the leader's bookkeeping when leadership is gained or lost.
     pub(super) fn leadership_changed(&mut self, now: Instant, gained: bool) {
         self.commit_news = CommitNews::default();
         self.heard.clear();
@@ -272,7 +272,7 @@ impl RaftReplica {
         }
     }
 
-    /// What ends by itself when nothing else ends it.
+    /// Expires overdue proposals, membership changes and reads, and checks the disk.
     pub(super) fn expire(&mut self, now: Instant) {
         self.applying.expire(now);
         if self.changing.is_none() {
@@ -293,7 +293,7 @@ impl RaftReplica {
         all.into_iter().flatten().chain(self.unapplied_since).chain(self.commit_news.poll_timeout()).min()
     }
 
-    /// Tells a read's end.
+    /// Reports the result of a read.
     pub(super) fn tell_read(&mut self, id: CallId, ok: bool) {
         self.applying.tell(Notice::ReadReady { id, ok });
     }

@@ -1,8 +1,8 @@
-//! Entries since the last snapshot, in memory, so that the raft crate never waits for a disk; the disk's copy is
-//! read only when a process begins. Never touches a file: what is to be written leaves as
+//! The in-memory copy of the log since the last snapshot, so that the raft crate never waits for a disk. The disk's
+//! copy is read only at startup. This module does no I/O: writes leave as
 //! [`Output::Persist`](super::port::Output::Persist).
 //!
-//! **Invariant:** indexes run without a gap from the one after `before` to the last.
+//! **Invariant:** indexes are contiguous from the one after `before` to the last.
 
 use std::collections::VecDeque;
 
@@ -23,15 +23,15 @@ pub(crate) struct MemoryLog {
     before: (u64, u64),
     hard_state: HardState,
     conf_state: ConfState,
-    /// The place of the state that a replica which is too far behind gets; the state itself travels beside the crate.
+    /// Metadata of the snapshot offered to a replica that is too far behind. The state itself bypasses the crate.
     offer: Option<SnapshotMetadata>,
 }
 
 impl MemoryLog {
-    /// What the disk held, checked for gaps.
+    /// Builds the log from the recovered data and checks it for gaps.
     ///
     /// # Errors
-    /// Entries, hard state and snapshot that do not fit together; says which.
+    /// Fails with a description if the entries, hard state and snapshot are inconsistent.
     pub(crate) fn recover(recovered: &Recovered) -> Result<MemoryLog, String> {
         let meta = recovered.snapshot.as_ref().map(|(meta, _)| meta.clone()).unwrap_or_default();
         let mut log = MemoryLog {
@@ -81,10 +81,10 @@ impl MemoryLog {
         Ok(())
     }
 
-    /// The first entries of a new group: one that adds each voter, alike on all of them, already committed.
+    /// Appends the first entries of a new group: one committed entry per voter, identical on all of them.
     ///
     /// # Errors
-    /// Whatever the raft crate says of encoding them.
+    /// Fails if an entry cannot be encoded.
     pub(crate) fn bootstrap(&mut self, voters: &[ReplicaId]) -> Result<(Vec<LogEntry>, port::HardState), String> {
         let term = Term(1);
         let mut entries = Vec::with_capacity(voters.len());
@@ -108,14 +108,14 @@ impl MemoryLog {
         self.entries.is_empty() && self.before.0 == 0 && self.hard_state == HardState::default()
     }
 
-    /// Drops everything: the log begins anew behind a snapshot.
+    /// Drops all entries and restarts the log after a snapshot.
     pub(crate) fn install(&mut self, index: u64, term: u64) {
         self.entries = VecDeque::new();
         self.before = (index, term);
         self.offer = None;
     }
 
-    /// What the crate may offer to a replica that needs entries which are gone; `None` for nothing.
+    /// Sets the snapshot, if any, that the crate may offer to a replica that needs compacted entries.
     pub(crate) fn set_offer(&mut self, offer: Option<SnapshotMetadata>) {
         self.offer = offer;
     }
@@ -218,7 +218,7 @@ impl Storage for MemoryLog {
         Ok(self.last_index_or_before())
     }
 
-    /// Only its place. With none at hand the crate asks again.
+    /// Returns only the snapshot's metadata. If none is on offer, the crate retries later.
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
         let Some(place) = self.offer.as_ref().filter(|place| place.index >= self.before.0) else {
             return Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable));
@@ -229,10 +229,10 @@ impl Storage for MemoryLog {
     }
 }
 
-/// As the crate has it.
+/// Converts a stored entry to the raft crate's type.
 ///
 /// # Errors
-/// A kind that this build does not know.
+/// Fails for a kind that this build does not know.
 pub(crate) fn to_raft(entry: &LogEntry) -> Result<Entry, String> {
     let kind = match entry.kind {
         0 => EntryType::EntryNormal,
@@ -246,7 +246,7 @@ pub(crate) fn to_raft(entry: &LogEntry) -> Result<Entry, String> {
     Ok(raft_entry)
 }
 
-/// As the disk gets it.
+/// Converts an entry of the raft crate to its stored form.
 pub(crate) fn from_raft(entry: &Entry) -> LogEntry {
     let kind = match entry.get_entry_type() {
         EntryType::EntryNormal => 0,

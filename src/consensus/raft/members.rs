@@ -1,4 +1,5 @@
-//! Who is a member: changes by joint consensus, one at a time, and how far each member is. (Raft dissertation 4.3.)
+//! Raft membership: changes by joint consensus, one at a time, and each member's replication progress. (Raft
+//! dissertation 4.3.)
 
 use std::collections::BTreeSet;
 
@@ -19,12 +20,12 @@ use crate::state::ApplyResult;
 /// Entries that a learner may lack when it gets its vote.
 const PROMOTE_LAG_MAX: u64 = 1000;
 
-/// A change that was appended and has not come to its end.
+/// A membership change that has been appended but not completed.
 pub(super) struct Changing {
     id: CallId,
     index: Index,
     term: Term,
-    /// The first entry was applied: what is left is the way out of the joint configuration.
+    /// Whether the first entry has been applied, so that only leaving the joint configuration remains.
     entered: bool,
 }
 
@@ -83,7 +84,7 @@ impl RaftReplica {
         }
     }
 
-    /// Why this one gets no vote now.
+    /// Returns the reason, if any, why `id` cannot be promoted to voter now.
     fn refuse_vote(&self, id: ReplicaId) -> Option<String> {
         if !self.members.learners.contains(&id) {
             return Some(format!("replica {id} is not a member without a vote"));
@@ -114,7 +115,7 @@ impl RaftReplica {
         Ok(place)
     }
 
-    /// An entry was applied, perhaps of a change that somebody waits for.
+    /// Advances the pending membership change, if any, after an entry has been applied.
     pub(super) fn settle_change(&mut self, index: Index, term: Term) {
         let Some(changing) = &mut self.changing else { return };
         if !changing.entered {
@@ -132,16 +133,16 @@ impl RaftReplica {
         }
     }
 
-    /// A snapshot took the place of entries up to `index`.
+    /// Resolves the pending change as unknown if a snapshot up to `index` has replaced its entry.
     pub(super) fn changing_skipped(&mut self, index: Index) {
         if self.changing.as_ref().is_some_and(|changing| changing.index <= index) {
             self.end_change(Resolution::Unknown);
         }
     }
 
-    /// Nobody waits for ever for a change that a lost leadership left behind.
+    /// Resolves a change that is still pending at its deadline, after a loss of leadership or during shutdown.
     pub(super) fn give_change_up(&mut self) {
-        // What was entered is certain; it is left by whoever leads.
+        // Once the joint configuration is entered the change is certain, because any leader completes it.
         let entered = self.changing.as_ref().filter(|changing| changing.entered).map(|changing| changing.index);
         let resolution = match entered {
             Some(index) => Resolution::Applied { index, result: ApplyResult::Done },
@@ -156,7 +157,7 @@ impl RaftReplica {
         }
     }
 
-    /// Tells who is a member, when that changed.
+    /// Reports the membership if it has changed.
     pub(super) fn note_members(&mut self) {
         let conf = self.node.raft.prs().conf().to_conf_state();
         let mut learners = conf.learners.clone();
@@ -174,8 +175,8 @@ impl RaftReplica {
         }
     }
 
-    /// A leader that is no voter any more leaves at once: the crate would stumble over its own absence. It hands over
-    /// to the one that is farthest along.
+    /// Steps down immediately if this leader is no longer a voter, because the crate cannot handle a leader outside its
+    /// configuration. Tells the most up-to-date voter to campaign.
     pub(super) fn leave_if_removed(&mut self) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader || self.members.voters.contains(&self.id) {
@@ -195,7 +196,7 @@ impl RaftReplica {
         self.node.raft.become_follower(term, raft::INVALID_ID);
     }
 
-    /// How far each member is; now and then, and when one comes or goes.
+    /// Reports each member's progress, periodically and whenever a member becomes active or inactive.
     pub(super) fn note_progress(&mut self, now: Instant) {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader || self.is_alone() {
@@ -228,7 +229,8 @@ impl RaftReplica {
         self.members.voters == [self.id] && self.members.voters_outgoing.is_empty() && self.members.learners.is_empty()
     }
 
-    /// The lease of a group with one voter has no end; that of a leader of others begins with a round of heartbeats.
+    /// Adjusts the lease to the role and membership. A sole voter's lease never expires; any other leader must obtain
+    /// one with a round of heartbeats.
     pub(super) fn fit_lease(&mut self) {
         let leads = self.node.raft.state == StateRole::Leader;
         if leads && !self.lease_barred && self.node.raft.prs().is_singleton() {

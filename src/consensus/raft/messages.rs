@@ -1,4 +1,4 @@
-//! Messages of other replicas on their way in and out.
+//! Receives and sends raft messages, including snapshots.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use crate::consensus::raft::port;
 use crate::state::State;
 use crate::wire::raft::RaftMessage;
 
-/// Reads of followers that the leader keeps in mind at most.
+/// Number of pending reads at which the leader drops further read requests from followers.
 const READS_MAX: usize = 1024;
 
 impl RaftReplica {
-    /// Takes messages in. One that makes no sense is dropped: raft can do without any message.
+    /// Handles incoming messages. Invalid ones are dropped, since raft tolerates the loss of any message.
     pub(super) fn take_messages(&mut self, now: Instant, messages: Vec<RaftMessage>) {
         for message in messages {
             let Some(message) = wire::from_wire(message) else { continue };
@@ -28,7 +28,7 @@ impl RaftReplica {
         }
     }
 
-    /// A whole snapshot came. Not taken while another one is on its way to the disk.
+    /// Handles a completely received snapshot. Ignores it while another is being installed.
     pub(super) fn take_snapshot(&mut self, now: Instant, message: RaftMessage, state: Arc<State>) {
         let Some(message) = wire::from_wire(message) else { return };
         let place = message.get_snapshot().get_metadata().index;
@@ -61,7 +61,7 @@ impl RaftReplica {
         let _ = self.node.step(message);
     }
 
-    /// What makes sense, and is not answered all the same.
+    /// Whether to ignore a valid message because of this replica's condition.
     fn declines(&self, now: Instant, message: &Message) -> bool {
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote => {
@@ -78,7 +78,7 @@ impl RaftReplica {
         }
     }
 
-    /// Gives messages to their way out.
+    /// Queues messages for sending.
     pub(super) fn send(&mut self, messages: Vec<Message>) {
         for message in messages {
             match message.get_msg_type() {
@@ -105,8 +105,8 @@ impl RaftReplica {
         }
     }
 
-    /// Lets the crate offer the state as it is now to replicas that are too far behind. Within a joint configuration
-    /// the one from before it stays on offer: a snapshot names one set of voters.
+    /// Offers the current state to the crate as the snapshot for replicas that are too far behind. During a joint
+    /// configuration the earlier offer remains, because a snapshot lists one set of voters.
     pub(super) fn renew_offer(&mut self) {
         if !self.members.voters_outgoing.is_empty() {
             return;

@@ -1,4 +1,4 @@
-//! What only raft tells and is told, what it keeps on a disk, and the log that keeps it. Other engines know none of it.
+//! The inputs, outputs and notices specific to the raft engine, its durable state, and the trait of its on-disk log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,38 +10,38 @@ use crate::consensus::{self, AppendError, LogEntry, SnapshotMeta};
 use crate::state::State;
 use crate::wire::raft::RaftMessage;
 
-/// What only raft is told.
+/// An input specific to the raft engine.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// Messages of other replicas, in the order in which they came.
     Messages(Vec<RaftMessage>),
-    /// This replica cannot be reached: what was sent to it last is lost.
+    /// The given replica is unreachable, and the last messages to it were lost.
     Unreachable(ReplicaId),
-    /// What became of the snapshot of [`Notice::SendSnapshot`].
+    /// The transfer requested by [`Notice::SendSnapshot`] has ended.
     SnapshotSent {
-        /// To whom.
+        /// Recipient of the snapshot.
         to: ReplicaId,
-        /// Whether it was taken.
+        /// Whether the recipient accepted the snapshot.
         ok: bool,
     },
     /// A whole snapshot came, with the message that announced it. Ignored when this replica is past it.
     SnapshotReceived {
-        /// Of type snapshot, with its place.
+        /// The snapshot message, which carries the index, term and members.
         message: Box<RaftMessage>,
-        /// What it holds.
+        /// State contained in the snapshot.
         state: Arc<State>,
     },
-    /// Founds the group with these voters, the same on each of them; only an empty replica takes it.
+    /// Bootstraps the group with these voters; the list must be the same on each. Ignored unless the replica is empty.
     Bootstrap(Vec<ReplicaId>),
-    /// Changes who is a member; answered with [`consensus::Notice::Resolved`], [`consensus::Resolution::Rejected`] when
-    /// it makes no sense.
+    /// Changes the membership. Answered with [`consensus::Notice::Resolved`]; an invalid change resolves as
+    /// [`consensus::Resolution::Rejected`].
     ChangeMember {
-        /// Names it.
+        /// ID that identifies the change in the answer.
         id: CallId,
-        /// How.
+        /// The change to make.
         change: MemberChange,
     },
-    /// Who is fit to lead changed, or whether this disk takes entries.
+    /// The set of members unfit to lead has changed, or the local disk has become full or free.
     Disks(Disks),
 }
 
@@ -51,13 +51,12 @@ impl From<Input> for consensus::Input {
     }
 }
 
-/// Which members are not fit to lead: their disks have too little room, or they accept what others refuse.
+/// The members that are unfit to lead, because they are low on disk space or accept what other members refuse.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disks {
-    /// They lead only where nobody else can; this replica perhaps among them.
+    /// Members that lead only if no other can. May include this replica.
     pub short: BTreeSet<ReplicaId>,
-    /// This replica's is so full that no entries of a leader are taken: it falls behind, and goes on once there is
-    /// room.
+    /// Whether the local disk is too full to accept a leader's entries. The replica falls behind until space is freed.
     pub is_full: bool,
 }
 
@@ -65,39 +64,39 @@ pub struct Disks {
 /// these is safe at any time; a second one is rejected while one is under way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// It gets the log and has no vote.
+    /// Adds a member that receives the log but has no vote.
     AddLearner(ReplicaId),
     /// A learner gets a vote; rejected while it is too far behind.
     Promote(ReplicaId),
-    /// It is no member any more. The last voter cannot be removed.
+    /// Removes a member. The last voter cannot be removed.
     Remove(ReplicaId),
     /// A voter is replaced by a learner that is caught up, in one step.
     Replace {
-        /// Who goes.
+        /// The voter to remove.
         old: ReplicaId,
-        /// Who gets the vote.
+        /// The learner to promote.
         new: ReplicaId,
     },
 }
 
-/// What only raft asks for.
+/// An output specific to the raft engine.
 #[derive(Clone, Debug)]
 pub enum Output {
     /// Write to the log and sync once, then answer with [`consensus::Input::Persisted`].
     Persist(Persist),
-    /// Write this snapshot to disk and sync, then drop the whole log and begin it anew behind the snapshot; answer with
-    /// [`consensus::Input::Persisted`]. Nothing of the old state is read any more.
+    /// Write and sync this snapshot, drop the whole log and restart it after the snapshot, then answer with
+    /// [`consensus::Input::Persisted`]. The old state is never read again.
     Install {
-        /// Names the request.
+        /// Ticket that identifies the request in its answer.
         ticket: u64,
-        /// What the snapshot stands for.
+        /// Log position and membership of the snapshot.
         meta: SnapshotMeta,
-        /// What it holds.
+        /// State contained in the snapshot.
         state: Arc<State>,
-        /// Goes to the new log in the same breath: no entries, and a hard state.
+        /// Hard state to write to the new, empty log as part of the same request.
         hard_state: HardState,
     },
-    /// A step of an election or of a hand-over, for whoever reads the log closely.
+    /// A log line that describes a step of an election or a leadership transfer.
     Step(String),
 }
 
@@ -107,10 +106,10 @@ impl From<Output> for consensus::Output {
     }
 }
 
-/// What the disk is to hold before the ticket is answered.
+/// Data that must be durable before the ticket is answered.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Persist {
-    /// Names the request.
+    /// Ticket that identifies the request in its answer.
     pub ticket: u64,
     /// Entries to append; they overwrite what is at their indexes and after.
     pub entries: Vec<LogEntry>,
@@ -118,36 +117,36 @@ pub struct Persist {
     pub hard_state: Option<HardState>,
 }
 
-/// What a replica must never forget beside its entries.
+/// The state that a replica must persist in addition to its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The highest term seen.
     pub term: Term,
-    /// Who got the vote in it; 0 for nobody.
+    /// Replica voted for in this term, or 0 for none.
     pub vote: ReplicaId,
     /// The highest index known to be committed.
     pub commit: Index,
 }
 
-/// What only raft tells the server.
+/// A notice specific to the raft engine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Notice {
-    /// To be sent to another replica, in this order among those to the same one. What cannot be sent is dropped, and
-    /// told with [`Input::Unreachable`].
+    /// A message to send to another replica, preserving the order per recipient. One that cannot be sent is dropped and
+    /// reported with [`Input::Unreachable`].
     Send(Box<RaftMessage>),
-    /// To be sent in chunks: a replica that is too far behind gets the state. One at a time to each.
+    /// A snapshot to send in chunks to a replica that is too far behind, one at a time per recipient.
     SendSnapshot {
-        /// Of type snapshot, with its place.
+        /// The snapshot message, which carries the index, term and members.
         message: Box<RaftMessage>,
-        /// The state at that place.
+        /// State at the snapshot's index.
         state: Arc<State>,
     },
-    /// How far each member is; on the leader of a group of several, about once a second and when one becomes, or stops
-    /// to be, active.
+    /// Each member's replication progress. The leader of a multi-member group reports it about once a second, and when
+    /// a member becomes active or inactive.
     Progress(Vec<Progress>),
     /// A sync took longer than [`consensus::Limits::stalled_sync`]; a leader has stepped down for it (R8.4).
     DiskStalled {
-        /// How long.
+        /// Time that the sync has taken so far.
         took: Duration,
     },
 }
@@ -158,34 +157,34 @@ impl From<Notice> for consensus::Notice {
     }
 }
 
-/// How far a member is, as the leader knows.
+/// A member's replication progress, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// Which.
+    /// ID of the member.
     pub replica: ReplicaId,
     /// The last entry known to be on its disk.
     pub matched: Index,
-    /// When it was heard last; `None` when not since this leadership began.
+    /// Time of the member's last message, or `None` if there has been none during this leadership.
     pub heard: Option<Instant>,
-    /// It gets a snapshot just now.
+    /// Whether the member is receiving a snapshot.
     pub snapshot: bool,
 }
 
 /// The log on a disk, as the consensus thread uses it. Blocking; every call is synced when it returns.
 pub trait Log {
-    /// Appends and stores, with one sync.
+    /// Appends the entries and stores the hard state, with one sync.
     ///
     /// # Errors
-    /// Whatever the disk said, with the path, and what is known of the log after it.
+    /// Returns the I/O error with its path, and what is known about the log's state afterwards.
     fn persist(&mut self, what: &Persist) -> Result<(), AppendError>;
 
     /// Drops entries up to an index.
     ///
     /// # Errors
-    /// Whatever the disk said, with the path. The log is not used again in this process.
+    /// Returns the I/O error with its path. The log must not be used again in this process.
     fn compact(&mut self, up_to: Index) -> Result<(), String>;
 
-    /// Drops all entries, and stores this: the log begins anew behind a snapshot that is on disk.
+    /// Drops all entries and stores `hard_state`, restarting the log after a snapshot that is already on disk.
     ///
     /// # Errors
     /// As [`Log::compact`].

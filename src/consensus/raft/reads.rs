@@ -1,8 +1,9 @@
-//! Reads of what is true now: the leader is asked for its commit index, confirms by a round of heartbeats that it
-//! leads, and the read is ready once that much is applied here. (Raft dissertation 6.4.)
+//! Linearizable reads by read index. The replica asks the leader for its commit index, the leader confirms its
+//! leadership with a round of heartbeats, and the read is ready once that index is applied here. (Raft dissertation
+//! 6.4.)
 //!
-//! Reads that come while one question is under way share the next one. A question that is not answered is asked anew:
-//! the crate drops it where nobody leads, and any later answer is as good.
+//! Reads that arrive while a request is in flight share the next one. An unanswered request is retried: the crate drops
+//! it when there is no leader, and any later answer serves equally well.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +13,10 @@ use super::RaftReplica;
 use crate::base::id::{CallId, ReplicaId};
 use crate::base::time::Instant;
 
-/// Begins the context of a leader's own heartbeats.
+/// First context byte of a heartbeat that renews the lease.
 pub(super) const LEASE: u8 = 1;
 
-/// Begins the context of a read.
+/// First context byte of a read.
 const READ: u8 = 2;
 
 /// Reads that wait at most; one more fails at once.
@@ -27,13 +28,13 @@ const WAIT_ELECTIONS: u32 = 4;
 /// Reads under way.
 #[derive(Default)]
 pub(super) struct Reads {
-    /// Came since the last question.
+    /// Reads that arrived since the last request.
     fresh: Vec<Waiting>,
-    /// The last question: its number, and when it is asked anew.
+    /// Number of the request in flight, and the time at which to retry it.
     asked: Option<(u64, Instant)>,
-    /// Who waits for the answer of a question.
+    /// Reads that wait for an answer, by request number.
     waiting: BTreeMap<u64, Vec<Waiting>>,
-    /// The commit index is known, and not yet applied.
+    /// Reads whose commit index is known but not yet applied.
     confirmed: Vec<(u64, Waiting)>,
     last: u64,
     count: usize,
@@ -46,7 +47,7 @@ struct Waiting {
 }
 
 impl Reads {
-    /// When [`RaftReplica::expire_reads`] is wanted.
+    /// Returns the time at which [`RaftReplica::expire_reads`] must be called.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let waiting = self.waiting.values().flatten().chain(&self.fresh);
         // They come in the order of their deadlines, but for those that are asked for anew.
@@ -55,7 +56,7 @@ impl Reads {
     }
 }
 
-/// Names a question among all that the group's replicas ever ask: an answer to an older one would be stale.
+/// Builds a request context that is unique across all replicas and restarts, so that a stale answer never matches.
 pub(super) fn context(kind: u8, id: ReplicaId, seed: u64, number: u64, at: Instant) -> Vec<u8> {
     let mut bytes = vec![kind];
     for part in [id.0, seed, number, at.as_nanos()] {
@@ -64,7 +65,7 @@ pub(super) fn context(kind: u8, id: ReplicaId, seed: u64, number: u64, at: Insta
     bytes
 }
 
-/// Number and time of a context that this replica made.
+/// Returns the kind, number and time of a context, or `None` if this process did not create it.
 fn parse_context(bytes: &[u8], id: ReplicaId, seed: u64) -> Option<(u8, u64, Instant)> {
     let (kind, rest) = bytes.split_first()?;
     let part = |at: usize| rest.get(at..at + 8)?.try_into().ok().map(u64::from_be_bytes);
@@ -85,7 +86,7 @@ impl RaftReplica {
         self.reads.fresh.push(Waiting { id, until });
     }
 
-    /// Asks for those that came since the last question, once that is answered.
+    /// Sends one read-index request for the new reads, unless a request is in flight.
     pub(super) fn ask_reads(&mut self, now: Instant) {
         if self.reads.asked.is_some() || self.reads.fresh.is_empty() {
             return;
@@ -99,7 +100,7 @@ impl RaftReplica {
         self.node.read_index(context(READ, self.id, self.seed, number, now));
     }
 
-    /// Answers of the leader, or of the quorum to this leader.
+    /// Handles read-index results, which either confirm reads or renew the lease.
     pub(super) fn take_read_states(&mut self, now: Instant, states: Vec<ReadState>) {
         for state in states {
             let Some((kind, number, sent)) = parse_context(&state.request_ctx, self.id, self.seed) else { continue };
@@ -156,7 +157,7 @@ impl RaftReplica {
             self.tell_read(id, false);
         }
         if self.reads.count == 0 {
-            // For nobody it is not asked anew: a deadline that is left would be due for ever.
+            // No read is left to retry for, and a leftover deadline would be due forever.
             self.reads.asked = None;
         }
     }

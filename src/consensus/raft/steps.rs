@@ -1,5 +1,5 @@
-//! The steps of elections and of hand-overs, in the words of the raft crate: it tells them to a logger, and they leave the
-//! replica as outputs.
+//! Captures the raft crate's log lines about elections and leadership transfers, so that they leave the replica as
+//! outputs.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -7,20 +7,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use slog::{Drain, KV, Key, Level, Logger, Never, OwnedKVList, Record, Serializer};
 
-/// Steps that wait to be polled, at most; what comes then is left out.
+/// Maximum number of unpolled lines. Further lines are dropped.
 const STEPS_MAX: usize = 100;
 
-/// What the crate has said and nobody has polled.
+/// The queue of the crate's log lines that have not been polled.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Steps(Arc<Mutex<VecDeque<String>>>);
 
 impl Steps {
-    /// What the crate is given to log with.
+    /// Returns a logger for the crate that writes to this queue.
     pub(super) fn logger(&self) -> Logger {
         Logger::root(self.clone(), slog::o!())
     }
 
-    /// The next step.
+    /// Returns the next line.
     pub(super) fn poll(&self) -> Option<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).pop_front()
     }
@@ -31,7 +31,7 @@ impl Drain for Steps {
     type Err = Never;
 
     fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
-        // What is below that is said of every message.
+        // The crate logs every message at the lower levels.
         if !record.level().is_at_least(Level::Info) {
             return Ok(());
         }
@@ -47,7 +47,7 @@ impl Drain for Steps {
     }
 }
 
-/// A line that grows by its values.
+/// A log line to which `key=value` pairs are appended.
 struct Text(String);
 
 impl Serializer for Text {

@@ -1,4 +1,4 @@
-//! The replica without threads or files: a rig that does what it asks for, or forgets it.
+//! Tests of the raft replica without threads or files, using a rig that performs or drops its outputs.
 
 #![allow(clippy::unwrap_used)]
 
@@ -29,7 +29,7 @@ pub(super) fn limits() -> Limits {
     }
 }
 
-/// What survives a crash.
+/// The data that survives a crash.
 #[derive(Clone, Default)]
 pub(super) struct Disk {
     pub(super) entries: Vec<LogEntry>,
@@ -64,7 +64,7 @@ pub(super) struct Rig {
     pub(super) wall: i64,
     pub(super) asked: VecDeque<Persist>,
     pub(super) asked_install: Option<(u64, SnapshotMeta, State, HardState)>,
-    /// What goes to other replicas.
+    /// Messages for other replicas.
     pub(super) outbox: Vec<RaftMessage>,
     pub(super) asked_snapshot: Option<(SnapshotMeta, State)>,
     pub(super) compacted: Vec<Index>,
@@ -183,7 +183,7 @@ impl Rig {
         self.input(Input::Propose(ids.into_iter().map(|id| proposal(id, 0)).collect()));
     }
 
-    /// How the proposals ended that did so since this was asked last.
+    /// Returns the resolutions since the last call.
     pub(super) fn resolved(&mut self) -> Vec<(u64, Resolution)> {
         let ended = self.notices.drain(..).filter_map(|notice| match notice {
             Notice::Resolved { id, resolution } => Some((id.0, resolution)),

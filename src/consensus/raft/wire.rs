@@ -1,4 +1,4 @@
-//! The raft crate's messages as the wire has them, and back. Never judges what they say: see `check.rs`.
+//! Converts between the raft crate's messages and their wire types. Validation is in `check.rs`.
 
 use protobuf::ProtobufEnum as _;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
@@ -7,7 +7,7 @@ use crate::base::id::{Index, ReplicaId, Term};
 use crate::consensus::SnapshotMeta;
 use crate::wire::raft::{RaftEntry, RaftMessage, SnapshotPlace};
 
-/// As other replicas get it.
+/// Converts a message to its wire type.
 pub(super) fn to_wire(message: &Message) -> RaftMessage {
     RaftMessage {
         // The crate's kinds are few and not negative.
@@ -52,7 +52,7 @@ fn place_of(snapshot: &Snapshot) -> SnapshotPlace {
     }
 }
 
-/// As the crate takes it; `None` when a kind is unknown.
+/// Converts a wire message to the crate's type. Returns `None` if a message or entry kind is unknown.
 pub(super) fn from_wire(message: RaftMessage) -> Option<Message> {
     let mut out = Message {
         to: message.to,
@@ -100,7 +100,7 @@ fn snapshot_at(place: SnapshotPlace) -> Snapshot {
     snapshot
 }
 
-/// What a snapshot of the crate stands for. Only for one whose configuration is not joint.
+/// Returns the metadata of one of the crate's snapshots. Its configuration must not be joint.
 pub(super) fn meta_of(snapshot: &Snapshot) -> SnapshotMeta {
     let meta = snapshot.get_metadata();
     SnapshotMeta {
@@ -111,7 +111,7 @@ pub(super) fn meta_of(snapshot: &Snapshot) -> SnapshotMeta {
     }
 }
 
-/// Ids in their order.
+/// Returns the IDs in ascending order.
 pub(super) fn sorted(ids: &[u64]) -> Vec<ReplicaId> {
     let mut ids: Vec<ReplicaId> = ids.iter().copied().map(ReplicaId).collect();
     ids.sort_unstable();

@@ -1,7 +1,7 @@
-//! A cluster under chance: messages late, lost, doubled and out of order, replicas that crash with torn disks, members
-//! that change; and what must hold all the same.
+//! Randomized cluster tests. They check the invariants under delayed, lost, duplicated and reordered messages, crashes
+//! with torn writes, and membership changes.
 //!
-//! One file over five hundred lines: the world, and the tests that live in it.
+//! This file exceeds 500 lines because it holds both the simulated cluster and its tests.
 
 mod busy;
 mod late;
@@ -22,7 +22,7 @@ use crate::wire::raft::RaftMessage;
 
 const STEP: Duration = Duration::from_millis(5);
 
-/// What travels.
+/// An item in transit between replicas.
 enum Packet {
     Message(RaftMessage),
     Snapshot(RaftMessage, Arc<State>),
@@ -41,18 +41,18 @@ struct World {
     /// Whether messages are lost, doubled and delayed.
     rough: bool,
     cut: Vec<u64>,
-    /// Whose disks finish nothing at present.
+    /// Replicas whose disks currently complete no writes.
     slow_disks: Vec<u64>,
     /// Leases as told: by whom, until when.
     leases: BTreeMap<u64, Instant>,
     members: BTreeMap<u64, Membership>,
-    /// How each proposal ended.
+    /// Resolution of each proposal.
     ended: BTreeMap<u64, Resolution>,
     other_ends: BTreeMap<u64, Resolution>,
     reads: BTreeMap<u64, bool>,
-    /// What was agreed at each index, by its digest.
+    /// Digest of the state at each committed index.
     agreed: BTreeMap<u64, [u8; 32]>,
-    /// Where each replica's digest was looked at last.
+    /// Index at which each replica's digest was last checked.
     looked_at: BTreeMap<u64, u64>,
     installed: usize,
 }
@@ -106,7 +106,7 @@ impl World {
         self.collect(n);
     }
 
-    /// What was being written may be on disk or not.
+    /// Crashes a replica. The write in flight may or may not reach the disk.
     fn crash(&mut self, n: u64) {
         let Some(rig) = self.rigs.get_mut(&n).and_then(Option::take) else { return };
         let mut disk = rig.disk.clone();
@@ -307,7 +307,7 @@ impl World {
         panic!("{change:?} never came to an end");
     }
 
-    /// Everybody is back and hears everybody; what was said is true.
+    /// Restarts all replicas, heals the network, and checks the reported outcomes.
     fn settle_and_check(&mut self) {
         self.rough = false;
         self.cut.clear();
@@ -487,7 +487,7 @@ fn a_standstill_is_no_stall_of_the_disk() {
     finish_the_write(world, leader, &asked);
 }
 
-/// Whatever a peer says, the process goes on.
+/// No message from a peer may crash the process.
 #[test]
 fn no_message_of_a_peer_is_believed_blindly() {
     let mut world = World::new(5, 3, cluster_limits());

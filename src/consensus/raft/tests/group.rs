@@ -11,7 +11,7 @@ use crate::wire::entry::server::ServerRecord;
 
 struct Group {
     rigs: Vec<Rig>,
-    /// Who hears nobody, and is not heard.
+    /// Replicas that are cut off in both directions.
     cut: Vec<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! What survives a crash at any place.
+//! Tests of recovery from a crash at any point.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Replicas whose disks are short of room: they lead only where nobody else can.
+//! Tests that replicas low on disk space lead only if no other can.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use crate::consensus::raft::port::{self, Disks};
 use crate::consensus::{Input, Replica};
 
 impl World {
-    /// All know whose disks are short of room, and each whether its own is full.
+    /// Tells every replica which disks are low on space, and whether its own is full.
     fn are_short(&mut self, short: &[u64], full: &[u64]) {
         let all: Vec<u64> = self.rigs.keys().copied().collect();
         for n in all {

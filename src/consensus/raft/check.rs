@@ -42,7 +42,7 @@ pub(super) fn objection(seen: &Seen, message: &Message) -> Option<&'static str> 
     }
     match kind {
         MessageType::MsgAppend => entries(message),
-        // Only a follower that lost what it had promised is told of entries it has not.
+        // The commit index exceeds the log only on a follower that has lost acknowledged entries.
         MessageType::MsgHeartbeat => (message.term >= seen.term && message.commit > seen.last_index)
             .then_some("a commit index behind the end of the log"),
         MessageType::MsgAppendResponse => {

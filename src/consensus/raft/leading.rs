@@ -193,7 +193,7 @@ impl RaftReplica {
                 (true, Asked::Transfer) => {
                     Resolution::Applied { index: self.applying.index(), result: ApplyResult::Done }
                 }
-                // Nothing was appended: whoever leads now is to be asked.
+                // Nothing was appended, so the call can be retried at the new leader.
                 (true, Asked::Removal) => Resolution::NotLeader,
                 (false, _) => Resolution::Rejected("leadership was not handed over in time".to_owned()),
             };
@@ -204,11 +204,12 @@ impl RaftReplica {
         }
         self.node.raft.abort_leader_transfer();
         if told || self.stopping {
-            // What it was told may still come, and its campaign would be heard whatever this leader's lease says: no
-            // lease again in this term. In later terms it does no harm: it is of this term, so whoever has seen a later
-            // one drops it, and whoever has not campaigns for just the next term. A leader of that one was elected by
-            // a majority whose votes in it are given and on disk; a leader of one after that was elected by a majority
-            // that answers no campaign for an earlier term. Neither can lose its lease to it.
+            // The request to campaign may still arrive, and that campaign would be heard regardless of this leader's
+            // lease, so there must be no further lease in this term. Later terms are safe. The request carries this
+            // term: a replica that has seen a later one drops it, and any other campaigns for the next term only. A
+            // leader of that term was elected by a majority whose votes are cast and on disk. A leader of a later term
+            // was elected by a majority that ignores campaigns for earlier terms. Neither can lose its lease to this
+            // campaign.
             self.become_follower();
         } else {
             self.lease_barred = false;

@@ -44,7 +44,7 @@ impl RaftReplica {
             MemberChange::AddLearner(_) | MemberChange::Promote(_) => None,
         };
         if gone == Some(self.id) {
-            // Whoever leads next is asked again: nothing was appended.
+            // Nothing was appended, so the call is retried at the next leader.
             self.hand_over_before_removal(now, id);
             return;
         }

@@ -100,7 +100,7 @@ impl RaftReplica {
                 let (message, state) = (Box::new(wire::to_wire(message)), state.clone());
                 self.applying.tell(Notice::Raft(port::Notice::SendSnapshot { message, state }));
             }
-            // Never the case; the crate is told that it failed, and asks again.
+            // Not expected. Reporting a failure makes the crate retry.
             None => self.node.report_snapshot(message.to, SnapshotStatus::Failure),
         }
     }

@@ -1,41 +1,41 @@
-//! The book of servers: who is known in the region, where each is reached, and what it said of itself last.
+//! The peer table: the known servers of the region, their addresses, and the status that each last reported.
 //!
-//! What a server says of itself, and what others pass on, carries the time since when it holds: the newer one counts,
-//! so that a server that moved is found again (R8.19).
+//! Every description of a server, whether first-hand or passed on, carries the time since which it is valid. The newer
+//! one wins, so that a server that has moved is found again (R8.19).
 
 use std::collections::BTreeMap;
 
 use crate::base::time::{Instant, WallTime};
 use crate::wire::raft::{Beat, Hello, Rules, ServerHello};
 
-/// Servers in the book, at most.
+/// Maximum number of servers in the table.
 const SERVERS_MAX: usize = 64;
 
 /// Another server.
 #[derive(Clone, Debug, Default)]
 pub(in crate::server) struct Peer {
-    /// Who it is.
+    /// Identity and addresses of the server.
     pub(in crate::server) server: ServerHello,
-    /// What it said of itself in its last hello to this process; `None` while only others told of it.
+    /// Details from the server's last hello to this process; `None` if it is known only through others.
     pub(in crate::server) told: Option<Told>,
-    /// When anything came from it.
+    /// Time of the last frame from the server.
     pub(in crate::server) heard: Option<Instant>,
-    /// What it said last of how it is.
+    /// Status from the server's last heartbeat.
     pub(in crate::server) beat: Beat,
-    /// Since when it is reached and keeps up, as a leader sees it.
+    /// Time since which the server has been reachable and caught up, as the leader sees it.
     pub(in crate::server) stable: Option<(Instant, WallTime)>,
 }
 
-/// What only the server itself can say.
+/// Details that are taken only from a server's own hello.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::server) struct Told {
     pub(in crate::server) cluster_id: String,
     pub(in crate::server) bootstrap_expect: u64,
     pub(in crate::server) founders: Vec<String>,
     pub(in crate::server) removed: bool,
-    /// What it accepts; `None` of a build that does not say.
+    /// The server's acceptance rules; `None` if its build does not report them.
     pub(in crate::server) rules: Option<Rules>,
-    /// The newest command that it can apply; 0 of a build that does not say.
+    /// Number of the newest command that the server can apply; 0 if its build does not report it.
     pub(in crate::server) newest_command: u64,
 }
 
@@ -65,7 +65,7 @@ impl Book {
         self.peers.get(id)
     }
 
-    /// Changes what is noted of each.
+    /// Applies `change` to every peer.
     pub(super) fn each(&mut self, change: impl FnMut(&mut Peer)) {
         self.peers.values_mut().for_each(change);
     }
@@ -78,13 +78,13 @@ impl Book {
         self.peers.values().find(|peer| peer.server.replica == replica)
     }
 
-    /// Whom this address leads to, as far as is known: of two who claim it, the later one.
+    /// Returns the ID of the server at `address`. If two claim the address, the later one wins.
     pub(super) fn at_address(&self, address: &str) -> Option<&str> {
         let there = self.peers.values().filter(|peer| peer.server.rpc_addr == address);
         there.max_by_key(|peer| peer.server.since).map(|peer| peer.server.id.as_str())
     }
 
-    /// Takes what was said of a server, by itself or by others. True when that was news.
+    /// Records a description of a server, first-hand or passed on. Returns whether the table changed.
     pub(super) fn learn(&mut self, server: &ServerHello) -> bool {
         let useless = server.id.is_empty() || server.replica == 0 || server.rpc_addr.is_empty();
         if useless || server.id == self.own.id || server.region != self.own.region {
@@ -102,7 +102,7 @@ impl Book {
         true
     }
 
-    /// Takes a hello of the server itself. True when that was news.
+    /// Records a server's hello, including the other servers that it lists. Returns whether any description changed.
     pub(super) fn hear(&mut self, now: Instant, hello: &Hello) -> bool {
         let mut news = self.learn(&hello.server);
         for other in &hello.known {
@@ -119,17 +119,17 @@ impl Book {
         };
         peer.told = Some(told);
         peer.heard = Some(now);
-        // A hello comes from a process that runs: it has stopped to leave.
+        // A hello comes from a running process, so the server is no longer leaving.
         peer.beat.leaving = false;
         news
     }
 
-    /// All others, as they are told of.
+    /// Returns the descriptions of all other servers, for inclusion in a hello.
     pub(super) fn known(&self) -> Vec<ServerHello> {
         self.peers.values().map(|peer| peer.server.clone()).collect()
     }
 
-    /// Why a server that says hello is none of ours, if so.
+    /// Returns the reason, if any, to refuse the server that sent `hello`.
     pub(super) fn objection(&self, hello: &Hello, version: u64, cluster_id: &str) -> Option<String> {
         let server = &hello.server;
         if hello.version != version {

@@ -1,4 +1,4 @@
-//! One change of the cluster, from the wish for it to its end: a member comes or goes, or leadership is handed over.
+//! Runs one cluster change from request to resolution: adding or removing a member, or transferring leadership.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::News;
 use super::Peers;
 use super::members::LOOK;
 
-/// A change that was not settled by then is given up; a look finds it done or not.
+/// Time after which an unresolved change no longer blocks others. The next check shows whether it took effect.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A change of the cluster and who waits for it.
@@ -25,16 +25,16 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) struct Change {
     call: Option<(CallId, Box<Reply>)>,
     what: String,
-    /// The replica that is none any more, once this is done.
+    /// The replica that the change removes, if any.
     removes: Option<u64>,
-    /// Whoever leads then is asked again: this server removes itself by handing over first.
+    /// Whether to retry the call at the next leader. A leader removes itself by transferring leadership first.
     again: bool,
-    /// Leadership goes to a server whose disk has room.
+    /// Whether this is a leadership transfer to a server with free disk space.
     for_space: bool,
 }
 
 impl Peers {
-    /// Begins a change that a look at the members found to be due.
+    /// Starts a membership change that the periodic check found necessary.
     pub(super) fn change_unasked(&mut self, r: &mut Reach<'_>, change: MemberChange, what: String) {
         let removes = if let MemberChange::Remove(replica) = change { Some(replica.0) } else { None };
         r.voice.log(Level::Info, format!("changing the members of the cluster: {what}"));
@@ -48,7 +48,7 @@ impl Peers {
         r.writes.tell(consensus::Input::Raft(raft::Input::ChangeMember { id, change }));
     }
 
-    /// What became of a change.
+    /// Handles the resolution of a change, and resumes the call that waits for it.
     pub(in crate::server) fn on_change_resolved(&mut self, r: &mut Reach<'_>, id: CallId, resolution: Resolution) {
         let Some(change) = self.unsettled.remove(&id) else { return };
         // What was refused would be refused again at once: it is tried at the next look.
@@ -78,7 +78,7 @@ impl Peers {
         self.news.push_back(News::Call(call, next));
     }
 
-    /// Does what an operator asked for, on the leader.
+    /// Starts a change that an operator requested. Holds the call if this server is not the leader.
     pub(in crate::server) fn change_cluster(
         &mut self,
         r: &mut Reach<'_>,
@@ -141,14 +141,14 @@ impl Peers {
         true
     }
 
-    /// Hands leadership over for the room on another server's disk.
+    /// Transfers leadership to a server that has more free disk space.
     pub(in crate::server) fn transfer_for_space(&mut self, writes: &mut Writes, to: ReplicaId, what: String) {
         self.transfer(writes, Some(to), Change { for_space: true, ..Change::own(what) });
     }
 }
 
 impl Change {
-    /// What the log says of its end.
+    /// Returns the log line for the change's resolution.
     fn told(&self, resolution: &Resolution) -> (Level, String) {
         let what = &self.what;
         match resolution {

@@ -1,8 +1,8 @@
-//! Replicas that compare themselves (R8.18): at marks in the log each takes a digest of its state at exactly that
-//! entry, and tells it with its beats. One that differs from the others stops serving.
+//! Detects diverged replicas (R8.18). At each mark in the log, every replica computes a digest of its state at exactly
+//! that entry and sends it with its heartbeats. A replica that differs from the others stops serving.
 //!
-//! The digest is taken of a root that shares everything with the state, by the handler pool, so that nothing waits for
-//! it. Its cost follows from the size of the state; `digest_entries` says how often it is paid.
+//! The handler pool computes the digest from an immutable version that shares memory with the current state, so nothing
+//! waits for it. The cost grows with the state's size; `digest_entries` sets how often it is paid.
 
 use std::collections::BTreeMap;
 
@@ -21,28 +21,28 @@ use super::Peers;
 
 /// Marks whose digests are remembered.
 const MARKS_MAX: usize = 4;
-/// While a digest is taken so many marks are passed over.
+/// Maximum number of marks skipped while a digest is being computed.
 const PASSED_OVER_MAX: u32 = 8;
 
 /// Digests by the index of their mark, and by replica.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Digests {
     by_mark: BTreeMap<u64, BTreeMap<u64, Vec<u8>>>,
-    /// The last one that was taken here.
+    /// The last digest computed here, with the index of its mark.
     own: Option<(u64, Vec<u8>)>,
-    /// One is being taken; so many marks were passed over since.
+    /// Number of marks skipped since the running computation began; `None` if none is running.
     running: Option<u32>,
     /// The index at which the last mark was seen or asked for.
     marked_at: u64,
 }
 
 impl Digests {
-    /// The last digest that was taken here, and the index of its mark: for beats, and for who asks.
+    /// Returns the index of the last mark digested here, and its digest.
     pub(in crate::server) fn own(&self) -> (u64, Vec<u8>) {
         self.own.clone().unwrap_or_default()
     }
 
-    /// Notes what a replica found at a mark. True when that was news.
+    /// Records a replica's digest at a mark. Returns whether it is new.
     fn note(&mut self, mark: u64, replica: u64, digest: &[u8]) -> bool {
         let oldest = self.by_mark.keys().next().copied();
         if mark == 0 || self.by_mark.len() >= MARKS_MAX && oldest.is_some_and(|oldest| mark < oldest) {
@@ -55,8 +55,8 @@ impl Digests {
         news
     }
 
-    /// What the others found at a mark where this replica found something else, and is the one in the wrong: most
-    /// voters agree with each other, or, of two, the leader is taken at its word.
+    /// Returns a mark at which this replica has diverged, and the correct digest. The correct digest is the one that a
+    /// majority of voters share or, with two voters, the leader's.
     fn verdict(&self, own: u64, voters: &[u64], leader: u64) -> Option<(u64, &[u8])> {
         self.by_mark.iter().find_map(|(mark, found)| {
             let mine = found.get(&own)?;
@@ -71,7 +71,7 @@ impl Digests {
 }
 
 impl Peers {
-    /// An entry asks all replicas to compare themselves. True when a digest of the state at it is to be taken.
+    /// Handles an applied digest mark. Returns whether the caller must compute a digest of the state at it.
     pub(in crate::server) fn on_marked(&mut self, index: Index) -> bool {
         let digests = &mut self.digests;
         digests.marked_at = digests.marked_at.max(index.0);
@@ -85,12 +85,12 @@ impl Peers {
         true
     }
 
-    /// It could not be made: the next mark is looked at again.
+    /// Handles a failed computation, so that the next mark is not skipped.
     pub(in crate::server) fn on_digest_failed(&mut self) {
         self.digests.running = None;
     }
 
-    /// The digest of a mark is there.
+    /// Records this server's digest for a mark and compares it with the others'.
     pub(in crate::server) fn on_digested(&mut self, r: &mut Reach<'_>, index: u64, digest: Vec<u8>) {
         let own = r.settings.replica.0;
         let digests = &mut self.digests;
@@ -100,7 +100,7 @@ impl Peers {
         self.compare(r);
     }
 
-    /// Takes what beats brought, and asks for the next mark when it is time.
+    /// Compares the digests received in heartbeats and, on the leader, proposes the next mark when it is due.
     pub(super) fn look_at_digests(&mut self, r: &mut Reach<'_>) {
         let mut news = false;
         for (_, peer) in self.machine.book.peers() {

@@ -1,4 +1,4 @@
-//! What handlers and operators are told of the servers: one entry each, made anew when something changed.
+//! Builds the list of servers that handlers and operators see: one entry per server, rebuilt after each change.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ impl Peers {
         !several && self.machine.links.is_empty() && self.machine.book.peers().next().is_none()
     }
 
-    /// All servers, this one included. Cheap enough for each beat: there are few servers.
+    /// Returns an entry for every server, including this one. Cheap enough for each heartbeat, since servers are few.
     pub(in crate::server) fn entries(&self, r: &Reach<'_>) -> Vec<ServerEntry> {
         let state = r.root.load_full();
         let mut entries = vec![self.own_entry(r)];
@@ -42,8 +42,7 @@ impl Peers {
         entries
     }
 
-    /// Where the leader is reached: as it said itself, else as the consensus thread has it. Empty when that is not
-    /// known.
+    /// Returns the leader's RPC address, from the peer table or else from the consensus engine. Empty if unknown.
     pub(in crate::server) fn leader_rpc_addr(&self, r: &Reach<'_>) -> String {
         let known = &r.leader.known;
         if known.is_self {
@@ -76,7 +75,7 @@ impl Peers {
             patience: Pace::of(r.settings.election_timeout).beat * 2,
             last_index: index,
             last_term: r.leader.known.term.0,
-            // By the same look as the others', up to a second old: else all of them seem to be behind.
+            // Use the same report as for the others, up to a second old; otherwise they would all seem to lag.
             matched: match self.progress.get(&own.0) {
                 _ if !r.leader.known.is_self => 0,
                 Some(progress) => progress.matched.0,

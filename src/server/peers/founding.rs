@@ -1,66 +1,65 @@
-//! How a cluster comes to be: `bootstrap_expect` servers with empty disks promise themselves to each other.
+//! Cluster bootstrap: `bootstrap_expect` servers with empty disks agree on a set of founders.
 //!
-//! A promise is on disk before anybody hears of it. A group is founded only by servers that have all promised themselves
-//! to exactly each other, so that of two sets which share a server at most one is ever founded. Sets without a server in
-//! common are excluded by the configuration: [`is_majority`].
+//! Each server promises to bootstrap with one set, and persists the promise before announcing it. A group is
+//! bootstrapped only when all its founders have promised exactly that set, so of two overlapping sets at most one
+//! succeeds. The configuration rules out disjoint sets: [`is_majority`].
 //!
-//! Servers that do not all reach each other may promise themselves to sets that overlap, and would wait for each other
-//! for ever. So a promise may give way to a smaller set, in the order of the ids, and to nothing else. It does so only
-//! when one of its own founders has said a smaller one: that founder can never say this one again, and the group that
-//! is left can no longer be founded by anybody.
+//! Servers that cannot all reach each other may promise overlapping sets and would then wait forever. A promise may
+//! therefore be replaced, but only by a smaller set in ID order, and only after one of its own founders has announced a
+//! smaller set. That founder can never announce the old set again, so nobody can bootstrap it any more.
 //!
-//! **Invariants:** what is told in a hello is on disk; what a server promises only ever gets smaller.
+//! **Invariants:** everything announced in a hello is on disk; a server's promised set only ever gets smaller.
 
 use crate::base::id::ReplicaId;
 use crate::server::port::{ClusterFile, cluster_id_of};
 
 use super::book::Book;
 
-/// Whether so many founders are more than half of all that the configuration names.
+/// Whether `bootstrap_expect` is more than half of the `servers` that the configuration names.
 pub(super) fn is_majority(bootstrap_expect: u64, servers: usize) -> bool {
     bootstrap_expect * 2 > servers as u64
 }
 
-/// What the replica's disk held when the process began.
+/// The contents of the replica's disk at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Disk {
-    /// Not told yet.
+    /// Not reported yet.
     Unread,
-    /// Nothing: it belongs to no group.
+    /// The replica belongs to no group.
     Empty,
-    /// A group.
+    /// The replica belongs to a group.
     Group,
 }
 
-/// Where the founding stands.
+/// The state of cluster bootstrap.
 #[derive(Debug)]
 pub(super) struct Founding {
     expect: u64,
     own_id: String,
-    /// What is on disk, and so may be told.
+    /// The cluster file as it is on disk. Only this version may be announced.
     kept: ClusterFile,
-    /// On its way to the disk.
+    /// The cluster file being written, if any.
     keeping: Option<ClusterFile>,
     disk: Disk,
-    /// The group was founded by this process.
+    /// Whether this process has bootstrapped the group.
     founded: bool,
-    /// Whether the configuration lets it found.
+    /// Whether the configuration allows this server to bootstrap.
     allowed: bool,
 }
 
-/// What is to be done next.
+/// The next step of bootstrap.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Keep this, then say so with [`Founding::kept`].
+    /// Log the line and persist the file, then call [`Founding::kept`].
     Keep(ClusterFile, String),
-    /// Found the group with these voters.
+    /// Bootstrap the group with these voters.
     Found(Vec<ReplicaId>),
 }
 
 impl Founding {
     pub(super) fn new(expect: u64, own_id: &str, kept: ClusterFile, allowed: bool) -> Founding {
         let mut kept = kept;
-        // A server that founds alone needs no promise; its cluster's id follows from its own.
+        // A server that bootstraps alone needs no promise; the cluster ID derives from its own ID.
         if expect == 1 && kept.cluster_id.is_empty() {
             kept.cluster_id = cluster_id_of(&[own_id.to_owned()]);
         }
@@ -68,12 +67,12 @@ impl Founding {
         Founding { expect, own_id, kept, keeping: None, disk: Disk::Unread, founded: false, allowed }
     }
 
-    /// Which cluster this server belongs to; empty for none.
+    /// Returns the ID of this server's cluster, or an empty string if it has none.
     pub(super) fn cluster_id(&self) -> &str {
         &self.kept.cluster_id
     }
 
-    /// The founders it has promised itself to.
+    /// Returns the set of founders that this server has promised.
     pub(super) fn founders(&self) -> &[String] {
         &self.kept.founders
     }
@@ -83,12 +82,12 @@ impl Founding {
         self.kept.cluster_id.is_empty()
     }
 
-    /// How many servers found.
+    /// Returns the number of servers needed to bootstrap.
     pub(super) fn expect(&self) -> u64 {
         self.expect
     }
 
-    /// Who is a member, as the replica's disk says; told first when the process begins.
+    /// Records the voters that the replica reports. The first report comes at startup.
     pub(super) fn on_members(&mut self, voters: &[ReplicaId], own: ReplicaId) {
         if voters.is_empty() {
             if self.disk == Disk::Unread {
@@ -98,7 +97,7 @@ impl Founding {
         }
         self.disk = Disk::Group;
         if self.kept.cluster_id.is_empty() && self.keeping.is_none() {
-            // The log was written and the file was not, or the server was founded alone.
+            // The log was written but the cluster file was not, or the server bootstrapped alone.
             if !self.kept.founders.is_empty() {
                 self.kept.cluster_id = cluster_id_of(&self.kept.founders);
             } else if voters == [own] {
@@ -107,14 +106,15 @@ impl Founding {
         }
     }
 
-    /// What was to be kept is on disk.
+    /// Records that the pending cluster file is on disk.
     pub(super) fn kept(&mut self) {
         if let Some(kept) = self.keeping.take() {
             self.kept = kept;
         }
     }
 
-    /// Servers that were reached, for the next start; `None` while nothing is to be written.
+    /// Returns a cluster file that lists the `known` servers, to persist for the next start. Returns `None` if the list
+    /// is unchanged or a write is in progress.
     pub(super) fn remember(&mut self, known: Vec<(String, String)>) -> Option<ClusterFile> {
         if self.keeping.is_some() || self.kept.known == known {
             return None;
@@ -124,7 +124,7 @@ impl Founding {
         Some(file)
     }
 
-    /// The next step, when there is one. `is_linked` says who can be reached now.
+    /// Returns the next step, if any. `is_linked` says whether a server is currently reachable.
     pub(super) fn step(&mut self, book: &Book, is_linked: impl Fn(&str) -> bool) -> Option<Step> {
         if self.keeping.is_some() {
             return None;
@@ -152,7 +152,7 @@ impl Founding {
         Some(Step::Keep(file, line))
     }
 
-    /// All know the same founders: what is left is to begin.
+    /// Returns the step that bootstraps the group, once the founders have agreed and this replica is still empty.
     fn found(&mut self, book: &Book) -> Option<Step> {
         let founders = &self.kept.founders;
         let is_founder = founders.contains(&self.own_id) && self.kept.cluster_id == cluster_id_of(founders);
@@ -171,7 +171,7 @@ impl Founding {
         Some(Step::Found(voters))
     }
 
-    /// Another server belongs to a cluster: this one joins it, unless it could still found one itself.
+    /// Joins the cluster of another server, unless this server has promised a different group that may still form.
     fn take_over(&mut self, book: &Book) -> Option<Step> {
         let told = book.peers().filter_map(|(id, peer)| Some((id, peer.told.as_ref()?)));
         let mut clusters = told.filter(|(_, told)| !told.cluster_id.is_empty() && !told.removed);
@@ -187,8 +187,8 @@ impl Founding {
         self.keep(file, line)
     }
 
-    /// Whether the promised group can never be founded: one of its founders belongs elsewhere, or has promised itself to
-    /// a smaller set.
+    /// Whether the promised group can never form, because one of its founders belongs to another cluster or has
+    /// promised a smaller set.
     fn is_void(&self, book: &Book) -> bool {
         let own = cluster_id_of(&self.kept.founders);
         self.kept.founders.iter().filter_map(|id| book.peer(id)?.told.as_ref()).any(|told| {
@@ -197,13 +197,13 @@ impl Founding {
         })
     }
 
-    /// Whether a server waits for as many founders as this one.
+    /// Whether a server has no cluster yet and has the same `bootstrap_expect` as this one.
     fn fits(&self, book: &Book, id: &str) -> bool {
         let told = book.peer(id).and_then(|peer| peer.told.as_ref());
         told.is_some_and(|told| told.cluster_id.is_empty() && told.bootstrap_expect == self.expect)
     }
 
-    /// The smallest set with this server that another has promised itself to.
+    /// Returns the smallest set that includes this server and that another server has promised.
     fn proposed<'a>(&self, book: &'a Book) -> Option<&'a Vec<String>> {
         let expect = usize::try_from(self.expect).ok()?;
         let proposed = book.peers().filter(|(id, _)| self.fits(book, id)).filter_map(|(id, peer)| {
@@ -214,7 +214,7 @@ impl Founding {
         proposed.min()
     }
 
-    /// Promises itself to a smaller set instead, once its own can never be founded.
+    /// Replaces the promise with a smaller set, once the promised group can never form.
     fn give_way(&mut self, book: &Book) -> Option<Step> {
         let smaller = self.proposed(book).filter(|founders| **founders < self.kept.founders && self.is_void(book))?;
         let line = format!("founding a cluster together with others instead: servers={}", smaller.join(","));
@@ -222,7 +222,8 @@ impl Founding {
         self.keep(file, line)
     }
 
-    /// Promises itself: to those that another has named, or, being the first of enough servers, to the first ones.
+    /// Makes the first promise: the set that another server proposed or, if enough servers are linked and this one has
+    /// the lowest ID, the servers with the lowest IDs.
     fn promise(&mut self, book: &Book, is_linked: impl Fn(&str) -> bool) -> Option<Step> {
         let expect = usize::try_from(self.expect).ok()?;
         let founders = match self.proposed(book) {
@@ -244,7 +245,7 @@ impl Founding {
         self.keep(file, line)
     }
 
-    /// The cluster is there once all its founders have promised the same.
+    /// Assigns the cluster ID once all founders have promised the same set.
     fn conclude(&mut self, book: &Book) -> Option<Step> {
         let agreed = |id: &String| {
             *id == self.own_id
@@ -261,7 +262,7 @@ impl Founding {
         self.keep(ClusterFile { cluster_id, ..self.kept.clone() }, line)
     }
 
-    /// For operators who wait: who is missing.
+    /// Returns a message that tells operators what bootstrap is waiting for.
     pub(super) fn missing(&self, book: &Book) -> String {
         let name = |id: &str| match book.peer(id) {
             Some(peer) => peer.server.name.clone(),

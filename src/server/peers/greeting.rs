@@ -1,7 +1,7 @@
-//! How a link begins: both sides say who they are, and then show that they belong to the cluster.
+//! The handshake of a raft link: both sides identify themselves, then prove that they belong to the cluster.
 //!
-//! Four frames: the dialler's hello, the other's, the dialler's proof, the other's. A link counts once the other side is
-//! let in. Of a build that knows no proofs there is only a hello, and it is judged by that.
+//! It takes four frames: the dialler's hello, the acceptor's hello, the dialler's proof, the acceptor's proof. A link
+//! is used only once the other side is admitted. A build without proofs sends only a hello and is judged on that alone.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +19,13 @@ use super::links::Kind;
 use super::machine::{Act, Machine, Passed};
 use super::proof::NO_PROOF;
 
-/// Version of what servers say to each other.
+/// Version of the protocol between servers.
 const VERSION: u64 = 1;
-/// So much is written of why another server refused this one, characters.
+/// Maximum characters logged of another server's reason for refusing this one.
 const REASON_MAX: usize = 400;
 
 impl Machine {
-    /// What this server says of itself on a link.
+    /// Builds this server's hello for a link.
     pub(super) fn hello(&mut self, conn: ConnId) -> Hello {
         let cluster_id = self.founding.cluster_id().to_owned();
         let is_dialled = self.links.address_of(conn).is_some();
@@ -37,7 +37,7 @@ impl Machine {
             bootstrap_expect: self.founding.expect(),
             founders: self.founding.founders().to_vec(),
             known: self.book.known(),
-            // Nobody learns more, and a hello has a limit.
+            // No receiver keeps more regions than this, and a hello has a size limit.
             regions: self.regions.iter().take(MAX_REGIONS).map(|(name, at)| (name.clone(), at.clone())).collect(),
             removed: self.removed,
             challenge: KeyFile(challenge),
@@ -57,7 +57,7 @@ impl Machine {
         }
     }
 
-    /// Whoever is linked is shown what this server knows now.
+    /// Sends a new proof on every established link, after the secret has changed.
     pub(super) fn prove_again(&mut self) {
         for conn in self.links.greeted() {
             if matches!(self.links.kind(conn), Some(Kind::Outgoing(Some(_)) | Kind::Incoming(Some(_)))) {
@@ -82,7 +82,7 @@ impl Machine {
         if known.is_some() {
             return self.welcome(now, conn, kind, hello);
         }
-        // The challenge for it is made before it is heard: what both said first is what is signed.
+        // Create our challenge before recording theirs: the proofs sign both sides' first hellos.
         let answer = if is_incoming { Some(self.hello(conn)) } else { None };
         let is_first = self.proofs.hear(conn, hello);
         if hello.challenge.0.is_empty() {
@@ -90,7 +90,7 @@ impl Machine {
         }
         match answer {
             _ if !is_first => {}
-            // Of other servers only those are told who belong to them.
+            // Other servers are disclosed only to a peer that has proved its membership.
             Some(hello) => {
                 let bare = Hello { known: Vec::new(), regions: Vec::new(), ..hello };
                 self.send(conn, RaftFrame::Hello(Box::new(bare)));
@@ -100,7 +100,7 @@ impl Machine {
         None
     }
 
-    /// The other side shows what it knows of the cluster's secret.
+    /// Handles the other side's proof of the cluster's secret.
     pub(super) fn on_proof(&mut self, now: Instant, conn: ConnId, kind: &Kind, macs: Vec<u8>) -> Option<Passed> {
         let hello = self.proofs.on_proof(conn, macs)?;
         // It may be another cluster's by now.
@@ -111,7 +111,7 @@ impl Machine {
         self.judge(now, conn, kind, &hello)
     }
 
-    /// Lets the other side in, or does not.
+    /// Admits or refuses the other side of a link.
     fn judge(&mut self, now: Instant, conn: ConnId, kind: &Kind, hello: &Hello) -> Option<Passed> {
         let is_incoming = matches!(kind, Kind::Incoming(_));
         if !self.lets_in(conn, &hello.server) {
@@ -124,7 +124,7 @@ impl Machine {
         self.welcome(now, conn, kind, hello)
     }
 
-    /// A server that is let in said something of itself and of others.
+    /// Handles a hello from an admitted server: records its contents and establishes the link.
     fn welcome(&mut self, now: Instant, conn: ConnId, kind: &Kind, hello: &Hello) -> Option<Passed> {
         let (Kind::Outgoing(known) | Kind::Incoming(known)) = kind;
         let is_incoming = matches!(kind, Kind::Incoming(_));
@@ -183,7 +183,7 @@ impl Machine {
         }
     }
 
-    /// The address leads to this server, or to one that was copied from it.
+    /// Handles a hello with this server's own ID. The link leads to this server or to a copy of it.
     fn on_own_hello(&mut self, now: Instant, conn: ConnId, is_incoming: bool, hello: &Hello) {
         if is_incoming {
             self.send_hello(conn);
@@ -201,7 +201,7 @@ impl Machine {
         self.close(conn);
     }
 
-    /// A server refused this one.
+    /// Logs another server's refusal of this one and closes the link.
     pub(super) fn on_refused(&mut self, now: Instant, conn: ConnId, reason: &str) {
         let address = self.links.address_of(conn).map(|address| address.to_string()).unwrap_or_default();
         let short: String = reason.chars().take(REASON_MAX).collect();
@@ -214,13 +214,15 @@ impl Machine {
         self.close(conn);
     }
 
-    /// What this server shows to another as its own client: what that one said to it on the link that it dialled.
+    /// Returns the credential that this server presents when it calls `replica`: the challenge that the replica sent on
+    /// our outbound link to it.
     pub(in crate::server) fn own_pass(&self, replica: u64) -> SessionKey {
         let conn = self.links.to_replica(replica);
         SessionKey(conn.and_then(|conn| self.proofs.challenge_of_other(conn)).unwrap_or_default())
     }
 
-    /// The same of the servers that are linked to this one, by their ids.
+    /// Returns the credentials that other servers present to this one, by server ID: the challenges that this server
+    /// sent on their inbound links.
     pub(in crate::server) fn passes(&self) -> BTreeMap<String, SessionKey> {
         let linked = self.links.greeted().into_iter().filter_map(|conn| match self.links.kind(conn)? {
             Kind::Incoming(Some(id)) => Some((id, SessionKey(self.proofs.own_challenge(conn)))),
@@ -229,22 +231,22 @@ impl Machine {
         linked.collect()
     }
 
-    // Links that are there while what is asked for changes.
+    // Rechecking established links when the requirements change.
 
-    /// Links are secured in another way from now on.
+    /// Applies new TLS settings and schedules a recheck of the links.
     pub(in crate::server) fn on_security(&mut self, now: Instant, security: &Security) {
         self.proofs.on_security(security);
         self.check_soon(now);
     }
 
-    /// Links are looked through, once the others had time to show what they were given.
+    /// Schedules a recheck of the links, leaving the other servers time to prove a new secret.
     pub(super) fn check_soon(&mut self, now: Instant) {
         if !self.links.is_empty() {
             self.check_at = Some(now + super::secret::PATIENCE);
         }
     }
 
-    /// Whoever would not be let in now goes.
+    /// Closes the links whose peers would no longer be admitted, if a recheck is due.
     pub(super) fn check_links(&mut self, now: Instant) {
         if self.check_at.is_none_or(|at| now < at) {
             return;

@@ -1,8 +1,8 @@
-//! Keys of the key ring between servers: a fresh one is on a majority's disks before the log names it, and a server
-//! that lacks one asks for it.
+//! Distributes the key ring's keys between servers. A new key is on a majority's disks before the log names it, and a
+//! server that lacks a key requests it.
 //!
-//! Where a leader needs a majority, every majority has a server with the key, so that whoever leads can get it. Where a
-//! database says who leads, and where files were lost, nobody may have it: then a leader makes another after a while.
+//! With raft, every majority includes a server with the key, so any leader can obtain it. If a database chooses the
+//! leader, or files were lost, no reachable server may have it. The leader then creates another key after a timeout.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,86 +22,87 @@ use super::super::port::ClusterOutput;
 use super::super::writing::Internal;
 use super::lines::Lines;
 
-/// Keys that are not there are asked for again after this, and a fresh key is sent again.
+/// Longest interval between requests for missing keys, and the interval for resending a new key.
 const AGAIN: Duration = Duration::from_secs(1);
-/// The first time sooner, and then each time after twice as long: whoever is asked may not know yet who is a member.
+/// First retry interval for missing keys; it doubles each time. It is short because the other server may simply not
+/// know the membership yet.
 const SOON: Duration = Duration::from_millis(25);
-/// A leader whose newest key nobody has given in this time makes another: no request is served without one.
+/// Time after which a leader that cannot obtain the newest key creates another. No request is served without a key.
 const ANOTHER_AFTER: Duration = Duration::from_secs(15);
-/// A key's file is not larger than this, bytes; it has some 100.
+/// Maximum size of a key file. A real one has about 100 bytes.
 const FILE_BYTES_MAX: usize = 4096;
-/// Keys that one frame asks for, and keys that are on their way to the disk, at most.
+/// Maximum number of keys requested in one frame, and of keys being written to disk.
 const KEYS_MAX: usize = 256;
-/// Readings of files that wait, at most.
+/// Maximum number of queued reads of key files.
 const READS_MAX: usize = 64;
 
-/// Keys on their way between servers.
+/// The state of key distribution between servers.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Exchange {
-    /// It is known which of the keys are on disk here that the log named when its keys had this index.
+    /// Index of the signing keys at the last check of which keys are on the local disk.
     checked: Option<u64>,
-    /// Those that are not.
+    /// IDs of the keys that the log names and the local disk lacks.
     wanted: BTreeSet<String>,
     ask_at: Option<Instant>,
-    /// How long after that they are asked for again.
+    /// Delay before the request that follows the one at `ask_at`.
     pause: Duration,
     another: Another,
     reads: VecDeque<(Read, Vec<String>)>,
-    /// The first of `reads` is being done.
+    /// Whether the first of `reads` is in progress.
     reading: bool,
-    /// Keys on their way to the disk, and who is told.
+    /// Keys being written to disk, each with the link on which to acknowledge it.
     keeping: BTreeMap<String, Option<ConnId>>,
     spread: Option<Spread>,
     acts: VecDeque<Act>,
 }
 
-/// Whether this leader makes a key of its own.
+/// Whether this leader creates a replacement for a key that it cannot obtain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Another {
     #[default]
     No,
-    /// Unless it has one by then.
+    /// Create one at this time, unless a key has arrived by then.
     At(Instant),
-    /// The disk was asked, once for each leadership: it tries again by itself until it has made one.
+    /// A key was requested, which happens once per leadership. The disk worker retries until it has created one.
     Asked,
 }
 
-/// What files are read for.
+/// Purpose of a read of key files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Read {
-    /// To see which are there, when the keys of the log had this index.
+    /// Find out which keys are present, as of this index of the signing keys.
     Check(u64),
-    /// For a server that asked.
+    /// Send the keys to the server that requested them on this link.
     Give(ConnId),
-    /// To spread a fresh one.
+    /// Distribute a new key.
     Spread,
 }
 
 /// A key that was made on this server.
 pub(in crate::server) struct Fresh {
-    /// This server.
+    /// Replica ID of this server.
     pub(in crate::server) replica: u64,
-    /// Names it.
+    /// ID of the key.
     pub(in crate::server) key_id: String,
-    /// Goes into the log once it is on enough disks.
+    /// Command to propose once the key is on enough disks.
     pub(in crate::server) command: Command,
-    /// What that is for.
+    /// Purpose of that proposal.
     pub(in crate::server) internal: Internal,
-    /// Taken into use then.
+    /// Keys to start using at the same time.
     pub(in crate::server) keys: Option<(Arc<Signer>, Arc<Sealer>)>,
 }
 
-/// A fresh key on its way to a majority.
+/// A new key that is being distributed to a majority.
 struct Spread {
     key_id: String,
     file: Option<KeyFile>,
     /// Replicas that have it on disk.
     kept: BTreeSet<u64>,
     again_at: Instant,
-    /// Goes into the log then.
+    /// Command to propose once a majority has the key.
     command: Command,
     internal: Internal,
-    /// Taken into use then.
+    /// Keys to start using once a majority has the key.
     keys: Option<(Arc<Signer>, Arc<Sealer>)>,
 }
 
@@ -119,56 +120,56 @@ impl std::fmt::Debug for Act {
 }
 
 impl Exchange {
-    /// When something is due.
+    /// Returns the next deadline.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
         let spread = self.spread.as_ref().map(|spread| spread.again_at);
         let another = if let Another::At(at) = self.another { Some(at) } else { None };
         [self.ask_at, another, spread].into_iter().flatten().min()
     }
 
-    /// Leadership is lost: the next leader makes a key of its own, if one is needed.
+    /// Abandons the distribution of a new key when leadership is lost. The next leader creates its own if needed.
     pub(in crate::server) fn stop_spreading(&mut self) {
         self.spread = None;
         self.another = Another::No;
     }
 }
 
-/// What is true of the cluster while keys are seen to.
+/// The view of the cluster that key distribution needs.
 pub(in crate::server) struct Ring<'a> {
     pub(in crate::server) now: Instant,
-    /// The log names the keys in it.
+    /// Current state, which lists the keys.
     pub(in crate::server) state: &'a State,
-    /// Who has a vote.
+    /// The voting members.
     pub(in crate::server) voters: &'a [ReplicaId],
-    /// There are other members, whose disks keys are to be on too.
+    /// Whether there are other members, which must store the keys too.
     pub(in crate::server) is_shared: bool,
-    /// A leader needs no majority of them.
+    /// Whether the servers share a log, so that a leader needs no majority.
     pub(in crate::server) shares_log: bool,
-    /// This server leads, and has no key to serve with.
+    /// Whether this server is the leader and has no key to serve with.
     pub(in crate::server) waits: bool,
 }
 
-/// What the owner is to do.
+/// An action for the owner of the key exchange to perform.
 pub(in crate::server) enum Act {
-    /// Something with files.
+    /// Perform a file operation.
     Want(ClusterOutput),
     /// Load the keys that are on this disk, this one as the newest; another is made when it is not there.
     Load(String),
-    /// Write this: the key is on enough disks.
+    /// Propose this command, because the key is on enough disks.
     Propose(Command, Internal),
-    /// Take these into use.
+    /// Start using these keys.
     Use(Arc<Signer>, Arc<Sealer>),
-    /// Tell the log.
+    /// Write a log line.
     Log(Level, String),
 }
 
 impl Exchange {
-    /// The next thing that the owner is to do.
+    /// Returns the next action for the owner.
     pub(in crate::server) fn poll_act(&mut self) -> Option<Act> {
         self.acts.pop_front()
     }
 
-    /// Sees to it that all keys which the log names are here, and that the newest is in use.
+    /// Checks that every key named in the log is on the local disk and that the newest is in use.
     pub(in crate::server) fn look(&mut self, ring: &Ring<'_>) {
         let index = ring.state.signing_keys_index().0;
         let is_checked = self.checked == Some(index);
@@ -180,7 +181,8 @@ impl Exchange {
         self.read(Read::Check(index), key_ids);
     }
 
-    /// The same, whatever was found before.
+    /// Like [`Exchange::look`], but ignores the previous result. Also starts the timer for a replacement key if this
+    /// leader has none.
     pub(in crate::server) fn look_anew(&mut self, ring: &Ring<'_>) {
         self.checked = None;
         if ring.waits && self.another == Another::No {
@@ -205,7 +207,7 @@ impl Exchange {
         }
     }
 
-    /// Keys' files were read.
+    /// Handles the result of reading key files.
     pub(in crate::server) fn on_files(
         &mut self,
         ring: &Ring<'_>,
@@ -233,7 +235,7 @@ impl Exchange {
         self.read_next();
     }
 
-    /// It is known which keys are here.
+    /// Handles the result of a check: loads the newest key if it is present, and requests the missing ones.
     fn on_checked(
         &mut self,
         ring: &Ring<'_>,
@@ -250,7 +252,7 @@ impl Exchange {
         if let Some(newest) = key_ids.last()
             && !self.wanted.contains(newest)
         {
-            // Loading takes in all others too, for what is still sealed with them.
+            // This loads the older keys too, for data that is still encrypted with them.
             self.acts.push_back(Act::Load(newest.clone()));
         }
         if self.wanted.is_empty() {
@@ -275,7 +277,7 @@ impl Exchange {
         }
     }
 
-    /// A frame about keys came from a member; `conn` is the link that is answered.
+    /// Handles a key frame from a member. Replies go to `conn`.
     pub(in crate::server) fn on_frame(
         &mut self,
         ring: &Ring<'_>,
@@ -312,7 +314,7 @@ impl Exchange {
         }
     }
 
-    /// A key that another server gave is on disk, or could not be written.
+    /// Handles the result of writing a key received from another server.
     pub(in crate::server) fn on_kept(
         &mut self,
         ring: &Ring<'_>,
@@ -337,7 +339,7 @@ impl Exchange {
         }
     }
 
-    /// A fresh key goes into the log, on a server that is not alone only after a majority has it on disk.
+    /// Distributes a new key, and proposes it once a majority has it on disk. A lone server proposes it immediately.
     pub(in crate::server) fn spread(&mut self, ring: &Ring<'_>, fresh: Fresh) {
         if self.spread.as_ref().is_some_and(|spread| spread.key_id == fresh.key_id) {
             return;
@@ -352,7 +354,7 @@ impl Exchange {
         self.read(Read::Spread, vec![key_id]);
     }
 
-    /// Sends the fresh key to whoever has not got it, and goes on once a majority has.
+    /// Sends the new key to the voters that lack it, or proposes it if a majority has it.
     fn spread_on(&mut self, ring: &Ring<'_>, lines: &mut impl Lines) {
         let Some(spread) = &mut self.spread else { return };
         let (kept, mut lacking): (Vec<u64>, Vec<u64>) =
@@ -383,7 +385,7 @@ impl Exchange {
         self.acts.extend(spread.keys.map(|(signer, sealer)| Act::Use(signer, sealer)));
     }
 
-    /// Something may be due.
+    /// Handles any deadlines that have passed.
     pub(in crate::server) fn on_due(&mut self, ring: &Ring<'_>, lines: &mut impl Lines) {
         self.ask(ring.now, lines);
         if matches!(self.another, Another::At(at) if at <= ring.now) {

@@ -1,4 +1,4 @@
-//! The links to other servers, as those see them who send more than raft's messages over them.
+//! The interface through which key distribution and snapshot transfers use the links to other servers.
 
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
@@ -8,21 +8,21 @@ use crate::wire::raft::RaftFrame;
 use super::super::conns::Facts;
 use super::links::Links;
 
-/// Links by replica, and what can be asked of them.
+/// Lookup of links by replica, and sending on them.
 pub(in crate::server) trait Lines {
     /// The link to a replica.
     fn to_replica(&self, replica: u64) -> Option<ConnId>;
-    /// All that can be used.
+    /// Returns all established outbound links.
     fn usable(&self) -> Vec<ConnId>;
-    /// Bytes that wait on one.
+    /// Returns the bytes queued on a link.
     fn waiting(&self, conn: ConnId) -> usize;
     /// Sends a frame; false when the link is gone or has too much to send.
     fn send(&mut self, conn: ConnId, frame: &RaftFrame) -> bool;
-    /// Whether this server's disk has room for a snapshot.
+    /// Whether this server's disk has enough free space for a snapshot.
     fn has_room(&self) -> bool;
 }
 
-/// Those of a server.
+/// The implementation of [`Lines`] on a server's connection table.
 pub(in crate::server) struct ServerLines<'a> {
     pub(in crate::server) now: Instant,
     pub(in crate::server) links: &'a Links,

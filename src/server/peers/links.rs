@@ -1,8 +1,8 @@
-//! Links: the connections on which servers speak raft. One is dialled to each known server, and one from each comes in.
+//! Tracks raft links: one outbound connection to each known server, and one inbound connection from each.
 //!
-//! A machine without connections of its own: it is told what happened and says whom to dial, what to send and what to
-//! close. A link is used once both sides have said who they are. The dialler says now and then that it is there; one
-//! that gets no answer to that is closed and dialled anew.
+//! This state machine owns no connections. It receives events and decides what to dial, send and close. A link is used
+//! once both sides have identified themselves. The dialler sends periodic heartbeats; a link on which they go
+//! unanswered is closed and redialled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,29 +14,29 @@ use crate::base::time::Instant;
 
 /// The first wait before an address is dialled again; doubled each time.
 const REDIAL_MIN: Duration = Duration::from_millis(50);
-/// The longest one.
+/// Maximum delay before redialling.
 const REDIAL_MAX: Duration = Duration::from_secs(2);
-/// The longest one after refusals in a row: what they rest on is changed by people.
+/// Maximum delay after consecutive refusals, whose cause an operator must fix.
 const REFUSED_MAX: Duration = Duration::from_secs(60);
-/// A dial that takes longer, with the handshake and the first hello, is begun anew.
+/// Timeout for the TLS handshake of an outbound link, and again for the first hello. The address is then redialled.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Whoever connects says who it is within this.
+/// Time within which the peer of an inbound link must identify itself.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A link that came in and says nothing for so long is closed: its dialler is gone.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// A link that was refused is kept so long, for the reason to arrive.
+/// Time for which a refused link stays open, so that the reason reaches the peer.
 const REFUSED_LINGER: Duration = Duration::from_secs(1);
-/// An address of a server that another address has a link to rests for so long.
+/// Delay before reconsidering an address whose server is already linked through another address.
 const ALIAS_LOOK: Duration = Duration::from_secs(60);
 /// Links that came in, at most.
 const INCOMING_MAX: usize = 128;
 /// Addresses to dial, at most.
 const TARGETS_MAX: usize = 128;
 
-/// Times of links; they follow from the election timeout.
+/// Heartbeat timing of links, derived from the election timeout.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
-    /// Between two beats.
+    /// Interval between heartbeats.
     pub(super) beat: Duration,
     /// A link without an answer for so long is dead.
     pub(super) dead: Duration,
@@ -49,24 +49,24 @@ impl Pace {
     }
 }
 
-/// What becomes of an address.
+/// Dialling state of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Dialling {
     /// Dialled again at this time.
     Idle(Instant),
-    /// Being dialled since, and with a connection, being secured.
+    /// A dial has been in progress since this time. With a connection, it is in the TLS handshake.
     Underway(Instant, Option<ConnId>),
     /// A connection is there.
     Up(ConnId),
-    /// It leads to this server.
+    /// The address leads to this server.
     Itself,
 }
 
 #[derive(Debug)]
 struct Target {
-    /// Of the configuration: never forgotten.
+    /// Whether the address comes from the configuration, in which case it is never forgotten.
     joined: bool,
-    /// Whom it led to, or is said to lead to.
+    /// ID of the server that was found, or is reported to be, at the address.
     id: Option<String>,
     state: Dialling,
     failures: u32,
@@ -83,7 +83,7 @@ struct Outgoing {
     answered: Instant,
     beat_at: Instant,
     number: u64,
-    /// It is being closed.
+    /// Whether the link is being closed.
     over: bool,
 }
 
@@ -93,28 +93,28 @@ struct Incoming {
     id: Option<String>,
     replica: u64,
     deadline: Instant,
-    /// When this server last sent a beat back.
+    /// Time at which this server last sent a heartbeat back.
     answered: Instant,
     over: bool,
 }
 
-/// What a link is, for a frame that came on it.
+/// Direction of a link and the identity of its peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// We dialled it; with the other's id once it has said it.
+    /// An outbound link, with the peer's ID once it has identified itself.
     Outgoing(Option<String>),
-    /// It came in; with the other's id once it has said it.
+    /// An inbound link, with the peer's ID once it has identified itself.
     Incoming(Option<String>),
 }
 
-/// What is to be done about links.
+/// An action that a link's timer requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Want {
     /// Dial this address.
     Dial(Arc<str>),
     /// End this link, for this reason.
     Close(ConnId, &'static str),
-    /// Say on this link that this server is there, with this number.
+    /// Send a heartbeat with this number on this link.
     Beat(ConnId, u64),
 }
 
@@ -146,7 +146,7 @@ impl Links {
         }
     }
 
-    /// An address to keep a link to; `id` of the server that is said to be there.
+    /// Adds an address to keep a link to. `id` is the server reported to be there; `joined` marks a configured address.
     pub(in crate::server) fn add_target(&mut self, now: Instant, address: &str, id: Option<&str>, joined: bool) {
         if address == self.own_address || address.is_empty() {
             return;
@@ -184,16 +184,16 @@ impl Links {
         self.targets.values().all(is_itself) && self.outgoing.is_empty() && self.incoming.is_empty()
     }
 
-    // What happened.
+    // Events.
 
-    /// The connection for an address is there, and is being secured.
+    /// Records that the connection to an address is open and in its TLS handshake.
     pub(in crate::server) fn on_dialled(&mut self, now: Instant, address: &Arc<str>, conn: ConnId) {
         if let Some(target) = self.targets.get_mut(address) {
             target.state = Dialling::Underway(now, Some(conn));
         }
     }
 
-    /// Frames can be sent: the hello goes out next.
+    /// Registers an outbound link that is ready for its hello.
     pub(super) fn on_ready(&mut self, now: Instant, conn: ConnId, address: &Arc<str>) {
         if let Some(target) = self.targets.get_mut(address) {
             target.state = Dialling::Up(conn);
@@ -214,7 +214,7 @@ impl Links {
         self.redial_later(now, address, false);
     }
 
-    /// Somebody wants to speak raft. False when there are too many.
+    /// Registers an inbound link. Returns false if there are too many.
     pub(super) fn on_accepted(&mut self, now: Instant, conn: ConnId) -> bool {
         if self.incoming.len() >= INCOMING_MAX {
             return false;
@@ -224,7 +224,7 @@ impl Links {
         true
     }
 
-    /// A link has ended. The id of its server, when it was the link to it.
+    /// Removes a closed link and schedules a redial. Returns the server's ID if this was the active link to it.
     pub(super) fn on_closed(&mut self, now: Instant, conn: ConnId, address: Option<&Arc<str>>) -> Option<String> {
         self.incoming.remove(&conn);
         let link = self.outgoing.remove(&conn);
@@ -266,7 +266,7 @@ impl Links {
         target.state = Dialling::Idle(now + wait / 2 + self.rng.jitter(wait / 2));
     }
 
-    /// What kind of link this is; `None` for one that is over.
+    /// Returns the kind of a link, or `None` if it is unknown or closing.
     pub(super) fn kind(&self, conn: ConnId) -> Option<Kind> {
         if let Some(link) = self.outgoing.get(&conn) {
             return (!link.over).then(|| Kind::Outgoing(link.id.clone()));
@@ -275,12 +275,13 @@ impl Links {
         (!link.over).then(|| Kind::Incoming(link.id.clone()))
     }
 
-    /// Whom messages on a link that came in are from.
+    /// Returns the replica at the other end of an established inbound link.
     pub(super) fn sender(&self, conn: ConnId) -> Option<u64> {
         self.incoming.get(&conn).filter(|link| link.id.is_some()).map(|link| link.replica)
     }
 
-    /// The other side of a link that we dialled has said who it is. False when there is a link to it already.
+    /// Establishes an outbound link whose peer has identified itself. Returns false if another link to that server
+    /// exists.
     pub(super) fn settle_outgoing(&mut self, now: Instant, conn: ConnId, id: &str, replica: u64) -> bool {
         let Some(link) = self.outgoing.get_mut(&conn) else { return false };
         link.answered = now;
@@ -298,7 +299,8 @@ impl Links {
         true
     }
 
-    /// Whoever dialled us has said who it is. An older link of the same server is over, and given back to be closed.
+    /// Establishes an inbound link whose peer has identified itself. Returns any older link from the same server, which
+    /// the caller must close.
     pub(super) fn settle_incoming(&mut self, now: Instant, conn: ConnId, id: &str, replica: u64) -> Option<ConnId> {
         let same = |(other, link): (&ConnId, &Incoming)| {
             (*other != conn && !link.over && link.id.as_deref() == Some(id)).then_some(*other)
@@ -312,7 +314,7 @@ impl Links {
         older
     }
 
-    /// Something came on a link.
+    /// Extends a link's deadline after a frame has arrived on it.
     pub(super) fn on_heard(&mut self, now: Instant, conn: ConnId) {
         if let Some(link) = self.outgoing.get_mut(&conn) {
             link.answered = now;
@@ -324,14 +326,15 @@ impl Links {
         }
     }
 
-    /// Whether a frame on a link that came in is answered with a beat. A beat always is. So is any other frame when the last
-    /// answer is long ago: the dialler's beats wait behind much data then, and it would take a busy link for dead.
+    /// Whether to answer a frame on an inbound link with a heartbeat. Heartbeats are always answered. Other frames are
+    /// answered if the last answer is old, because the dialler's heartbeats may be queued behind bulk data and it would
+    /// consider a busy link dead.
     pub(super) fn answers(&mut self, now: Instant, conn: ConnId, is_beat: bool) -> bool {
         let is_due = |link: &&mut Incoming| is_beat || now.since(link.answered) >= self.pace.dead / 2;
         self.incoming.get_mut(&conn).filter(is_due).map(|link| link.answered = now).is_some()
     }
 
-    /// The address of a link leads to this server.
+    /// Marks the address of an outbound link as leading to this server.
     pub(super) fn is_itself(&mut self, conn: ConnId) {
         if let Some(link) = self.outgoing.get(&conn)
             && let Some(target) = self.targets.get_mut(&link.address)
@@ -340,7 +343,7 @@ impl Links {
         }
     }
 
-    /// The other side of a link that we dialled refused us: there is no hurry to try again.
+    /// Counts a refusal of an outbound link, which lengthens the delay before redialling.
     pub(super) fn on_refused(&mut self, conn: ConnId) {
         if let Some(link) = self.outgoing.get(&conn)
             && let Some(target) = self.targets.get_mut(&link.address)
@@ -349,7 +352,7 @@ impl Links {
         }
     }
 
-    /// A link that came in was refused: it ends when the reason has arrived.
+    /// Marks an inbound link as refused. It closes after a delay that lets the reason arrive.
     pub(super) fn refuse(&mut self, now: Instant, conn: ConnId) {
         if let Some(link) = self.incoming.get_mut(&conn) {
             link.id = None;
@@ -357,7 +360,7 @@ impl Links {
         }
     }
 
-    /// No frame of this link counts any more.
+    /// Marks a link as closing, so that its frames are ignored.
     pub(super) fn mark_over(&mut self, conn: ConnId) {
         if let Some(link) = self.outgoing.get_mut(&conn) {
             link.over = true;
@@ -367,7 +370,7 @@ impl Links {
         }
     }
 
-    // What is known.
+    // Queries.
 
     /// The link to a server.
     pub(in crate::server) fn to_server(&self, id: &str) -> Option<ConnId> {
@@ -398,14 +401,14 @@ impl Links {
         self.by_id.values().copied().collect()
     }
 
-    /// All links on which a hello of ours went out, as the first word or as an answer.
+    /// Returns the live outbound links and the established inbound links, on all of which this server has sent a hello.
     pub(super) fn greeted(&self) -> Vec<ConnId> {
         let dialled = self.outgoing.iter().filter(|(_, link)| !link.over).map(|(conn, _)| *conn);
         let answered = self.incoming.iter().filter(|(_, link)| !link.over && link.id.is_some()).map(|(conn, _)| *conn);
         dialled.chain(answered).collect()
     }
 
-    /// How many connections of raft there are, both ways.
+    /// Returns the number of links in both directions.
     #[cfg(test)]
     pub(super) fn count(&self) -> usize {
         self.outgoing.len() + self.incoming.len()
@@ -413,7 +416,7 @@ impl Links {
 
     // Time.
 
-    /// When something is due.
+    /// Returns the next deadline.
     pub(super) fn next(&self) -> Option<Instant> {
         let targets = self.targets.values().filter_map(|target| match target.state {
             Dialling::Idle(at) if self.is_wanted(target) => Some(at),
@@ -428,19 +431,19 @@ impl Links {
         targets.chain(outgoing).chain(incoming).min()
     }
 
-    /// Whether an address is to be dialled: nobody else leads to the same server.
+    /// Whether to dial an address, which is so unless its server is already linked.
     fn is_wanted(&self, target: &Target) -> bool {
         target.id.as_ref().is_none_or(|id| !self.by_id.contains_key(id))
     }
 
-    /// The next beats go out now.
+    /// Makes a heartbeat due on every outbound link.
     pub(super) fn beat_now(&mut self, now: Instant) {
         for link in self.outgoing.values_mut() {
             link.beat_at = now;
         }
     }
 
-    /// What is due.
+    /// Returns the actions whose deadlines have passed.
     pub(super) fn due(&mut self, now: Instant) -> Vec<Want> {
         let mut wants = Vec::new();
         for (address, target) in &mut self.targets {
@@ -455,7 +458,7 @@ impl Links {
                     }
                 }
                 Dialling::Underway(since, Some(conn)) if since + SETTLE_TIMEOUT <= now => {
-                    // Its end is told, and then it is dialled again.
+                    // The address is redialled once the close is reported.
                     target.state = Dialling::Underway(now, Some(conn));
                     wants.push(Want::Close(conn, "no handshake in time"));
                 }

@@ -1,4 +1,5 @@
-//! Links, the book and the founding as one machine: hellos and beats in, whom to dial and what to tell out.
+//! The state machine that combines links, the peer table and bootstrap. It takes hellos and heartbeats, and outputs
+//! what to dial, send and persist.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,23 +19,23 @@ use super::founding::{Founding, Step, is_majority};
 use super::links::{Kind, Links, Pace, Want};
 use super::proof::Proofs;
 
-/// What a leader says to a server that was a member and is none any more.
+/// Reason that a leader sends to a server that has been removed from the cluster.
 pub(super) const REMOVED: &str = "this server was removed from the cluster";
-/// A cluster whose servers are all started is founded sooner; after that, whoever waits is told for whom.
+/// Delay before the first report of what bootstrap is waiting for. If all servers are running, it finishes sooner.
 const FIRST_WAIT: Duration = Duration::from_secs(3);
-/// The same line is written once in this time.
+/// Minimum interval between repeats of the same log line.
 const SAME_LINE: Duration = Duration::from_secs(10);
-/// Lines that are remembered for that.
+/// Maximum number of log lines remembered for suppressing repeats.
 const LINES_MAX: usize = 64;
 
-/// What the owner is to do.
+/// An action for the state machine's owner to perform.
 #[derive(Debug, PartialEq)]
 pub(super) enum Act {
     /// Dial this address for raft.
     Dial(Arc<str>),
-    /// Let a link that came in go on.
+    /// Admit an inbound link.
     Admit(ConnId),
-    /// Send this.
+    /// Send a frame on a link.
     Send(ConnId, RaftFrame),
     /// End a link at once.
     Close(ConnId),
@@ -42,52 +43,52 @@ pub(super) enum Act {
     Keep(ClusterFile),
     /// Keep the cluster's secret on disk, then call [`Machine::on_secret_kept`].
     KeepSecret(SecretFile),
-    /// Found the group with these voters.
+    /// Bootstrap the group with these voters.
     Found(Vec<ReplicaId>),
     /// Take in what another server knows of other regions.
     Regions(Vec<(String, Vec<String>)>),
     /// Write a line to the log.
     Log(Level, String),
-    /// Tell whoever waits for this server what it waits for.
+    /// Report what this server is waiting for before it can join or bootstrap a cluster.
     Waits(String),
 }
 
-/// What a link brought that is no hello and no beat.
+/// The result of a frame that the state machine passes on to its owner.
 #[derive(Debug, PartialEq)]
 pub(super) enum Passed {
     /// The link to this replica can be used from now on.
     Up(u64),
-    /// Something was said about servers, or about how one is.
+    /// Information about servers or their status has changed.
     News,
-    /// A frame of the server with this id, and whether it came on a link that the server dialled.
+    /// A frame for the owner from this replica. `incoming` is true if it arrived on a link that the replica dialled.
     Frame { replica: u64, incoming: bool, frame: RaftFrame },
 }
 
-/// Servers, the links to them, and how a cluster begins.
+/// The state machine for known servers, the links to them, and bootstrap.
 #[derive(Debug)]
 pub(in crate::server) struct Machine {
     pub(in crate::server) book: Book,
     pub(in crate::server) links: Links,
     pub(super) founding: Founding,
-    /// Who has shown that it belongs to the cluster.
+    /// The cluster's secret and the proofs received on each link.
     pub(super) proofs: Proofs,
-    /// Which version of the secret's file each replica has on disk.
+    /// Version of the secret file that each replica has on disk.
     pub(super) told: BTreeMap<u64, u64>,
-    /// Links are looked through then: whoever is on one may have to go.
+    /// Time of the next recheck of the links, which may close some.
     pub(super) check_at: Option<Instant>,
-    /// What this server accepts, for the others to compare.
+    /// This server's acceptance rules, which the others compare with their own.
     pub(in crate::server) rules: Rules,
-    /// What beats say of this server.
+    /// Status that this server sends in its heartbeats.
     pub(super) own_beat: Beat,
-    /// This server was a member and is none any more.
+    /// Whether this server has been removed from the cluster.
     pub(super) removed: bool,
-    /// What other servers are told of other regions.
+    /// Servers of other regions, by region, as sent in hellos.
     pub(in crate::server) regions: BTreeMap<String, Vec<String>>,
     pub(super) acts: VecDeque<Act>,
     said: BTreeMap<String, Instant>,
-    /// What hellos say has changed since they were sent.
+    /// Whether the contents of the hello have changed since it was last sent.
     pub(super) hello_is_old: bool,
-    /// When it is told who is missing.
+    /// Time of the next report of what bootstrap is waiting for.
     waiting_at: Instant,
 }
 
@@ -137,18 +138,18 @@ impl Machine {
         }
     }
 
-    /// The next thing to do.
+    /// Returns the next action for the owner.
     pub(super) fn poll_act(&mut self) -> Option<Act> {
         self.acts.pop_front()
     }
 
-    /// When [`Machine::on_due`] is wanted next.
+    /// Returns the time at which [`Machine::on_due`] must next be called.
     pub(super) fn next(&self) -> Option<Instant> {
         let waiting = (self.founding.is_waiting() && !self.links.is_empty()).then_some(self.waiting_at);
         self.links.next().into_iter().chain(waiting).chain(self.check_at).min()
     }
 
-    /// Which cluster this server belongs to; empty for none.
+    /// Returns the ID of this server's cluster, or an empty string if it has none.
     pub(in crate::server) fn cluster_id(&self) -> &str {
         self.founding.cluster_id()
     }
@@ -158,12 +159,12 @@ impl Machine {
         self.removed
     }
 
-    /// Sends a frame, when its turn comes.
+    /// Queues a frame for sending.
     pub(super) fn send(&mut self, conn: ConnId, frame: RaftFrame) {
         self.acts.push_back(Act::Send(conn, frame));
     }
 
-    /// All links are told at once how this server is.
+    /// Sends a heartbeat on every outbound link immediately.
     pub(super) fn beat_now(&mut self, now: Instant) {
         self.links.beat_now(now);
         self.on_due(now);
@@ -173,7 +174,7 @@ impl Machine {
         self.acts.push_back(Act::Log(level, text));
     }
 
-    /// A line that can come again and again.
+    /// Logs a line unless it was logged recently.
     pub(super) fn log_seldom(&mut self, now: Instant, level: Level, text: String) {
         self.said.retain(|_, at| now.since(*at) < SAME_LINE);
         if self.said.len() < LINES_MAX && !self.said.contains_key(&text) {
@@ -182,9 +183,9 @@ impl Machine {
         }
     }
 
-    // Who is a member, and what is on disk.
+    // Membership and the cluster file.
 
-    /// Who is a member changed, or is told for the first time.
+    /// Handles the initial membership or a change to it.
     pub(super) fn on_members(&mut self, now: Instant, members: &Membership) {
         let own = ReplicaId(self.book.own().replica);
         self.founding.on_members(&members.voters, own);
@@ -194,7 +195,7 @@ impl Machine {
         self.step(now);
     }
 
-    /// What [`Act::Keep`] asked for is on disk.
+    /// Handles the completion of an [`Act::Keep`].
     pub(super) fn on_kept(&mut self, now: Instant) {
         let (cluster, founders) = (self.founding.cluster_id().to_owned(), self.founding.founders().to_vec());
         self.founding.kept();
@@ -202,7 +203,7 @@ impl Machine {
         self.step(now);
     }
 
-    /// Goes on with the founding, and tells what has changed.
+    /// Advances bootstrap, and resends hellos if their contents have changed.
     pub(super) fn step(&mut self, now: Instant) {
         let links = &self.links;
         match self.founding.step(&self.book, |id| links.to_server(id).is_some()) {
@@ -218,7 +219,7 @@ impl Machine {
             None => self.remember(),
         }
         if std::mem::take(&mut self.hello_is_old) {
-            // On those from the others too: an older answer on its way there must not be the last word.
+            // Inbound links too, so that an older hello in flight there is superseded.
             for conn in self.links.greeted() {
                 let hello = self.hello(conn);
                 self.acts.push_back(Act::Send(conn, RaftFrame::Hello(Box::new(hello))));
@@ -227,7 +228,7 @@ impl Machine {
         self.add_targets(now);
     }
 
-    /// Keeps where the others are, for the next start.
+    /// Persists the other servers' addresses for the next start.
     fn remember(&mut self) {
         if self.founding.is_waiting() {
             return;
@@ -254,13 +255,13 @@ impl Machine {
 
     // Links.
 
-    /// Somebody wants to speak raft.
+    /// Admits an inbound link, or closes it if there are too many.
     pub(super) fn on_accepted(&mut self, now: Instant, conn: ConnId) {
         let act = if self.links.on_accepted(now, conn) { Act::Admit(conn) } else { Act::Close(conn) };
         self.acts.push_back(act);
     }
 
-    /// A link that was dialled can be used: this server says who it is.
+    /// Sends the hello on an outbound link that has become ready.
     pub(super) fn on_ready(&mut self, now: Instant, conn: ConnId, address: &Arc<str>) {
         self.links.on_ready(now, conn, address);
         let hello = self.hello(conn);
@@ -273,7 +274,7 @@ impl Machine {
         self.log_seldom(now, Level::Warn, text);
     }
 
-    /// A link has ended; the id of the server that it was the link to.
+    /// Handles the end of a link. Returns the server's ID if this was the active link to it.
     pub(super) fn on_closed(&mut self, now: Instant, conn: ConnId, address: Option<&Arc<str>>) -> Option<String> {
         self.proofs.on_closed(conn);
         let id = self.links.on_closed(now, conn, address);
@@ -284,7 +285,7 @@ impl Machine {
         id
     }
 
-    /// A frame came.
+    /// Handles a frame, and returns anything that the owner must act on.
     pub(super) fn on_frame(&mut self, now: Instant, conn: ConnId, frame: RaftFrame) -> Option<Passed> {
         let kind = self.links.kind(conn)?;
         self.links.on_heard(now, conn);
@@ -343,7 +344,8 @@ impl Machine {
         Some(Passed::Frame { replica, incoming: true, frame })
     }
 
-    /// Shows the dialler that its link is read; `asked` is the number of its beat, if that is what came.
+    /// Sends a heartbeat back on an inbound link if one is due. `asked` is the number of the heartbeat being answered,
+    /// if any.
     fn answer(&mut self, now: Instant, conn: ConnId, asked: Option<u64>) {
         if self.links.answers(now, conn, asked.is_some()) {
             let beat = Beat { number: asked.unwrap_or(0), ..self.own_beat.clone() };
@@ -365,7 +367,7 @@ impl Machine {
         self.acts.push_back(Act::Close(conn));
     }
 
-    /// The leader says that this server was removed. Only a leader that is not of the past is believed.
+    /// Handles a notice that this server was removed. It is believed only from a leader whose term is not stale.
     fn on_told_removed(&mut self, now: Instant, id: &str, reason: &str) {
         let Some(peer) = self.book.peer(id) else { return };
         let leads = peer.beat.leader == peer.server.replica && peer.beat.term >= self.own_beat.term;
@@ -375,7 +377,7 @@ impl Machine {
         }
     }
 
-    /// This server is no member any more, and does not become one by itself.
+    /// Marks this server as removed. It does not rejoin by itself.
     pub(super) fn set_removed(&mut self, now: Instant, by: &str) {
         if !self.removed {
             self.removed = true;
@@ -389,7 +391,7 @@ impl Machine {
 
     // Time.
 
-    /// Something may be due.
+    /// Handles any deadlines that have passed.
     pub(super) fn on_due(&mut self, now: Instant) {
         for want in self.links.due(now) {
             match want {

@@ -1,6 +1,7 @@
-//! What a leader does about members: their records in the log, servers that join, and those that are gone for good.
+//! Membership management on the leader: keeps the server records in the log current, adds and promotes joining servers,
+//! and removes dead ones.
 //!
-//! One change at a time, and the next look after a while: whatever is not done is seen again.
+//! The leader makes one change at a time. Anything left undone is found again by the next periodic check.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,44 +23,45 @@ use super::News;
 use super::Peers;
 use super::machine::REMOVED;
 
-/// Between two looks of a leader at its members.
+/// Interval between the leader's membership checks.
 pub(super) const LOOK: Duration = Duration::from_secs(1);
 
-/// What the leader is about to change.
+/// The leader's bookkeeping for membership changes.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Changes {
-    /// When members are looked at next; none while there is nothing to look at.
+    /// Time of the next membership check; `None` while there is nothing to check.
     pub(super) look_at: Option<Instant>,
-    /// Until then no other change is begun: one is under way, or was refused just now.
+    /// Earliest time for another change, while one is in progress or has just been rejected.
     pub(super) under_way: Option<Instant>,
     /// Records that were proposed and not settled.
     writing: usize,
-    /// Since when this server leads, for those who were never heard in that time.
+    /// Start of this server's leadership. Members not heard since then count as silent from that time.
     leads_since: Option<Instant>,
     /// Replicas that this leader removed.
     pub(super) removed: BTreeSet<u64>,
 }
 
 impl Changes {
-    /// This server stood still: whoever was not heard meanwhile is as if it began to lead now.
+    /// Restarts the silence timers after this server has stalled, as if its leadership began now.
     pub(in crate::server) fn stood_still(&mut self, now: Instant) {
         self.leads_since = self.leads_since.map(|_| now);
     }
 }
 
-/// How a member is, for the decision whether it goes.
+/// The condition of a member, used to decide whether to remove it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Health {
     pub(super) replica: u64,
     pub(super) voter: bool,
-    /// For how long it was not heard.
+    /// Time since the member was last heard.
     pub(super) silence: Duration,
-    /// It said that it stops, and comes back perhaps.
+    /// Whether the member announced a shutdown, and so may return.
     pub(super) leaving: bool,
 }
 
-/// The member that is to be removed, if one is: the one that was silent longest. What remains keeps a majority of
-/// itself alive, and is not below a majority of the servers that the cluster began with.
+/// Returns the member to remove, if any: the one that has been silent longest, for at least `after`. A voter is removed
+/// only if a majority of the remaining voters is alive, and they still number a majority of the original `expect`
+/// servers.
 pub(super) fn dead_member(members: &[Health], after: Duration, alive_below: Duration, expect: u64) -> Option<u64> {
     if after.is_zero() {
         return None;
@@ -93,7 +95,7 @@ fn is_same(known: &ServerRecord, new: &ServerRecord) -> bool {
     bare == *new
 }
 
-/// A look of a leader at its members.
+/// The inputs of one membership check.
 struct Look<'a> {
     now: Instant,
     wall: WallTime,
@@ -102,7 +104,7 @@ struct Look<'a> {
 }
 
 impl Peers {
-    /// Since when each server is reached and keeps up.
+    /// Updates the time since which each server has been reachable and caught up.
     fn note_stability(&mut self, at: &Look<'_>) {
         let (now, wall, own_index) = (at.now, at.wall, self.progress_index);
         let (config, limit) = (at.state.autopilot_config(), at.settings.election_timeout * 2);
@@ -121,7 +123,7 @@ impl Peers {
         });
     }
 
-    /// Servers of this cluster whose log is not empty were members once: they are told that they are none any more.
+    /// Notifies removed servers of their removal. A non-member of this cluster with a non-empty log was once a member.
     fn tell_removed(&mut self) {
         let machine = &self.machine;
         let gone = machine.book.peers().filter(|(_, peer)| {
@@ -131,13 +133,14 @@ impl Peers {
         let links: Vec<_> = gone.filter_map(|(id, _)| machine.links.to_server(id)).collect();
         let beat = Beat { number: 0, ..machine.own_beat.clone() };
         for conn in links {
-            // The beat shows that it is the leader of this term who says so.
+            // The heartbeat shows that the notice comes from the leader of this term.
             self.machine.send(conn, RaftFrame::Beat(beat.clone()));
             self.machine.send(conn, RaftFrame::Refused { reason: REMOVED.to_owned() });
         }
     }
 
-    /// What makes the records in the log true: of members that were heard, and of servers about to be added.
+    /// Returns the commands that update the server records: upserts for linked members, and removals for non-members
+    /// that are not joining.
     fn records(&self, state: &State) -> Vec<Command> {
         let machine = &self.machine;
         let mut commands = Vec::new();
@@ -163,7 +166,7 @@ impl Peers {
         commands
     }
 
-    /// The next change of raft's configuration that makes sense.
+    /// Returns the next change to raft's configuration, if any, with a description for the log.
     fn next_change(&self, at: &Look<'_>) -> Option<(MemberChange, String)> {
         let config = at.state.autopilot_config();
         self.joining()
@@ -238,13 +241,13 @@ impl Peers {
     }
 
     pub(in crate::server) fn on_progress(&mut self, r: &mut Reach<'_>, progress: Vec<Progress>) {
-        // What was written since is not yet anybody's lag.
+        // Entries written after this report do not count as lag.
         self.progress_index = r.notified_index;
         self.progress = progress.into_iter().map(|one| (one.replica.0, one)).collect();
         self.news.push_back(News::Servers);
     }
 
-    /// Leadership begins or ends here.
+    /// Resets the membership bookkeeping when this server gains or loses leadership.
     pub(in crate::server) fn on_leading(&mut self, r: &mut Reach<'_>) {
         let leads = r.leader.known.is_self;
         self.changes = Changes { leads_since: leads.then_some(r.now), ..Changes::default() };
@@ -256,14 +259,14 @@ impl Peers {
         self.look_soon(r);
     }
 
-    /// Something changed that a leader may act on.
+    /// Schedules an immediate membership check if this server is the leader.
     pub(super) fn look_soon(&mut self, r: &mut Reach<'_>) {
         if r.leader.known.is_self && !self.is_alone() {
             self.changes.look_at = Some(r.now);
         }
     }
 
-    /// Looks at the members, on the leader.
+    /// Runs the membership check on the leader, if it is due.
     pub(super) fn look_at_members(&mut self, r: &mut Reach<'_>) {
         let now = r.now;
         if self.changes.look_at.is_none_or(|at| now < at) {
@@ -297,7 +300,7 @@ impl Peers {
         }
     }
 
-    /// A record was written, or was not.
+    /// Handles the resolution of a proposed server record, successful or not.
     pub(in crate::server) fn on_server_written(&mut self) {
         self.changes.writing = self.changes.writing.saturating_sub(1);
         self.news.push_back(News::Servers);

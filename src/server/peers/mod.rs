@@ -1,7 +1,7 @@
-//! Other servers of the region: who they are, the links to them, how they become and stop being members.
+//! The other servers of the region: discovery, the raft links to them, and cluster membership.
 //!
-//! [`machine::Machine`] decides about links, hellos and the founding; here it meets the connections and the consensus
-//! thread.
+//! [`machine::Machine`] makes the decisions about links, handshakes and bootstrap. This module connects it to the
+//! connection table and the consensus thread.
 
 mod book;
 mod changing;
@@ -53,54 +53,55 @@ use super::reach::{Next, Reach};
 
 pub(super) use self::keys::Fresh;
 
-/// Between two looks at servers, keys and members, while there are other servers.
+/// Interval between checks of servers, keys and digests while other servers exist.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// A server that says nothing for so long may stand still: they beat several times a second.
+/// Silence after which a server may be stalled. Servers send several heartbeats a second.
 const SERVER_SILENCE: Duration = Duration::from_secs(2);
 
-/// What concerns the rest of the server.
+/// An event for the rest of the server.
 pub(super) enum News {
-    /// [`Peers::entries`] may be others now.
+    /// The result of [`Peers::entries`] may have changed.
     Servers,
-    /// Another server told of regions and their servers.
+    /// Another server reported these regions and their servers.
     Regions(Vec<(String, Vec<String>)>),
-    /// The cluster is not founded, and why.
+    /// The cluster has not been bootstrapped, for the given reason.
     Waits(String),
-    /// A message of the leader came.
+    /// A message from the leader arrived.
     LeaderHeard,
-    /// These keys are on enough disks to be used.
+    /// Keys that are on enough disks to be used.
     Keys(Arc<Signer>, Arc<Sealer>),
-    /// The call of an operator waits no longer.
+    /// An operator's call has finished waiting and continues with this step.
     Call(CallId, Next),
-    /// Leadership was handed to a server whose disk has room, or could not be.
+    /// A leadership transfer to a server with free disk space has ended, successfully or not.
     LedElsewhere,
     /// This server's state differs from the others'.
     Diverged,
 }
 
-/// What is known of other servers.
+/// This server's knowledge of the other servers, and the operations in progress with them.
 pub(super) struct Peers {
     pub(super) machine: Machine,
-    /// Who is a member, once that is told.
+    /// The membership, once consensus has reported it.
     pub(super) members: Option<Membership>,
-    /// How far each member is; on the leader.
+    /// Replication progress of each member. Empty except on the leader.
     pub(super) progress: BTreeMap<u64, Progress>,
-    /// Where this server's own log was when that was told.
+    /// This server's applied index when `progress` was reported.
     pub(super) progress_index: u64,
     pub(super) changes: Changes,
     pub(super) keys: Exchange,
     pub(super) transfers: Transfers,
     pub(super) digests: Digests,
-    /// Changes that are with the consensus thread.
+    /// Cluster changes that the consensus thread has not resolved yet.
     unsettled: BTreeMap<CallId, Change>,
     news: VecDeque<News>,
     rotations: Vec<Rotation>,
-    /// Replicas that the consensus thread was told of as unreachable, until something was sent again.
+    /// Replicas already reported to the consensus thread as unreachable. A successful send, a new link or the periodic
+    /// check clears the mark.
     unreachable: BTreeSet<u64>,
-    /// When all this is looked at next; none while this server is alone.
+    /// Time of the next periodic check; `None` while this server is alone.
     look_at: Option<Instant>,
-    /// It was said that keys travel in the clear.
+    /// Whether the warning about unencrypted keys has been logged.
     warned_of_clear_keys: bool,
 }
 
@@ -129,16 +130,16 @@ impl Peers {
         self.members.as_ref().is_some_and(|members| members.voters.len() > 1)
     }
 
-    /// Whether keys are to be on other servers too.
+    /// Whether there are other members, which must store the keys too.
     pub(super) fn shares_keys(&self) -> bool {
         self.members.as_ref().is_some_and(|members| members.voters.len() + members.learners.len() > 1)
     }
 
-    /// Refuses what a member's build cannot apply: it would stop there. `command` is the number of the newest command that
-    /// has to be known for it. A member that has said nothing since this server began does not count.
+    /// Checks that every member's build can apply commands up to number `command`, since a member stops at an unknown
+    /// command. Members not heard from since this server started are ignored.
     ///
     /// # Errors
-    /// A sentence that names the member.
+    /// Returns a message that names a member with an older build.
     pub(super) fn all_know(&self, command: u64) -> Result<(), String> {
         let is_old = |peer: &&Peer| peer.told.as_ref().is_some_and(|told| !is_known_to(told.newest_command, command));
         let mut peers = self.machine.book.peers().map(|(_, peer)| peer);
@@ -151,12 +152,12 @@ impl Peers {
         }
     }
 
-    /// When something is due: about links, servers, members, keys and snapshots.
+    /// Returns the next deadlines for links, the periodic check, members, keys and snapshots.
     pub(super) fn deadlines(&self) -> [Option<Instant>; 5] {
         [self.machine.next(), self.look_at, self.changes.look_at, self.keys.next(), self.transfers.next()]
     }
 
-    /// When the first of them is.
+    /// Returns the earliest of the [`Peers::deadlines`].
     pub(super) fn next(&self) -> Option<Instant> {
         self.deadlines().into_iter().flatten().min()
     }
@@ -166,8 +167,8 @@ impl Peers {
         self.members.as_ref().is_some_and(|members| members.voters.contains(&ReplicaId(replica)))
     }
 
-    /// Whether a replica is a member, with a vote or without. One that is about to go is one until it is gone: of two
-    /// members its word is needed for that.
+    /// Whether a replica is a voter or a learner. A member that is being removed counts until the change completes,
+    /// because in a group of two the removal needs its acknowledgement.
     pub(super) fn is_member(&self, replica: u64) -> bool {
         let replica = ReplicaId(replica);
         self.members.as_ref().is_some_and(|members| {
@@ -178,12 +179,12 @@ impl Peers {
 
 // Links, and what travels on them.
 impl Peers {
-    /// What the rest of the server is to know, in order.
+    /// Returns the next event for the rest of the server.
     pub(super) fn poll_news(&mut self) -> Option<News> {
         self.news.pop_front()
     }
 
-    /// Something may be due. Links whose other end is silent end by `heard`, up to which everything was read.
+    /// Handles due deadlines. Link timeouts are measured against `heard`, the time up to which all input has been read.
     pub(super) fn on_due(&mut self, r: &mut Reach<'_>, heard: Instant) {
         let now = r.now;
 
@@ -206,7 +207,7 @@ impl Peers {
         self.perform(r);
     }
 
-    /// What beats say of this server.
+    /// Updates the status that this server sends in its heartbeats.
     fn refresh_own_beat(&mut self, r: &mut Reach<'_>) {
         let (known, own) = (&r.leader.known, r.settings.replica.0);
         let (digest_index, digest) = self.digests.own();
@@ -214,7 +215,7 @@ impl Peers {
             number: 0,
             term: known.term.0,
             applied: r.notified_index,
-            // Who reads a log that the servers share need not have been a member for that.
+            // With a shared log, having applied entries does not imply having been a member.
             last_index: if r.settings.shares_log && !self.is_member(own) { 0 } else { r.notified_index },
             leader: known.leader.map_or(0, |leader| leader.0),
             leaving: r.ending.is_leaving(),
@@ -224,7 +225,7 @@ impl Peers {
         };
     }
 
-    /// Does what the machine wants done.
+    /// Performs the state machine's pending actions.
     fn perform(&mut self, r: &mut Reach<'_>) {
         if self.look_at.is_none() && !self.is_alone() {
             self.look_at = Some(r.now + LOOK);
@@ -251,13 +252,13 @@ impl Peers {
         }
     }
 
-    /// A server, or somebody who says so, wants to send us raft's messages. Its frames come once it is admitted.
+    /// Handles an incoming raft link from a peer that is not authenticated yet. Its frames arrive once it is admitted.
     pub(super) fn on_raft_accepted(&mut self, r: &mut Reach<'_>, id: ConnId) {
         self.machine.on_accepted(r.now, id);
         self.perform(r);
     }
 
-    /// A link that we dialled can be used.
+    /// Starts the handshake on an outbound link that has become ready.
     pub(super) fn on_raft_ready(&mut self, r: &mut Reach<'_>, id: ConnId, address: &Arc<str>) {
         self.machine.on_ready(r.now, id, address);
         self.perform(r);
@@ -268,7 +269,7 @@ impl Peers {
         self.perform(r);
     }
 
-    /// A link has ended; `address` of one that we dialled.
+    /// Handles the end of a link. `address` is set if we dialled it.
     pub(super) fn on_raft_closed(&mut self, r: &mut Reach<'_>, id: ConnId, address: Option<&Arc<str>>) {
         let now = r.now;
         let server = self.machine.on_closed(now, id, address);
@@ -310,7 +311,7 @@ impl Peers {
         }
     }
 
-    /// Works on snapshots that are on their way, then does what that takes.
+    /// Runs `work` on the snapshot transfers, then performs the resulting actions.
     pub(super) fn transfers(&mut self, r: &mut Reach<'_>, work: impl FnOnce(&mut Transfers, &mut ServerLines<'_>)) {
         let now = r.now;
         let has_room = r.space.takes_snapshots();
@@ -325,7 +326,7 @@ impl Peers {
         }
     }
 
-    /// Works on keys that are on their way, then does what that takes.
+    /// Runs `work` on the key exchange, then performs the resulting actions.
     pub(super) fn exchange(
         &mut self,
         r: &mut Reach<'_>,
@@ -352,14 +353,14 @@ impl Peers {
         }
     }
 
-    /// All servers are told at once how this one is: that it stops, or that its disk is short of room.
+    /// Sends a heartbeat to all servers immediately, to announce a shutdown or low disk space.
     pub(super) fn say_how_it_is(&mut self, r: &mut Reach<'_>) {
         self.refresh_own_beat(r);
         self.machine.beat_now(r.now);
         self.perform(r);
     }
 
-    /// Without TLS whoever listens between servers reads the keys.
+    /// Warns once if links do not use TLS, because an eavesdropper can then read the keys.
     fn warn_of_clear_keys(&mut self, r: &mut Reach<'_>) {
         if r.settings.dial_tls.is_none() && !std::mem::replace(&mut self.warned_of_clear_keys, true) {
             let text = "the servers connect without TLS: they send each other the keys of the key ring unencrypted";
@@ -375,7 +376,7 @@ impl Peers {
         r.writes.tell_message(message);
     }
 
-    /// Sends a message of raft, or says that it is lost.
+    /// Sends a raft message, or reports its recipient as unreachable.
     pub(super) fn on_raft_send(&mut self, r: &mut Reach<'_>, message: RaftMessage) {
         let to = message.to;
         let link = self.machine.links.to_replica(to);
@@ -395,14 +396,15 @@ impl Peers {
         self.look_soon(r);
     }
 
-    /// The last word of a member that is silent just now.
+    /// Returns the latest time at which any currently silent member was heard, or `None` if no member is silent.
     pub(super) fn silent_server(&self, heard: Instant) -> Option<Instant> {
         let peers = self.machine.book.peers().map(|(_, peer)| peer);
         let members = peers.filter(|peer| self.is_member(peer.server.replica));
         members.filter_map(|peer| peer.heard).filter(|word| heard.since(*word) > SERVER_SILENCE).max()
     }
 
-    /// Where the engine knows who leads, servers need not be told of each other.
+    /// Dials the leader at the address that the engine reports, so that servers need not be configured with each
+    /// other's addresses.
     pub(super) fn link_to_leader(&mut self, now: Instant, known: &Leadership) {
         let links = &mut self.machine.links;
         if !known.is_self && known.leader.is_some_and(|leader| links.to_replica(leader.0).is_none()) {

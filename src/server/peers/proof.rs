@@ -1,10 +1,11 @@
-//! Who belongs to the cluster: what this server knows of the cluster's secret, and what was shown on each link.
+//! Authenticates servers by the cluster's secret. Holds this server's copy of the secret and the proof received on each
+//! link.
 //!
-//! Both sides of a link say a challenge in their hellos. Who knows the secret signs with it all that both hellos said
-//! first: ids, clusters, challenges and who dialled (HMAC-SHA256). So nobody can use again what another link heard, nor
-//! send back what it was shown. The secret itself is never part of it.
+//! Each side of a link sends a challenge in its hello. A server that knows the secret uses it to sign (HMAC-SHA256) the
+//! contents of both first hellos: server IDs, cluster IDs, challenges, and which side dialled. A proof therefore cannot
+//! be replayed on another link or reflected to its sender. It never contains the secret itself.
 //!
-//! **Invariant:** once every member has had a secret, a server is let in only by what it shows.
+//! **Invariant:** once every member has had a secret, a server is admitted only on the strength of its proof.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,43 +18,43 @@ use crate::wire::raft::{Hello, KeyFile, SecretFile};
 
 /// Bytes of a secret, of a challenge and of a signature.
 const BYTES: usize = 32;
-/// Signatures of one proof that are kept: of the secret in force, the one before it, and one that was given.
+/// Maximum signatures kept from one proof: for the current secret, the previous one, and an operator-supplied one.
 const MACS_MAX: usize = 3;
 
-/// Why a server is refused that shows nothing, or the wrong thing; it is told so.
+/// Reason sent to a server that is refused for a missing or wrong proof.
 pub(super) const NO_PROOF: &str = "it does not show the cluster's secret: on a member \"holdfast operator secret show \
                                    DATA_DIR\" prints it, and cluster.secret_file gives it to a server";
 
-/// What was shown on a link.
+/// The secret that a link's peer has proved it knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Shown {
     Nothing,
-    /// A secret that members may still show.
+    /// The previous secret, which is still accepted from members.
     Before,
     /// The secret in force.
     Secret,
 }
 
-/// What a side said of itself in its first hello on a link.
+/// The signed fields of one side's first hello on a link.
 struct Said {
     id: String,
     cluster_id: String,
     challenge: Vec<u8>,
 }
 
-/// How a link began.
+/// The handshake state of a link.
 struct Greeting {
     is_dialled: bool,
     own: Said,
     other: Option<Said>,
-    /// The other side's hello, until its proof is there.
+    /// The other side's hello, held until its proof arrives.
     waits: Option<Box<Hello>>,
-    /// Its last proof.
+    /// The other side's latest proof.
     macs: Vec<u8>,
 }
 
 impl Greeting {
-    /// What is signed on this link by the side that dialled, or by the other.
+    /// Returns the bytes that the dialler, or else the acceptor, signs on this link.
     fn text(&self, by_dialler: bool) -> Option<Vec<u8>> {
         let other = self.other.as_ref().filter(|other| !other.challenge.is_empty())?;
         let (dialler, acceptor) = if self.is_dialled { (&self.own, other) } else { (other, &self.own) };
@@ -69,21 +70,21 @@ impl Greeting {
     }
 }
 
-/// What this server knows of the cluster's secret and of who showed it.
+/// This server's copy of the cluster's secret, and the handshake state of each link.
 pub(super) struct Proofs {
     own_id: String,
     entropy: hmac::Key,
     drawn: u64,
     kept: SecretFile,
-    /// On its way to the disk.
+    /// The secret file being written, if any.
     keeping: Option<SecretFile>,
     given: KeyFile,
-    /// Several found the cluster.
+    /// Whether the cluster is bootstrapped by several servers.
     names_others: bool,
     by_certificate: bool,
     /// Whether a cluster was known when the process began.
     has_cluster: bool,
-    /// Raft's names of the members, this server among them; `None` before they are told.
+    /// Replica IDs of the members, including this server; `None` until consensus reports them.
     members: Option<BTreeSet<u64>>,
     greetings: BTreeMap<ConnId, Greeting>,
 }
@@ -114,13 +115,13 @@ impl Proofs {
         proofs
     }
 
-    /// How links are secured. Where each has shown a server's certificate of the region, that is a proof; but not for a
-    /// server that was to be the only one.
+    /// Applies the links' TLS settings. If each peer must present a server certificate of the region, that counts as
+    /// proof, except on a server configured to run alone.
     pub(super) fn on_security(&mut self, security: &Security) {
         self.by_certificate = self.names_others && security.raft_name.is_some();
     }
 
-    /// Bytes that nobody can foretell.
+    /// Returns unpredictable bytes, derived from the process's entropy and the label `what`.
     fn draw(&mut self, what: &str) -> Vec<u8> {
         self.drawn += 1;
         let mut context = hmac::Context::with_key(&self.entropy);
@@ -132,29 +133,29 @@ impl Proofs {
 
     // The secret.
 
-    /// What is on disk.
+    /// Returns the secret file as it is on disk.
     pub(super) fn kept(&self) -> &SecretFile {
         &self.kept
     }
 
-    /// Whether something is on its way to the disk.
+    /// Whether a secret file is being written.
     pub(super) fn is_keeping(&self) -> bool {
         self.keeping.is_some()
     }
 
-    /// This is on its way to the disk.
+    /// Records that `file` is being written.
     pub(super) fn keep(&mut self, file: SecretFile) {
         self.keeping = Some(file);
     }
 
-    /// It is there.
+    /// Records that the pending file is on disk.
     pub(super) fn on_kept(&mut self) {
         if let Some(file) = self.keeping.take() {
             self.kept = file;
         }
     }
 
-    /// The first secret of a cluster: the one that an operator gave, or a new one.
+    /// Returns a cluster's first secret: the operator's, or else a new one.
     pub(super) fn first_secret(&mut self) -> KeyFile {
         if self.given.0.is_empty() { self.fresh_secret() } else { self.given.clone() }
     }
@@ -179,7 +180,8 @@ impl Proofs {
 
     // Links.
 
-    /// The challenge of this server on a link, which is the same in each hello there.
+    /// Returns this server's challenge for a link, creating it on first use. Every hello on the link carries the same
+    /// one.
     pub(super) fn greet(&mut self, conn: ConnId, is_dialled: bool, cluster_id: &str) -> Vec<u8> {
         if let Some(greeting) = self.greetings.get(&conn) {
             return greeting.own.challenge.clone();
@@ -190,7 +192,7 @@ impl Proofs {
         challenge
     }
 
-    /// The other side says who it is. True when that is its first hello: it is answered then.
+    /// Records the other side's hello. Returns whether it is the first on this link, which must be answered.
     pub(super) fn hear(&mut self, conn: ConnId, hello: &Hello) -> bool {
         let Some(greeting) = self.greetings.get_mut(&conn) else { return false };
         let is_first = greeting.other.is_none();
@@ -207,7 +209,7 @@ impl Proofs {
         is_first
     }
 
-    /// The other side's proof is there. Its hello, when that waited for it.
+    /// Records the other side's proof. Returns its hello, if that was waiting for the proof.
     pub(super) fn on_proof(&mut self, conn: ConnId, macs: Vec<u8>) -> Option<Box<Hello>> {
         let greeting = self.greetings.get_mut(&conn)?;
         greeting.macs = macs;
@@ -219,7 +221,7 @@ impl Proofs {
         self.greetings.remove(&conn);
     }
 
-    /// What this server shows on a link; `None` where the other side asks for nothing.
+    /// Returns this server's proof for a link, or `None` if the other side sent no challenge.
     pub(super) fn own_proof(&self, conn: ConnId) -> Option<Vec<u8>> {
         let greeting = self.greetings.get(&conn)?;
         let text = greeting.text(greeting.is_dialled)?;
@@ -228,18 +230,19 @@ impl Proofs {
         Some(secrets.into_iter().flat_map(|secret| hmac::sign(&key(secret), &text).as_ref().to_vec()).collect())
     }
 
-    /// The challenge that the other side of a link said.
+    /// Returns the challenge that the other side of a link sent.
     pub(super) fn challenge_of_other(&self, conn: ConnId) -> Option<Vec<u8>> {
         Some(self.greetings.get(&conn)?.other.as_ref()?.challenge.clone())
     }
 
-    /// The challenge that this server said on a link; empty where the other side does not look at it.
+    /// Returns the challenge that this server sent on a link, or an empty one if the other side does not support
+    /// proofs.
     pub(super) fn own_challenge(&self, conn: ConnId) -> Vec<u8> {
         let greeting = self.greetings.get(&conn).filter(|_| self.knows_proofs(conn));
         greeting.map(|greeting| greeting.own.challenge.clone()).unwrap_or_default()
     }
 
-    /// Whether the other side of a link knows of proofs, and so of secrets.
+    /// Whether the other side of a link supports proofs, and therefore secrets.
     pub(super) fn knows_proofs(&self, conn: ConnId) -> bool {
         let other = self.greetings.get(&conn).and_then(|greeting| greeting.other.as_ref());
         other.is_some_and(|other| !other.challenge.is_empty())
@@ -253,7 +256,7 @@ impl Proofs {
             let mut macs = greeting.macs.chunks(BYTES);
             !secret.0.is_empty() && macs.any(|mac| hmac::verify(&key, &text, mac).is_ok())
         };
-        // What was given is of the past once the members have told more: it may have been changed because it got out.
+        // A secret from the members supersedes the operator's, which may have been rotated because it leaked.
         let in_force = if self.kept.number == 0 { &self.given } else { &self.kept.secret };
         if shows(in_force) {
             Shown::Secret
@@ -264,24 +267,25 @@ impl Proofs {
         }
     }
 
-    /// Whether whoever is at the other end may become a member. `is_named`: the configuration names its address.
+    /// Whether the link's peer may become a member. `is_named` says that the configuration lists its address.
     pub(super) fn may_join(&self, conn: ConnId, is_named: bool) -> bool {
         self.by_certificate || self.shown(conn) == Shown::Secret || is_named && self.is_founding()
     }
 
-    /// Whether servers that name each other need no other proof: until all members have the cluster's first secret, and
-    /// only where an operator gave none.
+    /// Whether servers that list each other in their configuration need no further proof. This holds until all members
+    /// have the cluster's first secret, and only if the operator supplied none.
     pub(super) fn is_founding(&self) -> bool {
         !self.kept.is_strict && self.given.0.is_empty() && self.names_others
     }
 
-    /// Whether this replica is let in, or stays, with what was shown on its link. `is_named` as above.
+    /// Whether `replica` is admitted, or may stay, given the proof on its link. `is_named` says that the configuration
+    /// lists its address.
     pub(super) fn lets_in(&self, conn: ConnId, replica: u64, is_named: bool) -> bool {
         let has_group = match &self.members {
             Some(members) => !members.is_empty(),
             None => self.has_cluster || self.kept.number > 0,
         };
-        // Who belongs to nothing yet has nothing to guard, and is looking for others.
+        // A server without a cluster has nothing to protect and is looking for peers.
         if self.by_certificate || !has_group && self.given.0.is_empty() {
             return true;
         }

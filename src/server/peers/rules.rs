@@ -1,8 +1,9 @@
-//! What must be equal on all servers and is not: ACLs, and limits that change what is accepted.
+//! Handles differences in settings that must be equal on all servers: ACLs, and limits that affect which requests are
+//! accepted.
 //!
-//! Servers tell each other in their hellos what they accept. One that accepts more than another voter does not lead. One
-//! without ACLs beside servers with ACLs answers nobody either: it passes everything on to the leader, which asks for
-//! tokens. So ACLs are switched on server by server, and a server that was forgotten opens nothing.
+//! Servers exchange these rules in their hellos. A server that accepts more than another voter does not lead. A server
+//! without ACLs among servers with ACLs does not answer requests either: it forwards everything to the leader, which
+//! checks tokens. ACLs can thus be enabled one server at a time, and a forgotten server exposes nothing.
 
 use std::cmp::Reverse;
 
@@ -12,12 +13,13 @@ use crate::wire::raft::Rules;
 
 use super::Peers;
 
-/// The stricter, the higher. ACLs come first, so that of any servers one is the strictest.
+/// Returns a sort key that is higher for stricter rules. ACLs rank first, and the order is total, so any set of servers
+/// has a strictest one.
 fn strictness(rules: &Rules) -> (bool, Reverse<u64>, u64) {
     (rules.acl_enabled, Reverse(rules.variables_max_bytes), rules.locks_min_ttl_ms)
 }
 
-/// In what a server accepts more than another, as a sentence.
+/// Returns a message that names the setting in which a server accepts more than another.
 fn difference((name, own): (&str, &Rules), (other, others): (&str, &Rules)) -> String {
     let (key, here, there) = if own.acl_enabled != others.acl_enabled {
         ("acl.enabled", own.acl_enabled.to_string(), others.acl_enabled.to_string())
@@ -31,24 +33,25 @@ fn difference((name, own): (&str, &Rules), (other, others): (&str, &Rules)) -> S
     )
 }
 
-/// A voter, as far as this is about it.
+/// The attributes of a voter that the comparison of rules needs.
 struct Voter<'a> {
     name: &'a str,
     is_alive: bool,
     rules: &'a Rules,
 }
 
-/// Among so many voters the one that a server is to be as strict as: one that is there, or one of most.
+/// Returns the stricter voter that a server must defer to, if any. Stricter voters count if one is alive, or if they
+/// are a majority of `voters`.
 fn stricter<'a>(own: &Rules, known: &'a [Voter<'a>], voters: usize) -> Option<&'a Voter<'a>> {
     let stricter = || known.iter().filter(|voter| strictness(voter.rules) > strictness(own));
-    // Those that are gone do not count while they are few: the others have to go on.
+    // A minority of dead voters must not block the others.
     let counts = stricter().any(|voter| voter.is_alive) || stricter().count() * 2 > voters;
     stricter().max_by_key(|voter| (voter.is_alive, strictness(voter.rules))).filter(|_| counts)
 }
 
 impl Peers {
-    /// Notes of each server whether it accepts more than others. Returns in what this one does, and whether it is
-    /// barred from answering.
+    /// Marks each entry whose server accepts more than the others. Returns that difference for this server, if any, and
+    /// whether this server is barred from answering requests.
     pub(in crate::server) fn compare_rules(
         &self,
         r: &Reach<'_>,
@@ -74,7 +77,7 @@ impl Peers {
         let all: Vec<Option<String>> = entries.iter().map(lax).collect();
         let is_open = !machine.rules.acl_enabled
             && stricter(&machine.rules, &known, count).is_some_and(|other| other.rules.acl_enabled);
-        // Nobody has said yet how it is with the others: where tokens were made they may be asked for.
+        // No member has reported its rules yet. If ACLs were ever bootstrapped, the others may require tokens.
         let members = entries.iter().filter(|entry| entry.is_member && entry.id != r.settings.server_id);
         let is_told = |entry: &ServerEntry| machine.book.peer(&entry.id).is_some_and(|peer| peer.told.is_some());
         let is_unsure = !machine.rules.acl_enabled

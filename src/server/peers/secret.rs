@@ -1,9 +1,9 @@
-//! The cluster's secret on its way: a leader makes it and gives it to all members, and changes it for another when it is
-//! asked to.
+//! Distribution and rotation of the cluster's secret. The leader creates it, sends it to all members, and replaces it
+//! on request.
 //!
-//! What members know of it has a version, and the newer one counts, whoever tells it. A leader goes one step on once all
-//! members have the last one: first all have a secret, then nobody is taken for a member without it; first all have a
-//! new one, then the old one is worth nothing. So a member that was away is never locked out.
+//! The secret file is versioned, and the newer version wins whichever member sends it. The leader takes the next step
+//! only when all members have the current version: it requires proofs only once all have a secret, and retires the old
+//! secret only once all have the new one. A member that was away is therefore never locked out.
 
 use std::time::Duration;
 
@@ -19,14 +19,15 @@ use super::News;
 use super::Peers;
 use super::machine::{Act, Machine};
 
-/// How long a server on a link may take to show what it was given.
+/// Time that a linked server has to prove a secret that it was sent.
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Versions that one term has: a leader's first one follows from its term, so that no two leaders make the same.
+/// Version numbers reserved per term. A leader's first version derives from its term, so two leaders never create the
+/// same one.
 const VERSIONS_A_TERM: u64 = 1 << 16;
 
 impl Machine {
-    /// Takes the next step with the secret, on the leader of a term.
+    /// Advances the creation or distribution of the secret, as the leader of `term`.
     pub(super) fn look_at_secret(&mut self, term: u64) {
         if self.proofs.is_keeping() {
             return;
@@ -54,10 +55,10 @@ impl Machine {
         }
     }
 
-    /// Makes a new secret in place of the one in force, on the leader of a term. Gives its version.
+    /// Replaces the current secret with a new one, as the leader of `term`. Returns the new version.
     ///
     /// # Errors
-    /// The last change is not done.
+    /// Fails if the previous change has not reached all members.
     pub(super) fn rotate_secret(&mut self, term: u64) -> Result<u64, String> {
         let kept = self.proofs.kept().clone();
         if self.proofs.is_keeping() || kept.number == 0 || !kept.is_strict || !kept.before.0.is_empty() {
@@ -86,7 +87,8 @@ impl Machine {
         self.proofs.kept().number >= number && (have + 1) * 2 > others.len() + 1
     }
 
-    /// Whether servers that the configuration names are there and not members yet: more may be named than found.
+    /// Whether configured servers are linked but not yet members. The configuration may list more servers than
+    /// bootstrap the cluster.
     fn expects_founders(&self) -> bool {
         let mut others = self.book.peers().filter(|(_, peer)| !self.proofs.is_member(peer.server.replica));
         self.proofs.is_founding()
@@ -119,7 +121,8 @@ impl Machine {
         }
     }
 
-    /// A member tells what it knows of the secret.
+    /// Handles a secret file from a member: stores a newer one, acknowledges an equal one, and answers an older one
+    /// with ours.
     pub(super) fn on_secret(&mut self, conn: ConnId, id: &str, file: SecretFile) {
         let is_member = self.book.peer(id).is_some_and(|peer| self.proofs.is_member(peer.server.replica));
         if !is_member || self.proofs.is_keeping() || file.secret.0.is_empty() {
@@ -136,7 +139,7 @@ impl Machine {
         }
     }
 
-    /// What [`Act::KeepSecret`] asked for is on disk.
+    /// Handles the completion of an [`Act::KeepSecret`].
     pub(super) fn on_secret_kept(&mut self, now: Instant) {
         self.proofs.on_kept();
         let number = self.proofs.kept().number;
@@ -150,7 +153,7 @@ impl Machine {
     }
 }
 
-/// An operator who waits for a new secret to be on most members.
+/// An operator's call that waits for a new secret to reach a majority of members.
 #[derive(Debug)]
 pub(super) struct Rotation {
     number: u64,
@@ -159,10 +162,11 @@ pub(super) struct Rotation {
 }
 
 impl Peers {
-    /// Sees to the cluster's secret, on the leader.
+    /// Advances the secret's distribution on the leader and answers completed rotations. On another server, holds the
+    /// waiting calls for the next leader.
     pub(in crate::server) fn look_at_secret(&mut self, r: &mut Reach<'_>) {
         if !r.leader.serves() {
-            // Whoever leads then is asked.
+            // The calls are retried at the next leader.
             self.news.extend(self.rotations.drain(..).map(|rotation| News::Call(rotation.call, Next::Hold)));
             return;
         }
@@ -179,7 +183,7 @@ impl Peers {
         self.look_at_secret(r);
     }
 
-    /// An operator wants another secret, of this server as the leader.
+    /// Starts a rotation that an operator requested from this leader.
     pub(super) fn rotate_secret(&mut self, r: &mut Reach<'_>, call: CallId, reply: Reply) -> Next {
         match self.machine.rotate_secret(r.leader.known.term.0) {
             Ok(number) => {

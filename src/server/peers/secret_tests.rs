@@ -1,4 +1,5 @@
-//! Members of a cluster that was founded by a build without proofs: they are replaced one by one, and no link is lost.
+//! Tests that the members of a cluster bootstrapped by a build without proofs can be upgraded one by one without losing
+//! a link.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,7 +1,8 @@
-//! Snapshots over links: to a replica that is too far behind, in chunks that go on where a lost link left off.
+//! Transfers snapshots over links to replicas that are too far behind, in chunks that resume after a lost link.
 //!
-//! A sender reads a chunk when the last one was taken and little waits on the link, so that raft's own messages are not
-//! held up. A receiver keeps chunks beside what is in force, until all are there. Knows links by [`Lines`] only.
+//! The sender reads a chunk only when the previous one was accepted and the link's queue is short, so that raft's
+//! messages are not delayed. The receiver stores the chunks beside its current data until all have arrived. Links are
+//! accessed only through [`Lines`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,42 +21,42 @@ use super::lines::Lines;
 
 /// Snapshots that go out at once, at most.
 const SENDING_MAX: usize = 2;
-/// A transfer that does not go on for so long has failed.
+/// Time without progress after which a transfer fails.
 const STALLED: Duration = Duration::from_secs(30);
 /// Chunks of a transfer that stopped are kept so long.
 const KEPT: Duration = Duration::from_secs(300);
-/// Chunks that may be on their way: what is in the system's buffers holds raft's messages up too, also on a slow line.
+/// Maximum chunks in flight. Data in the kernel's buffers also delays raft's messages, especially on a slow network.
 const WINDOW: u32 = 2;
-/// A chunk waits while more than this waits on its link, bytes.
+/// Bytes queued on a link above which the next chunk waits.
 const LINK_BYTES: usize = 128 * 1024;
-/// The link is looked at again after this.
+/// Delay before checking a busy link again.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
 /// All transfers.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Transfers {
-    /// By receiver.
+    /// Outgoing transfers, by receiving replica.
     sending: BTreeMap<u64, Sending>,
     receiving: Option<Receiving>,
-    /// The last one that was whole, for a sender that did not hear it. It is told so once: whoever asks again needs the
-    /// snapshot, since this replica could not take it as it was.
+    /// ID of the last completed incoming transfer, for a sender that missed the confirmation. It is confirmed only once
+    /// more: a further offer means that this replica could not use the snapshot and needs it again.
     done: Option<u64>,
     last_ticket: u64,
     acts: VecDeque<Act>,
 }
 
-/// What the owner is to do.
+/// An action for the owner of the transfers to perform.
 #[derive(Debug)]
 pub(in crate::server) enum Act {
-    /// Something with files.
+    /// Perform a file operation.
     Want(ClusterOutput),
-    /// Tell the consensus thread.
+    /// Pass an input to the consensus thread.
     Tell(raft::Input),
-    /// Tell the log.
+    /// Write a log line.
     Log(Level, String),
 }
 
-/// Number, bytes, and whether it is the last.
+/// A chunk's number, its bytes, and whether it is the last.
 pub(in crate::server) type Chunk = (u32, Vec<u8>, bool);
 
 /// A snapshot on its way to a replica.
@@ -64,7 +65,7 @@ struct Sending {
     transfer: u64,
     message: Box<RaftMessage>,
     state: Arc<State>,
-    /// The reading under way, once the receiver has said where to begin.
+    /// Ticket of the snapshot read in progress, set once the receiver has said where to begin.
     ticket: Option<u64>,
     /// The chunk that was read and not sent.
     chunk: Option<Chunk>,
@@ -75,7 +76,7 @@ struct Sending {
     limit: u32,
     /// The last chunk was sent.
     ended: bool,
-    /// When it went on last.
+    /// Time of the last progress.
     progress: Instant,
     look_at: Option<Instant>,
 }
@@ -91,7 +92,7 @@ struct Receiving {
     progress: Instant,
 }
 
-/// Names a transfer: the same for the same snapshot to the same receiver.
+/// Returns the ID of a transfer, which is the same for the same snapshot, sender and receiver.
 fn transfer_of(message: &RaftMessage) -> u64 {
     let place = message.snapshot.clone().unwrap_or_default();
     let parts = [place.index, place.term, message.to, message.from];
@@ -103,7 +104,7 @@ fn transfer_of(message: &RaftMessage) -> u64 {
 }
 
 impl Transfers {
-    /// When something is due.
+    /// Returns the next deadline.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
         let sending = self
             .sending
@@ -112,7 +113,7 @@ impl Transfers {
         sending.chain(self.receiving.as_ref().map(|one| one.progress + KEPT)).min()
     }
 
-    /// Whether nothing is sent.
+    /// Whether no snapshot is being sent.
     #[cfg(test)]
     pub(in crate::server) fn is_idle(&self) -> bool {
         self.sending.is_empty()
@@ -120,7 +121,7 @@ impl Transfers {
 }
 
 impl Transfers {
-    /// The next thing that the owner is to do.
+    /// Returns the next action for the owner.
     pub(in crate::server) fn poll_act(&mut self) -> Option<Act> {
         self.acts.pop_front()
     }
@@ -135,7 +136,7 @@ impl Transfers {
 
     // The sender's side.
 
-    /// A replica that is too far behind is to get this state.
+    /// Starts sending `state` to a replica that is too far behind.
     pub(in crate::server) fn send(
         &mut self,
         now: Instant,
@@ -171,7 +172,7 @@ impl Transfers {
         self.begin(lines, to);
     }
 
-    /// Tells the receiver what is to come, at the beginning and after a link was lost.
+    /// Announces the transfer to its receiver, initially and after a lost link.
     pub(in crate::server) fn begin(&mut self, lines: &mut impl Lines, to: u64) {
         let Some(one) = self.sending.get(&to) else { return };
         let frame = RaftFrame::SnapshotBegin { transfer: one.transfer, message: one.message.clone() };
@@ -180,7 +181,7 @@ impl Transfers {
         }
     }
 
-    /// The link to a receiver is lost: reading stops until there is another.
+    /// Stops reading the snapshot until the lost link to its receiver is replaced.
     pub(in crate::server) fn pause(&mut self, to: u64) {
         let Some(one) = self.sending.get_mut(&to) else { return };
         (one.chunk, one.asked, one.ended, one.limit, one.look_at) = (None, false, false, 0, None);
@@ -203,7 +204,7 @@ impl Transfers {
         self.send_chunks(now, lines, to);
     }
 
-    /// A chunk was read.
+    /// Handles a chunk that has been read for sending.
     pub(in crate::server) fn on_chunk(&mut self, now: Instant, lines: &mut impl Lines, ticket: u64, chunk: Chunk) {
         let Some((to, one)) = self.sending.iter_mut().find(|(_, one)| one.ticket == Some(ticket)) else { return };
         one.asked = false;
@@ -259,7 +260,7 @@ impl Transfers {
         }
     }
 
-    /// Whoever does not lead any more sends none.
+    /// Ends all outgoing transfers, when this server loses leadership.
     pub(in crate::server) fn end_all(&mut self) {
         let all: Vec<u64> = self.sending.keys().copied().collect();
         all.into_iter().for_each(|to| self.end(to));
@@ -280,7 +281,7 @@ impl Transfers {
             return;
         }
         if !lines.has_room() {
-            // Without a word: a leader that is refused offers it again at once, one that hears nothing does so later.
+            // Stay silent: a refused leader retries at once, whereas one that gets no answer retries later.
             return;
         }
         if self.receiving.as_ref().is_none_or(|one| one.transfer != transfer) {
@@ -291,7 +292,7 @@ impl Transfers {
             self.receiving = Some(one);
         }
         let Some(one) = &mut self.receiving else { return };
-        // The message is as new as its sender's leadership: with an older one the snapshot would be refused in the end.
+        // Keep the newest message: raft would reject the snapshot with one from an older term.
         (one.conn, one.progress, one.message) = (conn, now, message);
         lines.send(conn, &RaftFrame::SnapshotAck { transfer, next: one.next, window: WINDOW });
     }
@@ -308,7 +309,7 @@ impl Transfers {
         self.want(ClusterOutput::KeepChunk { ticket: transfer, number, bytes, last });
     }
 
-    /// All chunks are on the disk, and were read as one state.
+    /// Handles the result of decoding a completely received snapshot, and reports it to the sender.
     pub(in crate::server) fn on_whole(
         &mut self,
         lines: &mut impl Lines,
@@ -339,7 +340,7 @@ impl Transfers {
 
     // Both.
 
-    /// A frame about snapshots came from a replica.
+    /// Handles a snapshot frame from a replica.
     pub(in crate::server) fn on_frame(
         &mut self,
         now: Instant,
@@ -363,7 +364,7 @@ impl Transfers {
         }
     }
 
-    /// Something may be due.
+    /// Handles any deadlines that have passed.
     pub(in crate::server) fn on_due(&mut self, now: Instant, lines: &mut impl Lines) {
         let which = |is_due: &dyn Fn(&Sending) -> bool| -> Vec<u64> {
             self.sending.iter().filter(|(_, one)| is_due(one)).map(|(to, _)| *to).collect()

@@ -1,4 +1,4 @@
-//! Several machines on a network of a few lines, in virtual time: links, and how a cluster comes to be.
+//! Tests of links and bootstrap, with several state machines on a minimal simulated network in virtual time.
 
 #![allow(clippy::unwrap_used)]
 
@@ -19,20 +19,20 @@ use crate::server::port::{Belonging, ClusterFile, Settings, cluster_id_of};
 use crate::server::rig::settings;
 use crate::wire::raft::{Hello, KeyFile, RaftFrame, SecretFile, ServerHello};
 
-/// One server: its machine, while it runs, and its disk.
+/// One server: its state machine, while it runs, and its disk.
 struct Host {
     settings: Settings,
     machine: Option<Machine>,
-    /// What is on disk of the cluster.
+    /// The cluster file on disk.
     file: ClusterFile,
     /// The voters that its log begins with.
     voters: Option<Vec<ReplicaId>>,
     lines: Vec<String>,
-    /// Its build knows no proofs.
+    /// Whether the server's build predates proofs.
     is_old: bool,
 }
 
-/// What is on its way.
+/// An event in transit to a server.
 #[derive(Clone, Debug)]
 enum Parcel {
     Dialled { address: Arc<str>, to: usize },
@@ -293,7 +293,7 @@ impl Net {
         self.now = until;
     }
 
-    /// Which clusters were founded, and that each has the voters that it is named after.
+    /// Returns the IDs of the bootstrapped clusters, and asserts that each has the voters from which its ID derives.
     fn clusters(&self) -> BTreeSet<String> {
         let mut clusters = BTreeSet::new();
         for host in self.hosts.iter() {

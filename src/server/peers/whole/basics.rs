@@ -1,4 +1,4 @@
-//! Three servers found their cluster, elect, and go on when one is gone.
+//! Tests that three servers bootstrap a cluster, elect a leader, and survive the loss of one.
 
 use std::time::Duration;
 

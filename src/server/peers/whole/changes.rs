@@ -1,4 +1,4 @@
-//! Members that come, go and change places while the cluster serves.
+//! Tests of membership changes and leadership transfers while the cluster serves.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Who is taken in, and who is not.
+//! Tests of which servers may join a cluster.
 
 use std::time::Duration;
 

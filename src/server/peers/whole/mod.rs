@@ -1,6 +1,7 @@
-//! Whole servers with their replicas, in one thread and virtual time: bytes between them, disks of memory.
+//! Test harness that runs complete servers with their replicas in one thread, with virtual time, an in-memory network
+//! and in-memory disks.
 //!
-//! One file over five hundred lines: the world, which the tests beside it share.
+//! This file exceeds 500 lines because it holds the whole harness, which the neighbouring tests share.
 
 #![allow(clippy::unwrap_used)]
 
@@ -42,19 +43,19 @@ struct Host {
     replica: Option<RaftReplica>,
     root: Arc<ArcSwap<State>>,
     keys: BTreeMap<String, Vec<u8>>,
-    /// Its disk takes no new key; each that was wanted all the same.
+    /// Whether the disk refuses new keys.
     full: bool,
     keys_refused: Vec<Output>,
     chunks: BTreeMap<u64, VecDeque<(u32, Vec<u8>, bool)>>,
     kept: BTreeMap<u64, Vec<u8>>,
     lines: Vec<String>,
-    /// What the init system was told last.
+    /// Status last reported to the init system.
     status: String,
     exited: bool,
     disk: Disk,
 }
 
-/// What a replica has on disk.
+/// A replica's data on disk.
 #[derive(Clone, Default)]
 struct Disk {
     entries: Vec<LogEntry>,
@@ -96,9 +97,9 @@ struct World {
     conns: u64,
     /// The other end of each connection.
     ends: BTreeMap<(usize, ConnId), (usize, ConnId)>,
-    /// Who reaches nobody, and is not reached.
+    /// Servers that are cut off in both directions.
     cut: BTreeSet<usize>,
-    /// What clients heard on their connections.
+    /// Bytes that clients have received, by connection.
     heard: BTreeMap<(usize, ConnId), Vec<u8>>,
     /// A server that takes bytes in slowly, so many a second on each connection; and when it has taken what was sent.
     slow: Option<(usize, u64)>,
@@ -188,7 +189,7 @@ impl World {
         self.drain(n);
     }
 
-    /// Its process ends, and all its connections with it.
+    /// Kills a server's process and closes its connections.
     fn kill(&mut self, n: usize) {
         let host = &mut self.hosts[n];
         (host.server, host.replica) = (None, None);

@@ -1,5 +1,5 @@
-//! The rights of every method as callers meet them: the same call gets the same verdict at the leader, at a follower and
-//! through another region. The tables of holdfast-rights(7) are made here.
+//! Tests of every method's permissions: a call gets the same verdict at the leader, at a follower and through another
+//! region. The tables of holdfast-rights(7) are generated here.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -167,7 +167,7 @@ fn arguments(method: &str, token: &str) -> Vec<u8> {
     map(&fields)
 }
 
-/// Why a call was not let in, whoever passed it on; `None` when it was.
+/// Returns the reason why a call was denied, whichever server forwarded it, or `None` if it was allowed.
 fn refusal(result: Result<(), String>) -> Option<String> {
     let text = result.err()?;
     assert!(!text.contains("msgpack"), "{text}");

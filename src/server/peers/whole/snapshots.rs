@@ -1,4 +1,4 @@
-//! Snapshots on links that break, to receivers that begin anew, of senders that lead no more.
+//! Tests of snapshot transfers with broken links, restarted receivers and senders that lose leadership.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Disks that are short of room: who leads, what is refused, and who is told.
+//! Tests with low disk space: the choice of leader, refused requests, and reporting.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ impl World {
         self.input(n, Input::Process(facts));
     }
 
-    /// What a request is answered within two seconds.
+    /// Returns the answer that a request gets within two seconds.
     fn answer(&mut self, n: usize, method: &str, target: &str) -> String {
         let conn = self.ask(n, method, target);
         self.run(Duration::from_secs(2));

@@ -1,8 +1,7 @@
-//! An event stream on its way through this process, from the server that tells it to the client that reads it: what the
-//! client has got, so that another server can go on where the first one ended.
+//! Tracks how much of a forwarded event stream the client has received, so that another server can resume the stream.
 //!
-//! Only whole messages are passed on. So a client never sees half of one, and whenever its server ends there is a last
-//! entry of which it has all.
+//! Only whole messages are passed on. The client therefore never sees a partial one, and whenever the upstream server
+//! fails, there is a last entry whose events the client has in full.
 
 use std::sync::Arc;
 
@@ -12,59 +11,60 @@ use crate::wire::class::Class;
 use crate::wire::msgpack::{Bytes, DecodeError, Messages, Msg};
 use crate::wire::streaming::{EventData, EventStreamWrapper};
 
-/// How the document of an entry begins.
+/// Prefix of the JSON document that carries an entry's events.
 const INDEX: &[u8] = b"{\"Index\":";
-/// The document that says only that the stream lives.
+/// The JSON document that serves as the stream's heartbeat.
 const SIGN: &[u8] = b"{}";
 
-/// Such a stream.
+/// A forwarded event stream that can be resumed on another server.
 #[derive(Debug, Default)]
 pub struct Carriage {
-    /// What the client asked for.
+    /// The client's encoded request.
     argument: Arc<[u8]>,
     messages: Messages,
-    /// The last entry of which the client has all, or needs none.
+    /// Index of the last entry that the client has received in full or does not need.
     seen: Option<u64>,
-    /// The client passes it on itself, and wants to be told where it begins.
+    /// Whether the client forwards the stream in turn, and so needs to be told its starting index.
     is_passed_on: bool,
-    /// The client knows that its stream has begun.
+    /// Whether the client has been told that the stream has begun.
     has_begun: bool,
-    /// Nothing has come yet of the server that it is at now.
+    /// Whether the current server has yet to send a message.
     is_fresh: bool,
-    /// What has come is that the server knows no leader.
+    /// Whether the current server's first message was a retryable error, such as that it knows no leader.
     is_refused: bool,
-    /// Its last message has come: it is not gone on with.
+    /// Whether the final message has arrived, so that the stream must not be resumed.
     is_over: bool,
 }
 
 impl Carriage {
-    /// A stream of which nothing has come.
+    /// Creates the state for a stream with this request, before any message has arrived.
     pub fn new(argument: Arc<[u8]>) -> Carriage {
         let is_passed_on = route_fields(&argument, 0).is_ok_and(|fields| resumes(&fields));
         Carriage { argument, is_passed_on, is_fresh: true, ..Carriage::default() }
     }
 
-    /// Whether another server can go on with it.
+    /// Returns whether another server can resume the stream.
     pub fn can_move(&self) -> bool {
         !self.is_over
     }
 
-    /// The last entry that the client has; 0 where none is known.
+    /// Returns the index of the last entry that the client has, or 0 if none is known.
     pub fn seen(&self) -> u64 {
         self.seen.unwrap_or(0)
     }
 
-    /// Whether a server has only said that it cannot serve the stream now, and another one may.
+    /// Returns whether the server refused the stream with an error that another server may not give, and clears that
+    /// flag.
     pub fn is_refused(&mut self) -> bool {
         std::mem::take(&mut self.is_refused)
     }
 
-    /// Bytes that wait for the rest of their message.
+    /// Returns the number of buffered bytes of an incomplete message.
     pub fn held(&self) -> usize {
         self.messages.len()
     }
 
-    /// Another server is asked: gives the argument for it. What the last one had begun to say is forgotten.
+    /// Returns the request that resumes the stream on another server, and discards any incomplete message.
     pub fn go_on(&mut self) -> Arc<[u8]> {
         self.messages.clear();
         self.is_fresh = true;
@@ -75,10 +75,10 @@ impl Carriage {
         EventStreamRequest { index, ..asked }.to_bytes().into()
     }
 
-    /// Takes what the server sends; gives the messages that the client is to have.
+    /// Consumes bytes from the server and returns the whole messages to pass to the client.
     ///
     /// # Errors
-    /// It is no message, or one that is too large.
+    /// Fails if a message is malformed or larger than `max_bytes`.
     pub fn take(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Vec<Arc<[u8]>>, DecodeError> {
         let mut messages = std::mem::take(&mut self.messages);
         messages.push(bytes);
@@ -101,11 +101,11 @@ impl Carriage {
         }
         let had_begun = std::mem::replace(&mut self.has_begun, true);
         let Some((index, rest)) = index_of(&document) else {
-            // That it has begun is told once.
+            // Pass on only the first server's opening heartbeat.
             return Ok((!is_first || !had_begun).then(|| message.into()));
         };
         if rest == b"}" {
-            // From here on: for whoever passes it on alone.
+            // The starting index. Only a client that forwards the stream gets it; others get a heartbeat.
             self.seen = self.seen.max(Some(index));
             return Ok((!had_begun).then(|| if self.is_passed_on { message.into() } else { sign_of_life() }));
         }
@@ -117,7 +117,7 @@ impl Carriage {
     }
 }
 
-/// The entry that a document is of, and what follows its number. Servers of Nomad name it at the end.
+/// Returns the entry index in a document, and the bytes after the number. Nomad servers put the index at the end.
 fn index_of(document: &[u8]) -> Option<(u64, &[u8])> {
     let Some(rest) = document.strip_prefix(INDEX) else {
         let Entry { index } = serde_json::from_slice(document).ok()?;
@@ -128,7 +128,7 @@ fn index_of(document: &[u8]) -> Option<(u64, &[u8])> {
     Some((std::str::from_utf8(number).ok()?.parse().ok()?, rest))
 }
 
-/// A document, as far as it is looked at.
+/// The only field of a document that is parsed.
 #[derive(serde::Deserialize)]
 struct Entry {
     #[serde(rename = "Index")]
@@ -144,12 +144,12 @@ fn sign_of_life() -> Arc<[u8]> {
     wrap(SIGN.to_vec())
 }
 
-/// Whether a stream is for somebody who passes it on, and may have another server go on with it.
+/// Returns whether the request comes from a forwarder that can resume the stream on another server.
 pub fn resumes(asked: &RouteFields) -> bool {
     asked.caller.as_ref().is_some_and(|caller| caller.resumes)
 }
 
-/// The first message of a stream for whoever passes it on: all up to this entry was before it.
+/// Returns the first message for such a resuming forwarder, which says that the stream starts after entry `index`.
 pub fn beginning(index: u64) -> Arc<[u8]> {
     wrap(format!("{{\"Index\":{index}}}").into_bytes())
 }

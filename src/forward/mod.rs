@@ -1,7 +1,7 @@
-//! Calls that are passed on to other servers: over which connection, with which body, and what is tried next.
+//! Building blocks for forwarding calls to other servers: routing, connection pooling and the retry policy.
 //!
-//! Pure tables and machines. They know no connection but by its id, and never look into what a method means.
-//! Source: Nomad `helper/pool/pool.go`, `nomad/rpc.go`. Rules: R1.57 to R1.78, R3.5 to R3.12.
+//! These are pure tables and state machines. They know connections only by ID, and never interpret a method. Source:
+//! Nomad `helper/pool/pool.go`, `nomad/rpc.go`. Rules: R1.57 to R1.78, R3.5 to R3.12.
 
 pub mod carriage;
 pub mod outbound;

@@ -1,10 +1,10 @@
-//! Calls to others: over which connection each goes, and what became of it. A call to an address goes over a pooled
-//! connection, which is dialled where there is none; one to a node goes over the connection that the node dialled.
+//! Outbound calls: picks a connection for each and reports how it ended.
 //!
-//! Knows connections by the [`Table`] that it is given, and never looks into what a call means: `P` says to its owner
-//! what it was for.
+//! A call to an address uses a pooled connection, which is dialled on demand. A call to a node uses the connection that
+//! the node dialled. Connections are reached through the [`Table`] passed in. Calls are never interpreted: the owner
+//! attaches a purpose `P` to each.
 //!
-//! **Invariant:** every call ends in exactly one [`Output::Ended`], unless its owner gives it up before.
+//! **Invariant:** every call ends in exactly one [`Output::Ended`], unless its owner cancels it first.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,20 +19,20 @@ use crate::conn::table::Table;
 
 use super::pool::{Pool, Wait};
 
-/// Names a call; never used again.
+/// ID of an outbound call. Never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(u64);
 
-/// What is to be sent.
+/// A request to send.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Letter {
     /// The method.
     pub method: Arc<str>,
-    /// Its body; of a streaming call the argument, which its owner sends once the stream is acknowledged.
+    /// The request body. For a streaming call, the argument, which the owner sends once the stream is acknowledged.
     pub body: Arc<[u8]>,
     /// Whether a stream is opened, rather than a call made.
     pub is_stream: bool,
-    /// Connections that were there by then have failed it: it goes over one that is dialled later (R3.11).
+    /// If set, the request uses only a connection established after this time, because an older one failed it (R3.11).
     pub newer_than: Option<Instant>,
 }
 
@@ -43,26 +43,26 @@ impl Letter {
     }
 }
 
-/// How a call ended.
+/// The result of an outbound call.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ended {
     /// The other side answered.
     Answered(Result<Box<[u8]>, Refusal>),
-    /// A stream is open: it is the owner's from now on, and the argument is still to be sent on it.
+    /// The stream is open and passes to the owner, who must still send the argument on it.
     Opened((ConnId, StreamId), Arc<[u8]>),
-    /// It was sent, at least in part, and its stream or connection is gone.
+    /// The request was sent, at least in part, and then its stream or connection was lost.
     Lost,
-    /// Surely not a byte of it has left, and why.
+    /// No byte of the request was sent.
     Unsent {
         /// The error.
         error: Arc<str>,
-        /// A connection had taken it, and was lost.
+        /// Whether the request had been queued on a connection that was then lost.
         had_connection: bool,
     },
 }
 
 impl Ended {
-    /// The answer, or the error that stands for one.
+    /// Returns the reply, or an error that describes why there is none.
     pub fn answer(self) -> Result<Box<[u8]>, Refusal> {
         match self {
             Ended::Answered(result) => result,
@@ -72,43 +72,43 @@ impl Ended {
     }
 }
 
-/// What the owner is told, and asked for.
+/// An event or a request for the owner of an [`Outbound`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output<P> {
-    /// Dial this address for calls; then tell by [`Outbound::on_ready`] or [`Outbound::on_dial_failed`].
+    /// Dial this address, then report the result with [`Outbound::on_ready`] or [`Outbound::on_dial_failed`].
     Dial(Arc<str>),
     /// A call was sent: from now on it may be carried out.
     Sent(Ticket, P),
     /// A call has ended.
     Ended {
-        /// Which.
+        /// ID of the call.
         ticket: Ticket,
-        /// What it was for.
+        /// The purpose that the owner attached to the call.
         purpose: P,
-        /// Where it went.
+        /// Address that the call was sent to.
         to: Arc<str>,
-        /// How.
+        /// The call's result.
         how: Ended,
     },
-    /// A pooled connection is used no more.
+    /// A connection was removed from the pool.
     Discarded {
-        /// Where it led.
+        /// Address of the remote server.
         to: Arc<str>,
-        /// How long nobody had used it.
+        /// Time for which the connection had been idle.
         idle: Duration,
-        /// Why.
+        /// Reason for the removal, used as a metric label.
         reason: &'static str,
     },
-    /// To be counted.
+    /// Increment this counter.
     Count(Id),
 }
 
-/// Where a call is.
+/// The progress of an outbound call.
 #[derive(Debug)]
 enum Stage {
-    /// It waits for a connection to be dialled.
+    /// Waiting for a connection to be dialled.
     Waiting(Letter),
-    /// It was sent.
+    /// Sent on this stream.
     Sent((ConnId, StreamId)),
 }
 
@@ -119,7 +119,7 @@ struct Call<P> {
     stage: Stage,
 }
 
-/// Calls that are under way.
+/// The outbound calls in flight, and the connection pool that they use.
 #[derive(Debug)]
 pub struct Outbound<P> {
     pool: Pool<Ticket>,
@@ -130,7 +130,7 @@ pub struct Outbound<P> {
 }
 
 impl<P: Clone> Outbound<P> {
-    /// None; pooled connections end after so long without a call.
+    /// Creates an empty table. Pooled connections are closed after `idle_timeout` without a call.
     pub fn new(idle_timeout: Duration) -> Outbound<P> {
         Outbound {
             pool: Pool::new(idle_timeout),
@@ -141,12 +141,12 @@ impl<P: Clone> Outbound<P> {
         }
     }
 
-    /// What came of all that was done, in order. To be asked after each of the other functions.
+    /// Returns the next output. Drain the outputs after calling any other method.
     pub fn poll_output(&mut self) -> Option<Output<P>> {
         self.outputs.pop_front()
     }
 
-    /// When [`Outbound::on_due`] is wanted.
+    /// Returns the time at which to call [`Outbound::on_due`].
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.pool.next()
     }
@@ -174,7 +174,7 @@ impl<P: Clone> Outbound<P> {
         ticket
     }
 
-    /// Makes a call to whoever is at the other end of a connection. `None`: it takes none.
+    /// Makes a call over an existing connection. Returns `None` if the connection is gone or accepts no more calls.
     pub fn call_over<T>(
         &mut self,
         now: Instant,
@@ -233,14 +233,14 @@ impl<P: Clone> Outbound<P> {
         }
     }
 
-    /// The owner waits for a call no longer. What is under way of it is reset; nothing more is told.
+    /// Cancels a call and resets its stream, if open. The call produces no further output.
     pub fn give_up<T>(&mut self, now: Instant, conns: &mut Table<T>, ticket: Ticket) {
         if let Some(Stage::Sent((conn, stream))) = self.take(now, ticket).map(|call| call.stage) {
             conns.work(conn, |c| c.reset(now, stream));
         }
     }
 
-    /// Takes a call out; the pool knows that its connection has one less.
+    /// Removes a call and releases its use of the pooled connection.
     fn take(&mut self, now: Instant, ticket: Ticket) -> Option<Call<P>> {
         let call = self.calls.remove(&ticket)?;
         if let Stage::Sent(at) = call.stage {
@@ -255,16 +255,16 @@ impl<P: Clone> Outbound<P> {
         self.outputs.push_back(Output::Ended { ticket, purpose: call.purpose, to: call.to, how });
     }
 
-    // What connections tell.
+    // Connection events.
 
-    /// The other side answered.
+    /// Ends a call with the reply that arrived on its stream.
     pub fn on_answer(&mut self, now: Instant, conn: ConnId, stream: StreamId, result: Result<Box<[u8]>, Refusal>) {
         let Some(ticket) = self.by_stream.get(&(conn, stream)).copied() else { return };
         let Some(Call { purpose, to, .. }) = self.take(now, ticket) else { return };
         self.outputs.push_back(Output::Ended { ticket, purpose, to, how: Ended::Answered(result) });
     }
 
-    /// A call's stream is gone; `written` when any byte of the call may have left.
+    /// Ends a call whose stream was lost. `written` is true if any byte of the request may have been sent.
     pub fn on_lost(&mut self, now: Instant, conn: ConnId, stream: StreamId, written: bool) {
         let Some(ticket) = self.by_stream.get(&(conn, stream)).copied() else { return };
         let Some(call) = self.take(now, ticket) else { return };
@@ -276,7 +276,7 @@ impl<P: Clone> Outbound<P> {
         }
     }
 
-    /// A connection has ended, and with it whatever was under way on it; `address` when it was dialled for the pool.
+    /// Ends all calls on a connection that has closed. `address` is set if it was dialled for the pool.
     pub fn on_closed(&mut self, now: Instant, conn: ConnId, address: Option<&Arc<str>>) {
         let on_it = (conn, StreamId(0))..=(conn, StreamId(u32::MAX));
         let lost: Vec<StreamId> = self.by_stream.range(on_it).map(|((_, stream), _)| *stream).collect();
@@ -289,12 +289,12 @@ impl<P: Clone> Outbound<P> {
         self.fail(now, waited, "connection closed before it was ready");
     }
 
-    /// The other side of a pooled connection takes no more calls on it.
+    /// Removes a connection from the pool because the remote end accepts no more calls on it.
     pub fn on_going_away(&mut self, now: Instant, conn: ConnId, address: &Arc<str>) {
         self.forget(now, address, conn, Dead::GoneAway.text());
     }
 
-    /// A connection that was dialled can be used.
+    /// Adds a dialled connection to the pool and sends the calls that waited for it.
     pub fn on_ready<T>(&mut self, now: Instant, conns: &mut Table<T>, conn: ConnId, address: &Arc<str>) {
         for ticket in self.pool.ready(now, address, conn) {
             // It may have been given up while it waited.
@@ -304,7 +304,7 @@ impl<P: Clone> Outbound<P> {
         }
     }
 
-    /// It could not be dialled.
+    /// Fails the calls that waited for a connection to `address`.
     pub fn on_dial_failed(&mut self, now: Instant, address: &str, error: &str) {
         let waited = self.pool.dial_failed(now, address, error);
         self.fail(now, waited, error);
@@ -320,8 +320,8 @@ impl<P: Clone> Outbound<P> {
 
     // Connections.
 
-    /// Gives back connections that nobody has used for long. `is_used` tells of those on which something else than a
-    /// call goes on.
+    /// Closes idle pooled connections. `is_used` identifies those that carry something other than a call, which are
+    /// kept.
     pub fn on_due<T>(&mut self, now: Instant, conns: &mut Table<T>, is_used: impl Fn(&T) -> bool) {
         for (address, conn) in self.pool.idle(now) {
             if conns.get(conn).is_some_and(|(_, own)| is_used(own)) {
@@ -332,7 +332,7 @@ impl<P: Clone> Outbound<P> {
         }
     }
 
-    /// A connection gets no new calls; what is in hand on it goes on (R3.15).
+    /// Removes a connection from the pool and drains it: calls in flight on it continue (R3.15).
     fn discard<T>(
         &mut self,
         now: Instant,
@@ -346,7 +346,7 @@ impl<P: Clone> Outbound<P> {
         }
     }
 
-    /// A connection leaves the pool; false when it was not there.
+    /// Removes a connection from the pool. Returns `false` if it was not pooled.
     fn forget(&mut self, now: Instant, address: &Arc<str>, conn: ConnId, reason: &'static str) -> bool {
         let Some(idle) = self.pool.idle_for(now, address, conn) else { return false };
         self.pool.forget(address, conn);
@@ -354,14 +354,14 @@ impl<P: Clone> Outbound<P> {
         true
     }
 
-    // Looking.
+    // Accessors.
 
     /// Whether a call was sent, and is not over.
     pub fn is_sent(&self, ticket: Ticket) -> bool {
         self.calls.get(&ticket).is_some_and(|call| matches!(call.stage, Stage::Sent(_)))
     }
 
-    /// What is under way, the oldest first: for whom, and where.
+    /// Returns the purpose, address and stream of each call in flight, oldest first.
     pub fn under_way(&self) -> impl Iterator<Item = (&P, &Arc<str>, Option<(ConnId, StreamId)>)> {
         self.calls.values().map(|call| {
             let at = match call.stage {
@@ -372,12 +372,12 @@ impl<P: Clone> Outbound<P> {
         })
     }
 
-    /// Pooled connections, and those among them that nobody uses.
+    /// Returns the number of pooled connections, and the number of those that are idle.
     pub fn connections(&self) -> (usize, usize) {
         self.pool.counts()
     }
 
-    /// Calls that wait for a connection to be dialled.
+    /// Returns the number of calls that wait for a connection to be dialled.
     pub fn waiting(&self) -> usize {
         self.pool.waiting()
     }

@@ -1,7 +1,7 @@
-//! Connections to other servers: which one to use, when to dial, who waits for a dial, when one is given back
-//! (R1.76, R1.77, R3.5, R3.6, R3.12).
+//! The pool of connections to other servers: selection, dialling with backoff, waiters and idle expiry (R1.76, R1.77,
+//! R3.5, R3.6, R3.12).
 //!
-//! **Invariant:** for an address there is at most one dial under way, and nobody waits while none is.
+//! **Invariant:** each address has at most one dial in progress, and has waiters only while it has one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,18 +10,18 @@ use std::time::Duration;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 
-/// Sessions for one address: a second one is dialled only when the first takes no more streams.
+/// Maximum number of yamux sessions per address. Another is dialled only when the existing ones accept no more streams.
 const MAX_SESSIONS: usize = 4;
-/// Calls and streams that wait for one dial.
+/// Maximum number of calls and streams that wait for one dial.
 const MAX_WAITING: usize = 4096;
-/// Addresses that are remembered.
+/// Maximum number of addresses in the pool.
 const MAX_ADDRESSES: usize = 1024;
-/// After a dial that failed, the next comes not before this; doubled each time.
+/// Delay after the first failed dial. It doubles with each further failure.
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
-/// But never later than this.
+/// Upper limit of the delay between dials.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// All pooled connections; `W` is what waits for one.
+/// The pooled connections, by address. `W` identifies a waiter for a connection.
 #[derive(Debug)]
 pub struct Pool<W> {
     idle_timeout: Duration,
@@ -31,13 +31,13 @@ pub struct Pool<W> {
 #[derive(Debug)]
 struct Remote<W> {
     sessions: Vec<Session>,
-    /// Forgotten, and not ended yet: their end says nothing of a dial that is under way.
+    /// Connections that have left the pool but are still open. Their closing must not count as a failed dial.
     leaving: BTreeSet<ConnId>,
     dialling: bool,
     waiting: Vec<W>,
-    /// Dials that failed, one after the other.
+    /// Number of consecutive failed dials.
     failed: u32,
-    /// The last error, and until when no other dial is made.
+    /// End of the backoff, and the error of the last dial.
     refused: Option<(Instant, Arc<str>)>,
 }
 
@@ -45,24 +45,24 @@ struct Remote<W> {
 struct Session {
     conn: ConnId,
     busy: usize,
-    /// Since when it can be used.
+    /// Time at which the connection became ready.
     since: Instant,
     used: Instant,
 }
 
-/// What to do with somebody who found no connection to use.
+/// The result of asking to wait for a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Wait<W> {
-    /// They wait, and the address is to be dialled.
+    /// The waiter is queued, and the caller must dial the address.
     Dial,
-    /// They wait for a dial that is under way.
+    /// The waiter is queued behind a dial in progress.
     Waits,
-    /// They do not: the last dial failed just now with this error, or too many wait.
+    /// The waiter is returned with an error: the address is in backoff after a failed dial, or a limit is reached.
     Refused(W, Arc<str>),
 }
 
 impl<W> Pool<W> {
-    /// An empty one, whose connections end after so long without a call.
+    /// Creates an empty pool whose connections expire after `idle_timeout` without a call.
     pub fn new(idle_timeout: Duration) -> Pool<W> {
         Pool { idle_timeout, places: BTreeMap::new() }
     }
@@ -72,13 +72,13 @@ impl<W> Pool<W> {
         self.places.get(address).into_iter().flat_map(|place| &place.sessions).map(|session| session.conn).collect()
     }
 
-    /// Those of them that were there by then.
+    /// Returns the connections to an address that were ready at or before `time`.
     pub fn sessions_by(&self, address: &str, time: Instant) -> Vec<ConnId> {
         let sessions = self.places.get(address).into_iter().flat_map(|place| &place.sessions);
         sessions.filter(|session| session.since <= time).map(|session| session.conn).collect()
     }
 
-    /// No connection took a call: it waits for another one, if that can be.
+    /// Queues a waiter for a new connection, after no existing one accepted its call.
     pub fn wait(&mut self, now: Instant, address: &Arc<str>, who: W) -> Wait<W> {
         if !self.places.contains_key(address) && self.places.len() >= MAX_ADDRESSES {
             self.places.retain(|_, place| place.dialling || !place.sessions.is_empty());
@@ -114,16 +114,16 @@ impl<W> Pool<W> {
         })
     }
 
-    /// A dialled connection can be used; gives those who waited.
+    /// Adds a dialled connection and returns the waiters for it.
     pub fn ready(&mut self, now: Instant, address: &Arc<str>, conn: ConnId) -> Vec<W> {
         let place = self.place(address);
         (place.dialling, place.failed, place.refused) = (false, 0, None);
-        // The newest first: it has the most room.
+        // Newest first: it has the most capacity for streams.
         place.sessions.insert(0, Session { conn, busy: 0, since: now, used: now });
         std::mem::take(&mut place.waiting)
     }
 
-    /// A dial failed; gives those who waited.
+    /// Records a failed dial, starts the backoff and returns the waiters.
     pub fn dial_failed(&mut self, now: Instant, address: &str, error: &str) -> Vec<W> {
         let Some(place) = self.places.get_mut(address) else { return Vec::new() };
         place.dialling = false;
@@ -133,7 +133,7 @@ impl<W> Pool<W> {
         std::mem::take(&mut place.waiting)
     }
 
-    /// A connection has ended. Gives those who waited for it, when it had not become ready.
+    /// Records that a connection has closed. Returns its waiters if it closed before becoming ready.
     pub fn closed(&mut self, now: Instant, address: &str, conn: ConnId) -> Vec<W> {
         self.forget(address, conn);
         let Some(place) = self.places.get_mut(address) else { return Vec::new() };
@@ -143,13 +143,14 @@ impl<W> Pool<W> {
         self.dial_failed(now, address, "connection closed before it was ready")
     }
 
-    /// How long nobody has used a connection; `None` for one that is not there.
+    /// Returns how long a connection has been idle, or `None` if it is not pooled.
     pub fn idle_for(&self, now: Instant, address: &str, conn: ConnId) -> Option<Duration> {
         let session = self.places.get(address)?.sessions.iter().find(|session| session.conn == conn)?;
         Some(if session.busy > 0 { Duration::ZERO } else { now.since(session.used) })
     }
 
-    /// No call is to use it any more, and its end is still to be told by [`Pool::closed`]; false when it was not there.
+    /// Removes a connection from the pool. Its closing must still be reported with [`Pool::closed`]. Returns `false` if
+    /// it was not pooled.
     pub fn forget(&mut self, address: &str, conn: ConnId) -> bool {
         let Some(place) = self.places.get_mut(address) else { return false };
         let before = place.sessions.len();
@@ -161,14 +162,14 @@ impl<W> Pool<W> {
         was_there
     }
 
-    /// A call or stream began on it.
+    /// Records that a call or stream began on a connection.
     pub fn began(&mut self, now: Instant, address: &str, conn: ConnId) {
         if let Some(session) = self.session(address, conn) {
             (session.busy, session.used) = (session.busy + 1, now);
         }
     }
 
-    /// A call or stream on it has ended.
+    /// Records that a call or stream on a connection has ended.
     pub fn ended(&mut self, now: Instant, address: &str, conn: ConnId) {
         if let Some(session) = self.session(address, conn) {
             (session.busy, session.used) = (session.busy.saturating_sub(1), now);
@@ -179,13 +180,14 @@ impl<W> Pool<W> {
         self.places.get_mut(address)?.sessions.iter_mut().find(|session| session.conn == conn)
     }
 
-    /// When a connection will have been idle for long enough.
+    /// Returns the earliest time at which a connection reaches the idle timeout.
     pub fn next(&self) -> Option<Instant> {
         let sessions = self.places.values().flat_map(|place| &place.sessions);
         sessions.filter(|session| session.busy == 0).map(|session| session.used + self.idle_timeout).min()
     }
 
-    /// Connections without a call for too long: each is to be forgotten and closed in an orderly way, or touched.
+    /// Returns the connections that have reached the idle timeout. The caller must either forget and drain each one, or
+    /// touch it.
     pub fn idle(&self, now: Instant) -> Vec<(Arc<str>, ConnId)> {
         let is_idle = |session: &&Session| session.busy == 0 && session.used + self.idle_timeout <= now;
         let of = |(address, place): (&Arc<str>, &Remote<W>)| -> Vec<(Arc<str>, ConnId)> {
@@ -195,20 +197,20 @@ impl<W> Pool<W> {
         self.places.iter().flat_map(of).collect()
     }
 
-    /// Something else than a call goes on on it.
+    /// Restarts the idle timeout of a connection that carries something other than a call.
     pub fn touch(&mut self, now: Instant, address: &str, conn: ConnId) {
         if let Some(session) = self.session(address, conn) {
             session.used = now;
         }
     }
 
-    /// Open connections, and those among them that nobody uses.
+    /// Returns the number of pooled connections, and the number of those that are idle.
     pub fn counts(&self) -> (usize, usize) {
         let sessions = || self.places.values().flat_map(|place| &place.sessions);
         (sessions().count(), sessions().filter(|session| session.busy == 0).count())
     }
 
-    /// How many wait for a dial.
+    /// Returns the number of waiters for a dial.
     pub fn waiting(&self) -> usize {
         self.places.values().map(|place| place.waiting.len()).sum()
     }

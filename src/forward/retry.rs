@@ -1,19 +1,19 @@
-//! What may be tried again after a call to another server has ended badly: a pure table (R2.1, R3.10).
+//! The retry policy for forwarded calls that failed, as a pure function (R2.1, R3.10).
 
 use crate::wire::class::Class;
 
-/// What clients tell a plain write by that may or may not have happened; the HTTP API answers 504 for it.
+/// Error text by which clients recognize a plain write with an unknown outcome. The HTTP API answers it with 504.
 pub const LOST_AFTER_SENT: &str = "outcome unknown: the leader was lost after the write was sent";
 
-/// What is put before an error of another server, once for each hop (R1.77).
+/// Prefix added to another server's error, once for each hop (R1.77).
 const PREFIX: &str = "rpc error: ";
 
-/// How a call to another server ended.
+/// The way in which a forwarded call failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended<'a> {
-    /// Surely not a byte of it has left: no connection, or none that took it.
+    /// No byte of the request was sent: there was no connection, or none accepted it.
     NotSent,
-    /// Its stream or connection ended after some of it may have left.
+    /// The stream or connection was lost after part of the request may have been sent.
     Lost,
     /// No answer came in time.
     TimedOut,
@@ -32,29 +32,29 @@ impl Ended<'_> {
     }
 }
 
-/// What making a call twice would do.
+/// The kind of a call, by whether it is safe to repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Nothing: it changes nothing.
+    /// A call that changes nothing, and is safe to repeat.
     Read,
-    /// Nothing: its place in a session makes it happen once (R2.31).
+    /// A write that its session ID and sequence number make safe to repeat (R2.31).
     Stamped,
-    /// It may happen twice.
+    /// A write that may be applied twice if it is repeated.
     Write,
 }
 
-/// What comes next.
+/// The decision about a failed call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Wait a little, and look again who leads.
+    /// Wait briefly, then route the call again.
     Again,
-    /// [`LOST_AFTER_SENT`].
+    /// Fail the call with [`LOST_AFTER_SENT`].
     Unknown,
-    /// Tell the caller.
+    /// Return the error to the caller.
     Tell,
 }
 
-/// Decides.
+/// Decides whether to retry a call of this kind after this failure.
 pub fn after(ended: Ended<'_>, kind: Kind) -> Next {
     let repeatable = kind != Kind::Write;
     match ended {
@@ -68,7 +68,8 @@ pub fn after(ended: Ended<'_>, kind: Kind) -> Next {
     }
 }
 
-/// An error of another server, as the caller is told. One with a code stays as it is: its code must come first.
+/// Adds the hop prefix to another server's error. An error with a status code is unchanged, as the code must come
+/// first.
 pub fn told(text: &str) -> String {
     if text.starts_with("RPC Error:: ") { text.to_owned() } else { format!("{PREFIX}{text}") }
 }

@@ -1,58 +1,58 @@
-//! Where a request is served: one pure function (Nomad's `forward`; R1.63 to R1.73).
+//! Decides which server serves a request, as a pure function (Nomad's `forward`; R1.63 to R1.73).
 
 use crate::api::Access;
 use crate::wire::body::query::RouteFields;
 use crate::wire::class::{NO_LEADER, NOT_READY};
 
-/// What is known of who leads.
+/// This server's own leadership status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaderView {
     /// Whether this server leads.
     pub is_self: bool,
-    /// Whether it has applied an entry of its own term, so that its reads are consistent.
+    /// Whether this server has applied an entry of its own term, so that its reads are consistent.
     pub ready: bool,
 }
 
-/// What is known of who leads, at the moment of a request.
+/// The leadership and replica status that a request is routed by.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Known {
-    /// This server leads, is ready, and nobody else can lead before its lease is over.
+    /// Whether this server leads, is ready, and holds a lease during which no other server can lead.
     pub here: bool,
-    /// Another server leads, and its address is known (R1.68).
+    /// Whether another server leads and its address is known (R1.68).
     pub elsewhere: bool,
-    /// The last index that this server holds.
+    /// Index of the last entry that this server has applied.
     pub applied: u64,
-    /// This server answers nobody: others ask for tokens, and it does not.
+    /// Whether this server must not serve requests, because other servers require ACL tokens and it does not.
     pub is_barred: bool,
-    /// It keeps no state, and has everything served by others.
+    /// Whether this process is a relay, which keeps no state and forwards everything.
     pub is_relay: bool,
 }
 
-/// Where a request is served.
+/// The routing decision for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// By this server, now.
+    /// Serve the request here, at once.
     Here,
-    /// By this server, once it holds all that is true now.
+    /// Serve the request here, once this replica has caught up with the leader.
     HereOnceCaughtUp,
-    /// By the leader: passed on.
+    /// Forward the request to the leader.
     Leader,
-    /// By any server of this region: passed on by a relay.
+    /// Forward the request to any server of this region. Only relays do this.
     AnyServer,
-    /// By some server of the region that it names: passed on.
+    /// Forward the request to a server of the region that it names.
     Region,
-    /// By nobody yet: wait for a leader, and then look again.
+    /// Hold the request until there is a leader, then route it again.
     Hold,
-    /// By nobody: the text of the error.
+    /// Fail the request with this error.
     Refuse(&'static str),
-    /// By nobody, since no server of that region is known: `No path to region`, and a line in the log.
+    /// Fail the request with `No path to region` and log it, because no server of that region is known.
     NoPathToRegion,
 }
 
-/// Decides for a request whose routing fields are known.
+/// Routes a request by its method's access class and its routing fields.
 pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: Known) -> Decision {
     if known.is_relay {
-        // What need not be served by the leader is not, and what is wrong with a request is said by whoever serves it.
+        // Spare the leader the requests that do not need it. The server that serves a request also validates it.
         let is_of_leader = match access {
             Access::Write => true,
             Access::Read | Access::LocalRegion => !fields.allow_stale && !fields.consistent,
@@ -68,11 +68,11 @@ pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: Know
         return Decision::Refuse("missing region for target RPC");
     }
     if !fields.region.is_empty() && fields.region != own_region {
-        // Who passes on what was passed on has another table of regions than we have: that goes round and round.
+        // The sender's region table differs from ours, so forwarding the request again could loop.
         return if fields.forwarded || fields.hop { Decision::NoPathToRegion } else { Decision::Region };
     }
     let reads = matches!(access, Access::Read | Access::LocalRegion);
-    // R2.30: who has seen more than this server holds is not shown less.
+    // R2.30: a caller that has seen a later index than this server's is never shown older state.
     let is_behind = fields.allow_stale && fields.seen > known.applied;
     if reads && (fields.consistent || is_behind) && !known.is_barred {
         return Decision::HereOnceCaughtUp;
@@ -83,13 +83,13 @@ pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: Know
     }
     match (known.elsewhere, fields.hop) {
         (true, false) => Decision::Leader,
-        // R1.73: whoever passed it on looks again, and may know more by then.
+        // R1.73: the forwarder routes the request again, and may know the new leader by then.
         (true, true) => Decision::Refuse(NO_LEADER),
         (false, _) => Decision::Hold,
     }
 }
 
-/// The error once the hold is used up (R1.72).
+/// Returns the error for a call whose hold timeout has expired (R1.72).
 pub fn after_hold(leader: LeaderView) -> &'static str {
     if leader.is_self { NOT_READY } else { NO_LEADER }
 }

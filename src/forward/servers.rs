@@ -1,50 +1,51 @@
-//! The one table of servers: those of this region, with who leads and who is leaving, and those of other regions, which
-//! the configuration names and other servers tell of (R1.64).
+//! The table of servers that calls can be forwarded to (R1.64).
 //!
-//! Filled by whoever knows: a server by its links to the others.
+//! It lists this region's servers, with which one leads and which are alive, and the servers of other regions, which
+//! come from the configuration and from other servers. A server fills it from its links to its peers, a relay from
+//! discovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::base::rng::Rng;
 
-/// Regions that are learned from others.
+/// Maximum number of regions learned from other servers.
 pub(crate) const MAX_REGIONS: usize = 256;
-/// Servers of a region that are learned from others.
+/// Maximum number of learned servers per region.
 const MAX_SERVERS: usize = 32;
-/// Bytes of a region's name, and of an address.
+/// Maximum length in bytes of a region's name and of an address.
 const MAX_NAME: usize = 128;
 
 /// Another server of this region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Neighbour {
-    /// Where it is reached; never empty.
+    /// The server's RPC address. Never empty.
     pub address: Arc<str>,
-    /// Its id.
+    /// The server's ID.
     pub id: String,
-    /// Its name.
+    /// The server's name.
     pub name: String,
     /// Whether it leads.
     pub leads: bool,
-    /// Whether it was heard just now, and is not about to leave.
+    /// Whether the server was heard from recently and is not shutting down.
     pub is_alive: bool,
 }
 
-/// The table.
+/// The known servers of this region and of other regions.
 #[derive(Clone, Debug, Default)]
 pub struct Servers {
     own: String,
     neighbours: Vec<Neighbour>,
     configured: BTreeMap<String, Vec<Arc<str>>>,
     learned: BTreeMap<String, Vec<Arc<str>>>,
-    /// An operator had this one left: it is asked last.
+    /// The server that an operator asked to move traffic off. It is tried last.
     left: Option<Arc<str>>,
-    /// What any server may answer is asked of this one, so that answers do not go back in time.
+    /// The preferred server for calls that any server may answer, so that successive replies do not go back in time.
     usual: Option<Arc<str>>,
 }
 
 impl Servers {
-    /// What the configuration names.
+    /// Creates the table for region `own`, with the configured servers of other regions.
     pub fn new(own: &str, configured: &[(String, Vec<String>)]) -> Servers {
         let shared = |addresses: &Vec<String>| addresses.iter().map(|address| Arc::from(address.as_str())).collect();
         let configured = configured.iter().filter(|(name, _)| name != own);
@@ -58,7 +59,7 @@ impl Servers {
         }
     }
 
-    /// Takes all others of this region as they are now; false when they were so before.
+    /// Replaces the list of this region's other servers. Returns whether it changed.
     pub fn set_neighbours(&mut self, neighbours: Vec<Neighbour>) -> bool {
         let is_news = self.neighbours != neighbours;
         self.left = self.left.take().filter(|_| !is_news);
@@ -67,12 +68,12 @@ impl Servers {
         is_news
     }
 
-    /// Where the leader is reached, when it is another server and known.
+    /// Returns the leader's address, if another server leads and is known.
     pub fn leader(&self) -> Option<&Arc<str>> {
         self.neighbours.iter().find(|server| server.leads).map(|server| &server.address)
     }
 
-    /// The server of this region that is meant by `leader`, an id, a name, or a name with the region behind it.
+    /// Returns the address of the server in this region that `wanted` names: `leader`, an ID, a name, or `name.region`.
     pub fn named(&self, wanted: &str) -> Option<&Arc<str>> {
         if wanted == "leader" {
             return self.leader();
@@ -82,7 +83,7 @@ impl Servers {
         self.neighbours.iter().find(is_meant).map(|server| &server.address)
     }
 
-    /// Others of this region that can be asked now.
+    /// Returns the addresses of this region's other servers that are alive.
     pub fn alive(&self) -> impl Iterator<Item = &Arc<str>> {
         self.neighbours.iter().filter(|server| server.is_alive).map(|server| &server.address)
     }
@@ -92,8 +93,10 @@ impl Servers {
         self.neighbours.iter().all(|server| server.is_alive || *server.address != *address)
     }
 
-    /// The same, the one to be asked first at the end: one that is drawn, until the table changes. The rest comes in an
-    /// order drawn anew, and before all the one that was left.
+    /// Returns the live servers in reverse order of preference: try the last one first.
+    ///
+    /// The preferred server is chosen at random and kept until the table changes. The others are shuffled on each call,
+    /// except that a server passed to [`Servers::leave`] is tried last.
     pub fn alive_drawn(&mut self, rng: &mut Rng) -> Vec<Arc<str>> {
         let mut drawn = shuffled(self.alive().cloned().collect(), rng);
         drawn.sort_by_key(|address| match address {
@@ -105,17 +108,17 @@ impl Servers {
         drawn
     }
 
-    /// A server is asked only where there is no other, until the table changes.
+    /// Makes a server the last choice until the table changes.
     pub fn leave(&mut self, address: &str) {
         self.left = Some(address.into());
     }
 
-    /// Others of this region, with what is known of them.
+    /// Returns this region's other servers.
     pub fn neighbours(&self) -> &[Neighbour] {
         &self.neighbours
     }
 
-    /// Takes what another server knows; true when there is a region more than before.
+    /// Merges the regions that another server reported. Returns whether any region is new.
     pub fn learn(&mut self, told: &[(String, Vec<String>)]) -> bool {
         let mut is_new = false;
         for (name, addresses) in told {
@@ -130,7 +133,7 @@ impl Servers {
             let known = self.learned.entry(name.clone()).or_default();
             for address in addresses.iter().filter(|address| fits(address)) {
                 if !known.iter().any(|held| **held == **address) {
-                    // What was told last is the likeliest to be there.
+                    // The most recently reported address is the likeliest to be reachable.
                     known.insert(0, Arc::from(address.as_str()));
                     known.truncate(MAX_SERVERS);
                 }
@@ -139,8 +142,7 @@ impl Servers {
         is_new
     }
 
-    /// A region's servers as they are now, from one of them: who is not named any more is forgotten, but for those that
-    /// the configuration names.
+    /// Replaces a region's learned servers with the list that one of them reported. Configured servers are kept.
     pub fn replace(&mut self, name: &str, addresses: Vec<String>) {
         if self.servers(name).is_empty() || addresses.is_empty() {
             return;
@@ -161,7 +163,7 @@ impl Servers {
         self.configured.contains_key(region) || self.learned.contains_key(region)
     }
 
-    /// Its servers, each once.
+    /// Returns a region's servers, without duplicates.
     pub fn servers(&self, region: &str) -> Vec<Arc<str>> {
         let mut servers: Vec<Arc<str>> = Vec::new();
         for address in [&self.configured, &self.learned].into_iter().filter_map(|table| table.get(region)).flatten() {
@@ -172,7 +174,7 @@ impl Servers {
         servers
     }
 
-    /// Its servers in an order drawn anew: the order in which they are tried.
+    /// Returns a region's servers in a fresh random order, in which they are to be tried.
     pub fn drawn(&self, region: &str, rng: &mut Rng) -> Vec<Arc<str>> {
         shuffled(self.servers(region), rng)
     }
@@ -190,7 +192,7 @@ impl Servers {
         others.map(|name| self.row(name)).collect()
     }
 
-    /// One row of that table.
+    /// Returns one region's row of [`Servers::table`].
     pub(crate) fn row(&self, region: String) -> (String, Vec<String>) {
         let servers = self.servers(&region).iter().map(ToString::to_string).collect();
         (region, servers)

@@ -1,5 +1,5 @@
-//! A relay in small: calls come in on one connection and go out on another, over a table of connections and nothing
-//! else. No server, no state, no agreement.
+//! Tests of outbound calls with a minimal relay, which forwards calls from one connection to another using only a table
+//! of connections: no server, state or consensus.
 
 #![allow(clippy::unwrap_used)]
 
@@ -37,20 +37,20 @@ fn limits() -> Arc<Limits> {
     })
 }
 
-/// Who asked, as a relay has to know it.
+/// The connection, stream and sequence number of a caller, which the relay needs to reply.
 type Asked = (ConnId, StreamId, u64);
 
-/// What became of a call, in a word.
+/// A one-word summary of a call's outcome.
 type Word = &'static str;
 
 struct Relay {
     now: Instant,
-    /// Its own connections: a client's, and those to the far server.
+    /// The relay's connections: the client's, and those to the far server.
     conns: Table<()>,
     outbound: Outbound<Asked>,
-    /// The far server's.
+    /// The far server's connections.
     far: Table<()>,
-    /// Calls that it has not answered.
+    /// Calls that the far server has not answered.
     held: Vec<(ConnId, RpcCall)>,
     dials: Vec<Arc<str>>,
     last: u64,
@@ -78,7 +78,7 @@ impl Relay {
         }
     }
 
-    /// Lets everything happen that can.
+    /// Runs until there is nothing left to do.
     fn run(&mut self) {
         loop {
             let mut is_quiet = true;
@@ -181,7 +181,7 @@ impl Relay {
         }
     }
 
-    /// The far server is there for the next dial, or it is not.
+    /// Completes the next dial, or fails it unless `is_there`.
     fn dial(&mut self, is_there: bool) {
         let Some(address) = self.dials.pop() else { return };
         if !is_there {
@@ -201,7 +201,7 @@ impl Relay {
         }
     }
 
-    /// The newest connection to it breaks.
+    /// Breaks the newest connection to the far server.
     fn cut(&mut self) {
         let (id, now) = (ConnId(self.last), self.now);
         self.held.retain(|(conn, _)| *conn != id);

@@ -1,76 +1,77 @@
-//! How long a call is tried: since when it waits for somebody to serve it, and how often it was lost at another server.
+//! The retry budget of a call: how long it has waited to be served, and how often it was lost at another server.
 //!
-//! Knows neither the call nor who serves it. The hold timeout counts from the time when the call began to wait; a server
-//! that is lost with it gives it that time anew, but not for ever.
+//! The hold timeout counts from when the call began to wait. Losing the call with a server restarts the timeout, but
+//! only a limited number of times.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
 
-/// Losses after which a call goes over a connection that is dialled for it (R3.11).
+/// Number of losses after which a call uses a freshly dialled connection (R3.11).
 const POOLED_TRIES: u8 = 2;
-/// Losses after which a read is not held for another full hold timeout.
+/// Number of losses after which a further loss no longer restarts the hold timeout.
 const MAX_LOSSES: u8 = 3;
-/// A call that waits by its own wish, and has waited so long at a server, did not bring about that server's end.
+/// A blocking call that has waited this long at a server is assumed not to have caused that server's failure.
 const HARMLESS_AFTER: Duration = Duration::from_secs(1);
 
-/// The tries of one call.
+/// The retry budget of one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tries {
-    /// Since when it waits for somebody to serve it.
+    /// Time from which the hold timeout counts.
     held_since: Option<Instant>,
     losses: u8,
-    /// When the last loss was.
+    /// Time of the last loss.
     lost_at: Instant,
 }
 
-/// A stay at another server that came to no good end.
+/// A failed attempt to have another server serve a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stay {
-    /// It ended with the server, or the connection, rather than with an error.
+    /// Whether the server or the connection was lost, as opposed to an error being returned.
     pub was_lost: bool,
-    /// How long it was.
+    /// Duration of the attempt.
     pub lasted: Duration,
-    /// A call of this kind takes long only because it waits for a change, or for its turn.
+    /// Whether the call is cheap to run, so that it takes long only by waiting for a change or a lock.
     pub is_light: bool,
-    /// Its caller would wait for longer still.
+    /// Whether the wait that the caller asked for has time left.
     pub is_awaited: bool,
-    /// Somebody else leads than the server that was asked for being the leader.
+    /// Whether the call was sent to the leader and a different server leads by now.
     pub leads_another: bool,
 }
 
 impl Tries {
-    /// Of a call that came now.
+    /// Creates the budget of a call that has just arrived.
     pub fn new(now: Instant) -> Tries {
         Tries { held_since: None, losses: 0, lost_at: now }
     }
 
-    /// It waits for somebody to serve it: since when.
+    /// Starts the hold timeout unless it is running, and returns the time from which it counts.
     pub fn wait(&mut self, now: Instant) -> Instant {
         *self.held_since.get_or_insert(now)
     }
 
-    /// Its time counts anew.
+    /// Resets the hold timeout, so that it starts again with the next wait.
     pub fn start_anew(&mut self) {
         self.held_since = None;
     }
 
-    /// A connection was lost with it.
+    /// Records that a connection was lost while it carried the call.
     pub fn lose(&mut self, now: Instant) {
         (self.losses, self.lost_at) = (self.losses.saturating_add(1), now);
     }
 
-    /// Connections that are older than this are not to be used for it any more.
+    /// Returns the time after which a connection must have been established to carry the call, if it was lost
+    /// repeatedly.
     pub fn newer_than(&self) -> Option<Instant> {
         (self.losses >= POOLED_TRIES).then_some(self.lost_at)
     }
 
-    /// Whether the last server that is left is to be asked once more.
+    /// Returns whether the budget allows trying the last remaining server again.
     pub fn may_repeat(&self) -> bool {
         self.losses < MAX_LOSSES
     }
 
-    /// It came back from another server. Whether it is tried again, for a call that is held for `hold` at most.
+    /// Records a failed attempt and returns whether to retry the call. `hold` is the hold timeout.
     pub fn goes_on(&mut self, now: Instant, hold: Duration, stay: &Stay) -> bool {
         if stay.was_lost {
             if stay.is_light && stay.lasted >= HARMLESS_AFTER {
@@ -81,7 +82,7 @@ impl Tries {
                 self.held_since = Some(now);
             }
         } else if stay.is_awaited
-            // It waited there by its own wish, unless nobody led for as long as a call is held.
+            // The time went into the wait that the caller asked for, unless it matches a hold timeout without a leader.
             && stay.lasted >= HARMLESS_AFTER
             && !(hold..hold + HARMLESS_AFTER).contains(&stay.lasted)
         {
@@ -90,7 +91,7 @@ impl Tries {
         if self.held_since.is_none_or(|since| now.since(since) < hold) {
             return true;
         }
-        // Its time went by at a server that leads no longer: whoever leads now has not been asked yet.
+        // The time was spent at a former leader, and the current one has not been tried yet.
         let is_asked_anew = stay.leads_another && self.may_repeat();
         if is_asked_anew {
             (self.losses, self.held_since) = (self.losses + 1, None);

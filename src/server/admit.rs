@@ -1,4 +1,4 @@
-//! Who is let in: connections counted by address and certificate, and log lines counted by cause.
+//! Admission limits: connection counts per client address and certificate, and log lines per cause.
 //!
 //! Rules: R1.2, R1.8 to R1.12, R1.28, R1.102, R8.12.
 
@@ -12,30 +12,32 @@ use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
 
-/// Places kept free of streaming connections, so that plain calls always find room (R1.2).
+/// Number of a client's connections that streaming may not use, so that plain calls can always connect (R1.2).
 const RESERVED_FROM_STREAMING: usize = 20;
 
-/// Connections of one balancer that have not said who their client is. A balancer says it at once, so that these are as
-/// many as come within a round trip; they wait apart, so that they take no places of any client.
+/// Maximum number of connections per load balancer whose PROXY header has not arrived.
+///
+/// A balancer sends the header at once, so there are only as many as arrive within a round trip. They are counted
+/// separately, so that they use up no client's limit.
 const UNNAMED_MAX: usize = 4096;
 
-/// Connections that each client may have beyond its places, to ask how the server is.
+/// Number of connections that each client may have beyond its limit, for health checks.
 const CROWD_MAX: usize = 4;
 
-/// Such connections of all clients together.
+/// Maximum number of over-limit connections of all clients together.
 const CROWDS_MAX: usize = 1024;
 
-/// What a connection is counted by.
+/// The key under which a connection counts towards a limit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CountedBy {
     /// A balancer's address, until its PROXY header is there.
     Unnamed(IpAddr),
     /// The client's address.
     Address(IpAddr),
-    /// The client's address and the name in its certificate: clients that share an address have places of their own,
-    /// and a fleet that shares a certificate is counted by address as before.
+    /// The client's address and certificate name. Clients that share an address get separate limits, and a fleet that
+    /// shares a certificate is still counted by address.
     Certificate(IpAddr, Arc<str>),
-    /// The address of a client whose places are all taken: see [`Crowd`].
+    /// The address of a client that has reached its limit: see [`Crowd`].
     Crowded(IpAddr),
 }
 
@@ -50,7 +52,7 @@ impl fmt::Display for CountedBy {
     }
 }
 
-/// Counts of connections by place, for one listener.
+/// Connection counts per client, for one listener.
 #[derive(Clone, Debug, Default)]
 pub struct Places {
     limit: usize,
@@ -58,22 +60,22 @@ pub struct Places {
 }
 
 impl Places {
-    /// `limit` connections a place; 0 for no limit.
+    /// Creates empty counts with a limit of `limit` connections per client; 0 for no limit.
     pub fn new(limit: usize) -> Places {
         Places { limit, taken: BTreeMap::new() }
     }
 
-    /// Changes the limit; nobody who is in is put out (R1.12).
+    /// Changes the limit. Existing connections are not closed (R1.12).
     pub fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }
 
-    /// Whether nobody is in.
+    /// Returns whether no connection is counted.
     pub fn is_empty(&self) -> bool {
         self.taken.is_empty()
     }
 
-    /// How many connections a place has; 0 for no limit.
+    /// Returns the connection limit for a key; 0 for no limit.
     pub fn limit_of(&self, place: &CountedBy) -> usize {
         match place {
             CountedBy::Unnamed(_) => UNNAMED_MAX,
@@ -87,7 +89,7 @@ impl Places {
         (self.limit > 0).then(|| self.limit.saturating_sub(RESERVED_FROM_STREAMING))
     }
 
-    /// Takes a place. False, with nothing taken, when there is no more.
+    /// Counts a connection. Returns `false`, without counting it, if the key is at its limit.
     pub fn enter(&mut self, place: &CountedBy) -> bool {
         let limit = self.limit_of(place);
         let (all, _) = self.taken.entry(place.clone()).or_default();
@@ -98,7 +100,7 @@ impl Places {
         true
     }
 
-    /// Takes a place among the streaming ones for a connection that is in already.
+    /// Counts an admitted connection as streaming. Returns `false` if the key is at its streaming limit.
     pub fn enter_streaming(&mut self, place: &CountedBy) -> bool {
         let limit = self.streaming_limit();
         let (_, streaming) = self.taken.entry(place.clone()).or_default();
@@ -109,7 +111,7 @@ impl Places {
         true
     }
 
-    /// Gives a place back, and the streaming one where it was taken.
+    /// Stops counting a connection. `streaming` says whether it was also counted as streaming.
     pub fn leave(&mut self, place: &CountedBy, streaming: bool) {
         if let Some((all, of_streaming)) = self.taken.get_mut(place) {
             *all = all.saturating_sub(1);
@@ -121,10 +123,10 @@ impl Places {
     }
 }
 
-/// Connections of clients whose places are all taken. They may ask for the server's health and for nothing else: who
-/// watches over a machine that has opened too many connections is answered all the same.
+/// Connections of clients that have reached their limit. They may only make health checks, so that monitoring still
+/// works from a host that has opened too many connections.
 ///
-/// A few for each client. Who is full says which came first, since one that does not ask makes room for the next.
+/// Each client gets a few. They are kept in arrival order, because an idle one is evicted to admit the next.
 #[derive(Clone, Debug, Default)]
 pub struct Crowd {
     waiting: BTreeMap<IpAddr, Vec<ConnId>>,
@@ -132,7 +134,7 @@ pub struct Crowd {
 }
 
 impl Crowd {
-    /// Takes a connection in. False, with nothing taken, when there is no room.
+    /// Adds a connection. Returns `false`, without adding it, if the client's or the total limit is reached.
     pub fn enter(&mut self, address: IpAddr, conn: ConnId) -> bool {
         if self.all >= CROWDS_MAX || self.of(address).len() >= CROWD_MAX {
             return false;
@@ -147,7 +149,7 @@ impl Crowd {
         self.waiting.get(&address).map_or(&[], Vec::as_slice)
     }
 
-    /// A connection has ended, or has a place.
+    /// Removes a connection that has closed or has been admitted within the regular limit.
     pub fn leave(&mut self, address: IpAddr, conn: ConnId) {
         let Some(waiting) = self.waiting.get_mut(&address) else { return };
         let before = waiting.len();
@@ -163,14 +165,14 @@ impl Crowd {
 const LINES_A_WINDOW: u32 = 10;
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// Keeps what a remote party can cause at will from flooding the log.
+/// A rate limiter per cause, which keeps a remote party from flooding the log.
 #[derive(Clone, Debug, Default)]
 pub struct LogLimiter {
     causes: BTreeMap<Cause, (Instant, u32, u64)>,
 }
 
 impl LogLimiter {
-    /// Whether a line may be written now; if so, how many were left out before it.
+    /// Returns `None` if a line must be suppressed, and otherwise the number of lines suppressed before it.
     pub fn admit(&mut self, now: Instant, cause: Cause) -> Option<u64> {
         let (since, written, left_out) = self.causes.entry(cause).or_insert((now, 0, 0));
         if now.since(*since) >= WINDOW {

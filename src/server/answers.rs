@@ -1,4 +1,4 @@
-//! Answers to calls: worded, counted, told to the logs, and written to their connections.
+//! Delivers replies: words and classifies errors, updates metrics and logs, and writes the reply to the connection.
 
 use log::Level;
 
@@ -15,8 +15,10 @@ use super::call_table::{Call, Origin, Phase};
 use super::park::Query;
 use super::reach::Reach;
 
-/// The server's own error, whose class its text tells. A write whose earlier try may have been applied was not
-/// refused by that.
+/// Returns the text for an error of this server; the text determines the error's class.
+///
+/// If an earlier attempt of the write may have been applied, the error is reported as an unknown outcome, not as a
+/// refusal.
 pub(super) fn own_error(r: &mut Reach<'_>, id: CallId, text: &str) -> String {
     let unsure = match r.calls.active(id) {
         Some(active) if active.unsure && Class::of_text(text) != Class::OutcomeUnknown => {
@@ -30,13 +32,13 @@ pub(super) fn own_error(r: &mut Reach<'_>, id: CallId, text: &str) -> String {
     unsure.unwrap_or_else(|| text.to_owned())
 }
 
-/// What a caller is told when an earlier try of its write may have been applied.
+/// Returns the error text for a write of which an earlier attempt may have been applied.
 fn unsure_text(stamp: Option<&WriteStamp>, text: &str) -> String {
     let place = stamp.map(|stamp| format!(" (session {}, write {})", stamp.id, stamp.sequence));
     format!("{OUTCOME_UNKNOWN}: an earlier try may have been applied{}: {text}", place.unwrap_or_default())
 }
 
-/// The class of an error that a handler gave.
+/// Returns the class of a handler's error.
 pub(super) fn class_of(result: &ReplyResult) -> Class {
     match result {
         ReplyResult::Error(text) => Class::of_handler(text),
@@ -44,10 +46,11 @@ pub(super) fn class_of(result: &ReplyResult) -> Class {
     }
 }
 
-/// Ends a call that has left the table. `parked` is its query if it was parked. An RPC is answered here; the
-/// reply to an HTTP request is still to be made.
+/// Audits, counts and answers a call that has been removed from the table. `parked` is its query if it was parked.
+///
+/// Only an RPC's reply is written here. The response to an HTTP request is left to the caller.
 pub(super) fn deliver(r: &mut Reach<'_>, call: &Call, parked: Option<&Query>, result: &ReplyResult, class: Class) {
-    // Who shows one of our fields knows the other.
+    // A caller that sends one of holdfast's own fields also understands the error class.
     let knows_us = match &call.phase {
         Phase::Active(active) => active.fields.hop || active.fields.stamp.is_some(),
         Phase::Parked { .. } => false,
@@ -90,7 +93,7 @@ pub(super) fn deliver(r: &mut Reach<'_>, call: &Call, parked: Option<&Query>, re
     }
 }
 
-/// A line for whoever looks for what a client does. HTTP requests have one of their own.
+/// Logs a completed RPC at debug level. HTTP requests are logged separately.
 fn tell_of_call(r: &mut Reach<'_>, call: &Call, name: &str, result: &ReplyResult) {
     let Origin::Rpc { conn, .. } = call.origin else { return };
     let Some(caller) = r.conns.caller_of(conn) else { return };

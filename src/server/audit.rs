@@ -1,7 +1,7 @@
-//! The audit log: a line for each write, and for each call or stream that its caller was not allowed (R8.15).
+//! The audit log: one line for each write, and for each call or stream that was denied (R8.15).
 //!
-//! Heartbeats and other writes that found nothing to do leave no entry and no line. What a line says of the request is
-//! read by `api::audit`, which gives out no secret.
+//! Heartbeats and other writes that had nothing to do produce neither a log entry nor a line. The details of a request
+//! are extracted by `api::audit`, which reveals no secrets.
 
 use std::fmt::Write as _;
 
@@ -19,7 +19,7 @@ use super::port::Output;
 use super::reach::Reach;
 use super::sources::Sources;
 
-/// What a line says beside who and what.
+/// The data for one audit line.
 struct Told<'a> {
     method: &'a str,
     via: &'static str,
@@ -31,15 +31,15 @@ struct Told<'a> {
 }
 
 impl<'a> Told<'a> {
-    /// What is to be said of an answer; `None` for one that leaves no line.
+    /// Returns the record for an answered call, or `None` if the call is not audited.
     fn of(call: &'a Call, parked: Option<&'a Query>, error: &'a str, is_refusal: bool) -> Option<Told<'a>> {
         let (query, written) = match &call.phase {
-            // Whoever served it has said so in its own log.
+            // The server that served the call has audited it.
             Phase::Active(active) if active.carried => return None,
             Phase::Active(active) => (&active.query, active.written),
             Phase::Parked { .. } => (parked?, None),
         };
-        // A sign of life is no write of anything.
+        // A keepalive does not count as a write.
         let is_sign = query.method.name == "Session.KeepAlive";
         let is_write = query.method.access == Access::Write && !is_sign && (written.is_some() || !error.is_empty());
         if !is_write && !is_refusal {
@@ -59,7 +59,7 @@ impl<'a> Told<'a> {
         Some(Told { method: query.method.name, via, body: &query.body, caller: &query.caller, result, error, index })
     }
 
-    /// The line: one JSON object.
+    /// Formats the record as one JSON object.
     fn line(&self, time: &str, region: &str, server: &str, subject: &Subject) -> String {
         let mut line = String::with_capacity(256);
         line.push('{');
@@ -92,7 +92,7 @@ impl<'a> Told<'a> {
     }
 }
 
-/// A call is about to be answered.
+/// Audits a call that is about to be answered, and counts it if it was denied.
 pub(super) fn answer(r: &mut Reach<'_>, call: &Call, parked: Option<&Query>, result: &ReplyResult) {
     let error = match result {
         ReplyResult::Body(_) => "",
@@ -109,9 +109,9 @@ pub(super) fn answer(r: &mut Reach<'_>, call: &Call, parked: Option<&Query>, res
     }
 }
 
-/// A streaming call is refused with this message.
+/// Counts and audits a streaming call that is refused with `message`, if that is a denial.
 pub(super) fn refused_stream(r: &mut Reach<'_>, sources: &Sources, key: Key, message: &[u8]) {
-    // The text stands in the message as it is, whatever its wrapper.
+    // The error text appears verbatim in the message, whatever the wrapper.
     let message = String::from_utf8_lossy(message);
     let Some(reason) = audit::refusal(&message) else { return };
     r.voice.metrics.count_labelled(Id::Refused, reason);

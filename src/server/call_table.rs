@@ -1,7 +1,7 @@
-//! The calls that somebody waits for: what each is doing, and until when.
+//! The table of calls in progress, with the current step and the deadline of each.
 //!
-//! **Invariant:** a call has a timer exactly while what it does has a deadline that is still to come, and is among the held
-//! exactly while it waits for a leader. Whoever changes what it does thinks of neither.
+//! **Invariant:** a call has a timer exactly while its step has a pending deadline, and is in the held set exactly
+//! while it waits for a leader. The table maintains both whenever a call changes its step.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,61 +21,62 @@ use crate::wire::body::session::WriteStamp;
 
 use super::park::{Query, Seat};
 
-/// Who waits for the answer.
+/// The connection that a call arrived on, with the details needed to reply.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Origin {
     Rpc { conn: ConnId, stream: StreamId, seq: u64 },
     Http { conn: ConnId, view: View },
 }
 
-/// One call.
+/// A call that has not been answered yet.
 pub(super) struct Call {
     pub(super) origin: Origin,
     pub(super) phase: Phase,
 }
 
-/// What a call is doing. The parked form is small; there may be many.
+/// The state of a call. The parked form is kept small, because very many calls may be parked.
 pub(super) enum Phase {
     Active(Box<Active>),
     Parked { place: Seat, deadline: Instant },
 }
 
-/// A call that is being worked on.
+/// A call that is being processed, as opposed to parked.
 pub(super) struct Active {
     pub(super) query: Query,
     pub(super) fields: RouteFields,
     pub(super) since: Instant,
     pub(super) last_run: bool,
     step: Step,
-    /// Its place in the line at a lock.
+    /// The lock that the call is queued for, if any.
     pub(super) turn: Option<Box<Turn>>,
-    /// The index of the state that its last run saw.
+    /// Index of the state that the handler's last run saw.
     pub(super) decided_at: u64,
-    /// What became of its entry, for the audit log.
+    /// Outcome of the call's log entry, for the audit log.
     pub(super) written: Option<Written>,
-    /// How long it is tried.
+    /// Budget that limits how long the call is held and retried.
     pub(super) tries: Tries,
-    /// Until when its caller waits for a change, once that is settled.
+    /// Deadline of a blocking query, once it has been fixed.
     pub(super) until: Option<Instant>,
-    /// Another server has answered it.
+    /// Whether another server answered the call.
     pub(super) carried: bool,
-    /// It was run with all that was true when it came.
+    /// Whether this replica caught up with the leader after the call arrived.
     pub(super) caught_up: bool,
-    /// Since when it waits for a key of the key ring.
+    /// Time at which the call began to wait for a missing key of the key ring.
     pub(super) keyless_since: Option<Instant>,
-    /// The place of a write in a session: its caller's, or one of this server's own.
+    /// Session ID and sequence number of a write, from the caller's session or from one of this server's own.
     pub(super) stamp: Option<Arc<WriteStamp>>,
-    /// An earlier try may have been applied.
+    /// Whether an earlier attempt may have been applied.
     pub(super) unsure: bool,
 }
 
 impl Active {
-    /// Where the work stands.
+    /// Returns the call's current step.
     pub(super) fn step(&self) -> &Step {
         &self.step
     }
 
-    /// What its write is to be finished with, once the write is settled; then the call has no step until it enters one.
+    /// Takes the continuation of a proposed write once the write is resolved. The call's step is then only a
+    /// placeholder until it enters another.
     pub(super) fn take_finish(&mut self) -> Option<Finish> {
         match std::mem::replace(&mut self.step, Step::Running { seen: 0 }) {
             Step::Proposing(finish) => Some(finish),
@@ -86,7 +87,7 @@ impl Active {
         }
     }
 
-    /// Where the call is, while it is with another server. Its deadline is changed with [`Calls::put_off`].
+    /// Returns the forwarding state, if the call is being forwarded. Change its deadline only with [`Calls::put_off`].
     pub(super) fn elsewhere(&mut self) -> Option<&mut Elsewhere> {
         match &mut self.step {
             Step::Elsewhere(elsewhere) => Some(elsewhere),
@@ -117,21 +118,21 @@ impl Active {
     }
 }
 
-/// Where the work stands.
+/// The current step of an active call.
 pub(super) enum Step {
-    /// With a handler; every touch up to this index was seen before.
+    /// Running in a handler, which sees every change up to index `seen`.
     Running { seen: u64 },
     /// Waiting for a leader.
     Held { next: Instant },
-    /// Waiting until this replica holds all that is true now.
+    /// Waiting for this replica to catch up with the leader.
     CatchingUp { deadline: Instant },
-    /// With another server, or on the way there.
+    /// Forwarded to another server, or waiting for a connection to it.
     Elsewhere(Box<Elsewhere>),
     /// Waiting to learn which server a node is connected to.
     Asking { ask: u64 },
     /// Waiting for its entry to be applied.
     Proposing(Finish),
-    /// Waiting for its turn at a lock.
+    /// Waiting in the queue of a lock.
     Queued { deadline: Instant },
     /// Waiting for a key to be on disk, and then in the log.
     MakingKey,
@@ -139,7 +140,7 @@ pub(super) enum Step {
     AtNode { ticket: Ticket, deadline: Instant },
 }
 
-/// A call that is with another server, or on the way there.
+/// The state of a call that is forwarded to another server, or waits for a connection to it.
 pub(super) struct Elsewhere {
     pub(super) ticket: Ticket,
     pub(super) since: Instant,
@@ -148,29 +149,29 @@ pub(super) struct Elsewhere {
     pub(super) deadline: Instant,
 }
 
-/// Why it goes there.
+/// The kind of server that a call is forwarded to.
 pub(super) enum Toward {
-    /// That server leads.
+    /// The leader.
     Leader,
-    /// Any server will do; others that would.
+    /// Any server of this region. `rest` holds the remaining candidates.
     Any { rest: Vec<Arc<str>> },
-    /// It is of the region that was asked for; others of it, and why those before could not be reached.
+    /// A server of the requested region. `rest` holds the remaining candidates, `causes` the errors of those tried.
     Region { rest: Vec<Arc<str>>, causes: Vec<String> },
-    /// A node is connected to it.
+    /// The server that the target node is connected to.
     Node { no_path: String },
 }
 
-/// A variable: its namespace and its path.
+/// The namespace and path of a lock's variable.
 pub(super) type LockPlace = (Arc<str>, Arc<str>);
 
-/// What a call keeps of its place, also while it is run again.
+/// The lock that a call is queued for, and its deadline. Kept while the call's handler runs again.
 #[derive(Clone, Debug)]
 pub(super) struct Turn {
     pub(super) place: LockPlace,
     pub(super) deadline: Instant,
 }
 
-/// What became of a call's entry.
+/// The outcome of a call's log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Written {
     pub(super) index: u64,
@@ -178,7 +179,7 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// Of what changed the cluster rather than the state.
+    /// Returns the outcome of an entry that changed the cluster rather than the state.
     pub(super) fn at(index: Index) -> Written {
         Written { index: index.0, conflict: false }
     }
@@ -213,22 +214,22 @@ impl Call {
     }
 }
 
-/// Whose time is over.
+/// The kind of wait whose deadline has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Due {
-    /// A call that waits for a change.
+    /// A blocking query's wait for a change.
     Parked,
-    /// For a leader, or until this replica holds all that is true.
+    /// A wait for a leader, or for this replica to catch up.
     Held,
-    /// For its turn at a lock.
+    /// A wait in the queue of a lock.
     Queued,
-    /// For a node.
+    /// A wait for a node's reply.
     AtNode,
-    /// For another server.
+    /// A wait for another server's reply.
     Elsewhere,
 }
 
-/// All of them.
+/// The table of calls in progress.
 #[derive(Default)]
 pub(super) struct Calls {
     table: Slab<Call>,
@@ -237,7 +238,7 @@ pub(super) struct Calls {
 }
 
 impl Calls {
-    /// A new one, which is to be routed.
+    /// Adds a call, which must be routed next.
     pub(super) fn begin(&mut self, now: Instant, origin: Origin, query: Query, fields: RouteFields) -> CallId {
         let active = Active::new(now, query, fields);
         CallId(self.table.insert(Call { origin, phase: Phase::Active(Box::new(active)) }))
@@ -259,7 +260,7 @@ impl Calls {
         self.table.keys().into_iter().map(CallId)
     }
 
-    /// One that is being worked on.
+    /// Returns the call if it is active, or `None` if it is parked or gone.
     pub(super) fn active(&mut self, id: CallId) -> Option<&mut Active> {
         match self.table.get_mut(id.0).map(|call| &mut call.phase) {
             Some(Phase::Active(active)) => Some(active),
@@ -267,7 +268,7 @@ impl Calls {
         }
     }
 
-    /// Changes what a call does; its timer and its place among the held follow.
+    /// Applies `change` to a call, then updates its timer and its membership of the held set.
     fn change<T>(&mut self, id: CallId, change: impl FnOnce(&mut Call) -> T) -> Option<T> {
         let call = self.table.get_mut(id.0)?;
         let before = call.deadline();
@@ -289,7 +290,7 @@ impl Calls {
         Some(done)
     }
 
-    /// A call that is being worked on does this from now on. What it did before.
+    /// Moves an active call to `step` and returns its previous step.
     pub(super) fn enter(&mut self, id: CallId, step: Step) -> Option<Step> {
         self.change(id, |call| match &mut call.phase {
             Phase::Active(active) => Some(std::mem::replace(&mut active.step, step)),
@@ -297,7 +298,7 @@ impl Calls {
         })?
     }
 
-    /// A call at another server has another deadline.
+    /// Sets a new deadline for a forwarded call.
     pub(super) fn put_off(&mut self, id: CallId, deadline: Instant) {
         self.change(id, |call| {
             if let Phase::Active(active) = &mut call.phase
@@ -308,20 +309,21 @@ impl Calls {
         });
     }
 
-    /// A call waits for a change, in this place.
+    /// Marks a call as parked at the given position in its group.
     pub(super) fn park(&mut self, id: CallId, place: Seat, deadline: Instant) {
         self.change(id, |call| call.phase = Phase::Parked { place, deadline });
     }
 
-    /// A parked call has another place in its group.
+    /// Records a parked call's new position in its group.
     pub(super) fn moves_to(&mut self, id: CallId, at: u32) {
         if let Some(Call { phase: Phase::Parked { place, .. }, .. }) = self.table.get_mut(id.0) {
             place.at = at;
         }
     }
 
-    /// A call is worked on again: the last time, unless it goes elsewhere. Every touch up to the index `seen` was seen, and
-    /// its caller waits `until` then.
+    /// Makes a parked call active again, for its last run unless it is forwarded.
+    ///
+    /// `seen` is the index up to which it has seen every change, and `until` is the deadline of the blocking query.
     pub(super) fn take_up(&mut self, id: CallId, now: Instant, query: Query, seen: u64, until: Instant) {
         let fields = route_fields(&query.body, query.base).unwrap_or_default();
         let active = Active {
@@ -333,7 +335,7 @@ impl Calls {
         self.change(id, |call| call.phase = Phase::Active(Box::new(active)));
     }
 
-    /// Nobody waits for it any more.
+    /// Removes a call and cancels its timer.
     pub(super) fn remove(&mut self, id: CallId) -> Option<Call> {
         let call = self.table.remove(id.0)?;
         if let Some(at) = call.deadline() {
@@ -343,7 +345,7 @@ impl Calls {
         Some(call)
     }
 
-    /// All that wait for a leader, in the order in which they came: some may compete.
+    /// Returns the calls that wait for a leader, in arrival order, because some may compete with each other.
     pub(super) fn all_held(&mut self) -> Vec<CallId> {
         let ids: Vec<CallId> = self.held.iter().copied().collect();
         let mut held: Vec<_> = ids.into_iter().filter_map(|id| Some((self.active(id)?.since, id))).collect();
@@ -355,12 +357,12 @@ impl Calls {
         self.timers.next()
     }
 
-    /// One whose deadline is over.
+    /// Pops a call whose deadline has passed.
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<CallId> {
         self.timers.pop_due(now).map(|(_, id)| id)
     }
 
-    /// What a call waits for, if its time for that is over.
+    /// Returns the kind of wait that a call is in, if its deadline has passed.
     pub(super) fn due(&self, now: Instant, id: CallId) -> Option<Due> {
         let call = self.get(id)?;
         call.deadline().filter(|deadline| *deadline <= now)?;
@@ -374,7 +376,7 @@ impl Calls {
         }
     }
 
-    /// Whether a call waits for a change, or for its turn.
+    /// Returns whether a call is parked or queued at a lock.
     pub(super) fn is_parked(&self, id: CallId) -> bool {
         match self.get(id).map(|call| &call.phase) {
             Some(Phase::Parked { .. }) => true,

@@ -1,5 +1,5 @@
-//! Connections: who is at the other end of each, what goes on on it, where it is counted. Who is let in is in
-//! `entrance`.
+//! The server's view of its connections: each one's peer and identity, the calls on its streams, and the limit that it
+//! counts towards. Admission is in `entrance`.
 
 mod entrance;
 mod late;
@@ -32,49 +32,49 @@ use super::nodes::NodeConns;
 use super::port::{Listener, Settings};
 use super::voice::Voice;
 
-/// What goes on on a stream, and who is to be told when it ends.
+/// The call or streaming call that occupies a stream, and must be notified when the stream ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Busy {
-    /// A call is being worked on.
+    /// A call in progress.
     Call(CallId),
-    /// A streaming call, or what it is bridged to.
+    /// A streaming call, on either its own stream or the one that it is bridged to.
     Source(Key),
 }
 
-/// How a connection came about.
+/// The way in which a connection was established.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Via {
-    /// Somebody dialled us.
+    /// Accepted on this listener.
     Accepted(Listener),
-    /// We dialled this address for raft.
+    /// Dialled to this address, for Raft.
     Raft(Arc<str>),
-    /// We dialled this address for calls and streams.
+    /// Dialled to this address, for forwarded calls and streams.
     Pool(Arc<str>),
-    /// We stand for this node at the server of this address.
+    /// Dialled by a relay on behalf of a node: the node's ID and the server's address.
     Node(Arc<str>, Arc<str>),
 }
 
-/// What this server keeps of a connection.
+/// The server's own data about a connection.
 pub(super) struct Facts {
     pub(super) via: Via,
     peer: SocketAddr,
     caller: Arc<Caller>,
     pub(super) node: Option<Arc<str>>,
     pub(super) busy: BTreeMap<StreamId, Busy>,
-    /// Where it is counted; one that we dialled is not.
+    /// The key that the connection is counted under; `None` for dialled and local connections.
     place: Option<CountedBy>,
     streaming_place: bool,
-    /// Bytes of streaming calls that wait beside those in `conn`.
+    /// Bytes that streaming calls have queued, in addition to those in the connection's own buffers.
     source_bytes: usize,
-    /// It is counted among those that are not read.
+    /// Whether the connection counts towards its client's limit of unread bytes.
     has_unread: bool,
-    /// Calls whose replies wait for room.
+    /// Calls whose replies wait for buffer space.
     late: Option<Box<Late>>,
-    /// The HTTP request in hand, when somebody reads of it.
+    /// The current HTTP request, if requests are being logged.
     asked: Option<Box<Asked>>,
 }
 
-/// An HTTP request, as the log has it.
+/// The details of an HTTP request that its log line needs.
 pub(super) struct Asked {
     since: Instant,
     method: Box<str>,
@@ -98,12 +98,12 @@ impl Facts {
         }
     }
 
-    /// Whether anything goes on on it but calls of ours.
+    /// Returns whether any stream is occupied. This server's own outbound calls do not count.
     pub(super) fn is_busy(&self) -> bool {
         !self.busy.is_empty()
     }
 
-    /// What waits for the client to read it.
+    /// Returns the number of bytes that wait for the client to read them.
     fn unread_bytes(&self, conn: &Conn) -> usize {
         conn.unread().0.saturating_add(self.source_bytes)
     }
@@ -112,8 +112,10 @@ impl Facts {
         matches!(self.via, Via::Raft(_)) || conn.protocol() == Protocol::Rpc(FirstByte::Raft)
     }
 
-    /// Nothing goes on on a stream any more. An empty map of the standard library keeps its last node: that is given
-    /// back, since most connections are idle most of the time.
+    /// Frees a stream and returns its occupant.
+    ///
+    /// An empty `BTreeMap` keeps its last node allocated. That is released, since most connections are idle most of the
+    /// time.
     fn take_busy(&mut self, stream: StreamId) -> Option<Busy> {
         let taken = self.busy.remove(&stream);
         if self.busy.is_empty() {
@@ -123,15 +125,15 @@ impl Facts {
     }
 }
 
-/// Connections in one list of them.
+/// Maximum number of connections in a listing.
 const LISTED_MAX: usize = 10_000;
 
-/// All connections of a server, and what it knows of them.
+/// All connections of a server, with their per-client limits.
 pub(super) struct Connections {
     pub(super) table: Table<Facts>,
-    /// Which of them lead to which node.
+    /// Index of the connections that lead to each node.
     pub(super) nodes: NodeConns,
-    /// Whoever comes now is told that this server ends.
+    /// Whether the server is shutting down, so that new connections are drained at once.
     pub(super) is_draining: bool,
     limits: Arc<Limits>,
     rpc_places: Places,
@@ -154,28 +156,28 @@ impl Connections {
         }
     }
 
-    /// What each connection may do.
+    /// Returns the limits that apply to each connection.
     pub(super) fn limits(&self) -> Arc<Limits> {
         Arc::clone(&self.limits)
     }
 
-    /// How many connections a client may have to each listener; 0 for no limit.
+    /// Sets the number of connections that a client may have to each listener; 0 for no limit.
     pub(super) fn set_limits(&mut self, rpc: usize, http: usize) {
         self.rpc_places.set_limit(rpc);
         self.http_places.set_limit(http);
     }
 
-    /// A connection that we dialled.
+    /// Adds a connection that this server dialled.
     pub(super) fn adopt(&mut self, id: ConnId, via: Via, peer: SocketAddr, conn: Conn) {
         self.table.insert(id, conn, Facts::new(via, peer, None));
     }
 
-    /// A stream is gone: what went on on it.
+    /// Frees a stream that has ended, and returns its occupant.
     pub(super) fn take_busy(&mut self, id: ConnId, stream: StreamId) -> Option<Busy> {
         self.facts(id)?.take_busy(stream)
     }
 
-    /// No HTTP connection takes a request after the one in hand.
+    /// Makes every HTTP connection close after its current request.
     pub(super) fn drain_http(&mut self, now: Instant) {
         for id in self.conn_ids() {
             self.with(now, id, |now, c| {
@@ -186,7 +188,7 @@ impl Connections {
         }
     }
 
-    /// Nor does any other. Raft's links go on to the end: what is answered until then may need them.
+    /// Drains all connections except Raft links, which the remaining calls may need until the process exits.
     pub(super) fn drain(&mut self, now: Instant) {
         for id in self.conn_ids() {
             if !self.carries_raft(id) {
@@ -199,7 +201,8 @@ impl Connections {
         self.table.get(id).map(|(_, facts)| facts)
     }
 
-    /// Open connections of others to us, but those that carry raft. What is under way on ours is for them.
+    /// Returns the number of accepted connections that do not carry Raft. Dialled connections are left out, as they
+    /// only serve the accepted ones.
     pub(super) fn accepted(&self) -> usize {
         let is_of_others =
             |facts: &Facts, conn: &Conn| matches!(facts.via, Via::Accepted(_)) && !facts.carries_raft(conn);
@@ -216,7 +219,7 @@ impl Connections {
         self.table.iter().map(|(id, ..)| id).collect()
     }
 
-    /// Works on a connection; what comes of it is taken later. `None` when it is gone.
+    /// Runs `work` on a connection, whose events are handled later. Returns `None` if the connection is gone.
     pub(super) fn with<R>(
         &mut self,
         now: Instant,
@@ -226,12 +229,12 @@ impl Connections {
         self.table.work(id, |conn| work(now, conn))
     }
 
-    /// Whether the peer has said that it sends no more.
+    /// Returns whether the peer has closed its sending half.
     pub(super) fn has_peer_finished(&self, id: ConnId) -> bool {
         self.table.conn(id).is_some_and(Conn::peer_finished)
     }
 
-    /// Takes a connection out that has ended.
+    /// Removes a connection that has ended, and releases its count and its node binding.
     pub(super) fn remove(&mut self, id: ConnId) -> Option<(Conn, Facts)> {
         let (conn, facts) = self.table.remove(id)?;
         self.leave_place(id, &facts);
@@ -241,9 +244,9 @@ impl Connections {
         Some((conn, facts))
     }
 
-    // What goes on on them.
+    // Activity on connections.
 
-    /// Whether anything goes on on a connection.
+    /// Returns whether any stream of a connection is occupied.
     pub(super) fn is_busy(&mut self, id: ConnId) -> bool {
         self.facts(id).is_some_and(|facts| facts.is_busy())
     }
@@ -252,12 +255,12 @@ impl Connections {
         self.facts(id).map(|facts| facts.via.clone())
     }
 
-    /// Where a connection comes from, or leads to, for lines of the log.
+    /// Returns a connection's remote address as text, for log lines.
     pub(super) fn peer_of(&self, id: ConnId) -> String {
         self.table.own(id).map(|facts| facts.peer.to_string()).unwrap_or_default()
     }
 
-    /// The server that a pooled connection leads to; empty for another one.
+    /// Returns the server address of a pooled connection, or an empty string for any other connection.
     pub(super) fn server_of(&self, id: ConnId) -> Arc<str> {
         match self.table.own(id).map(|facts| &facts.via) {
             Some(Via::Pool(address)) => Arc::clone(address),
@@ -265,7 +268,7 @@ impl Connections {
         }
     }
 
-    /// The node that we stand for on a connection.
+    /// Returns the ID of the node on whose behalf this relay dialled a connection.
     pub(super) fn stands_for(&mut self, id: ConnId) -> Option<Arc<str>> {
         match &self.facts(id)?.via {
             Via::Node(node_id, _) => Some(Arc::clone(node_id)),
@@ -273,13 +276,13 @@ impl Connections {
         }
     }
 
-    /// Where a node's latest connection comes from.
+    /// Returns the remote address of a node's newest connection.
     pub(super) fn client_of_node(&mut self, node_id: &str) -> Option<SocketAddr> {
         let (conn, _) = self.nodes.of(node_id).next()?;
         self.facts(conn).map(|facts| facts.peer)
     }
 
-    /// Pooled connections to addresses of this kind.
+    /// Returns the pooled connections whose address matches `is_meant`.
     pub(super) fn pooled(&self, is_meant: impl Fn(&str) -> bool) -> Vec<ConnId> {
         let leads_there = |facts: &Facts| matches!(&facts.via, Via::Pool(address) if is_meant(address));
         self.table.iter().filter(|(.., facts)| leads_there(facts)).map(|(id, ..)| id).collect()
@@ -298,7 +301,7 @@ impl Connections {
         }
     }
 
-    // Who is there.
+    // Caller identity.
 
     pub(super) fn caller_of(&mut self, id: ConnId) -> Option<Arc<Caller>> {
         self.facts(id).map(|facts| facts.caller.clone())
@@ -312,7 +315,7 @@ impl Connections {
         }
     }
 
-    /// The connection leads to a node from now on; the first node of a connection stays.
+    /// Registers a connection as a route to a node. A connection stays bound to its first node.
     pub(super) fn bind_node(&mut self, id: ConnId, node_id: &Arc<str>, wall: WallTime) {
         let Some((conn, facts)) = self.table.get(id) else { return };
         if facts.node.get_or_insert_with(|| node_id.clone()) == node_id && conn.can_open() {
@@ -320,7 +323,7 @@ impl Connections {
         }
     }
 
-    /// The connection leads to that node no longer.
+    /// Stops using a connection as a route to a node.
     pub(super) fn unbind_node(&mut self, id: ConnId, node_id: &str) {
         if let Some(facts) = self.facts(id) {
             facts.node = None;
@@ -328,8 +331,8 @@ impl Connections {
         self.nodes.unbind(node_id, id);
     }
 
-    /// New TLS settings: connections made under the old ones finish what they have in hand (R1.13); those whose
-    /// certificate is refused now end at once (R8.13).
+    /// Applies new TLS settings. Connections whose certificate is no longer accepted close at once (R8.13). With
+    /// `tls_changed`, all others finish their current work and then close (R1.13).
     pub(super) fn recheck(
         &mut self,
         now: Instant,
@@ -362,18 +365,18 @@ impl Connections {
         }
     }
 
-    // Telling of them.
+    // Logging and reporting.
 
-    /// An HTTP request begins.
+    /// Records the start of an HTTP request, for its log line.
     pub(super) fn note_request(&mut self, now: Instant, id: ConnId, request: &HttpRequest) {
-        // What follows the path may hold what is for nobody else.
+        // The query string is left out, as it may contain secrets.
         let asked = Asked { since: now, method: request.method.as_str().into(), path: request.path.as_str().into() };
         if let Some(facts) = self.facts(id) {
             facts.asked = Some(Box::new(asked));
         }
     }
 
-    /// It is answered: the line about it.
+    /// Returns the log line for an HTTP request that has been answered, if its start was recorded.
     pub(super) fn answered_request(&mut self, now: Instant, id: ConnId, status: u16) -> Option<String> {
         let facts = self.facts(id)?;
         let asked = facts.asked.take()?;
@@ -384,7 +387,7 @@ impl Connections {
         ))
     }
 
-    /// A connection did what is worth a line.
+    /// Logs and counts a problem that a connection reported.
     pub(super) fn report(&mut self, now: Instant, voice: &mut Voice, id: ConnId, report: &Report) {
         match report.cause {
             Cause::Rpc => voice.metrics.count(Id::RpcRequestError),
@@ -398,7 +401,7 @@ impl Connections {
         voice.log_limited(now, report.cause, report.cause.level(), text);
     }
 
-    /// Who is connected (R1.3).
+    /// Lists the open connections (R1.3).
     pub(super) fn list_conns(&self) -> ConnectionsResponse {
         let connections = self.table.iter().take(LISTED_MAX).map(|(_, conn, facts)| ConnectionStub {
             peer: facts.peer.to_string(),
@@ -412,7 +415,7 @@ impl Connections {
         ConnectionsResponse { connections: connections.collect(), total: self.table.len() as u64 }
     }
 
-    /// Gauges that are counted when they are asked for.
+    /// Computes the connection and stream gauges.
     pub(super) fn count(&self, metrics: &mut Metrics) {
         let mut by_protocol: BTreeMap<&'static str, u64> = BTreeMap::new();
         let mut streams = 0;

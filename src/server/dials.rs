@@ -1,4 +1,4 @@
-//! Connections that this server asks for: a ticket each, until they are there or cannot be.
+//! Tracks outbound connection attempts by ticket until they succeed or fail, and sets up the resulting connections.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use super::voice::Voice;
 /// A dial is given up after this (R1.76).
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A link of raft is dialled anew sooner: while a network is cut the system tries ever more seldom by itself.
+/// Shorter timeout for Raft links, because the kernel's own retries become ever rarer during a network partition.
 const LINK_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Dials under way.
@@ -29,8 +29,8 @@ pub(super) struct Dials {
 }
 
 impl Dials {
-    /// Asks for a connection: `via` says what for. Its connection tells when it can be used, and when it has
-    /// ended.
+    /// Requests a connection for the purpose `via`. The connection itself later reports when it is ready and when it
+    /// ends.
     pub(super) fn dial(&mut self, voice: &mut Voice, via: Via) {
         let (Via::Raft(address) | Via::Pool(address) | Via::Node(_, address)) = &via else { return };
         let is_link = matches!(via, Via::Raft(_));
@@ -42,7 +42,7 @@ impl Dials {
         voice.output(ClusterOutput::Dial { ticket, address, timeout });
     }
 
-    /// A dial has ended, with this error if it failed: what it was for.
+    /// Ends a dial, with `error` if it failed, and returns its purpose.
     pub(super) fn end(&mut self, voice: &mut Voice, ticket: u64, error: Option<&str>) -> Option<Via> {
         let via = self.by_ticket.remove(&ticket)?;
         match error {
@@ -53,7 +53,7 @@ impl Dials {
     }
 }
 
-/// A line for whoever looks for why servers do not reach each other.
+/// Logs a dial at debug level, to help find out why servers cannot reach each other.
 fn tell_of_dial(voice: &mut Voice, via: &Via, what: &str) {
     let (what_for, address) = match via {
         Via::Raft(address) => ("raft", address),
@@ -66,7 +66,7 @@ fn tell_of_dial(voice: &mut Voice, via: &Via, what: &str) {
     }
 }
 
-/// The connection that is spoken over a socket that was dialled.
+/// Creates the protocol state machine for a dialled socket.
 pub(super) fn open(
     now: Instant,
     settings: &Settings,

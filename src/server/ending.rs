@@ -1,32 +1,31 @@
-//! How a process ends: leadership goes to another server, what waits is answered, then it exits. A second wish ends it at
-//! once.
+//! The graceful shutdown state machine: hand over leadership, drain, then exit. A second stop request exits at once.
 //!
-//! Knows no connection and no other server: it is told what is true of them, and says what is to be done next.
+//! It knows neither connections nor other servers. The caller reports their status and performs the returned actions.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
 
-/// What is to be done.
+/// The next stage of shutdown to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Act {
-    /// Leadership is on its way to another server: whoever is served here is served there first.
+    /// Leadership is being transferred. Keep serving until the new leader can take over the calls.
     HandOver,
-    /// Nothing more is taken, and what waits is answered.
+    /// Stop accepting work, and answer the calls that wait.
     Drain,
-    /// The process ends; `in_time` unless something had to be left.
+    /// Exit the process. `in_time` is false if the drain timed out with work left.
     Exit { status: u8, in_time: bool },
 }
 
-/// Where the process stands on its way to the end.
+/// The progress of shutdown.
 #[derive(Debug)]
 pub(super) struct Ending {
-    /// The longest time for a change of leaders, and for what waits.
+    /// Timeouts of the leadership transfer and of the drain.
     limits: (Duration, Duration),
     /// Leadership is being handed over before the drain, until this time at most.
     handing_over: Option<Instant>,
     draining: Option<Instant>,
-    /// The sockets are being closed: whoever has connected until then may still be told of.
+    /// Whether the listeners are being closed, so that connections accepted just before may still be reported.
     closing_doors: bool,
     ended: bool,
 }
@@ -42,12 +41,12 @@ impl Ending {
         self.draining.is_some() || self.handing_over.is_some()
     }
 
-    /// Whether it takes nothing more.
+    /// Returns whether the server has stopped accepting work.
     pub(super) fn is_draining(&self) -> bool {
         self.draining.is_some()
     }
 
-    /// Somebody wants the process to end. With an heir another server was asked to lead.
+    /// Handles a stop request. `has_heir` is true if another server has been asked to take over leadership.
     pub(super) fn on_stop(&mut self, now: Instant, has_heir: bool) -> Option<Act> {
         if self.is_leaving() {
             return self.exit(0);
@@ -59,7 +58,7 @@ impl Ending {
         Some(self.drain(now))
     }
 
-    /// Another server leads, or none does in time: the drain begins.
+    /// Begins the drain once another server leads or the transfer has timed out.
     pub(super) fn on_leader(&mut self, now: Instant, is_another: bool) -> Option<Act> {
         let until = self.handing_over?;
         if !is_another && now < until {
@@ -75,12 +74,12 @@ impl Ending {
         Act::Drain
     }
 
-    /// Whoever connected before the doors were closed was told of by now.
+    /// Notes that every connection accepted before the listeners closed has been reported.
     pub(super) fn on_due(&mut self) {
         self.closing_doors = false;
     }
 
-    /// Whether it is time to go: nobody is there any more, or they took too long.
+    /// Returns the exit action once the drain is complete, as `is_deserted` reports, or has timed out.
     pub(super) fn look(&mut self, now: Instant, is_deserted: impl FnOnce() -> bool) -> Option<Act> {
         let until = self.draining?;
         if self.ended || self.closing_doors {
@@ -95,13 +94,13 @@ impl Ending {
         })
     }
 
-    /// Ends at once.
+    /// Returns the action to exit at once, unless the process is already exiting.
     pub(super) fn exit(&mut self, status: u8) -> Option<Act> {
         let is_news = !std::mem::replace(&mut self.ended, true);
         is_news.then_some(Act::Exit { status, in_time: true })
     }
 
-    /// When [`Ending::on_due`] and [`Ending::on_leader`] are wanted next.
+    /// Returns the times at which to call [`Ending::on_due`] and [`Ending::on_leader`].
     pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 2] {
         let draining = if self.closing_doors { Some(Instant::ZERO) } else { self.draining };
         [("draining", draining), ("handing over", self.handing_over)]

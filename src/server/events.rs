@@ -10,23 +10,23 @@ use crate::state::events::{Event, Events};
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{EventData, EventStreamWrapper, StreamError};
 
-/// Events kept although they are over the cap in bytes.
+/// Number of events that are kept even if they exceed the byte cap.
 pub const MIN_EVENTS: usize = 20_000;
-/// But never more bytes than the cap this many times.
+/// Hard limit of the buffer's size, as a multiple of the byte cap.
 const MAX_OVER_CAP: usize = 8;
 
 /// All events of one log entry.
 #[derive(Clone, Debug)]
 pub struct Batch {
-    /// The entry.
+    /// Index of the log entry.
     pub index: u64,
-    /// What happened, in order.
+    /// The entry's events, in order.
     pub events: Events,
-    /// The message for a subscriber who wants all of them, made when the first one asks.
+    /// Cached message with all of the events, encoded when the first subscriber needs it.
     whole: Option<Arc<[u8]>>,
 }
 
-/// The buffer.
+/// A bounded buffer of the most recent event batches.
 #[derive(Clone, Debug)]
 pub struct EventBuffer {
     batches: VecDeque<Batch>,
@@ -39,22 +39,22 @@ pub struct EventBuffer {
     cap_bytes: usize,
 }
 
-/// What a subscriber reads next.
+/// The result of reading from the buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Nothing until more happens.
+    /// The subscriber has read everything.
     Nothing,
-    /// This message, and then from this position.
+    /// A message to send, and the position to continue from.
     Message(Arc<[u8]>, u64),
-    /// Nothing that is wanted up to this position.
+    /// No event before this position matches the filter.
     Skipped(u64),
     /// Events were dropped before they could be read: from one index to another.
     Gap {
         /// The first index that may be missing.
         from: u64,
-        /// The last one.
+        /// The last index that may be missing.
         to: u64,
-        /// Where reading goes on.
+        /// The position to continue from.
         position: u64,
     },
 }
@@ -63,13 +63,15 @@ pub enum Next {
 const BATCHES_A_STEP: usize = 256;
 
 impl EventBuffer {
-    /// An empty buffer of a server whose state is at `index`: what happened before is not held.
+    /// Creates an empty buffer for a state at `index`. Earlier events count as dropped.
     pub fn new(cap_bytes: usize, index: u64) -> EventBuffer {
         EventBuffer { batches: VecDeque::new(), first: 0, gone_up_to: index, events: 0, bytes: 0, cap_bytes }
     }
 
-    /// Adds the events of an entry; says how many old ones made room. Those of an entry that counts as gone are not
-    /// held again: a process that begins is told once more of what it has applied.
+    /// Adds an entry's events, and returns the number of old events evicted.
+    ///
+    /// Events of an entry that counts as dropped are ignored: a starting process is notified again of entries that it
+    /// has already applied.
     pub fn push(&mut self, index: u64, events: Events) -> usize {
         if index <= self.gone_up_to {
             return 0;
@@ -92,37 +94,39 @@ impl EventBuffer {
         dropped
     }
 
-    /// The state was replaced by the entry at `index`: what was told of the old one leads nowhere.
+    /// Discards all events, because the entry at `index` replaced the state that they describe.
     pub fn begin_anew(&mut self, index: u64) {
         let end = self.end();
         let gone_up_to = self.gone_up_to.max(index);
         *self = EventBuffer { first: end, ..EventBuffer::new(self.cap_bytes, gone_up_to) };
     }
 
-    /// Over the cap with more events than are kept whatever their size, or over the cap many times.
+    /// Returns whether to evict: the buffer is over the cap with more than [`MIN_EVENTS`], or over the hard limit.
     fn is_over(&self) -> bool {
         self.bytes > self.cap_bytes
             && (self.events > MIN_EVENTS || self.bytes > self.cap_bytes.saturating_mul(MAX_OVER_CAP))
     }
 
-    /// Events held.
+    /// Returns the number of buffered events.
     pub fn len(&self) -> usize {
         self.events
     }
 
-    /// True when none is held.
+    /// Returns whether the buffer has no events.
     pub fn is_empty(&self) -> bool {
         self.events == 0
     }
 
-    /// Bytes held, about.
+    /// Returns the approximate size of the buffered events in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Where a new subscriber begins: index 0 with the oldest held, below 0 with the next to come, otherwise with
-    /// the first at or after that index. The second value is the gap before it, when an index was named and some of
-    /// what followed it is gone.
+    /// Returns a new subscriber's starting position, and the range of requested indexes that were already dropped, if
+    /// any.
+    ///
+    /// Index 0 starts with the oldest buffered batch, a negative index with the next batch to come, and any other with
+    /// the first batch at or after that index.
     pub fn begin(&self, index: i64) -> (u64, Option<(u64, u64)>) {
         let end = self.first + self.batches.len() as u64;
         match u64::try_from(index) {
@@ -136,7 +140,7 @@ impl EventBuffer {
         }
     }
 
-    /// What a subscriber at `position` reads next; `seen` is the index it has read up to.
+    /// Reads the next message for a subscriber at `position`. `seen` is the index that it has read up to.
     pub fn next(&mut self, position: u64, seen: u64, filter: &EventFilter) -> Next {
         if position < self.first {
             return Next::Gap { from: seen + 1, to: self.gone_up_to, position: self.first };
@@ -175,7 +179,7 @@ impl EventBuffer {
         self.first + self.batches.len() as u64
     }
 
-    /// The last entry of which a subscriber that [begins](EventBuffer::begin) there need not hear.
+    /// Returns the last index that a subscriber need not receive, given its start from [`EventBuffer::begin`].
     pub fn last_before(&self, (position, gap): (u64, Option<(u64, u64)>)) -> u64 {
         match gap {
             // It is told of the gap first.
@@ -200,7 +204,7 @@ fn wrap(json: String) -> Arc<[u8]> {
     EventStreamWrapper { error: None, event }.to_shared()
 }
 
-/// The message that says only that the stream lives.
+/// Returns the event stream's heartbeat message.
 pub fn heartbeat_message() -> Arc<[u8]> {
     wrap("{}".to_owned())
 }

@@ -1,4 +1,4 @@
-//! Handlers: what they are told of the server, which of them run on the loop, and such a run.
+//! Support for running handlers: builds their context, starts calls, and runs light handlers on the event loop.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -25,10 +25,10 @@ use super::port::Settings;
 use super::reach::Reach;
 use super::run::panic_text;
 
-/// So few rows are read faster than they are handed to another thread.
+/// Row count up to which reading the state is faster than handing the work to another thread.
 const SMALL_STATE_ROWS: usize = 64;
 
-/// What handlers know of a server that has just started.
+/// Returns the handler context of a server that has just started.
 pub(super) fn first_ctx(settings: &Settings, wall: WallTime) -> Ctx {
     let facts = ServerFacts {
         name: settings.name.clone(),
@@ -63,11 +63,11 @@ pub(super) fn first_ctx(settings: &Settings, wall: WallTime) -> Ctx {
     Ctx { servers: Arc::new([itself]), ..Ctx::new(facts, wall) }
 }
 
-/// Handlers sign and seal with these keys from now on.
+/// Installs the keys that handlers sign and encrypt with.
 pub(super) fn use_keys(ctx: &mut Ctx, state: &State, signer: Arc<Signer>, sealer: Arc<Sealer>) {
     let before = ctx.signer.replace(signer);
     let is_another = before.as_ref().map(|key| key.key_id()) != ctx.signer.as_ref().map(|key| key.key_id());
-    // One that is too fresh to sign itself leaves the older one in its place.
+    // A replaced key that was itself too new to sign does not displace the older signer.
     let may_sign = before.as_ref().is_some_and(|key| api::identity::is_published(key, state, ctx.wall));
     if is_another && (may_sign || ctx.older_signer.is_none()) {
         ctx.older_signer = before;
@@ -75,8 +75,10 @@ pub(super) fn use_keys(ctx: &mut Ctx, state: &State, signer: Arc<Signer>, sealer
     ctx.sealer = Some(sealer);
 }
 
-/// Whether a run of the query belongs on the pool: it may read much, and there is much; or it has a filter, which takes
-/// long to read alone when it holds regular expressions.
+/// Returns whether a query must run on the handler pool.
+///
+/// That is the case for a heavy method if the state is large, or if the query has a filter: one with regular
+/// expressions is slow even to parse.
 pub(super) fn is_heavy(root: &ArcSwap<State>, query: &Query) -> bool {
     query.method.weight == Weight::Heavy && (root.load().row_count() > SMALL_STATE_ROWS || has_filter(&query.body))
 }
@@ -101,7 +103,7 @@ pub(super) fn run_light(r: &mut Reach<'_>, query: &Query, last_run: bool) -> Out
     }
 }
 
-/// Takes a call into the table.
+/// Adds a call to the table of calls, with its routing fields and its original caller.
 pub(super) fn begin(
     r: &mut Reach<'_>,
     origin: Origin,
@@ -111,7 +113,7 @@ pub(super) fn begin(
     caller: Arc<Caller>,
 ) -> CallId {
     r.voice.metrics.count(Id::RpcRequest);
-    // A body that cannot be read is refused by its handler, in the words of the decoder.
+    // An undecodable body is routed as a local one, so that its handler refuses it with the decoder's error.
     let fields = match method.access {
         Access::Local => RouteFields::default(),
         _ => route_fields(&body, base)
@@ -121,7 +123,7 @@ pub(super) fn begin(
     r.calls.begin(r.now, origin, Query { method, body, base, caller }, fields)
 }
 
-/// Who asks for what the server does on its own account.
+/// Returns the caller identity for work that the server starts itself.
 pub(super) fn own_caller() -> Arc<Caller> {
     let peer = ([0, 0, 0, 0], 0).into();
     Arc::new(Caller { peer, tls_names: None, proven_node: None })

@@ -1,4 +1,4 @@
-//! What those machines of the server that write to clients are handed beside their input.
+//! The context for the state machines that write to clients: served streams and HTTP responses.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use super::port::Settings;
 use super::restore::Restores;
 use super::voice::Voice;
 
-/// What is within reach, for one input.
+/// The parts of the server that streams and HTTP responses use, borrowed for one input.
 pub(super) struct Hands<'a> {
     pub(super) now: Instant,
     pub(super) wall: WallTime,
     pub(super) is_leader: bool,
     pub(super) settings: &'a Settings,
-    /// The last entry that the state has.
+    /// Index of the last entry applied to the state.
     pub(super) index: Index,
     pub(super) conns: &'a mut Connections,
     pub(super) voice: &'a mut Voice,
@@ -28,12 +28,12 @@ pub(super) struct Hands<'a> {
 }
 
 impl Hands<'_> {
-    /// Works on a connection; what comes of it is taken later. `None` when it is gone.
+    /// Runs `work` on a connection, whose events are handled later. Returns `None` if the connection is gone.
     pub(super) fn with<R>(&mut self, id: ConnId, work: impl FnOnce(Instant, &mut Conn) -> R) -> Option<R> {
         self.conns.with(self.now, id, work)
     }
 
-    /// Sends as much of a queue as a stream takes; says how many bytes.
+    /// Sends as much of a queue as the stream accepts, and returns the number of bytes sent.
     pub(super) fn send_queue(&mut self, to: (ConnId, StreamId), queue: &mut VecDeque<(Arc<[u8]>, usize)>) -> usize {
         let mut total = 0;
         while let Some((bytes, sent)) = queue.front_mut() {

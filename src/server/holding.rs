@@ -1,4 +1,4 @@
-//! Calls that wait for a leader, or until this replica has caught up with one: for how long, and what comes then.
+//! Holds calls until there is a leader, or until this replica has caught up with the leader, up to the hold timeout.
 
 use crate::base::id::CallId;
 use crate::base::metric::Id;
@@ -8,7 +8,7 @@ use crate::forward::route::{Known, after_hold};
 use super::call_table::Step;
 use super::reach::{Next, Reach};
 
-/// A held request looks again after a random time below the hold timeout by this (Nomad's JitterFraction).
+/// A held call is retried after a random delay below the hold timeout divided by this (Nomad's JitterFraction).
 pub(super) const JITTER_FRACTION: u32 = 16;
 
 /// Keeps a call until there is a leader, up to the hold timeout (R1.69).
@@ -16,7 +16,7 @@ pub(super) fn hold(r: &mut Reach<'_>, id: CallId, known: Known) -> Next {
     let now = r.now;
     let (timeout, leader) = (r.settings.hold_timeout, r.leader.view());
     let jitter = r.rng.jitter(timeout / JITTER_FRACTION);
-    // Who stops in order has handed over: a leader that is known has only to become ready.
+    // A draining server keeps holding only if it has handed over: the new leader just has to become ready.
     let given_up = r.ending.is_draining() && !known.elsewhere;
     let Some(active) = r.calls.active(id) else { return Next::Wait };
     let since = active.tries.wait(now);
@@ -30,7 +30,7 @@ pub(super) fn hold(r: &mut Reach<'_>, id: CallId, known: Known) -> Next {
     Next::Wait
 }
 
-/// Asks for the moment at which this replica holds all that is true now; the call is run then.
+/// Requests a read index, so that the call runs once this replica has applied everything committed so far.
 pub(super) fn catch_up(r: &mut Reach<'_>, id: CallId) -> Next {
     let (timeout, leader) = (r.settings.hold_timeout, r.leader.view());
     let draining = r.ending.is_draining();
@@ -45,7 +45,7 @@ pub(super) fn catch_up(r: &mut Reach<'_>, id: CallId) -> Next {
     Next::Wait
 }
 
-/// What this replica holds is as new as what the leader held when it was asked.
+/// Continues a call after its read index: runs it if the replica has caught up (`ok`), and otherwise holds it.
 pub(super) fn on_read_ready(r: &mut Reach<'_>, id: CallId, ok: bool) -> Next {
     let Some(active) = r.calls.active(id) else { return Next::Wait };
     if !matches!(active.step(), Step::CatchingUp { .. }) {

@@ -1,5 +1,6 @@
-//! HTTP requests: each goes the way it was planned, and is answered. What a request means and how an answer looks, is
-//! said by [`crate::api::http`]; this room packs, dates and counts.
+//! Serves HTTP requests: carries out each request's plan and sends the response.
+//!
+//! [`crate::api::http`] interprets requests and renders responses. This module compresses, dates and counts them.
 //!
 //! Source: Nomad `command/agent/http.go`.
 
@@ -24,24 +25,24 @@ use super::run::panic_text;
 
 const JSON: &str = "application/json";
 
-/// Replies of calls up to this are turned into answers on the loop; larger ones, of which the text is made and packed
-/// at some 100 MB/s, on the pool. Bytes of msgpack.
+/// Largest reply, in bytes of msgpack, that is rendered on the event loop. Larger ones go to the handler pool, since
+/// rendering and compressing run at about 100 MB/s.
 const SHOWN_HERE_MAX_BYTES: usize = 64 * 1024;
 
-/// Answers up to this are kept for others that wait for the same, bytes.
+/// Largest response, in bytes, that is cached for other calls that wait for the same reply.
 const SHARED_MAX_BYTES: usize = 64 * 1024;
 
-/// Classes of statuses, as answers are counted.
+/// Status classes by which responses are counted.
 const CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
 
-/// An answer that a handler thread makes.
+/// A reply that a handler thread renders into an HTTP response.
 pub(super) struct Showing {
     pub(super) conn: ConnId,
     pub(super) view: View,
     pub(super) result: ReplyResult,
 }
 
-/// What a request needs that is not answered at once.
+/// The work needed for an HTTP request that cannot be answered at once.
 pub(super) enum Need {
     /// The metrics.
     Metrics { prometheus: bool, pretty: bool, gzip: bool },
@@ -52,7 +53,7 @@ pub(super) enum Need {
 }
 
 impl Hands<'_> {
-    /// A request came.
+    /// Handles an HTTP request. Returns the work that it needs, or `None` if it has been answered or rejected.
     pub(super) fn on_http(&mut self, conn: ConnId, request: HttpRequest) -> Option<Need> {
         self.voice.metrics.count(Id::HttpRequest);
         if !self.conns.admit_request(self.now, self.voice, conn, &request) {
@@ -87,8 +88,9 @@ impl Hands<'_> {
         }
     }
 
-    /// Answers a request with what its call has answered; `shared` when others wait for the same. A large answer is
-    /// returned, for a handler thread.
+    /// Renders and sends a call's reply. `shared` is true if other calls wait for the same reply.
+    ///
+    /// A large reply is returned instead, to be rendered on a handler thread.
     pub(super) fn http_answer(
         &mut self,
         conn: ConnId,
@@ -119,18 +121,19 @@ impl Hands<'_> {
         None
     }
 
-    /// The pool had no room for it: what the call has done is done, so the answer is made here.
+    /// Renders a large reply on the event loop because the handler pool is full. The call has already taken effect, so
+    /// it must not fail as overloaded.
     pub(super) fn show_here(&mut self, Showing { conn, view, result }: &Showing) {
         let Some(reply) = self.guarded(*conn, || paths::render(view, result)) else { return };
         self.http_send(*conn, reply, view.gzip);
     }
 
-    /// An answer could not be made.
+    /// Responds with status 500 and this text.
     pub(super) fn http_fail(&mut self, conn: ConnId, text: &str) {
         self.http_send(conn, text_reply(500, text), false);
     }
 
-    /// Runs what looks into requests and replies: a fault in it ends with an error for that request, and nothing else.
+    /// Runs code that interprets a request or renders a reply, so that a panic in it fails only that request.
     fn guarded<T>(&mut self, conn: ConnId, run: impl FnOnce() -> T) -> Option<T> {
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(value) => Some(value),
@@ -144,7 +147,7 @@ impl Hands<'_> {
         }
     }
 
-    /// The metrics as they are.
+    /// Renders the current metrics as a response.
     pub(super) fn http_metrics(&self, prometheus: bool, pretty: bool) -> HttpReply {
         if prometheus {
             if !self.settings.prometheus {
@@ -158,7 +161,7 @@ impl Hands<'_> {
         HttpReply { status: 200, headers: vec![("Content-Type", JSON.to_owned())], body: body.into_bytes() }
     }
 
-    /// Answers a request.
+    /// Sends a response, compressed if `gzip` is set.
     pub(super) fn http_send(&mut self, conn: ConnId, reply: HttpReply, gzip: bool) {
         let reply = pack(&mut self.http.packer, reply, gzip);
         self.http_send_packed(conn, reply);
@@ -170,7 +173,7 @@ impl Hands<'_> {
         self.with(conn, |now, c| c.http_reply(now, reply));
     }
 
-    /// Begins an answer in pieces.
+    /// Begins a streamed response with status 200.
     pub(super) fn http_begin(&mut self, conn: ConnId, mut headers: Vec<(&'static str, String)>) {
         self.count_answer(conn, 200);
         headers.push(("Date", self.http.date(self.wall)));
@@ -194,21 +197,22 @@ impl Hands<'_> {
     }
 }
 
-/// Metrics of a server that has answered nothing: all classes of answers are there from the start.
+/// Returns the initial metrics, with every status class declared so that all are reported from the start.
 pub(super) fn metrics() -> Metrics {
     let mut metrics = Metrics::default();
     CLASSES.iter().for_each(|class| metrics.declare(Id::HttpAnswer, class));
     metrics
 }
 
-/// Whether a request is to be answered with what is true now, on whichever server (`?consistent`).
+/// Returns whether the request asks for a linearizable read, on whichever server (`?consistent`).
 fn asks_consistent(request: &HttpRequest) -> bool {
     let mut parameters = request.query.split('&');
     parameters.any(|pair| matches!(pair, "consistent" | "consistent=" | "consistent=true" | "consistent=1"))
 }
 
-/// The same call, to be answered with what is true now, or with its place in a session. `None` for a body that cannot
-/// take them: a write must not go without its place.
+/// Patches the consistency flag, session sequence number and last seen index into a request body.
+///
+/// Returns `None` if the body cannot be patched, since a write must not proceed without its sequence number.
 fn marked(body: Vec<u8>, consistent: bool, marks: &Marks) -> Option<Vec<u8>> {
     if !consistent && *marks == Marks::default() {
         return Some(body);
@@ -223,7 +227,7 @@ fn go_time_text(wall: WallTime) -> String {
     text.replace('T', " ").replace('Z', " +0000 UTC")
 }
 
-/// Four spaces and a final newline, as Go's encoder indents.
+/// Formats JSON as Go's encoder does: indented by four spaces, with a final newline.
 fn pretty_json(value: &serde_json::Value) -> String {
     let mut out = Vec::new();
     let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");

@@ -1,4 +1,4 @@
-//! What HTTP replies are made with: the date, the packer, and the last answer that many waited for.
+//! State reused across HTTP responses: the formatted date, the compressor, and the last response shared by many calls.
 
 use std::sync::Arc;
 
@@ -11,18 +11,18 @@ use crate::wire::http::HttpReply;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// What is kept for HTTP.
+/// The settings and caches for serving HTTP.
 pub(super) struct HttpDesk {
     pub(super) facts: HttpFacts,
     pub(super) packer: Packer,
-    /// The second that `date` tells.
+    /// The Unix time in seconds that `date` was formatted for.
     date_second: i64,
     date: String,
-    /// The last answer that many waited for.
+    /// The last response that many calls waited for.
     pub(super) shared: Option<Shared>,
 }
 
-/// The reply that was made of a body.
+/// A rendered response, with the reply body and view that it was made from.
 pub(super) struct Shared {
     pub(super) body: Arc<[u8]>,
     pub(super) view: View,
@@ -49,12 +49,12 @@ impl HttpDesk {
     }
 }
 
-/// The answer to a call, packed where that is wanted: what a job of the pool does.
+/// Renders a call's reply as an HTTP response, compressed if requested. Runs on the handler pool.
 pub(super) fn show(view: &View, result: &ReplyResult) -> HttpReply {
     pack(&mut Packer::default(), paths::render(view, result), view.gzip)
 }
 
-/// Packs a body for whoever takes it so.
+/// Compresses the response's body if the client accepts gzip.
 pub(super) fn pack(packer: &mut Packer, mut reply: HttpReply, gzip: bool) -> HttpReply {
     if gzip && !reply.body.is_empty() {
         reply.body = packer.pack(&reply.body);
@@ -67,7 +67,7 @@ pub(super) fn text_reply(status: u16, text: &str) -> HttpReply {
     HttpReply { status, headers: vec![("Content-Type", TEXT.to_owned())], body: text.as_bytes().to_vec() }
 }
 
-/// A whole reply for a connection whose request is not read.
+/// Returns a complete encoded response, for a connection that is rejected without reading its request.
 pub(super) fn bare_reply(status: u16, text: &str) -> Vec<u8> {
     let reason = if status == 429 { "Too Many Requests" } else { "Error" };
     format!(

@@ -1,7 +1,7 @@
-//! A streaming call over HTTP: its messages, unwrapped, are the body of the reply. Knows no connection.
+//! Converts the messages of a streaming call into an HTTP response body, independently of any connection.
 //!
-//! Nothing is begun before the first message says that it can be: an error in it is the whole answer, with a status of
-//! its own. Source: Nomad `command/agent/event_endpoint.go`.
+//! The response begins only once the first message shows success: an error in that message becomes the whole response,
+//! with its own status. Source: Nomad `command/agent/event_endpoint.go`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use crate::wire::http::HttpReply;
 use crate::wire::msgpack::{DecodeError, Messages, Msg};
 use crate::wire::streaming::{EventStreamWrapper, StreamErrWrapper};
 
-/// A reader that takes nothing for so long is given up.
+/// Time after which a client that reads nothing is disconnected.
 pub(super) const BLOCKED_MAX: Duration = Duration::from_secs(40);
 
-/// What the messages become.
+/// The kind of HTTP response that a stream's messages are converted to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
     /// A body without a known end, or an archive.
@@ -27,36 +27,36 @@ pub(super) enum Form {
     Restored,
 }
 
-/// What is to be done with a message.
+/// An action on the HTTP response, derived from a message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Act {
     /// Begin a reply with these headers.
     Begin(Vec<(&'static str, String)>),
-    /// Go on with these bytes.
+    /// Append these bytes to the body.
     Body(Arc<[u8]>),
-    /// This is the whole answer.
+    /// Send this as the complete response.
     Reply(HttpReply),
-    /// End without an end: what was begun is not whole.
+    /// Abort the response, so that the client can tell that it is incomplete.
     BreakOff,
 }
 
-/// One such call.
+/// The state of one streamed HTTP response.
 #[derive(Debug)]
 pub(super) struct HttpStream {
     pub(super) form: Form,
     max_message_bytes: usize,
     messages: Messages,
     begun: bool,
-    /// Whether anything that comes is still of use.
+    /// Whether the response is finished, so that further messages are ignored.
     over: bool,
-    /// Bytes of the body that the client has no room for.
+    /// Body bytes that the connection has not accepted yet.
     pub(super) out: VecDeque<(Arc<[u8]>, usize)>,
-    /// The client took nothing so far; until when that goes on.
+    /// Time at which a blocked client is disconnected unless it reads something.
     pub(super) blocked_until: Option<Instant>,
 }
 
 impl HttpStream {
-    /// One of which nothing has come. No message of it is larger than `max_message_bytes`.
+    /// Creates the state for a stream whose messages have at most `max_message_bytes` each.
     pub(super) fn new(form: Form, max_message_bytes: usize) -> HttpStream {
         HttpStream {
             form,
@@ -79,7 +79,7 @@ impl HttpStream {
         self.begun || self.over
     }
 
-    /// The headers to begin with, when that is not done.
+    /// Returns the action that begins the response, unless it has already begun.
     pub(super) fn begin(&mut self) -> Option<Act> {
         if self.is_answered() {
             return None;
@@ -93,13 +93,13 @@ impl HttpStream {
         let mut headers = vec![("Content-Type", content_type.to_owned())];
         if self.is_endless() {
             headers.push(("Cache-Control", "no-cache".to_owned()));
-            // nginx would keep what comes until there is a bufferful.
+            // Otherwise nginx holds back the data until its buffer is full.
             headers.push(("X-Accel-Buffering", "no".to_owned()));
         }
         Some(Act::Begin(headers))
     }
 
-    /// Takes bytes of messages, in any pieces.
+    /// Consumes message bytes, split at any point, and returns the resulting actions.
     pub(super) fn take(&mut self, bytes: &Arc<[u8]>) -> Vec<Act> {
         let mut acts = Vec::new();
         if self.over {
@@ -189,7 +189,7 @@ pub(super) struct HttpCall {
     pub(super) method: &'static StreamingMethod,
     pub(super) argument: Vec<u8>,
     pub(super) form: Form,
-    /// What is there of an upload, and whether that is all.
+    /// The part of an upload that has arrived, and whether it is complete.
     pub(super) upload: (Vec<u8>, bool),
 }
 
@@ -215,7 +215,7 @@ mod tests {
     /// Headers, body, answer, broken off.
     type Came = (Vec<String>, Vec<u8>, Option<(u16, Vec<u8>)>, bool);
 
-    /// What comes of messages that arrive in pieces.
+    /// Feeds `messages` to a stream in pieces, and returns the response that results.
     fn run(form: Form, messages: &[u8], cut: usize) -> Came {
         let mut stream = stream(form);
         let (mut headers, mut body, mut answer, mut broken) = (Vec::new(), Vec::new(), None, false);

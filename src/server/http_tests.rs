@@ -1,5 +1,5 @@
-//! What a server does with HTTP requests over time, on the rig of the operators' tests: readers that do not read,
-//! answers that are made elsewhere, streams that end before they begin.
+//! Tests of HTTP requests over time: clients that do not read, responses rendered on the handler pool, and streams that
+//! end before they begin.
 
 #![allow(clippy::unwrap_used)]
 

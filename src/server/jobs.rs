@@ -1,4 +1,4 @@
-//! Work for the handler threads: handed over, and given back to whoever wanted it.
+//! Tracks the jobs on the handler pool, so that each result reaches the part of the server that asked for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,25 +10,25 @@ use crate::base::slab::Key;
 use super::http::Showing;
 use super::port::{Job, Work};
 
-/// What a job was for.
+/// The purpose of a job, which determines where its result goes.
 pub(super) enum Wanted {
     /// A call.
     Call(CallId),
-    /// Equal queries that are parked; they have seen all up to this index.
+    /// A group of identical parked queries, and the index up to which they have seen every change.
     Group(Key, u64),
     /// A streaming call.
     Stream(Key),
-    /// An HTTP reply.
+    /// Rendering an HTTP response.
     Show(Showing),
-    /// Variables under a new key; which run of that.
+    /// Re-encrypting variables under a new key, with the number of the run.
     Reseal(u64),
-    /// An archive to restore; which run of that.
+    /// Unpacking an archive to restore, with the number of the run.
     Restore(u64),
     /// A digest of the state.
     Digest,
 }
 
-/// Jobs that are with the handler threads.
+/// The jobs that are on the handler pool.
 #[derive(Default)]
 pub(super) struct Jobs {
     wanted: BTreeMap<CallId, Wanted>,
@@ -36,7 +36,7 @@ pub(super) struct Jobs {
 }
 
 impl Jobs {
-    /// A job for the handler threads, which know what `ctx` says now.
+    /// Registers a job and returns it, with a copy of `ctx` for its handler.
     pub(super) fn begin(&mut self, work: Work, caller: Arc<Caller>, ctx: &Ctx, wanted: Wanted) -> Job {
         self.last += 1;
         let id = CallId(self.last);
@@ -44,7 +44,7 @@ impl Jobs {
         Job { id, work, caller, ctx: Arc::new(ctx.clone()) }
     }
 
-    /// A job came back: what it was for.
+    /// Removes a finished job and returns its purpose.
     pub(super) fn end(&mut self, job: CallId) -> Option<Wanted> {
         self.wanted.remove(&job)
     }

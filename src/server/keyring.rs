@@ -1,9 +1,9 @@
-//! The key ring of this server: which key signs and seals, and a new one when operators ask.
+//! This server's key ring: selects the signing and encryption keys, and rotates them on an operator's request.
 //!
-//! A fresh key is on disk first, then in the log, then in use: whatever is lost in between, no variable is under a key
-//! that is not there.
+//! A new key is written to disk first, then added to the log, and only then used. Whichever step fails, no variable is
+//! encrypted under a key that does not exist.
 //!
-//! **Invariant:** what is sealed with is the newest key of the log, or the one that will be it.
+//! **Invariant:** the encryption key in use is the newest key in the log, or the one that is about to be.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,76 +26,76 @@ use crate::wire::msgpack::Bytes;
 use super::peers::Fresh;
 use super::writing::Internal;
 
-/// Whoever asked for a key hears by then.
+/// Time after which a key rotation that has not finished fails.
 const KEY_WAIT: Duration = Duration::from_secs(30);
 
-/// What is going on with keys.
+/// The key ring's state machine.
 #[derive(Default)]
 pub(super) struct Keys {
     making: Option<Making>,
     acts: VecDeque<Act>,
 }
 
-/// A key that was asked for.
+/// A key rotation in progress.
 struct Making {
     call: CallId,
     finish: Finish,
     deadline: Instant,
-    /// It is on disk, and on its way into the log.
+    /// The new key, once it is on disk and being added to the log.
     fresh: Option<(Arc<Signer>, Arc<Sealer>)>,
 }
 
-/// What is true while keys are seen to.
+/// The parts of the server's state that the key ring reads.
 pub(super) struct Facts<'a> {
     pub(super) wall: WallTime,
-    /// The log names the keys in it.
+    /// The replicated state, which lists the keys.
     pub(super) state: &'a State,
-    /// This server.
+    /// This server's replica ID.
     pub(super) replica: u64,
     pub(super) leads: bool,
-    /// Keys are to be on other servers too.
+    /// Whether keys must be copied to other servers.
     pub(super) is_shared: bool,
-    /// What is signed and sealed with now.
+    /// The signing key in use; `sealer` has the encryption keys in use.
     pub(super) signer: Option<&'a Signer>,
     pub(super) sealer: Option<&'a Sealer>,
 }
 
-/// What the owner is to do.
+/// An action that the key ring asks the server to perform.
 pub(super) enum Act {
-    /// Have a key made, or those on disk loaded.
+    /// Generate a key, or load those on disk.
     Load { key_id: Option<String>, fresh: bool },
-    /// Put this on enough disks, then into the log.
+    /// Store this key on enough servers, then add it to the log.
     Spread(Fresh),
-    /// Ask for keys that the log names and that are not here.
+    /// Fetch the keys that the log names and this server lacks.
     LookAnew,
-    /// Sign and seal with these.
+    /// Sign and encrypt with these keys.
     Use(Arc<Signer>, Arc<Sealer>),
-    /// The newest keys are in use: what needs them can be served.
+    /// Start serving the calls that need keys, since the newest are in use.
     Serve,
-    /// Put all variables under the newest key.
+    /// Re-encrypt all variables under the newest key.
     Reseal,
-    /// The same, when this server leads: it was left half done.
+    /// Resume an unfinished re-encryption, if this server leads.
     ResumeResealing,
-    /// Whoever asked for a key gets an error, if they still wait.
+    /// Fail the call that asked for a key, if it still waits.
     Refuse(CallId, String),
-    /// Or the answer.
+    /// Answer the call that asked for a key, if it still waits.
     Finish(CallId, Finish, Resolved),
-    /// Tell the log.
+    /// Log this line.
     Say(Level, String),
 }
 
 impl Keys {
-    /// When something is due.
+    /// Returns the deadline of the rotation in progress.
     pub(super) fn next(&self) -> Option<Instant> {
         self.making.as_ref().map(|making| making.deadline)
     }
 
-    /// The next thing to do.
+    /// Returns the next action.
     pub(super) fn poll_act(&mut self) -> Option<Act> {
         self.acts.pop_front()
     }
 
-    /// Keyring.Rotate: one at a time. False when a key is being made already.
+    /// Starts a rotation for `Keyring.Rotate`. Returns `false` if one is already in progress.
     pub(super) fn make(&mut self, now: Instant, call: CallId, finish: Finish) -> bool {
         if self.making.is_some() {
             return false;
@@ -105,8 +105,10 @@ impl Keys {
         true
     }
 
-    /// Keys are on disk. A fresh one goes into the log before it is used; of others the newest is used at once, and is
-    /// made known unless it is.
+    /// Handles keys that were loaded or generated on disk.
+    ///
+    /// A key that the log does not name yet is added to it before it is used. A key that the log names is used at once,
+    /// unless a newer one is in use.
     pub(super) fn on_keys(&mut self, facts: &Facts<'_>, signer: Arc<Signer>, sealer: Arc<Sealer>) {
         let place = |id: &str| facts.state.signing_keys().iter().position(|key| key.key_id == id);
         let known = place(signer.key_id());
@@ -129,7 +131,7 @@ impl Keys {
             self.spread(facts, key_id, command, Internal::Other, Some((signer, sealer)));
             return self.resume_resealing(facts, facts.sealer);
         }
-        // An answer to an earlier question may come after a newer key is in use.
+        // The result of an earlier load may arrive after a newer key is in use.
         let held = facts.signer.and_then(|held| place(held.key_id()));
         let is_newest = known >= held;
         if is_newest {
@@ -139,7 +141,7 @@ impl Keys {
         self.resume_resealing(facts, if is_newest { Some(&sealer) } else { facts.sealer });
     }
 
-    /// A fresh key goes into the log once enough servers have it; `keys` are taken into use then.
+    /// Asks for a new key to be added to the log once enough servers have it. `keys` are put to use then.
     fn spread(
         &mut self,
         facts: &Facts<'_>,
@@ -151,7 +153,7 @@ impl Keys {
         self.acts.push_back(Act::Spread(Fresh { replica: facts.replica, key_id, command, internal, keys }));
     }
 
-    /// A leader that shares its keys takes them into use as soon as they are here.
+    /// Puts the newest shared key to use on a new leader, first generating or fetching it if necessary.
     pub(super) fn use_shared(&mut self, facts: &Facts<'_>) {
         self.acts.push_back(match facts.state.signing_keys().last() {
             None => Act::Load { key_id: None, fresh: false },
@@ -160,14 +162,14 @@ impl Keys {
         });
     }
 
-    /// A fresh key could not be put on disk.
+    /// Fails the rotation because the new key could not be written to disk.
     pub(super) fn on_no_key(&mut self, error: &str) {
         if let Some(making) = self.making.take_if(|making| making.fresh.is_none()) {
             self.acts.push_back(Act::Refuse(making.call, format!("cannot make a new key: {error}")));
         }
     }
 
-    /// What became of a fresh key in the log.
+    /// Finishes the rotation once the entry that adds the new key is resolved.
     pub(super) fn on_settled(&mut self, resolution: Resolution) {
         let Some(Making { call, finish, fresh, .. }) = self.making.take() else { return };
         let text = match resolution {
@@ -176,7 +178,7 @@ impl Keys {
                     let text = format!("new key in use: key_id={} index={index}", signer.key_id());
                     self.acts.extend([Act::Say(Level::Info, text), Act::Use(signer, sealer)]);
                 }
-                // Whether somebody still waits for the answer or not.
+                // Re-encrypt even if the caller no longer waits.
                 if finish == (Finish::KeyringRotate { full: true }) {
                     self.acts.push_back(Act::Reseal);
                 }
@@ -189,14 +191,14 @@ impl Keys {
         self.acts.push_back(Act::Refuse(call, text));
     }
 
-    /// A deadline of these may be due.
+    /// Fails the rotation in progress if its deadline has passed.
     pub(super) fn on_due(&mut self, now: Instant) {
         if let Some(making) = self.making.take_if(|making| making.deadline <= now) {
             self.acts.push_back(Act::Refuse(making.call, "a new key was not made in time".to_owned()));
         }
     }
 
-    /// Goes on with what another leader, or this server before it was started again, has left half done.
+    /// Resumes a re-encryption left unfinished by another leader, or by this server before a restart.
     fn resume_resealing(&mut self, facts: &Facts<'_>, sealer: Option<&Sealer>) {
         let Some(newest) = facts.state.signing_keys().last().filter(|key| key.rekey) else { return };
         let is_used = sealer.is_some_and(|sealer| **sealer.active_id() == *newest.key_id);

@@ -1,42 +1,42 @@
-//! What is known of who leads.
+//! Tracks which server leads, and whether this one is ready to serve as leader.
 
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Leadership;
 use crate::forward::route::LeaderView;
 
-/// Who leads, as this server knows.
+/// This server's view of the leadership.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leader {
     pub(super) known: Leadership,
-    /// When a leader was last heard; `None` for never.
+    /// Time at which a leader was last heard from; `None` for never.
     pub(super) heard: Option<Instant>,
-    /// Since when the same server is known to lead.
+    /// Time since which the current leader has been known.
     pub(super) since: Option<WallTime>,
-    /// Nobody else leads before then.
+    /// End of this server's lease, before which no other server can lead.
     pub(super) lease: Instant,
-    /// The keys are there that this leadership seals and signs with.
+    /// Whether the encryption and signing keys for this leadership are loaded.
     has_keys: bool,
-    /// The state differs from that of the other servers: nothing is served any more.
+    /// Whether this server's state differs from that of the others, so that it no longer serves anything.
     pub(super) diverged: bool,
-    /// In what this server accepts more than others: it does not lead.
+    /// Description of how this server's rules are laxer than the others', if they are. Such a server must not lead.
     pub(super) lax: Option<String>,
-    /// It asks for no tokens where others do: it answers nobody, and passes everything on.
+    /// Whether others require ACL tokens and this server does not. It then serves nothing and forwards everything.
     pub(super) is_barred: bool,
 }
 
-/// What is new about who leads.
+/// The changes that a leadership update brought.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LeaderNews {
-    /// Another server is named than before, or none.
+    /// Whether the leader is a different server than before, or there is none any more.
     pub(super) is_another: bool,
-    /// This server was elected, or deposed.
+    /// Whether this server was elected or deposed.
     pub(super) is_about_self: bool,
-    /// This server leads, and has caught up just now.
+    /// Whether this server leads and has just caught up.
     pub(super) begins: bool,
 }
 
 impl Leader {
-    /// Takes what the consensus thread says.
+    /// Applies a leadership update from the consensus thread, and returns the changes.
     pub(super) fn on_leadership(&mut self, now: Instant, wall: WallTime, known: Leadership) -> LeaderNews {
         let known = if self.diverged { Leadership { term: known.term, ..Leadership::default() } } else { known };
         let news = LeaderNews {
@@ -55,23 +55,23 @@ impl Leader {
         news
     }
 
-    /// There are keys to seal and sign with. True when this leadership has waited for them.
+    /// Notes that the keys are loaded. Returns whether this leadership was waiting for them.
     pub(super) fn on_keys(&mut self) -> bool {
         self.known.ready && !std::mem::replace(&mut self.has_keys, true)
     }
 
-    /// Nobody else leads before then. True when this server can serve again by that.
+    /// Sets the end of the lease. Returns whether that lets this server serve again after its lease had expired.
     pub(super) fn on_lease(&mut self, now: Instant, until: Instant) -> bool {
         let was_over = now >= std::mem::replace(&mut self.lease, until);
         was_over && now < until && self.known.is_self
     }
 
-    /// Whether this server leads, and is ready to.
+    /// Returns whether this server leads and is ready to serve.
     pub(super) fn serves(&self) -> bool {
         self.known.is_self && self.view().ready
     }
 
-    /// Whether it does, and nobody else can.
+    /// Returns whether this server leads, is ready and holds the lease, so that no other server can lead.
     pub(super) fn leads_alone(&self, now: Instant) -> bool {
         self.serves() && now < self.lease
     }
@@ -85,7 +85,7 @@ impl Leader {
         LeaderView { is_self: self.known.is_self, ready: self.known.ready && self.has_keys && !self.is_barred }
     }
 
-    /// This server leads, and has no key to serve with.
+    /// Returns whether this server leads but still lacks the keys that it needs to serve.
     pub(super) fn lacks_keys(&self) -> bool {
         self.known.is_self && self.known.ready && !self.has_keys
     }

@@ -1,49 +1,50 @@
-//! How far this server has listened, and whether it stood still.
+//! Detects stalls of the process, and tracks the time up to which network input has been read.
 //!
-//! Much ends when somebody is not heard: nodes, locks, sessions, connections, links to other servers. A process can
-//! stand still (stopped, on a suspended machine, without a share of the processor), and then wakes up to timers that are
-//! all due and to the words of all whom it missed, still unread. Two rules keep that from harming anybody:
+//! Nodes, locks, sessions, connections and links to other servers all expire when the other side is silent. A process
+//! can stall (stopped, on a suspended host, or starved of CPU), and then wakes up with all timers due while the
+//! messages that would renew them are still unread. Two rules prevent false expiries:
 //!
-//! - A deadline for somebody's word counts once everything was read that had arrived by then. The loop says up to when
-//!   that is so ([`super::port::Input::Heard`]).
-//! - While somebody's word is awaited, this server wants to be woken each second. Where nothing at all was handed in for
-//!   longer, it stood still, and that time counts for nobody's silence.
+//! - A deadline for hearing from someone takes effect only once all input that had arrived by then has been read. The
+//!   event loop reports that time ([`super::port::Input::Heard`]).
+//! - While it waits to hear from anyone, the server asks to be woken every second. A longer gap without any input is a
+//!   stall, and does not count as silence.
 
 use std::time::Duration;
 
 use crate::base::time::Instant;
 
-/// Between two inputs at most, while somebody's word is awaited.
+/// Maximum interval between two inputs while the server waits to hear from anyone.
 const PULSE: Duration = Duration::from_secs(1);
-/// A pulse that comes so late was missed because the process stood still.
+/// Delay of a wake-up from which the process counts as having stalled.
 const LATE: Duration = Duration::from_secs(1);
 
-/// What is known of the loop's own time.
+/// The stall detector, and the event loop's read progress.
 #[derive(Debug, Default)]
 pub(super) struct Listening {
-    /// Everything that had arrived by then was handed in; `None` where nobody says so, and all always is.
+    /// Time up to which all input has been delivered. `None` if the driver never reports it, and so is never behind.
     heard: Option<Instant>,
     last_input: Instant,
     pulse: Option<Instant>,
 }
 
 impl Listening {
-    /// When an input is wanted at the latest.
+    /// Returns the time by which the next input is due.
     pub(super) fn next(&self) -> Option<Instant> {
         self.pulse
     }
 
-    /// Everything that had arrived by then was handed in.
+    /// Records that all input that had arrived by `until` has been delivered.
     pub(super) fn on_heard(&mut self, until: Instant) {
         self.heard = Some(until);
     }
 
-    /// The time up to which somebody who was not heard was silent.
+    /// Returns the time up to which the absence of a message really means silence.
     pub(super) fn heard_by(&self, now: Instant) -> Instant {
         self.heard.map_or(now, |heard| heard.min(now))
     }
 
-    /// Takes the time of an input. For how long this server stood still before it, if it did.
+    /// Records the time of an input, and returns the duration of the stall before it, if any. `awaits` is true while
+    /// the server waits to hear from anyone.
     pub(super) fn step(&mut self, now: Instant, awaits: bool) -> Option<Duration> {
         let late = self.pulse.is_some_and(|pulse| now.since(pulse) >= LATE);
         let stood = late.then(|| now.since(self.last_input));
@@ -68,7 +69,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// A node says that it is there; how long it may be silent, the grace included.
+    /// Registers a node, and returns how long it may be silent, including the grace period.
     fn register(rig: &mut Rig) -> Duration {
         let conn = rig.call("Node.Register", &registration(1, "n"));
         let ttl = rig.answer::<NodeUpdateResponse>(conn).unwrap().heartbeat_ttl;

@@ -1,15 +1,15 @@
-//! Callers that wait for their turn at a variable's lock, in the order of their arrival at this server (R8.28).
+//! Queues the callers that wait for a variable's lock, in the order of their arrival at this server (R8.28).
 //!
-//! The first of a line is run again when the lock is free, and the others go on waiting until it got its answer; so a
-//! lock that is given back is asked for by one caller, not by all. Who finds the lock free has its place from then on: it
-//! may still come too late, and then it came before all who ask later. Who calls without waiting races as before.
+//! When the lock becomes free, only the first call in the queue runs again, and the others wait until it is answered. A
+//! released lock is thus requested by one caller, not by all. A caller that finds the lock free also joins the queue,
+//! so that it keeps its position if it still loses the race. Callers that do not ask to wait race without queueing.
 //!
-//! A refusal is an entry of the log, as any answer to a write (and with the peers). Whoever is not first when its time is
-//! over is refused so; since the lock may be given back by an entry before it, nothing is written for it while one is on
-//! its way that may do that.
+//! A refusal is a log entry, like every answer to a write (and as in Nomad). A call that is not first at its deadline
+//! is refused in that way. An earlier entry could release the lock and turn the refusal into an acquisition, so the
+//! call is not proposed while such an entry is in flight.
 //!
-//! **Invariant:** a call that is in a line has a place in it until it is answered or gone; of a line only the first is
-//! ever run again before its deadline, and only the first ever gets the lock.
+//! **Invariant:** a queued call keeps its position until it is answered or gone. Only the first call in a queue ever
+//! runs again before its deadline, and only the first ever gets the lock.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -27,54 +27,54 @@ use crate::wire::msgpack::Msg;
 use super::call_table::{LockPlace, Step, Turn};
 use super::reach::{Next, Reach};
 
-/// Callers that may wait for locks, all together.
+/// Maximum number of callers that wait for locks, in total.
 pub const MAX_LOCK_WAITERS: usize = 10_000;
-/// Callers that may wait for the lock of one variable.
+/// Maximum number of callers that wait for the lock of one variable.
 pub const MAX_LOCK_WAITERS_A_PATH: usize = 1_000;
 
-/// A call whose time is over waits for so long at most until the first in line asks for a lock that is free.
+/// Maximum time for which an expired call waits for the first in the queue to request a lock that is free.
 const OTHERS_TURN: Duration = Duration::from_secs(1);
-/// It looks so often whether it can be refused.
+/// Interval at which an expired call checks whether it can be refused.
 const OTHERS_LOOK: Duration = Duration::from_millis(20);
 
-/// All lines.
+/// The wait queues of all locks.
 #[derive(Default)]
 pub(super) struct LockQueue {
-    /// Each with the time of its arrival.
+    /// The queue of each lock: calls with their arrival times.
     lines: BTreeMap<LockPlace, VecDeque<(Instant, CallId)>>,
     waiters: usize,
-    /// Those of them that are to be run when their turn comes.
+    /// Queued calls that are idle, and run when their turn comes.
     resting: BTreeSet<CallId>,
-    /// Calls whose write is on its way.
+    /// Calls whose write is in flight.
     asking: BTreeSet<CallId>,
-    /// Writes on their way that may give a lock back, by the call that they came of; it may be gone.
+    /// Writes in flight that may release a lock, by the ID of their call, which may be gone.
     freeing: BTreeMap<CallId, LockPlace>,
     next: VecDeque<(CallId, Next)>,
 }
 
-/// A call that is about to ask for a lock.
+/// A call that is about to propose acquiring a lock.
 pub(super) struct Asks<'a> {
     pub(super) id: CallId,
     pub(super) since: Instant,
     pub(super) finish: &'a VarFinish,
-    /// The longest time that anybody waits.
+    /// Upper limit of any caller's wait.
     pub(super) most: Duration,
 }
 
-/// What it is to do.
+/// The decision whether a call may try to acquire a lock.
 #[derive(Debug)]
 pub(super) enum Ask {
-    /// Ask, with this place in line if it got one just now.
+    /// Propose the write. Holds the call's queue entry if it has just joined the queue.
     Now(Option<Turn>),
-    /// Wait for its turn.
+    /// Wait in the queue.
     Wait(Queue),
 }
 
 impl LockQueue {
-    /// Puts a call into a line, behind all that came before it.
+    /// Inserts a call into a lock's queue, behind all that arrived before it.
     ///
     /// # Errors
-    /// The text for the caller, when a cap is reached.
+    /// Returns the error text for the caller if a limit is reached.
     pub(super) fn enter(&mut self, place: &LockPlace, since: Instant, id: CallId) -> Result<(), String> {
         if self.waiters >= MAX_LOCK_WAITERS {
             let text = format!("too many callers wait for locks: {MAX_LOCK_WAITERS} is the limit");
@@ -91,7 +91,7 @@ impl LockQueue {
         Ok(())
     }
 
-    /// Takes a call out of its line.
+    /// Removes a call from a lock's queue.
     pub(super) fn leave(&mut self, place: &LockPlace, id: CallId) {
         let Some(line) = self.lines.get_mut(place) else { return };
         if let Some(at) = line.iter().position(|(_, held)| *held == id) {
@@ -104,16 +104,18 @@ impl LockQueue {
         }
     }
 
-    /// The first in line.
+    /// Returns the first call in a lock's queue.
     pub(super) fn first(&self, place: &LockPlace) -> Option<CallId> {
         self.lines.get(place).and_then(|line| line.front()).map(|(_, id)| *id)
     }
 
-    /// A call asks for a lock: whether it is to wait behind others who came before it. One that need not is the first in
-    /// line from now on, unless too many wait already. Who calls without waiting races.
+    /// Decides whether a call for a free lock must wait behind earlier callers.
+    ///
+    /// If there are none, the call becomes first in the queue, unless too many wait already. A call that did not ask to
+    /// wait bypasses the queue.
     pub(super) fn ask(&mut self, state: &State, asks: &Asks<'_>) -> Ask {
         let place = (Arc::clone(&asks.finish.namespace), Arc::clone(&asks.finish.path));
-        // Who holds the lock renews it so, and must not wait for itself.
+        // The holder renews its lock with the same operation, and must not wait for itself.
         if asks.finish.kind != VarOpKind::LockAcquire || asks.finish.wait.is_zero() || !is_free(state, &place) {
             return Ask::Now(None);
         }
@@ -128,9 +130,10 @@ impl LockQueue {
         }
     }
 
-    /// Whether a call whose time is over, and which is not the first in line, has to wait until it can be refused: its
-    /// entry must come behind one by which the first, or another, has the lock. `told` is the last entry that waiters were
-    /// told of; `may_free` says that an entry of this server's own may be on its way that gives locks back.
+    /// Returns whether an expired call that is not first in its queue must wait before it can be refused.
+    ///
+    /// Its entry must follow one that gives the lock to the first call, or to another. `told` is the last index that
+    /// waiters were notified of. `may_free` is true if one of this server's own entries in flight may release locks.
     pub(super) fn lets_the_first_go_first(
         &self,
         (now, id): (Instant, CallId),
@@ -145,15 +148,16 @@ impl LockQueue {
             var => Some(var.map_or(0, |var| var.modify_index)),
         };
         match freed {
-            // An entry on its way may give it back: the first asks behind that, and this one must come later still.
+            // An entry in flight may release the lock. The first call would follow it, and this one must come later
+            // still.
             None => may_free || self.freeing.values().any(|place| *place == turn.place),
-            // The first is about to be told, and asks then.
+            // The first call is about to be notified, and will then request the lock.
             Some(freed_at) if freed_at > told => true,
             Some(_) => !self.asking.contains(&first) && now < turn.deadline + OTHERS_TURN,
         }
     }
 
-    /// A call waits in its line, and is run when its turn comes; or it is run now.
+    /// Marks a queued call as idle until its turn, or as running.
     pub(super) fn rest(&mut self, id: CallId, rests: bool) {
         if rests {
             self.resting.insert(id);
@@ -162,12 +166,12 @@ impl LockQueue {
         }
     }
 
-    /// Whose turn it is: the first in line, if it waits and the lock is free.
+    /// Returns the call whose turn it is: the first in the queue, if it is idle and the lock is free.
     pub(super) fn turn(&self, state: &State, place: &LockPlace) -> Option<CallId> {
         self.first(place).filter(|first| self.resting.contains(first) && is_free(state, place))
     }
 
-    /// A call's write is handed over.
+    /// Records that a call's write has been proposed, and whether it may release a lock.
     pub(super) fn note_write(&mut self, id: CallId, command: &Command) {
         if self.waiters > 0 {
             self.asking.insert(id);
@@ -185,13 +189,13 @@ impl LockQueue {
         }
     }
 
-    /// What became of a write is known.
+    /// Records that a call's write has been resolved.
     pub(super) fn is_settled(&mut self, id: CallId) {
         self.freeing.remove(&id);
         self.asking.remove(&id);
     }
 
-    /// How many wait for the lock that a request asks about.
+    /// Returns the number of waiters for the lock that an encoded `LockReadRequest` names.
     pub(super) fn waiters_of(&self, body: &[u8]) -> u64 {
         let Ok(request) = LockReadRequest::from_bytes(body) else { return 0 };
         let namespace = match request.query.namespace.as_str() {
@@ -205,17 +209,17 @@ impl LockQueue {
         self.lines.get(place).map_or(0, VecDeque::len)
     }
 
-    /// How many wait.
+    /// Returns the total number of waiters.
     pub(super) fn len(&self) -> usize {
         self.waiters
     }
 
-    /// Everybody, line by line and in order.
+    /// Returns all waiters, queue by queue and in order.
     pub(super) fn all(&self) -> Vec<CallId> {
         self.lines.values().flatten().map(|(_, id)| *id).collect()
     }
 
-    /// Which lines are to be looked at when these variables were written, or everything was.
+    /// Returns the locks with a queue among the changed variables, or all of them if `everything` changed.
     fn lines_of(&self, touched: &[LockPlace], everything: bool) -> Vec<LockPlace> {
         match everything {
             true => self.lines.keys().cloned().collect(),
@@ -224,7 +228,7 @@ impl LockQueue {
     }
 }
 
-/// Until when a caller waits for its turn: that counts from the call's arrival, however often the leader changes.
+/// Returns the deadline of a wait for a lock. It counts from the call's arrival, however often the leader changes.
 pub(super) fn turn_ends(since: Instant, wait: Duration, most: Duration) -> Instant {
     since + wait.min(most)
 }
@@ -233,14 +237,14 @@ fn is_free(state: &State, place: &LockPlace) -> bool {
     state.var(&place.0, &place.1).is_none_or(|var| var.lock.is_none())
 }
 
-// The calls in the lines.
+// Driving the queued calls.
 impl LockQueue {
-    /// A call that waits in its line no longer, and what becomes of it.
+    /// Returns a call that has stopped waiting, with its next step.
     pub(super) fn poll_next(&mut self) -> Option<(CallId, Next)> {
         self.next.pop_front()
     }
 
-    /// The call waits for its turn; one that has a place already keeps it.
+    /// Makes a call wait for its turn. A call that is already in the queue keeps its position.
     pub(super) fn queue(&mut self, r: &mut Reach<'_>, id: CallId, queue: Queue) {
         let most = r.settings.max_query_time;
         let draining = r.ending.is_draining();
@@ -271,7 +275,8 @@ impl LockQueue {
         if draining || deadline <= r.now {
             return self.run_turn(r, id, true);
         }
-        // The lock may have been given back since it was looked at; who looked at it last is not asked again.
+        // The lock may have been released since the handler ran. The first call runs again only if the state has
+        // changed.
         if self.first(&place) != Some(id) || r.root.load().index().0 > decided_at {
             self.step_line(r, &place);
         }
@@ -282,13 +287,14 @@ impl LockQueue {
         if let Some(turn) = turn {
             active.turn = Some(Box::new(turn));
         }
-        // Somebody serves it.
+        // The call is being served, so its hold timeout starts afresh.
         active.tries.start_anew();
         r.calls.enter(id, Step::Queued { deadline });
         self.rest(id, true);
     }
 
-    /// Whether a call that is about to ask for a lock has to wait: behind others, or until it can be refused.
+    /// Makes a call that is about to propose an acquisition wait, if it must: behind earlier callers, or until it can
+    /// be refused. Returns whether it waits.
     pub(super) fn must_wait(&mut self, r: &mut Reach<'_>, id: CallId, finish: &Finish, may_free: bool) -> bool {
         let Finish::VarApply(finish) = finish else { return false };
         let most = r.settings.max_query_time;
@@ -315,7 +321,7 @@ impl LockQueue {
         waits
     }
 
-    /// The variable or its line has changed: the first in line has its turn if the lock is free.
+    /// Runs the first call in a lock's queue if the lock is free. Called after the variable or the queue has changed.
     fn step_line(&mut self, r: &mut Reach<'_>, place: &LockPlace) {
         let next = self.turn(&r.root.load(), place);
         if let Some(next) = next {
@@ -323,14 +329,14 @@ impl LockQueue {
         }
     }
 
-    /// These variables were written.
+    /// Advances the queues of the changed variables, or all queues if `everything` changed.
     pub(super) fn step_lines(&mut self, r: &mut Reach<'_>, touched: &[LockPlace], everything: bool) {
         for place in self.lines_of(touched, everything) {
             self.step_line(r, &place);
         }
     }
 
-    /// Runs a call that waits for its turn, from the start.
+    /// Routes a queued call again from the start. With `last`, it may not wait any more.
     pub(super) fn run_turn(&mut self, r: &mut Reach<'_>, id: CallId, last: bool) {
         let Some(active) = r.calls.active(id) else { return };
         if !matches!(active.step(), Step::Queued { .. }) {
@@ -341,7 +347,7 @@ impl LockQueue {
         self.next.push_back((id, Next::Route));
     }
 
-    /// The call is answered or gone: whoever is first now is looked at.
+    /// Removes a call that is answered or gone from its queue, and advances that queue.
     pub(super) fn leave_line(&mut self, r: &mut Reach<'_>, id: CallId) {
         let Some(active) = r.calls.active(id) else { return };
         let Some(turn) = active.turn.take() else { return };

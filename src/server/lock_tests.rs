@@ -1,4 +1,4 @@
-//! What a server does around locks, tokens and the audit log, on the rig of the operators' tests.
+//! Tests of locks, tokens and the audit log on a server without I/O.
 
 #![allow(clippy::unwrap_used)]
 
@@ -54,7 +54,7 @@ fn release(rig: &mut Rig, lock_id: &str) {
     assert_eq!(result(rig, conn).as_deref(), Some("ok"));
 }
 
-/// What a call was answered, if it was.
+/// Returns a call's result, if it has been answered.
 fn result(rig: &mut Rig, conn: ConnId) -> Option<String> {
     let bytes = rig.heard(conn);
     if bytes.is_empty() {

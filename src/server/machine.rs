@@ -1,4 +1,4 @@
-//! How a whole process is driven, whatever its role: by the event loop, and by the simulation.
+//! The interface through which the event loop and the simulation drive a process, whatever its role.
 
 use crate::base::id::ConnId;
 use crate::base::metric::Metrics;
@@ -9,30 +9,30 @@ use super::port::{Input, Output};
 
 /// A process without its sockets, files, threads and clocks.
 ///
-/// Whoever drives it hands in an input, takes outputs until there is none, and sleeps until the timeout. Two rules tie the
-/// outputs to the bytes:
-/// - [`Output::Flush`] is performed at the end of the turn: one write for all that was queued in it;
-/// - [`Output::Close`] with `linger` takes all that waits by [`Machine::to_send`] and [`Machine::sent`] while that
-///   output is performed, before another input or output. Afterwards the machine may forget the connection.
+/// The driver delivers an input, polls outputs until there are none, and sleeps until the timeout. Two rules relate the
+/// outputs to the bytes to send:
+/// - [`Output::Flush`] is performed at the end of the loop iteration, as one write of all that was queued during it.
+/// - For [`Output::Close`] with `linger`, the driver must take all pending bytes with [`Machine::to_send`] and
+///   [`Machine::sent`] before any other input or output. Afterwards the state machine may forget the connection.
 pub trait Machine {
-    /// Takes an input.
+    /// Handles one input.
     fn handle_input(&mut self, now: Instant, wall: WallTime, input: Input<'_>);
-    /// The next thing to do, in order.
+    /// Returns the next output. Outputs must be performed in order.
     #[must_use]
     fn poll_output(&mut self) -> Option<Output>;
-    /// When [`Input::Timeout`] is wanted next.
+    /// Returns the time at which to deliver [`Input::Timeout`].
     #[must_use]
     fn poll_timeout(&self) -> Option<Instant>;
-    /// Bytes that wait to be written to a connection; empty when none do, or when it is unknown.
+    /// Returns the bytes waiting to be written to a connection; empty if there are none or the connection is unknown.
     #[must_use]
     fn to_send(&self, conn: ConnId) -> &[u8];
-    /// The socket took this many of [`Machine::to_send`].
+    /// Records that the socket accepted the first `bytes` bytes of [`Machine::to_send`].
     fn sent(&mut self, now: Instant, conn: ConnId, bytes: usize);
-    /// The parts of [`Machine::poll_timeout`] by name, for whoever looks for one that is never content.
+    /// Returns the deadlines behind [`Machine::poll_timeout`] by name, which helps to find one that keeps firing.
     fn deadlines(&self) -> Vec<(&'static str, Instant)> {
         self.poll_timeout().map(|at| ("all", at)).into_iter().collect()
     }
-    /// The values of all metrics, gauges made true; `None` for a machine without any.
+    /// Returns all metrics, with the gauges brought up to date; `None` for a state machine without metrics.
     fn metrics(&mut self) -> Option<&Metrics> {
         None
     }

@@ -1,4 +1,4 @@
-//! The machines that take a call along, each without a server: what they say comes next.
+//! Tests of the state machines on the request path, each without a server: checks the next step that they return.
 
 #![allow(clippy::unwrap_used)]
 
@@ -39,7 +39,7 @@ use super::{handlers, holding, rig};
 const NOW: Instant = Instant::ZERO;
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// What a machine reaches, and nothing else.
+/// The tables that a state machine's context borrows, without the rest of the server.
 struct Tables {
     settings: Settings,
     root: ArcSwap<State>,

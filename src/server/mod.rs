@@ -1,10 +1,10 @@
-//! Decides: takes an input, passes it to the machine it concerns, and says what the outside is to do.
+//! The server state machine: passes each input to the part that it concerns, and emits outputs for the event loop.
 //!
-//! One value of [`Server`] holds all that the loop thread knows. It never blocks, reads no clock and touches no
-//! socket: `handle_input`, then `poll_output` until `None`, then sleep until `poll_timeout`.
+//! One [`Server`] holds all of the event loop's protocol state. It never blocks, reads no clock and touches no socket:
+//! call `handle_input`, then `poll_output` until it returns `None`, then sleep until `poll_timeout`.
 //!
-//! The server only dispatches: its methods are in `dispatch`, and no other module here knows it. The modules import each
-//! other without a cycle. `tests/library/layout.rs` checks both.
+//! `Server` itself only dispatches. Its methods are in `dispatch`, and no other module here depends on it. The modules
+//! import each other without a cycle. `tests/library/layout.rs` checks both.
 //!
 //! | about | modules |
 //! |---|---|
@@ -120,7 +120,7 @@ use self::writing::Writes;
 
 pub use self::chores::{backups, heartbeat};
 
-/// Everything that the loop thread knows.
+/// The server state machine, which owns all of the event loop's protocol state.
 pub struct Server {
     settings: Settings,
     root: Arc<ArcSwap<State>>,
@@ -135,7 +135,7 @@ pub struct Server {
     lock_queue: LockQueue,
     writes: Writes,
     http: HttpDesk,
-    /// Every entry up to this one has been told to the parked queries.
+    /// Index of the last entry whose changes the parked queries have been notified of.
     notified_index: u64,
     // Streams.
     sources: Sources,
@@ -144,7 +144,7 @@ pub struct Server {
     leader: Leader,
     chores: Chores,
     watched: Watched,
-    // What operators do.
+    // Operator requests.
     keys: Keys,
     restores: Restores,
     // Other servers.
@@ -153,7 +153,7 @@ pub struct Server {
     forwarding: Forwarding,
     scout: Scout,
     stand_ins: StandIns,
-    // Itself.
+    // The process itself.
     ending: Ending,
     status: UnitStatus,
     space: Space,
@@ -161,10 +161,10 @@ pub struct Server {
 }
 
 impl Server {
-    /// A server whose state is published in `root`.
+    /// Creates a server that reads the current replicated state from `root`.
     pub fn new(settings: Settings, root: Arc<ArcSwap<State>>, now: Instant, wall: WallTime) -> Server {
         let index = root.load().index().0;
-        // What raft writes on its own account is no event: a fresh server has lost none.
+        // Raft's internal entries produce no events, so a fresh server has lost none.
         let events_index = events_index(&root.load());
         let times = Times {
             min_ttl: settings.heartbeat_min_ttl,
@@ -211,7 +211,7 @@ impl Server {
     }
 }
 
-/// The last index whose entry may have made events: a server that begins holds none of them.
+/// Returns the last index whose entry may have produced events. A starting server has none of those events buffered.
 fn events_index(state: &State) -> u64 {
     let tables =
         [state.nodes_index(), state.vars_index(), state.tokens_index(), state.policies_index(), state.roles_index()];

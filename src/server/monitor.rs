@@ -11,10 +11,10 @@ use crate::wire::streaming::StreamErrWrapper;
 
 use super::port::LogLine;
 
-/// Bytes of log in one frame.
+/// Maximum number of log bytes in one frame.
 const FRAME_BYTES: usize = 1024;
 
-/// All lines that wait, as messages.
+/// Drains the queued lines into messages, and adds a warning if any were `dropped`.
 pub(super) fn messages(options: &MonitorOptions, lines: &mut Queue<Arc<LogLine>>, dropped: u64) -> Vec<Arc<[u8]>> {
     let mut text = String::new();
     while let Some(line) = lines.pop() {
@@ -37,12 +37,12 @@ pub(super) fn messages(options: &MonitorOptions, lines: &mut Queue<Arc<LogLine>>
     messages
 }
 
-/// The sign that the stream lives.
+/// Returns the monitor's heartbeat message.
 pub(super) fn heartbeat() -> Arc<[u8]> {
     wrap(b"{}".to_vec())
 }
 
-/// The first message of a plain monitor, which has no sign of life: there are no lines yet.
+/// Returns the empty first message of a plain monitor, which has no heartbeats to show that it has begun.
 pub(super) fn begun() -> Arc<[u8]> {
     wrap(Vec::new())
 }
@@ -51,7 +51,7 @@ fn wrap(payload: Vec<u8>) -> Arc<[u8]> {
     StreamErrWrapper { error: None, payload: Some(Bytes(payload)) }.to_shared()
 }
 
-/// One line; API tests look for the level in brackets.
+/// Formats one log line. API tests look for the level in brackets.
 fn format_line(options: &MonitorOptions, line: &LogLine) -> String {
     let time = WallTime::from_unix_nanos(line.unix_nanos).rfc3339();
     let level = line.level.as_str();

@@ -1,4 +1,4 @@
-//! Which connections lead to which node (R1.55 to R1.59).
+//! The index from node IDs to the connections over which the nodes can be reached (R1.55 to R1.59).
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ pub struct NodeConns {
 }
 
 impl NodeConns {
-    /// The connection leads to the node. One that is there already has its time renewed and becomes the latest.
+    /// Binds a connection to a node. If it is already bound, renews its time and makes it the latest.
     pub fn bind(&mut self, node_id: &Arc<str>, conn: ConnId, wall: WallTime) {
         let conns = self.by_node.entry(node_id.clone()).or_default();
         conns.retain(|(held, _)| *held != conn);
         conns.push((conn, wall));
     }
 
-    /// The connection has ended. The node goes with its last one.
+    /// Unbinds a connection. The node's entry is removed with its last connection.
     pub fn unbind(&mut self, node_id: &str, conn: ConnId) {
         if let Some(conns) = self.by_node.get_mut(node_id) {
             conns.retain(|(held, _)| *held != conn);
@@ -40,12 +40,12 @@ impl NodeConns {
         self.by_node.sorted_keys()
     }
 
-    /// How many nodes are connected.
+    /// Returns the number of connected nodes.
     pub fn len(&self) -> usize {
         self.by_node.len()
     }
 
-    /// True when none is.
+    /// Returns whether no node is connected.
     pub fn is_empty(&self) -> bool {
         self.by_node.is_empty()
     }

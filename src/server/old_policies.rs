@@ -1,5 +1,6 @@
-//! Policies that were stored before something in them was refused. They go on as they can be read; the log tells of
-//! each once, and `holdfast acl policy list` marks them.
+//! Warns about stored ACL policies that current validation would refuse.
+//!
+//! They stay in effect as far as they can be parsed. Each is logged once, and `holdfast acl policy list` marks them.
 
 use std::collections::BTreeSet;
 
@@ -10,20 +11,20 @@ use crate::state::State;
 
 use super::voice::Voice;
 
-/// Policies that one look tells of, each in a line.
+/// Maximum number of policies logged by one check, one line each.
 const TOLD_MAX: usize = 20;
 
-/// What was looked at, and what was told.
+/// The progress of the check for outdated policies.
 #[derive(Debug, Default)]
 pub(super) struct OldPolicies {
-    /// The index of the table when it was last looked through.
+    /// Index of the policy table at the last check.
     looked_at: Option<Index>,
-    /// Names, and when they last changed.
+    /// Names and modify indexes of the policies already reported.
     told: BTreeSet<(String, u64)>,
 }
 
 impl OldPolicies {
-    /// Looks through the policies, when any has changed.
+    /// Checks the policies if any has changed, and logs those not yet reported.
     pub(super) fn look(&mut self, state: &State, voice: &mut Voice) {
         let index = state.policies_index();
         if self.looked_at.replace(index) == Some(index) {
@@ -58,7 +59,7 @@ mod tests {
     use crate::wire::body::acl::AclPolicy;
     use crate::wire::entry::Command;
 
-    /// Writes policies past the check of what is written.
+    /// Stores policies without validating them.
     fn store(rig: &mut Rig, policies: &[(&str, &str)]) {
         let policy = |(name, rules): &(&str, &str)| AclPolicy {
             name: (*name).to_owned(),

@@ -1,5 +1,4 @@
-//! What operators do, on a server whose edge is a few lines of memory: keys that are made and taken into use, and
-//! snapshots that go out and come back.
+//! Tests of key rotation and of saving and restoring snapshots, on a server with in-memory I/O.
 
 #![allow(clippy::unwrap_used)]
 
@@ -32,7 +31,7 @@ impl Rig {
         self.root.load().signing_keys().last().unwrap().key_id.clone()
     }
 
-    /// How many variables are not under a key.
+    /// Returns the number of variables that are not encrypted under this key.
     fn others(&self, key_id: &str) -> usize {
         self.root.load().vars_not_under(key_id, usize::MAX).len()
     }

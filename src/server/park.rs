@@ -1,8 +1,8 @@
-//! Blocking queries that wait for a change; equal ones are one group and are run once (R1.85 to R1.98).
+//! The table of blocking queries that wait for a change. Identical queries form a group and run once (R1.85 to R1.98).
 //!
-//! **Invariant:** a group is idle, and then every touch of its keys since its last run has been seen; or it is being
-//! run, and then a touch marks it to be run again. A length of prefix is in the table of lengths exactly while a group
-//! waits for a prefix of that length.
+//! **Invariant:** a group is either idle, and has seen every change to its keys since its last run, or running, and a
+//! change marks it to run again. A prefix length is in the table of lengths exactly while some group watches a prefix
+//! of that length.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use crate::base::slab::{Key, Slab};
 use crate::state::watch::{Touched, WatchKey};
 use crate::wire::body::query::without_zeros;
 
-/// A query as it is run, again and again.
+/// A request in the form in which its handler can be run repeatedly.
 #[derive(Clone, Debug)]
 pub struct Query {
-    /// What to run.
+    /// The method to run.
     pub method: &'static Method,
     /// The request's body.
     pub body: Arc<[u8]>,
-    /// Where it began on its stream.
+    /// Offset of the body in its stream.
     pub base: u64,
-    /// Who asked.
+    /// Identity of the caller.
     pub caller: Arc<Caller>,
 }
 
 impl Query {
-    /// The same query in fewer bytes, since very many may be kept.
+    /// Returns an equivalent query with a smaller body, since very many may be stored.
     fn compact(self) -> Query {
         match without_zeros(&self.body) {
             Some(body) if body.len() < self.body.len() => Query { body: body.into(), ..self },
@@ -40,7 +40,7 @@ impl Query {
     fn same(&self, other: &Query) -> bool {
         std::ptr::eq(self.method, other.method)
             && self.body == other.body
-            // Whose connection it is counts for a node's own calls alone.
+            // The connection's proven node matters only for the methods that nodes call.
             && (self.caller.proven_node == other.caller.proven_node || !is_of_nodes(self.method.name))
             && self.caller.tls_names == other.caller.tls_names
     }
@@ -53,7 +53,7 @@ impl Query {
     }
 }
 
-/// A list that mostly holds one: that one needs no memory of its own.
+/// A list that usually has one element, which it stores without allocating.
 enum Few<T> {
     One(T),
     Many(Vec<T>),
@@ -82,7 +82,7 @@ impl<T: Copy> Few<T> {
         }
     }
 
-    /// Takes one out; the last one takes its place.
+    /// Removes an element and moves the last one into its position.
     fn swap_remove(&mut self, at: usize) {
         match self {
             Few::One(_) => *self = Few::Many(Vec::new()),
@@ -106,52 +106,54 @@ struct Group {
     keys: Few<WatchKey>,
     waiters: Few<CallId>,
     running: bool,
-    /// Touched while it was being run.
+    /// Whether a watched key changed while the group was running.
     touched: bool,
-    /// Touched, and to be run soon.
+    /// Whether a watched key changed and the group is queued to run.
     woken: bool,
 }
 
-/// All groups.
+/// The table of parked queries, in groups of identical ones.
 #[derive(Default)]
 pub struct Parked {
     groups: Slab<Group>,
     by_query: BTreeMap<u64, Key>,
     by_watch: BTreeSet<(WatchKey, Key)>,
-    /// How many keys of prefixes wait, by the prefixes' length: a write asks for no other length.
+    /// Number of watched prefixes of each length, so that a write looks up only those lengths.
     lengths: BTreeMap<usize, usize>,
     waiters: usize,
     recent: Recent,
 }
 
-/// Stands for all namespaces in a key of a prefix.
+/// Wildcard for all namespaces in the watch key of a prefix.
 const EVERY_NAMESPACE: &str = "*";
 
-/// Touches remembered for queries that were being run on another thread meanwhile.
+/// Number of recent changes that are remembered for queries that were running on another thread at the time.
 const RECENT_TOUCHES: usize = 4096;
 
 #[derive(Default)]
 struct Recent {
     last: BTreeMap<WatchKey, u64>,
-    /// Variables that were touched, in the order of the entries: the prefixes of all their paths were too.
+    /// Recently changed variables, in log order. Each also counts as a change to every prefix of its path.
     vars: VecDeque<(u64, WatchKey, Arc<str>, Arc<str>)>,
-    /// Touches up to this index may have been forgotten.
+    /// Index up to which changes may have been forgotten.
     floor: u64,
     index: u64,
 }
 
-/// Where a waiter stands in its group.
+/// The position of a parked call in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seat {
     /// The group.
     pub group: Key,
-    /// The place in it.
+    /// Index among the group's waiters.
     pub at: u32,
 }
 
 impl Parked {
-    /// Waits for one of `keys`. `None` when one of them was touched after index `since`, which the query's run may
-    /// not have seen: it is to be run again.
+    /// Parks a call until one of `keys` changes.
+    ///
+    /// Returns `None` if one of them changed after index `since`. The query's run may have missed that change, so it
+    /// must run again.
     pub fn park(&mut self, call: CallId, query: Query, keys: &[WatchKey], since: u64) -> Option<Seat> {
         if self.recent.touched_after(keys, since) {
             return None;
@@ -183,7 +185,7 @@ impl Parked {
         Some(Seat { group, at })
     }
 
-    /// Whether an equal query waits and is not being run: a run would find nothing newer now.
+    /// Returns whether an identical query is parked and idle, in which case a run would find nothing newer.
     pub fn has_idle(&self, query: &Query) -> bool {
         let query = &query.clone().compact();
         let twin = self.by_query.get(&query.hash()).and_then(|key| self.groups.get(*key));
@@ -194,7 +196,8 @@ impl Parked {
         self.groups.get(key).is_some_and(|group| group.query.same(query))
     }
 
-    /// Takes a waiter out; says which other one has taken its place. The group goes with its last waiter.
+    /// Removes a waiter and returns the one that moved into its position, if any. An idle group is removed with its
+    /// last waiter.
     pub fn leave(&mut self, place: Seat) -> Option<CallId> {
         let group = self.groups.get_mut(place.group)?;
         let at = place.at as usize;
@@ -215,12 +218,12 @@ impl Parked {
         self.groups.get(group).map(|group| &group.query)
     }
 
-    /// Who waits in a group.
+    /// Returns the calls that wait in a group.
     pub fn waiters_of(&self, group: Key) -> Vec<CallId> {
         self.groups.get(group).map(|group| group.waiters.as_slice().to_vec()).unwrap_or_default()
     }
 
-    /// This was touched by the entry at `index`. Gives the groups to be run now.
+    /// Records the changes made by the entry at `index`, and returns the groups that must run.
     pub fn touch(&mut self, touched: &Touched, index: u64) -> Vec<Key> {
         self.recent.note(touched, index);
         if self.groups.is_empty() {
@@ -247,7 +250,8 @@ impl Parked {
         to_run.into_iter().collect()
     }
 
-    /// Has queries run again whose callers may have lost a right. Gives the groups to be run now.
+    /// Wakes the queries that match `concerns`, such as those whose callers may have lost a permission. Returns the
+    /// groups that must run.
     pub fn recheck(&mut self, concerns: impl Fn(&Query) -> bool) -> Vec<Key> {
         let mut to_run = BTreeSet::new();
         for key in self.groups.keys() {
@@ -299,12 +303,12 @@ impl Parked {
         }
     }
 
-    /// All groups, to be run for the last time or on a new store.
+    /// Returns all groups.
     pub fn all(&self) -> Vec<Key> {
         self.groups.keys()
     }
 
-    /// The group is being run from now on. False when it is gone, or runs already (then it will run again).
+    /// Marks a group as running. Returns `false` if it is gone, or is already running, in which case it will run again.
     pub fn start(&mut self, group: Key) -> bool {
         match self.groups.get_mut(group) {
             Some(group) if group.running => {
@@ -319,8 +323,9 @@ impl Parked {
         }
     }
 
-    /// The run found nothing newer: the group waits on, for `keys`. True when it is to be run again at once, since a
-    /// key was touched meanwhile; the caller starts it again.
+    /// Parks a group again, on `keys`, after a run that found nothing newer.
+    ///
+    /// Returns `true` if a key changed during the run. The caller must then start the group again at once.
     pub fn wait_on(&mut self, group_key: Key, keys: &[WatchKey], since: u64) -> bool {
         let touched_since = self.recent.touched_after(keys, since);
         let Some(group) = self.groups.get_mut(group_key) else { return false };
@@ -338,12 +343,13 @@ impl Parked {
         again
     }
 
-    /// The run has an answer: the group is over. Gives those who wait for it.
+    /// Removes a group whose run produced a reply, and returns its waiters.
     pub fn resolve(&mut self, group: Key) -> Vec<CallId> {
         self.remove(group)
     }
 
-    /// The run gave nothing that those who wait can be told: each is to be taken out by itself, and nobody joins them.
+    /// Closes a group to new waiters after a run whose result cannot be sent. Returns its waiters, each of which must
+    /// be removed separately.
     pub fn disband(&mut self, key: Key) -> Vec<CallId> {
         let Some(group) = self.groups.get_mut(key) else { return Vec::new() };
         group.running = false;
@@ -367,12 +373,12 @@ impl Parked {
         group.waiters.into_vec()
     }
 
-    /// Queries that wait.
+    /// Returns the number of parked queries.
     pub fn waiters(&self) -> usize {
         self.waiters
     }
 
-    /// Different ones among them.
+    /// Returns the number of groups, that is, of distinct queries.
     pub fn groups(&self) -> usize {
         self.groups.len()
     }

@@ -1,4 +1,4 @@
-//! Calls that wait for a change: parked, woken together, run once for all that are equal, answered in slices.
+//! Schedules blocking queries: parks them, wakes them, runs identical ones once, and sends the replies in batches.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,26 +19,26 @@ use super::park::{Parked, Query};
 use super::reach::{Next, Reach};
 use super::voice::Voice;
 
-/// Answers given out in one step of a wake-up, so that other connections are served in between.
+/// Maximum number of replies sent in one step of a wake-up, so that other connections are served in between.
 const ANSWERS_A_STEP: usize = 256;
 
-/// Groups of parked queries run in one step of a wake-up, for the same reason.
+/// Maximum number of groups run in one step of a wake-up, so that other connections are served in between.
 pub(super) const RUNS_A_STEP: usize = 64;
 
-/// Parked queries that are moved to another leader in one step.
+/// Maximum number of parked queries rerouted to another leader in one step.
 const MOVED_A_STEP: usize = 256;
 
-/// Parked queries, and those that are on their way out.
+/// The parked queries, and the queues of those that are about to be run, answered or rerouted.
 #[derive(Default)]
 pub(super) struct Parking {
     pub(super) parked: Parked,
     woken: VecDeque<Key>,
     fanouts: VecDeque<Fanout>,
-    /// Queries that go to another leader.
+    /// Queries that wait to be rerouted, usually to a new leader.
     moving: VecDeque<CallId>,
 }
 
-/// An answer for many.
+/// One reply and the calls that it is to be sent to.
 pub(super) struct Fanout {
     pub(super) query: Query,
     pub(super) result: ReplyResult,
@@ -51,13 +51,14 @@ fn needs_leader(query: &Query) -> bool {
     matches!(query.method.access, Access::Read) && !fields.allow_stale && !fields.consistent
 }
 
-/// Whether an answer that was made here is true now: nobody else can lead, or whoever asked takes an older one too.
-/// After a pause the answers come first, and the news of another leader behind them.
+/// Returns whether a local reply to the query is valid: no other server can be leader, or the query needs no leader.
+///
+/// After a stall, replies are processed before the notice that another server leads.
 pub(super) fn is_true_now(r: &Reach<'_>, query: &Query) -> bool {
     r.leader.leads_alone(r.now) || !needs_leader(query)
 }
 
-/// Until when a call is to wait that asks for so long; or what becomes of it, if it is not to wait.
+/// Returns the deadline of a blocking query that asks to wait for `asked`, or its next step if it must not wait.
 pub(super) fn deadline(r: &mut Reach<'_>, id: CallId, asked: Duration) -> Result<Instant, Next> {
     let (max, default) = (r.settings.max_query_time, r.settings.default_query_time);
     let wait = if asked.is_zero() { default } else { asked }.min(max);
@@ -66,7 +67,7 @@ pub(super) fn deadline(r: &mut Reach<'_>, id: CallId, asked: Duration) -> Result
     let draining = r.ending.is_draining();
     let Some(active) = r.calls.active(id) else { return Err(Next::Wait) };
     let Step::Running { .. } = active.step() else { return Err(Next::Wait) };
-    // One that comes from another leader goes on waiting for as long as it would have there.
+    // A query that was rerouted from another leader keeps its original deadline.
     let deadline = active.until.unwrap_or(deadline);
     if draining || deadline <= r.now {
         active.last_run = true;
@@ -75,14 +76,14 @@ pub(super) fn deadline(r: &mut Reach<'_>, id: CallId, asked: Duration) -> Result
     if r.caller_has_gone(id) { Err(Next::Wait) } else { Ok(deadline) }
 }
 
-/// A query whose group was answered with what may be of the past goes on waiting where it is served now.
+/// Reroutes a parked query whose group's reply may be stale, so that it keeps waiting on the current leader.
 pub(super) fn pass_on(r: &mut Reach<'_>, id: CallId, query: &Query) -> Next {
     let Some(&Call { phase: Phase::Parked { deadline, .. }, .. }) = r.calls.get(id) else { return Next::Wait };
     r.calls.take_up(id, r.now, query.clone(), r.notified_index, deadline);
     route_anew(r, id)
 }
 
-/// A query that waited here goes on waiting where it is served now.
+/// Routes a query that was parked here again, so that it keeps waiting on the server that now serves it.
 fn route_anew(r: &mut Reach<'_>, id: CallId) -> Next {
     if let Some(active) = r.calls.active(id) {
         active.last_run = false;
@@ -92,7 +93,7 @@ fn route_anew(r: &mut Reach<'_>, id: CallId) -> Next {
 }
 
 impl Parking {
-    /// Whether a next step is wanted at once.
+    /// Returns whether work is queued, so that another step is due at once.
     pub(super) fn goes_on(&self) -> bool {
         !self.woken.is_empty() || !self.fanouts.is_empty() || !self.moving.is_empty()
     }
@@ -106,8 +107,9 @@ impl Parking {
         Next::Wait
     }
 
-    /// How a call waits without a run, where an equal query waits: the last run of that one found nothing newer, and
-    /// nothing was touched since.
+    /// Returns the outcome that parks a call without running its handler, if an identical query is parked and idle.
+    ///
+    /// That query's last run found nothing newer, and nothing that it watches has changed since.
     pub(super) fn like_another(&self, active: &Active) -> Option<Park> {
         let max_query_time = Duration::from_nanos(u64::try_from(active.fields.max_query_time).unwrap_or(0));
         let waits = !active.last_run && self.parked.has_idle(&active.query);
@@ -127,17 +129,17 @@ impl Parking {
         true
     }
 
-    /// Wakes those that read what the entry at this index changed.
+    /// Wakes the queries that watch anything that the entry at `index` changed.
     pub(super) fn touch(&mut self, touched: &Touched, index: Index) {
         self.woken.extend(self.parked.touch(touched, index.0));
     }
 
-    /// Wakes those of a kind.
+    /// Wakes the queries that match `concerns`.
     pub(super) fn recheck(&mut self, concerns: impl Fn(&Query) -> bool) {
         self.woken.extend(self.parked.recheck(concerns));
     }
 
-    /// Relays that wait for another table of servers get it.
+    /// Wakes the relays' queries for the server table.
     pub(super) fn wake_relays(&mut self) {
         self.recheck(|query| query.method.name == "Holdfast.Servers");
     }
@@ -147,16 +149,16 @@ impl Parking {
         self.woken.pop_front()
     }
 
-    /// The query of a group that is to run now.
+    /// Marks a group as running and returns its query, or `None` if it is gone or already running.
     pub(super) fn start(&mut self, group: Key) -> Option<Query> {
         self.parked.start(group).then(|| self.parked.query(group).cloned())?
     }
 
-    /// A group has run with all up to the index `seen`. True when it is to run again.
+    /// Handles the outcome of a group's run, which saw all changes up to `seen`. Returns `true` if it must run again.
     pub(super) fn on_outcome(&mut self, r: &mut Reach<'_>, group: Key, seen: u64, outcome: Outcome) -> bool {
         match outcome {
             Outcome::Park(park) => return self.parked.wait_on(group, &park.keys, seen),
-            // No answer for anybody: each looks again where it is served.
+            // This error is not sent: each waiter is routed again.
             Outcome::Reply(Reply { result: ReplyResult::Error(text), .. }) if api::lacks_a_key(&text) => {
                 self.moving.extend(self.parked.disband(group));
             }
@@ -175,8 +177,8 @@ impl Parking {
         false
     }
 
-    /// The answer of a group is known. Its waiters stay parked until it is their turn: to touch each of very many now
-    /// would hold up whoever wrote.
+    /// Queues a group's reply. The waiters stay parked until their batch is sent, because updating very many of them at
+    /// once would delay the writer.
     pub(super) fn resolve(&mut self, voice: &mut Voice, group: Key, result: ReplyResult) {
         let Some(query) = self.parked.query(group).cloned() else { return };
         let waiters = self.parked.resolve(group);
@@ -184,7 +186,7 @@ impl Parking {
         self.fanouts.push_back(Fanout { query, result, waiters: waiters.into_iter() });
     }
 
-    /// The answers that are given out in this step. Some of their waiters may have gone since.
+    /// Takes the batch of replies to send in this step. Some of their waiters may have gone in the meantime.
     pub(super) fn take_answers(&mut self) -> Vec<Fanout> {
         let (mut answers, mut left) = (Vec::new(), ANSWERS_A_STEP);
         while let Some(whole) = self.fanouts.pop_front_if(|fanout| fanout.waiters.len() <= left) {
@@ -198,8 +200,8 @@ impl Parking {
         answers
     }
 
-    /// Queries that were parked here while this server led go to whoever leads now: what they would be answered with
-    /// here may be of the past (R1.89, R1.99).
+    /// Queues the parked queries that need the leader for rerouting, because a former leader's replies may be stale
+    /// (R1.89, R1.99).
     pub(super) fn leave_to_leader(&mut self) {
         for group in self.parked.all() {
             let Some(query) = self.parked.query(group) else { continue };
@@ -209,20 +211,21 @@ impl Parking {
         }
     }
 
-    /// Those that move in this step: very many may wait.
+    /// Takes the batch of queries to reroute in this step.
     pub(super) fn take_moving(&mut self) -> Vec<CallId> {
         self.moving.drain(..self.moving.len().min(MOVED_A_STEP)).collect()
     }
 
-    /// Moves one of them.
+    /// Unparks a query and routes it again.
     pub(super) fn move_on(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
         if self.unpark(r, id) { route_anew(r, id) } else { Next::Wait }
     }
 
-    /// This server stops: a call is answered with what there is. `None` for one that is not parked.
+    /// Ends a parked call's wait for shutdown, so that it is answered with the current state. Returns `None` if the
+    /// call is not parked.
     pub(super) fn cut_short(&mut self, r: &mut Reach<'_>, id: CallId) -> Option<Next> {
         self.unpark(r, id).then(|| match r.calls.active(id) {
-            // Who passed it on has another server go on with it, for the time that is left.
+            // The server or relay that forwarded the call retries it elsewhere for the remaining time.
             Some(active) if active.fields.caller.is_some() => Next::fail(NO_LEADER),
             _ => Next::Run,
         })

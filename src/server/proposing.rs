@@ -1,4 +1,4 @@
-//! The write of a call: proposed, and what follows from its end.
+//! Proposes a call's write to the log, and decides how the call continues once the proposal is resolved.
 
 use std::ops::ControlFlow;
 
@@ -18,7 +18,7 @@ use super::reach::{Next, Reach};
 use super::sessions::entry_stamp;
 use super::voice::Voice;
 
-/// Proposes the write of a call, which waits until it is settled.
+/// Proposes a call's write. The call waits until the proposal is resolved.
 pub(super) fn propose(r: &mut Reach<'_>, id: CallId, command: Command, finish: Finish) {
     let Some(active) = r.calls.active(id) else { return };
     let session = active.stamp.as_ref().map(|stamp| entry_stamp(stamp, &finish));
@@ -26,7 +26,10 @@ pub(super) fn propose(r: &mut Reach<'_>, id: CallId, command: Command, finish: F
     r.writes.propose(Proposal { id, session, command });
 }
 
-/// The write of a call is settled. One that was applied just now continues with the second half of its handler.
+/// Handles the resolution of a call's write.
+///
+/// Returns `Continue` with the input for the handler's second half if the write has just been applied, and otherwise
+/// `Break` with the call's next step.
 pub(super) fn settle(
     r: &mut Reach<'_>,
     stamps: &mut Stamps,
@@ -53,8 +56,8 @@ pub(super) fn settle(
         // Surely not applied: held until there is a leader, then run again from the start.
         Resolution::NotLeader => Next::Hold,
         Resolution::Rejected(text) => Next::Fail(text),
-        // With a place in a session it is made again, wherever it can be, and applied once at most; one that was
-        // passed on to this server by whoever did that, who knows sooner who leads.
+        // A write with a session sequence number is applied at most once, so it can be retried on any server. A
+        // forwarded one is retried by the server that forwarded it, which learns of the new leader sooner.
         Resolution::Unknown if active.stamp.is_some() && !active.fields.hop => {
             active.unsure = true;
             Next::Hold
@@ -64,7 +67,7 @@ pub(super) fn settle(
     })
 }
 
-/// A line for whoever looks for why a lock is not theirs.
+/// Logs the result of a lock operation, to help find out why a client does not hold a lock.
 fn tell_of_lock(voice: &mut Voice, finish: &Finish, resolved: &Resolved) {
     let (what, namespace, path) = match finish {
         Finish::VarApply(of) if of.kind == VarOpKind::LockAcquire => ("acquired", &of.namespace, &of.path),

@@ -1,6 +1,7 @@
-//! What a machine of the server is handed beside its input, and what it says of a call when it is done with it.
+//! The context that the server's state machines share, and the value by which they hand a call on.
 //!
-//! A machine never calls another one that may call it back. It returns a [`Next`], and `dispatch` takes the call there.
+//! A state machine never calls another one that may call it back. It returns a [`Next`], and `dispatch` takes that
+//! step.
 
 use std::sync::Arc;
 
@@ -26,7 +27,9 @@ use super::space::Space;
 use super::voice::Voice;
 use super::writing::Writes;
 
-/// What a machine may read, and the tables and queues that it may write to, for one input. None of them calls a machine.
+/// The parts of the server that a state machine may read, and the tables and queues it may write, during one input.
+///
+/// None of them calls back into a state machine.
 pub(super) struct Reach<'a> {
     pub(super) now: Instant,
     pub(super) settings: &'a Settings,
@@ -35,7 +38,7 @@ pub(super) struct Reach<'a> {
     pub(super) leader: &'a Leader,
     pub(super) ending: &'a Ending,
     pub(super) space: &'a Space,
-    /// Every entry up to this one has been told to the parked queries.
+    /// Index of the last entry whose changes the parked queries have been notified of.
     pub(super) notified_index: u64,
     pub(super) calls: &'a mut Calls,
     pub(super) conns: &'a mut Connections,
@@ -45,7 +48,8 @@ pub(super) struct Reach<'a> {
     pub(super) rng: &'a mut Rng,
 }
 
-/// Borrows a [`Reach`] from the fields of its owner. A function would borrow the owner's machines with it.
+/// Borrows a [`Reach`] from the fields of its owner. This is a macro because a method would borrow the whole owner,
+/// including its state machines.
 macro_rules! reach {
     ($owner:expr, $now:expr) => {
         &mut $crate::server::reach::Reach {
@@ -69,18 +73,18 @@ macro_rules! reach {
 pub(super) use reach;
 
 impl Reach<'_> {
-    /// Works on a connection; what comes of it is taken later. `None` when it is gone.
+    /// Runs `work` on a connection, whose events are handled later. Returns `None` if the connection is gone.
     pub(super) fn with<R>(&mut self, id: ConnId, work: impl FnOnce(Instant, &mut Conn) -> R) -> Option<R> {
         self.conns.with(self.now, id, work)
     }
 
-    /// Asks for a connection.
+    /// Requests an outbound connection.
     pub(super) fn dial(&mut self, via: Via) {
         self.dials.dial(self.voice, via);
     }
 
-    /// Whether the caller has said that it sends no more, which came before the call was to wait (R1.97): its
-    /// connection is closed then.
+    /// Returns whether the caller is gone, or closed its sending half before the call began to wait (R1.97). In the
+    /// second case, also closes the connection.
     pub(super) fn caller_has_gone(&mut self, id: CallId) -> bool {
         let Some(Call { origin: Origin::Rpc { conn, .. } | Origin::Http { conn, .. }, .. }) = self.calls.get(id) else {
             return true;
@@ -94,27 +98,27 @@ impl Reach<'_> {
     }
 }
 
-/// What becomes of a call.
+/// The next step for a call.
 #[derive(Debug)]
 #[must_use]
 pub(super) enum Next {
-    /// Nothing now: it waits in a table, or its caller is gone.
+    /// Do nothing: the call waits in a table, or its caller is gone.
     Wait,
-    /// Who serves it is decided anew.
+    /// Decide again which server serves the call.
     Route,
-    /// Its handler runs here.
+    /// Run the call's handler on this server.
     Run,
-    /// It waits for a leader.
+    /// Hold the call until there is a leader.
     Hold,
-    /// It was handed to the outbound calls, and this is known of its connection already.
+    /// The call was forwarded. Apply these effects to the caller's connection without waiting for the reply.
     Sent(Vec<Effect>),
-    /// It is answered.
+    /// Send this reply.
     Answer(Reply),
-    /// It is a write that was applied before, and is answered as it was then.
+    /// Repeat the original reply to a write that has already been applied.
     Repeat(Arc<Answered>),
-    /// It ends with an error of this server.
+    /// Fail the call with an error of this server.
     Fail(String),
-    /// It ends with the error of another server.
+    /// Fail the call with another server's error and its class.
     FailAs(String, Class),
 }
 
@@ -123,7 +127,7 @@ impl Next {
         Next::Fail(text.into())
     }
 
-    /// An answer without effects.
+    /// Returns a [`Next::Answer`] without effects.
     pub(super) fn answer(result: ReplyResult) -> Next {
         Next::Answer(Reply { result, effects: Vec::new() })
     }

@@ -1,4 +1,4 @@
-//! What is open while its right to be so goes: monitors, parked queries, connections of machines that were replaced.
+//! Tests that monitors, parked queries and the connections of replaced hosts end when they lose their permission.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Connections of a node are checked again when its id passes to another machine.
+//! Rechecks a node's connections when its ID passes to another host.
 
 use arc_swap::ArcSwap;
 
@@ -8,15 +8,15 @@ use crate::state::events::{Event, NODE_DEREGISTRATION, NODE_REGISTRATION};
 
 use super::conns::Connections;
 
-/// Nodes that are new or gone by the events of an entry: they are not who had their ids before.
+/// Returns the IDs of the nodes that an entry created or removed, which any previous holder has thus lost.
 pub(super) fn replaced_nodes<'e>(root: &ArcSwap<State>, index: Index, events: &'e [Event]) -> Vec<&'e str> {
     let of_nodes = events.iter().filter(|event| matches!(event.kind, NODE_REGISTRATION | NODE_DEREGISTRATION));
-    // One that is registered again has the secret that it had.
+    // A node that merely registers again has the same secret as before.
     let is_replaced = |id: &&str| root.load().node(id).is_none_or(|node| node.create_index == index.0);
     of_nodes.map(|event| &*event.key).filter(is_replaced).collect()
 }
 
-/// Connections of whoever had this id before lead to the node no longer. Returns them.
+/// Unbinds the connections of a previous holder of this node ID, and returns them.
 pub(super) fn unbind_others(conns: &mut Connections, state: &State, id: &str) -> Vec<ConnId> {
     let mut bound: Vec<ConnId> = conns.nodes.of(id).map(|(conn, _)| conn).collect();
     bound.retain(|conn| {

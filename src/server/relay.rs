@@ -1,9 +1,10 @@
-//! What a relay knows of the servers that it passes everything on to.
+//! A relay's discovery of the servers that it forwards to.
 //!
-//! It asks two of them at a time for their table of servers. Each answers once it has another table than the relay, so
-//! that nothing is asked for in vain; and a server that stands still hides nothing, since the other one tells of it.
+//! The relay watches the server table of two servers at a time. Each answers only once its table differs from the one
+//! that the relay knows, so there is no needless polling. A stalled server cannot hide a change, since the other one
+//! reports it.
 //!
-//! Servers that do not know this call, as Nomad's, are asked for their peers now and then.
+//! Servers without this method, such as Nomad's, are polled periodically with `Status.Peers`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,47 +29,47 @@ use super::port::Relay;
 use super::reach::Reach;
 use super::voice::Voice;
 
-/// Servers that are asked at a time.
+/// Number of servers watched at a time.
 const LOOKOUTS: usize = 2;
-/// After a server that could not be asked, another is, a little later each time.
+/// Bounds of the exponential backoff before another server is asked after a failure.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
-/// From an answer to the next question: a table that changes all the time is looked at so often.
+/// Delay between a reply and the next query, which limits the rate if the table changes constantly.
 const AFTER_NEWS: Duration = Duration::from_millis(20);
-/// Between two questions to servers that answer at once.
+/// Polling interval for servers that do not support the blocking query.
 const LOOK_AGAIN: Duration = Duration::from_secs(15);
-/// Ends the text of who does not know a method.
+/// Text in the error of a server that does not know a method.
 const UNKNOWN_METHOD: &str = "can't find ";
 
-/// Names of methods that only the servers know, and that are remembered.
+/// Maximum number of remembered methods that only the servers know.
 const FOREIGN_METHODS_MAX: usize = 1024;
-/// Bytes of such a name.
+/// Maximum length of such a method's name.
 const NAME_BYTES_MAX: usize = 128;
 
-/// One server that is asked.
+/// A watch on one server's table of servers.
 #[derive(Debug, Default)]
 struct Lookout {
-    /// Whom, while a question is under way.
+    /// The server being asked and the ID of the outbound call, while a query is in flight.
     asked: Option<(Arc<str>, Option<Ticket>)>,
-    /// Its table, as the relay knows it.
+    /// The server that last answered, and the mark of the table that it returned.
     known: (Arc<str>, u64),
     next_at: Instant,
     failures: u32,
 }
 
-/// The table of servers of a relay, and how it is kept true. Nothing at a server.
+/// The state machine that keeps a relay's table of servers current. Idle on a server.
 #[derive(Debug, Default)]
 pub(super) struct Scout {
-    /// What the configuration names; empty at a server.
+    /// The configured server addresses; empty on a server.
     given: Vec<Arc<str>>,
     lookouts: [Lookout; LOOKOUTS],
-    /// Of the newest table.
+    /// Term of the newest table received.
     term: u64,
     pub(super) leader: Arc<str>,
     turn: usize,
-    /// The servers know no sessions, and do not tell who leads.
+    /// Whether the servers are not holdfast's, and so neither support sessions nor report the leader.
     are_others: bool,
-    /// Methods that only the servers know: by name, and whether they read.
+    /// Methods that only the servers know, by name and by whether the call is a read.
     foreign: BTreeMap<(&'static str, bool), &'static Method>,
 }
 
@@ -82,8 +83,9 @@ impl Scout {
         !self.given.is_empty()
     }
 
-    /// A method that is not known here, for passing it on. Queries have fields of their own, by which they are told from
-    /// writes: those are never made twice.
+    /// Returns a stub for a method that is unknown here, so that a relay can forward it.
+    ///
+    /// Reads are recognized by their query fields. Anything else counts as a write and is never repeated.
     pub(super) fn foreign_method(&mut self, name: &str, body: &[u8]) -> Option<&'static Method> {
         let reads = has_field(body, "AllowStale");
         if let Some((_, method)) = self.foreign.iter().find(|((known, is_read), _)| *known == name && *is_read == reads)
@@ -93,7 +95,7 @@ impl Scout {
         if !self.is_relay() || self.foreign.len() >= FOREIGN_METHODS_MAX || name.len() > NAME_BYTES_MAX {
             return None;
         }
-        // Like those of the table they stay for as long as the process does.
+        // Like the built-in methods, these live as long as the process.
         let name: &'static str = Box::leak(name.into());
         let method: &'static Method = Box::leak(Box::new(Method {
             name,
@@ -109,14 +111,15 @@ impl Scout {
         Some(method)
     }
 
-    /// When somebody is to be asked.
+    /// Returns the time at which the next query is due.
     pub(super) fn next(&self) -> Option<Instant> {
         let idle = self.lookouts.iter().filter(|lookout| lookout.asked.is_none());
         idle.map(|lookout| lookout.next_at).min().filter(|_| self.is_relay())
     }
 
-    /// The next lookout whose question is due, the server to ask, and the table that is known of it. Servers that are said
-    /// to be silent are asked when no other is left: whoever says so may be the one that nobody hears.
+    /// Returns the next watch that is due, the server to ask, and the mark of that server's last table.
+    ///
+    /// Servers reported as silent are asked if no other is left, since the reporting server may be the isolated one.
     fn pop_due(&mut self, now: Instant, known: &[Neighbour]) -> Option<(usize, Arc<str>, u64)> {
         if !self.is_relay() {
             return None;
@@ -138,12 +141,12 @@ impl Scout {
             free = of_table(false);
         }
         let lookout = self.lookouts.get_mut(nth)?;
-        // Another server would answer at once, since its table is not known yet.
+        // Prefer the same server: another would answer at once, since its table is not known yet.
         let same = free.iter().find(|address| lookout.failures == 0 && ***address == lookout.known.0);
         self.turn += usize::from(same.is_none());
         let to = same.or_else(|| free.get(self.turn % free.len().max(1))).map(|address| Arc::clone(address));
         let Some(to) = to else {
-            // All that there are are asked.
+            // Every known server is already being watched.
             lookout.next_at = now + LOOK_AGAIN;
             return self.pop_due(now, known);
         };
@@ -152,7 +155,7 @@ impl Scout {
         Some((nth, to, mark))
     }
 
-    /// A question has ended: the next one comes after a while.
+    /// Ends a watch's query and schedules the next: after the given delay, or with backoff if `after` is `None`.
     fn end(&mut self, now: Instant, nth: usize, after: Option<Duration>) {
         let Some(lookout) = self.lookouts.get_mut(nth) else { return };
         lookout.asked = None;
@@ -165,15 +168,15 @@ impl Scout {
         }
     }
 
-    /// Whether a table is as new as what is known: one of an older term, or of a server that has lost sight of the
-    /// others, is not.
+    /// Returns whether a table is at least as current as the known one. A table from an older term, or from a server
+    /// that has lost sight of the leader, is not.
     fn is_news(&self, table: &ServersResponse) -> bool {
         table.term > self.term || (table.term == self.term && (!table.leader.is_empty() || self.leader.is_empty()))
     }
 }
 
 impl Scout {
-    /// A server that was asked has told of the others, or could not. The servers, if that is news.
+    /// Handles a server's reply to a table query, or its failure. Returns the servers if the table is current.
     fn on_table(
         &mut self,
         now: Instant,
@@ -234,7 +237,7 @@ impl Scout {
 }
 
 impl Scout {
-    /// Asks the next server for its table; false when no question is due.
+    /// Sends the next table query. Returns `false` if none is due.
     pub(super) fn ask_next(&mut self, r: &mut Reach<'_>, forwarding: &mut Forwarding) -> bool {
         let Some((nth, to, known)) = self.pop_due(r.now, forwarding.servers.neighbours()) else { return false };
         let query = QueryOptions { region: r.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
@@ -248,7 +251,7 @@ impl Scout {
         true
     }
 
-    /// A server has told of the others, or could not be asked. True when the table is another one now.
+    /// Applies a server's reply to a table query, or handles its failure. Returns whether the routing table changed.
     pub(super) fn on_answer(
         &mut self,
         r: &mut Reach<'_>,
@@ -268,10 +271,10 @@ impl Scout {
         for nth in 0..LOOKOUTS {
             let lookout = &mut self.lookouts[nth];
             match &lookout.asked {
-                // There may be somebody to ask again.
+                // The new table may have a server for this idle watch.
                 None => lookout.next_at = lookout.next_at.min(now + AFTER_NEWS),
                 Some((at, _)) if forwarding.servers.is_alive(at) => {}
-                // Whoever is asked and stands still says nothing any more.
+                // A stalled server will never answer.
                 Some((_, ticket)) => {
                     if let Some(ticket) = ticket {
                         forwarding.outbound.give_up(now, &mut r.conns.table, *ticket);

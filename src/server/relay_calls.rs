@@ -10,24 +10,25 @@ use super::park::Query;
 use super::sources::Sources;
 use super::stand_ins::StandIns;
 
-/// Calls that a relay answers itself: they are about this process. All but the last are for whoever is on its machine.
+/// Methods that a relay answers itself, because they concern its own process. All but the last are restricted to
+/// callers on its host.
 const OWN_METHODS: [&str; 5] =
     ["Holdfast.Connections", "Holdfast.Drain", "Holdfast.Relay", "Holdfast.RelayMove", "Status.Ping"];
 
-/// Streams in one list of them.
+/// Maximum number of streams in a listing.
 const LISTED_MAX: usize = 10_000;
 
-/// What a caller wants of the relay.
+/// A request that a relay serves itself.
 pub(super) enum Wish {
-    /// What any server answers of itself.
+    /// Run the method's ordinary handler, which reports on this process.
     Run,
-    /// The [`table`].
+    /// Return the relay's status [`table`].
     Table,
-    /// That this server is left.
+    /// Move traffic off this server.
     Leave(String),
 }
 
-/// Reads a call that is about this relay; `None` for another one.
+/// Parses a call that concerns this relay. Returns `None` for any other call.
 pub(super) fn wish_of(query: &Query) -> Option<Result<Wish, String>> {
     let is_here = query.caller.peer.ip().to_canonical().is_loopback();
     OWN_METHODS.contains(&query.method.name).then(|| match query.method.name {
@@ -42,7 +43,7 @@ pub(super) fn wish_of(query: &Query) -> Option<Result<Wish, String>> {
     })
 }
 
-/// What goes on here.
+/// Returns the relay's status: its servers with their load, and its streams.
 pub(super) fn table(
     forwarding: &Forwarding,
     stand_ins: &StandIns,

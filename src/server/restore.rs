@@ -1,8 +1,8 @@
-//! A snapshot that comes back: its bytes are gathered, unpacked and looked through as a whole, and only then carried
-//! to every replica by the log (R1.95).
+//! Restores a snapshot: receives the archive, unpacks and validates all of it, and only then replicates it through the
+//! log (R1.95).
 //!
-//! One at a time. Until the last entry nothing is changed, so whatever fails before it has changed nothing. Knows
-//! no connection: a caller is the key of a source, and hears the end by it.
+//! One restore runs at a time. The state changes only with the last entry, so any earlier failure changes nothing. This
+//! module knows no connections: a caller is the key of its served stream, on which it receives the result.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -23,33 +23,33 @@ use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use crate::wire::msgpack::{Bytes, Messages, Msg};
 use crate::wire::streaming::StreamErrWrapper;
 
-/// Bytes of the state in one entry.
+/// Bytes of the state per log entry.
 const CHUNK_BYTES: usize = 512 * 1024;
-/// Entries of a restore that are on their way at once.
+/// Maximum number of a restore's entries in flight.
 const IN_FLIGHT: usize = 4;
-/// An upload of which nothing comes for so long is given up.
+/// Time without data after which an upload is aborted.
 pub(super) const UPLOAD_IDLE: Duration = Duration::from_secs(60);
-/// The last frame of an upload says so in its error.
+/// Error text that marks the last frame of an upload.
 const LAST_FRAME: &str = "EOF";
 const LOST: &str = "leadership lost while restoring the snapshot: nothing was changed";
 const UNKNOWN: &str = "leadership lost while restoring the snapshot: whether it was restored is not known";
 
-/// A restore: an HTTP status and a text for whoever asked, when it fails.
+/// The result of a restore. An error has an HTTP status and a message for the caller.
 pub(super) type Restored<T> = Result<T, (u16, String)>;
 
 /// A restore that is under way.
 struct Restore {
-    /// Who hears the end, while it is there.
+    /// The stream that receives the result, unless it is gone.
     caller: Option<Key>,
     phase: Phase,
 }
 
 enum Phase {
-    /// The archive comes in.
+    /// The archive is being uploaded.
     Receiving(Vec<u8>),
-    /// It is looked through, in this run.
+    /// The archive is being unpacked and validated, by the job with this run number.
     Unpacking(u64),
-    /// The state goes into the log.
+    /// The state is being written to the log.
     Writing(Writing),
 }
 
@@ -62,28 +62,28 @@ struct Writing {
     ending: bool,
 }
 
-/// A whole state, as a snapshot holds it.
+/// The encoded state from a snapshot archive.
 #[derive(PartialEq, Eq)]
 pub struct Unpacked {
-    /// Its bytes: they were read once and are a state.
+    /// The encoded state, which has been decoded once to validate it.
     pub state: Vec<u8>,
-    /// SHA-256 over them.
+    /// SHA-256 digest of `state`.
     pub sha256: [u8; 32],
-    /// Builds can read it that know this command.
+    /// Tag of the newest log command that a build must know to read this state.
     pub newest_command: u64,
 }
 
 impl fmt::Debug for Unpacked {
-    /// Says how much it is; never what it holds.
+    /// Prints only the size, never the contents.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Unpacked({} bytes)", self.state.len())
     }
 }
 
-/// Reads an archive and the state in it to their ends, as a restore does: what it is of, and the state's bytes.
+/// Validates an archive and the state in it completely, as a restore does. Returns its metadata and the encoded state.
 ///
 /// # Errors
-/// Why it cannot be restored.
+/// Returns the reason why the archive cannot be restored.
 pub fn look_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>), String> {
     looked_through(bytes).map(|(meta, state, _)| (meta, state))
 }
@@ -100,10 +100,10 @@ fn looked_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>, State), String> {
     Ok((meta, state, read))
 }
 
-/// Unpacks an archive, and reads the state in it to its end.
+/// Unpacks an archive and validates the state in it.
 ///
 /// # Errors
-/// Why it cannot be restored, as the caller is told.
+/// Returns the reason why the archive cannot be restored, worded for the caller.
 pub(super) fn unpack(bytes: &[u8]) -> Result<Unpacked, String> {
     let (_, state, read) = looked_through(bytes).map_err(|error| format!("{RESTORE_FAILED}{error}"))?;
     let mut sha256 = [0; 32];
@@ -111,15 +111,15 @@ pub(super) fn unpack(bytes: &[u8]) -> Result<Unpacked, String> {
     Ok(Unpacked { state, sha256, newest_command: read.newest_command() })
 }
 
-/// What the owner is to do.
+/// An action that a restore asks the server to perform.
 pub(super) enum Act {
-    /// Have this looked through, by [`Restores::on_unpacked`].
+    /// Unpack this archive, and report the result to [`Restores::on_unpacked`].
     Unpack { run: u64, archive: Arc<Vec<u8>> },
-    /// Write this, by [`Restores::on_settled`].
+    /// Propose this command, and report the resolution to [`Restores::on_settled`].
     Propose(Command, u64),
-    /// It is over, for whoever asked too, if they are still there.
+    /// The restore has ended. Send the result to the caller, if it is still there.
     Ended(Option<Key>, Restored<Index>),
-    /// Only tell who asked: nothing was changed.
+    /// Send this result to the caller and do nothing else, since nothing was changed.
     Tell(Key, Restored<Index>),
 }
 
@@ -127,13 +127,13 @@ pub(super) enum Act {
 #[derive(Default)]
 pub(super) struct Restores {
     current: Option<Restore>,
-    /// Numbers what was asked for.
+    /// Number of the latest unpack job.
     run: u64,
     acts: VecDeque<Act>,
 }
 
 impl Restores {
-    /// The next thing to do.
+    /// Returns the next action.
     pub(super) fn poll_act(&mut self) -> Option<Act> {
         self.acts.pop_front()
     }
@@ -157,7 +157,7 @@ impl Restores {
         self.current.as_mut().filter(|restore| restore.caller == Some(caller))
     }
 
-    /// Takes the next bytes of it.
+    /// Appends bytes to the archive, or fails if it grows too large.
     fn take(&mut self, caller: Key, bytes: &[u8]) -> Restored<()> {
         let Some(Restore { phase: Phase::Receiving(held), .. }) = self.of(caller) else { return Ok(()) };
         if held.len() + bytes.len() > MAX_ARCHIVE_BYTES {
@@ -168,7 +168,7 @@ impl Restores {
         Ok(())
     }
 
-    /// All of it is there: it is looked through, then restored.
+    /// Ends the upload and asks for the archive to be unpacked.
     fn take_end(&mut self, caller: Key) {
         let run = self.run + 1;
         let Some(restore) = self.of(caller) else { return };
@@ -179,7 +179,7 @@ impl Restores {
         self.acts.push_back(Act::Unpack { run, archive });
     }
 
-    /// The caller is gone, or gave up. What is all there is restored all the same.
+    /// Detaches a caller that is gone or has given up. A completely uploaded archive is still restored.
     pub(super) fn abandon(&mut self, caller: Key) {
         let Some(restore) = self.of(caller) else { return };
         restore.caller = None;
@@ -188,12 +188,12 @@ impl Restores {
         }
     }
 
-    /// Whether the archive is all there, and the caller waits for the end.
+    /// Returns whether the caller's archive is completely uploaded, so that it only waits for the result.
     pub(super) fn is_running(&mut self, caller: Key) -> bool {
         self.of(caller).is_some_and(|restore| !matches!(restore.phase, Phase::Receiving(_)))
     }
 
-    /// The archive was looked through. `id` names the restore in the log.
+    /// Starts writing an unpacked archive to the log, or fails the restore. `id` identifies the restore in the log.
     pub(super) fn on_unpacked(&mut self, id: u64, run: u64, result: Result<Arc<Unpacked>, String>) {
         let is_its = |restore: &&mut Restore| matches!(restore.phase, Phase::Unpacking(its) if its == run);
         let Some(restore) = self.current.as_mut().filter(is_its) else { return };
@@ -207,7 +207,7 @@ impl Restores {
         }
     }
 
-    /// Hands the next entries over.
+    /// Proposes the next entries, up to the limit in flight.
     fn write(&mut self) {
         let Some(Restore { phase: Phase::Writing(writing), .. }) = &mut self.current else { return };
         let (id, unpacked) = (writing.id, Arc::clone(&writing.unpacked));
@@ -223,7 +223,7 @@ impl Restores {
             writing.offset = end;
         }
         writing.in_flight += commands.len();
-        // Whatever came before it is known to be there.
+        // Propose the final entry only once all earlier ones are applied.
         if writing.in_flight == 0 && !writing.ending {
             writing.ending = true;
             writing.in_flight = 1;
@@ -232,7 +232,7 @@ impl Restores {
         self.acts.extend(commands.into_iter().map(|command| Act::Propose(command, id)));
     }
 
-    /// What became of one of its entries.
+    /// Continues or ends the restore once one of its entries is resolved.
     pub(super) fn on_settled(&mut self, id: u64, resolution: Resolution) {
         let Some(Restore { phase: Phase::Writing(writing), .. }) = &mut self.current else { return };
         if writing.id != id {
@@ -260,7 +260,7 @@ impl Restores {
 
     // Uploads: with frames, as they come by RPC, and without.
 
-    /// More of an upload.
+    /// Consumes more bytes of an upload.
     pub(super) fn on_bytes(&mut self, caller: Key, upload: &mut Upload, bytes: &[u8]) {
         if upload.ended {
             return;
@@ -295,7 +295,7 @@ impl Restores {
         }
     }
 
-    /// Nothing came of an upload for too long.
+    /// Aborts an upload that has been idle for too long.
     pub(super) fn on_silence(&mut self, caller: Key, upload: &mut Upload) {
         if !upload.ended {
             let text = format!("{RESTORE_FAILED}no data received for {UPLOAD_IDLE:?}");
@@ -303,7 +303,7 @@ impl Restores {
         }
     }
 
-    /// The sender closed its half. Without frames that is the end; with them, what is not all there never will be.
+    /// Handles the sender closing its half. This completes an unframed upload, and aborts an unfinished framed one.
     pub(super) fn on_finished(&mut self, caller: Key, upload: &mut Upload) {
         if upload.ended {
             return;
@@ -315,7 +315,7 @@ impl Restores {
         self.give_up(caller, upload, 400, &format!("{RESTORE_FAILED}unexpected EOF"));
     }
 
-    /// The caller hears why, and nothing is changed.
+    /// Aborts an upload and reports the error to the caller. The state is unchanged.
     fn give_up(&mut self, caller: Key, upload: &mut Upload, code: u16, text: &str) {
         upload.ended = true;
         upload.frames.clear();
@@ -324,23 +324,23 @@ impl Restores {
     }
 }
 
-/// An upload.
+/// The framing state of an upload.
 #[derive(Default)]
 pub(super) struct Upload {
-    /// The largest message, where it comes in frames.
+    /// Maximum frame size in bytes; `None` for an unframed upload.
     max_frame: Option<usize>,
     frames: Messages,
-    /// All of it was seen, or it was given up: what still comes means nothing.
+    /// Whether the upload is complete or aborted, so that further bytes are ignored.
     ended: bool,
 }
 
 impl Upload {
-    /// One that comes in frames up to this size, or as it is.
+    /// Creates an upload with frames of up to `max_frame` bytes, or an unframed one for `None`.
     pub(super) fn new(max_frame: Option<usize>) -> Upload {
         Upload { max_frame, ..Upload::default() }
     }
 
-    /// The next frame, once all of it is there.
+    /// Returns the next frame, once it is complete.
     fn next_frame(&mut self, max_bytes: usize) -> Result<Option<StreamErrWrapper>, String> {
         let wrong = |error: &dyn fmt::Display| format!("{RESTORE_FAILED}{error}");
         let Some(frame) = self.frames.next(max_bytes).map_err(|error| wrong(&error))? else { return Ok(None) };

@@ -1,7 +1,6 @@
-//! Runs one job: from what a handler is to do to what it wants. A pure function of the job and a root of the state.
+//! Runs a job of the handler pool, as a pure function of the job and a snapshot of the state.
 //!
-//! The handler pool calls it for heavy work, the server for light work. A handler that panics harms its own request
-//! and nothing else.
+//! A handler that panics fails its own request and nothing else.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -15,7 +14,7 @@ use super::http_desk::show;
 use super::port::{Job, JobOutcome, Work};
 use super::restore::unpack;
 
-/// Runs a job against a root of the state.
+/// Runs a job against a snapshot of the state.
 ///
 /// Never panics: a handler's panic comes back as [`JobOutcome::Panicked`].
 pub fn run_job(job: &Job, state: &State) -> JobOutcome {

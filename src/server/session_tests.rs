@@ -1,4 +1,4 @@
-//! Sessions at a leader: a write that comes again is answered again, and every session ends.
+//! Tests of client sessions on a leader: a repeated write gets the same reply, and every session expires.
 
 #![allow(clippy::unwrap_used)]
 
@@ -174,7 +174,7 @@ fn a_stamped_write_outlives_the_loss_of_leadership() {
     assert!(error.contains(&format!("(session {}, write 2)", session.id)), "{error}");
 }
 
-/// Says a request on a connection of its own, and gives back all of the answer.
+/// Sends an HTTP request on a new connection, and returns the whole response.
 fn http(rig: &mut Rig, line: &str, headers: &str, body: &str) -> String {
     let conn = rig.dial_http();
     let text = format!("{line} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n{headers}\r\n{body}", body.len());

@@ -1,4 +1,5 @@
-//! Writes in sessions, as the leader sees them: where one stands before it is run, and what its caller is told.
+//! Deduplicates writes in client sessions on the leader: checks a write's sequence number before it runs, and repeats
+//! the reply to one that was already applied.
 
 use crate::api::Request;
 use crate::api::outcome::{Finish, Outcome};
@@ -16,11 +17,12 @@ use super::reach::{Next, Reach};
 
 pub use super::forwarding::OWN_TTL;
 
-/// Sees to the place of a call that is about to run here. What becomes of it instead, if it is not to run.
+/// Checks or assigns the session sequence number of a call that is about to run here. Returns the call's next step
+/// instead if it must not run.
 pub(super) fn before_run(r: &mut Reach<'_>, stamps: &mut Stamps, id: CallId, has_other_voters: bool) -> Option<Next> {
     let Some(stamp) = r.calls.active(id)?.stamp.clone() else {
-        // A place in our own session keeps a write when leadership is lost, which is worth it where somebody else could
-        // lead. Who is about to stop holds nobody. A number that is new was never answered.
+        // A sequence number from our own session saves a write when leadership is lost, which matters only if another
+        // server could lead. A draining server holds no call for a session. A new number needs no duplicate check.
         let waits = has_other_voters && stamps.give(r, id, !r.ending.is_draining()) == Stamping::Waits;
         return waits.then_some(Next::Hold);
     };
@@ -32,7 +34,7 @@ pub(super) fn before_run(r: &mut Reach<'_>, stamps: &mut Stamps, id: CallId, has
     }
 }
 
-/// The answer to a write that was applied before.
+/// Rebuilds the reply to a write that has already been applied.
 pub(super) fn answer_again(r: &mut Reach<'_>, query: &Query, answered: &Answered) -> Outcome {
     r.voice.metrics.count(Id::SessionRepeats);
     let Query { method, body, base, caller } = query;
@@ -40,7 +42,7 @@ pub(super) fn answer_again(r: &mut Reach<'_>, query: &Query, answered: &Answered
     repeat::repeat(method, &request, answered, &r.root.load(), r.ctx)
 }
 
-/// A write's place in its session, as its entry carries it.
+/// Converts a write's session ID and sequence number to the form stored in its log entry.
 pub(super) fn entry_stamp(stamp: &WriteStamp, finish: &Finish) -> SessionStamp {
     SessionStamp {
         session: stamp.id,

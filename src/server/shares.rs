@@ -1,5 +1,5 @@
-//! Who takes more than its share: namespaces that are nearly full are told of, and an address that registers ever new
-//! nodes is refused.
+//! Watches the quotas: warns of namespaces that are nearly full, and refuses an address that registers too many new
+//! nodes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -15,26 +15,26 @@ use crate::forward::patch::text_at;
 
 use super::reach::Reach;
 
-/// A namespace that has taken this part of its share is told of.
+/// Fraction of its quota from which a namespace is warned about.
 const NEARLY: f64 = 0.8;
-/// So often at most.
+/// Minimum interval between warnings about one namespace.
 const TOLD_EVERY: Duration = Duration::from_secs(3_600);
-/// Namespaces that are remembered for that.
+/// Maximum number of namespaces whose last warning is remembered.
 const TOLD_MAX: usize = 1_024;
 
-/// New nodes of an address count for so long.
+/// Time for which a new node counts against its address.
 const WINDOW: Duration = Duration::from_secs(3_600);
-/// New nodes of all addresses that are remembered; over it the oldest are forgotten.
+/// Maximum number of new nodes remembered for all addresses together. The oldest are forgotten first.
 const NEW_NODES_MAX: usize = 262_144;
 
-/// What was told, and who came.
+/// The recent quota warnings and the recent registrations of new nodes.
 #[derive(Debug, Default)]
 pub(super) struct Watched {
     told: BTreeMap<Arc<str>, Instant>,
     newcomers: Newcomers,
 }
 
-/// Nodes that were registered anew, by address.
+/// Recently registered new nodes, by address.
 #[derive(Debug, Default)]
 struct Newcomers {
     by_address: BTreeMap<IpAddr, BTreeSet<Box<str>>>,
@@ -42,7 +42,7 @@ struct Newcomers {
 }
 
 impl Newcomers {
-    /// Counts a node. False when its address has had so many already.
+    /// Counts a new node. Returns `false` if its address has already registered `most`.
     fn admit(&mut self, now: Instant, address: IpAddr, node_id: &str, most: u64) -> bool {
         while let Some((since, ..)) = self.in_order.front()
             && (now.since(*since) >= WINDOW || self.in_order.len() >= NEW_NODES_MAX)
@@ -69,7 +69,7 @@ impl Newcomers {
 }
 
 impl Watched {
-    /// Looks how full namespaces are.
+    /// Updates the gauge of the fullest namespace and, on the leader, warns of those that are nearly full.
     pub(super) fn look(&mut self, r: &mut Reach<'_>) {
         let shares = r.ctx.server.shares;
         let state = r.root.load_full();
@@ -99,9 +99,9 @@ impl Watched {
         }
     }
 
-    /// Why a registration is refused: it is of a new node, and its address has registered too many of those.
+    /// Returns the error for a registration if it is of a new node and its address has exceeded the quota for those.
     pub(super) fn refuse_newcomer(&mut self, r: &mut Reach<'_>, id: CallId, from_server: bool) -> Option<String> {
-        // What another server passes on was looked at there; a relay leaves it to servers.
+        // A forwarding server has already checked the call; a relay has not.
         let active = r.calls.active(id).filter(|active| !(active.fields.forwarded && from_server))?;
         let (body, address) = (&active.query.body, active.query.caller.peer.ip());
         let most = r.ctx.server.shares.new_nodes;

@@ -1,5 +1,6 @@
-//! Streaming calls that are being served: event streams, log monitors, uploads, and bridges to a node or another server.
-//! Knows connections, and no more of the server.
+//! The streaming calls being served: event streams, log monitors, uploads, and bridges to a node or another server.
+//!
+//! This module works on the connections directly, and asks the server for everything else through actions.
 
 mod bridge;
 mod due;
@@ -37,41 +38,41 @@ use super::restore::{Restores, UPLOAD_IDLE, Upload};
 use self::bridge::Bridge;
 use self::subscribers::Telling;
 
-/// Between two heartbeats of an event stream (Nomad `nomad/event_endpoint.go`).
+/// Interval between the heartbeats of an event stream (Nomad `nomad/event_endpoint.go`).
 const EVENT_HEARTBEAT: Duration = Duration::from_secs(30);
-/// A subscriber may have heard more at another server than this one knows so far; for so long that is waited for.
+/// Time allowed for this server to catch up with a subscriber that has seen a later index on another server.
 const AHEAD_MAX: Duration = Duration::from_secs(5);
-/// Between two heartbeats of a monitor.
+/// Interval between the heartbeats of a monitor.
 const MONITOR_HEARTBEAT: Duration = Duration::from_secs(1);
-/// Log lines are gathered this long.
+/// Time for which log lines are collected into one batch.
 const MONITOR_BATCH: Duration = Duration::from_millis(200);
-/// Why a subscription ends that its reader may begin again.
+/// Error that ends a subscription and invites the client to resubscribe.
 const SUBSCRIPTION_CLOSED: &str = "subscription closed by server, client should resubscribe";
-/// Log lines that wait for a slow reader; what is over is counted and told.
+/// Maximum number of log lines queued for a slow reader. Further ones are dropped, and their number is reported.
 const MONITOR_LINES: usize = 512;
 
-/// One streaming call.
+/// A streaming call being served.
 pub(super) struct Source {
     conn: ConnId,
     stream: StreamId,
     method: &'static StreamingMethod,
-    /// When something of its kind is due.
+    /// Deadline of the stream's own next task: a heartbeat, a batch of log lines or an upload timeout.
     due: Option<Instant>,
-    /// When it is looked at next.
+    /// Time for which the stream's timer is set: the earlier of `due` and the timeout of a blocked HTTP reader.
     timer: Option<Instant>,
     /// Set when its messages are the body of an HTTP reply.
     http: Option<Box<HttpStream>>,
     /// Bytes of messages that the peer has no credit for yet.
     unsent: VecDeque<(Arc<[u8]>, usize)>,
-    /// How many bytes that were when they were counted among those that the client has not read.
+    /// Number of queued bytes last counted towards the client's unread bytes.
     counted_bytes: usize,
-    /// Nothing is added any more: it is closed once the rest was sent.
+    /// Whether the stream closes once its queued messages are sent.
     ending: bool,
-    /// An event stream that another server tells: what is needed for yet another one to go on with it.
+    /// For an event stream from another server, the state needed to resume it elsewhere.
     carriage: Option<Box<Carriage>>,
-    /// Since when it is on its way to another server, and from which.
+    /// While the stream is moving to another server: when the move began, and the server that it left.
     moving: Option<(Instant, Arc<str>)>,
-    /// What it was granted for, once it was: its caller's right to that is looked at again.
+    /// The request that was authorized, kept for rechecking the caller's permission.
     granted: Option<Arc<[u8]>>,
     kind: Kind,
 }
@@ -100,14 +101,14 @@ impl Source {
 enum Kind {
     /// The header was acknowledged.
     AwaitsArgument,
-    /// The handler runs on this argument. What comes meanwhile is kept; without credit it is no more than a window.
-    /// It may also wait for another server that is to serve it.
+    /// The argument has arrived, and the call waits for its handler or for another server to serve it. Bytes that
+    /// arrive meanwhile are kept in `early`; they earn no credit, so they never exceed one window.
     Starting { body: Arc<[u8]>, base: u64, early: Vec<u8>, finished: bool },
     Events {
         filter: EventFilter,
         position: u64,
         seen: u64,
-        /// The state was at this entry when it began.
+        /// Index of the state when the subscription began.
         since: u64,
         heartbeat_at: Instant,
     },
@@ -118,22 +119,22 @@ enum Kind {
         send_at: Option<Instant>,
         heartbeat_at: Instant,
     },
-    /// An archive comes in, and is restored.
+    /// An archive is being uploaded and restored.
     Restore(Upload),
-    /// Toward a node or another server, on another connection.
+    /// The call is bridged to a node or another server, over another connection.
     Bridge(Box<Bridge>),
 }
 
-/// Whether a subscriber goes on after an entry that the state, which is at `index`, has not heard of.
+/// Returns whether a subscriber asks to resume after an entry that the state, at `index`, does not have yet.
 fn is_ahead(filter: &EventFilter, index: u64) -> bool {
     u64::try_from(filter.index).is_ok_and(|wanted| wanted > index + 1)
 }
 
-/// What the server is to do about a streaming call.
+/// An action that a served stream asks the server to perform.
 pub(super) enum Act {
-    /// Its argument is there: see where it is served.
+    /// Route the call, whose argument has arrived.
     Route(Key),
-    /// Its node is not connected here.
+    /// Search other servers for the call's node, which is not connected here.
     NoNode(Key, ToNode),
 }
 
@@ -142,14 +143,14 @@ pub(super) struct Sources {
     by_key: Slab<Source>,
     timers: Timers<Key>,
     telling: Telling,
-    /// What subscribers read.
+    /// The buffer that event subscribers read from.
     pub(super) events: EventBuffer,
     pub(super) monitor_level: Option<Level>,
     acts: VecDeque<Act>,
 }
 
 impl Sources {
-    /// None, and no events but those to come.
+    /// Creates an empty table that serves events from this buffer.
     pub(super) fn new(events: EventBuffer) -> Sources {
         Sources {
             by_key: Slab::default(),
@@ -161,12 +162,12 @@ impl Sources {
         }
     }
 
-    /// The next thing that the server is to do.
+    /// Returns the next action.
     pub(super) fn poll_act(&mut self) -> Option<Act> {
         self.acts.pop_front()
     }
 
-    /// When a stream is to be looked at.
+    /// Returns the earliest timer of any stream.
     pub(super) fn next(&self) -> Option<Instant> {
         self.timers.next()
     }
@@ -203,7 +204,7 @@ impl Sources {
         self.acts.push_back(Act::Route(key));
     }
 
-    /// The handler of a streaming call says what it is to be. The state was at `since` then.
+    /// Starts serving a stream according to its handler's outcome. `since` is the state's index at that time.
     pub(super) fn on_outcome(&mut self, h: &mut Hands<'_>, key: Key, outcome: StreamOutcome, since: u64) {
         let end = self.events.end();
         let Some(source) = self.by_key.get_mut(key) else { return };
@@ -212,7 +213,8 @@ impl Sources {
             Kind::Starting { body, base, early, finished } => {
                 let fields = route_fields(body, *base).unwrap_or_default();
                 source.granted = (!matches!(outcome, StreamOutcome::Refuse(_))).then(|| Arc::clone(body));
-                // Only whoever is of this region says that it is a hop; a relay and other regions name the caller.
+                // Only a server of this region sets the hop flag; relays and other regions are recognized by the caller
+                // note.
                 (std::mem::take(early), *finished, fields.hop || fields.caller.is_some(), carriage::resumes(&fields))
             }
             _ => (Vec::new(), false, false, false),
@@ -249,7 +251,7 @@ impl Sources {
                 let heartbeat_at = h.now + MONITOR_HEARTBEAT;
                 let lines = Queue::new(MONITOR_LINES);
                 if options.plain && is_passed_on {
-                    // Plain monitors have no signs of life; whoever passes this on learns that it has begun.
+                    // A plain monitor has no heartbeats, so tell the forwarder that the stream has begun.
                     source.unsent.push_back((monitor::begun(), 0));
                 }
                 source.kind = Kind::Monitor { options, lines, dropped: 0, send_at: None, heartbeat_at };
@@ -282,14 +284,14 @@ impl Sources {
 
     // Uploads.
 
-    /// Works on the upload of a source.
+    /// Runs `work` on a stream's upload, if it has one.
     fn upload(&mut self, h: &mut Hands<'_>, key: Key, work: impl FnOnce(&mut Restores, &mut Upload)) {
         if let Some(Source { kind: Kind::Restore(upload), .. }) = self.by_key.get_mut(key) {
             work(h.restores, upload);
         }
     }
 
-    /// Takes bytes of an upload; as many may come again.
+    /// Consumes bytes of an upload, and grants the sender credit for as many.
     fn take_upload(&mut self, h: &mut Hands<'_>, key: Key, bytes: &[u8]) {
         self.upload(h, key, |restores, upload| restores.on_bytes(key, upload, bytes));
         let Some(source) = self.by_key.get(key) else { return };
@@ -339,7 +341,7 @@ impl Sources {
 
     // Sending to the caller.
 
-    /// Sends what a source has, as far as its peer has credit.
+    /// Sends a stream's pending data, as far as flow control allows.
     fn pump(&mut self, h: &mut Hands<'_>, key: Key) {
         loop {
             let Some(source) = self.by_key.get_mut(key) else { return };
@@ -415,7 +417,7 @@ impl Sources {
         }
     }
 
-    /// Where the argument of a streaming call began on its stream, for the words of the decoder.
+    /// Returns the offset of a streaming call's argument in its stream, for the decoder's error messages.
     pub(super) fn base_of(&self, key: Key) -> u64 {
         match self.by_key.get(key).map(|source| &source.kind) {
             Some(Kind::Starting { base, .. }) => *base,
@@ -423,7 +425,7 @@ impl Sources {
         }
     }
 
-    /// Whose stream it is, how it came, and what it asked for, while its handler runs.
+    /// Returns the connection, transport name, method and argument of a stream that is still starting.
     pub(super) fn starting(&self, key: Key) -> Option<(ConnId, &'static str, &'static StreamingMethod, Arc<[u8]>)> {
         let source = self.by_key.get(key)?;
         let via = if source.http.is_some() { "http" } else { "rpc" };

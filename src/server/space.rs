@@ -1,9 +1,9 @@
-//! Room on the disks of the data folders: whose is short, who leads in its place, and when writes are refused.
+//! Monitors free space on the servers' data disks, to transfer leadership or refuse writes before a disk fills up.
 //!
-//! A write that finds no room ends the process. So users' writes are refused while there is still some, and taken again
-//! once there is a tenth more than the least (R8.17). Servers tell each other of their disks with each beat: a leader
-//! without room hands over to a server that has some, and only where there is none does it refuse. So it does when so
-//! many voters are without room that no majority of the others is left: they would end one after the other.
+//! A write that finds the disk full ends the process. Users' writes are therefore refused below a floor of free space,
+//! and accepted again at a tenth above it (R8.17). Servers report their disks to each other with each heartbeat. A
+//! leader that is short of space hands over to a server that is not, and refuses writes only if there is none. It also
+//! refuses them if so many voters are short that the others are no majority, since those voters would fail one by one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,32 +15,32 @@ use crate::base::time::Instant;
 use crate::consensus::raft::Disks;
 use crate::wire::raft::DiskRoom;
 
-/// Between two tries to hand leadership over for lack of room.
+/// Minimum interval between attempts to transfer leadership for lack of space.
 const RETRY: Duration = Duration::from_secs(5);
-/// A server that lacks more entries is not handed leadership: all writes would wait for it.
+/// Maximum number of entries that a new leader may lag behind, since all writes wait for it to catch up.
 const LAG_MAX: u64 = 1000;
 
-/// What is known of the room on the servers' disks.
+/// The free space on this server's disk, and the conclusions drawn from that of all servers.
 #[derive(Debug, Default)]
 pub(super) struct Space {
-    /// Of this server; `None` before it was read, and where it cannot be told.
+    /// This server's disk; `None` before the first reading, or if it cannot be measured.
     pub(super) own: Option<DiskRoom>,
-    /// What the consensus thread was told.
+    /// The disk status last sent to the consensus thread.
     told: Disks,
-    /// No snapshot of a leader is taken in: it might need more than there is.
+    /// Whether snapshots from the leader are declined, because they might not fit.
     no_snapshots: bool,
-    /// Why users' writes are refused here.
+    /// The reason why this server refuses users' writes, if it does.
     refusal: Option<String>,
-    /// Which servers refuse writes, and why; empty for none.
+    /// A warning that lists the servers that refuse writes, with reasons; empty if there are none.
     warning: Arc<str>,
-    /// Leadership is on its way to a server with room.
+    /// Whether leadership is being transferred to a server with free space.
     handing_over: bool,
-    /// It is not tried again before.
+    /// Earliest time of the next transfer attempt.
     again_at: Option<Instant>,
     acts: VecDeque<Act>,
 }
 
-/// Whether a disk is short of room: below the least, and then until there is a tenth more than that.
+/// Returns whether a disk is short of space: from when it falls below the floor until it is a tenth above it again.
 pub fn is_short(was_short: bool, free_bytes: u64, floor_bytes: u64) -> bool {
     free_bytes < if was_short { floor_bytes.saturating_add(floor_bytes / 10) } else { floor_bytes }
 }
@@ -49,8 +49,8 @@ fn lacks_room(server: &ServerEntry) -> bool {
     server.disk.is_some_and(|disk| disk.is_short)
 }
 
-/// Who is to lead in place of this server, which is short of room or accepts more than others: the voter that is fit
-/// for it and farthest along.
+/// Picks the successor for a leader that is short of space or has laxer rules than the others: the eligible voter with
+/// the longest log.
 fn next_leader(servers: &[ServerEntry], own: u64) -> Option<&ServerEntry> {
     let itself = servers.iter().find(|server| server.replica == own);
     let end = itself.map_or(0, |server| server.matched);
@@ -63,15 +63,15 @@ fn next_leader(servers: &[ServerEntry], own: u64) -> Option<&ServerEntry> {
     able.max_by_key(|server| server.matched)
 }
 
-/// Whether so many voters are without room that the others are no majority. One that is down counts by what it said
-/// last.
+/// Returns whether so many voters are short of space that the others are no majority. A voter that is down counts by
+/// its last report.
 fn too_many_are_short(servers: &[ServerEntry]) -> bool {
     let voters = || servers.iter().filter(|server| server.voter);
     let short = voters().filter(|server| lacks_room(server)).count();
     short > 0 && short * 2 >= voters().count()
 }
 
-/// Whether a write might never be agreed on, since servers on full disks take no entries and others are down.
+/// Returns whether a write might never commit, because servers with full disks accept no entries and others are down.
 fn too_few_take_entries(servers: &[ServerEntry]) -> bool {
     let voters = || servers.iter().filter(|server| server.voter);
     let is_full = |server: &ServerEntry| server.disk.is_some_and(|disk| disk.is_full());
@@ -79,7 +79,7 @@ fn too_few_take_entries(servers: &[ServerEntry]) -> bool {
     voters().any(is_full) && idle * 2 >= voters().count()
 }
 
-/// Why users' writes are refused here, if they are.
+/// Returns the reason why this server must refuse users' writes, if it must.
 fn refusal(servers: &[ServerEntry], own: u64, leads: bool) -> Option<String> {
     let itself = servers.iter().find(|server| server.replica == own)?;
     if let Some(DiskRoom { free_bytes, floor_bytes, is_short: true }) = itself.disk {
@@ -96,37 +96,37 @@ fn refusal(servers: &[ServerEntry], own: u64, leads: bool) -> Option<String> {
     Some(format!("writes are refused: the disks of other servers are nearly full: {}", short.join("; ")))
 }
 
-/// What is true of the servers while their room is looked at.
+/// The cluster status that free space is evaluated against.
 pub(super) struct Servers<'a> {
     pub(super) all: &'a [ServerEntry],
-    /// This one.
+    /// This server's replica ID.
     pub(super) own: ReplicaId,
     pub(super) is_alone: bool,
     pub(super) leads: bool,
-    /// It leads, and may hand that over.
+    /// Whether this server leads and may transfer leadership.
     pub(super) may_hand_over: bool,
-    /// It accepts more than others, and is not to lead.
+    /// Whether this server's rules are laxer than the others', so that it must not lead.
     pub(super) is_lax: bool,
 }
 
-/// What the owner is to do.
+/// An action that the space monitor asks the server to perform.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Act {
-    /// Users' writes are refused from now on, or taken again: for the log, and for the unit's status.
+    /// Report, in the log and the unit's status, that users' writes are refused (`true`) or accepted again.
     Refuses(bool, String),
-    /// For the consensus thread.
+    /// Send this disk status to the consensus thread.
     Tell(Disks),
-    /// Hand leadership over to this server, with a line that says why.
+    /// Transfer leadership to this server, and log the reason.
     LeadElsewhere(ReplicaId, String),
 }
 
 impl Space {
-    /// The next thing to do.
+    /// Returns the next action.
     pub(super) fn poll_act(&mut self) -> Option<Act> {
         self.acts.pop_front()
     }
 
-    /// This server's disk was looked at. True when it is short now and was not, or the other way round.
+    /// Records a reading of this server's disk. Returns whether it became short of space or ceased to be.
     pub(super) fn read(&mut self, free_bytes: u64, floor_bytes: u64) -> bool {
         let was_short = self.own.is_some_and(|disk| disk.is_short);
         let is_short = is_short(was_short, free_bytes, floor_bytes);
@@ -134,7 +134,8 @@ impl Space {
         is_short != was_short
     }
 
-    /// Draws the conclusions from what is known of the disks.
+    /// Evaluates all servers' disks: updates the refusal and the warning, informs consensus, and may transfer
+    /// leadership.
     pub(super) fn look(&mut self, now: Instant, servers: &Servers<'_>) {
         let refusal = refusal(servers.all, servers.own.0, servers.leads);
         let was_refused = std::mem::replace(&mut self.refusal, refusal).is_some();
@@ -152,8 +153,8 @@ impl Space {
         }
         let unfit = servers.all.iter().filter(|server| lacks_room(server) || server.lax.is_some());
         let short: BTreeSet<ReplicaId> = unfit.map(|server| ReplicaId(server.replica)).collect();
-        // Where no majority can do without this one it takes what there is: users' writes are refused, and a leader needs
-        // to agree on little to serve reads.
+        // If there is no majority without this server, it keeps accepting entries: users' writes are refused, and a
+        // leader needs to commit little in order to serve reads.
         let is_spared = !too_many_are_short(servers.all);
         let is_full = self.own.is_some_and(|disk| disk.is_full()) && is_spared;
         self.no_snapshots = self.own.is_some_and(|disk| disk.is_short) && is_spared;
@@ -165,7 +166,7 @@ impl Space {
         self.lead_elsewhere(now, servers);
     }
 
-    /// Hands leadership over to a server with room, when this one has none, and to a stricter one.
+    /// Transfers leadership if this server is short of space or has laxer rules, and another is eligible.
     fn lead_elsewhere(&mut self, now: Instant, servers: &Servers<'_>) {
         let is_short = self.own.is_some_and(|disk| disk.is_short);
         let is_soon = self.again_at.is_some_and(|at| now < at);
@@ -181,28 +182,30 @@ impl Space {
         self.acts.push_back(Act::LeadElsewhere(ReplicaId(next.replica), what));
     }
 
-    /// It came to its end, well or not.
+    /// Notes that the leadership transfer has ended, successfully or not.
     pub(super) fn on_led_elsewhere(&mut self) {
         self.handing_over = false;
     }
 
-    /// Why users' writes are refused for lack of space, if they are. While leadership is on its way to a server with
-    /// room they are not: the consensus thread gives them back, and they wait for the next leader.
+    /// Returns the reason why users' writes are refused for lack of space, if they are.
+    ///
+    /// During a leadership transfer they are not refused: the consensus thread returns them, and they wait for the next
+    /// leader.
     pub(super) fn refusal(&self) -> Option<String> {
         if self.handing_over { None } else { self.refusal.clone() }
     }
 
-    /// Whether the disk has room for a snapshot of a leader, as far as can be told.
+    /// Returns whether the disk is likely to have space for a snapshot from the leader.
     pub(super) fn takes_snapshots(&self) -> bool {
         !self.no_snapshots
     }
 
-    /// Which servers refuse writes, and why; empty for none.
+    /// Returns a warning that lists the servers that refuse writes, with reasons; empty if there are none.
     pub(super) fn warning(&self) -> Arc<str> {
         Arc::clone(&self.warning)
     }
 
-    /// What the init system is told of it.
+    /// Returns the text for the init system's status line while writes are refused.
     pub(super) fn status(&self) -> Option<String> {
         self.refusal.as_ref()?;
         Some(match self.own {
@@ -220,7 +223,7 @@ mod tests {
 
     const LEAST: u64 = 1000;
 
-    /// Replica, bytes free, last entry.
+    /// Returns a voter with this replica ID, free space and last log index.
     fn voter(replica: u64, free_bytes: u64, matched: u64) -> ServerEntry {
         let disk = DiskRoom { free_bytes, floor_bytes: LEAST, is_short: free_bytes < LEAST };
         ServerEntry {

@@ -1,7 +1,7 @@
-//! Nodes that a relay stands for: each that is connected to it has a session of its own at a server, so that the server
-//! reaches it as if it were connected there (R4.21). When that server ends, another one gets the session.
+//! A relay's yamux sessions on behalf of its nodes (R4.21).
 //!
-//! Knows no connections but by their ids.
+//! Each node connected to the relay gets its own session at a server, which can then reach the node as if it were
+//! connected directly. If that server goes away, the session is reopened at another. Connections are known only by ID.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,26 +19,26 @@ use super::conns::Via;
 use super::forwarding::Purpose;
 use super::reach::Reach;
 
-/// Before a node's session is begun anew after a failure; doubled each time.
+/// Bounds of the exponential backoff before a node's session is reopened after a failure.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// What a server is told of a node that is gone.
+/// Error returned to a server that calls a node that is gone.
 pub(super) const NO_PATH: &str = "No path to node";
 
 /// The session of one node.
 #[derive(Debug)]
 struct StandIn {
     secret_id: Arc<str>,
-    /// While it is open, or on its way.
+    /// The session's connection, from when it is dialled until it ends.
     conn: Option<ConnId>,
-    /// Where it leads.
+    /// Address of the session's server.
     to: Arc<str>,
-    /// When it is begun, unless it is under way.
+    /// Time at which to dial; `None` while the session is being dialled or is open.
     due: Option<Instant>,
     failures: u32,
 }
 
-/// All of them.
+/// The sessions of all nodes behind this relay.
 #[derive(Debug, Default)]
 pub(super) struct StandIns {
     by_node: BTreeMap<Arc<str>, StandIn>,
@@ -46,12 +46,12 @@ pub(super) struct StandIns {
 }
 
 impl StandIns {
-    /// When a session is to be begun.
+    /// Returns the time at which the next session is due to be dialled.
     pub(super) fn next(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// A node has proven itself on a connection to the relay.
+    /// Adds a node that has authenticated to the relay and schedules its session, or updates a known node's secret.
     fn enter(&mut self, now: Instant, node_id: &Arc<str>, secret_id: &Arc<str>) {
         if let Some(one) = self.by_node.get_mut(node_id) {
             one.secret_id = Arc::clone(secret_id);
@@ -62,7 +62,7 @@ impl StandIns {
         self.set_due(node_id, Some(now));
     }
 
-    /// The node is connected no longer. Gives the connection that stood for it.
+    /// Removes a node that has disconnected, and returns its session's connection.
     fn leave(&mut self, node_id: &str) -> Option<ConnId> {
         self.set_due(&Arc::from(node_id), None);
         self.by_node.remove(node_id)?.conn
@@ -76,21 +76,21 @@ impl StandIns {
         self.due.extend(at.map(|at| (at, Arc::clone(node_id))));
     }
 
-    /// There is a connection for a node's session.
+    /// Records the connection that was dialled for a node's session.
     pub(super) fn is_dialled(&mut self, node_id: &Arc<str>, conn: ConnId) {
         if let Some(one) = self.by_node.get_mut(node_id) {
             one.conn = Some(conn);
         }
     }
 
-    /// The next node whose session is to be begun.
+    /// Pops the next node whose session is due to be dialled.
     fn pop_due(&mut self, now: Instant) -> Option<Arc<str>> {
         let (_, node_id) = self.due.first().filter(|(at, _)| *at <= now)?.clone();
         self.set_due(&node_id, None);
         Some(node_id)
     }
 
-    /// Its session has ended, or could not be begun.
+    /// Schedules a retry, with backoff, for a session that has ended or could not be opened.
     fn failed(&mut self, now: Instant, node_id: &Arc<str>) {
         let Some(one) = self.by_node.get_mut(node_id) else { return };
         one.conn = None;
@@ -99,20 +99,20 @@ impl StandIns {
         self.set_due(node_id, Some(now + wait));
     }
 
-    /// Sessions at one server.
+    /// Returns the number of sessions at a server.
     pub(super) fn at(&self, server: &str) -> usize {
         self.by_node.values().filter(|one| one.conn.is_some() && *one.to == *server).count()
     }
 
-    /// Open sessions.
+    /// Returns the number of open sessions.
     pub(super) fn len(&self) -> usize {
         self.by_node.values().filter(|one| one.conn.is_some()).count()
     }
 }
 
-// Their connections.
+// Driving the sessions' connections.
 impl StandIns {
-    /// A connection of a node: where this is a relay, a server is to know the way to it.
+    /// Ensures, on a relay, that a node that has proven itself on `conn` has a session at a server.
     pub(super) fn stand_for(&mut self, r: &mut Reach<'_>, conn: ConnId, node_id: &Arc<str>) {
         if !r.settings.is_relay() || !r.conns.nodes.of(node_id).any(|(its, _)| its == conn) {
             return;
@@ -123,7 +123,7 @@ impl StandIns {
         }
     }
 
-    /// A connection of a node has ended.
+    /// Closes a node's session once its last connection to the relay has ended.
     pub(super) fn node_left(&mut self, r: &mut Reach<'_>, node_id: &Arc<str>) {
         if r.settings.is_relay()
             && r.conns.nodes.of(node_id).next().is_none()
@@ -133,7 +133,7 @@ impl StandIns {
         }
     }
 
-    /// Begins sessions that are due.
+    /// Dials the sessions that are due.
     pub(super) fn on_due(&mut self, r: &mut Reach<'_>, servers: &mut Servers) {
         while let Some(node_id) = self.pop_due(r.now) {
             let Some(to) = servers.alive_drawn(r.rng).pop() else {
@@ -147,15 +147,15 @@ impl StandIns {
         }
     }
 
-    /// A session has ended, or could not be dialled.
+    /// Schedules a retry after a session's connection has ended or could not be dialled.
     pub(super) fn on_failed(&mut self, now: Instant, node_id: &Arc<str>, conn: Option<ConnId>) {
-        // One that was given up for another says nothing of that.
+        // Ignore a connection that has already been replaced.
         if self.by_node.get(node_id).is_some_and(|one| one.conn == conn) {
             self.failed(now, node_id);
         }
     }
 
-    /// A session is open: the server learns whose it is by the query that each node makes.
+    /// Identifies the node on a newly opened session, by making the query that every node makes.
     pub(super) fn on_ready(
         &mut self,
         r: &mut Reach<'_>,
@@ -175,7 +175,7 @@ impl StandIns {
         outbound.call_over(r.now, &mut r.conns.table, conn, purpose, ("Node.GetClientAllocs", &body));
     }
 
-    /// The server knows the node now, or does not want to.
+    /// Handles the reply to that identifying query: resets the backoff, or closes the session if the query failed.
     pub(super) fn on_introduced(&mut self, r: &mut Reach<'_>, node_id: &Arc<str>, conn: ConnId, how: outbound::Ended) {
         match how.answer() {
             Ok(_) => {
@@ -187,7 +187,7 @@ impl StandIns {
         }
     }
 
-    /// Sessions at servers of this kind go elsewhere.
+    /// Closes the sessions at servers that match `is_left`, so that they are reopened elsewhere.
     pub(super) fn leave_servers(&mut self, r: &mut Reach<'_>, is_left: impl Fn(&str) -> bool) {
         let left = self.by_node.values().filter(|one| is_left(&one.to));
         for conn in left.filter_map(|one| one.conn).collect::<Vec<_>>() {

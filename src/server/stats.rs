@@ -1,5 +1,5 @@
-//! Figures of the server: metrics for the log, and texts for Holdfast.AgentSelf in groups, as
-//! `nomad agent-info` prints them.
+//! Reports the server's statistics: dumps metrics to the log, and builds the groups of `Holdfast.AgentSelf` as `nomad
+//! agent-info` prints them.
 //!
 //! Source: Nomad `command/agent/agent_endpoint.go`.
 
@@ -18,7 +18,7 @@ use super::reach::Reach;
 use super::sources::Sources;
 use super::voice::Voice;
 
-/// The figures, as JSON.
+/// Returns the statistics for `Holdfast.AgentSelf` as JSON.
 pub(super) fn stats_json(r: &Reach<'_>, peers: &Peers, parked: &Parked, sources: &Sources) -> Arc<str> {
     let known = &r.leader.known;
     let state = r.root.load();

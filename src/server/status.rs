@@ -1,4 +1,4 @@
-//! What the init system is told of the server: that it serves, and a line for whoever looks at the unit.
+//! Reports the server's readiness and a one-line status to the init system.
 
 use log::Level;
 
@@ -8,33 +8,33 @@ use crate::forward::route::LeaderView;
 use super::port::Output;
 use super::reach::Reach;
 
-/// A certificate that ends sooner is told of.
+/// Number of days before a certificate's expiry from which the status line warns of it.
 const CERTIFICATE_WARNING_DAYS: i64 = 30;
 
-/// What is true of the server.
+/// The inputs to the status line.
 struct Facts<'a> {
     is_relay: bool,
     leader: LeaderView,
     has_leader: bool,
     region: &'a str,
-    /// Why writes are refused, and why this server does not lead.
+    /// The reasons, if any, why writes are refused and why this server must not lead.
     troubles: [Option<&'a str>; 2],
     wall: WallTime,
 }
 
-/// What was told, and what there is to tell of certificates.
+/// The status last reported to the init system, and the details that go into the next.
 #[derive(Debug, Default)]
 pub(super) struct UnitStatus {
     is_ready: bool,
     line: String,
-    /// What a cluster waits for that is not founded.
+    /// Description of what the cluster is waiting for in order to bootstrap.
     waits_for: String,
-    /// The certificate that ends first, and when (seconds since the Unix epoch).
+    /// File name and expiry time, in seconds since the Unix epoch, of the certificate that expires first.
     certificate: Option<(String, i64)>,
 }
 
 impl UnitStatus {
-    /// The server serves now, a relay by so many servers. That is told once.
+    /// Reports, once, that the server is ready. On a relay, the log line gives the number of `servers`.
     pub(super) fn say_ready(&mut self, r: &mut Reach<'_>, servers: usize) {
         if std::mem::replace(&mut self.is_ready, true) {
             return;
@@ -50,7 +50,7 @@ impl UnitStatus {
         r.voice.output(Output::Ready);
     }
 
-    /// Tells the init system, when it is news.
+    /// Sends the status line to the init system if it has changed.
     pub(super) fn say(&mut self, r: &mut Reach<'_>) {
         let space = r.space.status();
         let facts = Facts {
@@ -66,17 +66,17 @@ impl UnitStatus {
         }
     }
 
-    /// The cluster is not founded so far, and why.
+    /// Records why the cluster has not bootstrapped yet.
     pub(super) fn waits_for(&mut self, what: &str) {
         what.clone_into(&mut self.waits_for);
     }
 
-    /// The files of certificates, and when each ends.
+    /// Records which of these certificate files expires first.
     pub(super) fn note_certificates(&mut self, all: &[(String, i64)]) {
         self.certificate = all.iter().min_by_key(|(_, ends)| *ends).cloned();
     }
 
-    /// The line, when it is another one than before.
+    /// Builds the status line, and returns it if it has changed.
     fn news(&mut self, facts: &Facts<'_>) -> Option<String> {
         let role = match (facts.leader.is_self, facts.leader.ready) {
             _ if facts.is_relay => "relay",

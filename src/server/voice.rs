@@ -1,5 +1,4 @@
-//! What the server says: outputs in their order, lines of the log, and what is counted. Every machine in the server is
-//! handed the same one.
+//! The queue of outputs, log lines and metrics that all of the server's state machines write to.
 
 use std::collections::VecDeque;
 
@@ -12,7 +11,7 @@ use crate::conn::report::Cause;
 use super::admit::LogLimiter;
 use super::port::Output;
 
-/// The way out.
+/// The server's output queue, metrics and log rate limiter.
 pub(super) struct Voice {
     outputs: VecDeque<Output>,
     pub(super) metrics: Metrics,
@@ -24,7 +23,7 @@ impl Voice {
         Voice { outputs: VecDeque::new(), metrics, limiter: LogLimiter::default() }
     }
 
-    /// The next thing that the outside is to do.
+    /// Returns the next output for the event loop to perform.
     pub(super) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -37,12 +36,12 @@ impl Voice {
         self.output(Output::Log { level, target: "holdfast::server", text });
     }
 
-    /// Whether somebody reads lines of this level: they cost nothing when nobody does.
+    /// Returns whether this log level is enabled, so that callers can skip formatting a line.
     pub(super) fn is_heard(&self, level: Level) -> bool {
         log::max_level() >= level
     }
 
-    /// A line that a remote party can cause at will.
+    /// Logs a line subject to the rate limit. Use this for lines that a remote party can trigger at will.
     pub(super) fn log_limited(&mut self, now: Instant, cause: Cause, level: Level, mut text: String) {
         match self.limiter.admit(now, cause) {
             None => self.metrics.count(Id::LogSuppressed),
@@ -50,7 +49,7 @@ impl Voice {
                 if left_out > 0 {
                     text.push_str(&format!(" left_out={left_out}"));
                 }
-                // The framer's own lines can be shown or hidden apart (R1.33).
+                // Yamux errors have their own log target, so that they can be filtered separately (R1.33).
                 let framer = matches!(cause, Cause::MultiplexAccept | Cause::MultiplexV2Accept);
                 let target = if framer { "holdfast::yamux" } else { "holdfast::server" };
                 self.output(Output::Log { level, target, text });

@@ -1,4 +1,5 @@
-//! What goes to the consensus thread: the writes of calls, the server's own, and everything else that it is told.
+//! Queues everything bound for the consensus thread: the proposals of calls, the server's own proposals, and other
+//! inputs.
 
 use std::collections::BTreeMap;
 
@@ -10,29 +11,29 @@ use crate::wire::raft::RaftMessage;
 
 use super::chores::Errand;
 
-/// Proposals of the server itself.
+/// The purpose of a proposal that the server makes for itself.
 #[derive(Clone, Debug)]
 pub(super) enum Internal {
-    /// A chore's.
+    /// A leader task's write.
     Chore(Errand),
-    /// A fresh key is made known.
+    /// Adds a new key to the key ring.
     NewKey,
-    /// A step of this restore.
+    /// A step of the restore with this ID.
     Restore(u64),
-    /// A server's record.
+    /// Writes a server's record.
     ServerWritten,
-    /// A change of the cluster, which is no write.
+    /// A change of the cluster rather than of the state.
     Member,
-    /// This server's own session begins.
+    /// Opens this server's own session, with this key.
     OwnSession(SessionKey),
-    /// Nobody waits.
+    /// A write whose result is not needed.
     Other,
 }
 
-/// Where ids of the server's own proposals begin; no key of a table reaches it.
+/// Base of the IDs of the server's own proposals. No key of the call table reaches it.
 const FIRST_OWN: u64 = 1 << 62;
 
-/// What is to be written, and what of it is the server's own.
+/// The proposals and inputs queued for the consensus thread, and the purposes of the server's unresolved own proposals.
 #[derive(Default)]
 pub(super) struct Writes {
     proposals: Vec<Proposal>,
@@ -42,18 +43,18 @@ pub(super) struct Writes {
 }
 
 impl Writes {
-    /// Writes for a call.
+    /// Queues a call's proposal.
     pub(super) fn propose(&mut self, proposal: Proposal) {
         self.proposals.push(proposal);
     }
 
-    /// Writes on the server's own account.
+    /// Queues a proposal of the server's own.
     pub(super) fn propose_own(&mut self, command: Command, internal: Internal) {
         let id = self.id_of(internal);
         self.proposals.push(Proposal { id, session: None, command });
     }
 
-    /// An id for something of the server's own that the consensus thread settles.
+    /// Allocates an ID for one of the server's own requests that the consensus thread will resolve.
     pub(super) fn id_of(&mut self, internal: Internal) -> CallId {
         self.last_own += 1;
         let id = CallId(FIRST_OWN + self.last_own);
@@ -61,22 +62,22 @@ impl Writes {
         id
     }
 
-    /// Whether an id is of something of the server's own that is not settled.
+    /// Returns whether the ID belongs to an unresolved request of the server's own.
     pub(super) fn is_own(&self, id: CallId) -> bool {
         self.own.contains_key(&id)
     }
 
-    /// Something is settled: what it was, if it was the server's own.
+    /// Removes a resolved request and returns its purpose, or `None` if it was not the server's own.
     pub(super) fn settle(&mut self, id: CallId) -> Option<Internal> {
         self.own.remove(&id)
     }
 
-    /// Tells the consensus thread something that is no proposal.
+    /// Queues an input other than a proposal for the consensus thread.
     pub(super) fn tell(&mut self, input: consensus::Input) {
         self.inputs.push(input);
     }
 
-    /// The same for a message of raft; those of one input go together.
+    /// Queues a Raft message for the consensus thread. Consecutive messages are batched into one input.
     pub(super) fn tell_message(&mut self, message: RaftMessage) {
         match self.inputs.last_mut() {
             Some(consensus::Input::Raft(raft::Input::Messages(batch))) => batch.push(message),
@@ -84,12 +85,12 @@ impl Writes {
         }
     }
 
-    /// All that was told since the last time.
+    /// Takes the queued inputs, if there are any.
     pub(super) fn take_inputs(&mut self) -> Option<Vec<consensus::Input>> {
         (!self.inputs.is_empty()).then(|| std::mem::take(&mut self.inputs))
     }
 
-    /// All that was proposed since the last time.
+    /// Takes the queued proposals, if there are any.
     pub(super) fn take(&mut self) -> Option<Vec<Proposal>> {
         (!self.proposals.is_empty()).then(|| std::mem::take(&mut self.proposals))
     }

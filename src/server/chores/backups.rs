@@ -1,8 +1,8 @@
-//! When a backup is taken: on the leader, each time that the newest good one is old enough (R8.16).
+//! Schedules backups: the leader takes one whenever the newest good one is older than the interval (R8.16).
 //!
-//! Decides only, from who leads, what time it is and what was found in the folder. Files are the edge's: it answers
-//! each [`BackupWish`] with a [`BackupReport`], and there is one wish at a time. A server that begins to lead looks at
-//! its own folder first. Backups and their ages are gauges of the leader alone.
+//! This module only decides, from leadership, the time and the contents of the backup folder. `edge` handles the files
+//! and answers each [`BackupWish`] with a [`BackupReport`], one request at a time. A new leader first scans its own
+//! folder. Only the leader reports the backup gauges.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,27 +16,27 @@ use crate::wire::archive::Meta;
 
 use super::{Act, Acts};
 
-/// After a failure: a tenth of the interval, within these bounds, and never longer than the interval itself.
+/// Bounds of the retry delay after a failure, which is a tenth of the interval and never longer than the interval.
 const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// What is to be done in the folder of backups.
+/// A request for work in the backup folder.
 #[derive(Clone, Debug)]
 pub enum BackupWish {
-    /// Read back those that are there, and remove what a dead process left half written.
+    /// Verify the existing backups, and remove partial files left by a dead process.
     Look {
-        /// How many are kept.
+        /// Number of backups to keep.
         keep: usize,
     },
-    /// The same, then take one, read it back, and remove old ones beyond those that are kept.
+    /// Scan the folder as for `Look`, then take a backup, verify it, and remove the oldest beyond `keep`.
     Take {
-        /// How many are kept.
+        /// Number of backups to keep.
         keep: usize,
-        /// What it holds.
+        /// The state to back up.
         state: Arc<State>,
-        /// What it is of.
+        /// Metadata of the snapshot.
         meta: Meta,
-        /// The time that it bears in its name.
+        /// Timestamp for the file name.
         at: WallTime,
     },
 }
@@ -44,53 +44,53 @@ pub enum BackupWish {
 /// A good backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
-    /// When it was taken, as its name says.
+    /// Time at which the backup was taken, according to its file name.
     pub at: WallTime,
-    /// Its size.
+    /// Size of the file.
     pub bytes: u64,
-    /// Its path.
+    /// Path of the file.
     pub file: String,
 }
 
-/// What became of a [`BackupWish`].
+/// The result of a [`BackupWish`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupReport {
-    /// The folder was looked through: what follows is what it holds.
+    /// Whether the folder was scanned, so that `newest`, `good` and `damaged` describe its contents.
     pub looked: bool,
-    /// The newest good one.
+    /// The newest good backup.
     pub newest: Option<Backup>,
-    /// How many good ones there are, up to those that are kept.
+    /// Number of good backups, at most the number to keep.
     pub good: usize,
-    /// What is wrong with others, a sentence each that names the file.
+    /// One message for each damaged backup, naming the file.
     pub damaged: Vec<String>,
-    /// The newest one was taken just now.
+    /// Whether this request took the newest backup.
     pub taken: bool,
-    /// What went wrong besides, a sentence each that names the path: an old one that could not be removed.
+    /// Messages for other problems, such as an old backup that could not be removed. Each names the path.
     pub troubles: Vec<String>,
-    /// Why none was taken, or the folder not looked through; names the path.
+    /// The error that prevented the backup or the scan. Names the path.
     pub error: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// This server does not lead, or none are wanted.
+    /// This server does not lead, or backups are disabled.
     Off,
-    /// The folder is to be looked at.
+    /// The folder is to be scanned at this time.
     New(Instant),
-    /// The next one is taken at this time.
+    /// The next backup is due at this time.
     Due(Instant),
-    /// A wish is out: what for, since when, and whether its end still matters.
+    /// A request is in progress: whether it takes a backup, when it began, and whether its result still matters.
     Out { take: bool, since: Instant, matters: bool },
 }
 
-/// What a wish is to be made of.
+/// The kind of request to make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Look,
     Take,
 }
 
-/// The decision.
+/// The backup scheduler.
 #[derive(Clone, Debug)]
 pub(in crate::server) struct Backups {
     every: Duration,
@@ -107,7 +107,7 @@ impl Backups {
         Backups { every, keep, leads: false, phase: Phase::Off, newest: None, good: 0, damaged: 0 }
     }
 
-    /// Takes other settings over.
+    /// Applies a new interval and retention count.
     pub(in crate::server) fn set(&mut self, now: Instant, every: Duration, keep: usize) {
         let changed = (self.every, self.keep) != (every, keep);
         (self.every, self.keep) = (every, keep);
@@ -116,7 +116,7 @@ impl Backups {
         }
     }
 
-    /// Whether this server leads and can serve.
+    /// Sets whether this server leads and can serve. Only then are backups taken.
     pub(in crate::server) fn lead(&mut self, now: Instant, leads: bool) {
         if self.leads != leads {
             self.leads = leads;
@@ -130,14 +130,14 @@ impl Backups {
             (self.newest, self.good, self.damaged) = (None, 0, 0);
         }
         self.phase = match self.phase {
-            // One at a time: whatever comes next waits for its end.
+            // One request at a time: the next waits for this one to finish.
             Phase::Out { take, since, .. } => Phase::Out { take, since, matters: false },
             _ if wanted => Phase::New(now),
             _ => Phase::Off,
         };
     }
 
-    /// When a wish is due.
+    /// Returns the time at which the next request is due.
     pub(super) fn next(&self) -> Option<Instant> {
         match self.phase {
             Phase::New(at) | Phase::Due(at) => Some(at),
@@ -154,14 +154,14 @@ impl Backups {
         Some(if take { Step::Take } else { Step::Look })
     }
 
-    /// Makes the wish that is due, if one is.
+    /// Emits the request that is due, if any.
     pub(super) fn on_due(&mut self, now: Instant, acts: &mut Acts) {
         if let Some(step) = self.step(now) {
             acts.push_back(Act::BackUp { keep: self.keep, take: step == Step::Take });
         }
     }
 
-    /// What became of a wish.
+    /// Logs and counts the result of a request, and schedules the next.
     pub(super) fn on_report(&mut self, now: Instant, wall: WallTime, report: &BackupReport, acts: &mut Acts) {
         let retry = self.end(now, wall, report);
         let mut say = |level, text| acts.push_back(Act::Say(level, text));
@@ -184,7 +184,7 @@ impl Backups {
         acts.extend(counts.into_iter().filter(|(_, is_so)| *is_so).map(|(id, _)| Act::Count(id, 1)));
     }
 
-    /// What is shown of them.
+    /// Returns the values of the backup gauges.
     pub(in crate::server) fn gauges(&self, wall: WallTime) -> [(Id, f64); 4] {
         let newest = self.newest.as_ref();
         let (age, bytes) = newest.map_or((0.0, 0), |newest| (age(wall, newest).as_secs_f64(), newest.bytes));
@@ -196,7 +196,7 @@ impl Backups {
         ]
     }
 
-    /// The end of a wish. Gives how long to wait after a failure.
+    /// Finishes the current request and schedules the next. Returns the retry delay if it failed.
     fn end(&mut self, now: Instant, wall: WallTime, report: &BackupReport) -> Option<Duration> {
         let Phase::Out { take, since, matters } = self.phase else { return None };
         self.phase = Phase::Off;
@@ -212,7 +212,7 @@ impl Backups {
             self.phase = if take { Phase::Due(now + retry) } else { Phase::New(now + retry) };
             return Some(retry);
         }
-        // One from before is as old as the calendar says. A calendar that was set back makes none older than now.
+        // An earlier backup's age comes from the wall clock, and counts as zero if that clock was set back.
         let (from, age) = match &report.newest {
             _ if report.taken => (since, Duration::ZERO),
             Some(newest) => (now, age(wall, newest)),
@@ -254,7 +254,7 @@ mod tests {
         BackupReport { error: Some("/b: no".to_owned()), ..BackupReport::default() }
     }
 
-    /// One that leads, and has looked at a folder in which this is the newest.
+    /// Returns a leader's scheduler after it has scanned a folder whose newest backup has this time.
     fn leading(newest: Option<WallTime>) -> Backups {
         let mut backups = Backups::new(HOUR, 7);
         backups.lead(at(HOUR), true);

@@ -1,9 +1,8 @@
-//! What a leader does about time: it ends locks and tokens whose time is over, and gives every lock a grace when it
-//! begins to lead.
+//! The leader task that expires locks and tokens, and grants every lock a grace period when leadership begins.
 //!
-//! Timers follow the state: nothing is kept here but when to look again. That a lock ends is an entry like any other,
-//! which names the lock's id: one that was renewed, given back or taken by somebody else meanwhile is left alone (R8.3).
-//! All of it is in the log's time, which a calendar that is set does not disturb.
+//! Deadlines come from the state: only the time of the next check is kept here. Expiry is an ordinary log entry that
+//! names the lock's ID, so a lock that was renewed, released or acquired by someone else in the meantime is unaffected
+//! (R8.3). All deadlines are in log time, which setting the wall clock does not disturb.
 
 use std::time::Duration;
 
@@ -18,34 +17,34 @@ use crate::wire::entry::var::LockName;
 
 use super::{Act, Acts, Errand, Moment};
 
-/// What a server that begins to lead adds to locks: none ends before so much time has passed, so that holders who
-/// could not reach a leader can renew (R8.3). `holdfastd(8)` states it.
+/// Grace period that a new leader grants: no lock expires before it has passed, so that holders who could not reach a
+/// leader can renew (R8.3). Documented in `holdfastd(8)`.
 pub const LOCK_LEADER_GRACE: Duration = Duration::from_secs(10);
-/// Names in one entry (R8.22).
+/// Maximum number of locks or tokens named in one entry (R8.22).
 const NAMES_AN_ENTRY: usize = 256;
-/// Entries that end locks, on their way at once.
+/// Maximum number of lock expiry entries in flight.
 const ENTRIES_AT_ONCE: usize = 4;
-/// Between two looks at locks that are due.
+/// Minimum interval between two rounds of lock expiry.
 const LOCKS_PAUSE: Duration = Duration::from_millis(20);
-/// Between two looks at tokens that are over, and after an entry that could not be written.
+/// Minimum interval between two rounds of token expiry, and the delay after an entry that could not be written.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 
-/// When to look again, and what is on its way.
+/// The schedule of lock and token expiry, and its entries in flight.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Ends {
     time: SteadyTime,
-    /// The next look; `None` while nothing can be due.
+    /// Time of the next check; `None` while nothing can be due.
     next: Option<Instant>,
     locks_in_flight: usize,
     locks_not_before: Instant,
     tokens_in_flight: bool,
     tokens_not_before: Instant,
     grace: Grace,
-    /// Somebody holds a lock, and is to be heard in time.
+    /// Whether any lock is held, so that a renewal may be expected.
     has_holders: bool,
 }
 
-/// Where the grace of this leadership stands. Nothing is ended before it is in the log.
+/// Progress of this leadership's grace entry. No lock is expired before that entry is in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Grace {
     #[default]
@@ -55,39 +54,39 @@ enum Grace {
 }
 
 impl Ends {
-    /// When to look again.
+    /// Returns the time of the next check.
     pub(super) fn next(&self) -> Option<Instant> {
         self.next
     }
 
-    /// Whether an entry is on its way that ends locks.
+    /// Returns whether an entry that expires locks is in flight.
     pub(in crate::server) fn ends_locks(&self) -> bool {
         self.locks_in_flight > 0
     }
 
-    /// Whether somebody holds a lock.
+    /// Returns whether any lock is held.
     pub(super) fn awaits_holders(&self) -> bool {
         self.has_holders
     }
 
-    /// A new leadership owes a grace of its own, at once: what the last one could not write holds up nothing.
+    /// Schedules the grace entry of a new leadership at once, ignoring any retry delay left from the previous one.
     pub(super) fn begin(&mut self) {
         self.grace = Grace::Wanted;
         self.locks_not_before = Instant::ZERO;
     }
 
-    /// The state was replaced, perhaps by one whose locks have long been over, or this server stood still: who holds
-    /// them may find them.
+    /// Schedules another grace period, so that holders can renew after a stall of this server, or after the state was
+    /// replaced by one whose locks may be long overdue.
     pub(in crate::server) fn grace_again(&mut self) {
         if self.grace == Grace::Given {
             self.grace = Grace::Wanted;
         }
     }
 
-    /// Looks at what is due, and when it is next. Cheap when nothing is.
+    /// Proposes the expiries that are due and schedules the next check. Cheap if nothing is due.
     pub(super) fn look(&mut self, at: &Moment<'_>, acts: &mut Acts) {
         self.next = None;
-        // Whether keys are there yet does not matter: nothing is sealed here.
+        // This need not wait for the keys: nothing is encrypted here.
         if !at.leads() {
             self.grace = Grace::Wanted;
             return;
@@ -110,7 +109,8 @@ impl Ends {
             && self.grace == Grace::Given
         {
             let when = when(due).max(self.locks_not_before);
-            // A holder's word may have come since then, and is read first.
+            // A renewal may be waiting unread in a socket, so expire only up to the time by which all input has been
+            // read.
             let unheard = i64::try_from(now.since(at.heard).as_nanos()).unwrap_or(i64::MAX);
             let heard = time.saturating_sub(unheard);
             if when <= now && due <= heard {
@@ -159,7 +159,7 @@ impl Ends {
     fn end_tokens(&mut self, now: Instant, time: i64, state: &State, acts: &mut Acts) {
         let accessor_ids = state.tokens_expired(time, NAMES_AN_ENTRY);
         self.tokens_not_before = now + LONG_PAUSE;
-        // Who reads with one of them hears that it has ended, not that it is unknown.
+        // Readers with one of these tokens must be told that it has expired, not that it is unknown.
         acts.push_back(Act::RecheckRights);
         if !accessor_ids.is_empty() {
             self.tokens_in_flight = true;

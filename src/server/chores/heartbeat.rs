@@ -1,4 +1,4 @@
-//! Which nodes are heard from: a timer each, on the leader only.
+//! The nodes' heartbeat timers, one per node, kept only on the leader.
 //!
 //! Source: Nomad `nomad/heartbeat.go`.
 
@@ -11,36 +11,36 @@ use crate::base::slab::{Key, Slab};
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
 
-/// Times of heartbeats.
+/// The heartbeat timing settings.
 #[derive(Clone, Debug)]
 pub struct Times {
-    /// The least TTL.
+    /// The minimum TTL.
     pub min_ttl: Duration,
     /// Added to the TTL before the node is down.
     pub grace: Duration,
-    /// Of all nodes together.
+    /// Target limit of heartbeats per second, for all nodes together.
     pub max_per_second: f64,
-    /// What each node gets from a new leader.
+    /// The TTL that a new leader gives every node.
     pub failover_ttl: Duration,
 }
 
 struct Timer {
     node_id: Arc<str>,
     at: Instant,
-    /// What the node was told to have, with the grace.
+    /// The latest deadline that the node was given, including the grace period.
     told: Instant,
-    /// Its last word came by way of another server.
+    /// Whether the last heartbeat was forwarded by another server.
     passed_on: bool,
-    /// When that was; none while a new leader waits for the first.
+    /// Time of the last heartbeat; `None` while a new leader waits for the first.
     heard: Option<Instant>,
 }
 
-/// A node that was not heard in time.
+/// A node that missed its heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Missed {
-    /// Which.
+    /// ID of the node that missed its heartbeat.
     pub node_id: Arc<str>,
-    /// Its last word came by way of another server.
+    /// Whether the node's last heartbeat was forwarded by another server.
     pub passed_on: bool,
 }
 
@@ -53,13 +53,13 @@ pub struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// No timers.
+    /// Creates a table without timers.
     pub fn new(times: Times) -> Heartbeats {
         Heartbeats { times, slots: Slab::default(), by_node: Lookup::default(), timers: Timers::default() }
     }
 
-    /// A TTL for a node to be told: at least the minimum, more when there are many nodes, and up to twice that by
-    /// chance so that they do not come all at once.
+    /// Returns a TTL to give to a node: at least the minimum, longer if there are many nodes, and randomly up to twice
+    /// that, so that heartbeats are spread out.
     pub fn draw_ttl(&self, rng: &mut Rng) -> Duration {
         const ONE_A_DAY: f64 = 1.0 / 86_400.0;
         let mut ttl = self.times.min_ttl;
@@ -70,10 +70,10 @@ impl Heartbeats {
         ttl + rng.jitter(ttl)
     }
 
-    /// The node was told this TTL just now; `passed_on` by way of another server.
+    /// Records a heartbeat that was answered with `ttl`. `passed_on` is true if another server forwarded it.
     ///
-    /// That takes nothing of what it was told before: an old heartbeat may arrive late, over a slow way, when the node has
-    /// the answer to a later one and goes by that.
+    /// This never shortens a deadline that the node was given earlier: an old heartbeat may arrive late, over a slow
+    /// path, when the node already follows the reply to a newer one.
     pub fn reset(&mut self, now: Instant, node_id: &Arc<str>, ttl: Duration, passed_on: bool) {
         let at = now + ttl + self.times.grace;
         let key = self.key_of(node_id, at);
@@ -86,25 +86,26 @@ impl Heartbeats {
         }
     }
 
-    /// When a node that is awaited was last heard, if that was since this server leads.
+    /// Returns the time of a tracked node's last heartbeat, if one has arrived during this leadership.
     pub fn heard(&self, node_id: &str) -> Option<Instant> {
         self.by_node.get(node_id).and_then(|key| self.slots.get(*key))?.heard
     }
 
-    /// The node is missed at this time unless it is heard before, or was heard meanwhile and has a timer already.
+    /// Starts a timer that expires at `at`, unless a heartbeat has given the node a timer in the meantime.
     pub fn retry(&mut self, at: Instant, node_id: &Arc<str>) {
         self.key_of(node_id, at);
     }
 
-    /// This server leads from now on: every node that is not down has the failover TTL to be heard.
+    /// Gives each of the nodes the failover TTL, at the start of leadership.
     pub fn lead<'a>(&mut self, now: Instant, nodes: impl Iterator<Item = &'a Arc<str>>) {
         for node_id in nodes {
             self.key_of(node_id, now + self.times.failover_ttl);
         }
     }
 
-    /// This server stood still for so long: nobody could be heard meanwhile, so that it counts for nobody's silence.
-    /// Whoever tried in vain may take as long again to come back, but not longer than after a change of leader.
+    /// Extends all timers by the duration of a stall of this server, during which no heartbeat could be read.
+    ///
+    /// A node that tried in vain gets at least as long again to come back, up to the failover TTL.
     pub fn stood_still(&mut self, now: Instant, time: Duration) {
         let least = now + time.min(self.times.failover_ttl);
         self.timers.clear();
@@ -116,7 +117,7 @@ impl Heartbeats {
         }
     }
 
-    /// The timer of a node. One that it gets now runs until `at`.
+    /// Returns the key of a node's timer, creating one that expires at `at` if there is none.
     fn key_of(&mut self, node_id: &Arc<str>, at: Instant) -> Key {
         *self.by_node.entry(Arc::clone(node_id)).or_insert_with(|| {
             let timer = Timer { node_id: Arc::clone(node_id), at, told: Instant::ZERO, passed_on: false, heard: None };
@@ -126,7 +127,7 @@ impl Heartbeats {
         })
     }
 
-    /// The node is gone or down: nothing is awaited of it.
+    /// Removes the timer of a node that is down or gone.
     pub fn clear(&mut self, node_id: &str) {
         if let Some(key) = self.by_node.remove(node_id)
             && let Some(timer) = self.slots.remove(key)
@@ -135,14 +136,14 @@ impl Heartbeats {
         }
     }
 
-    /// This server does not lead any more.
+    /// Removes all timers, as when this server loses leadership.
     pub fn clear_all(&mut self) {
         self.slots = Slab::default();
         self.by_node = Lookup::default();
         self.timers.clear();
     }
 
-    /// A node that was not heard in time; its timer is gone.
+    /// Removes an expired timer and returns its node.
     pub fn pop_missed(&mut self, now: Instant) -> Option<Missed> {
         let (_, key) = self.timers.pop_due(now)?;
         let timer = self.slots.remove(key)?;
@@ -150,22 +151,22 @@ impl Heartbeats {
         Some(Missed { node_id: timer.node_id, passed_on: timer.passed_on })
     }
 
-    /// What each node gets from a new leader.
+    /// Returns the TTL that a new leader gives every node.
     pub fn failover_ttl(&self) -> Duration {
         self.times.failover_ttl
     }
 
-    /// When the next one is missed.
+    /// Returns the time at which the next timer expires.
     pub fn next(&self) -> Option<Instant> {
         self.timers.next()
     }
 
-    /// How many nodes are awaited.
+    /// Returns the number of nodes that have a timer.
     pub fn len(&self) -> usize {
         self.by_node.len()
     }
 
-    /// True when none is.
+    /// Returns whether no node has a timer.
     pub fn is_empty(&self) -> bool {
         self.by_node.is_empty()
     }

@@ -1,8 +1,8 @@
-//! What a leader does on its own account: it marks silent nodes down, ends locks, tokens and sessions whose time is
-//! over, puts variables under the newest key, and has backups taken.
+//! The leader's background tasks: marking silent nodes down, expiring locks, tokens and sessions, re-encrypting
+//! variables under the newest key, and scheduling backups.
 //!
-//! Each chore is a machine. It is shown the moment, and says what is to be done as an act. What came of a write comes
-//! back with the errand that it was for. None of them knows the server, a call or a connection.
+//! Each task is a state machine that reads a [`Moment`] and emits actions. The result of a proposed write comes back
+//! with the write's purpose. No task knows the server, calls or connections.
 
 pub mod backups;
 pub mod ends;
@@ -33,90 +33,90 @@ use self::reseal::{Batch, Resealing};
 use self::sessions::SessionEnds;
 use self::silence::Silence;
 
-/// What is true while a chore is done.
+/// The time, state and leadership status that a task runs with.
 pub(super) struct Moment<'a> {
     pub(super) now: Instant,
     pub(super) wall: WallTime,
-    /// All that had come by then was read.
+    /// Time up to which all input from the network has been read.
     pub(super) heard: Instant,
     pub(super) state: &'a State,
     pub(super) is_leader: bool,
-    /// The leader has applied all that came before it led.
+    /// Whether the leader has applied all entries from before its term.
     pub(super) is_ready: bool,
-    /// Calls need tokens.
+    /// Whether ACLs are enabled.
     pub(super) has_acl: bool,
 }
 
 impl Moment<'_> {
-    /// Whether chores are done here.
+    /// Returns whether this server is a ready leader, and so runs the tasks.
     fn leads(&self) -> bool {
         self.is_leader && self.is_ready
     }
 }
 
-/// What the chores are told.
+/// An input to the leader tasks.
 pub(super) enum Input<'a> {
     /// This server has begun to lead.
     Begins,
-    /// Entries were applied, or who leads has changed.
+    /// Entries were applied, or the leader has changed.
     Applied,
-    /// A deadline may be due. With the last word of a server that is silent just now.
+    /// A deadline may have passed. If another server is currently silent, `silent_server` is when it was last heard.
     Due { silent_server: Option<Instant> },
-    /// What came of a write.
+    /// A proposed write was resolved.
     Settled(Errand, &'a Resolution),
-    /// This server stood still for so long, before this input.
+    /// This server was stalled for this long before the current input.
     StoodStill(Duration),
-    /// All variables are to be put under the newest key.
+    /// Re-encrypt all variables under the newest key.
     Reseal,
-    /// Some are ready to be written.
+    /// A batch of re-encrypted variables is ready to be proposed.
     Resealed { run: u64, batch: Batch },
-    /// That could not be done.
+    /// The job to re-encrypt a batch failed.
     NotResealed { run: u64 },
-    /// What became of a backup.
+    /// A backup request has finished.
     BackedUp(&'a BackupReport),
 }
 
-/// What they want.
+/// An action that a leader task asks the server to perform.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant)] // Few wait at once, and not for long.
 pub(super) enum Act {
-    /// Write this, and tell what came of it.
+    /// Propose this command, and report its resolution with this purpose.
     Propose(Command, Errand),
-    /// Tell the log.
+    /// Log this line.
     Say(Level, String),
-    /// Count so many more.
+    /// Add this amount to a counter.
     Count(Id, u64),
-    /// Rights have ended by time alone: look again at what is open.
+    /// Recheck the permissions of open streams and queries, because tokens have expired.
     RecheckRights,
-    /// Have variables put under the newest key, out of the first `most` that are not.
+    /// Re-encrypt a batch from the first `most` variables that are not under the newest key.
     Reseal { run: u64, most: usize },
-    /// See to the folder of backups; `take` one, or only look.
+    /// Scan the backup folder and, with `take`, take a backup.
     BackUp { keep: usize, take: bool },
 }
 
-/// Acts that wait, in order.
+/// The queue of pending actions.
 type Acts = VecDeque<Act>;
 
-/// What a write was for.
+/// The purpose of a write that a leader task proposed.
 #[derive(Clone, Debug)]
 pub(super) enum Errand {
-    /// A node was not heard in time.
+    /// Marks down a node that missed its heartbeat.
     NodeDown(Arc<str>),
-    /// All locks get their grace.
+    /// Grants all locks their grace period.
     Grace,
-    /// The time of these locks is over.
+    /// Expires these locks.
     LocksExpired(Vec<LockName>),
-    /// The time of some tokens is over.
+    /// Expires tokens.
     TokensExpired,
-    /// These sessions are over.
+    /// Expires these sessions.
     SessionsExpired(Vec<u64>),
-    /// A session without an owner is closed.
+    /// Closes a session whose owner is gone.
     SessionClosed,
-    /// Variables are put under the newest key.
+    /// Stores variables re-encrypted under the newest key.
     Reseal,
 }
 
-/// All of them.
+/// All leader tasks, and their pending actions.
 pub(super) struct Chores {
     pub(super) silence: Silence,
     pub(super) ends: Ends,
@@ -140,7 +140,7 @@ impl Chores {
         }
     }
 
-    /// Takes an input. Then poll acts until there is none.
+    /// Handles one input. Afterwards, call [`Chores::poll_act`] until it returns `None`.
     pub(super) fn handle_input(&mut self, at: &Moment<'_>, input: Input<'_>) {
         let acts = &mut self.acts;
         match input {
@@ -176,7 +176,7 @@ impl Chores {
             Input::StoodStill(time) => {
                 self.silence.heartbeats.stood_still(at.now, time);
                 self.sessions.stood_still();
-                // First of all in the log: renewals of locks that are read next would come too late.
+                // The grace entry must precede the lock renewals that are read next, or they would come too late.
                 self.ends.grace_again();
                 self.ends.look(at, acts);
             }
@@ -187,12 +187,12 @@ impl Chores {
         }
     }
 
-    /// The next thing to do.
+    /// Returns the next action.
     pub(super) fn poll_act(&mut self) -> Option<Act> {
         self.acts.pop_front()
     }
 
-    /// When [`Input::Due`] is wanted next, of each chore.
+    /// Returns, for each task by name, the time at which it needs [`Input::Due`].
     pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 5] {
         [
             ("heartbeats", self.silence.next()),
@@ -203,7 +203,7 @@ impl Chores {
         ]
     }
 
-    /// Whether somebody's time may end by not being heard here.
+    /// Returns whether any node, lock or session may expire if this server does not hear from it.
     pub(super) fn awaits_somebody(&self) -> bool {
         !self.silence.heartbeats.is_empty() || self.ends.awaits_holders() || self.sessions.next().is_some()
     }

@@ -1,23 +1,24 @@
-//! Sessions whose owner is gone end with it: a token that was removed or whose time is over, a node that was removed.
+//! The leader task that closes sessions whose owner is gone: a deleted or expired token, or a removed node.
 
 use crate::state::State;
 use crate::wire::entry::Command;
 
 use super::{Act, Acts, Errand, Moment};
 
-/// Sessions that are ended at once; the next ones follow when these are.
+/// Maximum number of sessions closed in one round. The next round starts when those are resolved.
 const AT_ONCE: usize = 256;
 
-/// What was looked at, and what is under way.
+/// The progress of the search for sessions without an owner.
 #[derive(Debug, Default)]
 pub(super) struct Owners {
-    /// The indexes of tokens and nodes at the last look that found nothing to do.
+    /// Indexes of the token and node tables at the last check that found nothing to do.
     seen: (u64, u64),
     in_flight: usize,
 }
 
 impl Owners {
-    /// Tokens may have changed: whoever opened a session with one that is gone has no say in it any more.
+    /// Proposes to close the sessions whose owner is gone, if tokens or nodes have changed. With `tokens_only`, a
+    /// change of nodes alone triggers no check.
     pub(super) fn look(&mut self, at: &Moment<'_>, tokens_only: bool, acts: &mut Acts) {
         if !at.has_acl || !at.leads() || self.in_flight > 0 {
             return;
@@ -35,14 +36,14 @@ impl Owners {
         acts.extend(gone.into_iter().map(|id| Act::Propose(Command::SessionClose { id }, Errand::SessionClosed)));
     }
 
-    /// One of them has come to its end, or could not.
+    /// Handles the resolution of one close, successful or not.
     pub(super) fn on_closed(&mut self, at: &Moment<'_>, acts: &mut Acts) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.look(at, false, acts);
     }
 }
 
-/// The first sessions whose owner is not there.
+/// Returns up to [`AT_ONCE`] sessions whose owner no longer exists.
 fn without_owner(state: &State) -> Vec<u64> {
     let is_gone = |owner: &str| state.token(owner).is_none() && state.node(owner).is_none();
     let gone: Vec<&str> = state.session_owners().filter(|owner| is_gone(owner)).collect();

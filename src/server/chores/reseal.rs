@@ -1,4 +1,4 @@
-//! Variables are put under the newest key: in the background, some at a time, so that no entry grows with them.
+//! The leader task that re-encrypts variables under the newest key, in batches so that the size of an entry is bounded.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,22 +14,22 @@ use crate::wire::entry::var::Resealed;
 
 use super::{Act, Acts, Errand};
 
-/// Variables that are put under another key by one entry, at most.
+/// Maximum number of variables re-encrypted by one entry.
 const BATCH_VARS: usize = 128;
-/// Bytes of items in one such entry, about.
+/// Approximate limit of the encrypted bytes in one entry.
 const BATCH_BYTES: usize = 512 * 1024;
-/// Variables that cannot be opened are passed over up to so many; then those behind them stay as they are.
+/// Maximum number of undecryptable variables to skip. Beyond that, the remaining variables keep their old key.
 const DAMAGED_MAX: usize = 4096;
-/// After a step that could not be done.
+/// Delay before a failed step is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Where it stands.
+/// The progress of re-encryption.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Resealing {
     step: Step,
-    /// That could not be opened when last looked at.
+    /// Number of variables that could not be decrypted in the last batch.
     damaged: usize,
-    /// Numbers what was asked for: what comes later than it is wanted is known by that.
+    /// Number of the current job, by which the results of outdated jobs are recognized.
     run: u64,
 }
 
@@ -42,19 +42,18 @@ enum Step {
     Waiting(Instant),
 }
 
-/// Some variables under their new key.
+/// A batch of variables re-encrypted under the newest key.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Batch {
-    /// They, for [`Command::VarReseal`].
+    /// The re-encrypted variables, for [`Command::VarReseal`].
     pub items: Vec<Resealed>,
-    /// How many could not be opened.
+    /// Number of variables that could not be decrypted.
     pub damaged: usize,
-    /// Why one of them could not.
+    /// The error for one of those variables.
     pub why: String,
 }
 
-/// Opens variables that are not under the sealer's key, and seals them with it: as many of the first `most` as fit an
-/// entry.
+/// Re-encrypts variables that are not under the active key: as many of the first `most` as fit into one entry.
 pub(in crate::server) fn reseal(most: usize, state: &State, ctx: &Ctx) -> Batch {
     let Some(sealer) = &ctx.sealer else { return Batch::default() };
     let mut batch = Batch::default();
@@ -83,12 +82,12 @@ pub(in crate::server) fn reseal(most: usize, state: &State, ctx: &Ctx) -> Batch 
 }
 
 impl Resealing {
-    /// When something is due.
+    /// Returns the time of the next retry.
     pub(super) fn next(&self) -> Option<Instant> {
         if let Step::Waiting(until) = self.step { Some(until) } else { None }
     }
 
-    /// Begins, unless that is going on.
+    /// Starts re-encryption, unless it is in progress.
     pub(super) fn start(&mut self, acts: &mut Acts) {
         if self.step == Step::Idle {
             self.damaged = 0;
@@ -96,7 +95,7 @@ impl Resealing {
         }
     }
 
-    /// The next leader goes on.
+    /// Stops re-encryption. The next leader resumes it.
     pub(in crate::server) fn stop(&mut self) {
         self.step = Step::Idle;
     }
@@ -111,7 +110,7 @@ impl Resealing {
         self.step == Step::Running && self.run == run
     }
 
-    /// Some are under the new key, and go into the log.
+    /// Proposes a re-encrypted batch, or finishes if nothing is left to do.
     pub(super) fn on_batch(&mut self, now: Instant, run: u64, batch: Batch, acts: &mut Acts) {
         if !self.is_awaited(run) {
             return;
@@ -124,7 +123,7 @@ impl Resealing {
         }
         let Batch { damaged, why, .. } = batch;
         if damaged > before && damaged < DAMAGED_MAX {
-            // All that were looked at are damaged: behind them others may wait.
+            // Every variable in this batch is damaged, but others may follow them.
             self.step = Step::Waiting(now);
             return;
         }
@@ -138,14 +137,14 @@ impl Resealing {
         });
     }
 
-    /// They could not be made ready.
+    /// Schedules a retry after the job for a batch has failed.
     pub(super) fn on_failed(&mut self, now: Instant, run: u64) {
         if self.is_awaited(run) {
             self.step = Step::Waiting(now + RETRY);
         }
     }
 
-    /// What became of some in the log.
+    /// Continues, stops or retries once a batch's entry is resolved.
     pub(super) fn on_settled(&mut self, now: Instant, resolution: &Resolution, acts: &mut Acts) {
         if self.step != Step::Proposing {
             return;
@@ -157,7 +156,7 @@ impl Resealing {
         }
     }
 
-    /// Goes on where it waited.
+    /// Resumes re-encryption if the retry delay has passed.
     pub(super) fn on_due(&mut self, now: Instant, acts: &mut Acts) {
         if self.next().is_some_and(|until| until <= now) {
             self.go_on(acts);

@@ -1,8 +1,8 @@
-//! Sessions end when their time is over.
+//! The leader task that expires client sessions.
 //!
-//! A session ends by an entry, which the state takes only if its time is over in the log's time. A leader proposes it
-//! when, besides, the session's whole time has passed on its own steady clock without a sign of life since it saw that:
-//! a calendar that is set, a leader that is new, or a cluster that stood still takes nothing of anybody's time (R2.27).
+//! A session ends by a log entry, which takes effect only if the session's deadline has passed in log time. The leader
+//! proposes that entry only after a further full TTL without activity, measured on its own monotonic clock from when it
+//! saw the deadline pass. A wall clock change, a new leader or a stalled cluster thus never shortens a session (R2.27).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,33 +17,33 @@ use super::{Act, Acts, Errand, Moment};
 
 /// Sessions named in one entry (R8.22).
 const IDS_AN_ENTRY: usize = 1_024;
-/// Between two looks at sessions whose time is over.
+/// Minimum interval between two checks for expired sessions.
 const PAUSE: Duration = Duration::from_millis(500);
-/// So often at least, while there are any.
+/// Maximum interval between two checks while there are sessions.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// When to look again, and who is watched.
+/// The schedule of session expiry, and the sessions that are overdue.
 #[derive(Debug, Default)]
 pub(in crate::server) struct SessionEnds {
     time: SteadyTime,
     next: Option<Instant>,
     in_flight: bool,
-    /// Sessions past their deadline: their last sign of life, and since when this leader has seen none after it.
+    /// Sessions past their deadline: the log time of their last activity, and since when this leader has seen no more.
     silent: BTreeMap<u64, (i64, Instant)>,
 }
 
 impl SessionEnds {
-    /// When to look again.
+    /// Returns the time of the next check.
     pub(super) fn next(&self) -> Option<Instant> {
         self.next
     }
 
-    /// This server stood still: nobody could be heard, so that silence is reckoned anew.
+    /// Restarts the wait for all overdue sessions after a stall, during which no keepalive could be read.
     pub(super) fn stood_still(&mut self) {
         self.silent.clear();
     }
 
-    /// Looks which sessions are over, and when to look again. Cheap when none can be.
+    /// Proposes the expiries that are due and schedules the next check. Cheap if no session can be due.
     pub(super) fn look(&mut self, at: &Moment<'_>, acts: &mut Acts) {
         self.next = None;
         if !at.leads() {
@@ -57,9 +57,9 @@ impl SessionEnds {
         }
         let (now, state) = (at.now, at.state);
         let Some(look) = state.next_session_look() else { return self.silent.clear() };
-        // The log's time, carried on: a calendar says nothing of when an entry will be stamped.
+        // Extrapolate the log's time: the wall clock does not predict the timestamp of the next entry.
         let time = self.time.read(now, WallTime::default(), state.time_unix_nanos(), false);
-        // One that is opened later may be over sooner.
+        // Cap the pause, since a session that is opened later may expire sooner.
         let pause = |until: i64| {
             let wait = Duration::from_nanos(u64::try_from(until.saturating_sub(time)).unwrap_or(0));
             Some(now + wait.clamp(PAUSE, LONGEST_PAUSE))
@@ -76,15 +76,17 @@ impl SessionEnds {
         }
     }
 
-    /// The state may have sessions now that it had not before, or a leader.
+    /// Runs a check unless one is scheduled or in flight. Called when the sessions or the leadership may have changed.
     pub(super) fn look_again(&mut self, at: &Moment<'_>, acts: &mut Acts) {
         if self.next.is_none() && !self.in_flight {
             self.look(at, acts);
         }
     }
 
-    /// Those that were silent for their whole time, and the first deadline of others. Nobody else is named in an entry:
-    /// the log's time may leap before that is stamped, and would end a session that lives.
+    /// Returns the sessions that have been silent for their whole TTL, and the earliest deadline of the others.
+    ///
+    /// An entry must name no other session: log time may jump before the entry gets its timestamp, which would end a
+    /// live one.
     fn over(&mut self, at: &Moment<'_>, time: i64) -> (Vec<u64>, i64) {
         let silent = &mut self.silent;
         let (mut over, mut later) = (Vec::new(), i64::MAX);
@@ -111,7 +113,7 @@ impl SessionEnds {
 
     pub(super) fn on_settled(&mut self, at: &Moment<'_>, ids: &[u64], resolution: &Resolution, acts: &mut Acts) {
         self.in_flight = false;
-        // Where the log's time is behind what was reckoned, nothing has ended: reckoned anew, from its last entry.
+        // If log time lags behind the estimate, nothing has expired. Estimate it again from the last entry.
         self.time = SteadyTime::default();
         if matches!(resolution, Resolution::Applied { .. }) {
             let over = ids.iter().filter(|id| at.state.session(**id).is_none()).count();
@@ -121,8 +123,8 @@ impl SessionEnds {
     }
 }
 
-/// How long a leader waits for a sign of life after a session's deadline. When the log's time leapt ahead, the last one
-/// may be as young as that.
+/// Returns how long the leader waits for activity after a session's deadline. This is the full TTL, because after a
+/// jump in log time the last activity may be that recent.
 fn wait_of(session: &Session) -> Duration {
     Duration::from_nanos(u64::try_from(session.open.ttl).unwrap_or(0))
 }

@@ -1,4 +1,4 @@
-//! Nodes that were not heard in time are marked down.
+//! The leader task that marks nodes down when they miss their heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::wire::entry::Command;
 use super::heartbeat::{Heartbeats, Missed, Times};
 use super::{Act, Acts, Errand, Moment};
 
-/// Nodes whose end may be on its way at once: each is an entry of its own, so that no entry grows with the fleet
+/// Maximum number of node-down entries in flight. Each node gets its own entry, so that no entry grows with the fleet
 /// (R8.22).
 const IN_FLIGHT_MAX: usize = 1024;
-/// A node whose end could not be written is looked at again after this.
+/// Delay before retrying a node whose entry could not be written.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Who is awaited, and whose end is on its way.
+/// The heartbeat timers, and the number of node-down entries in flight.
 pub(in crate::server) struct Silence {
     pub(in crate::server) heartbeats: Heartbeats,
     in_flight: usize,
@@ -33,13 +33,15 @@ impl Silence {
         Silence { heartbeats: Heartbeats::new(times), in_flight: 0 }
     }
 
-    /// When the next node is missed.
+    /// Returns the time at which the next heartbeat expires, or `None` while entries are in flight.
     pub(super) fn next(&self) -> Option<Instant> {
         self.heartbeats.next().filter(|_| self.in_flight == 0)
     }
 
-    /// Marks those down that are missed. While another server is silent, its agents may go on talking to it without
-    /// being heard here: they get as long to find another one as after a change of leader.
+    /// Proposes to mark down the nodes whose heartbeat has expired.
+    ///
+    /// While another server is silent, its agents may still be sending heartbeats to it. Nodes whose last heartbeat was
+    /// forwarded therefore get the failover TTL to find another server.
     pub(super) fn on_due(&mut self, at: &Moment<'_>, silent_server: Option<Instant>, acts: &mut Acts) {
         let patience = silent_server.map(|heard| heard + self.heartbeats.failover_ttl());
         let patience = patience.filter(|until| *until > at.heard);
@@ -75,8 +77,8 @@ impl Silence {
         }
     }
 
-    /// What came of one. Not written, or refused since the node was written meanwhile, by an operator perhaps: the node
-    /// is looked at again, by whoever leads then.
+    /// Handles the resolution of a node-down entry. If it was not written, or was refused because the node changed in
+    /// the meantime (perhaps by an operator), the leader checks the node again.
     pub(super) fn on_settled(&mut self, at: &Moment<'_>, node_id: &Arc<str>, resolution: &Resolution) {
         self.in_flight = self.in_flight.saturating_sub(1);
         let is_down = matches!(resolution, Resolution::Applied { result: ApplyResult::Done, .. });

@@ -1,5 +1,7 @@
-//! Who is let in, and as whom: a connection is counted by the address it comes from, by the client's own once a
-//! balancer has named it, and by the name in a certificate at that address once TLS has verified one.
+//! Admits connections within the per-client limits.
+//!
+//! A connection is first counted by its source address, then by the client's address once a load balancer has sent it,
+//! and by certificate name and address once TLS has verified a certificate.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -48,7 +50,7 @@ impl Connections {
         });
     }
 
-    /// Somebody connects.
+    /// Admits a new connection, or refuses it if its client is at the limit.
     pub(in crate::server) fn accept(
         &mut self,
         now: Instant,
@@ -57,7 +59,7 @@ impl Connections {
         (id, listener, peer): (ConnId, Listener, SocketAddr),
     ) {
         if listener == Listener::Local {
-            // The file's mode says who gets here, and they share one address.
+            // The socket file's mode controls access, and all local clients share one address.
             let mut conn = Conn::accept_any(now, self.limits());
             if self.is_draining {
                 conn.drain(now);
@@ -88,7 +90,7 @@ impl Connections {
         self.table.insert(id, conn, Facts::new(Via::Accepted(listener), peer, Some(place)));
     }
 
-    /// A balancer has said who its client is: from here on the connection is the client's in everything.
+    /// Handles a load balancer's PROXY header. From here on the connection is attributed to the client that it names.
     pub(in crate::server) fn on_proxied(
         &mut self,
         now: Instant,
@@ -107,8 +109,8 @@ impl Connections {
         }
     }
 
-    /// TLS is done: a client with a certificate is counted by its name at its address, so that it shares no places with
-    /// others behind the same address.
+    /// Handles a completed TLS handshake. A client with a certificate is counted by name and address, so that it does
+    /// not share a limit with others behind the same address.
     pub(in crate::server) fn on_secured(
         &mut self,
         now: Instant,
@@ -126,7 +128,8 @@ impl Connections {
         }
     }
 
-    /// Moves a connection to another place, or turns it away when there is none.
+    /// Counts a connection under another key. If that key is at its limit, rejects the connection and returns `false`,
+    /// unless it can stay for health checks.
     fn take_place(
         &mut self,
         now: Instant,
@@ -161,8 +164,8 @@ impl Connections {
         });
     }
 
-    /// Lets a connection to the HTTP port in though its client has no place left: it may ask how the server is. The first
-    /// that came so and asks nothing makes room for it.
+    /// Admits an HTTP connection beyond its client's limit, for health checks only. If necessary, evicts the client's
+    /// oldest idle connection of that kind.
     fn enter_crowd(
         &mut self,
         now: Instant,
@@ -193,8 +196,10 @@ impl Connections {
         self.facts(id).is_some_and(|facts| matches!(facts.place, Some(CountedBy::Crowded(_))))
     }
 
-    /// Whether a request is worked on. One of a client that had no place left is when there is one now, or when it asks
-    /// how the server is; else its connection ends.
+    /// Returns whether to serve an HTTP request.
+    ///
+    /// On an over-limit connection, the request is served if the client is within its limit again or if it is a health
+    /// check. Otherwise the connection is rejected.
     pub(in crate::server) fn admit_request(
         &mut self,
         now: Instant,
@@ -226,8 +231,8 @@ impl Connections {
         false
     }
 
-    /// Whether a connection came over a loopback address and without TLS: with it, the certificate has said whom a
-    /// browser has reached.
+    /// Returns whether a connection is from a loopback address and without TLS. With TLS, the certificate already tells
+    /// a browser which server it has reached.
     pub(in crate::server) fn is_plain_loopback(&mut self, id: ConnId) -> bool {
         let facts = self.table.get(id);
         facts.is_some_and(|(conn, facts)| facts.peer.ip().to_canonical().is_loopback() && !conn.is_tls())
@@ -240,7 +245,7 @@ impl Connections {
         }
     }
 
-    /// Gives back the place of a connection that has ended.
+    /// Releases the counts of a connection that has ended.
     pub(in crate::server) fn leave_place(&mut self, id: ConnId, facts: &Facts) {
         if let (Via::Accepted(listener), Some(place)) = (&facts.via, &facts.place) {
             self.give_back(id, *listener, place, facts.streaming_place);
@@ -250,7 +255,7 @@ impl Connections {
         }
     }
 
-    /// A connection that asks for streaming takes one of the fewer places for that, or is closed.
+    /// Counts a streaming connection against the lower streaming limit, or closes it if that limit is reached.
     pub(in crate::server) fn admit_streaming(&mut self, now: Instant, voice: &mut Voice, id: ConnId) {
         let Some(facts) = self.facts(id) else { return };
         let (peer, place) = (facts.peer, facts.place.clone());
@@ -272,7 +277,7 @@ impl Connections {
         self.with(now, id, |now, c| c.close(now));
     }
 
-    /// Says which limit was met, and whose.
+    /// Logs and counts a rejected connection, naming the limit and the client.
     fn tell_crowded(
         &mut self,
         now: Instant,

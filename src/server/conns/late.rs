@@ -1,6 +1,7 @@
-//! What clients do not read: counted by client, and bounded. A connection keeps a few large replies. A further one is
-//! dropped, and its call is run again once there is room for it: so no call has to wait before it is known how large its
-//! reply is, and a small reply never waits for a large one.
+//! Applies backpressure to large replies, and enforces each client's limit of unread bytes.
+//!
+//! A connection buffers only a few large replies. A further one is dropped, and its call runs again once there is
+//! space. No call therefore waits before the size of its reply is known, and a small reply never waits for a large one.
 
 use crate::api::Access;
 use crate::api::outcome::ReplyResult;
@@ -17,18 +18,21 @@ use super::unread::{COUNTED_BYTES_MIN, READING, UNREAD_BYTES_MAX, Verdict};
 /// Replies up to this size are always kept.
 const SMALL_BYTES: usize = 64 * 1024;
 
-/// Calls of one connection whose replies found no room.
+/// The calls of one connection whose replies were dropped for lack of buffer space.
 #[derive(Debug, Default)]
 pub(super) struct Late {
-    /// The first one first; with the size of its reply, which may be another one by the time it is made again.
+    /// The calls, oldest first, each with the size of its dropped reply. The next run's reply may differ in size.
     waiting: Vec<(CallId, StreamId, usize)>,
-    /// The one that is run again now.
+    /// The call that is currently running again.
     running: Option<CallId>,
 }
 
 impl Connections {
-    /// Whether the reply to a read is dropped for want of room. Its call is run again then. Writes are never run twice:
-    /// their replies are small, and are kept. Every entry up to `seen` was told to the parked queries.
+    /// Drops a read's reply if the connection has no space for it, and queues the call to run again. Returns whether it
+    /// did.
+    ///
+    /// Writes never run twice: their replies are small and always kept. `seen` is the last index that the parked
+    /// queries have been notified of.
     pub(in crate::server) fn is_too_late(
         &mut self,
         now: Instant,
@@ -58,7 +62,7 @@ impl Connections {
         if self.has_room(now, conn, stream, body.len()) {
             return false;
         }
-        // It has waited for a change as long as it had to.
+        // The query has finished blocking, so its next run must not wait.
         calls.take_up(id, now, query, seen, now);
         if let Some(facts) = self.facts(conn) {
             let late = facts.late.get_or_insert_default();
@@ -68,7 +72,7 @@ impl Connections {
         true
     }
 
-    /// A call to run again, whose reply has room now; one at a time, since each may take all of it.
+    /// Returns a deferred call whose reply would fit by now. Only one runs at a time, since each may use all the space.
     fn make_up(&mut self, now: Instant, calls: &Calls, conn: ConnId) -> Option<CallId> {
         let mut late = self.facts(conn)?.late.take()?;
         late.waiting.retain(|(id, _, _)| calls.get(*id).is_some());
@@ -87,7 +91,8 @@ impl Connections {
         next
     }
 
-    /// Nothing more comes of a connection now: is its peer behind? Returns a call that is to run again.
+    /// Checks a connection's unread bytes once its events have been handled. Returns a deferred call to run again, if
+    /// any.
     pub(in crate::server) fn on_settled(
         &mut self,
         now: Instant,
@@ -103,8 +108,10 @@ impl Connections {
         self.make_up(now, calls, id)
     }
 
-    /// Whether a connection takes a reply of this size. One whose client reads nothing of it takes all that comes, until
-    /// its client has too much and is without its oldest one: to wait would hold up all that it still asks for.
+    /// Returns whether a connection accepts a reply of this size.
+    ///
+    /// A connection that is not being read accepts everything, until its client exceeds the limit and loses its
+    /// longest-unread connection. Deferring instead would hold up all of its further requests.
     fn has_room(&mut self, now: Instant, id: ConnId, stream: StreamId, bytes: usize) -> bool {
         let Some((conn, facts)) = self.table.get(id) else { return true };
         // Many calls may come at once: what the first ones got counts for the next.
@@ -114,18 +121,19 @@ impl Connections {
             return true;
         }
         let Some(place) = facts.place.clone() else { return false };
-        // What it was given just now may not have been at the socket yet: with a whole share it waits for longer.
+        // The latest data may not have reached the socket yet, so wait longer if the client's whole limit would be
+        // used.
         let patience = if own.saturating_add(bytes) <= UNREAD_BYTES_MAX { READING } else { READING * 2 };
         let at = self.unread.unread_since(&place, id).unwrap_or(now) + patience;
         if at <= now {
             return true;
         }
-        // Whatever is due by then, the connection is looked at.
+        // Check the connection again at that time, even if nothing else happens on it.
         self.table.look_at(at, id);
         false
     }
 
-    /// What a streaming call has to send, a snapshot for instance, was so much and is so much now.
+    /// Records that a streaming call's queued bytes, such as those of a snapshot, changed from `before` to `now`.
     pub(in crate::server) fn count_source_bytes(&mut self, conn: ConnId, before: usize, now: usize) {
         if before != now
             && let Some(facts) = self.facts(conn)
@@ -134,7 +142,7 @@ impl Connections {
         }
     }
 
-    /// Counts what waits on a connection, and closes one when its client has too much.
+    /// Records a connection's unread bytes, and closes one of its client's connections if the client is over the limit.
     pub(super) fn count_unread(&mut self, now: Instant, voice: &mut Voice, id: ConnId) {
         let Some((conn, facts)) = self.table.get(id) else { return };
         let (bytes, (_, taken)) = (facts.unread_bytes(conn), conn.unread());
@@ -182,7 +190,7 @@ mod tests {
 
     const LARGE: usize = 900_000;
 
-    /// A server that keeps some 2 MiB of replies for a connection, with a node that is 0.9 MB large.
+    /// Returns a server that buffers about 2 MiB of replies per connection, and has a node of 0.9 MB.
     fn rig() -> Rig {
         let mut settings = settings();
         settings.conn.max_unsent_bytes = 100_000;
@@ -208,7 +216,7 @@ mod tests {
         frame(FrameType::Data, SYN, stream, &call, call.len())
     }
 
-    /// Adds what came to what each stream has heard.
+    /// Adds the bytes received on each stream to `heard`.
     fn hear(rig: &mut Rig, conn: ConnId, heard: &mut BTreeMap<u32, usize>) {
         let bytes = rig.heard(conn);
         let mut rest = bytes.as_slice();

@@ -1,4 +1,4 @@
-//! Places of connections from a balancer, in numbers that sockets would be too many for (R8.12, R1.10).
+//! Tests of the limits on connections from a load balancer, in numbers too large for real sockets (R8.12, R1.10).
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,8 +1,8 @@
-//! Replies that wait for clients to read them: how many bytes each client has, over all of its connections, and which
-//! connection is closed when they are too many.
+//! Counts each client's unread reply bytes across its connections, and picks the connection to close when there are too
+//! many.
 //!
-//! Knows no sockets. Clients are told apart as they are for their places ([`CountedBy`]): by address, by the address that a
-//! balancer names, and by certificate.
+//! Clients are identified as for the connection limits ([`CountedBy`]): by address, by the address that a load balancer
+//! reports, and by certificate.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,41 +15,41 @@ use crate::server::admit::CountedBy;
 /// Unread replies that one client may have on all of its connections together, RPC and HTTP, bytes.
 pub(in crate::server) const UNREAD_BYTES_MAX: usize = 48 * 1024 * 1024;
 
-/// A connection with less than this counts for nothing, so that ordinary answers cost no look-up.
+/// Unread bytes below which a connection is not counted, so that ordinary replies cost no lookup.
 pub(in crate::server) const COUNTED_BYTES_MIN: usize = HARDLY_ANY_BYTES;
 
-/// A connection whose client has read something within this time is not closed: its bytes are on their way.
+/// A connection whose client has read anything within this time is considered active and is not closed.
 pub(in crate::server) const READING: Duration = Duration::from_secs(1);
 
-/// One connection's share.
+/// The unread bytes of one connection.
 #[derive(Clone, Copy, Debug)]
 struct Waiting {
     bytes: usize,
-    /// Changes whenever the client has read something.
+    /// A counter that changes whenever the client reads.
     taken: u64,
-    /// When it last did.
+    /// Time at which the client last read.
     since: Instant,
 }
 
-/// What is to be done about a client.
+/// The decision about a client's unread bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Verdict {
-    /// Nothing.
+    /// The client is within its limit.
     Fine,
-    /// It has too much, but reads: to be looked at again then, by this connection.
+    /// The client is over its limit but still reading. Check this connection again at this time.
     LookAgain(ConnId, Instant),
-    /// This connection is to be closed; so many bytes wait on all.
+    /// Close this connection. Also holds the client's total of unread bytes.
     Close(ConnId, usize),
 }
 
-/// What waits, by client.
+/// The unread bytes of each client, by connection.
 #[derive(Clone, Debug, Default)]
 pub(in crate::server) struct Unread {
     places: BTreeMap<CountedBy, BTreeMap<ConnId, Waiting>>,
 }
 
 impl Unread {
-    /// Notes what waits on a connection.
+    /// Records a connection's unread bytes and read progress.
     pub(in crate::server) fn note(&mut self, now: Instant, place: &CountedBy, conn: ConnId, bytes: usize, taken: u64) {
         if bytes < COUNTED_BYTES_MIN {
             return self.forget(place, conn);
@@ -65,7 +65,7 @@ impl Unread {
         }
     }
 
-    /// A connection is gone, or is another client's.
+    /// Stops counting a connection that has closed or is attributed to another client.
     pub(in crate::server) fn forget(&mut self, place: &CountedBy, conn: ConnId) {
         if let Some(conns) = self.places.get_mut(place) {
             conns.remove(&conn);
@@ -75,12 +75,12 @@ impl Unread {
         }
     }
 
-    /// Since when a connection's client has read nothing, while much waits.
+    /// Returns the time since which a counted connection has not been read.
     pub(in crate::server) fn unread_since(&self, place: &CountedBy, conn: ConnId) -> Option<Instant> {
         self.places.get(place)?.get(&conn).map(|waiting| waiting.since)
     }
 
-    /// How much more a client may have, when so much waits on one of its connections by now.
+    /// Returns how many more unread bytes a client may have, given that `conn` currently has `bytes`.
     pub(in crate::server) fn spare_bytes(&self, place: &CountedBy, conn: ConnId, bytes: usize) -> usize {
         let noted = self.places.get(place).and_then(|conns| conns.get(&conn)).map_or(0, |waiting| waiting.bytes);
         let others = self.bytes(place).saturating_sub(noted);
@@ -91,7 +91,7 @@ impl Unread {
         self.places.get(place).into_iter().flat_map(BTreeMap::values).map(|waiting| waiting.bytes).sum()
     }
 
-    /// Looks at a client: the connection that was not read for the longest time has to go.
+    /// Checks a client against its limit, and selects its longest-unread connection if it is over.
     pub(in crate::server) fn judge(&self, now: Instant, place: &CountedBy) -> Verdict {
         let Some(conns) = self.places.get(place) else { return Verdict::Fine };
         let bytes = self.bytes(place);

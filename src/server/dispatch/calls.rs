@@ -1,4 +1,9 @@
-//! A call from its arrival to its answer: each machine says what comes next, and the call is taken there.
+//! Drives a call from its arrival to its reply.
+//!
+//! A call enters at `on_call` or `on_http`. `route_call` decides which server serves it, `run_call` runs its handler,
+//! and `on_outcome` acts on the handler's result. A write continues in `on_resolved` and `finish` once its entry is
+//! applied. `answer` sends the reply. Between these steps, the state machines return a [`Next`], which `go_on` carries
+//! out.
 
 use std::ops::ControlFlow;
 
@@ -31,7 +36,7 @@ use crate::wire::class::Class;
 use crate::wire::http::HttpRequest;
 
 impl Server {
-    /// A call came by RPC.
+    /// Adds an incoming RPC to the table of calls and routes it.
     pub(super) fn on_call(&mut self, now: Instant, conn: ConnId, call: RpcCall) {
         let known = api::method(&call.method);
         let method = match known.or_else(|unknown| self.scout.foreign_method(&call.method, &call.body).ok_or(unknown)) {
@@ -57,7 +62,7 @@ impl Server {
         self.route_call(now, id);
     }
 
-    /// A request came by HTTP.
+    /// Handles an HTTP request, which is answered at once or becomes a call or a stream.
     pub(super) fn on_http(&mut self, now: Instant, conn: ConnId, request: HttpRequest) {
         match self.hands(now).1.on_http(conn, request) {
             None => {}
@@ -77,7 +82,7 @@ impl Server {
         }
     }
 
-    /// Takes a call to where a machine said.
+    /// Carries out the next step that a state machine returned for a call.
     pub(super) fn go_on(&mut self, now: Instant, id: CallId, next: Next) {
         match next {
             Next::Wait => {}
@@ -98,7 +103,7 @@ impl Server {
         }
     }
 
-    /// Has it decided where a call is served.
+    /// Decides which server serves a call, then runs, forwards, holds or refuses it.
     pub(super) fn route_call(&mut self, now: Instant, id: CallId) {
         if self.settings.is_relay()
             && let Some(wish) = self.calls.active(id).and_then(|active| relay_calls::wish_of(&active.query))
@@ -108,7 +113,7 @@ impl Server {
         self.forward(now, id, |forwarding, r| forwarding.route_call(r, id));
     }
 
-    /// A leader is there: everything held looks again, in the order in which it came, as some may compete.
+    /// Routes all held calls again, in arrival order, because some may compete with each other.
     pub(super) fn retry_held(&mut self, now: Instant) {
         for id in self.calls.all_held() {
             if self.calls.active(id).is_some_and(|active| matches!(active.step(), Step::Held { .. })) {
@@ -146,7 +151,7 @@ impl Server {
         }
     }
 
-    /// A write that was applied before is answered as it was then.
+    /// Answers a write that has already been applied with its original result.
     fn answer_again(&mut self, now: Instant, id: CallId, answered: &Answered) {
         let Some(active) = self.calls.active(id) else { return };
         let (query, stamp) = (active.query.clone(), active.stamp.clone());
@@ -157,7 +162,7 @@ impl Server {
         self.on_outcome(now, id, outcome);
     }
 
-    /// A handler has run.
+    /// Acts on a handler's outcome: replies, or starts the wait or write that the handler asked for.
     pub(in crate::server) fn on_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) {
         match outcome {
             Outcome::Reply(reply) => self.forward(now, id, |forwarding, r| forwarding.on_reply(r, id, reply)),
@@ -183,7 +188,7 @@ impl Server {
         }
     }
 
-    /// What became of a proposal.
+    /// Passes the resolution of a proposal to the call or the internal task that proposed it.
     pub(super) fn on_resolved(&mut self, now: Instant, id: CallId, resolution: Resolution) {
         self.lock_queue.is_settled(id);
         match self.writes.settle(id) {
@@ -209,7 +214,7 @@ impl Server {
         self.on_outcome(now, id, outcome);
     }
 
-    /// The consensus thread did not take a proposal in time (R1.81).
+    /// Fails a proposal that the consensus thread did not accept in time (R1.81).
     pub(super) fn on_not_enqueued(&mut self, now: Instant, id: CallId) {
         let text = "timed out enqueuing operation";
         if self.writes.is_own(id) {
@@ -220,10 +225,10 @@ impl Server {
         }
     }
 
-    /// A call's deadline is due.
+    /// Handles the expiry of a call's deadline.
     pub(super) fn on_call_due(&mut self, now: Instant, id: CallId) {
         match self.calls.due(now, id) {
-            // R1.89: not an error, the last result; of whoever leads now.
+            // R1.89: a timeout is not an error. The query runs a last time, on the current leader.
             Some(Due::Parked) if self.parking.unpark(reach!(self, now), id) => self.route_call(now, id),
             Some(Due::Held) => self.route_call(now, id),
             Some(Due::Elsewhere) => self.forward(now, id, |forwarding, r| forwarding.on_elsewhere_due(r, id)),
@@ -233,7 +238,7 @@ impl Server {
         }
     }
 
-    /// The caller is gone: nobody waits for the answer (R1.97).
+    /// Drops a call whose caller is gone (R1.97).
     pub(super) fn abandon(&mut self, now: Instant, id: CallId) {
         self.parking.unpark(reach!(self, now), id);
         self.with_lines(now, |lines, r| lines.leave_line(r, id));
@@ -251,7 +256,7 @@ impl Server {
         self.answer(now, id, None, &ReplyResult::Error(text), class);
     }
 
-    /// Ends a call. `parked` is for calls that were parked and do not know their query any more.
+    /// Ends a call and sends its reply. `parked` is the query of a parked call, which does not store its own.
     pub(super) fn answer(
         &mut self,
         now: Instant,
@@ -300,7 +305,7 @@ impl Server {
             Effect::ClearHeartbeat(node_id) => self.chores.silence.heartbeats.clear(&node_id),
             Effect::Propose(command) => self.writes.propose_own(command, Internal::Other),
             Effect::Reload => self.voice.output(Output::Reload),
-            // Whoever asked is answered first.
+            // The caller is answered before the server stops.
             Effect::Drain => self.voice.output(Output::Stop),
             Effect::Reseal => self.do_chores(now, chores::Input::Reseal),
             Effect::ForgetKey(key_id) => self.voice.output(Output::ForgetKey { key_id }),

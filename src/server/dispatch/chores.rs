@@ -1,4 +1,4 @@
-//! What a leader does beside answering: its chores, its keys and restores, and what they ask for.
+//! Drives the leader tasks, the key ring and snapshot restores, and performs the actions that they request.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::server::restore::{self, Restored, Restores};
 use crate::server::writing::Internal;
 
 impl Server {
-    /// Tells the chores, and does what they want.
+    /// Passes an input to the leader tasks and performs their actions.
     pub(super) fn do_chores(&mut self, now: Instant, input: chores::Input<'_>) {
         let state = self.root.load_full();
         let moment = Moment {
@@ -55,13 +55,13 @@ impl Server {
         }
     }
 
-    /// Leadership began or ended, or the server is about to stop.
+    /// Starts or stops scheduled backups when leadership changes or shutdown begins.
     pub(super) fn backups_lead(&mut self, now: Instant) {
         let leads = self.ctx.is_leader && !self.ending.is_leaving();
         self.chores.backups.lead(now, leads);
     }
 
-    /// Somebody asked for a new key.
+    /// Starts generating the key that a call asked for, unless another is being generated.
     pub(super) fn make_key(&mut self, now: Instant, id: CallId, finish: Finish) {
         if !self.keys.make(now, id, finish) {
             return self.answer_error(now, id, "RPC Error:: 429,a new key is being made already");
@@ -70,7 +70,7 @@ impl Server {
         self.keyring(now, |_, _| ());
     }
 
-    /// Works on the key ring, then does what that takes.
+    /// Runs `work` on the key ring, then performs its actions.
     pub(super) fn keyring(&mut self, now: Instant, work: impl FnOnce(&mut Keys, &keyring::Facts<'_>)) {
         let state = self.root.load_full();
         let facts = keyring::Facts {
@@ -115,12 +115,12 @@ impl Server {
         }
     }
 
-    /// Whether the call still waits: its caller may be gone, and its place be another's.
+    /// Returns whether the call still waits for its key. The caller may be gone, and the call's slot reused.
     fn waits_for_key(&mut self, call: CallId) -> bool {
         self.calls.active(call).is_some_and(|active| matches!(active.step(), Step::MakingKey))
     }
 
-    /// Works on the restore, then does what that takes.
+    /// Runs `work` on the restore state machine, then performs its actions.
     pub(super) fn restores<R>(&mut self, now: Instant, work: impl FnOnce(&mut Restores) -> R) -> R {
         let result = work(&mut self.restores);
         self.follow_restores(now);
@@ -149,7 +149,7 @@ impl Server {
                 self.voice.metrics.count(Id::SnapshotRestored);
                 let nodes = self.root.load().node_count();
                 self.voice.log(Level::Info, format!("snapshot restored: index={index} nodes={nodes}"));
-                // Nodes are others, keys may be: as if leadership began.
+                // The nodes have changed, and the keys may have: proceed as at the start of leadership.
                 self.chores.silence.heartbeats.clear_all();
                 if self.ctx.is_leader {
                     self.begin_to_lead(now);
@@ -159,7 +159,7 @@ impl Server {
         }
     }
 
-    /// Tells the caller the end, by the source that the archive came by.
+    /// Sends the result of a restore on the stream that delivered the archive.
     fn tell_restored(&mut self, now: Instant, caller: Key, result: Restored<Index>) {
         let message = match result {
             Ok(index) => {

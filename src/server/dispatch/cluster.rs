@@ -1,4 +1,4 @@
-//! News of the other servers and of who leads, and the machines that have to know it.
+//! Passes changes of membership, leadership and disk space to the state machines that depend on them.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::state::node::NodeStatus;
 use crate::wire::entry::Command;
 
 impl Server {
-    /// Works on what is known of other servers, then passes on what is new.
+    /// Runs `work` on the peers state machine, then handles its events.
     pub(in crate::server) fn with_peers<R>(
         &mut self,
         now: Instant,
@@ -57,7 +57,7 @@ impl Server {
         }
     }
 
-    /// Makes the facts about servers true.
+    /// Refreshes everything derived from the list of servers: the handlers' view, the routes and the leader's address.
     fn refresh_servers(&mut self, now: Instant) {
         let mut entries = self.peers.entries(reach!(self, now));
         let (lax, is_barred) = self.peers.compare_rules(reach!(self, now), &mut entries);
@@ -106,7 +106,7 @@ impl Server {
         }
     }
 
-    /// Another server told of regions and their servers.
+    /// Records the regions and servers that another server reported.
     pub(in crate::server) fn learn_regions(&mut self, told: &[(String, Vec<String>)]) {
         let is_new = self.forwarding.learn(told);
         self.peers.machine.regions = self.forwarding.servers.table().into_iter().collect();
@@ -155,7 +155,8 @@ impl Server {
         }
     }
 
-    /// Nobody else leads before then. What was held because the last lease was over is served.
+    /// Extends the lease, before whose end no other server can lead. Retries the calls that were held because the
+    /// previous lease had expired.
     pub(super) fn on_lease(&mut self, now: Instant, until: Instant) {
         if until == Instant::ZERO {
             self.writes.tell(consensus::Input::Lease(lease::port::Input::StoodDown));
@@ -182,7 +183,7 @@ impl Server {
         self.voice.output(Output::MakeSigningKey { key_id, fresh: false });
     }
 
-    /// The keys are there: what was held is served, since nothing of it needs to be told to come again.
+    /// Starts serving as leader once the keys are loaded. Held calls are served then, so that no caller has to retry.
     pub(super) fn begin_to_serve(&mut self, now: Instant) {
         if self.ctx.sealer.is_none() || !self.leader.on_keys() {
             return;
@@ -195,14 +196,14 @@ impl Server {
         self.retry_held(now);
     }
 
-    /// Another server leads, and can be asked: whatever comes is passed on to it.
+    /// Reports readiness once another server leads and its address is known, so that calls can be forwarded.
     fn begin_to_follow(&mut self, now: Instant) {
         if self.leader.is_another() && !self.ctx.leader_rpc_addr.is_empty() {
             self.status.say_ready(reach!(self, now), self.forwarding.servers.neighbours().len());
         }
     }
 
-    /// How much room the disk has.
+    /// Records the free space on this server's disk, in bytes.
     pub(super) fn note_space(&mut self, now: Instant, free: Option<u64>) {
         let Some(free_bytes) = free else { return };
         let floor_bytes = self.settings.min_free_bytes;
@@ -215,12 +216,12 @@ impl Server {
         self.ctx.servers = servers.into();
         self.look_at_space(now);
         if is_news && !self.peers.is_alone() {
-            // The others know before anybody is elected.
+            // Tell the other servers at once, so that they know before any election.
             self.with_peers(now, Peers::say_how_it_is);
         }
     }
 
-    /// Looks at all disks, and does what follows.
+    /// Evaluates the free space of all servers, and refuses writes or transfers leadership if necessary.
     fn look_at_space(&mut self, now: Instant) {
         let leads = self.leader.known.is_self;
         let servers = space::Servers {

@@ -1,4 +1,7 @@
-//! What connections tell, and who in the server is to know it.
+//! Feeds socket events to the connections, and dispatches the events that the connections produce.
+//!
+//! The request path starts here. `drive` passes received bytes to a connection, and `on_event` hands each complete
+//! request to `on_call` or `on_http` in `calls.rs`.
 
 use std::net::SocketAddr;
 
@@ -39,15 +42,17 @@ impl Server {
         }
     }
 
-    /// Works on a connection, then takes what came of it.
+    /// Runs `work` on a connection, then handles the events that it produced.
     pub(super) fn drive(&mut self, now: Instant, id: ConnId, work: impl FnOnce(Instant, &mut Conn)) {
         if self.conns.with(now, id, work).is_some() {
             self.settle(now, id);
         }
     }
 
-    /// The peer sends no more. A call in hand is still answered, since `nc -N` closes its half at once; one that is
-    /// parked, or a reply without an end, is not worth a place for minutes: whoever closed has gone, as far as can be told (R1.97).
+    /// Handles the peer closing its sending half (R1.97).
+    ///
+    /// A call in progress is still answered, since `nc -N` half-closes at once. A parked call or an endless reply would
+    /// hold the connection for minutes, so in those cases the peer is assumed to be gone and the connection is closed.
     pub(super) fn on_eof(&mut self, now: Instant, id: ConnId) {
         self.drive(now, id, |now, c| c.handle_eof(now));
         let endless = match self.conns.busy(id, StreamId(0)) {
@@ -67,7 +72,7 @@ impl Server {
         self.conns.table.forget(conn);
     }
 
-    /// Takes what came of all that was done with connections.
+    /// Handles the pending events of all connections, and queues their socket operations.
     pub(super) fn settle_all(&mut self, now: Instant) {
         while let Some((id, event)) = self.conns.table.poll_event() {
             self.on_event(now, id, event);
@@ -75,7 +80,7 @@ impl Server {
         self.see_to_sockets();
     }
 
-    /// The same for one, for whoever can go on only then.
+    /// Handles the pending events of one connection, for callers that need them handled before they continue.
     pub(super) fn settle(&mut self, now: Instant, id: ConnId) {
         while let Some(event) = self.conns.table.poll_event_of(id) {
             self.on_event(now, id, event);
@@ -145,7 +150,7 @@ impl Server {
                     self.call_out(now, |calls, _| calls.on_going_away(now, id, &address));
                     self.streams(now, |sources, h| sources.leave_server(h, id));
                 }
-                // What is under way to the node ends there; the next one finds another way.
+                // Calls in flight to the node finish on this connection; later ones take another route.
                 Some(Via::Node(..)) => drop(self.conns.with(now, id, |now, c| c.drain(now))),
                 _ => {}
             },
@@ -158,7 +163,7 @@ impl Server {
         }
     }
 
-    /// The connection has ended; `open` while its socket is still ours to close.
+    /// Cleans up after a connection has ended. `open` is true if its socket has yet to be closed.
     fn on_closed(&mut self, now: Instant, id: ConnId, open: bool) {
         let Some((conn, facts)) = self.conns.remove(id) else { return };
         for (stream, busy) in &facts.busy {
@@ -189,12 +194,12 @@ impl Server {
         }
     }
 
-    /// Bytes waiting for a connection.
+    /// Returns the bytes that are waiting to be written to a connection.
     pub fn to_send(&self, id: ConnId) -> &[u8] {
         self.conns.table.to_send(id)
     }
 
-    /// The socket took this many of them.
+    /// Records that the socket accepted the first `bytes` bytes of [`Server::to_send`].
     pub fn sent(&mut self, now: Instant, id: ConnId, bytes: usize) {
         self.conns.table.sent(now, id, bytes);
         self.settle_all(now);

@@ -1,4 +1,4 @@
-//! The way to the end of the process: each step is told to the machines that still hold something.
+//! Drives graceful shutdown: passes each stage to the state machines that still hold calls or connections.
 
 use log::Level;
 
@@ -12,14 +12,14 @@ use crate::server::reach::reach;
 use crate::server::sources::Sources;
 
 impl Server {
-    /// Takes no more, answers what waits, and ends; the second wish ends at once.
+    /// Begins a graceful shutdown: stops accepting, answers waiting calls and exits. A second request exits at once.
     pub(super) fn on_stop(&mut self, now: Instant) {
         let has_heir = !self.ending.is_leaving() && self.peers.hand_over(reach!(self, now));
         let act = self.ending.on_stop(now, has_heir);
         self.end_by(now, act);
     }
 
-    /// Whoever was served here is served elsewhere from now on, if another server leads.
+    /// Advances the shutdown from handover to draining, if another server has become leader.
     pub(super) fn end_when_led_elsewhere(&mut self, now: Instant) {
         let act = self.ending.on_leader(now, self.leader.is_another());
         self.end_by(now, act);
@@ -31,7 +31,7 @@ impl Server {
         self.end_by(now, act);
     }
 
-    /// Goes the next step towards the end.
+    /// Performs the next stage of the shutdown.
     pub(super) fn end_by(&mut self, now: Instant, act: Option<ending::Act>) {
         match act {
             None => {}
@@ -56,7 +56,7 @@ impl Server {
         self.conns.is_draining = true;
         self.backups_lead(now);
         self.voice.output(Output::StopAccepting);
-        // What is answered from now on says that its connection ends.
+        // HTTP responses from here on announce that their connection closes.
         self.conns.drain_http(now);
         self.answer_all_parked(now);
         self.streams(now, Sources::end_all);
@@ -64,14 +64,14 @@ impl Server {
         self.conns.drain(now);
     }
 
-    /// Everything parked answers with what there is, at the end.
+    /// Answers all parked, queued and held calls with the current state, for shutdown.
     fn answer_all_parked(&mut self, now: Instant) {
         for id in self.calls.ids() {
             let parked = self.parking.cut_short(reach!(self, now), id);
             self.forward(now, id, |forwarding, r| parked.unwrap_or_else(|| forwarding.recall_query(r, id)));
         }
         self.run_lines(now, true);
-        // Who stops in order has handed over: what waited for that goes to the next leader.
+        // After a successful handover, the held calls go to the new leader.
         if self.forwarding.known_leader(reach!(self, now)).elsewhere {
             return self.retry_held(now);
         }

@@ -1,4 +1,4 @@
-//! Figures of the process go to the machines, and those of the machines to the metrics.
+//! Passes process statistics to the state machines, and collects the state machines' gauges into the metrics.
 
 use crate::base::metric::{Id, Metrics};
 use crate::base::time::Instant;
@@ -17,7 +17,7 @@ impl Server {
         self.status.say(reach!(self, now));
     }
 
-    /// Makes the gauges true.
+    /// Updates all gauges to their current values.
     pub(super) fn refresh_gauges(&mut self) {
         self.conns.count(&mut self.voice.metrics);
         let state = self.root.load_full();
@@ -51,7 +51,7 @@ impl Server {
         self.voice.metrics.set(Id::RaftTerm, self.leader.known.term.0 as f64);
     }
 
-    /// The values of all metrics, gauges made true.
+    /// Returns all metrics, with the gauges brought up to date.
     pub fn metrics(&mut self) -> &Metrics {
         self.refresh_gauges();
         &self.voice.metrics

@@ -1,4 +1,4 @@
-//! Handlers: what the machines know is gathered for them, and their results go to whoever wanted them.
+//! Runs handlers: prepares their context, starts jobs on the handler pool, and dispatches the jobs' results.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::msgpack::Msg;
 
 impl Server {
-    /// Makes what handlers may know true for the request at hand.
+    /// Refreshes the handler context for the next request. With `heartbeat`, also draws a heartbeat TTL.
     pub(super) fn fresh_ctx(&mut self, heartbeat: bool) {
         self.ctx.seed = self.rng.next_u64();
         if heartbeat {
@@ -49,7 +49,7 @@ impl Server {
         };
     }
 
-    /// Adds what only the loop knows, for the methods that ask for it.
+    /// Adds data that only the event loop has to the handler context, for the methods that need it.
     fn add_facts(&mut self, now: Instant, query: &Query) {
         self.ctx.node_conn_established = None;
         self.ctx.node_heard = None;
@@ -90,18 +90,19 @@ impl Server {
         self.hand_over_job(work, query.caller, wanted);
     }
 
-    /// Has work done on the server's own account.
+    /// Submits the server's own work, which has no caller, to the handler pool.
     pub(super) fn run_own(&mut self, work: Work, wanted: Wanted) {
         self.fresh_ctx(false);
         self.hand_over_job(work, own_caller(), wanted);
     }
 
-    /// Hands work to the handler threads. They know what is true now, but for what [`Server::fresh_ctx`] adds before.
+    /// Submits work to the handler pool with a copy of the handler context. Call [`Server::fresh_ctx`] first if the
+    /// work needs the per-request values.
     pub(super) fn hand_over_job(&mut self, work: Work, caller: Arc<Caller>, wanted: Wanted) {
         self.voice.output(Output::Run(self.jobs.begin(work, caller, &self.ctx, wanted)));
     }
 
-    /// A job came back.
+    /// Dispatches the outcome of a finished job according to its purpose.
     pub(super) fn on_ran(&mut self, now: Instant, job: CallId, outcome: JobOutcome) {
         let Some(wanted) = self.jobs.end(job) else { return };
         match (wanted, outcome) {
@@ -149,7 +150,7 @@ impl Server {
             Wanted::Group(group, _) => {
                 self.parking.resolve(&mut self.voice, group, ReplyResult::Error(text.to_owned()))
             }
-            // It ends with the error in its own wrapper.
+            // The stream ends with the error in its method's own wrapper.
             Wanted::Stream(key) => {
                 self.streams(now, |sources, h| sources.refuse(h, key, &format!("RPC Error:: 500,{text}")))
             }

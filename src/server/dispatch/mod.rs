@@ -1,7 +1,9 @@
-//! The methods of [`Server`]: they hand each input to the machine that it concerns, and what that machine says to the
-//! next one. No other module knows the server.
+//! The methods of [`Server`], which pass each input to the state machine that it concerns, and that machine's results
+//! on to the next. No other module depends on `Server`.
+//!
+//! To follow a request, start at [`Server::handle_input`], then read `conns.rs` and `calls.rs`.
 
-// `reach!` lends all for writing, also to a machine that only reads.
+// `reach!` always yields a mutable borrow, even for a function that only reads.
 #![allow(clippy::unnecessary_mut_passed)]
 
 mod calls;
@@ -39,7 +41,7 @@ use super::sources::Sources;
 use super::stats;
 
 impl Server {
-    /// Takes an input. Then poll outputs until there is none.
+    /// Handles one input. Afterwards, call [`Server::poll_output`] until it returns `None`.
     pub fn handle_input(&mut self, now: Instant, wall: WallTime, input: Input<'_>) {
         self.ctx.wall = wall;
         self.ctx.last_contact = self.leader.heard.map_or(Duration::MAX, |heard| now.since(heard));
@@ -104,19 +106,20 @@ impl Server {
         self.end_when_drained(now);
     }
 
-    /// The next thing to do.
+    /// Returns the next output for the event loop to perform.
     #[must_use]
     pub fn poll_output(&mut self) -> Option<Output> {
         self.voice.poll_output()
     }
 
-    /// When [`Input::Timeout`] is wanted next; a time in the past means at once, after what else is waiting.
+    /// Returns the time at which to deliver [`Input::Timeout`]. A time in the past means at once, after other pending
+    /// inputs.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.deadlines().into_iter().filter_map(|(_, at)| at).min()
     }
 
-    /// The same for each machine by its name, for whoever looks for one that is never content.
+    /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
     pub fn deadlines(&self) -> [(&'static str, Option<Instant>); 21] {
         let goes_on = self.parking.goes_on() || self.sources.tells();
         let [heartbeats, ends, sessions, resealing, backups] = self.chores.deadlines();
@@ -147,7 +150,7 @@ impl Server {
         ]
     }
 
-    /// The consensus thread tells. Whoever wrote is answered before anybody is woken by the write.
+    /// Handles notices from the consensus thread. A writer is answered before the queries that its write wakes.
     fn on_notices(&mut self, now: Instant, notices: Vec<Notice>) {
         for notice in notices {
             match notice {
@@ -221,7 +224,7 @@ impl Server {
 
     fn on_timeout(&mut self, now: Instant) {
         self.ending.on_due();
-        // Whoever is awaited since then may have spoken: what came is read first.
+        // Expire deadlines only up to the time by which all input has been read: a reply may be waiting in a socket.
         let heard = self.listening.heard_by(now);
         while let Some(id) = self.conns.table.pop_due(heard) {
             self.drive(now, id, |now, c| c.handle_timeout(now));
@@ -253,7 +256,7 @@ impl Server {
         self.peers.machine.on_security(now, &self.settings.rpc_security);
     }
 
-    /// Looks, before anything else is done with an input, whether this server stood still before it.
+    /// Detects whether the process was stalled since the previous input. Runs before each input is handled.
     fn watch_own_time(&mut self, now: Instant) {
         let awaits = self.leader.known.is_self && self.chores.awaits_somebody();
         let Some(time) = self.listening.step(now, awaits) else { return };

@@ -1,4 +1,4 @@
-//! Calls to other servers and to nodes: whom their ends concern.
+//! Drives outbound calls to other servers and to nodes, and dispatches their results.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::server::forwarding::{Forwarding, Opening, Purpose, Verdict, Who};
 use crate::server::reach::{Next, Reach, reach};
 
 impl Server {
-    /// Works on the route of a call, then takes it to where that leads.
+    /// Runs `work` on the forwarding state machine, then carries out the step that it returns for the call.
     pub(super) fn forward(
         &mut self,
         now: Instant,
@@ -43,7 +43,7 @@ impl Server {
         self.forwarding.stamps.on_due(now);
     }
 
-    /// Works on calls to others, then tells whom they were for.
+    /// Runs `work` on the outbound calls, then handles their outputs.
     pub(in crate::server) fn call_out<R>(
         &mut self,
         now: Instant,
@@ -54,7 +54,7 @@ impl Server {
         result
     }
 
-    /// Does what the outbound calls ask for, and tells whom they were for.
+    /// Handles the outputs of the outbound calls: dials, metrics, and the results of finished calls.
     pub(super) fn follow_outbound(&mut self, now: Instant) {
         while let Some(output) = self.forwarding.outbound.poll_output() {
             match output {
@@ -77,7 +77,7 @@ impl Server {
         }
     }
 
-    /// A call to others has ended.
+    /// Dispatches the result of an outbound call according to its purpose.
     fn on_outbound(&mut self, now: Instant, ticket: Ticket, purpose: Purpose, to: &Arc<str>, how: Ended) {
         match (purpose, how) {
             (Purpose::Call(id), how) => {
@@ -117,12 +117,12 @@ impl Server {
             (Purpose::Session, Ended::Answered(result)) => self.on_opening(now, Opening::answered(result)),
             (Purpose::Session, _) => self.on_opening(now, Opening::Unsent),
             (Purpose::SessionSign(id), Ended::Answered(result)) => self.forwarding.stamps.on_sign(id, &result),
-            // The next sign will do as well; one that is closed ends by itself.
+            // The next keepalive will do as well, and a session that failed to close expires by itself.
             (Purpose::SessionSign(_), _) => {}
         }
     }
 
-    /// It is known which server a node is connected to, or that none says so.
+    /// Continues a call or stream once the search for its node's server has ended, with or without success.
     fn on_found(&mut self, now: Instant, verdict: Verdict) {
         match verdict.who {
             Who::Call(id) => self.forward(now, id, |forwarding, r| forwarding.on_found_for_call(r, id, verdict)),
@@ -132,19 +132,19 @@ impl Server {
         }
     }
 
-    /// The server's own sessions want something of whoever leads.
+    /// Sends the leader the pending requests of this server's own sessions: open, keepalive and close.
     pub(super) fn see_to_sessions(&mut self, now: Instant) {
         if self.leader.leads_alone(now) && self.forwarding.stamps.wishes_to_open() {
             self.fresh_ctx(false);
         }
-        // Not as handlers know it: none may have run since this server began.
+        // Not from the handler context, which is not filled in until a handler has run.
         let cluster_id = self.peers.machine.cluster_id();
         let pass = self.leader.known.leader.map(|leader| self.peers.machine.own_pass(leader.0));
         self.forwarding.see_to_sessions(reach!(self, now), cluster_id, pass.unwrap_or_default());
         self.follow_outbound(now);
     }
 
-    /// What came of the wish for a session.
+    /// Handles the result of opening one of this server's own sessions.
     pub(super) fn on_opening(&mut self, now: Instant, opening: Opening) {
         if let Opening::Refused(text) = &opening {
             self.voice.log(Level::Debug, format!("no session for forwarded writes: error={text:?}"));
@@ -154,7 +154,7 @@ impl Server {
         }
     }
 
-    /// Who leads may have changed, or where.
+    /// Reroutes parked, forwarded and held calls after the leader or its address may have changed.
     pub(super) fn on_leader_news(&mut self, now: Instant) {
         let view = self.leader.view();
         if !view.is_self {
@@ -169,7 +169,7 @@ impl Server {
         for key in self.forwarding.streams_for_leader() {
             self.route_stream(now, key);
         }
-        // Who stands still says no more of its streams either.
+        // A stalled server sends nothing on its streams either, so move them.
         let servers = &self.forwarding.servers;
         for conn in self.conns.pooled(|address| !servers.is_alive(address)) {
             self.streams(now, |sources, h| sources.leave_server(h, conn));

@@ -1,4 +1,4 @@
-//! Calls that wait for a change or for a lock, and the changes that wake them.
+//! Drives the calls that wait for a change or for a lock, and wakes them when entries are applied.
 
 use crate::api::auth::is_of_nodes;
 use crate::api::outcome::{Outcome, Park};
@@ -29,7 +29,7 @@ impl Server {
         self.go_on(now, id, next);
     }
 
-    /// Moves, runs and answers some of them.
+    /// Does one bounded batch of work on the parked queries: reroutes some, runs woken groups and sends replies.
     pub(super) fn step_parked(&mut self, now: Instant) {
         for id in self.parking.take_moving() {
             let next = self.parking.move_on(reach!(self, now), id);
@@ -70,7 +70,7 @@ impl Server {
         }
     }
 
-    /// Works on the lines at locks, then takes on the calls whose turn it is.
+    /// Runs `work` on the lock queues, then continues the calls whose turn has come.
     pub(super) fn with_lines<R>(&mut self, now: Instant, work: impl FnOnce(&mut LockQueue, &mut Reach<'_>) -> R) -> R {
         let result = work(&mut self.lock_queue, reach!(self, now));
         while let Some((id, next)) = self.lock_queue.poll_next() {
@@ -79,15 +79,15 @@ impl Server {
         result
     }
 
-    /// Runs all that wait: they are held until somebody leads, and keep their places; or, at the `last`, they are told how
-    /// it stands.
+    /// Runs every call that is queued at a lock. The calls keep their positions and are held until there is a leader,
+    /// or, with `last`, are answered with the lock's current state.
     pub(super) fn run_lines(&mut self, now: Instant, last: bool) {
         for id in self.lock_queue.all() {
             self.with_lines(now, |lines, r| lines.run_turn(r, id, last));
         }
     }
 
-    /// The entry at this index changed this.
+    /// Wakes the queries, lock queues and permission checks that the entry at `index` affects.
     pub(super) fn on_touched(&mut self, now: Instant, index: Index, touched: &Touched) {
         self.notified_index = self.notified_index.max(index.0);
         self.parking.touch(touched, index);
@@ -106,7 +106,8 @@ impl Server {
         }
     }
 
-    /// Tokens, policies or roles changed, or a token has ended: subscriptions, streams and parked queries.
+    /// Rechecks the permissions of subscriptions, streams and parked queries after a token, policy or role has changed
+    /// or a token has expired.
     pub(super) fn recheck_rights(&mut self, now: Instant) {
         if !self.settings.acl_enabled {
             return;
@@ -117,11 +118,11 @@ impl Server {
             sources.recheck_subscribers(h, &state, &ctx);
             sources.recheck_streams(h, &state, &ctx, &caller);
         });
-        // Nodes have their rights from their secrets; there may be very many of them.
+        // Skip the nodes' queries: their secrets authorize them, and there may be very many.
         self.parking.recheck(|query| !is_of_nodes(query.method.name));
     }
 
-    /// Connections of whoever had this id before lead to the node no longer, and its query is looked at anew.
+    /// Unbinds the connections of a previous holder of this node ID, and runs the node's parked query again.
     pub(super) fn recheck_node(&mut self, now: Instant, index: Index, id: &str) {
         for conn in rechecks::unbind_others(&mut self.conns, &self.root.load(), id) {
             self.streams(now, |sources, h| sources.end_bridges_over(h, conn));

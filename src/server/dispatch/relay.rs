@@ -1,4 +1,4 @@
-//! What only a relay meets: calls about itself, calls for its nodes, and tables of servers.
+//! Dispatch for relays only: calls about the relay itself, calls to its nodes, and updates of its server table.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::wire::body::query::GenericResponse;
 use crate::wire::msgpack::Msg;
 
 impl Server {
-    /// A call is about this relay.
+    /// Serves a call that is about this relay.
     pub(super) fn on_relay_call(&mut self, now: Instant, id: CallId, wish: Result<Wish, String>) {
         let body = match wish {
             Err(text) => return self.answer_error(now, id, &text),
@@ -34,7 +34,7 @@ impl Server {
         self.go_on(now, id, Next::answer(ReplyResult::Body(body)));
     }
 
-    /// An operator wants a server to be left: what can go elsewhere does, and what cannot stays.
+    /// Moves traffic off a server at an operator's request. Calls and streams that cannot move stay there.
     fn leave(&mut self, now: Instant, server: &str) {
         self.forwarding.servers.leave(server);
         for conn in self.conns.pooled(|address| address == server) {
@@ -46,7 +46,7 @@ impl Server {
         }
     }
 
-    /// A server has told of the others, or could not be asked.
+    /// Handles a server's reply to a request for the server table, or the failure of that request.
     pub(super) fn on_table(&mut self, now: Instant, nth: usize, to: &Arc<str>, result: Result<Box<[u8]>, Refusal>) {
         if self.scout.on_answer(reach!(self, now), &mut self.forwarding, (nth, to), result) {
             self.ctx.leader_rpc_addr = Arc::clone(&self.scout.leader);
@@ -61,7 +61,7 @@ impl Server {
         }
     }
 
-    /// A server calls a node that this relay stands for.
+    /// Passes a server's call on to a node behind this relay.
     pub(super) fn on_call_for_node(&mut self, now: Instant, conn: ConnId, node_id: Arc<str>, call: RpcCall) {
         let (Ok(method), Some(caller)) = (api::method(&call.method), self.conns.caller_of(conn)) else {
             let text = format!("rpc: can't find method {}", call.method);

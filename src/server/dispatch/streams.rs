@@ -1,4 +1,4 @@
-//! Streaming calls: between their sources, their routes and their handlers.
+//! Drives streaming calls: connects the table of served streams with routing and with the handlers.
 
 use crate::base::slab::Key;
 use crate::base::time::Instant;
@@ -11,7 +11,7 @@ use crate::server::reach::{Reach, reach};
 use crate::server::sources::{self, Sources};
 
 impl Server {
-    /// Streaming calls, and what they are served with.
+    /// Borrows the table of served streams together with the context that it works in.
     pub(super) fn hands(&mut self, now: Instant) -> (&mut Sources, Hands<'_>) {
         let hands = Hands {
             now,
@@ -27,7 +27,7 @@ impl Server {
         (&mut self.sources, hands)
     }
 
-    /// Works on streaming calls, then does what that takes.
+    /// Runs `work` on the served streams, then performs their actions.
     pub(in crate::server) fn streams<R>(
         &mut self,
         now: Instant,
@@ -51,12 +51,12 @@ impl Server {
         self.restores(now, |_| ());
     }
 
-    /// Has it decided where a streaming call is served.
+    /// Decides which server serves a streaming call, then runs, forwards, holds or refuses it.
     pub(super) fn route_stream(&mut self, now: Instant, key: Key) {
         self.forward_stream(now, key, |forwarding, r, sources| forwarding.route_stream(r, sources, key));
     }
 
-    /// Works on the route of a streaming call, then takes it to where that leads.
+    /// Runs `work` on the forwarding state machine, then carries out the step that it returns for the stream.
     pub(super) fn forward_stream(
         &mut self,
         now: Instant,
@@ -72,7 +72,7 @@ impl Server {
         }
     }
 
-    /// Has the handler of a streaming call run here.
+    /// Submits the handler of a streaming call to the handler pool.
     fn run_streaming(&mut self, now: Instant, key: Key) {
         let Some((conn, _, method, body)) = self.sources.starting(key) else { return };
         let Some(caller) = caller_of_stream(reach!(self, now), conn, &body) else { return };

@@ -1,4 +1,4 @@
-//! Which server a node is connected to: all others of the region are asked at once (R1.61).
+//! Finds the server that a node is connected to, by asking all other servers of the region in parallel (R1.61).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use crate::wire::msgpack::Msg;
 use super::Forwarding;
 use super::Purpose;
 
-/// Servers that have not answered by then are taken to have no connection.
+/// Time after which a server that has not answered is assumed to have no connection to the node.
 const ASK_LIMIT: Duration = Duration::from_secs(5);
-/// Servers that are asked.
+/// Maximum number of servers asked in one search.
 const MAX_ASKED: usize = 16;
 
-/// Questions under way.
+/// The searches for nodes that are in progress.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Asks {
     by_id: BTreeMap<u64, Asked>,
@@ -37,20 +37,20 @@ struct Asked {
     who: Who,
     no_path: String,
     left: usize,
-    /// The server whose connection is the newest, and since when it is.
+    /// The newest connection reported so far: when it was established, in Unix nanoseconds, and its server.
     newest: Option<(i64, Arc<str>)>,
     errors: Vec<String>,
     deadline: Instant,
 }
 
-/// Who wants to know.
+/// The call or stream that waits for a search.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) enum Who {
     Call(CallId),
     Stream(Key),
 }
 
-/// What came of a question.
+/// The result of a search for a node.
 #[derive(Debug)]
 pub(in crate::server) struct Verdict {
     ask: u64,
@@ -58,17 +58,17 @@ pub(in crate::server) struct Verdict {
     /// The server that the node is connected to; `None` when there is none.
     pub(super) to: Option<Arc<str>>,
     no_path: String,
-    /// What to tell when there is none.
+    /// The error to return if no server has the node.
     pub(super) error: String,
 }
 
 impl Asks {
-    /// When the first one is due: all have the same time limit, so it is the first that was asked.
+    /// Returns the earliest deadline. All searches have the same time limit, so it is that of the oldest.
     pub(super) fn next(&self) -> Option<Instant> {
         self.by_id.values().next().map(|asked| asked.deadline)
     }
 
-    /// So many servers are asked for a node.
+    /// Registers a search that expects `left` replies, and returns its ID.
     fn begin(&mut self, now: Instant, who: Who, no_path: &str, left: usize) -> u64 {
         self.last += 1;
         let deadline = now + ASK_LIMIT;
@@ -77,7 +77,7 @@ impl Asks {
         self.last
     }
 
-    /// A server has answered, or cannot.
+    /// Records a server's reply or failure. Returns the result if that completes the search.
     pub(in crate::server) fn on_answer(
         &mut self,
         now: Instant,
@@ -100,13 +100,13 @@ impl Asks {
         self.end(now, ask)
     }
 
-    /// The next one whose time is over.
+    /// Ends the oldest search if it has timed out, and returns its result.
     pub(in crate::server) fn pop_due(&mut self, now: Instant) -> Option<Verdict> {
         let ask = *self.by_id.first_key_value().filter(|(_, asked)| asked.deadline <= now)?.0;
         self.end(now, ask)
     }
 
-    /// Ends a question, once all have answered or time is over.
+    /// Ends a search and returns its result, if all servers have answered or it has timed out.
     fn end(&mut self, now: Instant, ask: u64) -> Option<Verdict> {
         self.by_id.get(&ask).filter(|asked| asked.left == 0 || now >= asked.deadline)?;
         let Asked { who, no_path, newest, errors, .. } = self.by_id.remove(&ask)?;
@@ -116,7 +116,8 @@ impl Asks {
 }
 
 impl Forwarding {
-    /// Asks the other servers for a node that is not connected here. The verdict, when there is nobody to ask.
+    /// Asks the other servers for a node that is not connected here. Returns the result at once if there are none to
+    /// ask.
     pub(super) fn ask_for_node(&mut self, r: &mut Reach<'_>, who: Who, to_node: &ToNode) -> Option<Verdict> {
         let others: Vec<Arc<str>> = self.servers.alive().take(MAX_ASKED).cloned().collect();
         let ask = self.asks.begin(r.now, who, &to_node.no_path, others.len());
@@ -133,9 +134,9 @@ impl Forwarding {
         self.asks.end(r.now, ask)
     }
 
-    /// It is known for a call which server its node is connected to, or that none says so.
+    /// Forwards a call to the server that the search found, or fails it if there is none.
     pub(in crate::server) fn on_found_for_call(&mut self, r: &mut Reach<'_>, id: CallId, verdict: Verdict) -> Next {
-        // It may be gone, or its place in the table another's.
+        // The call may be gone, or its slot reused.
         let step = r.calls.active(id).map(|active| active.step());
         match verdict.to {
             _ if !matches!(step, Some(Step::Asking { ask }) if *ask == verdict.ask) => Next::Wait,

@@ -1,7 +1,8 @@
-//! Whose call it is that goes to another server: what that server is told, and what is believed of it there.
+//! Passes a caller's identity along with a forwarded call, and decides how much of it the receiving server trusts.
 //!
-//! A call gets the same verdict wherever it is asked, so whoever serves it has to know its caller as whoever was asked
-//! does. What proves itself, a node's SecretID, is taken from anybody. The rest is taken from servers of the cluster.
+//! A call must be authorized alike wherever it arrives, so the server that serves it needs the caller as the first
+//! server saw it. A node's SecretID proves itself and is accepted from anyone. The rest is accepted only from the
+//! cluster's servers and relays.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,19 +21,18 @@ use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
 use crate::wire::body::query::{CallerNote, route_fields};
 use crate::wire::msgpack::Msg;
 
-/// Whether a connection is one of a server of the cluster or of a relay, which are believed in what they say of other
-/// callers.
+/// Returns whether the connection is from a server of the cluster or a relay, which are trusted to name other callers.
 ///
-/// Where names in certificates are checked, the certificate says it. Elsewhere it is the address of a member, or one that
-/// is listed with the balancers. Other
-/// programs on a server's machine have that too; they could name another caller to the audit log, and get no right by
-/// it, since rights hang on names in certificates only where those are checked.
+/// If certificate names are verified, the certificate decides. Otherwise the address must be a member's, or be listed
+/// among the load balancers. Other programs on a server's host share its address, and could name a false caller to the
+/// audit log. They gain no permission by that, since permissions depend on certificate names only where those are
+/// verified.
 fn is_believed(caller: &Caller, ctx: &Ctx) -> bool {
     let is_of_a_relay = || ctx.server.proxies.iter().any(|network| network.contains(caller.peer.ip()));
     is_of_a_server(caller, ctx) || (!ctx.server.verify_tls_names && is_of_a_relay())
 }
 
-/// Whether it is one of a server of the cluster.
+/// Returns whether the connection is from a server of the cluster.
 pub(in crate::server) fn is_of_a_server(caller: &Caller, ctx: &Ctx) -> bool {
     if ctx.server.verify_tls_names {
         let name = format!("server.{}.nomad", ctx.server.region);
@@ -44,7 +44,7 @@ pub(in crate::server) fn is_of_a_server(caller: &Caller, ctx: &Ctx) -> bool {
     addresses.any(|address| address.ip().to_canonical() == peer)
 }
 
-/// What another server is told of a caller, and of its node where the call is one of nodes.
+/// Builds the note that identifies a caller to another server, with the node's secret if the call is a node's own.
 pub(super) fn note_of(caller: &Caller, node: Option<&ProvenNode>) -> CallerNote {
     CallerNote {
         peer: caller.peer.to_string(),
@@ -54,8 +54,10 @@ pub(super) fn note_of(caller: &Caller, node: Option<&ProvenNode>) -> CallerNote 
     }
 }
 
-/// The node that a call speaks for: that of its connection, where nodes make such calls for themselves, unless another
-/// machine has its id now. No other region than the node's own is shown its secret.
+/// Returns the node that a call acts for: the connection's proven node, if the method is one that nodes call for
+/// themselves and no other host has taken over its ID.
+///
+/// Returns `None` for a call to any region but the node's own, so that its secret is not disclosed there.
 pub(super) fn node_of<'q>(query: &'q Query, region: &str, own_region: &str, state: &State) -> Option<&'q ProvenNode> {
     let proven = query.caller.proven_node.as_ref().filter(|_| is_of_nodes(query.method.name));
     proven.filter(|node| match &node.abroad {
@@ -64,12 +66,13 @@ pub(super) fn node_of<'q>(query: &'q Query, region: &str, own_region: &str, stat
     })
 }
 
-/// The token to add to a node's own call that shows none, as those of agents of the 1.1 line do: its SecretID, which
-/// servers understand that know nothing of [`CallerNote`].
+/// Returns the token to add to a node's own call that has none, as with agents of the 1.1 series.
+///
+/// The token is the node's SecretID, which servers understand even if they do not know [`CallerNote`].
 pub(super) fn token_for<'q>(query: &Query, node: &'q ProvenNode) -> Option<&'q str> {
     let body = &query.body;
     let names_it = match query.method.name {
-        // Its secret is in what it registers.
+        // The registration itself contains the secret.
         "Node.Register" => false,
         "Node.GetClientAllocs" | "Node.UpdateStatus" => text_at(body, &["NodeID"]) == Some(&*node.id),
         _ => true,
@@ -78,7 +81,8 @@ pub(super) fn token_for<'q>(query: &Query, node: &'q ProvenNode) -> Option<&'q s
     (names_it && !shows).then_some(&*node.secret_id)
 }
 
-/// The caller of what came by a connection: of the connection itself, or as the server says that passed it on.
+/// Returns the effective caller of a request: the connection's own, or the one in a trusted forwarder's note. A valid
+/// node secret in the note is accepted from anyone.
 pub(in crate::server) fn as_told(own: Arc<Caller>, note: Option<&CallerNote>, state: &State, ctx: &Ctx) -> Arc<Caller> {
     let Some(note) = note else { return own };
     let node = Some(&note.node_secret_id).filter(|secret| !secret.is_empty());
@@ -93,8 +97,9 @@ pub(in crate::server) fn as_told(own: Arc<Caller>, note: Option<&CallerNote>, st
     }
 }
 
-/// What is known of the connection of a call before it is answered: a query of a node waits long at the leader, and it is
-/// known at once whose connection it is.
+/// Returns the effects that can be applied to a call's connection before the reply arrives.
+///
+/// A node's blocking query waits long at the leader, but its secret shows at once whose connection it is.
 pub(super) fn early_effects(active: &Active, own_region: &str, state: &State) -> Vec<Effect> {
     let (query, fields) = (&active.query, &active.fields);
     if query.method.name != "Node.GetClientAllocs" || fields.region != own_region || fields.forwarded {
@@ -108,8 +113,8 @@ pub(super) fn early_effects(active: &Active, own_region: &str, state: &State) ->
     vec![Effect::ProveNode(ProvenNode::of(node)), Effect::BindNode(node.id.clone())]
 }
 
-/// What another server's answer says of the connection that the call came by: it is the node's, and leads to it. It leads
-/// nobody to a node of another region.
+/// Returns the effects that another server's successful reply implies for the call's connection: it is proven to be the
+/// node's, and is bound to the node. A node of another region is never bound.
 pub(super) fn effects_of(active: &Active, own_region: &str, state: &State) -> Vec<Effect> {
     if active.fields.forwarded {
         return Vec::new();
@@ -118,7 +123,7 @@ pub(super) fn effects_of(active: &Active, own_region: &str, state: &State) -> Ve
     let abroad = (*region != own_region).then(|| Arc::from(region.as_str()));
     let text = |path: &[&str]| text_at(body, path).map(Arc::<str>::from);
     let (id, proven) = match active.query.method.name {
-        // A registration is taken only with the secret that belongs to the node.
+        // A registration is accepted only with the node's own secret.
         "Node.Register" => {
             let Some((id, secret_id)) = text(&["Node", "ID"]).zip(text(&["Node", "SecretID"])) else {
                 return Vec::new();
@@ -126,13 +131,13 @@ pub(super) fn effects_of(active: &Active, own_region: &str, state: &State) -> Ve
             let proven = ProvenNode { id: Arc::clone(&id), secret_id, abroad: abroad.clone() };
             (id, Some(proven))
         }
-        // A sign of life is taken only from whoever has proven to be the node.
+        // A heartbeat is accepted only from a caller that has proven to be the node.
         "Node.UpdateStatus" if abroad.is_none() => {
             let Some(id) = text(&["NodeID"]) else { return Vec::new() };
             let proven = state.node(&id).map(|node| ProvenNode::of(node));
             (id, proven)
         }
-        // It is answered only to the node, by whatever it shows; a relay knows no more of it.
+        // Only the node gets a reply, so the secret that it showed is valid. A relay has no state to check it against.
         "Node.GetClientAllocs" if abroad.is_none() => {
             let shown = text(&["SecretID"]).or_else(|| text(&["AuthToken"])).filter(|secret| !secret.is_empty());
             let Some((id, secret_id)) = text(&["NodeID"]).zip(shown) else { return Vec::new() };
@@ -145,15 +150,15 @@ pub(super) fn effects_of(active: &Active, own_region: &str, state: &State) -> Ve
     proven.map(Effect::ProveNode).into_iter().chain(bind).collect()
 }
 
-/// Who a stream is for, that came by a connection with this argument.
+/// Returns the effective caller of a stream that arrived on `conn` with this argument.
 pub(in crate::server) fn caller_of_stream(r: &mut Reach<'_>, conn: ConnId, argument: &[u8]) -> Option<Arc<Caller>> {
     let own = r.conns.caller_of(conn)?;
     let note = route_fields(argument, 0).ok().and_then(|fields| fields.caller);
     Some(as_told(own, note.as_deref(), &r.root.load(), r.ctx))
 }
 
-/// An answer of a server as a client of this relay is to have it. Agents go to the servers that they are told of: for
-/// those behind a relay it is the relay.
+/// Rewrites a server's reply for a client of this relay. Agents connect to the servers that a reply lists, so the list
+/// is replaced with the relay's own address.
 pub(super) fn for_client(settings: &Settings, method: &str, body: Box<[u8]>) -> Box<[u8]> {
     if !settings.is_relay() || !matches!(method, "Node.Register" | "Node.UpdateStatus") {
         return body;

@@ -1,4 +1,4 @@
-//! One call at another server: prepared, sent, and what becomes of it.
+//! Forwards a single call to another server: prepares its body, sends it, and handles the reply, loss or timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,17 +26,17 @@ use super::Purpose;
 use super::callers::{early_effects, effects_of, for_client, node_of, note_of, token_for};
 use super::stamps::Stamping;
 
-/// A read that does not wait for a change is answered by another server within this and the hold timeout.
+/// Time allowed for a forwarded non-blocking read, on top of the hold timeout.
 const READ_LIMIT: Duration = Duration::from_secs(30);
-/// Added to the time that another server may make a query wait.
+/// Margin added to the time for which another server may block a query.
 const SLACK: Duration = Duration::from_secs(5);
-/// A server of another region that cannot be connected to by then is passed over.
+/// Time allowed for connecting to a server other than the leader, after which it is skipped.
 const CONNECT_LIMIT: Duration = Duration::from_secs(11);
-/// A deposed leader has at least so long to settle a write that it was given.
+/// Minimum time that a deposed leader gets to resolve a write that was forwarded to it.
 const LEAST_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Forwarding {
-    /// The leader is to serve it.
+    /// Forwards a call to the leader, or holds it if none is known.
     pub(in crate::server) fn forward_to_leader(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
         match self.servers.leader().cloned() {
             Some(address) => self.carry(r, id, address, Toward::Leader),
@@ -44,7 +44,7 @@ impl Forwarding {
         }
     }
 
-    /// Any server is to serve it, or to pass it on: for a relay.
+    /// Forwards a relay's call to any live server, which serves it or forwards it in turn.
     pub(in crate::server) fn forward_to_any(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
         let mut rest = self.servers.alive_drawn(r.rng);
         match rest.pop() {
@@ -53,7 +53,7 @@ impl Forwarding {
         }
     }
 
-    /// A server of the region that it names is to serve it (R1.64).
+    /// Forwards a call to a server of the region that it names (R1.64).
     pub(in crate::server) fn forward_to_region(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
         let Some(region) = r.calls.active(id).map(|active| active.fields.region.clone()) else { return Next::Wait };
         let mut rest = self.servers.drawn(&region, r.rng);
@@ -77,11 +77,11 @@ impl Forwarding {
         let effects = early_effects(active, own_region, &state);
 
         if r.ending.is_draining() && active.fields.min_query_index > 0 {
-            // Nobody waits for a change while this server stops: the answer is what there is now.
+            // This server is draining, so the query must not block: ask for the current state.
             active.until = Some(now);
         }
         let Some(body) = body_for(now, active, r.settings, &state, &toward) else {
-            // It cannot be read: the handler says so, in the words of the decoder.
+            // The body cannot be decoded. The local handler reports that, with the decoder's error.
             return Next::Run;
         };
         let hold = r.settings.hold_timeout;
@@ -95,9 +95,9 @@ impl Forwarding {
         Next::Sent(effects)
     }
 
-    // What becomes of it.
+    // Outcomes of a forwarded call.
 
-    /// It was sent: from now on its own time limit counts.
+    /// Replaces a call's connect deadline with its reply deadline once it has been sent.
     pub(in crate::server) fn on_carried(&mut self, r: &mut Reach<'_>, id: CallId, ticket: Ticket) {
         let now = r.now;
         let (hold, max) = (r.settings.hold_timeout, r.settings.max_query_time);
@@ -113,7 +113,8 @@ impl Forwarding {
         r.calls.put_off(id, deadline);
     }
 
-    /// It is with another server no longer; a stream that it is on still is reset.
+    /// Stops forwarding the call and resets its upstream stream, if open. Returns `None` if the call is not being
+    /// forwarded.
     pub(in crate::server) fn leave_elsewhere(&mut self, r: &mut Reach<'_>, id: CallId) -> Option<Elsewhere> {
         r.calls.active(id)?.elsewhere()?;
         let Some(Step::Elsewhere(elsewhere)) = r.calls.enter(id, Step::Running { seen: 0 }) else { return None };
@@ -121,7 +122,7 @@ impl Forwarding {
         Some(*elsewhere)
     }
 
-    /// It came back, or did not.
+    /// Handles the reply to a forwarded call, or its failure. Ignores the result of a superseded attempt.
     pub(in crate::server) fn on_carried_end(
         &mut self,
         r: &mut Reach<'_>,
@@ -164,7 +165,7 @@ impl Forwarding {
         }
     }
 
-    /// Its time is over.
+    /// Handles the timeout of a forwarded call.
     pub(in crate::server) fn on_elsewhere_due(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
         r.voice.metrics.count_labelled(Id::Forwarded, "timeout");
         let ticket = r.calls.active(id).and_then(Active::elsewhere).map(|elsewhere| elsewhere.ticket);
@@ -175,7 +176,7 @@ impl Forwarding {
         }
     }
 
-    /// Not a byte of it has left.
+    /// Handles a call of which no byte was sent: tries the next candidate server, holds the call or fails it.
     fn unsent(&mut self, r: &mut Reach<'_>, id: CallId, error: &str) -> Next {
         let Some(elsewhere) = self.leave_elsewhere(r, id) else { return Next::Wait };
         match elsewhere.toward {
@@ -190,7 +191,7 @@ impl Forwarding {
                 if let Some(next) = rest.pop() {
                     return self.carry(r, id, next, Toward::Region { rest, causes });
                 }
-                // R8.24: the log says where, the caller gets what peers would say.
+                // R8.24: the log names the servers tried, and the caller gets the error that Nomad would give.
                 let region = r.calls.active(id).map(|active| active.fields.region.clone()).unwrap_or_default();
                 let text = format!("no server of a region can be reached: region={region} tried={causes:?}");
                 r.voice.log_limited(r.now, Cause::Region, log::Level::Warn, text);
@@ -199,7 +200,7 @@ impl Forwarding {
         }
     }
 
-    /// It was sent, and came to no good end.
+    /// Handles a call that was sent but failed: retries it if that is safe and within budget, and otherwise fails it.
     fn carried_ended(&mut self, r: &mut Reach<'_>, id: CallId, ended: Ended<'_>) -> Next {
         let now = r.now;
         let (hold, most) = (r.settings.hold_timeout, r.settings.max_query_time);
@@ -222,7 +223,7 @@ impl Forwarding {
         };
         let next = match (retry::after(ended, kind), &elsewhere.toward) {
             (retry::Next::Again, _) if ended == Ended::Lost && !r.settings.migrates() => retry::Next::Tell,
-            // Another region, or a node's server, has held it already.
+            // The other region, or the node's server, has already held the call.
             (retry::Next::Again, Toward::Region { .. } | Toward::Node { .. }) if ended != Ended::Lost => {
                 retry::Next::Tell
             }
@@ -238,7 +239,7 @@ impl Forwarding {
                     r.voice.metrics.count(Id::PoolRetry);
                 }
                 match elsewhere.toward {
-                    // At once could be at the same server again, and again.
+                    // An immediate retry could hit the same server over and over.
                     Toward::Leader | Toward::Node { .. } => Next::Hold,
                     Toward::Any { mut rest } => match rest.pop() {
                         Some(next) if ended == Ended::Lost => self.carry(r, id, next, Toward::Any { rest }),
@@ -272,8 +273,8 @@ impl Forwarding {
         }
     }
 
-    /// A read was lost in another region: another server of it is asked, or the last one once more, over a connection
-    /// made for it (R3.11).
+    /// Retries a read that was lost in another region on that region's next server, or else on the last one again over
+    /// a fresh connection (R3.11).
     fn after_region_loss(
         &mut self,
         r: &mut Reach<'_>,
@@ -289,10 +290,12 @@ impl Forwarding {
         }
     }
 
-    /// Another server leads than the one that a call went to: what changes nothing, and what was not sent, is taken
-    /// there; a write has a little time left to be answered by the old one.
+    /// Reroutes a forwarded call whose server is no longer the leader, or no longer alive.
+    ///
+    /// Calls that are unsent or safe to repeat move at once. Any other write gets a short time for the old server to
+    /// answer.
     pub(in crate::server) fn take_back(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
-        // Who was deposed and still runs settles what it has within an election's time; who is stopped says nothing.
+        // A deposed leader that still runs resolves its writes within an election; a stopped one never answers.
         let patience = (r.settings.election_timeout * 2).max(LEAST_PATIENCE).min(r.settings.hold_timeout);
         let Some(active) = r.calls.active(id) else { return Next::Wait };
         let Some(elsewhere) = active.elsewhere() else { return Next::Wait };
@@ -323,13 +326,13 @@ impl Forwarding {
         Next::Wait
     }
 
-    /// A query that waits for a change at another server is routed anew. Other calls stay where they are.
+    /// Cancels a forwarded blocking query and routes it again. Other calls are left alone.
     pub(in crate::server) fn recall_query(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
         let is_query = r.calls.active(id).is_some_and(|active| active.fields.min_query_index > 0);
         if is_query && self.leave_elsewhere(r, id).is_some() { Next::Route } else { Next::Wait }
     }
 
-    /// The calls that are at servers of this kind, or on the way there.
+    /// Returns the calls that are being forwarded to an address that matches `is_meant`.
     pub(in crate::server) fn carried_to(&self, is_meant: impl Fn(&str) -> bool) -> Vec<CallId> {
         let calls = self.outbound.under_way().filter_map(|(purpose, to, _)| match purpose {
             Purpose::Call(id) if is_meant(to) => Some(*id),
@@ -339,7 +342,7 @@ impl Forwarding {
     }
 }
 
-/// No server of its region is known.
+/// Logs and fails a call for a region of which no server is known.
 pub(super) fn no_path_to_region(r: &mut Reach<'_>, id: CallId) -> Next {
     let Some(active) = r.calls.active(id) else { return Next::Wait };
     let (asked, method) = (active.fields.region.clone(), active.query.method.name);
@@ -349,25 +352,25 @@ pub(super) fn no_path_to_region(r: &mut Reach<'_>, id: CallId) -> Next {
 }
 
 impl Active {
-    /// Whether it takes longer only because it waits for a change, or for its turn at a lock.
+    /// Returns whether the call can take long only by waiting for a change or for a lock.
     fn waits(&self) -> bool {
         self.fields.min_query_index > 0 || self.query.method.weight == Weight::Light
     }
 
-    /// Until when it waits for its turn at a lock, if it does.
+    /// Returns the deadline of the call's wait for a lock, if it asked to wait.
     fn turn_until(&self, most: Duration) -> Option<Instant> {
         let wait = u64::try_from(self.fields.wait_time).ok().filter(|wait| *wait > 0)?;
         Some(turn_ends(self.since, Duration::from_nanos(wait), most))
     }
 
-    /// Whether it is a write that can be given a stamp: it is a plain one, of this region, and is answered by an entry of
-    /// its own.
+    /// Returns whether this server may add its own session ID and sequence number to the call: the method accepts them,
+    /// the call has none, and no other server of this region forwarded it.
     pub(super) fn can_be_stamped(&self) -> bool {
         self.stamp.is_none() && !self.fields.hop && self.query.method.takes_stamp()
     }
 }
 
-/// The call's body as the other server is to get it. `None` for one that cannot be read.
+/// Returns the call's body patched for the other server, or `None` if it cannot be decoded.
 fn body_for(
     now: Instant,
     active: &mut Active,
@@ -375,7 +378,7 @@ fn body_for(
     state: &State,
     toward: &Toward,
 ) -> Option<Arc<[u8]>> {
-    // Any server may have to pass it on once more, to another region too.
+    // A server picked by a relay may have to forward the call again, even to another region.
     let is_own = active.fields.region == settings.region || active.fields.region.is_empty();
     let (forwarded, hop) = match toward {
         Toward::Leader | Toward::Node { .. } => (true, true),
@@ -396,7 +399,7 @@ fn body_for(
         let asked = Duration::from_nanos(u64::try_from(active.fields.max_query_time).unwrap_or(0));
         let wait = if asked.is_zero() { settings.default_query_time } else { asked }.min(settings.max_query_time);
         let until = *active.until.get_or_insert(now + wait);
-        // None at all would mean the default.
+        // Zero would select the default wait time.
         let left = until.since(now).max(Duration::from_millis(1));
         patch.max_query_time = i64::try_from(left.as_nanos()).ok();
     }
@@ -409,7 +412,7 @@ fn body_for(
     patched(&active.query.body, &patch).map(Arc::from)
 }
 
-/// What making a call twice would do.
+/// Classifies a call by whether it is safe to repeat.
 fn kind_of(active: &Active, settings: &Settings) -> Kind {
     match &active.stamp {
         _ if is_repeatable(active.query.method) => Kind::Read,
@@ -419,8 +422,8 @@ fn kind_of(active: &Active, settings: &Settings) -> Kind {
     }
 }
 
-/// Whether a call of this method can be made twice. A session that nobody knows of ends by itself, and two signs of life
-/// are one.
+/// Returns whether calls of this method are safe to repeat. A duplicate session expires unused, and a repeated
+/// keepalive is harmless.
 pub(in crate::server) fn is_repeatable(method: &Method) -> bool {
     matches!(method.access, Access::Read | Access::LocalRegion | Access::Local)
         || matches!(method.name, "Session.Open" | "Session.KeepAlive")

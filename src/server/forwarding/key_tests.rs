@@ -1,4 +1,4 @@
-//! Reads at a server that has no key ring yet: the leader answers them, or they wait.
+//! Tests of reads at a server that has no key ring yet: the leader answers them, or they wait.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,5 @@
-//! Where a call goes, by what is known of who leads; and errors that only mean that it has to go elsewhere.
+//! Routes a call by the current leadership, and intercepts handler errors that only mean it must be served elsewhere or
+//! later.
 
 use std::time::Duration;
 
@@ -15,19 +16,20 @@ use crate::wire::class::HEARTBEAT_NOT_RESET;
 use super::Forwarding;
 use super::carry::no_path_to_region;
 
-/// What becomes of a call whose answer here says no more than that this server is not the one to give it now.
+/// The alternative to returning an error that only means that this server cannot answer yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Instead {
-    /// The leader is asked.
+    /// Forward the call to the leader.
     AtLeader,
-    /// It waits, and is looked at again.
+    /// Hold the call and route it again.
     Later,
-    /// It is run again once this replica holds all that is true now.
+    /// Run the call again once this replica has caught up with the leader.
     CaughtUp,
 }
 
 impl Active {
-    /// Looks at an error that was made here. `patience` is how long the call may wait; zero while this server ends.
+    /// Returns the alternative to sending a local handler's error, if there is one. `patience` is how long the call may
+    /// wait, and is zero during shutdown.
     fn instead_of(&mut self, now: Instant, error: &str, known: Known, patience: Duration) -> Option<Instead> {
         match self.query.method.access {
             // A server that has just started, or a key that is new: the leader has it, and this server gets it soon.
@@ -42,8 +44,8 @@ impl Active {
             Access::AnyServer if error.contains("Unknown node") && known.elsewhere && !self.caught_up => {
                 Some(Instead::CaughtUp)
             }
-            // Whoever leads now sets the timer of a heartbeat. One that wrote something is in the log: only its place in
-            // a session keeps it from being written twice. Who passed it on makes it again with the same place.
+            // The current leader has to reset the heartbeat timer. If the call wrote an entry, only its session
+            // sequence number prevents a second write. A forwarder retries with the same number itself.
             _ if error == HEARTBEAT_NOT_RESET => {
                 let was_written = self.written.is_some();
                 let is_ours = self.stamp.is_some() && !self.fields.hop;
@@ -56,12 +58,12 @@ impl Active {
 }
 
 impl Forwarding {
-    /// Who leads, at this moment, as far as it decides where a call goes.
+    /// Returns the current leadership status for routing.
     pub(in crate::server) fn known_leader(&self, r: &Reach<'_>) -> Known {
         let view = r.leader.view();
         Known {
             here: r.leader.leads_alone(r.now),
-            // R1.68: nobody leads whose address is not known.
+            // R1.68: a leader whose address is unknown counts as no leader.
             elsewhere: !view.is_self && self.servers.leader().is_some(),
             applied: r.notified_index,
             is_barred: r.leader.is_barred,
@@ -75,7 +77,7 @@ impl Forwarding {
         let Some(active) = r.calls.active(id) else { return Next::Wait };
         let served = active.query.method.served(r.settings.acl_enabled);
         if r.leader.diverged && served != Access::Local {
-            // R8.18: nothing that this server holds is to be believed.
+            // R8.18: this server's state cannot be trusted.
             return Next::fail(after_hold(r.leader.view()));
         }
         match route(served, &active.fields, &r.settings.region, known) {
@@ -90,7 +92,7 @@ impl Forwarding {
         }
     }
 
-    /// A handler has replied: that is the answer, unless it says that this server is not the one to give it.
+    /// Turns a handler's reply into the call's answer, unless it is an error that calls for forwarding or a retry.
     pub(in crate::server) fn on_reply(&mut self, r: &mut Reach<'_>, id: CallId, reply: Reply) -> Next {
         let ReplyResult::Error(error) = &reply.result else { return Next::Answer(reply) };
         let patience = if r.ending.is_draining() { Duration::ZERO } else { r.settings.hold_timeout };

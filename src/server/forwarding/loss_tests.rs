@@ -1,4 +1,4 @@
-//! Calls that are lost at other servers more than once.
+//! Tests of forwarded calls that are lost more than once.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,5 @@
-//! Calls and streams that are passed on to another server: chosen, handed to [`Outbound`], taken back, and answered.
+//! Forwards calls and streams to other servers and to nodes: picks the destination, sends through [`Outbound`], and
+//! retries or reroutes after a failure.
 
 mod asks;
 mod callers;
@@ -41,12 +42,12 @@ pub use self::stamps::OWN_TTL;
 pub(super) use self::stamps::{Opening, Stamping, Stamps};
 pub(super) use self::streams::StreamNext;
 
-/// Between two looks at who serves another region.
+/// Interval at which the server lists of other regions are refreshed.
 const REFRESH: Duration = Duration::from_secs(60);
-/// And after one of it could not say.
+/// Delay before the next refresh after one has failed.
 const REFRESH_AGAIN: Duration = Duration::from_secs(5);
 
-/// What is under way at other servers, and at nodes.
+/// The state of everything that is being forwarded to other servers and to nodes.
 #[derive(Debug)]
 pub(super) struct Forwarding {
     pub(super) outbound: Outbound<Purpose>,
@@ -57,26 +58,26 @@ pub(super) struct Forwarding {
     refresh_at: Option<Instant>,
 }
 
-/// What a call to others is for.
+/// The purpose of an outbound call, which determines where its result goes.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Purpose {
-    /// A call that came to us, passed on to another server.
+    /// A client's call, forwarded to another server.
     Call(CallId),
-    /// One that came to us for a node, at that node.
+    /// A client's call, forwarded to its target node.
     NodeCall(CallId),
-    /// A streaming call that came to us.
+    /// A client's streaming call, forwarded to another server.
     Stream(Key),
-    /// A server is asked whether a node is connected to it.
+    /// A query whether a node is connected to a server, with the ID of the search.
     Ask(u64),
-    /// A region is asked for its servers.
+    /// A query for the servers of the named region.
     Peers(String),
-    /// A server is asked for its table, for the relay that this is; which of those that are asked.
+    /// This relay's query for the server table, with the number of the discovery slot that sent it.
     Table(usize),
-    /// A server is told which node a connection stands for.
+    /// A call that tells a server which node a relay's connection represents.
     Introduced(Arc<str>, ConnId),
-    /// The leader is asked for a session of our own.
+    /// A request to the leader to open a session for this server.
     Session,
-    /// The leader is told that one of ours lives, or that it is over.
+    /// A keepalive or close request for this server's session with this ID.
     SessionSign(u64),
 }
 
@@ -94,14 +95,14 @@ impl Forwarding {
         }
     }
 
-    /// When something is due.
+    /// Returns the earliest deadline.
     pub(super) fn next(&self) -> Option<Instant> {
         let times =
             [self.outbound.poll_timeout(), self.refresh_at, self.asks.next(), self.streams.next(), self.stamps.next()];
         times.into_iter().flatten().min()
     }
 
-    /// Another server leads, or none does.
+    /// Notes that the leader has changed or was lost.
     pub(super) fn leader_changed(&mut self) {
         self.stamps.leader_changed();
     }
@@ -111,7 +112,7 @@ impl Forwarding {
         self.outbound.call(r.now, &mut r.conns.table, to, purpose, letter)
     }
 
-    /// The others of this region are as this server knows them now. True when that is news.
+    /// Copies the current list of this region's other servers into the routing table. Returns whether it changed.
     pub(super) fn note_neighbours(&mut self, r: &mut Reach<'_>) -> bool {
         let known = &r.leader.known;
         let leader = known.leader.map(|leader| leader.0);
@@ -125,7 +126,7 @@ impl Forwarding {
         });
         let mut neighbours: Vec<Neighbour> = neighbours.collect();
         if !known.is_self && !known.address.is_empty() && !neighbours.iter().any(|server| server.leads) {
-            // Only the consensus engine knows it, and nothing of it but where it is.
+            // Only the consensus engine knows this leader, and only by its address.
             let (address, id, name) = (known.address.as_str().into(), known.address.clone(), known.address.clone());
             neighbours.push(Neighbour { address, id, name, leads: true, is_alive: true });
         }
@@ -134,7 +135,7 @@ impl Forwarding {
 
     // Regions.
 
-    /// Takes what another server told of them; true when there is one more.
+    /// Merges the regions that another server reported. Returns whether any region is new.
     pub(super) fn learn(&mut self, told: &[(String, Vec<String>)]) -> bool {
         let is_new = self.servers.learn(told);
         if is_new {
@@ -157,7 +158,7 @@ impl Forwarding {
         }
     }
 
-    /// One of a region's servers has told which there are; or why it has not.
+    /// Stores a region's reply with its servers. On failure, schedules an early retry and returns the error.
     pub(super) fn on_peers(
         &mut self,
         now: Instant,
@@ -173,9 +174,9 @@ impl Forwarding {
         Ok(())
     }
 
-    // Figures.
+    // Metrics.
 
-    /// Counts pooled connections, and gives the calls of our callers that are with another server or a node.
+    /// Sets the pool's gauges, and returns the number of client calls in flight at other servers or at nodes.
     pub(super) fn count(&self, metrics: &mut Metrics) -> usize {
         let (open, idle) = self.outbound.connections();
         metrics.set(Id::PoolOpen, open as f64);

@@ -1,4 +1,4 @@
-//! Calls that are carried to a node over the connection that it dialled.
+//! Forwards calls to a node over the connection that the node dialled.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use super::Forwarding;
 use super::Purpose;
 use super::Who;
 
-/// A node that is called must have answered by then.
+/// Time allowed for a node to answer a call.
 const NODE_CALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The error of a call whose node went away.
 const NODE_LOST: &str = "connection to the node ended before it answered";
 
 impl Forwarding {
-    /// Carries a call to its node.
+    /// Sends a call to its node, or searches the other servers if the node is not connected here.
     pub(in crate::server) fn call_node(&mut self, r: &mut Reach<'_>, id: CallId, to_node: &ToNode) -> Next {
         let conns: Vec<ConnId> = r.conns.nodes.of(&to_node.node_id).map(|(conn, _)| conn).collect();
         for conn in conns {
@@ -41,7 +41,7 @@ impl Forwarding {
         }
     }
 
-    /// The node answered, or its stream is gone.
+    /// Answers a call with the node's reply, or with an error if the stream was lost.
     pub(in crate::server) fn on_node_answer(&mut self, r: &mut Reach<'_>, id: CallId, how: Ended) -> Next {
         if !self.leave_node(r, id) {
             return Next::Wait;
@@ -53,12 +53,12 @@ impl Forwarding {
         })
     }
 
-    /// The node has had its time.
+    /// Fails a call that the node did not answer in time.
     pub(in crate::server) fn on_node_due(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
         if self.leave_node(r, id) { Next::fail("node did not answer in time") } else { Next::Wait }
     }
 
-    /// A call waits for its node no longer; false when it did not.
+    /// Cancels a call to a node. Returns `false` if the call was not waiting for one.
     pub(in crate::server) fn leave_node(&mut self, r: &mut Reach<'_>, id: CallId) -> bool {
         let Some(Step::AtNode { ticket, .. }) = r.calls.active(id).map(|active| active.step()) else { return false };
         let ticket = *ticket;

@@ -1,5 +1,5 @@
-//! Writes that this server stamps: sent again with the same place, and never told as done or failed when neither is
-//! known.
+//! Tests of writes in this server's own session: they are resent with the same sequence number, and an unknown outcome
+//! is never reported as success or failure.
 
 #![allow(clippy::unwrap_used)]
 
@@ -45,7 +45,7 @@ fn with_session(id: u64) -> Rig {
     rig
 }
 
-/// The places of the writes that are under way.
+/// Returns the session IDs and sequence numbers of the writes in flight.
 fn places(rig: &Rig) -> Vec<WriteStamp> {
     let calls = rig.server.calls.ids().filter_map(|id| rig.server.calls.get(id));
     let active = calls.filter_map(|call| match &call.phase {
@@ -204,7 +204,7 @@ fn a_leader_gives_its_own_writes_places_from_the_first_on() {
     assert_eq!(rig.server.metrics().counter(Id::Stamped), 1);
 }
 
-/// A leader of as many voters.
+/// Returns the leader of a cluster with this many voters.
 fn leader_of(voters: u64) -> Rig {
     let mut rig = rig_with(settings());
     for (replica, address) in [(2, SECOND), (3, THIRD)] {

@@ -1,8 +1,9 @@
-//! This server's own session: it stamps writes of callers that have none, so that it can send them again when a leader
-//! dies between append and answer (R2.31, R2.32).
+//! This server's own client sessions, which make the writes of callers without a session safe to retry (R2.31, R2.32).
 //!
-//! A session is opened when the first write needs it, through whoever leads, and kept until nobody writes any more. A
-//! stamp stays with its write for as long as the caller waits; a server that starts again has none of its old ones.
+//! The server stamps each such write with a session ID and sequence number, so that it can resend the write if the
+//! leader dies between appending and answering. A session is opened through the leader when the first write needs it,
+//! and is kept until writes stop. A write keeps its stamp for as long as its caller waits. A restarted server has none
+//! of its old sessions.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,51 +29,53 @@ use crate::wire::msgpack::Msg;
 use super::Forwarding;
 use super::Purpose;
 
-/// How long a session of a server lives without a sign of life: longer than most stops of a whole cluster.
+/// TTL of a server's own session. Longer than most outages of a whole cluster.
 pub const OWN_TTL: Duration = Duration::from_secs(300);
-/// A session that wrote nothing for so long gives a sign of life, if it is to be kept.
+/// Time without a write after which a session sends a keepalive.
 const KEEP_ALIVE: Duration = Duration::from_secs(100);
-/// A session that wrote nothing for so long is let go.
+/// Time without a write after which a session is closed.
 const UNUSED: Duration = Duration::from_secs(1_800);
-/// Numbers between the oldest write under way and the newest: beyond it another session is begun, as one write that
-/// waits for long must not fill the session with answers that nobody can acknowledge.
+/// Span of sequence numbers, from the oldest write in flight to the newest, at which a new session is opened. One slow
+/// write must not fill a session with results that cannot be acknowledged.
 const SPAN: u64 = 2_048;
-/// Beyond it no write is stamped in that session.
+/// Span of sequence numbers at which a session accepts no more writes.
 const MAX_SPAN: u64 = 4_000;
-/// So long writes go without a session, and none is asked for, where there is none to be had.
+/// Time for which writes go without a session, and none is requested, after the leader has refused to open one.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
-/// Refusals in a row that say so. One alone may be about the moment: a leader that is too busy, or about to go.
+/// Number of consecutive refusals that start that pause, `REFUSED_PAUSE`. A single one may be transient: the leader may
+/// be busy or about to step down.
 const REFUSALS: u8 = 3;
-/// After a refusal it is asked for again, not sooner than this.
+/// Minimum delay between a refusal and the next request for a session.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
-/// A session that was asked for is there within this, or is asked for again.
+/// Time allowed for opening a session, after which it is requested again.
 const OPEN_WAIT: Duration = Duration::from_secs(2);
-/// How a leader begins its answer when it knows no sessions at all.
+/// Prefix of the error from a leader that does not support sessions.
 const NO_SUCH_METHOD: &str = "rpc: can't find ";
 
-/// What is wanted of whoever leads.
+/// A session request to send to the leader.
 #[derive(Debug)]
 enum Act {
-    /// A session.
+    /// Open a session.
     Open,
-    /// This one is over.
+    /// Close this session.
     Close(u64, SessionKey),
-    /// This one lives.
+    /// Keep this session alive.
     KeepAlive(u64, SessionKey),
 }
 
-/// What came of the wish for a session.
+/// The result of a request to open a session.
 pub(in crate::server) enum Opening {
-    /// It is there.
+    /// The session was opened, with this ID and key.
     Opened(u64, SessionKey),
-    /// Whoever leads gives none, and why.
+    /// The leader refused, with this error.
     Refused(String),
-    /// It could not be asked for, or whoever was asked leads no longer: again when the next write wants it.
+    /// The request was not sent, or its recipient no longer leads. The next write that needs a session requests one
+    /// again.
     Unsent,
 }
 
 impl Opening {
-    /// Of the answer to Session.Open.
+    /// Interprets the leader's reply to `Session.Open`.
     pub(in crate::server) fn answered(result: Result<Box<[u8]>, Refusal>) -> Opening {
         match result {
             Ok(body) => match SessionReply::from_bytes(&body) {
@@ -84,7 +87,7 @@ impl Opening {
         }
     }
 
-    /// Of the entry that was proposed here.
+    /// Interprets the resolution of an entry that this server proposed as leader.
     pub(in crate::server) fn settled(key: SessionKey, resolution: Resolution) -> Opening {
         match resolution {
             Resolution::Applied { index: Index(id), .. } => Opening::Opened(id, key),
@@ -97,39 +100,39 @@ impl Opening {
 /// The sessions of this server.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Stamps {
-    /// The servers of this relay keep no sessions.
+    /// Whether the servers behind this relay lack support for sessions.
     pub(in crate::server) are_unknown: bool,
     acts: VecDeque<Act>,
     current: Option<Own>,
-    /// Those with writes under way that no new ones are put into.
+    /// Sessions that take no new writes but still have some in flight.
     retiring: Vec<Own>,
-    /// Until when one that was asked for is waited for, and no other is asked for.
+    /// Time until which no further session is requested, because a request is pending or was just refused.
     opening: Option<Instant>,
-    /// In a row, by whoever leads now.
+    /// Number of consecutive refusals by the current leader.
     refusals: u8,
     refused_until: Option<Instant>,
     keep_alive_at: Option<Instant>,
 }
 
-/// One of them.
+/// One of this server's sessions.
 #[derive(Debug)]
 struct Own {
     id: u64,
     key: SessionKey,
     next: u64,
-    /// Numbers of writes whose callers wait.
+    /// Sequence numbers of the writes whose callers are still waiting.
     in_flight: BTreeSet<u64>,
     used: Instant,
 }
 
-/// What a write gets.
+/// The result of asking for a sequence number for a write.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::server) enum Stamping {
-    /// Its place.
+    /// The write has this session ID and sequence number.
     Given(Arc<WriteStamp>),
-    /// It is to wait until there is a session, for as long as it is held at most.
+    /// The write must wait for a session, up to the hold timeout.
     Waits,
-    /// None: it goes as it is.
+    /// The write proceeds without a session.
     Without,
 }
 
@@ -153,18 +156,19 @@ impl Own {
 }
 
 impl Stamps {
-    /// When something is due.
+    /// Returns the time of the next keepalive check.
     pub(super) fn next(&self) -> Option<Instant> {
         self.keep_alive_at
     }
 
-    /// No session is to be had.
+    /// Behaves from here on as if the leader had refused to open a session.
     #[cfg(test)]
     pub(super) fn refuse(&mut self) {
         self.refused_until = Some(Instant::from_nanos(u64::MAX));
     }
 
-    /// A place for a write. One that `may_wait` goes without only where no session is to be had.
+    /// Allocates a sequence number, and requests a session if one is needed. With `may_wait`, the write goes without
+    /// one only if the leader has refused to open sessions.
     fn stamp(&mut self, now: Instant, may_wait: bool) -> Stamping {
         let span = self.current.as_ref().map(Own::span);
         let is_refused = self.refused_until.is_some_and(|until| now < until);
@@ -179,7 +183,7 @@ impl Stamps {
         }
     }
 
-    /// What came of the wish for a session. True when writes that wait for one are to look again.
+    /// Handles the result of opening a session. Returns whether the writes that wait for one must be retried.
     pub(in crate::server) fn on_opening(&mut self, now: Instant, opening: Opening) -> bool {
         match opening {
             Opening::Opened(id, key) => {
@@ -209,7 +213,7 @@ impl Stamps {
         }
     }
 
-    /// A session gets no new writes: it is over once none is under way.
+    /// Stops using a session for new writes, and closes it once none is in flight.
     fn retire(&mut self, own: Own) {
         if own.in_flight.is_empty() {
             self.acts.push_back(Act::Close(own.id, own.key));
@@ -218,12 +222,12 @@ impl Stamps {
         }
     }
 
-    /// Another server leads, or none does: the answer of the one before is not waited for.
+    /// Stops waiting for the previous leader to open a session, and forgets its refusals.
     pub(super) fn leader_changed(&mut self) {
         (self.opening, self.refusals) = (None, 0);
     }
 
-    /// The caller of a write waits no longer.
+    /// Releases the sequence number of a write whose caller no longer waits.
     pub(in crate::server) fn release(&mut self, stamp: &WriteStamp) {
         if let Some(own) = self.current.as_mut().filter(|own| own.id == stamp.id) {
             own.in_flight.remove(&stamp.sequence);
@@ -234,20 +238,20 @@ impl Stamps {
         }
     }
 
-    /// A session is not known any more: what is under way in it is not stamped again by it.
+    /// Drops a session that the leader no longer knows, so that it stamps no more writes.
     pub(in crate::server) fn forget(&mut self, id: u64) {
         self.current.take_if(|own| own.id == id);
         self.retiring.retain(|own| own.id != id);
     }
 
-    /// Whoever leads was told that a session lives.
+    /// Handles the reply to a keepalive or close request: drops the session if it has expired.
     pub(in crate::server) fn on_sign(&mut self, id: u64, result: &Result<Box<[u8]>, Refusal>) {
         if result.as_ref().is_err_and(|refusal| refusal.class == Class::SessionExpired) {
             self.forget(id);
         }
     }
 
-    /// Keeps those that are used seldom, and lets the last one go when nobody writes any more.
+    /// Sends keepalives for idle sessions, and closes the current one once it has long been unused.
     pub(in crate::server) fn on_due(&mut self, now: Instant) {
         if self.keep_alive_at.is_none_or(|at| at > now) {
             return;
@@ -265,7 +269,8 @@ impl Stamps {
 
 // The calls that are stamped.
 impl Stamps {
-    /// Gives a write that brought none a place in a session of this server, when it is a plain one.
+    /// Stamps a call with a sequence number from this server's session, if it is a write that can take one and has
+    /// none.
     pub(in crate::server) fn give(&mut self, r: &mut Reach<'_>, id: CallId, may_wait: bool) -> Stamping {
         if self.are_unknown || !r.calls.active(id).is_some_and(|active| active.can_be_stamped()) {
             return Stamping::Without;
@@ -280,8 +285,10 @@ impl Stamps {
         stamping
     }
 
-    /// The session of a write is over, or not its caller's. One of ours is given up; a write that was not sent before is
-    /// tried anew.
+    /// Handles a write that was refused because its session has expired or is not the caller's.
+    ///
+    /// If the session is this server's, drops it when expired, and retries the write unless an earlier attempt may have
+    /// been applied.
     pub(in crate::server) fn on_refused(&mut self, r: &mut Reach<'_>, id: CallId, text: &str) -> Next {
         let Some(active) = r.calls.active(id) else { return Next::Wait };
         let ours = active.stamp.take_if(|_| active.fields.stamp.is_none());
@@ -296,12 +303,12 @@ impl Stamps {
         if unsure {
             return Next::fail(text);
         }
-        // Nobody asks for that place again.
+        // That sequence number will not be used again.
         self.release(&stamp);
         Next::Hold
     }
 
-    /// Nobody waits for a call any more.
+    /// Releases the sequence number that this server gave to a call that has ended, if any.
     pub(in crate::server) fn call_is_over(&mut self, call: &Call) {
         if let Phase::Active(active) = &call.phase
             && let Some(stamp) = active.stamp.as_ref().filter(|_| active.fields.stamp.is_none())
@@ -310,20 +317,20 @@ impl Stamps {
         }
     }
 
-    /// Whether something is wanted of whoever leads.
+    /// Returns whether a session request is waiting to be sent to the leader.
     pub(in crate::server) fn has_wish(&self) -> bool {
         !self.acts.is_empty()
     }
 
-    /// Whether that is a new session, for which chance is needed.
+    /// Returns whether the next request opens a session, which needs fresh randomness for its key.
     pub(in crate::server) fn wishes_to_open(&self) -> bool {
         matches!(self.acts.front(), Some(Act::Open))
     }
 }
 
 impl Forwarding {
-    /// Asks whoever leads for the next thing that the sessions want, without waiting for what becomes of it. The id of
-    /// the cluster and the pass show the leader that a server asks.
+    /// Sends the next session request to the leader, without waiting for the result. `cluster_id` and `pass` prove to
+    /// the leader that the request comes from a server.
     pub(in crate::server) fn see_to_sessions(&mut self, r: &mut Reach<'_>, cluster_id: &str, pass: SessionKey) {
         let Some(act) = self.stamps.acts.pop_front() else { return };
         if self.known_leader(r).here {
@@ -380,7 +387,7 @@ impl Forwarding {
     }
 }
 
-/// A duration as the peers write it.
+/// Converts a duration to nanoseconds, as Go encodes it.
 fn go_duration(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }

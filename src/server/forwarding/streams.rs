@@ -1,5 +1,5 @@
-//! Streaming calls that another server is to serve: which, and until a stream to it is open. Then they are bridges, as
-//! those to a node are.
+//! Routes streaming calls, and opens the upstream stream for those that another server serves. Once that is open, the
+//! call becomes a bridge, like a stream to a node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,10 +28,10 @@ use super::asks::Verdict;
 use super::caller_of_stream;
 use super::callers::note_of;
 
-/// A stream to another server is open within this, or there is none.
+/// Time allowed for opening a stream to another server.
 const OPEN_LIMIT: Duration = Duration::from_secs(11);
 
-/// Streaming calls without a stream of their own yet.
+/// The streaming calls that are held, or wait for their upstream stream to open.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
     waiting: BTreeMap<Key, Waiting>,
@@ -39,27 +39,27 @@ pub(super) struct Streams {
 
 #[derive(Debug)]
 struct Waiting {
-    /// Of the stream that is being opened.
+    /// ID of the outbound call that opens the stream. `None` while the stream is held.
     ticket: Option<Ticket>,
     to: Arc<str>,
     toward: Toward,
-    /// Since when it is held.
+    /// Time at which the call began to wait.
     since: Instant,
-    /// When it is looked at again.
+    /// Time of the next retry or timeout.
     next: Instant,
 }
 
-/// Where a streaming call is to go.
+/// The destination of a streaming call.
 #[derive(Clone, Debug)]
 enum Toward {
-    /// Nobody leads.
+    /// None yet, because there is no leader.
     Nobody,
     Leader,
-    /// A given server; the flag when it was named by the request, which is then cleared.
+    /// A specific server. The flag is set if the request named it, in which case the name is cleared before forwarding.
     Server(bool),
-    /// Any server will do, for a relay; the others that would.
+    /// Any server, for a relay. Holds the remaining candidates.
     Any(Vec<Arc<str>>),
-    /// The others of the region, and why those before could not be reached.
+    /// A server of another region. Holds the remaining candidates and the errors of those tried.
     Region(Vec<Arc<str>>, Vec<String>),
 }
 
@@ -73,23 +73,23 @@ impl Streams {
     }
 }
 
-/// What becomes of a streaming call.
+/// The next step for a streaming call.
 #[must_use]
 pub(in crate::server) enum StreamNext {
-    /// Nothing now: it is held, or its caller is gone.
+    /// Do nothing: the call is held, or its caller is gone.
     Wait,
-    /// Other servers are asked for it.
+    /// Outbound calls were made for it, whose outputs must be handled.
     Sent,
-    /// Its handler runs here.
+    /// Run the call's handler on this server.
     Run,
-    /// It goes to a node that this relay stands for.
+    /// Bridge the call to a node behind this relay.
     ToNode(ToNode),
-    /// It ends with this error.
+    /// End the call with this error.
     Refuse(String),
 }
 
 impl Forwarding {
-    /// Decides where a streaming call is served, and begins that.
+    /// Decides which server serves a streaming call, and starts forwarding it if that is another one.
     pub(in crate::server) fn route_stream(&mut self, r: &mut Reach<'_>, sources: &Sources, key: Key) -> StreamNext {
         let Some((conn, _, method, body)) = sources.starting(key) else { return StreamNext::Wait };
         if let Some(node_id) = r.conns.stands_for(conn) {
@@ -103,7 +103,7 @@ impl Forwarding {
         let region = if told.region.is_empty() { own.clone() } else { told.region };
         let fields = RouteFields { region, consistent: false, seen: 0, ..told };
         let is_monitor = method.name == "Agent.Monitor";
-        // Its own log is told by a server that asks for no tokens where others do, and nothing else.
+        // A server that is barred for not requiring ACL tokens still streams its own log, but nothing else.
         let known = self.known_leader(r);
         let known = Known { is_barred: known.is_barred && !is_monitor, ..known };
         match route(method.access, &fields, &own, known) {
@@ -136,14 +136,14 @@ impl Forwarding {
                 r.voice.log_limited(r.now, Cause::Region, Cause::Region.level(), text);
                 self.serve_stream(r, key)
             }
-            // Whoever passed it on gets what the handler says of it.
+            // The forwarder gets the handler's error.
             Decision::Hold | Decision::Refuse(_) if fields.hop && !known.is_barred => self.serve_stream(r, key),
             Decision::Hold => self.hold_stream(r, sources, key),
             Decision::Refuse(text) => StreamNext::Refuse(text.to_owned()),
         }
     }
 
-    /// A streaming call waits no longer for a stream to another server. Gives since when it did.
+    /// Stops holding a streaming call or opening its upstream stream. Returns the time at which it began to wait.
     pub(in crate::server) fn stop_waiting(&mut self, r: &mut Reach<'_>, key: Key) -> Option<Instant> {
         let waiting = self.streams.waiting.remove(&key)?;
         if let Some(ticket) = waiting.ticket {
@@ -157,7 +157,8 @@ impl Forwarding {
         StreamNext::Run
     }
 
-    /// Nobody leads: it is looked at again, until the hold timeout is over; then the handler says how it stands.
+    /// Holds a streaming call while there is no leader. After the hold timeout, the local handler runs and reports the
+    /// error; a relay or a barred server refuses the call instead.
     fn hold_stream(&mut self, r: &mut Reach<'_>, sources: &Sources, key: Key) -> StreamNext {
         let now = r.now;
         let since = self.stop_waiting(r, key).unwrap_or(now);
@@ -172,7 +173,7 @@ impl Forwarding {
         StreamNext::Wait
     }
 
-    /// Asks another server for the stream.
+    /// Opens a stream to another server for a streaming call.
     fn open_stream(
         &mut self,
         r: &mut Reach<'_>,
@@ -201,7 +202,7 @@ impl Forwarding {
         StreamNext::Sent
     }
 
-    /// It could not be asked for.
+    /// Handles a failure to open the upstream stream: tries the next candidate server, holds the call or refuses it.
     pub(in crate::server) fn on_stream_unsent(
         &mut self,
         r: &mut Reach<'_>,
@@ -240,12 +241,12 @@ impl Forwarding {
         }
     }
 
-    /// Those that are held, or not open in time.
+    /// Returns the streaming calls that are due for a retry, or whose upstream stream did not open in time.
     pub(in crate::server) fn due_streams(&self, now: Instant) -> Vec<Key> {
         self.streams.keys(|waiting| waiting.next <= now)
     }
 
-    /// Looks again at one that is held, and gives up one that could not be opened.
+    /// Routes a held streaming call again, or fails the attempt to open its upstream stream.
     pub(in crate::server) fn on_stream_due(&mut self, r: &mut Reach<'_>, sources: &Sources, key: Key) -> StreamNext {
         if sources.starting(key).is_none() {
             self.stop_waiting(r, key);
@@ -260,12 +261,13 @@ impl Forwarding {
         }
     }
 
-    /// Those that are routed anew when another server leads.
+    /// Returns the streaming calls that must be routed again when the leader changes.
     pub(in crate::server) fn streams_for_leader(&self) -> Vec<Key> {
         self.streams.keys(|waiting| matches!(waiting.toward, Toward::Leader | Toward::Nobody | Toward::Any(_)))
     }
 
-    /// A node is not connected here: another server may have it, unless it was one that sent the call here.
+    /// Searches the other servers for a stream's node, which is not connected here. Refuses the stream instead on a
+    /// relay, or if another server forwarded it.
     pub(in crate::server) fn no_node_here(
         &mut self,
         r: &mut Reach<'_>,
@@ -280,7 +282,7 @@ impl Forwarding {
         verdict.map_or(StreamNext::Sent, |verdict| self.on_found_for_stream(r, sources, key, verdict))
     }
 
-    /// It is known which server its node is connected to, or that none says so.
+    /// Forwards a stream to the server that the search found, or refuses it if there is none.
     pub(in crate::server) fn on_found_for_stream(
         &mut self,
         r: &mut Reach<'_>,

@@ -1,4 +1,4 @@
-//! Calls at other servers, as this one sees them: the other end is a session whose answers the test makes up.
+//! Tests of forwarding from the sender's side. The other server is a yamux session whose replies the test supplies.
 
 #![allow(clippy::unwrap_used)]
 
@@ -53,7 +53,7 @@ pub(super) fn follower(leader: u64) -> Rig {
     rig
 }
 
-/// The same with a leader that gives it one.
+/// Returns a follower of the server with this number, whose leader grants it a session.
 pub(super) fn stamping_follower(leader: u64) -> Rig {
     let mut rig = rig_with(settings());
     follow(&mut rig, Some(leader));
@@ -65,7 +65,7 @@ pub(super) fn follow(rig: &mut Rig, leader: Option<u64>) {
     rig.feed(Input::Notices(vec![Notice::Lease(Instant::ZERO), Notice::Leadership(known)]));
 }
 
-/// A pooled connection to a server. It is one that was accepted: a session is a session.
+/// Adds a pooled connection to a server. An accepted connection stands in, since its yamux session works alike.
 pub(super) fn connect(rig: &mut Rig, address: &str) -> ConnId {
     let conn = rig.dial(6);
     let address: Arc<str> = address.into();
@@ -75,7 +75,7 @@ pub(super) fn connect(rig: &mut Rig, address: &str) -> ConnId {
     conn
 }
 
-/// What is under way, by address.
+/// Returns the address, connection and stream of each call in flight.
 pub(super) fn in_flight(forwarding: &Forwarding) -> Vec<(String, ConnId, StreamId)> {
     let sent = forwarding.outbound.under_way().filter_map(|(_, to, at)| at.map(|(conn, stream)| (conn, stream, to)));
     let mut sent: Vec<_> = sent.collect();

@@ -1,4 +1,4 @@
-//! Groups of queries: who waits, who is woken, and that no touch is lost.
+//! Tests of the table of parked queries: grouping, waking, and that no change is missed.
 
 use super::*;
 use smallvec::smallvec;

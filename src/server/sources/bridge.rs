@@ -1,4 +1,4 @@
-//! Streaming calls that go on to a node or another server: bytes pass both ways, as far as both peers have credit.
+//! Bridges a streaming call to a node or another server, passing bytes both ways under flow control.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,27 +20,26 @@ use super::super::conns::{Busy, Connections};
 use super::super::hands::Hands;
 use super::{Kind, Source, Sources};
 
-/// The other half of a stream. What waits is bounded by the windows of the two streams: bytes are credited only once
-/// they were passed on.
+/// The upstream half of a bridged stream. Buffering is bounded by the two streams' windows, because bytes are credited
+/// only once they have been passed on.
 pub(super) struct Bridge {
-    /// The stream that leads on.
+    /// The upstream stream.
     pub(super) to: (ConnId, StreamId),
     acked: bool,
     argument: Arc<[u8]>,
     onward: VecDeque<(Arc<[u8]>, usize)>,
-    /// For each piece of `onward` how many bytes it has, and how many the caller sent for it; none where they are the
-    /// same.
+    /// For each item of `onward`, its length and the number of the caller's bytes in it. `None` if the bytes are passed
+    /// on without framing.
     framed: Option<VecDeque<(usize, usize)>>,
-    /// Bytes of the first of them that were sent.
+    /// Bytes of the first frame that have been sent.
     framed_sent: usize,
-    /// The caller sends no more; the other side is to be told once all was passed on.
+    /// Whether the caller has closed its half, so that the upstream half is closed once everything is passed on.
     finishing: bool,
-    /// It leads to another server rather than to a node.
+    /// Whether the upstream is another server rather than a node.
     to_server: bool,
-    /// Whether anything came back.
+    /// Whether the upstream has sent anything.
     received: bool,
-    /// Bytes that came back, and those of them that the other side may send again; where its stream is gone on with
-    /// elsewhere.
+    /// Total bytes received from upstream, of which `credited` have been credited back. Used for resumable streams.
     came: usize,
     credited: usize,
 }
@@ -62,7 +61,7 @@ impl Bridge {
         }
     }
 
-    /// Takes bytes of the caller.
+    /// Queues bytes from the caller for the upstream, framing them if necessary.
     fn take(&mut self, bytes: Vec<u8>) {
         if bytes.is_empty() {
             return;
@@ -74,14 +73,14 @@ impl Bridge {
         self.onward.push_back((frame.into(), 0));
     }
 
-    /// So many bytes of the other side wait still: how many it may send again.
+    /// Returns the credit to grant the upstream, given that `waiting` of its bytes are still buffered here.
     pub(super) fn passed_on(&mut self, waiting: usize) -> usize {
         let credit = self.came.saturating_sub(waiting).saturating_sub(self.credited);
         self.credited += credit;
         credit
     }
 
-    /// The caller sends no more.
+    /// Notes that the caller has finished sending, and queues the final frame of a framed upload.
     fn finish(&mut self) {
         if let Some(framed) = &mut self.framed
             && !self.finishing
@@ -94,7 +93,7 @@ impl Bridge {
         self.finishing = true;
     }
 
-    /// So many bytes were sent on: how many of them the caller may send again.
+    /// Returns the credit to grant the caller after `sent` bytes were passed upstream.
     fn credit(&mut self, sent: usize) -> usize {
         let Some(framed) = &mut self.framed else { return sent };
         self.framed_sent += sent;
@@ -110,26 +109,26 @@ impl Bridge {
     }
 }
 
-/// Which stream moves, and since when, for the log.
+/// Formats the log fields that describe a stream's move to another server.
 pub(super) fn told_move(h: &Hands<'_>, source: &Source, since: Instant, from: &str) -> String {
     let (client, stream, time) = (h.conns.peer_of(source.conn), source.stream.0, h.now.since(since));
     format!("remote_addr={client} stream={stream} from={from} time={time:?}")
 }
 
 impl Sources {
-    /// Has a streaming call run on a node that is connected here, or nowhere.
+    /// Bridges a streaming call to a node that is connected to this relay.
     pub(in crate::server) fn send_to_node(&mut self, h: &mut Hands<'_>, key: Key, to_node: &ToNode) {
         let Some(Source { kind: Kind::Starting { early, .. }, .. }) = self.by_key.get_mut(key) else { return };
         let early = std::mem::take(early);
         self.bridge(h, key, to_node, early);
     }
 
-    /// Whether a stream was told by another server, and is to be gone on with.
+    /// Returns whether a stream has been served by another server and can be resumed.
     pub(in crate::server) fn is_moving(&self, key: Key) -> bool {
         self.by_key.get(key).is_some_and(|source| source.carriage.is_some())
     }
 
-    /// Streams that other servers tell.
+    /// Lists the streams that are bridged or are moving between servers.
     pub(in crate::server) fn carried(&self, conns: &Connections) -> Vec<RelayStream> {
         let is_carried = |source: &&Source| source.carriage.is_some() || matches!(source.kind, Kind::Bridge(_));
         let row = |source: &Source| {
@@ -145,8 +144,7 @@ impl Sources {
         self.by_key.iter().map(|(_, source)| source).filter(is_carried).map(row).collect()
     }
 
-    /// A server takes no more calls on a connection, or stands still: event streams that it tells are gone on with
-    /// elsewhere.
+    /// Moves the resumable event streams off a connection whose server is going away or has stalled.
     pub(in crate::server) fn leave_server(&mut self, h: &mut Hands<'_>, conn: ConnId) {
         let leads_there = |source: &Source| matches!(&source.kind, Kind::Bridge(bridge) if bridge.to.0 == conn);
         let streams = self.by_key.iter().filter(|(_, source)| source.carriage.is_some() && leads_there(source));
@@ -155,7 +153,7 @@ impl Sources {
         }
     }
 
-    /// Another server has begun to go on with a stream.
+    /// Logs and counts a successful move, once the new server has begun to send.
     fn is_moved(&mut self, h: &mut Hands<'_>, key: Key) {
         let Some(source) = self.by_key.get_mut(key) else { return };
         let Kind::Bridge(bridge) = &source.kind else { return };
@@ -168,7 +166,7 @@ impl Sources {
         h.voice.log(Level::Info, format!("transfer successful: {line} to={to}"));
     }
 
-    /// Has another server go on with an event stream. False when that cannot be.
+    /// Reroutes an event stream so that another server resumes it. Returns `false` if it cannot be resumed.
     pub(super) fn go_on_elsewhere(&mut self, h: &mut Hands<'_>, key: Key) -> bool {
         let Some(source) = self.by_key.get_mut(key) else { return false };
         let (Kind::Bridge(bridge), Some(carriage)) = (&source.kind, &mut source.carriage) else { return false };
@@ -180,7 +178,7 @@ impl Sources {
         h.with(conn, |now, c| c.reset(now, stream));
         let at = h.conns.server_of(conn);
         if let Some((since, from)) = source.moving.clone() {
-            // It has not come far at the last one.
+            // The previous move had not completed.
             h.voice.metrics.count(Id::Migrations);
             h.voice.metrics.count(Id::MigrationsPut);
             let line = told_move(h, source, since, &from);
@@ -192,7 +190,7 @@ impl Sources {
         true
     }
 
-    /// Has a streaming call run on a node, over its connection here or at another server.
+    /// Bridges a streaming call to a node over one of its connections here, or asks for a search of the other servers.
     pub(super) fn bridge(&mut self, h: &mut Hands<'_>, key: Key, to_node: &ToNode, early: Vec<u8>) {
         let conns: Vec<ConnId> = h.conns.nodes.of(&to_node.node_id).map(|(conn, _)| conn).collect();
         for conn in conns {
@@ -213,7 +211,7 @@ impl Sources {
         self.acts.push_back(super::Act::NoNode(key, to_node.clone()));
     }
 
-    /// A stream to another server is open, which is to serve the call.
+    /// Bridges a streaming call to the stream that was opened to another server.
     pub(in crate::server) fn bridge_to_server(
         &mut self,
         h: &mut Hands<'_>,
@@ -263,7 +261,7 @@ impl Sources {
         self.pump_to_node(h, key);
     }
 
-    /// Bytes came on one of the two streams.
+    /// Passes on bytes that arrived from the upstream (`from_far`) or from the caller.
     pub(super) fn on_bridge_bytes(&mut self, h: &mut Hands<'_>, key: Key, from_far: bool, bytes: Vec<u8>) {
         let Some(source) = self.by_key.get_mut(key) else { return };
         let Kind::Bridge(bridge) = &mut source.kind else { return };
@@ -274,7 +272,7 @@ impl Sources {
                 None => source.unsent.push_back((bytes.into(), 0)),
                 Some(carriage) => {
                     let taken = carriage.take(&bytes, h.settings.conn.max_message_bytes);
-                    // It cannot serve it now, or speaks something else: another one may do better.
+                    // The server cannot serve the stream at present, or sent something undecodable: try another.
                     if (carriage.is_refused() || taken.is_err()) && self.go_on_elsewhere(h, key) {
                         return;
                     }
@@ -290,7 +288,7 @@ impl Sources {
         }
     }
 
-    /// The caller sends no more of what it uploads, and waits for the answer.
+    /// Passes on the end of an upload, whose caller then waits for the reply.
     pub(super) fn on_bridged_upload(&mut self, h: &mut Hands<'_>, key: Key) {
         if let Some(Source { kind: Kind::Bridge(bridge), .. }) = self.by_key.get_mut(key) {
             bridge.finish();
@@ -298,7 +296,7 @@ impl Sources {
         self.pump_to_node(h, key);
     }
 
-    /// Passes on what the caller sent; it may send as much again.
+    /// Sends the caller's queued bytes upstream, and grants the caller credit for them.
     pub(super) fn pump_to_node(&mut self, h: &mut Hands<'_>, key: Key) {
         let Some(source) = self.by_key.get_mut(key) else { return };
         let (conn, stream) = (source.conn, source.stream);
@@ -320,7 +318,8 @@ impl Sources {
         }
     }
 
-    /// The stream to another server was lost. Whoever has heard nothing yet is told so, in the words of its method.
+    /// Handles the loss of the upstream stream: resumes it elsewhere, or sends the method's error if the caller has
+    /// received nothing from the server yet. Returns `false` if neither applies.
     pub(super) fn far_end_is_lost(&mut self, h: &mut Hands<'_>, key: Key, ended: (ConnId, StreamId)) -> bool {
         let Some(source) = self.by_key.get(key) else { return false };
         let Kind::Bridge(bridge) = &source.kind else { return false };

@@ -1,4 +1,4 @@
-//! Streaming calls and time: heartbeats, log lines that were gathered, readers that read nothing.
+//! The timers of served streams: heartbeats, batches of log lines, and timeouts of idle uploads and blocked readers.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ impl Sources {
         }
     }
 
-    /// A source is looked at when something is due, and when its reader has taken nothing for too long.
+    /// Sets a stream's timer to the earlier of its own deadline and the timeout of its blocked reader.
     pub(super) fn set_timer(&mut self, key: Key) {
         let Some(source) = self.by_key.get_mut(key) else { return };
         let blocked_until = source.http.as_ref().and_then(|http| http.blocked_until);
@@ -35,7 +35,7 @@ impl Sources {
         }
     }
 
-    /// The next stream that is to be looked at, is.
+    /// Handles one stream whose timer has expired. Returns `false` if there is none.
     pub(in crate::server) fn pop_due(&mut self, h: &mut Hands<'_>) -> bool {
         let Some((_, key)) = self.timers.pop_due(h.now) else { return false };
         self.on_due(h, key);
@@ -63,12 +63,12 @@ impl Sources {
                             // Another server may know more.
                             return self.close_subscription(h, key, SUBSCRIPTION_CLOSED);
                         }
-                        // What it has heard was of another cluster, or of one that has lost its state.
+                        // The subscriber's index is from another cluster, or from one that has lost its state.
                         h.voice.metrics.count(Id::EventsGap);
                         (filter.index, *position, *seen) = (0, self.events.end(), h.index.0);
                         source.unsent.push_back((events::gap_message(0, h.index.0), 0));
                     } else if !is_behind {
-                        // A reader that is behind needs no sign of life.
+                        // A reader that is behind needs no heartbeat.
                         source.unsent.push_back((events::heartbeat_message(), 0));
                     }
                 }
@@ -101,7 +101,7 @@ impl Sources {
         self.pump(h, key);
     }
 
-    /// Asks the log for the most that any monitor wants.
+    /// Requests log lines at the most verbose level that any monitor wants.
     pub(super) fn update_monitor_level(&mut self, h: &mut Hands<'_>) {
         let wanted = self
             .by_key

@@ -1,4 +1,4 @@
-//! How streaming calls end: by their caller, by what serves them, or with the server.
+//! Ends served streams: when the caller or the upstream closes or resets, or when the server shuts down.
 
 use crate::api::StreamingMethod;
 use crate::base::id::{ConnId, StreamId};
@@ -9,7 +9,7 @@ use super::super::hands::Hands;
 use super::{Kind, Source, Sources};
 
 impl Sources {
-    /// Half-closes once the rest was sent, as far as the peer reads it.
+    /// Marks a stream to be half-closed once its queued messages have been sent.
     pub(super) fn end_after_sending(&mut self, h: &mut Hands<'_>, key: Key) {
         self.set_source_timer(key, None);
         if let Some(source) = self.by_key.get_mut(key) {
@@ -35,7 +35,7 @@ impl Sources {
         let Some(Busy::Source(key)) = h.conns.busy(conn, stream) else { return };
         let Some(source) = self.by_key.get_mut(key) else { return };
         match &mut source.kind {
-            // One message is asked for: whoever closes its half waits for it.
+            // A snapshot call has a single reply, which a caller that half-closes still waits for.
             Kind::Starting { finished, .. } if is_of_snapshots(source.method) => {
                 *finished = true;
                 return;
@@ -64,7 +64,7 @@ impl Sources {
         self.end_after_sending(h, key);
     }
 
-    /// One of a source's streams was reset, or its connection has ended.
+    /// Handles the reset of a call's own or upstream stream, or the end of that stream's connection.
     pub(in crate::server) fn on_gone(&mut self, h: &mut Hands<'_>, key: Key, conn: ConnId, stream: StreamId) {
         if self.far_end_is_lost(h, key, (conn, stream)) {
             return;
@@ -72,7 +72,7 @@ impl Sources {
         self.remove_source(h, key, Some((conn, stream)));
     }
 
-    /// The reply of a source is over, before its messages are.
+    /// Removes a stream whose HTTP response has ended before its messages did.
     pub(super) fn drop_source(&mut self, h: &mut Hands<'_>, key: Key) {
         let Some(source) = self.by_key.get(key) else { return };
         let end = (source.conn, source.stream);
@@ -80,7 +80,7 @@ impl Sources {
         self.remove_source(h, key, Some(end));
     }
 
-    /// Takes a source out, and ends its streams but for the one that has ended.
+    /// Removes a served stream, and resets its own and its upstream stream except the one that has `ended`.
     pub(super) fn remove_source(&mut self, h: &mut Hands<'_>, key: Key, ended: Option<(ConnId, StreamId)>) {
         let Some(source) = self.by_key.remove(key) else { return };
         if let Some(at) = source.timer {
@@ -103,10 +103,10 @@ impl Sources {
         self.update_monitor_level(h);
     }
 
-    /// The server is about to end: every stream is closed in an orderly way.
+    /// Closes the streams gracefully, for shutdown.
     pub(in crate::server) fn end_all(&mut self, h: &mut Hands<'_>) {
         for key in self.by_key.keys() {
-            // What is about to be changed is told to whoever asked.
+            // Let a running restore report its result, and a snapshot download finish.
             if h.restores.is_running(key) || self.by_key.get(key).is_some_and(is_half_saved) {
                 continue;
             }
@@ -121,12 +121,12 @@ impl Sources {
     }
 }
 
-/// Whether a stream answers once, rather than for as long as its caller listens.
+/// Returns whether the method saves or restores a snapshot, and so replies once rather than indefinitely.
 fn is_of_snapshots(method: &StreamingMethod) -> bool {
     matches!(method.name, "Operator.SnapshotSave" | "Operator.SnapshotRestore")
 }
 
-/// Whether somebody has got a part of a snapshot, which is of no use without the rest.
+/// Returns whether a snapshot download has begun. Its first part is useless without the rest.
 fn is_half_saved(source: &Source) -> bool {
     source.method.name == "Operator.SnapshotSave" && !matches!(source.kind, Kind::Starting { .. })
 }

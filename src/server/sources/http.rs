@@ -1,4 +1,4 @@
-//! Streaming calls that end in an HTTP reply: begun by a request, fed by an upload, sent as the client reads.
+//! Serves streaming calls over HTTP: starts them from a request, and sends the response as fast as the client reads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use super::Sources;
 /// The stream of an HTTP connection.
 const STREAM: StreamId = StreamId(0);
 
-/// How a server that ends answers who waited for a stream to begin.
+/// Error text for callers whose stream has not begun when the server shuts down.
 const STOPPING: &str = "server is shutting down";
 
 impl Sources {
     /// Begins a streaming call whose messages are the reply to a request.
     pub(in crate::server) fn begin_http(&mut self, h: &mut Hands<'_>, conn: ConnId, call: HttpCall) {
         let stream = HttpStream::new(call.form, h.settings.conn.max_message_bytes);
-        // Whoever closed has gone, as far as can be told (R1.97).
+        // A client that has closed its half is assumed to be gone (R1.97).
         if stream.is_endless() && h.conns.has_peer_finished(conn) {
             h.with(conn, |now, c| c.close(now));
             return;
@@ -40,7 +40,7 @@ impl Sources {
         self.acts.push_back(super::Act::Route(key));
     }
 
-    /// The client of a connection sends no more: whether it waits for a reply that has no end.
+    /// Returns whether the stream is an HTTP response that continues for as long as its client listens.
     pub(in crate::server) fn is_endless_reply(&self, key: Key) -> bool {
         self.by_key.get(key).and_then(|source| source.http.as_ref()).is_some_and(|http| http.is_endless())
     }
@@ -54,8 +54,8 @@ impl Sources {
         }
     }
 
-    /// Sends as much of a source's messages as its client has room for; says how many bytes of them are done with, and
-    /// whether the reply is over.
+    /// Sends as many messages as the HTTP connection accepts. Returns the number of message bytes consumed, and whether
+    /// the response has ended.
     pub(super) fn send_unwrapped(
         &mut self,
         h: &mut Hands<'_>,
@@ -85,7 +85,7 @@ impl Sources {
         (used, false)
     }
 
-    /// Does what a message asks for; true when nothing follows.
+    /// Performs an action on the HTTP response. Returns `true` if that ends the response.
     fn act(&mut self, h: &mut Hands<'_>, conn: ConnId, act: Act, out: &mut VecDeque<(Arc<[u8]>, usize)>) -> bool {
         match act {
             Act::Begin(headers) => h.http_begin(conn, headers),
@@ -104,7 +104,7 @@ impl Sources {
         false
     }
 
-    /// A source has ended without an answer: it gets one all the same.
+    /// Sends a response for a stream that ended without one: 503 during shutdown, and otherwise an empty 200.
     pub(super) fn answer_ended(&mut self, h: &mut Hands<'_>, source: &Source) {
         let Some(http) = &source.http else { return };
         if http.is_answered() {
@@ -119,7 +119,7 @@ impl Sources {
         }
     }
 
-    /// Whether a client has read nothing for so long that it is given up.
+    /// Returns whether an HTTP client has read nothing for so long that it must be disconnected.
     pub(super) fn gave_up_reading(&self, now: Instant, key: Key) -> bool {
         let http = self.by_key.get(key).and_then(|source| source.http.as_ref());
         http.and_then(|http| http.blocked_until).is_some_and(|until| until <= now)

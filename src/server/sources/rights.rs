@@ -1,4 +1,5 @@
-//! Streams that are open while rights change: whoever has lost the right to one hears no more of it.
+//! Ends open streams whose caller has lost the permission for them, or whose connection no longer belongs to their
+//! node.
 
 use std::sync::Arc;
 
@@ -10,11 +11,11 @@ use crate::state::State;
 use super::super::hands::Hands;
 use super::{Kind, Source, Sources};
 
-/// How a stream ends whose caller has lost the right to it.
+/// Error that ends a stream whose caller has lost the permission for it.
 const DENIED: &str = "RPC Error:: 403,Permission denied";
 
 impl Sources {
-    /// Asks again for the right that each stream was granted by. What another server serves is looked at there.
+    /// Rechecks the permission that each stream was granted with. Streams that another server serves are checked there.
     pub(in crate::server) fn recheck_streams(
         &mut self,
         h: &mut Hands<'_>,
@@ -34,14 +35,15 @@ impl Sources {
     }
 
     fn deny_stream(&mut self, h: &mut Hands<'_>, key: Key) {
-        // What is all there is restored; its caller had the right until then.
+        // A completely uploaded archive is still restored: the caller had permission throughout the upload.
         if h.restores.is_running(key) {
             return;
         }
         h.restores.abandon(key);
         let Some(source) = self.by_key.get_mut(key) else { return };
         source.granted = None;
-        // Where a message of somebody else's ends is not known here, nor may the rest of an archive go out.
+        // Reset instead of sending an error: a bridge knows no message boundaries, and the rest of an archive must not
+        // go out.
         if source.ending || matches!(source.kind, Kind::Bridge(_)) {
             return self.remove_source(h, key, None);
         }
@@ -50,7 +52,7 @@ impl Sources {
         self.refuse(h, key, DENIED);
     }
 
-    /// A connection leads to its node no longer: nor do the streams on it.
+    /// Ends the bridges over a connection that is no longer bound to its node.
     pub(in crate::server) fn end_bridges_over(&mut self, h: &mut Hands<'_>, conn: ConnId) {
         let leads_there = |source: &Source| matches!(&source.kind, Kind::Bridge(bridge) if bridge.to.0 == conn);
         let bridges = self.by_key.iter().filter(|(_, source)| leads_there(source)).map(|(key, _)| key);

@@ -1,4 +1,4 @@
-//! Streams of events: told of what is new, and ended when their right to it is.
+//! Delivers new events to subscribers, and ends the subscriptions that have lost their permission or their state.
 
 use crate::api::Ctx;
 use crate::api::event::still_allowed;
@@ -9,29 +9,29 @@ use super::super::events;
 use super::super::hands::Hands;
 use super::{Kind, SUBSCRIPTION_CLOSED, Source, Sources};
 
-/// Subscribers told in one step, so that whoever wrote is answered and others are served in between.
+/// Maximum number of subscribers notified in one step, so that the writer and other clients are served in between.
 const TOLD_A_STEP: usize = 256;
 
-/// Who is still to be told that there are new events.
+/// The progress of notifying subscribers of new events.
 #[derive(Default)]
 pub(super) struct Telling {
     waiting: std::vec::IntoIter<Key>,
-    /// More came since: all are told once more.
+    /// Whether more events have arrived since the round began, so that another round is needed.
     again: bool,
 }
 
 impl Sources {
-    /// Whether somebody is still to be told of events.
+    /// Returns whether any subscriber has yet to be notified of new events.
     pub(in crate::server) fn tells(&self) -> bool {
         self.telling.waiting.len() > 0 || self.telling.again
     }
 
-    /// New events are in the buffer: every subscriber is to be told.
+    /// Schedules a round that notifies every subscriber of new events in the buffer.
     pub(in crate::server) fn tell_subscribers(&mut self) {
         self.telling.again |= !self.by_key.is_empty();
     }
 
-    /// Tells some of those that are still to be told.
+    /// Notifies the next batch of subscribers.
     pub(in crate::server) fn step_telling(&mut self, h: &mut Hands<'_>) {
         if self.telling.waiting.len() == 0 && std::mem::take(&mut self.telling.again) {
             self.telling.waiting = self.by_key.keys().into_iter();
@@ -44,8 +44,8 @@ impl Sources {
         }
     }
 
-    /// The state was replaced by the entry at `index`: whoever followed the old one begins again. Who has begun since
-    /// then, before this was told, goes on.
+    /// Closes the subscriptions to the state that the entry at `index` replaced, so that their clients resubscribe.
+    /// Those that began on the new state continue.
     pub(in crate::server) fn close_subscribers(&mut self, h: &mut Hands<'_>, index: u64) {
         let end = self.events.end();
         for key in self.by_key.keys() {
@@ -59,7 +59,7 @@ impl Sources {
         }
     }
 
-    /// Who lost the right to its events is told so (R1.103).
+    /// Closes, with an error, the subscriptions whose caller has lost the permission for their events (R1.103).
     pub(in crate::server) fn recheck_subscribers(&mut self, h: &mut Hands<'_>, state: &State, ctx: &Ctx) {
         let lost: Vec<(Key, String)> = (self.by_key.iter())
             .filter_map(|(key, source)| match &source.kind {
@@ -74,13 +74,13 @@ impl Sources {
 
     pub(super) fn close_subscription(&mut self, h: &mut Hands<'_>, key: Key, why: &str) {
         if let Some(source) = self.by_key.get_mut(key) {
-            // A reader that is behind gets what is on its way, and then the end of it.
+            // A reader that is behind first gets the queued messages, then the error.
             source.unsent.push_back((events::error_message(why, 500), 0));
         }
         self.end_after_sending(h, key);
     }
 
-    /// Streams that subscribe to events.
+    /// Returns the number of event subscribers.
     pub(in crate::server) fn subscribers(&self) -> usize {
         self.by_key.iter().filter(|(_, source)| matches!(source.kind, Kind::Events { .. })).count()
     }

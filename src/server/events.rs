@@ -182,7 +182,7 @@ impl EventBuffer {
     /// Returns the last index that a subscriber need not receive, given its start from [`EventBuffer::begin`].
     pub fn last_before(&self, (position, gap): (u64, Option<(u64, u64)>)) -> u64 {
         match gap {
-            // It is told of the gap first.
+            // The subscriber is told of the gap first.
             Some((from, _)) => from.saturating_sub(1),
             None => self.index_before(position).unwrap_or(self.gone_up_to),
         }

@@ -4,7 +4,7 @@
 //! that the relay knows, so there is no needless polling. A stalled server cannot hide a change, since the other one
 //! reports it.
 //!
-//! Servers without this method, such as Nomad's, are polled periodically with `Status.Peers`.
+//! Servers without `Holdfast.Servers`, such as Nomad's, are polled periodically with `Status.Peers`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -9,25 +9,25 @@ use crate::bench::net::Net;
 use crate::bench::report::Latencies;
 use crate::console::Failure;
 
-/// Connections that are being made at the same time; servers queue few.
+/// Maximum number of concurrent connection attempts; a server's accept queue is short.
 const OPENING_MAX: usize = 100;
 
-/// Where requests come from.
+/// A generator of requests.
 pub(crate) trait Source {
-    /// Puts the body of the next request into `body`, which is empty, and names its method; a tag comes back with the
-    /// answer. `None`: there is nothing more to ask.
+    /// Writes the next request's body into the empty `body`. Returns its method and a tag that is passed back with the
+    /// reply, or `None` if there are no more requests.
     fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)>;
 
-    /// Looks at an answer.
+    /// Handles the reply to the request with this tag.
     ///
     /// # Errors
-    /// One that ends the run.
+    /// An error ends the run.
     fn answered(&mut self, _tag: usize, _body: &[u8]) -> Result<(), Failure> {
         Ok(())
     }
 }
 
-/// The same request again and again.
+/// A source that repeats one request forever.
 pub(crate) struct Repeat {
     /// `Service.Method`.
     pub(crate) method: &'static str,
@@ -42,27 +42,27 @@ impl Source for Repeat {
     }
 }
 
-/// How long the loop runs.
+/// Limits on the length of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stretch {
-    /// Before anything is counted.
+    /// Time before the measurement starts.
     pub(crate) warmup: Duration,
-    /// While it is counted; `None`: until the source has no more.
+    /// Length of the measurement; `None` runs until the source is exhausted.
     pub(crate) duration: Option<Duration>,
-    /// Answers to count at most.
+    /// Maximum number of replies to count.
     pub(crate) count: Option<u64>,
-    /// Without an answer for this long, the run has failed.
+    /// The run fails if no reply arrives for this long.
     pub(crate) patience: Duration,
 }
 
-/// What the loop measured.
+/// The measurements of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
-    /// Of every counted call.
+    /// Latencies of the counted calls.
     pub(crate) latencies: Latencies,
     /// Counted calls.
     pub(crate) count: u64,
-    /// What they cost.
+    /// CPU and wall time used by the counted calls.
     pub(crate) usage: Usage,
 }
 
@@ -131,10 +131,10 @@ impl<S: Source> Load for ClosedLoop<'_, S> {
     }
 }
 
-/// Opens connections, some at a time, and waits until all stand.
+/// Opens connections, a limited number at a time, and waits until all are established.
 ///
 /// # Errors
-/// One that cannot be made.
+/// Fails if a connection cannot be established.
 pub(crate) fn connect(net: &mut Net, connections: usize, patience: Duration) -> Result<(), Failure> {
     struct Opening {
         up: usize,
@@ -158,10 +158,10 @@ pub(crate) fn connect(net: &mut Net, connections: usize, patience: Duration) -> 
     Ok(())
 }
 
-/// Runs the loop over the connections that stand, then lets what is under way end.
+/// Runs the loop on the established connections, then waits for the calls in flight.
 ///
 /// # Errors
-/// A server's refusal, a lost connection, silence.
+/// Fails on an error reply, a lost connection or a timeout.
 pub(crate) fn run(
     net: &mut Net,
     streams: usize,
@@ -205,7 +205,7 @@ pub(crate) fn run(
     Ok(Outcome { latencies: load.latencies, count, usage })
 }
 
-/// Turns until the time, the count or the source is used up; fails when the server falls silent.
+/// Runs the event loop until the deadline, the count or the end of the source. Fails if the server stops replying.
 fn turn_until<S: Source>(
     net: &mut Net,
     load: &mut ClosedLoop<'_, S>,

@@ -7,7 +7,7 @@ use crate::bench::report::{Latencies, Report};
 use crate::bench::{Bench, PING, span_parameters};
 use crate::console::Failure;
 
-/// Counts connections that did all of it.
+/// Counts the connections that completed their ping.
 struct Visits {
     ping: Vec<u8>,
     latencies: Latencies,
@@ -30,10 +30,10 @@ impl Load for Visits {
     }
 }
 
-/// Runs it. Latency is from the first system call to the ping's answer.
+/// Runs `bench conn`. Latency is measured from the first system call to the ping's reply.
 ///
 /// # Errors
-/// A connection that fails in any way.
+/// Fails if any connection does.
 pub(crate) fn run(bench: &Bench<'_>, concurrency: usize, span: &Span) -> Result<Report, Failure> {
     let mut report = bench.report("conn");
     report.parameter("concurrency", concurrency);

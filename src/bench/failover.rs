@@ -1,9 +1,9 @@
-//! `bench failover`: what callers see while somebody else kills, stops or moves the leader.
+//! `bench failover`: measures what callers observe while something else kills, stops or moves the leader.
 //!
-//! Each writer counts in a variable of its own, and each write names the index of the last one: a write that was
-//! acknowledged and got lost, or was applied twice, breaks the chain at the next. Whoever gets no certain answer reads
-//! until it knows. Readers compare with what was acknowledged before they asked. Every worker is a thread with a
-//! connection to one server, and stays there whatever happens.
+//! Each writer increments a counter in its own variable, with a check-and-set on the index of its previous write. An
+//! acknowledged write that is lost or applied twice therefore makes the next one fail. After an unknown outcome, the
+//! writer reads until it knows the result. Readers compare each value with what was acknowledged before the read began.
+//! Each worker is a thread connected to one server, and never switches servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,22 +22,22 @@ use crate::wire::body::var::{
     Variable, VariablesApplyRequest, VariablesApplyResponse, VariablesReadRequest, VariablesReadResponse,
 };
 
-/// After an error a worker waits so long: a server that refuses connections is not to be flooded.
+/// Pause after an error, to avoid flooding a server that refuses connections.
 const PAUSE: Duration = Duration::from_millis(5);
-/// How long the last reading waits for a leader.
+/// Time that a verifying read waits for a leader.
 const SETTLE: Duration = Duration::from_secs(30);
-/// Different error texts that are told.
+/// Maximum number of distinct error texts reported.
 const TEXTS_MAX: usize = 8;
 /// The item that holds the count.
 const ITEM: &str = "n";
 
-/// What workers saw.
+/// Counts of the outcomes that workers observed.
 #[derive(Debug, Default)]
 struct Tally {
     done: u64,
     failed: u64,
     unknown: u64,
-    /// Of the unknown, those that were found to be applied.
+    /// Writes of unknown outcome that were found to be applied.
     applied: u64,
     lost: u64,
     doubled: u64,
@@ -73,13 +73,14 @@ impl Tally {
     }
 }
 
-/// What all workers share.
+/// State shared by all workers.
 struct Shared {
     over: AtomicBool,
-    /// What each writer has had acknowledged.
+    /// The last acknowledged count of each writer.
     acknowledged: Vec<AtomicU64>,
     begun: Instant,
-    /// When anybody's write was acknowledged last, nanoseconds from the begin, and the longest time without.
+    /// Time of the last acknowledged write of any writer, in nanoseconds since `begun`. `longest_without` is the
+    /// longest gap between two such writes.
     last_write: AtomicU64,
     longest_without: AtomicU64,
     latencies: [Mutex<Latencies>; 2],
@@ -107,10 +108,10 @@ impl Shared {
     }
 }
 
-/// How one call ended.
+/// The outcome of a call.
 enum Ended<T> {
     Done(T),
-    /// Surely without effect.
+    /// The call definitely had no effect.
     Failed(String),
     Unknown(String),
 }
@@ -143,7 +144,7 @@ struct Seen {
 }
 
 impl Worker {
-    /// A success: the gap since the last one ends.
+    /// Records a successful call and the gap since the previous one.
     fn succeeded(&mut self, what: usize, began: Instant) {
         self.shared.took(what, began.elapsed());
         self.tally.done += 1;
@@ -156,14 +157,14 @@ impl Worker {
         thread::sleep(PAUSE);
     }
 
-    /// A read by the leader; nothing there is a count of 0 at index 0.
+    /// Reads a counter from the leader. A missing variable is a count of 0 at index 0.
     fn read(&mut self, path: &str) -> Ended<Seen> {
         let request = VariablesReadRequest { path: path.to_owned(), query: self.query.clone() };
         let read: Result<VariablesReadResponse, _> = self.client.call("Variables.Read", &request);
         ended(read.map(|reply| reply.data.map_or_else(Seen::default, |var| seen(&var))))
     }
 
-    /// Reads until there is an answer, or until `patience` is over.
+    /// Retries a read until it succeeds or `patience` has passed.
     fn read_surely(&mut self, path: &str, patience: Duration) -> Option<Seen> {
         let until = Instant::now() + patience;
         loop {
@@ -187,7 +188,7 @@ impl Worker {
         ended(self.client.call("Variables.Apply", &request))
     }
 
-    /// Counts until it is told to stop; gives what must be there in the end.
+    /// Increments the counter until the run ends, then verifies its final value.
     fn count(&mut self, path: &str, nth: usize) {
         let mut chain = Chain::default();
         while !self.shared.is_over() {
@@ -203,7 +204,8 @@ impl Worker {
                     self.shared.write_acknowledged();
                     self.succeeded(WRITES, began);
                 }
-                // A write of unknown outcome came late, or this very one is there although it was refused.
+                // Either an earlier write of unknown outcome was applied late, or this write was applied despite the
+                // conflict.
                 Ended::Done(_) => {
                     let before = chain.last;
                     self.look(path, &mut chain, SETTLE);
@@ -227,7 +229,7 @@ impl Worker {
         self.look(path, &mut chain, SETTLE);
     }
 
-    /// Compares what is there with what should be.
+    /// Reads the counter and compares it with the expected value.
     fn look(&mut self, path: &str, chain: &mut Chain, patience: Duration) {
         match self.read_surely(path, patience) {
             None => self.tally.note("a variable could not be read back", 1),
@@ -240,7 +242,7 @@ impl Worker {
         }
     }
 
-    /// Reads one writer's variable after the other.
+    /// Reads the writers' variables in turn until the run ends, and counts stale reads.
     fn watch(&mut self, paths: &[String]) {
         for nth in (0..paths.len()).cycle() {
             let (Some(path), Some(slot)) = (paths.get(nth), self.shared.acknowledged.get(nth)) else { return };
@@ -267,7 +269,7 @@ fn seen(var: &Variable) -> Seen {
     Seen { count: text.and_then(|text| text.parse().ok()).unwrap_or(0), index: var.modify_index }
 }
 
-/// What one writer knows of its variable.
+/// A writer's knowledge of its variable.
 #[derive(Debug, Default)]
 struct Chain {
     last: Seen,
@@ -277,20 +279,20 @@ struct Chain {
     unknown: BTreeSet<u64>,
 }
 
-/// What is there, compared with what was told.
+/// The result of comparing a variable with its last acknowledged value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     AsTold,
     /// A write of unknown outcome took place.
     Applied,
-    /// What was acknowledged is not there.
+    /// An acknowledged write is missing.
     Lost,
-    /// A write took place again, or one that was refused did.
+    /// A write was applied twice, or a refused write was applied.
     Doubled,
 }
 
 impl Chain {
-    /// Writes of before can not be applied any more: they named an older index.
+    /// Records a confirmed value. Earlier writes can no longer be applied, because they expect an older index.
     fn acknowledged(&mut self, seen: Seen) {
         self.last = seen;
         self.unknown.clear();
@@ -315,10 +317,10 @@ impl Chain {
     }
 }
 
-/// Runs it. Whether a promise was broken goes with the report.
+/// Runs `bench failover`. Returns the report and whether a guarantee was violated.
 ///
 /// # Errors
-/// A server that cannot be reached at the beginning.
+/// Fails if a server is unreachable at the start.
 pub(crate) fn run(bench: &Bench<'_>, ask: &Workers) -> Result<(Report, bool), Failure> {
     let addresses: Vec<&str> = bench.context.settings.addresses();
     let paths: Vec<String> =
@@ -389,7 +391,7 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &Workers) -> Result<(Report, bool), Fa
     Ok((report, writers.is_broken() || readers.is_broken()))
 }
 
-/// What cannot be removed stays: the server is in trouble, and the report says so.
+/// Deletes a writer's variable. Errors are ignored: the report already shows that the server is failing.
 fn clean_up(worker: &mut Worker, path: &str) {
     let var = Variable { path: path.to_owned(), ..Variable::default() };
     let (op, write) = ("delete".to_owned(), worker.write.clone());

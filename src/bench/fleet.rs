@@ -1,7 +1,7 @@
-//! Nodes that do not exist: ids, secrets, and a body as an agent on a small machine registers it.
+//! Synthetic nodes: IDs, secrets, and a registration like that of an agent on a small host.
 //!
 //! Source: the captured registration of a Nomad 2.0.5 agent, whose size and kinds of fields these have. The secrets
-//! come from a plain generator, good for a test and for nothing else.
+//! come from a non-cryptographic generator and are fit only for tests.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -21,7 +21,7 @@ use crate::wire::msgpack::{Encoder, Msg, Raw};
 /// Nodes deregistered by one call.
 const DEREGISTER_BATCH: usize = 500;
 
-/// A node that the bench plays.
+/// A node that the bench simulates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BenchNode {
     /// A UUID.
@@ -32,7 +32,7 @@ pub(crate) struct BenchNode {
     pub(crate) name: String,
 }
 
-/// Makes nodes; no two runs make the same.
+/// Generates `count` nodes, with different IDs in every run.
 pub(crate) fn invent(count: usize) -> Vec<BenchNode> {
     let nanos = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_nanos());
     let seed = u64::try_from(nanos & u128::from(u64::MAX)).unwrap_or(0) ^ u64::from(std::process::id()) << 40;
@@ -60,7 +60,7 @@ impl BenchNode {
         }
     }
 
-    /// As an agent describes its machine.
+    /// Returns the node as an agent would describe its host.
     fn body(&self) -> Value {
         let core = |id: u8| {
             json!({"SocketID": 0, "NodeID": 0, "ID": id, "Grade": true, "Disable": false, "BaseSpeed": 2596,
@@ -130,7 +130,7 @@ fn write_request(region: &str, token: &str) -> WriteRequest {
     WriteRequest { region: region.to_owned(), auth_token: token.to_owned(), ..WriteRequest::default() }
 }
 
-/// Writes a JSON value as Go peers would write the same.
+/// Encodes a JSON value as msgpack, the way Nomad would.
 fn encode_json(value: &Value, e: &mut Encoder) {
     match value {
         Value::Null => e.nil(),
@@ -153,9 +153,9 @@ fn encode_json(value: &Value, e: &mut Encoder) {
 
 /// Registers nodes, each once.
 pub(crate) struct Registrations<'a> {
-    /// Who.
+    /// The nodes to register.
     pub(crate) nodes: &'a [BenchNode],
-    /// Where.
+    /// The region to register them in.
     pub(crate) region: &'a str,
     begun: usize,
     /// The identity of each node, as answered; empty where the servers give none.
@@ -163,7 +163,7 @@ pub(crate) struct Registrations<'a> {
 }
 
 impl<'a> Registrations<'a> {
-    /// None registered yet.
+    /// Creates a source that registers each of `nodes`.
     pub(crate) fn new(nodes: &'a [BenchNode], region: &'a str) -> Registrations<'a> {
         Registrations { nodes, region, begun: 0, identities: vec![String::new(); nodes.len()] }
     }
@@ -197,7 +197,7 @@ pub(crate) struct StatusChanges<'a> {
 }
 
 impl<'a> StatusChanges<'a> {
-    /// None sent yet.
+    /// Creates a source that sends `status` for each of `nodes`.
     pub(crate) fn new(nodes: &'a [BenchNode], region: &'a str, status: &'static str) -> StatusChanges<'a> {
         StatusChanges { nodes, region, status, begun: 0, indexes: vec![0; nodes.len()] }
     }
@@ -227,7 +227,8 @@ pub(crate) struct Heartbeats {
 }
 
 impl Heartbeats {
-    /// Heartbeats that say `ready`. As agents do, each node shows its identity if it has one, and else its secret.
+    /// Creates heartbeats with the status `ready`. Like an agent, each node authenticates with its identity if it has
+    /// one, and otherwise with its secret.
     pub(crate) fn new(nodes: &[BenchNode], identities: &[String], region: &str) -> Heartbeats {
         let beat = |(node, identity): (&BenchNode, &String)| {
             let token = if identity.is_empty() { &node.secret } else { identity };
@@ -246,18 +247,18 @@ impl Source for Heartbeats {
     }
 }
 
-/// Puts a request's bytes behind those that are there.
+/// Appends the encoded request to `body`.
 pub(crate) fn append(request: &impl Msg, body: &mut Vec<u8>) {
     let mut e = Encoder { out: std::mem::take(body) };
     request.encode(&mut e);
     *body = e.out;
 }
 
-/// Removes nodes. Each that is not there any more makes the rest of its batch be tried one by one, as a server refuses
-/// a batch whole.
+/// Deregisters nodes in batches. A server refuses a whole batch if one of its nodes is gone, so a failed batch is
+/// retried one node at a time.
 ///
 /// # Errors
-/// The last refusal, when a node could not be removed.
+/// Returns the last error if a node could not be removed.
 pub(crate) fn deregister(context: &Context, client: &mut Client, nodes: &[BenchNode]) -> Result<(), Failure> {
     let mut outcome: Result<(), client::Error> = Ok(());
     let remove = |nodes: &[BenchNode]| {

@@ -8,7 +8,7 @@ use crate::bench::report::Report;
 use crate::bench::{Bench, shape_parameters, span_parameters};
 use crate::console::Failure;
 
-/// Runs it. The nodes are removed also when it fails, unless they shall be kept.
+/// Runs `bench heartbeat`. Unless `keep` is set, removes the nodes afterwards, even after a failure.
 ///
 /// # Errors
 /// See [`closed_loop::run`].
@@ -29,7 +29,7 @@ pub(crate) fn run(bench: &Bench<'_>, count: usize, shape: Shape, span: &Span, ke
     Ok(report)
 }
 
-/// What registering and what heartbeats measured.
+/// Registers the nodes, then sends their heartbeats. Returns the measurements of both phases.
 fn load(bench: &Bench<'_>, nodes: &[BenchNode], shape: Shape, span: &Span) -> Result<(Outcome, Outcome), Failure> {
     let region = &bench.context.region;
     let mut net = bench.net(Speech::Multiplex, shape.streams, shape.connections)?;
@@ -38,7 +38,7 @@ fn load(bench: &Bench<'_>, nodes: &[BenchNode], shape: Shape, span: &Span) -> Re
     let mut source = Registrations::new(nodes, region);
     let registered = closed_loop::run(&mut net, shape.streams, &mut source, &to_the_end, &bench.meter)?;
     let identities = source.identities;
-    // The first heartbeat of each makes it ready, which is a write; only those after it are what heartbeats cost.
+    // A node's first heartbeat makes it ready, which is a write, so it is not measured.
     let mut source = StatusChanges::new(nodes, region, "ready");
     closed_loop::run(&mut net, shape.streams, &mut source, &to_the_end, &bench.meter)?;
     let mut source = Heartbeats::new(nodes, &identities, region);

@@ -1,5 +1,4 @@
-//! `bench idle`: connections that do nothing; what each costs in memory, what they cost in CPU time, and whether they
-//! live.
+//! `bench idle`: measures the memory and CPU cost of idle connections, and checks that they still work afterwards.
 
 use crate::base::time::Instant;
 use crate::bench::args::{Open, Waiting};
@@ -11,7 +10,7 @@ use crate::console::Failure;
 /// Connections being made, or pinged, at the same time.
 const AT_ONCE: usize = 100;
 
-/// Counts connections as they get where they shall be.
+/// Counts connections as they finish their setup or ping.
 struct Idlers {
     /// Body of the ping each makes when it is up, if it makes one.
     ping_first: Option<Vec<u8>>,
@@ -19,7 +18,7 @@ struct Idlers {
     latencies: Latencies,
     /// Connections that the server ended.
     lost: u64,
-    /// From here on, a lost connection is counted and no failure.
+    /// Whether a lost connection is only counted instead of failing the run.
     holding: bool,
     first_loss: Option<String>,
 }
@@ -51,10 +50,10 @@ impl Load for Idlers {
     }
 }
 
-/// Runs it.
+/// Runs `bench idle`.
 ///
 /// # Errors
-/// A connection that cannot be made, or is refused a ping.
+/// Fails if a connection cannot be established or a ping is refused.
 pub(crate) fn run(bench: &Bench<'_>, count: usize, open: Open, waiting: &Waiting) -> Result<Report, Failure> {
     let mut report = bench.report("idle");
     report.parameter("count", count);
@@ -91,7 +90,7 @@ pub(crate) fn run(bench: &Bench<'_>, count: usize, open: Open, waiting: &Waiting
     let usage = bench.meter.since(&start)?;
     report.generator(&usage);
 
-    // Every one that is left is asked whether it lives.
+    // Ping every remaining connection to check that it works.
     idlers.arrived = 0;
     idlers.latencies.clear();
     idlers.holding = false;
@@ -116,7 +115,7 @@ pub(crate) fn run(bench: &Bench<'_>, count: usize, open: Open, waiting: &Waiting
     Ok(report)
 }
 
-/// Memory before and after, and what that makes for each of `count` things.
+/// Adds the memory before and after, and the difference divided by `count`, to the report.
 pub(crate) fn memory_rows(report: &mut Report, before: Option<u64>, after: Option<u64>, count: usize, thing: &str) {
     let Some((before, after)) = before.zip(after) else { return };
     report.row("memory_before_bytes", "server memory before", before as f64, "bytes");

@@ -17,7 +17,7 @@ use crate::wire::msgpack::{Encoder, Msg, Scan, Scanner};
 use crate::wire::rpc;
 use crate::wire::streaming::StreamingHeader;
 
-/// What a connection speaks.
+/// The protocol of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Speech {
     /// First byte 01: calls straight on the connection. One channel.
@@ -26,63 +26,63 @@ pub(crate) enum Speech {
     Multiplex,
 }
 
-/// What becomes of a connection after an answer.
+/// The action to take on a connection after a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum After {
-    /// It stays.
+    /// Keep the connection open.
     Keep,
-    /// It is closed at once, as Go clients close: without a word.
+    /// Close the connection at once, without notice, as Go clients do.
     Close,
 }
 
 /// A successful answer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Answer<'a> {
-    /// Which channel asked.
+    /// The channel that made the call.
     pub(crate) channel: usize,
-    /// When it asked.
+    /// Time at which the request was sent.
     pub(crate) sent: Instant,
-    /// When the answer was read from the socket.
+    /// Time at which the reply was read from the socket.
     pub(crate) now: Instant,
     /// One msgpack value.
     pub(crate) body: &'a [u8],
 }
 
-/// What a bench does with the connections: the closed loop's other end.
+/// A bench's callbacks for connection events.
 pub(crate) trait Load {
-    /// A connection stands and can take calls.
+    /// Handles a newly established connection, which can now take calls.
     ///
     /// # Errors
-    /// Whatever ends the run.
+    /// An error ends the run.
     fn up(&mut self, link: &mut Link, now: Instant) -> Result<(), Failure>;
 
-    /// A call was answered.
+    /// Handles the reply to a call.
     ///
     /// # Errors
-    /// Whatever ends the run.
+    /// An error ends the run.
     fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<After, Failure>;
 
-    /// The server closed a connection, or it broke.
+    /// Handles a connection that broke or that the server closed.
     ///
     /// # Errors
-    /// Whatever ends the run, as this does when nothing else is said.
+    /// An error ends the run. The default implementation always returns one.
     fn lost(&mut self, cause: &str) -> Result<(), Failure> {
         Err(Failure::Lost(format!("connection lost: {cause}")))
     }
 }
 
-/// One call at a time.
+/// A stream, or a plain connection, that carries one call at a time.
 #[derive(Debug, Default)]
 struct Channel {
     stream: Option<StreamId>,
-    /// Bytes of the request that no window, or no stream, would take.
+    /// Request bytes that wait for the stream to open or for window credit.
     unsent: Vec<u8>,
-    /// Bytes of an answer that is not whole.
+    /// Bytes of an incomplete reply.
     partial: Vec<u8>,
     sent: Instant,
     seq: u64,
     busy: bool,
-    /// A streaming call: every message that arrives is an answer, and there is no end to them.
+    /// Whether the call is a streaming call, where every message counts as a reply.
     streaming: bool,
 }
 
@@ -97,9 +97,9 @@ struct Mux {
 
 /// A connection.
 pub(crate) struct Link {
-    /// Its place in the load generator.
+    /// Index of the connection in the load generator.
     pub(crate) id: usize,
-    /// When it was begun.
+    /// Time at which the connection attempt began.
     pub(crate) since: Instant,
     pub(crate) pipe: Pipe,
     pub(crate) is_up: bool,
@@ -110,7 +110,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// A connection that is being made.
+    /// Creates a connection that is not established yet.
     pub(crate) fn new(id: usize, pipe: Pipe, plan: &Plan, limits: Limits, now: Instant) -> Link {
         let channels = (0..plan.streams).map(|_| Channel::default()).collect();
         let mux = (plan.speech == Speech::Multiplex).then(|| {
@@ -120,10 +120,10 @@ impl Link {
         Link { id, since: now, pipe, is_up: false, speech: plan.speech, mux, channels, batch: plan.batch }
     }
 
-    /// Says what is spoken, once the connection stands.
+    /// Sends the protocol byte, once the connection is established.
     ///
     /// # Errors
-    /// The socket's.
+    /// Returns socket errors.
     pub(crate) fn greet(&mut self) -> io::Result<()> {
         self.is_up = true;
         let byte = match self.speech {
@@ -220,12 +220,12 @@ impl Link {
         Ok(())
     }
 
-    /// Channels that wait for their stream.
+    /// Returns the number of channels waiting for their stream to open.
     pub(crate) fn opening(&self) -> usize {
         self.mux.as_ref().map_or(0, |mux| mux.to_open.len())
     }
 
-    /// Hands what a channel has to send to its stream, as far as the window goes.
+    /// Passes a channel's unsent bytes to its stream, as far as the window allows.
     fn push(&mut self, channel: usize) -> Result<(), Failure> {
         let (Some(mux), Some(slot)) = (&mut self.mux, self.channels.get_mut(channel)) else { return Ok(()) };
         let Some(stream) = slot.stream.filter(|_| !slot.unsent.is_empty()) else { return Ok(()) };
@@ -239,10 +239,10 @@ impl Link {
         Ok(())
     }
 
-    /// Writes what waits.
+    /// Writes pending output to the socket.
     ///
     /// # Errors
-    /// The socket's.
+    /// Returns socket errors.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         if let Some(mux) = &mut self.mux
             && mux.session.has_output()
@@ -254,12 +254,12 @@ impl Link {
         self.pipe.flush()
     }
 
-    /// Reads until the socket has no more, and hands every answer on. `buffer` is only borrowed for the call.
+    /// Reads until the socket is drained and passes every reply to `load`. `buffer` is scratch space.
     ///
-    /// `after_end` says that the end of the stream is known to have arrived, so that a short read is not the last.
+    /// `after_end` means that the end of the stream is known to have arrived, so reading continues after a short read.
     ///
     /// # Errors
-    /// A server's refusal, a connection that ended, and what the load itself says.
+    /// Fails on an error reply, a closed connection, or an error from `load`.
     pub(crate) fn receive(
         &mut self,
         buffer: &mut [u8],
@@ -284,7 +284,7 @@ impl Link {
         }
     }
 
-    /// Works through bytes from the server.
+    /// Processes bytes received from the server.
     fn take(&mut self, bytes: &[u8], now: Instant, load: &mut impl Load) -> Result<After, Failure> {
         let Some(mux) = &mut self.mux else { return self.arrive(0, bytes, now, load) };
         mux.session.handle_bytes(now, bytes);
@@ -306,7 +306,7 @@ impl Link {
                         self.push(channel)?;
                     }
                 }
-                // A server that takes us for a node may want to call it. There is none.
+                // The server may open a stream to call a node, which the bench does not serve.
                 Event::Opened(stream) => {
                     if let Some(mux) = &mut self.mux {
                         mux.session.reset(stream);
@@ -333,7 +333,7 @@ impl Link {
         *self.mux.as_ref()?.by_stream.get(place(stream))?
     }
 
-    /// Bytes of an answer on a channel.
+    /// Handles reply bytes received on a channel.
     fn arrive(&mut self, channel: usize, bytes: &[u8], now: Instant, load: &mut impl Load) -> Result<After, Failure> {
         let Some(slot) = self.channels.get_mut(channel) else { return Ok(After::Keep) };
         if !slot.busy {
@@ -369,7 +369,7 @@ impl Link {
         load.answer(self, Answer { channel, sent: self.sent_at(channel), now, body })
     }
 
-    /// Hands on the whole messages of a streaming call; says where the rest begins.
+    /// Passes the complete messages of a streaming call to `load`. Returns the offset of the remaining bytes.
     fn messages(&mut self, channel: usize, bytes: &[u8], now: Instant, load: &mut impl Load) -> Result<usize, Failure> {
         let mut at = 0;
         loop {
@@ -390,10 +390,10 @@ impl Link {
         self.channels.get(channel).map_or(Instant::ZERO, |slot| slot.sent)
     }
 
-    /// Acts on the session's deadlines.
+    /// Handles the yamux session's expired timers.
     ///
     /// # Errors
-    /// The connection ended by it.
+    /// Fails if a timeout ends the connection.
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Result<(), Failure> {
         let Some(mux) = &mut self.mux else { return Ok(()) };
         if mux.session.poll_timeout().is_none_or(|at| at > now) {
@@ -409,12 +409,12 @@ impl Link {
     }
 }
 
-/// Half of a stream's id: ids of our streams are odd and rise.
+/// Returns a stream's index in `by_stream`: half its ID, since our stream IDs are odd and increasing.
 fn place(stream: StreamId) -> usize {
     stream.0 as usize / 2
 }
 
-/// A socket's error as the run's.
+/// Converts a socket error into a lost-connection failure.
 pub(crate) fn broken(error: io::Error) -> Failure {
     Failure::Lost(error.to_string())
 }

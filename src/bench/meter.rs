@@ -1,4 +1,4 @@
-//! What a process cost: CPU time and memory, from `/proc`; and what this process cost itself.
+//! Measures the CPU time and memory of server processes through `/proc`, and the CPU time of this process.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -11,13 +11,13 @@ use crate::console::Failure;
 /// Above this share of one core, the generator is what limited the run.
 const GENERATOR_FULL: f64 = 0.9;
 
-/// Reads the clocks of this process and, where they are known, of the servers'.
+/// Reads the CPU clocks of this process and of the servers whose process IDs are known.
 #[derive(Clone, Debug)]
 pub(crate) struct Meter {
     pids: Vec<u32>,
 }
 
-/// Clocks at one moment.
+/// A reading of all clocks at one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct Reading {
     at: Instant,
@@ -28,16 +28,16 @@ pub(crate) struct Reading {
 /// CPU time of a process, from two sources.
 #[derive(Clone, Debug)]
 struct ServerClock {
-    /// User and system time, of all its threads that ever were; in ticks of some 10 ms.
+    /// User and system time of all threads, including exited ones, with a resolution of about 10 ms.
     ticks: Duration,
-    /// Time on a CPU of each thread that lives, in nanoseconds, by thread id.
+    /// CPU time of each live thread by thread ID, with nanosecond resolution.
     threads: Vec<(u32, Duration)>,
 }
 
-/// What passed between two readings.
+/// The time used between two readings.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Usage {
-    /// Time.
+    /// Elapsed real time.
     pub(crate) wall: Duration,
     /// CPU time of this process.
     pub(crate) own: Duration,
@@ -56,7 +56,7 @@ impl Usage {
         (!self.servers.is_empty()).then(|| self.servers.iter().sum())
     }
 
-    /// The same of the servers together.
+    /// Returns the number of cores that the servers used together.
     pub(crate) fn server_cores(&self) -> Option<f64> {
         Some(self.server()?.as_secs_f64() / self.wall.as_secs_f64().max(1e-9))
     }
@@ -67,7 +67,7 @@ impl Usage {
         Some(self.server()?.as_secs_f64() * 1e6 / count as f64)
     }
 
-    /// The same for each server by itself, where there are several.
+    /// Returns each server's CPU microseconds for each of `count` operations; empty unless there are several servers.
     pub(crate) fn each_servers_micros(&self, count: u64) -> Vec<f64> {
         if count == 0 || self.servers.len() < 2 {
             return Vec::new();
@@ -82,10 +82,10 @@ impl Usage {
 }
 
 impl Meter {
-    /// For the servers with these process ids.
+    /// Creates a meter for the servers with these process IDs.
     ///
     /// # Errors
-    /// A process that cannot be looked at.
+    /// Fails if a process cannot be inspected.
     pub(crate) fn new(pids: Vec<u32>) -> Result<Meter, Failure> {
         let meter = Meter { pids };
         meter.read()?;
@@ -102,7 +102,7 @@ impl Meter {
         Ok(Reading { at: Instant::now(), own: own_time(), servers })
     }
 
-    /// What passed since a reading.
+    /// Returns the usage since an earlier reading.
     ///
     /// # Errors
     /// As [`Meter::read`].
@@ -130,7 +130,7 @@ fn own_time() -> Duration {
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
 
-/// Exact while no thread of the server ended meanwhile, to a tick otherwise.
+/// Returns the CPU time between two readings: exact if no thread exited in between, otherwise accurate to a tick.
 fn spent(start: &ServerClock, end: &ServerClock) -> Duration {
     let lives = |thread: u32| end.threads.iter().any(|(id, _)| *id == thread);
     if end.threads.is_empty() || !start.threads.iter().all(|(id, _)| lives(*id)) {
@@ -167,7 +167,7 @@ fn cpu_ticks(stat: &str) -> Option<u64> {
 }
 
 fn resident_bytes(pid: u32) -> Result<u64, Failure> {
-    // Exact, but not everybody's to read; `statm` is, and is late by some pages for each CPU.
+    // `smaps_rollup` is exact but needs permission. Anyone can read `statm`, which lags by a few pages per CPU.
     let exact = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok().and_then(|text| rollup_bytes(&text));
     match exact {
         Some(bytes) => Ok(bytes),

@@ -1,8 +1,8 @@
-//! `holdfast bench`: a load generator over the real protocol, for any server that speaks it.
+//! `holdfast bench`: a load generator for any server that speaks the RPC protocol.
 //!
-//! One thread drives all connections ([`net`]); each [`link`] is our own yamux, or a plain connection, over one
-//! [`pipe`]. A bench is a [`link::Load`]: most are a [`closed_loop`]. What the server cost comes from [`meter`], what is
-//! printed from [`report`]. Nothing is tried again: a server's first error ends the run with its text.
+//! One thread drives all connections ([`net`]). Each [`link`] is a yamux session or a plain connection over one
+//! [`pipe`]. A bench implements [`link::Load`]; most use [`closed_loop`]. [`meter`] measures the server's resource use
+//! and [`report`] prints the results. Nothing is retried: a server's first error ends the run with its text.
 
 pub(crate) mod args;
 mod check;
@@ -37,13 +37,13 @@ use crate::console::{Context, Exit, Failure};
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::msgpack::Msg;
 
-/// The method every server answers with nothing.
+/// A method that every server answers with an empty reply.
 const PING: &str = "Status.Ping";
 
 /// Runs a bench and prints its report.
 ///
 /// # Errors
-/// A server's refusal, a lost connection, silence, a process that cannot be measured.
+/// Fails on an error reply, a lost connection, a timeout, or a process that cannot be measured.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &BenchCommand) -> Result<Exit, Failure> {
     let report = match command {
         BenchCommand::Ping { shape, span, common } => ping::run(&bench(context, common)?, *shape, span),
@@ -95,7 +95,7 @@ impl Variables {
     }
 }
 
-/// What every bench works with.
+/// The context, flags and meter that every bench uses.
 struct Bench<'a> {
     context: &'a Context,
     common: Common,
@@ -107,13 +107,13 @@ fn bench<'a>(context: &'a Context, common: &Common) -> Result<Bench<'a>, Failure
 }
 
 impl Bench<'_> {
-    /// A loop for connections of one kind.
+    /// Creates an event loop for connections of one protocol.
     fn net(&self, speech: Speech, streams: usize, connections: usize) -> Result<Net, Failure> {
         let plan = Plan { speech, streams, batch: !self.common.no_batch, sources: self.common.sources };
         Net::new(&self.context.settings, plan, connections)
     }
 
-    /// How long is waited for one answer.
+    /// Returns the timeout for one reply.
     fn patience(&self) -> Duration {
         self.context.settings.timeout
     }
@@ -122,7 +122,7 @@ impl Bench<'_> {
         Stretch { warmup: span.warmup, duration: Some(span.duration), count: span.count, patience: self.patience() }
     }
 
-    /// Until the source has no more, from the first call on.
+    /// Returns limits for a run without warm-up that lasts until the source is exhausted.
     fn to_the_end(&self) -> Stretch {
         Stretch { warmup: Duration::ZERO, duration: None, count: None, patience: self.patience() }
     }
@@ -153,7 +153,7 @@ impl Bench<'_> {
     }
 }
 
-/// Names the parameters of a span.
+/// Adds the duration, count and warm-up to the report's parameters.
 fn span_parameters(report: &mut Report, span: &Span) {
     report.parameter("duration", format!("{:?}", span.duration));
     if let Some(count) = span.count {
@@ -162,7 +162,7 @@ fn span_parameters(report: &mut Report, span: &Span) {
     report.parameter("warmup", format!("{:?}", span.warmup));
 }
 
-/// Names the parameters of a shape.
+/// Adds the numbers of connections and streams to the report's parameters.
 fn shape_parameters(report: &mut Report, shape: Shape) {
     report.parameter("connections", shape.connections);
     report.parameter("streams", shape.streams);

@@ -18,21 +18,21 @@ use crate::mux::session::Limits;
 const READ_BYTES: usize = 256 * 1024;
 /// Events taken from the system at a time.
 const EVENTS: usize = 1024;
-/// How often the sessions' own deadlines are looked at.
+/// Interval for checking the timers of the yamux sessions.
 const SWEEP: Duration = Duration::from_secs(1);
 /// Descriptors needed beside the connections.
 const OTHER_FILES: u64 = 64;
 
-/// How connections are made.
+/// Options for new connections.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// What each speaks.
+    /// The protocol of each connection.
     pub(crate) speech: Speech,
-    /// Channels on each.
+    /// Number of channels on each connection.
     pub(crate) streams: usize,
-    /// Requests that one read sets off are written together.
+    /// Whether the requests triggered by one read are written together.
     pub(crate) batch: bool,
-    /// Loopback addresses to connect from.
+    /// Number of loopback source addresses to use.
     pub(crate) sources: u8,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Net {
     events: Option<Events>,
     origin: std::time::Instant,
     settings: Settings,
-    /// Connections go to each in turn.
+    /// Server addresses, used round-robin.
     targets: Vec<SocketAddr>,
     plan: Plan,
     limits: Limits,
@@ -54,10 +54,11 @@ pub(crate) struct Net {
 }
 
 impl Net {
-    /// A loop without connections. Allows itself descriptors for `connections` of them.
+    /// Creates an event loop without connections, and raises the file descriptor limit to fit `connections`.
     ///
     /// # Errors
-    /// A name without an address, a limit of descriptors that is too low, sources that do not fit the address.
+    /// Fails if a name does not resolve, the descriptor limit is too low, or several sources are requested for a server
+    /// that is not on loopback.
     pub(crate) fn new(settings: &Settings, plan: Plan, connections: usize) -> Result<Net, Failure> {
         raise_file_limit(connections as u64 + OTHER_FILES)?;
         let targets = settings.addresses().into_iter().map(resolve).collect::<Result<Vec<_>, _>>()?;
@@ -86,21 +87,21 @@ impl Net {
         })
     }
 
-    /// The time, from when this loop was made.
+    /// Returns the time since this loop was created.
     pub(crate) fn now(&self) -> Instant {
         since(self.origin)
     }
 
-    /// The same clock's reading of a point in time.
+    /// Converts a system instant to this loop's clock.
     pub(crate) fn at(&self, point: std::time::Instant) -> Instant {
         let nanos = point.saturating_duration_since(self.origin).as_nanos();
         Instant::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// Begins a connection.
+    /// Starts a connection attempt.
     ///
     /// # Errors
-    /// The system's.
+    /// Fails if the operating system refuses it.
     pub(crate) fn open(&mut self) -> Result<(), Failure> {
         let source = self.source();
         let target = self.targets.get(self.opened % self.targets.len().max(1)).copied();
@@ -127,7 +128,7 @@ impl Net {
         Ok(())
     }
 
-    /// Where the next connection comes from.
+    /// Returns the source address for the next connection, or `None` to let the system choose.
     fn source(&self) -> Option<SocketAddr> {
         if self.plan.sources <= 1 {
             return None;
@@ -136,12 +137,12 @@ impl Net {
         Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, last + 1)), 0))
     }
 
-    /// Ids of connections that stand.
+    /// Returns the IDs of the open connections.
     pub(crate) fn ids(&self) -> Vec<usize> {
         self.links.iter().flatten().map(|link| link.id).collect()
     }
 
-    /// Channels that wait until their stream may be opened.
+    /// Returns the number of channels waiting for their stream to open.
     pub(crate) fn opening(&self) -> usize {
         self.links.iter().flatten().map(Link::opening).sum()
     }
@@ -176,10 +177,10 @@ impl Net {
         }
     }
 
-    /// Waits for the system, until `until` at the latest, and works through what it says.
+    /// Waits for socket events, until `until` at the latest, and handles them.
     ///
     /// # Errors
-    /// Whatever ends the run: see [`Load`].
+    /// An error ends the run: see [`Load`].
     pub(crate) fn turn(&mut self, load: &mut impl Load, until: Instant) -> Result<(), Failure> {
         let now = self.now();
         let wait = until.min(self.next_sweep) - now;
@@ -198,10 +199,10 @@ impl Net {
         Ok(())
     }
 
-    /// Turns until `done` says so.
+    /// Runs the loop while `go_on` returns true.
     ///
     /// # Errors
-    /// As [`Net::turn`], and `until` passing first.
+    /// As [`Net::turn`], and if `until` passes first.
     pub(crate) fn turn_while<L: Load>(
         &mut self,
         load: &mut L,
@@ -269,7 +270,7 @@ fn resolve(name: &str) -> Result<SocketAddr, Failure> {
     addresses.next().ok_or_else(|| unknown("the name has no address".to_owned()))
 }
 
-/// Serves one connection that the system named.
+/// Handles a readiness event for one connection.
 fn attend(
     link: &mut Link,
     buffer: &mut [u8],

@@ -1,8 +1,8 @@
-//! `bench park`: blocking queries that wait; the memory of each, what they cost while they wait, and what waking costs.
+//! `bench park`: measures the memory and CPU cost of parked blocking queries, and the cost of waking them.
 //!
-//! The nodes asked for are registered and then reported `down`, by themselves: a server gives no time limit to a node
-//! that is down, so nothing but this bench's own writes changes them. A wake is one more registration of such a node.
-//! It is written by a thread and a connection of its own, so that its latency is not the generator's.
+//! The queried nodes are registered and then report themselves `down`. A server runs no heartbeat timer for a node that
+//! is down, so only this bench's writes change them. A wake is another registration of such a node. It is sent from a
+//! separate thread and connection, so that its latency does not include the generator's.
 
 use std::time::Duration;
 
@@ -28,12 +28,12 @@ use crate::wire::msgpack::{Msg, Raw};
 const PREPARING: Shape = Shape { connections: 2, streams: 16 };
 /// Bytes of a variable's value.
 const VALUE_BYTES: usize = 100;
-/// Time a query asks to wait at most: the longest that servers grant.
+/// Maximum wait time of a query: the longest that servers allow.
 const LONGEST_WAIT: Duration = Duration::from_secs(300);
-/// Answers that nobody's write explains, for each query; more mean that the server does not let queries wait.
+/// Unexplained early replies tolerated per query; more mean that the server does not block queries.
 const EARLY_MAX: u64 = 10;
 
-/// What is to be run.
+/// Parameters of the bench.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ask {
     pub(crate) query: Query,
@@ -48,7 +48,7 @@ impl Ask {
         self.shape.connections * self.shape.streams
     }
 
-    /// Nodes or variables that are asked for.
+    /// Returns the number of nodes or variables queried.
     fn subjects(&self) -> usize {
         match self.query {
             Query::List | Query::Node | Query::Var => 1,
@@ -77,7 +77,7 @@ impl Ask {
     }
 }
 
-/// What is asked for, and changes.
+/// The nodes or variables that are queried and changed.
 enum Subjects {
     Nodes(Vec<BenchNode>),
     Vars(BenchVars),
@@ -98,7 +98,7 @@ impl Subjects {
         }
     }
 
-    /// Makes them; gives the index of each one's last change.
+    /// Creates the nodes or variables. Returns the modify index of each.
     fn make(&self, bench: &Bench<'_>) -> Result<Vec<u64>, Failure> {
         match self {
             Subjects::Nodes(nodes) => make_nodes(bench, nodes),
@@ -113,7 +113,7 @@ impl Subjects {
         }
     }
 
-    /// What changes one of them.
+    /// Returns the method and body of a write that changes the `nth` one.
     fn change(&self, bench: &Bench<'_>, nth: usize) -> Option<(&'static str, Raw)> {
         let raw = |bytes: Vec<u8>| Raw(bytes.into());
         match self {
@@ -126,10 +126,10 @@ impl Subjects {
     }
 }
 
-/// Runs it. The nodes are removed also when it fails, unless they shall be kept.
+/// Runs `bench park`. Unless `keep` is set, removes the nodes or variables afterwards, even after a failure.
 ///
 /// # Errors
-/// A server's refusal, a lost connection, silence, queries that are not let wait.
+/// Fails on an error reply, a lost connection or a timeout, or if the server does not block the queries.
 pub(crate) fn run(bench: &Bench<'_>, ask: &Ask) -> Result<Report, Failure> {
     let mut report = bench.report("park");
     report.parameter("query", ask.name());
@@ -195,7 +195,7 @@ fn make_nodes(bench: &Bench<'_>, nodes: &[BenchNode]) -> Result<Vec<u64>, Failur
     Ok(source.indexes)
 }
 
-/// Lets time pass; queries that are answered meanwhile are asked again.
+/// Runs the loop for `time`, reissuing any query that is answered meanwhile.
 fn wait(net: &mut Net, parked: &mut Parked<'_>, time: Duration) -> Result<(), Failure> {
     let until = net.now() + time;
     while net.now() < until {
@@ -211,9 +211,9 @@ struct Parked<'a> {
     subjects: &'a Subjects,
     /// Index that each query has seen; equal queries share the first.
     indexes: Vec<u64>,
-    /// Answers that are still to come of a write that was made; 0 while none was.
+    /// Replies still expected for the current write; 0 if there is none.
     awaited: usize,
-    /// When each of them came, and to whom: connection and channel.
+    /// Arrival time, connection and channel of each reply to the current write.
     came: Vec<(Instant, usize, usize)>,
     /// Answers that no write of ours explains.
     early: u64,
@@ -228,12 +228,12 @@ impl<'a> Parked<'a> {
         Parked { bench, ask, subjects, indexes, awaited: 0, came: Vec::with_capacity(ask.queries()), early: 0 }
     }
 
-    /// Place of what a query asks for, and of its index.
+    /// Returns the position of a query's subject, and of its entry in `indexes`.
     fn place(&self, slot: usize) -> usize {
         if self.subjects.len() > 1 { slot } else { 0 }
     }
 
-    /// A query, as it is sent.
+    /// Returns the method and body of a query.
     fn request(&self, slot: usize) -> (&'static str, Vec<u8>) {
         let place = self.place(slot);
         let query = QueryOptions {
@@ -300,7 +300,7 @@ impl Load for Parked<'_> {
     }
 }
 
-/// What each wake measured, over all wakes.
+/// Measurements accumulated over all wakes.
 struct Wakes {
     write: Latencies,
     first: Latencies,
@@ -329,14 +329,14 @@ fn wake_all(
     };
     for wake in 0..wakes {
         if wake > 0 {
-            // All must be parked again, or the next write finds some on their way.
+            // Let all queries park again, or the next write finds some still in flight.
             wait(net, parked, if ask.woken() > 1 { ask.waiting.settle } else { Duration::from_millis(2) })?;
         }
-        // Any but the last one woken; steps of a large prime pass all of them.
+        // Avoid the subject woken last; stepping by a large prime visits all of them.
         let change = subjects.change(bench, wake.wrapping_mul(7919) % subjects.len().max(1));
         let Some(change) = change else { return Ok(()) };
         let usage = wake_once(bench, ask, &change, net, parked, writer, &mut times)?;
-        // One answer is over too soon to say who was slow.
+        // A single reply is too quick to show whether the generator was the bottleneck.
         if ask.woken() > 1 {
             report.generator(&usage);
         }
@@ -352,7 +352,7 @@ fn wake_all(
     Ok(())
 }
 
-/// One write, and all answers it sets off.
+/// Makes one write and waits for all the replies it triggers.
 fn wake_once(
     bench: &Bench<'_>,
     ask: &Ask,

@@ -7,7 +7,7 @@ use crate::bench::report::Report;
 use crate::bench::{Bench, PING, shape_parameters, span_parameters};
 use crate::console::Failure;
 
-/// On multiplexed streams.
+/// Runs `bench ping`, on multiplexed streams.
 ///
 /// # Errors
 /// See [`closed_loop::run`].
@@ -17,7 +17,7 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, span: &Span) -> Result<Report
     ping(bench, Speech::Multiplex, shape, span, report)
 }
 
-/// On plain connections.
+/// Runs `bench raw`, on plain connections.
 ///
 /// # Errors
 /// See [`closed_loop::run`].

@@ -9,14 +9,14 @@ use mio::net::TcpStream;
 use crate::client::TlsSettings;
 use crate::wire::first_byte::FirstByte;
 
-/// What reading gave.
+/// The result of a non-blocking read or write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Took {
-    /// This many bytes.
+    /// This many bytes were transferred.
     Bytes(usize),
-    /// None for the moment.
+    /// The operation would block.
     Nothing,
-    /// None ever again.
+    /// The stream has ended.
     End,
 }
 
@@ -31,10 +31,10 @@ pub(crate) struct Pipe {
 }
 
 impl Pipe {
-    /// Begins to connect, from `source` if that is given.
+    /// Starts connecting, from `source` if given.
     ///
     /// # Errors
-    /// The system's, and TLS settings that do not work.
+    /// Fails on socket errors and invalid TLS settings.
     pub(crate) fn connect(to: SocketAddr, source: Option<SocketAddr>, tls: Option<&TlsSettings>) -> io::Result<Pipe> {
         let socket = match source {
             None => TcpStream::connect(to)?,
@@ -50,10 +50,10 @@ impl Pipe {
         Ok(pipe)
     }
 
-    /// Whether the connection stands; an error when it never will.
+    /// Returns whether the connection is established.
     ///
     /// # Errors
-    /// Why not.
+    /// Returns the cause if the attempt has failed.
     pub(crate) fn is_connected(&mut self) -> io::Result<bool> {
         if let Some(error) = self.socket.take_error()? {
             return Err(error);
@@ -68,10 +68,10 @@ impl Pipe {
         }
     }
 
-    /// Reads what there is, up to the buffer's length.
+    /// Reads the available bytes, up to the buffer's length.
     ///
     /// # Errors
-    /// The socket's and TLS's.
+    /// Returns socket and TLS errors.
     pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<Took> {
         let Some(tls) = self.tls.as_mut() else { return took(|| self.socket.read(into)) };
         loop {
@@ -89,10 +89,10 @@ impl Pipe {
         }
     }
 
-    /// Puts bytes behind those that wait. They go out with [`Pipe::flush`].
+    /// Queues bytes for [`Pipe::flush`].
     ///
     /// # Errors
-    /// TLS's.
+    /// Returns TLS errors.
     pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         match self.tls.as_mut() {
             None => self.out.extend_from_slice(bytes),
@@ -101,10 +101,10 @@ impl Pipe {
         Ok(())
     }
 
-    /// Writes what waits, as far as the system takes it.
+    /// Writes queued bytes until the socket would block.
     ///
     /// # Errors
-    /// The socket's.
+    /// Returns socket errors.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         if let Some(tls) = self.tls.as_mut() {
             while tls.wants_write() {
@@ -129,7 +129,7 @@ impl Pipe {
     }
 }
 
-/// Tells "not now" and "end" from errors; what a signal interrupted is done again.
+/// Runs a transfer, retrying if a signal interrupts it, and separates would-block and end of stream from errors.
 fn took(mut transfer: impl FnMut() -> io::Result<usize>) -> io::Result<Took> {
     loop {
         return match transfer() {

@@ -1,7 +1,7 @@
-//! `bench pool`: what the look at a kept connection costs, before each call, with it and without, turn by turn (R3.16).
+//! `bench pool`: measures the cost of checking a pooled connection before each call (R3.16).
 //!
-//! Each thread has two clients of the library, one that looks and one that does not, with a connection each. They take
-//! turns that are short beside the run, so that whatever else the machine does falls on both.
+//! Each thread has two library clients with one connection each, one with the check and one without. They alternate in
+//! turns that are short compared with the run, so that other load on the host affects both equally.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,10 +15,10 @@ use crate::console::Failure;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::msgpack::Raw;
 
-/// How long one of the two goes on before it is the other's turn.
+/// Length of one client's turn.
 const TURN: Duration = Duration::from_millis(50);
 
-/// What one of the two did.
+/// Measurements of one of the two clients.
 struct Tally {
     calls: u64,
     spent: Duration,
@@ -35,7 +35,7 @@ impl Tally {
     }
 }
 
-/// Runs it on as many threads as there are to be connections in use.
+/// Runs `bench pool` with one thread for each of `connections`.
 ///
 /// # Errors
 /// The first error of any call ends the run.
@@ -79,7 +79,7 @@ pub(crate) fn run(bench: &Bench<'_>, connections: usize, plain: bool, span: &Spa
     Ok(report)
 }
 
-/// The two clients, turn by turn, until the time or the count is used up; each has one turn at least.
+/// Alternates between the two clients until the duration or count is reached. Each gets at least one turn.
 fn take_turns(clients: &[Client; 2], request: &GenericRequest, span: &Span) -> Result<[Tally; 2], Failure> {
     let warm = Instant::now() + span.warmup;
     while Instant::now() < warm {

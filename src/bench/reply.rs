@@ -4,14 +4,14 @@ use crate::client::MAX_REPLY_BYTES;
 use crate::wire::msgpack::{DecodeError, Decoder, Scan, Scanner};
 use crate::wire::rpc;
 
-/// A reply, or none that is whole.
+/// The result of scanning for a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Found<'a> {
     /// More bytes are needed.
     Partial,
     /// A reply.
     Whole {
-        /// Its bytes, head and body.
+        /// Length of the head and body, in bytes.
         len: usize,
         /// The request's number.
         seq: u64,
@@ -22,10 +22,10 @@ pub(crate) enum Found<'a> {
     },
 }
 
-/// Looks for a reply.
+/// Finds a complete reply at the start of `bytes`.
 ///
 /// # Errors
-/// Bytes that cannot become one.
+/// Fails if the bytes cannot be the start of a reply.
 pub(crate) fn find(bytes: &[u8]) -> Result<Found<'_>, DecodeError> {
     let Scan::Complete(head_len) = Scanner::default().scan(bytes, MAX_REPLY_BYTES)? else { return Ok(Found::Partial) };
     let (head, rest) = bytes.split_at(head_len.min(bytes.len()));
@@ -40,7 +40,7 @@ pub(crate) fn find(bytes: &[u8]) -> Result<Found<'_>, DecodeError> {
     Ok(Found::Whole { len, seq: head.seq, error: head.error, body })
 }
 
-/// The number in a head of the usual form without an error.
+/// Returns the sequence number if `head` is a success in the usual encoding.
 fn plain_success(head: &[u8]) -> Option<u64> {
     let rest = head.strip_prefix(b"\x83\xa5Error\xa0\xa3Seq")?;
     Decoder::new(rest).u64().ok()

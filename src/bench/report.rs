@@ -1,4 +1,4 @@
-//! The result of a bench: what was run, on what, and the figures, as text or JSON from one list.
+//! The report of a bench: its parameters, target and figures, printed as text or JSON.
 
 use std::io;
 use std::io::Write;
@@ -11,44 +11,44 @@ use crate::bench::meter::Usage;
 use crate::console::Failure;
 use crate::console::output;
 
-/// Longest latency that is told apart, nanoseconds: an hour.
+/// Upper bound of the latency histogram, in nanoseconds: an hour.
 const LONGEST_NANOS: u64 = 3_600_000_000_000;
-/// Digits of a latency that are kept.
+/// Significant digits of the latency histogram.
 const DIGITS: u8 = 3;
 
-/// Latencies.
+/// A histogram of latencies.
 #[derive(Clone, Debug)]
 pub(crate) struct Latencies {
     nanos: Histogram<u64>,
 }
 
 impl Latencies {
-    /// None yet.
+    /// Creates an empty histogram.
     ///
     /// # Errors
-    /// Never with these bounds; the library has the error.
+    /// Never fails with these bounds, but the library's constructor is fallible.
     pub(crate) fn new() -> Result<Latencies, Failure> {
         let nanos = Histogram::new_with_bounds(1, LONGEST_NANOS, DIGITS);
         Ok(Latencies { nanos: nanos.map_err(|error| Failure::Other(error.to_string()))? })
     }
 
-    /// Counts one.
+    /// Records one latency.
     pub(crate) fn record(&mut self, latency: Duration) {
         self.nanos.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// Counts what another one counted.
+    /// Merges another histogram into this one.
     pub(crate) fn add(&mut self, other: &Latencies) {
         // Both have the same bounds, so that nothing can be out of them.
         let _ = self.nanos.add(&other.nanos);
     }
 
-    /// Forgets all.
+    /// Removes all samples.
     pub(crate) fn clear(&mut self) {
         self.nanos.reset();
     }
 
-    /// How many were counted.
+    /// Returns the number of samples.
     pub(crate) fn len(&self) -> u64 {
         self.nanos.len()
     }
@@ -84,7 +84,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// For a bench run against an address.
+    /// Creates an empty report for a bench run against `address`.
     pub(crate) fn new(bench: &'static str, address: &str, tls: bool) -> Report {
         Report {
             bench,
@@ -98,7 +98,7 @@ impl Report {
         }
     }
 
-    /// Names what the bench was run with.
+    /// Adds a parameter of the run.
     pub(crate) fn parameter(&mut self, name: &'static str, value: impl ToString) {
         self.parameters.push((name, value.to_string()));
     }
@@ -148,7 +148,7 @@ impl Report {
         }
     }
 
-    /// Takes note of what the generator itself used; of several stretches the fullest counts.
+    /// Records the generator's own CPU use. With several phases, the highest counts.
     pub(crate) fn generator(&mut self, usage: &Usage) {
         self.generator_cores = self.generator_cores.max(usage.own_cores());
         self.bottleneck |= usage.generator_was_full();
@@ -157,7 +157,7 @@ impl Report {
     /// Writes the report.
     ///
     /// # Errors
-    /// The writer's.
+    /// Fails if `out` does.
     pub(crate) fn print(&self, out: &mut dyn Write, as_json: bool) -> io::Result<()> {
         if as_json { output::json(out, &self.to_json()) } else { self.print_text(out) }
     }
@@ -206,7 +206,7 @@ fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// A figure with as many decimals as it is worth.
+/// Formats a figure with a number of decimals that suits its size.
 fn number(value: f64) -> String {
     if value.fract() == 0.0 || value.abs() >= 1000.0 {
         format!("{value:.0}")

@@ -1,7 +1,7 @@
-//! `bench stream`: many subscribers of events, and what it costs to tell them of a write.
+//! `bench stream`: measures the cost of many event subscribers and of notifying them of a write.
 //!
-//! Each subscriber is an `Event.Stream` on a stream of its own. Variables are written one after another by a thread and
-//! a connection of its own; a write is over when every subscriber was told of it.
+//! Each subscriber is an `Event.Stream` call on its own stream. A separate thread and connection write variables one
+//! after another; a write is complete when every subscriber has received its event.
 
 use std::time::Duration;
 
@@ -25,10 +25,10 @@ const PATHS: usize = 100;
 /// A message that is shorter holds no event: an ack or a heartbeat.
 const EVENT_BYTES_MIN: usize = 64;
 
-/// Runs it.
+/// Runs `bench stream`.
 ///
 /// # Errors
-/// A server's refusal, a lost connection, silence.
+/// Fails on an error reply, a lost connection or a timeout.
 pub(crate) fn run(bench: &Bench<'_>, shape: Shape, writes: usize, settle: Duration) -> Result<Report, Failure> {
     let mut report = bench.report("stream");
     shape_parameters(&mut report, shape);
@@ -81,7 +81,7 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, writes: usize, settle: Durati
     Ok(report)
 }
 
-/// Opens every stream, and waits until each has said that it lives.
+/// Opens every stream and waits for its first heartbeat.
 fn subscribe(bench: &Bench<'_>, shape: Shape, net: &mut Net, told: &mut Subscribers) -> Result<(), Failure> {
     let topics = [("Variable".to_owned(), vec!["*".to_owned()])].into();
     let argument = EventStreamRequest { topics, index: -1, query: bench.query() }.to_bytes();
@@ -98,7 +98,7 @@ fn subscribe(bench: &Bench<'_>, shape: Shape, net: &mut Net, told: &mut Subscrib
     Ok(())
 }
 
-/// Lets time pass.
+/// Runs the loop for `time`.
 fn rest(net: &mut Net, told: &mut Subscribers, time: Duration) -> Result<(), Failure> {
     let until = net.now() + time;
     while net.now() < until {
@@ -107,11 +107,11 @@ fn rest(net: &mut Net, told: &mut Subscribers, time: Duration) -> Result<(), Fai
     Ok(())
 }
 
-/// What was heard.
+/// Counts of the messages that subscribers received.
 struct Subscribers {
-    /// Streams that have said that they live.
+    /// Heartbeats received; each stream begins with one.
     began: usize,
-    /// Events since it was last set to 0.
+    /// Events received since the counter was last reset.
     told: usize,
 }
 

@@ -1,4 +1,5 @@
-//! `bench read`, `bench list` and `bench write`: variables in a closed loop. Those that a bench makes it removes.
+//! `bench read`, `bench list` and `bench write`: calls on variables in a closed loop. Each bench deletes the variables
+//! it creates.
 
 use std::collections::BTreeMap;
 
@@ -35,12 +36,12 @@ impl BenchVars {
         BenchVars { folder, count, value: "x".repeat(bytes), write }
     }
 
-    /// The path of one of them.
+    /// Returns the path of the `nth` variable.
     pub(crate) fn path(&self, nth: usize) -> String {
         format!("{}{nth:06}", self.folder)
     }
 
-    /// What writes one of them.
+    /// Returns the request that writes the `nth` variable.
     pub(crate) fn set(&self, nth: usize) -> VariablesApplyRequest {
         let items = BTreeMap::from([("value".to_owned(), self.value.clone())]);
         let var = Variable { path: self.path(nth), items: Some(items), ..Variable::default() };
@@ -57,7 +58,7 @@ impl BenchVars {
         VariablesApplyRequest { op: "delete".to_owned(), var: Some(var), ..self.set(nth) }
     }
 
-    /// How many there are.
+    /// Returns the number of variables.
     pub(crate) fn len(&self) -> usize {
         self.count
     }
@@ -89,7 +90,7 @@ impl BenchVars {
 
 /// One write for each variable.
 struct Once<F> {
-    /// Of each write, as answered.
+    /// The index in the reply to each write.
     indexes: Vec<u64>,
     begun: usize,
     request: F,
@@ -114,7 +115,7 @@ impl<F: Fn(usize) -> VariablesApplyRequest> Source for Once<F> {
     }
 }
 
-/// Requests made beforehand, in turn, without end.
+/// A source that cycles through prepared requests forever.
 struct Rounds {
     method: &'static str,
     bodies: Vec<Vec<u8>>,
@@ -129,20 +130,20 @@ impl Source for Rounds {
     }
 }
 
-/// What is to be run.
+/// Parameters of the bench.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ask<'a> {
-    /// Variables.
+    /// Number of variables.
     pub(crate) count: usize,
     /// Bytes of the value of each.
     pub(crate) bytes: usize,
-    /// Over what it is spread.
+    /// Numbers of connections and streams.
     pub(crate) shape: Shape,
-    /// How long it runs.
+    /// Length of the run.
     pub(crate) span: &'a Span,
 }
 
-/// Reads of one variable after the other.
+/// Runs `bench read`, which reads the variables in turn.
 ///
 /// # Errors
 /// See [`closed_loop::run`].
@@ -154,7 +155,7 @@ pub(crate) fn read(bench: &Bench<'_>, ask: &Ask<'_>) -> Result<Report, Failure> 
     with_vars(bench, &vars, || load(bench, "read", ask, &mut Rounds { method: "Variables.Read", bodies, next: 0 }))
 }
 
-/// The same list again and again.
+/// Runs `bench list`, which lists all variables in each call.
 ///
 /// # Errors
 /// See [`closed_loop::run`].
@@ -165,7 +166,7 @@ pub(crate) fn list(bench: &Bench<'_>, ask: &Ask<'_>) -> Result<Report, Failure> 
     with_vars(bench, &vars, || load(bench, "list", ask, &mut Repeat { method: "Variables.List", body }))
 }
 
-/// Writes of one variable after the other.
+/// Runs `bench write`, which writes the variables in turn.
 ///
 /// # Errors
 /// See [`closed_loop::run`].

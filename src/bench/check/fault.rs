@@ -1,25 +1,25 @@
-//! A command that does harm at intervals, while others work.
+//! Runs a fault-injection shell command at intervals during the load.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often it is looked whether a command ended, or the load is over.
+/// Interval for polling whether the command has exited or the load has ended.
 const LOOK: Duration = Duration::from_millis(20);
-/// How long a command may go on when the load is over.
+/// Time a command may keep running after the load has ended.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What became of the commands.
+/// Counts of the fault commands that were run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Faults {
     pub(crate) begun: u64,
-    /// Those that could not be begun, ended with a status other than 0, or were killed in the end.
+    /// Commands that failed to start, exited with a nonzero status, or had to be killed.
     pub(crate) failed: u64,
 }
 
-/// Runs a shell command each time that the interval is over, one at a time, until the load is. The command learns its
-/// number from `HOLDFAST_FAULT`.
+/// Runs a shell command once per interval, one at a time, until the load ends. `HOLDFAST_FAULT` holds the number of the
+/// run.
 pub(crate) fn run(command: &str, every: Duration, over: &AtomicBool) -> Faults {
     let mut faults = Faults::default();
     let mut due = Instant::now() + every;
@@ -42,7 +42,7 @@ pub(crate) fn run(command: &str, every: Duration, over: &AtomicBool) -> Faults {
     faults
 }
 
-/// Waits for a command; one that does not end although the load is over is killed.
+/// Waits for a command and returns whether it succeeded. Kills it if it outlives the load by `PATIENCE`.
 fn ended_well(mut child: Child, over: &AtomicBool) -> bool {
     let mut until = None;
     loop {
@@ -54,7 +54,7 @@ fn ended_well(mut child: Child, over: &AtomicBool) -> bool {
         if over.load(Ordering::Relaxed) {
             let until = *until.get_or_insert_with(|| Instant::now() + PATIENCE);
             if Instant::now() >= until {
-                // It may have ended meanwhile, which is as well.
+                // The command may have exited already, which is fine.
                 let _ = child.kill();
                 return child.wait().is_ok_and(|status| status.success());
             }

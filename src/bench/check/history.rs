@@ -1,4 +1,4 @@
-//! What callers did and what they were told: a line of JSON for each call.
+//! The history format: one line of JSON for each call, with its request and outcome.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Read, Write};
@@ -7,66 +7,67 @@ use serde::{Deserialize, Serialize};
 
 use crate::bench::check::values::elements;
 
-/// Bytes of one line at most.
+/// Maximum length of a line, in bytes.
 const LINE_BYTES_MAX: u64 = 1024 * 1024;
-/// Calls of one history at most.
+/// Maximum number of calls in a history.
 pub(crate) const RECORDS_MAX: usize = 2_000_000;
-/// Bytes of one history at most.
+/// Maximum size of a history, in bytes.
 const HISTORY_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 
-/// What was asked.
+/// The kind of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
-    /// One element more at the end of a list, if the variable still has the index that was named.
+    /// Appends an element to a list, if the variable still has the expected index.
     Append,
-    /// This value, whatever was there.
+    /// Overwrites the value unconditionally.
     Set,
-    /// What is there.
+    /// Reads the value.
     Read,
 }
 
-/// What the caller knows of it.
+/// The outcome of a call, as known to the caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Outcome {
-    /// It was carried out.
+    /// The call took effect.
     Ok,
-    /// It was surely not.
+    /// The call definitely had no effect.
     Fail,
-    /// It may have been carried out, or may yet be, or not.
+    /// The call may have taken effect, may do so later, or may never do so.
     Unknown,
 }
 
 /// One call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// Who made it; one call at a time each.
+    /// Number of the calling worker. Each worker makes one call at a time.
     pub(crate) process: u32,
     pub(crate) kind: Kind,
-    /// The variable.
+    /// Path of the variable.
     pub(crate) key: String,
-    /// Of a write the element, of a read what was seen: elements with a space between; nothing when nothing was there.
+    /// For a write, the element written. For a read, the space-separated elements seen, or `None` if the variable did
+    /// not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) value: Option<String>,
-    /// The index that an append named.
+    /// The modify index that an append expected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) base: Option<u64>,
-    /// When it was asked, nanoseconds from the begin of the run.
+    /// Start of the call, in nanoseconds since the start of the run.
     pub(crate) call_ns: u64,
-    /// When the caller had its answer, or gave up.
+    /// Time at which the caller got the reply or gave up, on the same scale.
     pub(crate) return_ns: u64,
     pub(crate) outcome: Outcome,
-    /// The variable's modify index, as it was told; 0 when it was not, or nothing is there.
+    /// The variable's modify index in the reply; 0 if there was no reply or no variable.
     #[serde(default)]
     pub(crate) index: u64,
-    /// The variable's create index, as a read was told.
+    /// The variable's create index in the reply to a read.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) create_index: u64,
-    /// What the error meant; `conflict` when another write came first.
+    /// The error class; `conflict` if another write came first.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) class: String,
-    /// Whether it was made after the load was over.
+    /// Whether the call was made after the load had ended.
     #[serde(default, rename = "final", skip_serializing_if = "is_false")]
     pub(crate) is_final: bool,
 }
@@ -81,14 +82,14 @@ fn is_false(flag: &bool) -> bool {
     !*flag
 }
 
-/// The class of a write that another came before.
+/// The error class of a write that lost to another write.
 pub(crate) const CONFLICT: &str = "conflict";
 
 impl Record {
-    /// Writes it as a line.
+    /// Writes the record as one line of JSON.
     ///
     /// # Errors
-    /// The writer's.
+    /// Fails if `out` does.
     pub(crate) fn write(&self, out: &mut dyn Write) -> std::io::Result<()> {
         serde_json::to_writer(&mut *out, self)?;
         out.write_all(b"\n")
@@ -104,7 +105,7 @@ impl Record {
         elements(self.value.as_deref().unwrap_or_default())
     }
 
-    /// The element that a write brought.
+    /// Returns the element that a write stores, or `None` for a read.
     pub(crate) fn element(&self) -> Option<&str> {
         self.value.as_deref().filter(|_| self.kind != Kind::Read)
     }
@@ -131,7 +132,7 @@ impl Record {
 /// Reads a history.
 ///
 /// # Errors
-/// The line that is none, in words; one that is too long, or too many.
+/// Describes the first line that is invalid or too long, or that exceeds the limits on a history.
 pub(crate) fn read(from: &mut dyn BufRead) -> Result<Vec<Record>, String> {
     let (mut records, mut bytes, mut number) = (Vec::new(), 0u64, 0u64);
     let mut writers: BTreeMap<String, u64> = BTreeMap::new();

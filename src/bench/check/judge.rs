@@ -1,8 +1,8 @@
-//! What a history says: how many calls ended how, and which promises were broken. Pure: it knows the history only, so
-//! that one written by any other program can be judged.
+//! Checks a history: counts the calls by outcome and finds consistency violations. The check depends only on the
+//! history, so it also works on one written by another program.
 //!
-//! Each variable is judged by itself, and that every call on it fits one order ([`order`]) is the whole of the promise;
-//! the rules beside it say in what way it was broken.
+//! Each variable is checked separately. The guarantee is that its calls are linearizable ([`order`]); the other rules
+//! classify a violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,57 +11,57 @@ use crate::bench::check::order;
 use crate::bench::check::order::Order;
 use crate::bench::check::values::{Values, elements};
 
-/// Broken promises that are told with their words.
+/// Maximum number of violations described in the report.
 const EXAMPLES_MAX: usize = 8;
 
-/// What a history says.
+/// The result of checking a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Judgement {
-    /// Calls of the load: those made after it to see what is there are not counted here.
+    /// Calls made during the load, excluding the final reads.
     pub(crate) calls: u64,
     pub(crate) writes: u64,
     pub(crate) reads: u64,
-    /// Calls that surely had no effect because of the cluster's state; of reads, those without an answer.
+    /// Calls that definitely had no effect because of the cluster's state, including unanswered reads.
     pub(crate) failed: u64,
     /// Appends that were refused because another came first.
     pub(crate) conflicts: u64,
     pub(crate) unknown: u64,
-    /// Of the unknown, those that were seen.
+    /// Writes of unknown outcome that a read observed.
     pub(crate) unknown_applied: u64,
-    /// Calls that failed or have an unknown outcome, by what the error meant.
+    /// Calls that failed or have an unknown outcome, by error class.
     pub(crate) classes: BTreeMap<(Outcome, String), u64>,
     /// Longest time that one process waited from one success to the next.
     pub(crate) longest_gap_ns: u64,
-    /// From the first question of the load to its last answer.
+    /// Time from the first request of the load to its last reply.
     pub(crate) span_ns: u64,
     pub(crate) keys: u64,
-    /// Writes that were acknowledged or seen, and are not there in the end.
+    /// Writes that were acknowledged or observed but are missing at the end.
     pub(crate) lost: u64,
     /// Writes that took place twice.
     pub(crate) doubled: u64,
-    /// Reads of what was replaced before they were asked.
+    /// Reads that returned a value overwritten before the read began.
     pub(crate) stale: u64,
-    /// Writes that were refused and are there.
+    /// Writes that were refused but took effect.
     pub(crate) refused_there: u64,
-    /// Elements that were seen and nobody wrote, or not before they were seen.
+    /// Elements that were observed before, or without, being written.
     pub(crate) invented: u64,
-    /// Variables without an order of their calls that fits.
+    /// Variables whose calls are not linearizable.
     pub(crate) unordered: u64,
-    /// Variables with too many orders to look at.
+    /// Variables for which the search exceeded its budget.
     pub(crate) undecided: u64,
     /// Variables with acknowledged writes that nobody read afterwards.
     pub(crate) unread: u64,
-    /// What was found, in words.
+    /// Descriptions of the first findings.
     pub(crate) examples: Vec<String>,
 }
 
 impl Judgement {
-    /// Whether a promise was broken.
+    /// Returns whether any guarantee was violated.
     pub(crate) fn is_broken(&self) -> bool {
         self.lost + self.doubled + self.stale + self.refused_there + self.invented + self.unordered > 0
     }
 
-    /// Whether all was judged.
+    /// Returns whether every variable was fully checked.
     pub(crate) fn is_whole(&self) -> bool {
         self.undecided + self.unread == 0
     }
@@ -110,7 +110,7 @@ fn count(records: &[Record], into: &mut Judgement) {
         *if record.kind == Kind::Read { &mut into.reads } else { &mut into.writes } += 1;
         let successes = processes.entry(record.process).or_insert_with(|| vec![begin, end]);
         match record.outcome {
-            // A server that says no because another came first is well.
+            // A conflict counts as a success: the server is available.
             _ if record.outcome == Outcome::Ok || record.is_conflict() => {
                 into.conflicts += u64::from(record.is_conflict());
                 successes.push(record.return_ns);
@@ -132,16 +132,16 @@ fn count(records: &[Record], into: &mut Judgement) {
 struct OfKey<'a> {
     key: &'a str,
     writers: BTreeMap<&'a str, &'a Record>,
-    /// Reads with an answer, by when they had it.
+    /// Successful reads, ordered by return time.
     reads: Vec<&'a Record>,
-    /// The read after all that was acknowledged.
+    /// The last read, if it began after every acknowledged write had returned.
     last: Option<&'a Record>,
     values: Values<'a, ()>,
-    /// Elements, and when the first read that saw them was answered.
+    /// For each observed element, the return time of the first read that saw it.
     seen: BTreeMap<&'a str, u64>,
 }
 
-/// Says in what way a promise was broken.
+/// Checks the calls on one variable for each specific kind of violation.
 fn rules(key: &str, records: &[&Record], into: &mut Judgement) {
     let writers: BTreeMap<&str, &Record> =
         records.iter().filter_map(|record| Some((record.element()?, *record))).collect();
@@ -171,7 +171,7 @@ fn rules(key: &str, records: &[&Record], into: &mut Judgement) {
     refused_there(&of, into);
     invented(&of, into);
     doubled(&of, into);
-    // Where values replace each other only the order tells.
+    // If values overwrite each other, only the linearizability search can find a loss.
     let is_list = of.writers.values().all(|write| write.kind == Kind::Append);
     if is_list || of.writers.len() == 1 {
         lost(&of, into);
@@ -202,7 +202,7 @@ fn doubled(of: &OfKey<'_>, into: &mut Judgement) {
     let mut indexes: BTreeMap<&str, u64> = BTreeMap::new();
     let acknowledged = of.writers.values().filter(|write| write.outcome == Outcome::Ok);
     let told: BTreeSet<u64> = acknowledged.map(|write| write.index).collect();
-    // What another one goes on from is looked at there.
+    // A value that is a prefix of another is covered by the longer one.
     for value in of.values.last_ones() {
         let mut once = BTreeSet::new();
         for element in elements(value).filter(|element| !once.insert(*element)) {
@@ -212,7 +212,7 @@ fn doubled(of: &OfKey<'_>, into: &mut Judgement) {
     for read in &of.reads {
         let Some(newest) = read.elements().next_back() else { continue };
         let known = *indexes.entry(read.value.as_deref().unwrap_or_default()).or_insert(read.index);
-        // At the index of another write it is in the wrong place, and there once.
+        // A value at the index of another write is misplaced, not duplicated.
         let is_misplaced = told.contains(&read.index);
         let written = of.writers.get(newest).filter(|write| write.outcome == Outcome::Ok && !is_misplaced);
         let written = written.map_or(read.index, |write| write.index);
@@ -246,7 +246,7 @@ fn lost(of: &OfKey<'_>, into: &mut Judgement) {
     }
 }
 
-/// Reads of an index below one that was told before they were asked, unless that one is lost.
+/// Counts reads whose index is below one returned before the read began, unless that later write is lost.
 fn stale(of: &OfKey<'_>, into: &mut Judgement) {
     let Some(last) = of.last else { return };
     let writes = of.writers.values().filter(|write| write.outcome == Outcome::Ok).copied();

@@ -1,5 +1,5 @@
-//! The workers: writers that append to lists and set variables of their own, and readers of both. Each is a thread
-//! with a client of its own, and writes down each call.
+//! The workers of `bench check`: writers that append to lists and set their own variables, and readers of both. Each
+//! worker is a thread with its own client and records every call.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
@@ -24,24 +24,24 @@ use crate::wire::body::var::{
     Variable, VariablesApplyRequest, VariablesApplyResponse, VariablesReadRequest, VariablesReadResponse,
 };
 
-/// After an error a worker waits so long: a server that refuses connections is not to be flooded.
+/// Pause after an error, to avoid flooding a server that refuses connections.
 const PAUSE: Duration = Duration::from_millis(5);
-/// How long the last reading of one variable goes on; then the cluster is taken for dead.
+/// Time limit for the final read of one variable, after which the cluster is considered dead.
 const SETTLE: Duration = Duration::from_secs(30);
-/// How long what was written is removed; what is left then stays.
+/// Time limit for deleting the variables; any that remain are left behind.
 const CLEAN_UP: Duration = Duration::from_secs(30);
-/// Elements of one list; then the next is begun.
+/// Number of elements after which a writer starts a new list.
 const ELEMENTS_MAX: usize = 32;
 /// Writers that append to the same list.
 const WRITERS_A_LIST: usize = 2;
-/// Variables that readers choose from, those written last.
+/// Number of most recently written variables that readers choose from.
 const RECENT_MAX: usize = 64;
 /// Threads that read everything back.
 const FINAL_READERS: usize = 8;
 /// The item that holds the elements.
 const ITEM: &str = "e";
 
-/// What a run left.
+/// The results of a run.
 pub(crate) struct Loaded {
     pub(crate) records: Vec<Record>,
     pub(crate) usage: Option<Usage>,
@@ -49,7 +49,7 @@ pub(crate) struct Loaded {
     pub(crate) notes: Vec<String>,
 }
 
-/// How a worker calls.
+/// The client interface through which a worker makes calls.
 enum Way {
     Plain(Client),
     Library(Client),
@@ -59,18 +59,18 @@ enum Way {
 /// The file that each call is written to.
 struct Sink {
     out: BufWriter<File>,
-    /// Why no more was written.
+    /// The error that stopped the recording.
     failed: Option<std::io::Error>,
 }
 
-/// What all workers share.
+/// State shared by all workers.
 struct Shared {
     over: AtomicBool,
     begun: Instant,
     folder: String,
     recent: Mutex<VecDeque<String>>,
     sink: Option<Mutex<Sink>>,
-    /// Calls that one worker may write down.
+    /// Maximum number of calls that one worker records.
     records_max: usize,
     query: QueryOptions,
     write: WriteRequest,
@@ -94,7 +94,7 @@ impl Shared {
     }
 }
 
-/// One thread.
+/// A writer or reader thread.
 struct Worker {
     way: Way,
     shared: Arc<Shared>,
@@ -104,13 +104,13 @@ struct Worker {
     is_final: bool,
 }
 
-/// A list as its last reader or writer knows it.
+/// A worker's last known contents of a list.
 struct Known {
     index: u64,
     elements: Vec<String>,
 }
 
-/// What an error means for a write: whether it may have been carried out, and why.
+/// Returns the outcome and error class of a write that failed with `error`.
 fn meaning(error: &client::Error) -> (Outcome, String) {
     match error {
         client::Error::OutcomeUnknown { cause, .. } => (Outcome::Unknown, cause.class().word().to_owned()),
@@ -120,7 +120,7 @@ fn meaning(error: &client::Error) -> (Outcome, String) {
 }
 
 impl Worker {
-    /// Writes a call down.
+    /// Records a call in memory and in the history file.
     fn wrote_down(&mut self, record: Record) {
         if let Some(sink) = &self.shared.sink {
             let mut sink = sink.lock().unwrap_or_else(PoisonError::into_inner);
@@ -137,7 +137,7 @@ impl Worker {
         self.shared.over.load(Ordering::Relaxed) || self.records.len() >= self.shared.records_max
     }
 
-    /// A call that was not answered yet.
+    /// Creates the record of a call that starts now.
     fn asked(&self, kind: Kind, key: &str, value: Option<String>) -> Record {
         Record {
             process: self.process,
@@ -155,7 +155,7 @@ impl Worker {
         }
     }
 
-    /// A read by the leader.
+    /// Reads a variable from the leader.
     fn read(&mut self, key: &str) -> Result<Option<Variable>, client::Error> {
         let request = VariablesReadRequest { path: key.to_owned(), query: self.shared.query.clone() };
         let method = "Variables.Read";
@@ -167,7 +167,7 @@ impl Worker {
         reply.map(|reply| reply.data)
     }
 
-    /// The same, written down.
+    /// Reads a variable from the leader and records the call.
     fn look(&mut self, key: &str) -> Option<Known> {
         let mut record = self.asked(Kind::Read, key, None);
         let read = self.read(key);
@@ -204,7 +204,7 @@ impl Worker {
         }
     }
 
-    /// A write, written down; its index when it was acknowledged.
+    /// Makes and records a write. Returns its index if it was acknowledged.
     fn write(&mut self, kind: Kind, key: &str, element: String, known: Option<&Known>) -> Option<u64> {
         let text = known.map_or_else(String::new, |known| known.elements.iter().map(|one| format!("{one} ")).collect());
         let items = BTreeMap::from([(ITEM.to_owned(), text + &element)]);
@@ -234,14 +234,14 @@ impl Worker {
         index
     }
 
-    /// Writes until it is told to stop; gives the variables that it wrote.
+    /// Writes until the load ends. Returns the paths written.
     fn work(&mut self, nth: usize) -> BTreeSet<String> {
         let mut keys = BTreeSet::new();
         let (mut known, mut generation, mut list): (Option<Known>, u64, String) = (None, 0, String::new());
         let mut number = 0u64;
         while !self.is_over() {
             number += 1;
-            // It is a part of paths too, which have no dots.
+            // The element is also used in paths, which cannot contain dots.
             let element = format!("{nth}-{number}");
             if self.rng.chance(1, 2) {
                 let key = format!("{}/set/{element}", self.shared.folder);
@@ -257,7 +257,7 @@ impl Worker {
                 keys.insert(list.clone());
                 self.shared.is_new(&list);
             }
-            // Whoever was refused, or does not know, looks first.
+            // After a refusal or an unknown outcome, read the list again first.
             let Some(was) = known.take().or_else(|| self.look(&list)) else { continue };
             if was.elements.len() >= ELEMENTS_MAX {
                 known = Some(was);
@@ -272,7 +272,7 @@ impl Worker {
         keys
     }
 
-    /// Reads until it is told to stop.
+    /// Reads recently written variables until the load ends.
     fn watch(&mut self) {
         while !self.is_over() {
             let key = {
@@ -287,12 +287,12 @@ impl Worker {
         }
     }
 
-    /// Reads these until there is an answer for each, and then removes them; gives how many are left.
+    /// Reads each of `keys` until it gets a reply, then deletes them. Returns the number not deleted.
     fn look_back(&mut self, keys: &[String]) -> usize {
         for key in keys {
             let until = Instant::now() + SETTLE;
             while self.look(key).is_none() {
-                // Who does not answer for so long is not asked for the rest.
+                // If the cluster stays unavailable this long, skip the remaining keys.
                 if Instant::now() >= until {
                     return keys.len();
                 }
@@ -311,10 +311,10 @@ impl Worker {
     }
 }
 
-/// Runs the load, reads everything back, and removes it.
+/// Runs the load, reads every variable back, and deletes the variables.
 ///
 /// # Errors
-/// A server that cannot be reached at the beginning; a file that cannot be written.
+/// Fails if a server is unreachable at the start or the history file cannot be written.
 pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<Loaded, Failure> {
     let begun = Instant::now();
     let workers = ask.workers.writers + ask.workers.readers;
@@ -324,7 +324,7 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<Loaded, Failure>
         folder: format!("bench/check/{}", std::process::id()),
         recent: Mutex::default(),
         sink: sink(ask)?,
-        // A half is left for what is read back.
+        // Half of the limit is reserved for the final reads.
         records_max: RECORDS_MAX / 2 / workers.max(1),
         query: bench.context.fresh_query(),
         write: bench.context.write(),
@@ -374,7 +374,7 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<Loaded, Failure>
     Ok(loaded)
 }
 
-/// Reads all back by several threads, each through any server; gives how many variables are left.
+/// Reads back and deletes all variables on several threads, through any server. Returns the number not deleted.
 fn look_back(bench: &Bench<'_>, shared: &Arc<Shared>, keys: &[String], records: &mut Vec<Record>) -> usize {
     let client = Client::new(bench.context.settings.clone());
     let mut left = 0;
@@ -399,7 +399,7 @@ fn look_back(bench: &Bench<'_>, shared: &Arc<Shared>, keys: &[String], records: 
     left
 }
 
-/// One that begins with another server than its neighbour.
+/// Creates the `nth` worker. Consecutive workers start at different servers.
 fn worker(bench: &Bench<'_>, mode: CheckMode, nth: usize, shared: &Arc<Shared>) -> Result<Worker, Failure> {
     let settings = &bench.context.settings;
     let mut addresses = settings.addresses();

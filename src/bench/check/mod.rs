@@ -1,8 +1,8 @@
-//! `bench check`: every call of writers and readers is written down while the cluster comes to harm, and what was
-//! written down is judged: is there one order of all calls that fits, and was each write carried out once (R2.34).
+//! `bench check`: records every call of writers and readers while faults are injected into the cluster, then checks
+//! that the history is linearizable and that each write took effect once (R2.34).
 //!
-//! [`load`] makes the calls, by the client library, and [`history`] is what they leave; [`judge`] and [`order`] know
-//! nothing but the history. [`fault`] does the harm that a command line asks for.
+//! [`load`] makes the calls through the client library and records them in the format of [`history`]. [`judge`] and
+//! [`order`] depend only on the history. [`fault`] runs the fault command given on the command line.
 
 mod fault;
 mod history;
@@ -23,10 +23,10 @@ use crate::bench::check::judge::{Judgement, judge};
 use crate::bench::report::{Latencies, Report};
 use crate::console::{Exit, Failure};
 
-/// Runs it, or judges a file.
+/// Runs the load and checks its history, or checks a history file.
 ///
 /// # Errors
-/// A server that cannot be reached at the beginning, a file that cannot be written, or is no history.
+/// Fails if a server is unreachable at the start, or the file cannot be written or is not a valid history.
 pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<(Report, Exit), Failure> {
     if let Some(path) = &ask.verify {
         let records = read_history(path)?;
@@ -73,12 +73,12 @@ fn read_history(path: &Path) -> Result<Vec<Record>, Failure> {
     history::read(&mut BufReader::new(file)).map_err(|error| wrong(&error))
 }
 
-/// What is not judged is not proven.
+/// Returns the exit status. An incomplete check counts as a failure.
 fn exit(judgement: &Judgement) -> Exit {
     if judgement.is_broken() || !judgement.is_whole() { Exit::Failed } else { Exit::Done }
 }
 
-/// How many calls there were, how fast, and how they ended.
+/// Adds the number, rate, latency and outcomes of the calls to the report.
 fn calls(report: &mut Report, judgement: &Judgement, records: &[Record]) -> Result<(), Failure> {
     let seconds = Duration::from_nanos(judgement.span_ns).as_secs_f64();
     let mut latencies = Latencies::new()?;
@@ -102,7 +102,7 @@ fn calls(report: &mut Report, judgement: &Judgement, records: &[Record]) -> Resu
     Ok(())
 }
 
-/// What was promised.
+/// Adds the count of each kind of violation to the report.
 fn promises(report: &mut Report, judgement: &Judgement) {
     for (key, words, count) in [
         ("lost", "acknowledged or seen, and lost", judgement.lost),

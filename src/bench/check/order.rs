@@ -1,36 +1,36 @@
-//! Is there an order of all calls on one variable that fits what everybody was told? A search (Wing and Gong 1993;
-//! Lowe 2017): a call takes effect at one moment between its question and its answer; a write of unknown outcome at any
-//! moment after its question, or never. Variables are independent of each other, so each is searched by itself.
+//! Linearizability check for the calls on one variable (Wing and Gong 1993; Lowe 2017). A call takes effect at one
+//! moment between its request and its reply; a write of unknown outcome at any moment after its request, or never.
+//! Variables are independent, so each is searched separately.
 //!
-//! Writes that were acknowledged are ordered by their indexes, and what changes nothing is placed as soon as it fits:
-//! only writes of unknown outcome are left to be tried here or there.
+//! Acknowledged writes are ordered by their indexes, and calls that change nothing are placed as soon as they fit. The
+//! search therefore branches only on writes of unknown outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bench::check::history::{Kind, Outcome, Record};
 use crate::bench::check::values::Values;
 
-/// Looks at calls in the search of one variable: so many, and so many for each of its calls, before it is given up.
+/// Search budget for one variable, in calls examined: `LOOKS_MIN` plus `LOOKS_A_CALL` for each of its calls.
 const LOOKS_MIN: usize = 1_000_000;
 const LOOKS_A_CALL: usize = 200;
 
-/// What the search came to.
+/// The result of the search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
-    /// There is one.
+    /// A valid order exists.
     Fits,
-    /// There is none; where it got stuck.
+    /// No valid order exists. The text says where the search got stuck.
     None(String),
-    /// Too many to look at.
+    /// The search exceeded its budget.
     Undecided,
 }
 
-/// A list of elements, by number; equal lists have equal numbers.
+/// ID of an interned list of elements; equal lists have equal IDs.
 type List = u32;
-/// The list of a variable that is not there.
+/// The list of a variable that does not exist.
 const NOTHING: List = 0;
 
-/// Numbers lists.
+/// Interns elements and lists.
 #[derive(Default)]
 struct Lists<'a> {
     elements: BTreeMap<&'a str, u32>,
@@ -46,7 +46,7 @@ impl<'a> Lists<'a> {
         *self.elements.entry(element).or_insert(next)
     }
 
-    /// The list that a read saw.
+    /// Interns the list that a read returned.
     fn value(&mut self, value: &'a str) -> List {
         let (known, rest) = self.values.split(value);
         let mut list = known.unwrap_or(NOTHING);
@@ -65,7 +65,7 @@ impl<'a> Lists<'a> {
     }
 }
 
-/// What a call does to the variable, or says of it.
+/// The change that a call makes to the variable, or the state it observes.
 #[derive(Clone, Copy, Debug)]
 enum Effect {
     Append {
@@ -75,7 +75,7 @@ enum Effect {
     Set {
         element: u32,
     },
-    /// An append was refused because the index was another.
+    /// An append that was refused because the index did not match.
     Conflict {
         base: Option<u64>,
     },
@@ -89,7 +89,7 @@ struct Call<'a> {
     record: &'a Record,
     effect: Effect,
     until: u64,
-    /// Of a write that was acknowledged: how many of them come before it.
+    /// For an acknowledged write, the number of acknowledged writes with a lower index.
     rank: Option<usize>,
 }
 
@@ -99,26 +99,26 @@ impl Call<'_> {
     }
 }
 
-/// The variable.
+/// The modelled state of the variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Variable {
     list: List,
-    /// Not known after a write of unknown outcome, until it is read.
+    /// The modify index; `None` after a write of unknown outcome, until the variable is read.
     index: Option<u64>,
     /// The highest index that was known.
     last: u64,
 }
 
-/// How far an order goes.
+/// A search state: the calls placed so far and the resulting variable.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
-    /// All calls of known outcome before this one are placed,
+    /// All calls of known outcome before this position are placed.
     first: usize,
-    /// and these behind it, sorted.
+    /// Placed calls after `first`, sorted.
     ahead: Vec<usize>,
-    /// Writes that were acknowledged and are placed.
+    /// Number of acknowledged writes placed.
     rank: usize,
-    /// Writes of unknown outcome that are placed and could be again.
+    /// Placed writes of unknown outcome that could otherwise be placed again.
     used: BTreeSet<usize>,
     variable: Variable,
 }
@@ -134,14 +134,14 @@ impl Position {
     }
 }
 
-/// The calls on one variable.
+/// The search over the calls on one variable.
 struct Search<'a> {
     lists: Lists<'a>,
-    /// Those whose outcome is known, by when they were asked.
+    /// Calls of known outcome, ordered by start time.
     sure: Vec<Call<'a>>,
-    /// Writes of unknown outcome, likewise.
+    /// Writes of unknown outcome, ordered by start time.
     unsure: Vec<Call<'a>>,
-    /// Of those the appends by the index that they name, and the rest.
+    /// Positions in `unsure` of the conditional appends, by expected index. The other writes are in `free`.
     by_base: BTreeMap<u64, Vec<usize>>,
     free: Vec<usize>,
     looks: usize,
@@ -193,7 +193,8 @@ impl<'a> Search<'a> {
         search
     }
 
-    /// What was written blindly and never seen matters only where somebody names indexes.
+    /// Fills `by_base` and `free`. An unconditional write that no read observed matters only if some call expects an
+    /// index.
     fn sort_out(&mut self) {
         let names_index = |call: &Call<'_>| {
             matches!(call.effect, Effect::Append { base: Some(_), .. } | Effect::Conflict { base: Some(_) })
@@ -240,8 +241,8 @@ impl<'a> Search<'a> {
         Order::None(furthest.map(|position| self.describe(&position)).unwrap_or_default())
     }
 
-    /// Places all that fits and changes nothing; gives what can come then, the likeliest last. Nothing when it is too
-    /// much work.
+    /// Places every call that fits and changes nothing, then returns the successor states, the likeliest last. Returns
+    /// `None` if the budget runs out.
     fn nexts(&mut self, position: &mut Position) -> Option<Vec<Position>> {
         loop {
             let (mut earliest_end, mut acknowledged, mut passive) = (u64::MAX, None, None);
@@ -282,7 +283,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Writes of unknown outcome that can come next.
+    /// Returns the states reached by placing a write of unknown outcome next.
     fn unsure_nexts(&mut self, position: &Position, earliest_end: u64) -> Option<Vec<Position>> {
         let named = position.variable.index.and_then(|index| self.by_base.get(&index));
         let mut nexts = Vec::new();
@@ -296,7 +297,7 @@ impl<'a> Search<'a> {
             }
             if let Some(variable) = after(&mut self.lists, call, position.variable) {
                 let mut next = Position { variable, ..position.clone() };
-                // One that names an index can never be placed again: indexes only rise.
+                // A conditional write can never be placed twice, because indexes only rise.
                 if is_free {
                     next.used.insert(at);
                 }
@@ -337,7 +338,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// The variable after a call; nothing when the call does not fit.
+/// Returns the variable after a call, or `None` if the call does not fit.
 fn after(lists: &mut Lists<'_>, call: &Call<'_>, now: Variable) -> Option<Variable> {
     let named = |base: Option<u64>| base.is_none() || base == now.index;
     let written = |list: List| {

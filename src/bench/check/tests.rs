@@ -1,4 +1,4 @@
-//! The judge against planted harm and against histories of a model that is right.
+//! Tests of the history checker, with injected violations and with histories from a correct model.
 
 use std::collections::BTreeMap;
 
@@ -169,7 +169,7 @@ fn calls_gaps_and_classes_are_counted() {
     assert_eq!(judgement.classes, BTreeMap::from(classes));
 }
 
-/// A cluster that is right, and callers that are not always told.
+/// A model of a correct cluster whose callers do not always get a reply.
 struct Model {
     rng: Rng,
     now: u64,
@@ -282,7 +282,7 @@ impl Model {
     }
 }
 
-/// Harm done to a history afterwards; true when there was something to harm.
+/// Injects a violation into a history. Returns false if the history has no suitable call.
 fn harm(records: &mut [Record], how: usize) -> bool {
     let there: Vec<String> =
         records.iter().filter(|one| one.is_final).flat_map(|one| one.elements().map(str::to_owned)).collect();

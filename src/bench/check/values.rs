@@ -1,13 +1,14 @@
-//! Values as reads saw them: lists of elements that mostly go on from one another.
+//! An index of the values that reads returned: lists of elements, most of which extend an earlier one.
 
 use std::collections::BTreeMap;
 
-/// Values that were looked at, each with what stands for it.
+/// Maps the values seen so far to associated data.
 #[derive(Default)]
 pub(crate) struct Values<'a, T>(BTreeMap<&'a str, T>);
 
 impl<'a, T: Copy> Values<'a, T> {
-    /// What stands for a value there that this one begins with, and the elements after it. With most values, these are few.
+    /// Returns the data of a stored value that is a prefix of `value`, if one is found, and the remaining elements,
+    /// which are usually few.
     pub(crate) fn split(&self, value: &'a str) -> (Option<T>, impl Iterator<Item = &'a str> + use<'a, T>) {
         let nearest = self.0.range(..=value).next_back();
         let known = nearest.and_then(|(known, stands)| {
@@ -21,7 +22,7 @@ impl<'a, T: Copy> Values<'a, T> {
         self.0.insert(value, stands);
     }
 
-    /// Those that no other one goes on from, and perhaps a few more.
+    /// Returns the values that are not a prefix of another value, and possibly a few more.
     pub(crate) fn last_ones(&self) -> impl Iterator<Item = &'a str> {
         let nexts = self.0.keys().skip(1).map(Some).chain([None]);
         self.0

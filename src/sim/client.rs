@@ -1,7 +1,7 @@
-//! One simulated client: a connection, dialled again whenever it is lost, and lanes that ask one thing after another
-//! on it. Answers the server's calls when it is a node. What it does with event streams is in `subscriber.rs`.
+//! A simulated client: one connection, redialled whenever it is lost, shared by lanes that each make one call at a
+//! time. A client that acts as a node also answers the server's calls. Event streams are in `subscriber.rs`.
 //!
-//! One file over five hundred lines: a client is one state machine, and its lanes share a connection.
+//! The file exceeds five hundred lines because a client is one state machine whose lanes share a connection.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use super::site::SiteNumber;
 use super::transport::{Heard, Transport};
 use super::workload::{Next, Role};
 
-/// Beyond its own wait, a client waits so long for an answer.
+/// Time a client waits for a reply, on top of the wait that the request asks for.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What goes on on a lane.
+/// The call or event stream in progress on a lane.
 #[derive(Debug)]
 pub(super) enum Busy {
     Call { operation: OperationId, asked: Asked, stream: u32, seq: u64 },
@@ -38,13 +38,13 @@ impl Busy {
 pub(super) struct Lane {
     pub(super) role: Role,
     pub(super) busy: Option<Busy>,
-    /// A stream of calls that is used again.
+    /// An idle stream kept for the next call.
     stream: Option<u32>,
 }
 
 pub(super) struct Connection {
     link: LinkId,
-    /// Which of this client's connections it is.
+    /// Serial number among this client's connections.
     number: u64,
     pub(super) transport: Transport,
 }
@@ -61,12 +61,12 @@ pub struct Client {
     timer: Option<Instant>,
     seq: u64,
     noise: Vec<LinkId>,
-    /// The server to call next, whatever chance says.
+    /// The server to dial next, overriding the random choice.
     aim: Option<SiteNumber>,
 }
 
 impl Client {
-    /// A client with a lane for each role, whose connections speak one of `kinds`.
+    /// Creates a client with a lane for each role. Each of its connections uses one of the protocols in `kinds`.
     pub fn new(number: usize, kinds: &[FirstByte], roles: Vec<Role>) -> Client {
         let lanes = roles.into_iter().map(|role| Lane { role, busy: None, stream: None }).collect();
         Client {
@@ -83,12 +83,12 @@ impl Client {
         }
     }
 
-    /// How many lanes it has.
+    /// Returns the number of lanes.
     pub fn lanes(&self) -> usize {
         self.lanes.len()
     }
 
-    /// Something is to be asked by an administrator: of this server, or of any.
+    /// Queues a request on the administrator lane, for the server `at` or for any server.
     pub fn administer(&mut self, ground: &mut Ground, asked: Asked, at: Option<SiteNumber>) {
         let Some(Role::Administrator(administrator)) = self.lanes.first_mut().map(|lane| &mut lane.role) else {
             return;
@@ -100,13 +100,13 @@ impl Client {
         }
     }
 
-    /// Whether it has something to do when others begin nothing new.
+    /// Returns whether administrator requests are queued; these are sent even in the quiet phase.
     fn has_duties(&self) -> bool {
         let has = |lane: &Lane| matches!(&lane.role, Role::Administrator(one) if !one.asks.is_empty());
         self.lanes.iter().any(has)
     }
 
-    /// A lane acts.
+    /// Starts the next action of an idle lane.
     pub fn act(&mut self, ground: &mut Ground, lane: usize) {
         if (ground.quiet && !self.has_duties()) || self.lanes.get(lane).is_none_or(|lane| lane.busy.is_some()) {
             return;
@@ -146,7 +146,7 @@ impl Client {
         self.connection = Some(Connection { link, number: self.connections, transport });
     }
 
-    /// The server to call: the one of before, or, once that failed, any.
+    /// Picks the server to dial: the requested one, the relay, or else the previous or a random server.
     fn any_site(&mut self, ground: &mut Ground) -> SiteNumber {
         let servers = ground.options.servers;
         if let Some(site) = self.aim.take() {
@@ -191,7 +191,7 @@ impl Client {
         self.flush(ground);
     }
 
-    /// Bytes that mean nothing, or the beginning of something, on a wire of its own.
+    /// Sends random bytes or a truncated message on a separate connection.
     fn make_noise(&mut self, ground: &mut Ground, lane: usize) {
         for old in std::mem::take(&mut self.noise) {
             match ground.rng.below(3) {
@@ -219,9 +219,9 @@ impl Client {
         self.act_after(ground, lane, wait);
     }
 
-    // The wire.
+    // Network events.
 
-    /// The client's end reads.
+    /// Reads from the client's end of a link and handles the result.
     pub fn read(&mut self, ground: &mut Ground, link: LinkId) {
         if self.connection.as_ref().is_none_or(|connection| connection.link != link) {
             ground.read(link, Side::Client);
@@ -245,14 +245,14 @@ impl Client {
         }
     }
 
-    /// The wire broke.
+    /// Handles a reset of a link.
     pub fn broken(&mut self, ground: &mut Ground, link: LinkId) {
         if self.connection.as_ref().is_some_and(|connection| connection.link == link) {
             self.lost(ground);
         }
     }
 
-    /// Writes what waits.
+    /// Writes pending output to the link and schedules the connection's timer.
     pub fn flush(&mut self, ground: &mut Ground) {
         let Some(connection) = &mut self.connection else { return };
         let link = connection.link;
@@ -274,7 +274,7 @@ impl Client {
         }
     }
 
-    /// A deadline of the connection may be due.
+    /// Handles the connection's expired timers.
     pub fn timeout(&mut self, ground: &mut Ground) {
         self.timer = None;
         let now = ground.now;
@@ -294,7 +294,7 @@ impl Client {
         match heard {
             Heard::GoAway => {}
             Heard::Over(why) => {
-                // Only our own patience with a silent wire is no fault of the server's.
+                // Only our own timeouts on a silent link are not the server's fault.
                 if !why.contains("KeepaliveTimeout") && !why.contains("OpenTimeout") {
                     ground.wrong(format!("client {}: the session ended: {why}", self.number));
                 }
@@ -352,7 +352,7 @@ impl Client {
                 Err(why) => return self.garbled(ground, &why),
             }
         } else {
-            // A server that passed the call on says so.
+            // A server that forwarded the call adds this prefix.
             Outcome::Refused(head.error.trim_start_matches("rpc error: ").to_owned())
         };
         if ground.options.keep_log {
@@ -372,7 +372,7 @@ impl Client {
         self.act_after(ground, lane, wait);
     }
 
-    /// Leaves its connection in some way.
+    /// Abandons the connection by a close, a reset or silence, chosen at random.
     fn walk_away(&mut self, ground: &mut Ground) {
         let Some(link) = self.connection.as_ref().map(|connection| connection.link) else { return };
         match ground.rng.below(3) {
@@ -459,14 +459,14 @@ impl Client {
 
     // The end of a connection.
 
-    /// An operation should have been answered by now.
+    /// Gives up on an operation if it is still unanswered at its deadline.
     pub fn lose_patience(&mut self, ground: &mut Ground, operation: OperationId) {
         let waits = |lane: &Lane| matches!(lane.busy, Some(Busy::Call { operation: held, .. }) if held == operation);
         if !self.lanes.iter().any(waits) {
             return;
         }
         let link = self.connection.as_ref().and_then(|connection| ground.network.link(connection.link));
-        // A node may take its time; for everything else a wire that is whole brings an answer.
+        // A node may never answer; any other call on an intact link must get a reply.
         let is_call =
             matches!(ground.history.operations.get(operation).map(|o| &o.asked), Some(Asked::CallNode { .. }));
         let calm =
@@ -477,7 +477,7 @@ impl Client {
         self.walk_away(ground);
     }
 
-    /// Closes the connection in order.
+    /// Closes the connection gracefully.
     pub fn hang_up(&mut self, ground: &mut Ground) {
         if let Some(link) = self.connection.as_ref().map(|connection| connection.link) {
             let whole = ground.network.link(link).is_some_and(|link| !link.silent);
@@ -493,7 +493,7 @@ impl Client {
         self.lost(ground);
     }
 
-    /// Closes everything, noise too.
+    /// Closes all connections, including those for noise, and drops queued administrator requests.
     pub fn hang_up_all(&mut self, ground: &mut Ground) {
         for link in std::mem::take(&mut self.noise) {
             ground.close(link, Side::Client);
@@ -529,7 +529,7 @@ impl Client {
         }
     }
 
-    /// Whether something was asked and not answered.
+    /// Returns whether a call is still unanswered.
     pub fn is_waiting(&self) -> bool {
         self.lanes.iter().any(|lane| matches!(lane.busy, Some(Busy::Call { .. })))
     }

@@ -1,5 +1,4 @@
-//! Planted faults that are about several servers: messages and promises that are altered on their way between the
-//! threads of a server and its machine.
+//! Cluster mutants: they alter messages, notices and disk writes in transit between a server's threads and its host.
 
 use std::sync::Arc;
 
@@ -32,25 +31,26 @@ const HEARTBEAT: u8 = 8;
 /// `MsgHeartbeatResponse`.
 const HEARTBEAT_RESPONSE: u8 = 9;
 
-/// `EntryNormal`; others are about members.
+/// `EntryNormal`; the other kinds are membership changes.
 const NORMAL: u8 = 0;
-/// What an answer says of its leader, and after it the markers of MessagePack's longer integers with their bytes.
+/// The reply field for the time since contact with the leader. `INTEGERS` lists the MessagePack markers of the longer
+/// integers, with their sizes in bytes.
 const LAST_CONTACT: &[u8] = b"LastContact";
 const INTEGERS: [(u8, usize); 4] = [(0xce, 4), (0xcf, 8), (0xd2, 4), (0xd3, 8)];
 
-/// What planted faults remember of one process.
+/// Per-process state of the cluster mutants.
 #[derive(Debug, Default)]
 pub(super) struct ClusterHarm {
-    /// A change of members that is being written.
+    /// Index of a membership change that is being written.
     change: Option<u64>,
-    /// The server was told that it leads, which it does not.
+    /// Whether the server was falsely told that it is the leader.
     lied: bool,
-    /// Answers that nobody gave, on their way to the replica.
+    /// Forged heartbeat responses waiting to be delivered to the replica.
     forged: Vec<RaftMessage>,
 }
 
 impl ClusterHarm {
-    /// Inputs on their way to the replica.
+    /// Mutates inputs on their way to the replica.
     pub(super) fn inputs(&mut self, ground: &mut Ground, site: SiteNumber, inputs: &mut [Input]) {
         for input in inputs {
             match input {
@@ -80,7 +80,7 @@ impl ClusterHarm {
         }
     }
 
-    /// Notices on their way to the server.
+    /// Mutates notices on their way to the event loop.
     pub(super) fn notices(&mut self, ground: &mut Ground, notices: &mut Vec<Notice>) {
         let mut more = Vec::new();
         for notice in notices.iter_mut() {
@@ -120,13 +120,13 @@ impl ClusterHarm {
         notices.append(&mut more);
     }
 
-    /// Answers that nobody gave.
+    /// Takes the pending forged responses as an input for the replica.
     pub(super) fn forged(&mut self) -> Option<Input> {
         let forged = std::mem::take(&mut self.forged);
         if forged.is_empty() { None } else { Some(Input::Raft(raft::Input::Messages(forged))) }
     }
 
-    /// What goes to the log.
+    /// Mutates a write on its way to the log.
     pub(super) fn persist(&mut self, ground: &mut Ground, written: &mut Persist) {
         let change = written.entries.iter().rev().find(|entry| entry.kind != NORMAL);
         if let Some(change) = change
@@ -145,18 +145,18 @@ impl ClusterHarm {
         }
     }
 
-    /// A snapshot that came in.
+    /// Mutates the state in a received snapshot.
     pub(super) fn snapshot(&mut self, ground: &mut Ground, state: State) -> State {
         if ground.fault(Fault::SnapshotWithoutTail, 100) { harmed(state) } else { state }
     }
 
-    /// A root that is published.
+    /// Mutates a state that is about to be published.
     pub(super) fn root(&mut self, ground: &mut Ground, root: Arc<State>) -> Arc<State> {
         if ground.fault(Fault::FlipState, 2) { Arc::new(harmed((*root).clone())) } else { root }
     }
 }
 
-/// What the receiver of a heartbeat would say.
+/// Forges the response to a heartbeat.
 fn answer(heartbeat: &RaftMessage) -> RaftMessage {
     RaftMessage {
         kind: HEARTBEAT_RESPONSE,
@@ -168,7 +168,7 @@ fn answer(heartbeat: &RaftMessage) -> RaftMessage {
     }
 }
 
-/// A state in which one bit is another: of its time.
+/// Returns the state with one bit of its timestamp flipped.
 fn harmed(state: State) -> State {
     damaged(&state).and_then(|bytes| snapshot::read(&bytes).ok()).unwrap_or(state)
 }
@@ -185,7 +185,7 @@ fn damaged(state: &State) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// An answer that says that its leader was heard just now; `None` when it says no other thing.
+/// Sets `LastContact` in outgoing replies to zero. Returns `None` if nothing changed.
 pub(super) fn says_just_heard(ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
     if ground.options.fault != Some(Fault::SayJustHeard) {
         return None;
@@ -206,8 +206,8 @@ pub(super) fn says_just_heard(ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u
 }
 
 impl Process {
-    /// A leader's lease is over, and deadlines are due: it is told that the lease has no end, as long as it looks at
-    /// them (a planted fault). Gives the lease that it really has. Nothing but parked queries waits for a lease then.
+    /// Mutant: tells a leader whose lease has expired that the lease is unlimited, while it handles its timers. Returns
+    /// the real lease, to be restored afterwards. Acts only when nothing but parked queries waits for the lease.
     pub(super) fn lease_at_deadline(&mut self, ground: &mut Ground) -> Option<Instant> {
         let planted = ground.options.fault == Some(Fault::StaleAtDeadline) && ground.is_past_its_lease(self.site);
         if !planted || sum(self, Id::Held) > 0.0 || sum(self, Id::Parked) == 0.0 {
@@ -218,8 +218,8 @@ impl Process {
         Some(ground.lease_of(self.site))
     }
 
-    /// The server is told of bytes that were written before (a planted fault): nobody knows what became of them when
-    /// the connection ended meanwhile.
+    /// Reports bytes whose write a mutant had concealed from the server. If the connection ends first, the server
+    /// believes that they were never sent.
     pub(super) fn tell_written(&mut self, ground: &mut Ground, conn: ConnId) {
         let untold = self.sockets.get_mut(&conn).map_or(0, |socket| std::mem::take(&mut socket.untold));
         if untold > 0 {
@@ -229,7 +229,7 @@ impl Process {
         }
     }
 
-    /// A leader's entries are on its own disk: the others are taken to have them too (planted faults).
+    /// Mutant: forges append responses from all followers once a leader's entries are on its own disk.
     pub(super) fn commit_early(&mut self, ground: &mut Ground) -> Option<Input> {
         let known = self.writer.leadership().clone();
         let change = self.cluster_harm.change.take();

@@ -1,15 +1,15 @@
-//! Ways that are cut or slow: what is sent on a cut one is held back, not lost, until it is mended or the system gives
-//! the wire up, as with TCP.
+//! Network partitions and slow paths. As with TCP, data sent across a partition is held back, not lost, until the
+//! partition heals or the connection times out.
 
 use std::time::Duration;
 
 use super::ground::{Event, Ground, Net};
 use super::network::{LinkId, Network, Party, Side};
 
-/// How long the system tries to get through, at least.
+/// Minimum time for which TCP retransmits before it gives up.
 const GIVE_UP: Duration = Duration::from_secs(15);
 
-/// What waits until a cut is mended.
+/// A segment held back by a partition.
 #[derive(Debug)]
 pub(super) enum Held {
     Bytes(Vec<u8>),
@@ -17,12 +17,12 @@ pub(super) enum Held {
     Reset,
 }
 
-/// A way that is slow.
+/// The parameters of a slow path.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Slow {
-    /// Added to each piece.
+    /// Extra delay for each segment.
     pub latency: Duration,
-    /// Of each wire.
+    /// Bandwidth limit of each link on the path.
     pub bytes_per_second: Option<u64>,
 }
 
@@ -31,17 +31,17 @@ impl Network {
         self.cuts.contains(&(from, to))
     }
 
-    /// Whether nothing gets through in one direction, or in the other.
+    /// Returns whether the path between two parties is cut in either direction.
     pub fn is_apart(&self, one: Party, other: Party) -> bool {
         self.is_cut(one, other) || self.is_cut(other, one)
     }
 
-    /// Nothing gets through any more.
+    /// Cuts the path from one party to another, in that direction only.
     pub fn cut(&mut self, from: Party, to: Party) {
         self.cuts.insert((from, to));
     }
 
-    /// Makes a way slow, or as quick as others.
+    /// Slows a path down, or restores its normal speed if `slow` is `None`.
     pub fn slow(&mut self, from: Party, to: Party, slow: Option<Slow>) {
         match slow {
             Some(slow) => drop(self.slow.insert((from, to), slow)),
@@ -49,14 +49,14 @@ impl Network {
         }
     }
 
-    /// Whether nothing is held back that goes to an end.
+    /// Returns whether no segments are held back for one end of a link.
     pub(super) fn holds_nothing(&mut self, id: LinkId, to: Side) -> bool {
         self.links.get_mut(&id).is_none_or(|link| link.held(to).is_empty())
     }
 }
 
 impl Ground {
-    /// What goes to an end is held back when the way is cut, or something is held back already.
+    /// Holds a segment back if the path is cut or earlier segments are held. Returns whether it did.
     pub(super) fn held_back(&mut self, id: LinkId, to: Side, what: Held) -> bool {
         let Some(link) = self.network.links.get(&id) else { return false };
         let (near, far) = (link.place(to.other()), link.place(to));
@@ -79,13 +79,13 @@ impl Ground {
         self.after(wait, Event::Net(Net::GiveUp(id, holds)));
     }
 
-    /// Whether the system gives a wire up that has held something back since then.
+    /// Returns whether a link times out: it still holds segments back, and no new hold has begun since number `holds`.
     pub fn gives_up(&mut self, id: LinkId, holds: u64) -> bool {
         let link = self.network.links.get(&id);
         link.is_some_and(|link| link.holds == holds && link.held.iter().any(|held| !held.is_empty()))
     }
 
-    /// Mends cuts: what was held back goes on.
+    /// Heals the cuts that `which` selects and delivers the segments held back.
     pub fn mend(&mut self, which: impl Fn(Party, Party) -> bool) {
         self.network.cuts.retain(|(from, to)| !which(*from, *to));
         for id in self.network.ids() {
@@ -121,7 +121,8 @@ mod tests {
     use super::super::options::Options;
     use super::*;
 
-    /// Runs the wires until a time, as the world does; says what the server's end got.
+    /// Runs the network events for a time. Returns the bytes that the server's end read, and whether the link was
+    /// reset.
     fn run(ground: &mut Ground, until: Duration) -> (Vec<u8>, bool) {
         let (mut got, mut reset) = (Vec::new(), false);
         let end = ground.now + until;

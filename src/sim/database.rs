@@ -1,9 +1,8 @@
-//! The database of servers that lead by a lease: a row for the lease, a table for the log, and transactions that hold
-//! locks on the row while they are under way. It has a clock of its own, loses answers, and goes on with what a dead
-//! server has begun.
+//! The simulated database of the lease engine: a lease row, a log table, and transactions that lock the row while they
+//! run. It has its own clock, loses replies, and may commit a transaction of a dead server.
 //!
-//! What the statements of `edge::postgres` do is done here by hand, step by step, so that everything may happen in between.
-//! Planted faults are mistakes that such statements could have.
+//! The statements of `edge::postgres` are modelled step by step, so that any event can occur in between. The mutants
+//! are bugs that those statements could have.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,25 +21,25 @@ use super::site::{SiteNumber, address, replica_id};
 /// Entries that are read at once.
 const PAGE: usize = 16;
 
-/// Who asks: a process, and the machine that it runs on.
+/// The sender of a database request: a process and its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asker {
-    /// The process.
+    /// Number of the process.
     pub life: usize,
-    /// Its machine.
+    /// The host that the process runs on.
     pub site: SiteNumber,
 }
 
-/// What reaches the database, or happens in it.
+/// An event in the database.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// All but entries, with the time when the asker began as its clock showed it, and with the one when it came here.
+    /// A lease or read request, with its start time on the sender's clock and, if it had to wait, its arrival time.
     Lease(Asker, LeaseOutput, Instant, Option<Instant>),
     /// Entries for the log.
     Append(Asker, Append),
-    /// A transaction ends well.
+    /// The transaction with this number commits.
     Commit(u64),
-    /// Somebody deletes the row.
+    /// The lease row is deleted from outside.
     DeleteRow,
 }
 
@@ -53,7 +52,7 @@ struct Row {
     heir: Option<SiteNumber>,
 }
 
-/// A transaction that writes entries. It locks the row against changes.
+/// An open transaction that appends entries. It locks the lease row against changes.
 #[derive(Clone, Debug)]
 struct Open {
     asker: Asker,
@@ -61,28 +60,28 @@ struct Open {
     locks: bool,
 }
 
-/// All of it.
+/// The state of the simulated database.
 #[derive(Debug, Default)]
 pub struct Database {
     row: Option<Row>,
-    /// No epoch up to this one is given again.
+    /// The highest epoch issued; epochs are never reused.
     last_epoch: u64,
-    /// Who had the lease last, and until when; also when the row is gone.
+    /// The last lease holder and its expiry time, kept even if the row is deleted.
     noted: Option<(Asker, Instant)>,
     log: BTreeMap<u64, LogEntry>,
-    /// The same, never pruned.
+    /// A copy of the log that is never pruned.
     pub kept: BTreeMap<u64, LogEntry>,
     snapshot: Option<(SnapshotMeta, Vec<u8>)>,
     open: BTreeMap<u64, Open>,
     last_transaction: u64,
     /// Statements that wait for the lock on the row.
     waiting: VecDeque<Step>,
-    /// Machines that do not reach it, until then.
+    /// Hosts that cannot reach the database, with the end of each outage.
     cut: BTreeMap<SiteNumber, Instant>,
 }
 
 impl Ground {
-    /// A server's replica asks for something.
+    /// Sends a replica's lease or read request to the database.
     pub(super) fn ask_database(&mut self, asker: Asker, what: LeaseOutput) {
         self.trace.step("database", &[asker.life as u64]);
         let shown = self.clock(asker.site);
@@ -90,14 +89,14 @@ impl Ground {
         self.after(wait, Event::Database(Step::Lease(asker, what, shown, None)));
     }
 
-    /// The same for entries.
+    /// Sends a replica's log entries to the database.
     pub(super) fn append_to_database(&mut self, asker: Asker, append: Append) {
         self.trace.step("append", &[append.ticket, append.entries.len() as u64]);
         let wait = self.way();
         self.after(wait, Event::Database(Step::Append(asker, append)));
     }
 
-    /// A machine does not reach the database for a while.
+    /// Cuts a host off from the database for `time`.
     pub(super) fn cut_database(&mut self, site: SiteNumber, time: Duration) {
         self.injected_long("databases cut off");
         let until = self.now + time;
@@ -113,14 +112,14 @@ impl Ground {
         self.database.cut.get(&site).is_some_and(|until| self.now < *until)
     }
 
-    /// An answer goes back; or it is lost, and the asker's patience ends.
+    /// Delivers `answer` to the sender or, if the reply is lost, `lost` after a timeout.
     fn answer(&mut self, to: Asker, answer: Input, lost: Input) {
         let is_lost = self.is_cut(to.site) || (!self.quiet && self.rng.chance(self.options.bad_wires, 1000));
         let (input, wait) = if is_lost { (lost, self.options.lease.duration / 2) } else { (answer, self.way()) };
         self.after(wait, Event::Process(to.life, Inner::Lane(vec![input])));
     }
 
-    /// Something happens in the database.
+    /// Handles an event in the database.
     pub(super) fn database(&mut self, step: Step) {
         match step {
             Step::Lease(asker, what, shown, came) => {
@@ -151,7 +150,7 @@ impl Ground {
     }
 
     fn claim_lease(&mut self, asker: Asker, takes: bool, came: Instant, shown: Instant) -> LeaseInput {
-        // Planted faults: the time is the server's own; or a lease is taken before it is over.
+        // Mutants: use the server's wall clock, or take over a lease before it expires.
         let mut time = came;
         if self.fault(Fault::OwnClock, 100) {
             let offset = self.sites.get(asker.site).map_or(0, |site| site.calendar_offset).max(0).unsigned_abs();
@@ -238,12 +237,11 @@ impl Ground {
         }
         let epoch = append.entries.first().map_or(0, |entry| entry.term.0);
         let is_its = self.database.row.as_ref().is_some_and(|row| row.holder == asker && row.epoch == epoch);
-        // Planted faults: only the server's memory says that it leads; or its word is looked at without a lock that a
-        // takeover waits for.
+        // Mutants: trust the server's belief that it leads, or check the lease without a lock that blocks a takeover.
         let unfenced = !is_its && self.fault(Fault::FenceInMemory, 100);
         if !is_its && !unfenced {
             let fenced = Input::AppendFailed { ticket: append.ticket, error: AppendError::Fenced };
-            // Planted fault: an answer is an answer.
+            // Mutant: any reply counts as a success.
             let says_well = self.fault(Fault::TakeForSuccess, 100);
             let told = if says_well { Input::Persisted { ticket: append.ticket } } else { fenced };
             return self.answer(asker, told, lost(&append));
@@ -260,7 +258,7 @@ impl Ground {
     fn commit(&mut self, number: u64) {
         let Some(Open { asker, append, .. }) = self.database.open.remove(&number) else { return };
         let lives = self.sites.get(asker.site).is_some_and(|site| site.life == Some(asker.life));
-        // Of a server that is gone it may be undone.
+        // A dead server's transaction may be rolled back.
         if lives || self.rng.chance(1, 2) {
             for entry in &append.entries {
                 self.put_entry(entry);
@@ -294,7 +292,7 @@ impl Ground {
         self.database.log.insert(index, entry.clone());
     }
 
-    /// Notifications may be lost.
+    /// Notifies the other servers of new entries or a released lease. Notifications may be lost.
     fn tell_followers(&mut self, by: Asker, is_free: bool) {
         let lives: Vec<usize> = self.sites.iter().filter_map(|site| site.life).collect();
         for life in lives.into_iter().filter(|life| *life != by.life) {
@@ -306,7 +304,7 @@ impl Ground {
         }
     }
 
-    /// A snapshot of the leader is there, if it still leads; entries up to the one before go.
+    /// Stores a snapshot, if it is newer than the stored one and its sender still holds the lease.
     pub(super) fn put_snapshot_in_database(&mut self, asker: Asker, meta: SnapshotMeta, bytes: Vec<u8>) {
         let is_its = self.database.row.as_ref().is_some_and(|row| row.holder == asker && row.epoch == meta.term.0);
         let is_newer = self.database.snapshot.as_ref().is_none_or(|(held, _)| held.index < meta.index);
@@ -315,14 +313,14 @@ impl Ground {
         }
     }
 
-    /// Entries that a snapshot holds are dropped.
+    /// Deletes log entries up to `up_to`, but only those that the snapshot covers.
     pub(super) fn prune_database(&mut self, up_to: Index) {
         let held = self.database.snapshot.as_ref().map_or(0, |(meta, _)| meta.index.0);
         self.database.log = self.database.log.split_off(&(up_to.0.min(held) + 1));
     }
 }
 
-/// What an asker is told that heard nothing.
+/// Returns the input that a replica gets when its request times out.
 fn lost(what: LeaseOutput) -> Input {
     Input::Lease(match what {
         LeaseOutput::Claim { .. } => LeaseInput::Claimed { began: Instant::ZERO, claim: Claim::Failed },

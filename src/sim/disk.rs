@@ -1,13 +1,14 @@
-//! A disk that keeps what was synced, and of the rest what the seed says: a log of records and the snapshots.
+//! A simulated disk with a log of records and snapshots. A power cut keeps synced data and a seed-dependent part of the
+//! rest.
 //!
-//! As with Linux, a sync that fails leaves what was written in memory and takes it for written: the next process can
-//! read it there, later syncs say nothing of it, and it goes with the power. So a process that begins has what is in
-//! memory dropped before it reads, as `edge::from_disk` does.
+//! As on Linux, a failed sync leaves the data in the page cache and marks it clean: the next process can read it, later
+//! syncs ignore it, and a power cut loses it. A starting process therefore drops the cache before it reads, as
+//! `edge::from_disk` does.
 //!
-//! A record is its kind, the length of its payload, the payload and a CRC-32C of all that; recovery stops at the
-//! first one that is not whole, as a log must after a power cut. Snapshots appear whole or not at all, as files do
-//! that are renamed into place. Never waits and draws no chance: the world says when a sync is over and where a cut
-//! falls.
+//! A record consists of its kind, the payload length, the payload and a CRC-32C of all three. Recovery stops at the
+//! first incomplete record, as a log must after a power cut. Snapshots appear atomically, like files renamed into
+//! place. The disk never waits and uses no randomness: the simulator decides when a sync ends and where a write is
+//! torn.
 
 use std::ops::Range;
 
@@ -29,16 +30,16 @@ const KIND_COMPACT: u8 = 2;
 /// The disk of one server.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
-    /// As a process reads it: what is in memory goes before what is on the disk.
+    /// The log as a process reads it: cached data takes precedence over data on disk.
     log: Vec<u8>,
     /// Bytes of the log that no sync will write again. A power cut leaves them alone, but for those in `missing`.
     synced: usize,
-    /// Taken for written by syncs that failed, and in memory only; in order.
+    /// Ranges that failed syncs marked clean and that exist only in the cache, in order.
     missing: Vec<Range<usize>>,
     snapshots: Vec<(SnapshotMeta, Vec<u8>)>,
-    /// Planted fault: recovery believes the last record whatever its checksum.
+    /// Mutant: recovery accepts the last record regardless of its checksum.
     pub trusts_tail: bool,
-    /// Planted fault: recovery reads what is in memory.
+    /// Mutant: recovery reads from the page cache.
     pub trusts_memory: bool,
 }
 
@@ -53,12 +54,12 @@ impl Disk {
         self.log.is_empty() && self.snapshots.is_empty()
     }
 
-    /// Bytes of the log that are safe, or were taken for it.
+    /// Returns the number of log bytes that are synced, or marked clean by a failed sync.
     pub fn synced(&self) -> usize {
         self.synced
     }
 
-    /// Writes what the replica wants kept. It is safe after [`Disk::sync`].
+    /// Appends the replica's entries and hard state. They are durable after [`Disk::sync`].
     pub fn write(&mut self, persist: &Persist) {
         let mut payload = Vec::new();
         match &persist.hard_state {
@@ -80,13 +81,12 @@ impl Disk {
         self.record(KIND_PERSIST, &payload);
     }
 
-    /// Makes all that was written safe.
+    /// Makes all written data durable.
     pub fn sync(&mut self) {
         self.synced = self.log.len();
     }
 
-    /// A sync fails: of what it should have made safe, what is before `reached` is on the disk, and the rest never comes
-    /// there.
+    /// Simulates a failed sync: unsynced data before the offset `reached` gets to the disk, and the rest never does.
     pub fn fail_sync(&mut self, reached: usize) {
         let lost = reached.clamp(self.synced, self.log.len())..self.log.len();
         if !lost.is_empty() {
@@ -95,7 +95,7 @@ impl Disk {
         self.sync();
     }
 
-    /// The last entry that the disk has, when a process could read more than that.
+    /// Returns the index of the last entry really on disk, if a failed sync left more than that in the cache.
     pub fn last_on_disk(&self) -> Option<Index> {
         if self.missing.is_empty() {
             return None;
@@ -121,7 +121,7 @@ impl Disk {
         self.snapshots.drain(..extra);
     }
 
-    /// A snapshot takes the place of everything: the log begins anew behind it.
+    /// Replaces all snapshots and the log with one snapshot and a hard state.
     pub fn install(&mut self, meta: SnapshotMeta, bytes: Vec<u8>, hard_state: HardState) {
         self.snapshots = vec![(meta, bytes)];
         self.log.clear();
@@ -131,11 +131,11 @@ impl Disk {
         self.sync();
     }
 
-    /// The power goes: of the log only the first `offset` bytes are left, but never fewer than were synced. Reads
-    /// what there is, as the next process will; what is torn off is gone for good.
+    /// Simulates a power cut that keeps the first `offset` bytes of the log, but at least the synced ones. Then
+    /// recovers as the next process will, which permanently removes a torn tail.
     ///
     /// # Errors
-    /// What is left makes no sense: says where.
+    /// Describes the corruption if the remaining data is invalid.
     pub fn crash(&mut self, offset: usize) -> Result<Recovered, String> {
         self.log.truncate(offset.clamp(self.synced, self.log.len()));
         self.forget_memory();
@@ -143,10 +143,10 @@ impl Disk {
         self.read()
     }
 
-    /// Reads the disk as a process does when it begins: it syncs, has what is in memory dropped, and reads.
+    /// Recovers as a starting process does: syncs, drops the cache, and reads.
     ///
     /// # Errors
-    /// What is there makes no sense: says where.
+    /// Describes the corruption if the data is invalid.
     pub fn recover(&mut self) -> Result<Recovered, String> {
         self.sync();
         if !self.trusts_memory {
@@ -155,7 +155,7 @@ impl Disk {
         self.read()
     }
 
-    /// What is in memory only is gone. Where the log goes on behind it, there are zeros in its place.
+    /// Discards data that exists only in the cache. A lost range in the middle of the log reads as zeros.
     fn forget_memory(&mut self) {
         for lost in std::mem::take(&mut self.missing).into_iter().rev() {
             if lost.end == self.log.len() {
@@ -243,7 +243,7 @@ fn read_persist(mut bytes: &[u8], entries: &mut Vec<LogEntry>, hard_state: &mut 
         let len = usize::try_from(number(bytes)?).ok()?;
         let (data, rest) = bytes.split_at_checked(len)?;
         *bytes = rest;
-        // What a new leader writes takes the place of what was there, and of all that followed it.
+        // A new leader's entry replaces the one at its index and all later ones.
         entries.retain(|entry| entry.index < index);
         entries.push(LogEntry { index, term, kind, data: data.to_vec() });
     }

@@ -1,5 +1,5 @@
-//! Drills: one kind of trouble again and again, each with all that it takes to show a certain mistake soon. A server
-//! without mistakes goes through them as through any other trouble.
+//! Fault scenarios. Each repeats one kind of fault under the conditions that quickly expose a particular bug. A correct
+//! server survives them like any other fault.
 
 use std::time::Duration;
 
@@ -11,42 +11,42 @@ use super::network::Party;
 use super::site::SiteNumber;
 use super::world::World;
 
-/// Between two of a kind, at least.
+/// Minimum interval between repetitions of a scenario.
 const EVERY: Duration = Duration::from_secs(4);
-/// The first comes when a leader serves.
+/// Earliest start of a scenario, late enough for a leader to be serving.
 const FIRST: Duration = Duration::from_secs(6);
-/// A follower that hears no leader for so long wants to lead, and asks for votes again and again.
+/// Time without contact with the leader after which a follower is repeatedly asking for votes.
 const DEAF: Duration = Duration::from_secs(1);
-/// Between two of [`Drill::FlipFlop`], at least.
+/// Minimum interval between repetitions of [`Drill::FlipFlop`].
 const FLIP_EVERY: Duration = Duration::from_millis(400);
-/// How long a leader is alone.
+/// Time for which a leader stays partitioned.
 const ALONE: Duration = Duration::from_secs(3);
 
-/// A kind of trouble.
+/// A fault scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drill {
-    /// The leader is killed, with writes in its hands.
+    /// The leader is killed with writes in flight.
     KillLeader,
-    /// The leader stands still for longer than an election takes.
+    /// The leader is paused for longer than an election takes.
     PauseLeader,
-    /// The leader stands still, cut off from the others: when it goes on, nothing tells it that another one leads.
+    /// The leader is paused and partitioned, so that it does not learn of its successor when it resumes.
     StrandLeader,
-    /// The leader is cut off, and then asked to remove a member that is dead. Once in a world.
+    /// The leader is partitioned, then asked to remove a dead member. Runs once per simulation.
     ChangeAlone,
-    /// One follower has not heard the leader for a while; then the leader is cut off, and all others begin anew at
-    /// once.
+    /// One follower loses contact with the leader for a while. Then the leader is partitioned and the remaining servers
+    /// restart at once.
     Restart,
-    /// The power goes everywhere.
+    /// All hosts lose power.
     Blackout,
-    /// The leader and one follower are cut off from the others: of five they are too few.
+    /// The leader and one follower are partitioned from the rest, which makes them a minority of five.
     Minority,
-    /// Leadership goes to another server, and soon to another again: often back.
+    /// Leadership is transferred in quick succession, often back to the previous leader.
     FlipFlop,
-    /// Leadership goes to another server, and each server's calendar is set by up to an hour.
+    /// Leadership is transferred, and each server's wall clock is shifted by up to an hour.
     Calendars,
 }
 
-/// When a world has its drills.
+/// Schedules the repetitions of the simulation's scenario.
 pub(super) fn plan(ground: &mut Ground) {
     let Some(drill) = ground.options.drill else { return };
     let end = ground.options.quiet_at();
@@ -62,7 +62,7 @@ pub(super) fn plan(ground: &mut Ground) {
 }
 
 impl World {
-    /// One drill begins; without a leader there is none.
+    /// Starts one repetition of a scenario. Does nothing if there is no leader.
     pub(super) fn drill(&mut self, drill: Drill, leader: Option<SiteNumber>) {
         let Some(leader) = leader else { return };
         let servers = self.ground.options.servers;
@@ -102,7 +102,7 @@ impl World {
         }
     }
 
-    /// A leader is cut off while it leads still: it is to lead nobody soon.
+    /// Partitions the current leader from all other servers for `ALONE`.
     pub(super) fn leave_alone(&mut self, leader: SiteNumber) {
         self.ground.part("leaders cut off", &[leader]);
         self.ground.after(ALONE, Event::Cluster(ClusterNemesis::Mend));

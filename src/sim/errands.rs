@@ -1,5 +1,5 @@
-//! What a server asks of its machine beside the log: connections to other servers, the cluster file, keys, and
-//! snapshots that come and go in chunks.
+//! A simulated server's I/O other than the log: connections to other servers, the cluster file, keys, and chunked
+//! snapshot transfers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,31 +20,31 @@ use super::process::Process;
 use super::site::{address, site_of};
 use super::sockets::Socket;
 
-/// Something that takes a while.
+/// A background operation that completes after a delay.
 #[derive(Debug)]
 pub enum Errand {
-    /// The cluster file is on disk.
+    /// Writes the cluster file.
     Cluster(ClusterFile),
-    /// The cluster's secret is on disk.
+    /// Writes the cluster secret.
     Secret(SecretFile),
-    /// The next chunk of a snapshot is made.
+    /// Produces the next chunk of an outgoing snapshot.
     Chunk(u64),
-    /// The chunks that were kept are read as one.
+    /// Decodes a snapshot from its received chunks.
     Whole(u64),
-    /// Keys' files are read.
+    /// Reads key files.
     ReadKeys(Vec<String>),
-    /// A key's file is on disk.
+    /// Writes a key file.
     KeepKey(String, KeyFile),
 }
 
-/// What is under way.
+/// The dials and snapshot transfers in progress.
 #[derive(Debug, Default)]
 pub(super) struct Errands {
-    /// Dials by wire: their tickets, and to whom.
+    /// Ticket and target host of each pending dial, by link.
     dials: BTreeMap<LinkId, (u64, usize)>,
-    /// Snapshots that are sent: their chunks, and which is next.
+    /// Outgoing snapshots by ticket: the chunks and the position of the next one.
     reading: BTreeMap<u64, (Vec<Vec<u8>>, usize)>,
-    /// Snapshots that come in.
+    /// Chunks of incoming snapshots, by ticket.
     kept: BTreeMap<u64, Vec<Vec<u8>>>,
 }
 
@@ -100,7 +100,7 @@ impl Process {
         ground.after(wait, Event::Process(self.life, Inner::Done(errand)));
     }
 
-    /// An errand is done: only now is its work on the disk.
+    /// Completes a background operation. Its writes reach the disk only at this point.
     pub(super) fn errand_done(&mut self, ground: &mut Ground, errand: Errand) {
         let input = match errand {
             Errand::Cluster(file) => {
@@ -144,7 +144,7 @@ impl Process {
         self.feed(ground, input);
     }
 
-    // The lane to the consensus thread.
+    // The channel to the consensus thread.
 
     fn on_lane(&mut self, ground: &mut Ground, inputs: Vec<consensus::Input>) {
         let mut inputs = inputs;
@@ -158,7 +158,7 @@ impl Process {
         self.push_lane(ground, inputs);
     }
 
-    /// Inputs go to the replica before any proposal that waits.
+    /// Sends inputs to the replica, which handles them before any waiting proposal.
     pub(super) fn push_lane(&mut self, ground: &mut Ground, inputs: Vec<consensus::Input>) {
         let wait = ground.a_while(ground.options.thread_delay);
         let at = (ground.now + wait).max(self.last_lane_at);
@@ -180,7 +180,7 @@ impl Process {
         }
     }
 
-    /// A connection that was dialled is there.
+    /// Reports a successful dial to the server.
     pub(super) fn connected(&mut self, ground: &mut Ground, link: LinkId) {
         let Some((ticket, to)) = self.errands.dials.remove(&link) else { return };
         let conn = ConnId(self.ids.insert(()));
@@ -190,14 +190,14 @@ impl Process {
         self.feed(ground, Input::Dialled { ticket, conn, peer });
     }
 
-    /// A wire broke that was dialled and was not there yet; false when it is no such wire.
+    /// Reports a failed dial to the server. Returns false if the link has no pending dial.
     pub(super) fn dial_broken(&mut self, ground: &mut Ground, link: LinkId, why: &str) -> bool {
         let Some((ticket, to)) = self.errands.dials.remove(&link) else { return false };
         self.feed(ground, dial_failed(ticket, &address(to), why));
         true
     }
 
-    /// A dial has had its time.
+    /// Fails a dial that is still pending at its deadline.
     pub(super) fn dial_timeout(&mut self, ground: &mut Ground, link: LinkId) {
         if self.errands.dials.contains_key(&link) {
             ground.abort(link, Side::Client);
@@ -205,7 +205,7 @@ impl Process {
         }
     }
 
-    /// The process has ended, and with it what it dialled.
+    /// Aborts the pending dials of a process that has ended.
     pub(super) fn end_errands(&mut self, ground: &mut Ground) {
         for link in std::mem::take(&mut self.errands).dials.into_keys() {
             ground.abort(link, Side::Client);
@@ -217,7 +217,7 @@ fn dial_failed(ticket: u64, to: &str, why: &str) -> Input<'static> {
     Input::DialFailed { ticket, error: format!("dial tcp {to}: {why}") }
 }
 
-/// A snapshot in small chunks: the receiver reads the same bytes, however they are cut.
+/// Encodes a snapshot in chunks of at most `most` bytes. The receiver reads the same bytes however they are split.
 fn chunks(state: &State, most: usize) -> Vec<Vec<u8>> {
     snapshot_bytes(state).chunks(most.max(1)).map(<[u8]>::to_vec).collect()
 }

@@ -1,28 +1,28 @@
-//! Faults planted in the simulated edge, never in the product: each stands for a mistake that an edge could make, and
-//! shows that the checkers can fail (R7.2).
+//! Mutants: bugs injected into the simulated I/O layer, never into the product. Each represents a mistake that the real
+//! I/O layer could make, and proves that the checkers can fail (R7.2).
 
-/// A mistake of the simulated edge.
+/// A mutant: a bug injected into the simulated I/O layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// The replica is told that a write is on disk before it was synced.
     AckBeforeSync,
-    /// Some syncs do nothing, and say that they did.
+    /// Some syncs do nothing but report success.
     SkipSync,
-    /// The notice of an applied entry is lost; the writer is answered all the same.
+    /// An applied entry wakes no blocked query, although its writer gets a reply.
     DropWakeUp,
-    /// The key of the changed object is missing from what an entry touched.
+    /// The changed object's key is missing from an entry's touched keys.
     LoseTouchedKey,
-    /// Proposals are handed over twice.
+    /// Proposals are submitted twice.
     ProposeTwice,
-    /// Handler jobs read a root that is some entries old.
+    /// Handler jobs read a state that is several entries old.
     OldRoot,
-    /// Notices are told before the root is published.
+    /// Notices are delivered before the new state is published.
     NotifyBeforePublish,
-    /// The monotonic clock of the loop follows the calendar when that is set.
+    /// The event loop's monotonic clock jumps with the wall clock.
     SkewedTimers,
     /// Recovery takes the last record without looking at its checksum.
     ForgetTornTail,
-    /// The events of an entry are told twice.
+    /// The events of an entry are delivered twice.
     DuplicateEvent,
     /// The events of an entry are lost.
     DropEvent,
@@ -32,13 +32,13 @@ pub enum Fault {
     LoseOutcome,
     /// The resolution of a proposal is lost.
     LoseResolution,
-    /// After a short write the rest is taken for written too.
+    /// A short write is treated as complete.
     ForgetShortWrite,
     /// Bytes for one connection are written to another.
     WrongSocket,
-    /// Deadlines of the server are told a minute late.
+    /// The server's timers fire a minute late.
     LateTimeouts,
-    /// Deadlines of the server are due, and it does nothing about them.
+    /// The server's expired timers are not handled.
     IgnoreTimeouts,
     /// A socket that the server closed stays open.
     LeakSocket,
@@ -48,114 +48,115 @@ pub enum Fault {
     ForgetHardState,
     /// A failed sync is taken for a success.
     IgnoreDiskError,
-    /// After a failed sync the next process trusts what it finds in memory.
+    /// After a failed sync, the next process trusts the page cache.
     TrustMemory,
-    /// The end of a connection is not told.
+    /// The end of a connection is not reported.
     LoseEof,
     /// A write to a variable wakes its own readers, and nobody who waits for a prefix.
     LosePrefixTouch,
     /// A write to a variable wakes nobody.
     LoseVariableTouch,
-    /// A lock is given back by whoever asks, whatever id it names.
+    /// A lock is released whatever lock ID the request gives.
     ReleaseAnybodysLock,
-    /// A write under a lock that is over counts as one under the lock that is held now.
+    /// A write under an expired lock counts as one under the current lock.
     AcceptStaleLock,
-    /// A fence that a write demands is not looked at.
+    /// The fence of a write is ignored.
     ForgetFence,
-    /// With a variable its fence is forgotten.
+    /// Deleting a variable also deletes its fence.
     LoseFenceOnDelete,
-    /// A lock whose time is over is given to the next without its delay.
+    /// An expired lock is granted again without waiting for its delay.
     AcquireInDelay,
-    /// Of several writes that belong together only the first is done.
+    /// Only the first write of a transaction is applied.
     HalfTransaction,
-    /// Who waits for a lock last gets it first.
+    /// The last waiter for a lock gets it first.
     QueueOutOfOrder,
-    /// A lock ends by its first time, whatever was renewed.
+    /// A lock expires at its original deadline despite renewals.
     ForgetRenewal,
-    /// A process that begins gives locks no grace.
+    /// A new leader gives locks no grace period.
     ForgetGrace,
-    /// Locks whose time is over are not ended.
+    /// Expired locks are never released.
     ForgetExpiry,
     /// A server votes for a second candidate of the same term.
     VoteTwice,
-    /// The word that entries are on a disk counts for another server than the one that sent it.
+    /// An append response is attributed to the wrong follower.
     SwapSender,
-    /// Entries count as agreed on once they are on the leader's own disk.
+    /// Entries count as committed once they are on the leader's own disk.
     CommitEarly,
     /// A follower is told that it leads.
     ServeAsFollower,
     /// A lease does not end.
     EndlessLease,
-    /// The monotonic clock stands still while the process does, so that a lease outlives the pause.
+    /// The monotonic clock stops while the process is paused, so that a lease outlives the pause.
     ClockStopsInPause,
-    /// A server founds a cluster of its own.
+    /// A server bootstraps a cluster of its own.
     FoundAlone,
-    /// A leader's snapshot is taken over without its last part.
+    /// A leader's snapshot is installed with damaged contents.
     SnapshotWithoutTail,
-    /// A leader's snapshot is told to be on disk, and is not.
+    /// A leader's snapshot is reported as installed but is not written.
     ForgetInstall,
-    /// A piece of the state in memory is lost.
+    /// One bit of the state in memory is flipped.
     FlipState,
-    /// Entries are told to be on disk, and were not written.
+    /// Entries are reported as durable but are not written.
     AckUnwritten,
-    /// Term and vote are written as those of the beginning.
+    /// Term and vote are written with their initial values.
     ForgetTerm,
-    /// A write of which nobody knows what became of it is told to have been refused.
+    /// A write of unknown outcome is reported as refused.
     UnknownAsRefused,
-    /// The cluster's file is told to be on disk, and is not.
+    /// The cluster file is reported as durable but is not written.
     ForgetCluster,
     /// A leader takes its heartbeats for answered as soon as they are sent.
     LeadAlone,
-    /// What a leader sends to be written comes as something else.
+    /// An entry is corrupted on its way from the leader to a follower.
     AlterEntry,
-    /// A write that was passed on, and lost with its connection, counts as one that was never sent.
+    /// A forwarded write whose connection is lost counts as never sent.
     RetrySentWrite,
-    /// A change of members is in force as soon as it is in a log.
+    /// A membership change takes effect as soon as it is in a log.
     ChangeAtOnce,
-    /// A server that has just begun gives its vote, whatever it promised before.
+    /// A server that has just restarted votes at once, whatever it promised before.
     VoteAtOnce,
     /// A leader whose lease is over answers parked queries at their deadlines all the same.
     StaleAtDeadline,
-    /// A server says of every answer that it has just heard its leader.
+    /// A server's replies always claim that it has just heard from the leader.
     SayJustHeard,
-    /// A client that got no answer sends its write again with a new number.
+    /// A client retries an unanswered write with a new sequence number.
     NewSequence,
-    /// Places in sessions are known to the leader alone, and are not in the log.
+    /// Session IDs and sequence numbers are kept in the leader's memory only, not in the log.
     LeaderMemory,
-    /// One server ends sessions by its own calendar.
+    /// A server expires sessions by its own wall clock when it applies an entry.
     LocalExpiry,
-    /// Leaders end sessions by their own calendars.
+    /// Leaders expire sessions by their own wall clocks.
     CalendarExpiry,
     /// Stored answers are dropped that nobody has acknowledged.
     DropReplies,
-    /// A server that passes a write on once more gives it another number.
+    /// A server that forwards a write again changes its sequence number.
     Restamp,
-    /// Nobody looks at the keys of sessions.
+    /// Session keys are not checked.
     AnyKey,
-    /// A relay has another server go on with an event stream a few entries too late.
+    /// A relay resumes an event stream on another server a few entries too late.
     SkipEntries,
-    /// A relay has servers keep queries for longer than was asked.
+    /// A relay makes servers block queries for longer than requested.
     LongerWait,
-    /// A relay has passed on half of an event when its server ends, and another server begins that event anew.
+    /// A relay has forwarded half of an event when its server dies, and the next server sends that event from its
+    /// start.
     TearMessage,
-    /// What a client asks while its relay turns to another server reaches neither.
+    /// A request sent while the relay switches servers reaches neither.
     LoseWhileMoving,
-    /// Entries are taken from whoever says that it leads.
+    /// The database accepts entries from any server that believes it is the leader.
     FenceInMemory,
-    /// The lease is looked at under a lock that a takeover does not wait for.
+    /// The lease is checked under a lock that does not block a takeover.
     ShareKeyOnly,
-    /// The time of a lease is that of the server that asks.
+    /// Lease times come from the requesting server's wall clock.
     OwnClock,
-    /// After the row of the lease was deleted its epochs begin anew.
+    /// Epochs start over after the lease row is deleted.
     ReuseEpoch,
     /// A lease is taken from its holder before it is over.
     EarlyTakeover,
-    /// Whatever the database answers to entries, they count as written.
+    /// Entries count as written whatever the database replies.
     TakeForSuccess,
 }
 
 impl Fault {
-    /// All that one server can make.
+    /// The mutants of a single server.
     pub const ALL: [Fault; 36] = [
         Fault::AckBeforeSync,
         Fault::SkipSync,
@@ -195,7 +196,7 @@ impl Fault {
         Fault::ForgetExpiry,
     ];
 
-    /// Those of a cluster.
+    /// The mutants of a cluster.
     pub const OF_CLUSTER: [Fault; 28] = [
         Fault::VoteTwice,
         Fault::SwapSender,
@@ -227,11 +228,11 @@ impl Fault {
         Fault::AnyKey,
     ];
 
-    /// Those of a relay.
+    /// The mutants of a relay.
     pub const OF_RELAY: [Fault; 4] =
         [Fault::SkipEntries, Fault::LongerWait, Fault::TearMessage, Fault::LoseWhileMoving];
 
-    /// Those of servers that lead by a lease in a database.
+    /// The mutants of the database lease engine.
     pub const OF_DATABASE: [Fault; 6] = [
         Fault::FenceInMemory,
         Fault::ShareKeyOnly,
@@ -241,7 +242,7 @@ impl Fault {
         Fault::TakeForSuccess,
     ];
 
-    /// Whether it takes several servers to make it.
+    /// Returns whether the mutant needs several servers.
     pub fn is_of_cluster(self) -> bool {
         [&Fault::OF_CLUSTER[..], &Fault::OF_RELAY, &Fault::OF_DATABASE].iter().any(|all| all.contains(&self))
     }

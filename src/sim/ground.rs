@@ -1,5 +1,5 @@
-//! What everything in the world stands on: the time, the seed, the queue of what is to come, the wires, the machines,
-//! and what is written down. Decides nothing by itself.
+//! The state shared by all parts of the simulation: virtual time, randomness, the event queue, the network, the hosts
+//! and the recorded history. It makes no decisions of its own.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -23,45 +23,45 @@ use super::trace::Trace;
 use super::truth::Truth;
 use super::watch::Watch;
 
-/// Where the calendar of the world begins: 2026-01-01T00:00:00Z.
+/// Wall-clock time at the start of a simulation: 2026-01-01T00:00:00Z.
 const EPOCH_UNIX_NANOS: i64 = 1_767_225_600_000_000_000;
 
-/// Log lines of the server kept for whoever looks at a failure.
+/// Number of log lines kept for diagnosing a failure.
 const LOG_LINES_KEPT: usize = 400;
 
-/// Something that is to happen.
+/// A scheduled event.
 #[derive(Debug)]
 pub enum Event {
-    /// On a wire.
+    /// A network event.
     Net(Net),
-    /// Between the threads of one process; the number is the process's.
+    /// An event inside the process with this number.
     Process(usize, Inner),
-    /// A lane of a client acts.
+    /// A client's lane takes its next action: client and lane.
     Lane(usize, usize),
-    /// A client's connection has a deadline.
+    /// The timer of a client's connection fires.
     ClientTimer(usize),
-    /// A client looks whether an operation was answered in time.
+    /// An operation reaches its deadline: client and operation.
     Patience(usize, usize),
-    /// A client answers a call of the server's: its connection's number, the stream, and what.
+    /// A client answers a call from the server: client, connection number, stream and reply bytes.
     Answer(usize, u64, u32, Vec<u8>),
-    /// The world does something to a server.
+    /// A fault is injected into one server.
     Nemesis(SiteNumber, Nemesis),
-    /// The world does something to the cluster.
+    /// A fault is injected into the cluster.
     Cluster(ClusterNemesis),
-    /// In the database of a cluster that leads by a lease.
+    /// An event in the database of the lease engine.
     Database(Step),
 }
 
-/// On a wire.
+/// A network event.
 #[derive(Debug)]
 pub enum Net {
     /// A connection reaches a server.
     Accept(LinkId),
-    /// A server that dialled learns that its connection is there.
+    /// A server's outgoing connection is established.
     Connected(LinkId),
     /// Bytes reach an end.
     Arrive(LinkId, Side, Vec<u8>),
-    /// The word that no more will come reaches an end.
+    /// A FIN reaches an end.
     Fin(LinkId, Side),
     /// A reset reaches an end.
     Reset(LinkId, Side),
@@ -69,28 +69,28 @@ pub enum Net {
     Read(LinkId, Side),
     /// An end can write again.
     Writable(LinkId, Side),
-    /// The system gives up a connection that has gone silent.
+    /// A connection that has gone silent times out.
     Expire(LinkId),
-    /// The same when bytes are held back still since then.
+    /// A connection times out if the hold with this number is still in effect.
     GiveUp(LinkId, u64),
 }
 
-/// Between the threads of a process.
+/// A message between the threads of a process, or one of its internal timers.
 #[derive(Debug)]
 pub enum Inner {
     /// Proposals reach the consensus thread.
     Commands(Instant, Vec<Proposal>),
-    /// Inputs for the replica, before any proposal that waits.
+    /// Inputs reach the replica, ahead of any waiting proposal.
     Lane(Vec<consensus::Input>),
-    /// What was asked of the machine beside the log is done.
+    /// A background operation completes.
     Done(Errand),
-    /// A dial has had its time.
+    /// A dial reaches its deadline.
     DialTimeout(LinkId),
-    /// Proposals that wait for room are tried again, or given up.
+    /// Proposals that wait for space in the channel are retried or given up.
     RetryProposals,
-    /// A root is published late (a planted fault).
+    /// A state is published late (a mutant).
     LateRoot,
-    /// A sync is over.
+    /// A sync completes.
     Synced,
     /// A snapshot is on disk.
     SnapshotWritten(Index),
@@ -104,38 +104,38 @@ pub enum Inner {
     SigningKey(Option<String>, bool),
     /// The loop writes to sockets, at the end of its turn.
     Flush,
-    /// A closed socket has had its time.
+    /// A lingering close reaches its deadline.
     Parting(LinkId, Side),
-    /// The process reads its own facts.
+    /// The process samples its own statistics.
     Facts,
 }
 
-/// What the world does to the server.
+/// A fault or phase change that the simulator applies to one server.
 #[derive(Clone, Debug)]
 pub enum Nemesis {
-    /// The power goes.
+    /// The host loses power.
     CutPower,
     /// The process is killed; the disk's cache survives.
     Kill,
     /// SIGTERM.
     Terminate,
-    /// The process begins.
+    /// The process starts.
     Start,
-    /// The process stands still for a while.
+    /// The process is paused for this long.
     Pause(Duration),
-    /// The calendar is set, by this many nanoseconds.
+    /// The wall clock's offset is set to this many nanoseconds.
     SetCalendar(i64),
     /// The next sync fails.
     FailDisk,
-    /// Syncs take as long, until the next word about it.
+    /// Syncs take this long until the time is set again.
     SlowDisk(Duration),
-    /// Clients begin nothing new.
+    /// The quiet phase begins: clients start no new operations.
     Quiet,
     /// Clients hang up.
     HangUp,
 }
 
-/// What is to come, by time and then in the order in which it was put in.
+/// The event queue, ordered by time and then by insertion.
 #[derive(Debug, Default)]
 pub struct Queue {
     events: BTreeMap<(Instant, u64), Event>,
@@ -143,72 +143,72 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Puts something in.
+    /// Schedules an event.
     pub fn push(&mut self, at: Instant, event: Event) {
         self.next += 1;
         self.events.insert((at, self.next), event);
     }
 
-    /// When the first one is.
+    /// Returns the time of the next event.
     pub fn next_at(&self) -> Option<Instant> {
         self.events.first_key_value().map(|((at, _), _)| *at)
     }
 
-    /// Takes the first one out.
+    /// Removes and returns the next event.
     pub fn pop(&mut self) -> Option<(Instant, Event)> {
         self.events.pop_first().map(|((at, _), event)| (at, event))
     }
 }
 
-/// What everything stands on.
+/// The state shared by all parts of the simulation.
 pub struct Ground {
-    /// The time.
+    /// The current virtual time.
     pub now: Instant,
-    /// All chance.
+    /// The only source of randomness.
     pub rng: Rng,
-    /// What is to come.
+    /// The scheduled events.
     pub queue: Queue,
-    /// The hash of what was.
+    /// The running hash of all events so far.
     pub trace: Trace,
-    /// The wires.
+    /// The simulated network.
     pub network: Network,
-    /// The log and the lease, where the engine has them there.
+    /// The database that holds the log and the lease, if the engine uses one.
     pub database: Database,
-    /// The machines of the servers.
+    /// The hosts of the servers and relays.
     pub sites: Vec<Site>,
-    /// What was asked and answered.
+    /// The recorded requests and replies.
     pub history: History,
-    /// What was applied.
+    /// The oracle: every entry that any server has applied.
     pub truth: Truth,
-    /// What is looked at as it happens.
+    /// State of the invariants checked during the run.
     pub watch: Watch,
-    /// Things done to the servers, by kind.
+    /// Number of injected faults, by kind.
     pub injected: BTreeMap<&'static str, u64>,
-    /// What this world is like.
+    /// The parameters of this simulation.
     pub options: Options,
     /// The last lines of the server's log, with their times.
     pub log: VecDeque<String>,
-    /// Times at which the planted fault was in effect.
+    /// Number of times the mutant took effect.
     pub faults_done: u64,
     /// The nodes, by number.
     pub fleet: Vec<FleetNode>,
-    /// Clients begin nothing new.
+    /// Whether the quiet phase has begun, in which clients start no new operations.
     pub quiet: bool,
-    /// The sessions of those who write exactly once.
+    /// The sessions of the clients that write exactly once.
     pub holders: Vec<Holder>,
     next_nonce: u64,
 }
 
-/// A machine of the fleet.
+/// The identity of a simulated node.
 #[derive(Clone, Debug)]
 pub struct FleetNode {
-    /// Its id.
+    /// The node's ID.
     pub id: String,
-    /// Its SecretID.
+    /// The node's SecretID.
     pub secret: String,
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Its agent's version.
+    /// The version of the node's agent.
     pub version: &'static str,
 }
 
@@ -224,7 +224,7 @@ fn site(options: &Options, rng: &mut Rng) -> Site {
 }
 
 impl Ground {
-    /// A world's ground, before anything has happened.
+    /// Creates the initial state of a simulation.
     pub fn new(options: Options) -> Ground {
         let mut rng = Rng::from_seed(options.seed);
         let fleet: Vec<FleetNode> = (0..options.nodes + options.silent_nodes)
@@ -260,50 +260,51 @@ impl Ground {
         }
     }
 
-    /// The process that a client asks, as far as can be told: behind a relay any server may answer.
+    /// Returns the process that a call to this host reaches, or `usize::MAX` for a relay, behind which any server may
+    /// answer.
     pub fn life_at(&self, site: SiteNumber) -> usize {
         if self.options.is_relay(site) { usize::MAX } else { self.history.current_life(site) }
     }
 
-    /// The calendar of a machine.
+    /// Reads a host's wall clock.
     pub fn wall(&self, site: SiteNumber) -> WallTime {
         let nanos = i64::try_from(self.now.as_nanos()).unwrap_or(i64::MAX);
         let offset = self.sites.get(site).map_or(0, |site| site.calendar_offset);
         WallTime::from_unix_nanos(EPOCH_UNIX_NANOS.saturating_add(nanos).saturating_add(offset))
     }
 
-    /// The monotonic clock of a machine.
+    /// Reads a host's monotonic clock.
     pub fn clock(&self, site: SiteNumber) -> Instant {
         self.sites.get(site).map_or(self.now, |site| site.clock.read(self.now))
     }
 
-    /// When the monotonic clock of a machine shows this.
+    /// Returns the virtual time at which a host's monotonic clock reads `shown`.
     pub fn when(&self, site: SiteNumber, shown: Instant) -> Instant {
         self.sites.get(site).map_or(shown, |site| site.clock.when(shown))
     }
 
-    /// A machine.
+    /// Returns a host.
     pub fn site(&mut self, site: SiteNumber) -> &mut Site {
         &mut self.sites[site]
     }
 
-    /// Counts something that is done to the servers.
+    /// Counts an injected fault.
     pub fn inject(&mut self, kind: &'static str) {
         *self.injected.entry(kind).or_default() += 1;
     }
 
-    /// Something happens after a while.
+    /// Schedules an event `wait` from now.
     pub fn after(&mut self, wait: Duration, event: Event) {
         self.queue.push(self.now + wait, event);
     }
 
-    /// A number that is used once.
+    /// Returns a number that is unique in this simulation.
     pub fn nonce(&mut self) -> u64 {
         self.next_nonce += 1;
         self.next_nonce
     }
 
-    /// A while: mostly short, now and then up to `most`.
+    /// Returns a random delay: usually short, occasionally up to `most`.
     pub fn a_while(&mut self, most: Duration) -> Duration {
         match self.rng.below(20) {
             0 => self.rng.jitter(most),
@@ -312,26 +313,27 @@ impl Ground {
         }
     }
 
-    /// Whether the planted fault is this one and is to show now, in `of` of a hundred cases.
+    /// Returns whether the mutant `fault` takes effect now: with a probability of `of` percent if it is the selected
+    /// one, otherwise never.
     pub fn fault(&mut self, fault: Fault, of: u64) -> bool {
         if fault.is_of_cluster() && self.options.servers == 1 {
             return false;
         }
-        // Chance is drawn in any case: a planted fault does not change the rest of the run before it shows.
+        // Draw in any case, so that a mutant does not change the run before it takes effect.
         let draw = self.rng.chance(of, 100);
         let now = draw && self.options.fault == Some(fault);
         self.faults_done += u64::from(now);
         now
     }
 
-    /// How much of a machine's log a power cut leaves.
+    /// Picks the number of bytes of a host's log that survive a power cut.
     pub fn torn_at(&mut self, site: SiteNumber) -> usize {
         let disk = &self.site(site).disk;
         let (synced, len) = (disk.synced(), disk.len());
         synced + self.rng.below((len - synced) as u64 + 1) as usize
     }
 
-    /// Keeps a line for whoever looks at a failure.
+    /// Logs a line for diagnosing a failure, if `keep_log` is set.
     pub fn note(&mut self, text: &str) {
         if self.options.keep_log {
             self.log.push_back(format!("t={} {text}", self.now));
@@ -341,7 +343,7 @@ impl Ground {
         }
     }
 
-    /// Something is wrong, whatever the checkers say.
+    /// Records a violation found during the run, independently of the checkers.
     pub fn wrong(&mut self, text: String) {
         let text = format!("t={} {text}", self.now);
         self.note(&text);

@@ -1,5 +1,5 @@
-//! Planted faults that are about variables and locks: mistakes of a server that forgets a rule, made where its writes
-//! leave it and where it is told of changes.
+//! Mutants for variables and locks. Each imitates a server that omits a rule, by altering its proposals or the change
+//! notices it receives.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,19 +17,19 @@ use super::fault::Fault;
 use super::ground::Ground;
 use super::site::SiteNumber;
 
-/// What planted faults remember of one process.
+/// Per-process state of the variable and lock mutants.
 #[derive(Debug, Default)]
 pub(super) struct Harm {
-    /// Transactions of which the second half was left out, and how many writes that was.
+    /// Transactions truncated to their first write, with their original length.
     halved: BTreeMap<CallId, usize>,
-    /// Entries that were left out, and are told as done.
+    /// Proposals that were replaced by no-ops and are reported as applied.
     left_out: Vec<CallId>,
     /// The last write that found its lock taken, by path.
     late: BTreeMap<Arc<str>, VarOp>,
 }
 
 impl Harm {
-    /// Writes leave the server.
+    /// Mutates proposals as they leave the server.
     pub(super) fn proposals(
         &mut self,
         ground: &mut Ground,
@@ -59,7 +59,7 @@ impl Harm {
                     self.left_out.push(proposal.id);
                 }
                 Command::LockRenew(_) if ground.fault(Fault::ForgetRenewal, 60) => {
-                    // The holder is told that all is well.
+                    // The holder still gets a successful reply.
                     self.left_out.push(proposal.id);
                 }
                 _ => {}
@@ -117,7 +117,7 @@ impl Harm {
         }
     }
 
-    /// The server is told what became of its writes.
+    /// Pads the result of a truncated transaction to its original length.
     pub(super) fn resolution(&mut self, id: CallId, resolution: &mut Resolution) {
         if let Resolution::Applied { result: ApplyResult::Vars(outcomes), .. } = resolution
             && let Some(count) = self.halved.remove(&id)
@@ -128,7 +128,7 @@ impl Harm {
     }
 }
 
-/// A lock that is over but for its delay, which a caller gets all the same.
+/// Returns an expired lock that is still in its delay, if the mutant is to break it for this acquisition.
 fn lock_in_delay(ground: &mut Ground, site: SiteNumber, state: &State, op: &VarOp) -> Option<LockName> {
     let var = state.var(&op.namespace, &op.path)?;
     let lock = var.lock.as_ref()?;
@@ -140,7 +140,7 @@ fn lock_in_delay(ground: &mut Ground, site: SiteNumber, state: &State, op: &VarO
     Some(LockName { namespace: Arc::clone(&op.namespace), path: Arc::clone(&op.path), lock_id: lock.id.to_string() })
 }
 
-/// What an entry touched, as the server is told it.
+/// Mutates the set of keys that an applied entry touched.
 pub(super) fn touched(ground: &mut Ground, touched: &mut Touched) {
     if touched.vars.is_empty() {
         return;

@@ -1,5 +1,5 @@
-//! What clients asked and what they were told, with the times of both. Written down by the world, read by the
-//! checkers; decides nothing.
+//! The history of a simulation: the clients' requests and replies, with their times. The simulator records it and the
+//! checkers read it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,78 +13,78 @@ use super::site::SiteNumber;
 use super::variables::{VarAnswered, VarAsked};
 use super::watch::Reign;
 
-/// A node of the simulated fleet, by its place in the list.
+/// Index of a node in the simulated fleet.
 pub type NodeNumber = usize;
 
-/// An operation, by its place in the history.
+/// Index of an operation in the history.
 pub type OperationId = usize;
 
-/// What was asked.
+/// The request of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Asked {
     /// Status.Ping.
     Ping,
     /// Node.Register; the nonce lies in the node's Meta.
     Register {
-        /// Which.
+        /// The target node.
         node: NodeNumber,
-        /// Found again in the entry.
+        /// Identifies the write in the log.
         nonce: u64,
     },
     /// Node.UpdateStatus.
     Status {
-        /// Which.
+        /// The target node.
         node: NodeNumber,
-        /// To what.
+        /// The new status.
         status: NodeStatus,
     },
     /// Node.EmitEvents with one event; the nonce is its message.
     Emit {
-        /// Which.
+        /// The target node.
         node: NodeNumber,
-        /// Found again in the entry.
+        /// Identifies the write in the log.
         nonce: u64,
     },
     /// Node.UpdateDrain with a strategy; the nonce lies in its Meta.
     Drain {
-        /// Which.
+        /// The target node.
         node: NodeNumber,
-        /// Found again in the entry.
+        /// Identifies the write in the log.
         nonce: u64,
     },
-    /// Node.UpdateDrain without one.
+    /// Node.UpdateDrain without a strategy.
     EndDrain {
-        /// Which.
+        /// The target node.
         node: NodeNumber,
         /// MarkEligible.
         mark: bool,
-        /// Found again in the entry.
+        /// Identifies the write in the log.
         nonce: u64,
     },
     /// Node.UpdateEligibility.
     Eligibility {
-        /// Which.
+        /// The target node.
         node: NodeNumber,
-        /// To what.
+        /// The new eligibility.
         eligible: bool,
     },
     /// Node.Deregister.
     Deregister {
-        /// Which.
+        /// The target node.
         node: NodeNumber,
     },
     /// Node.GetNode.
     Get {
-        /// Which.
+        /// The node to read.
         node: NodeNumber,
         /// MinQueryIndex.
         min: u64,
         /// MaxQueryTime, nanoseconds.
         wait_nanos: u64,
     },
-    /// Node.List of the nodes whose ids begin like that of this one.
+    /// Node.List of the nodes whose IDs have a prefix.
     List {
-        /// How the ids begin.
+        /// The ID prefix.
         prefix: String,
         /// MinQueryIndex.
         min: u64,
@@ -93,43 +93,43 @@ pub enum Asked {
     },
     /// ClientStats.Stats, which goes on to the node; it answers with its id and the nonce.
     CallNode {
-        /// Which.
+        /// The node to call.
         node: NodeNumber,
-        /// To be answered.
+        /// The value that the node must echo.
         nonce: u64,
     },
     /// Operator.TransferLeadershipToPeer.
     Transfer {
-        /// To the server of this machine.
+        /// Host of the new leader.
         to: SiteNumber,
     },
     /// Operator.RaftRemovePeerByID.
     Remove {
-        /// The server of this machine.
+        /// Host of the server to remove.
         site: SiteNumber,
     },
-    /// About variables and locks.
+    /// A request about variables or locks.
     Var(VarAsked),
-    /// A write of variables with a place in a session.
+    /// A variable write with a session ID and sequence number.
     Stamped(Stamped),
-    /// About a session itself.
+    /// A request that opens, keeps alive or closes a session.
     Session(SessionAsked),
-    /// The server's own: a node was not heard in time.
+    /// The server's own write after a node missed its heartbeat.
     Expire {
-        /// Which.
+        /// The node to mark down.
         node: NodeNumber,
-        /// Written only when the node was not written since.
+        /// The write applies only if the node still has this ModifyIndex.
         expected: u64,
     },
-    /// The server's own: a drain has nothing left to move.
+    /// The server's own write when a drain has nothing left to move.
     DrainComplete {
-        /// Which.
+        /// The drained node.
         node: NodeNumber,
     },
 }
 
 impl Asked {
-    /// The one node it is about; `None` for a list or for none.
+    /// Returns the single node that the request concerns, if any.
     pub fn node(&self) -> Option<NodeNumber> {
         match self {
             Asked::Ping | Asked::List { .. } | Asked::Var(_) | Asked::Transfer { .. } | Asked::Remove { .. } => None,
@@ -148,7 +148,7 @@ impl Asked {
         }
     }
 
-    /// Whether it may change something.
+    /// Returns whether the request may change nodes or variables.
     pub fn writes(&self) -> bool {
         match self {
             Asked::Var(asked) => asked.writes(),
@@ -159,7 +159,7 @@ impl Asked {
         }
     }
 
-    /// The number that its entry carries.
+    /// Returns the nonce that the request's log entry carries.
     pub fn nonce(&self) -> Option<u64> {
         match self {
             Asked::Register { nonce, .. }
@@ -170,7 +170,7 @@ impl Asked {
         }
     }
 
-    /// How long the server may take by the caller's own wish.
+    /// Returns the longest time that the request allows the server to block.
     pub fn wait(&self) -> Duration {
         match self {
             Asked::Var(asked) => asked.wait(),
@@ -191,11 +191,11 @@ impl Asked {
 /// A node as a reply showed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// Its status.
+    /// The node's status.
     pub status: NodeStatus,
     /// Whether work may be placed on it.
     pub eligible: bool,
-    /// Whether it is drained.
+    /// Whether the node is draining.
     pub draining: bool,
     /// Index of its first registration.
     pub create_index: u64,
@@ -203,7 +203,7 @@ pub struct Seen {
     pub modify_index: u64,
 }
 
-/// What was answered.
+/// The decoded reply to an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answered {
     /// An answer whose body does not matter.
@@ -214,131 +214,131 @@ pub enum Answered {
     Heard(u64, u64),
     /// One node, or none, and the index.
     Node(u64, Option<Seen>),
-    /// About variables and locks.
+    /// A reply about variables or locks.
     Var(VarAnswered),
-    /// A session is there: its id and key; the key is empty where it is not told.
+    /// An opened session: its ID and key. The key is empty if the reply has none.
     Session(u64, SessionKey),
     /// Nodes by number, and the index.
     Nodes(u64, BTreeMap<NodeNumber, Seen>),
 }
 
-/// How an operation ended.
+/// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It did not.
+    /// The operation has not ended.
     Pending,
-    /// With an answer.
+    /// The operation succeeded with this reply.
     Done(Answered),
-    /// With an error: the text.
+    /// The server replied with this error text.
     Refused(String),
     /// The connection ended first.
     Unknown,
-    /// The client waited in vain on a connection that was whole.
+    /// No reply came in time, although the connection was intact.
     TimedOut,
 }
 
 /// One operation.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    /// Who asked; the server itself is `usize::MAX`.
+    /// Number of the client, or `usize::MAX` for the server's own writes.
     pub client: usize,
-    /// Which process of the server was running.
+    /// Number of the server process that was running.
     pub life: usize,
-    /// What.
+    /// The request.
     pub asked: Asked,
-    /// When.
+    /// Time of the request.
     pub invoked: Instant,
-    /// When it ended; the end of the world for one that never did.
+    /// Time at which the operation ended; the end of the simulation if it never did.
     pub returned: Instant,
-    /// How.
+    /// The outcome.
     pub outcome: Outcome,
 }
 
 /// A document of an event stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Document {
-    /// When it came.
+    /// Time of arrival.
     pub at: Instant,
-    /// Its index.
+    /// Log index of the document.
     pub index: u64,
-    /// Kind, key and a hash of the payload, each.
+    /// Kind, key and payload hash of each event.
     pub events: Vec<(String, String, u64)>,
-    /// Announced to be missing: from, to.
+    /// First and last index of an announced gap.
     pub gap: Option<(u64, u64)>,
 }
 
 /// One event stream, as its subscriber saw it.
 #[derive(Clone, Debug)]
 pub struct Subscription {
-    /// Who.
+    /// Number of the client.
     pub client: usize,
-    /// Which process of the server was running.
+    /// Number of the server process that was running.
     pub life: usize,
     /// The node it was limited to.
     pub node: Option<NodeNumber>,
     /// The index asked for.
     pub from: i64,
-    /// When it was asked for.
+    /// Time of the request.
     pub opened: Instant,
-    /// When the first message came; `None` for none.
+    /// Arrival time of the first message, if any.
     pub begun: Option<Instant>,
-    /// What came.
+    /// The documents received.
     pub documents: Vec<Document>,
-    /// When it ended; `None` while it is open.
+    /// Time at which the stream ended; `None` while it is open.
     pub ended: Option<Instant>,
-    /// The client ended it, on a wire that was whole until then.
+    /// Whether the client ended the stream, on a link that was intact until then.
     pub whole: bool,
 }
 
-/// One process of a server.
+/// The record of one server process, from start to exit.
 #[derive(Clone, Debug, Default)]
 pub struct Life {
-    /// On which machine.
+    /// The host that the process ran on.
     pub site: SiteNumber,
-    /// When it began.
+    /// Time at which the process started.
     pub started: Instant,
-    /// When it said that it was ready.
+    /// Time at which the process reported that it was ready.
     pub ready: Option<Instant>,
-    /// When it was asked to stop.
+    /// Time at which the process was asked to stop.
     pub stopping: Option<Instant>,
-    /// When it ended.
+    /// Time at which the process ended.
     pub ended: Option<Instant>,
-    /// When each entry was applied.
+    /// Time at which each entry was applied, by index.
     pub applied: BTreeMap<u64, Instant>,
-    /// When its loop was given something of the server that it took for the leader.
+    /// Times at which the process heard from the server that it considered the leader.
     pub heard: Vec<Instant>,
-    /// From when to when its loop took itself for the leader.
+    /// Intervals in which the event loop considered itself the leader.
     pub led: Vec<(Instant, Option<Instant>)>,
 }
 
-/// All that is written down.
+/// The complete record of a simulation.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// Ids of nodes.
     pub nodes: Vec<String>,
-    /// In the order in which they were asked.
+    /// Operations, in order of their requests.
     pub operations: Vec<Operation>,
-    /// In the order in which they were opened.
+    /// Event streams, in the order they were opened.
     pub subscriptions: Vec<Subscription>,
-    /// In order.
+    /// Server processes, in the order they started.
     pub lives: Vec<Life>,
-    /// In the order in which they began.
+    /// Leadership periods, in the order they began.
     pub reigns: Vec<Reign>,
-    /// When something was done to the cluster, and when all should be well again. Empty in a world of one server.
+    /// Intervals from each injected fault to the expected recovery. Empty with a single server.
     pub troubles: Vec<(Instant, Instant)>,
-    /// Machines whose process stood still: from and to.
+    /// Process pauses: host, start and end.
     pub pauses: Vec<(SiteNumber, Instant, Instant)>,
-    /// There are several servers.
+    /// Whether there are several servers.
     pub is_cluster: bool,
-    /// What was seen to be wrong where it happened: bytes that no server sends, for example.
+    /// Violations found during the run, such as bytes that no server should send.
     pub wrongs: Vec<String>,
 }
 
-/// Whose operations the server's own are.
+/// The client number under which the server's own writes are recorded.
 pub const SERVER: usize = usize::MAX;
 
 impl History {
-    /// Writes down that something is asked of a process.
+    /// Records the start of an operation sent to the process `life`.
     pub fn ask(&mut self, client: usize, life: usize, now: Instant, asked: Asked) -> OperationId {
         let outcome = Outcome::Pending;
         let returned = Instant::from_nanos(u64::MAX);
@@ -346,13 +346,13 @@ impl History {
         self.operations.len() - 1
     }
 
-    /// The process on a machine that what is asked now can reach: the one that runs, or else the next.
+    /// Returns the process on a host that a request sent now can reach: the running one, or else the next.
     pub fn current_life(&self, site: SiteNumber) -> usize {
         let runs = |life: &&(usize, &Life)| life.1.site == site && life.1.ended.is_none();
         self.lives.iter().enumerate().rev().find(|life| runs(&life)).map_or(self.lives.len(), |(number, _)| number)
     }
 
-    /// Writes down how it ended. The first end counts.
+    /// Records the outcome of an operation, unless it already has one.
     pub fn end(&mut self, id: OperationId, now: Instant, outcome: Outcome) {
         if let Some(operation) = self.operations.get_mut(id)
             && operation.outcome == Outcome::Pending
@@ -362,12 +362,12 @@ impl History {
         }
     }
 
-    /// How many operations are so.
+    /// Counts the operations that satisfy `is`.
     pub fn count(&self, is: impl Fn(&Operation) -> bool) -> usize {
         self.operations.iter().filter(|operation| is(operation)).count()
     }
 
-    /// Whether nothing was done to the cluster in this time, nor so shortly before that it may still suffer.
+    /// Returns whether the interval is free of injected faults and of their recovery periods.
     pub fn is_calm(&self, from: Instant, to: Instant) -> bool {
         !self.troubles.iter().any(|(begin, end)| *begin <= to && from <= *end)
     }
@@ -378,7 +378,7 @@ impl History {
         !self.is_cluster || self.reigns.iter().any(|reign| all(&reign))
     }
 
-    /// The number of a node.
+    /// Returns the number of the node with this ID.
     pub fn number(&self, id: &str) -> Option<NodeNumber> {
         self.nodes.iter().position(|known| known == id)
     }

@@ -1,5 +1,5 @@
-//! Handler jobs: each runs when the seed says, against the root that is published then, and its outcome reaches the
-//! loop later still, in any order.
+//! The simulated handler pool. Each job runs after a random delay, against the state published at that time. Its
+//! outcome reaches the event loop after another delay, in any order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::state::State;
 use super::fault::Fault;
 use super::ground::{Event, Ground, Inner};
 
-/// Roots kept for the planted fault that reads old ones.
+/// Number of past states kept for the mutant that reads old ones.
 const OLD_ROOTS: usize = 4;
 
 /// Jobs that wait for a thread.
@@ -27,7 +27,7 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    /// Takes a job; gives it back with its outcome when the queue is full.
+    /// Queues a job. If the queue is simulated as full, returns its ID with the outcome `Overloaded`.
     pub fn take(&mut self, ground: &mut Ground, life: usize, job: Job) -> Option<(CallId, JobOutcome)> {
         if ground.rng.chance(ground.options.pool_full, 100) {
             return Some((job.id, JobOutcome::Overloaded));
@@ -39,12 +39,12 @@ impl Jobs {
         None
     }
 
-    /// Jobs that wait.
+    /// Returns the number of queued jobs.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// A root was published.
+    /// Remembers a newly published state.
     pub fn published(&mut self, root: &Arc<State>) {
         self.old_roots.push_back(Arc::clone(root));
         if self.old_roots.len() > OLD_ROOTS {
@@ -52,7 +52,7 @@ impl Jobs {
         }
     }
 
-    /// A thread runs a job.
+    /// Runs a queued job and schedules the delivery of its outcome.
     pub fn run(&mut self, ground: &mut Ground, life: usize, key: u64, root: &ArcSwap<State>) {
         let Some(job) = self.waiting.remove(&key) else { return };
         let mut state = root.load_full();

@@ -1,4 +1,5 @@
-//! What clients do with variables: keep them, follow them, take turns at locks; and stand still with a lock in hand.
+//! Client workloads for variables: writing and reading, watching, and contending for locks, including stalls while
+//! holding one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,14 +14,14 @@ use super::workload::Next;
 /// Writes and reads any variable.
 #[derive(Clone, Debug, Default)]
 pub struct Keeper {
-    /// What it last heard of each.
+    /// The last known ModifyIndex of each variable.
     seen: BTreeMap<PathNumber, u64>,
 }
 
 /// Follows one variable, or all under a prefix.
 #[derive(Clone, Debug)]
 pub struct Follower {
-    /// Which one; `None` for a prefix.
+    /// The watched variable, or `None` to watch `prefix`.
     pub path: Option<PathNumber>,
     /// The prefix.
     pub prefix: &'static str,
@@ -28,10 +29,11 @@ pub struct Follower {
     pub seen: u64,
 }
 
-/// Takes a lock, renews it, writes under it, gives it back; or stands still with it and goes on as if nothing was.
+/// Acquires, renews, writes under and releases a lock. Sometimes stalls while holding it, then continues as if it still
+/// did.
 #[derive(Clone, Debug)]
 pub struct Locker {
-    /// On which path.
+    /// The path to lock.
     pub path: PathNumber,
     lock_id: String,
     held: Option<Held>,
@@ -41,7 +43,7 @@ pub struct Locker {
 struct Held {
     fence: u64,
     ttl: Duration,
-    /// It stood still, and its lock may be somebody else's.
+    /// Whether the holder stalled or released the lock, which may now belong to another client.
     stale: bool,
 }
 
@@ -49,7 +51,7 @@ fn pick<T: Copy>(ground: &mut Ground, from: &[T], or: T) -> T {
     from.get(ground.rng.below(from.len() as u64) as usize).copied().unwrap_or(or)
 }
 
-/// A write that demands nothing, with a nonce where it has items.
+/// Builds a write without conditions, with a nonce if its kind has items.
 pub(super) fn write(ground: &mut Ground, kind: VarOpKind, path: PathNumber) -> VarWrite {
     let has_items = !matches!(kind, VarOpKind::Delete | VarOpKind::DeleteCas | VarOpKind::LockRelease);
     VarWrite {
@@ -66,7 +68,7 @@ pub(super) fn write(ground: &mut Ground, kind: VarOpKind, path: PathNumber) -> V
 }
 
 impl Keeper {
-    /// What to do next.
+    /// Chooses the next action.
     pub fn next(&mut self, ground: &mut Ground) -> Next {
         let path = ground.rng.below(PATHS.len() as u64) as usize;
         if ground.options.servers > 1 && ground.rng.chance(1, 4) {
@@ -95,7 +97,7 @@ impl Keeper {
         VarWrite { check, ..write(ground, kind, path) }
     }
 
-    /// How it went.
+    /// Handles an outcome. Returns the delay before the next action.
     pub fn learn(&mut self, ground: &mut Ground, asked: &VarAsked, outcome: &Outcome) -> Duration {
         match (asked, outcome) {
             (VarAsked::Read { path, .. }, Outcome::Done(Answered::Var(VarAnswered::Read(_, seen)))) => {
@@ -113,7 +115,7 @@ impl Keeper {
 }
 
 impl Follower {
-    /// What to do next.
+    /// Chooses the next action.
     pub fn next(&mut self, ground: &mut Ground) -> Next {
         let wait_nanos = pick(ground, &[2, 9, 20], 2) * 1_000_000_000;
         let min = if ground.rng.chance(1, 20) { 0 } else { self.seen };
@@ -123,7 +125,7 @@ impl Follower {
         }))
     }
 
-    /// How it went.
+    /// Handles an outcome. Returns the delay before the next action.
     pub fn learn(&mut self, ground: &mut Ground, outcome: &Outcome) -> Duration {
         if let Outcome::Done(Answered::Var(VarAnswered::Read(index, _) | VarAnswered::List(index, _))) = outcome {
             self.seen = *index;
@@ -131,7 +133,7 @@ impl Follower {
         ground.rng.jitter(Duration::from_millis(100))
     }
 
-    /// One that follows a path or a prefix, by chance.
+    /// Creates a follower of a random path or prefix.
     pub fn any(ground: &mut Ground) -> Follower {
         let path = ground.rng.below(PATHS.len() as u64) as usize;
         let prefix = pick(ground, &PREFIXES, "");
@@ -141,12 +143,12 @@ impl Follower {
 }
 
 impl Locker {
-    /// One that holds nothing.
+    /// Creates a locker that does not hold the lock.
     pub fn new(path: PathNumber) -> Locker {
         Locker { path, lock_id: String::new(), held: None }
     }
 
-    /// What to do next.
+    /// Chooses the next action.
     pub fn next(&mut self, ground: &mut Ground) -> Next {
         let Some(held) = self.held else { return self.acquire(ground) };
         let path = self.path;
@@ -156,7 +158,7 @@ impl Locker {
             ..write(ground, VarOpKind::Set, path)
         };
         if held.stale {
-            // It believes to hold the lock still; or it has never heard of locks, and has a fence only.
+            // Act as if the lock were still held, or as a writer that knows only the fence.
             let what = ground.rng.below(10);
             self.held = None;
             return Next::Ask(Asked::Var(match what {
@@ -204,7 +206,7 @@ impl Locker {
         VarAsked::Apply(VarWrite { lock_id, ..write(ground, VarOpKind::LockRelease, self.path) })
     }
 
-    /// How it went.
+    /// Handles an outcome. Returns the delay before the next action.
     pub fn learn(&mut self, ground: &mut Ground, asked: &VarAsked, outcome: &Outcome) -> Duration {
         let acquired = match asked {
             VarAsked::Apply(write) if write.kind == VarOpKind::LockAcquire => Some(write.ttl),
@@ -226,8 +228,8 @@ impl Locker {
     }
 }
 
-/// Roles for a world: whoever takes turns at a lock does so on the last paths.
+/// Picks one of the two lock paths for a locker.
 pub fn lock_path(ground: &mut Ground) -> PathNumber {
-    // Mostly the same one, so that there is something to wait for.
+    // Usually the same path, to create contention.
     if ground.rng.chance(3, 4) { FIRST_LOCK } else { FIRST_LOCK + 1 }
 }

@@ -1,31 +1,24 @@
-//! A seeded world: one server, or a cluster of them, with its clients in one thread on virtual time, with faults of the
-//! network, the disks, the clocks, the processes and the members, and checkers that look at what came of it. Everything
-//! follows from a seed, so that a seed replays whatever was found.
+//! Deterministic simulation of one server or a cluster, with its clients, on one thread in virtual time. It injects
+//! faults into the network, disks, clocks, processes and membership, and runs checkers on the result. Everything
+//! derives from a seed, so a seed reproduces any failure.
 //!
-//! Performs the outputs of the server and of the replica in memory, as `edge` does with the kernel. Touches no clock,
-//! socket, file or thread. (R7.1 to R7.4, R7.15; models: TigerBeetle `src/vopr.zig`, FoundationDB.)
+//! The simulator performs the outputs of the server and the replica in memory, as `edge` does with the kernel. It uses
+//! no real clock, socket, file or thread. (R7.1 to R7.4, R7.15; models: TigerBeetle `src/vopr.zig`, FoundationDB.)
 //!
-//! It is always compiled, so that no test of it waits for somebody to name a feature. Its connections are in plain
-//! text, since TLS draws chance of its own, which no seed repeats.
+//! It is always compiled, so that its tests do not depend on a feature. Its connections are in plain text, because TLS
+//! uses its own randomness, which no seed reproduces.
 //!
-//! ```text
-//! world      time, and what happens next
-//! ground     what all of it stands on        process, sockets        a server's event loop
-//! site       a server's machine              writer, jobs, errands   its other threads
-//!                                            timeouts                its deadlines
-//! nemesis    what is done to servers         drills                  the same trouble again and again
-//! rest       how they end
-//! watch      what must always hold between servers
-//! network    wires                           client, subscriber      the other end of them
-//!                                            transport, requests     what they say and hear
-//! disk       the log and the snapshots       workload                what they do
-//! database   the same, of another engine
-//! history    what was asked and answered     truth                   what the log should hold
-//! variables  what is asked about variables   keepers                 who keeps them and takes turns at locks
-//! sessions   who writes exactly once
-//! harm, cluster_harm, once_harm, relay_harm   what goes wrong, when a mistake is planted
-//! check      is all of that right?           fault                   mistakes, to see that it can be wrong
-//! ```
+//! | Part | Modules |
+//! |---|---|
+//! | Main loop, shared state, parameters | [`world`], [`ground`], [`options`] |
+//! | A server's host, event loop, threads and disk | [`site`], [`process`], [`writer`], [`jobs`], [`disk`] |
+//! | Network, and the lease engine's database | [`network`], [`cuts`], [`database`] |
+//! | Clients and their protocol | [`client`], [`transport`], [`requests`], [`variables`] |
+//! | Workloads | [`workload`], [`keepers`], [`sessions`] |
+//! | Fault injection and repeated scenarios | [`nemesis`], [`drills`] |
+//! | Recorded requests and replies, and the reference log | [`history`], [`truth`] |
+//! | Invariants during the run, and checkers after it | [`watch`], [`check`] |
+//! | Mutants, which prove that the checkers can fail | [`fault`] |
 
 pub mod check;
 pub mod client;

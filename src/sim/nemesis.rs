@@ -1,5 +1,5 @@
-//! What is done to servers: one at a time, as to a single one, and to several together: ways that are cut, members that
-//! come and go, leadership that is handed over.
+//! Fault injection: faults of single servers, and cluster faults such as partitions, membership changes and leadership
+//! transfers.
 
 use std::time::Duration;
 
@@ -16,45 +16,45 @@ use super::network::Party;
 use super::site::SiteNumber;
 use super::world::World;
 
-/// After the last trouble all should be well again.
+/// Time that the cluster is allowed for recovery after a fault.
 const RECOVERY: Duration = Duration::from_secs(12);
-/// Nothing between servers lasts longer.
+/// Maximum duration of a fault between servers.
 const LONGEST: Duration = Duration::from_secs(12);
 
-/// What the world does to the cluster.
+/// A fault that the simulator injects into the cluster.
 #[derive(Clone, Debug)]
 pub enum ClusterNemesis {
-    /// To the server that leads, or to this one when none does.
+    /// Applies a fault to the leader, or to this server if there is none.
     ToLeader(SiteNumber, Nemesis),
-    /// These servers and the others do not reach each other.
+    /// Partitions these servers from the others.
     Part(Vec<SiteNumber>),
-    /// Whatever leads is alone.
+    /// Partitions the leader from the others.
     PartLeader,
-    /// Nothing gets from one server to another.
+    /// Cuts the path from the first server to the second.
     OneWay(SiteNumber, SiteNumber),
-    /// Nothing gets to one server from any other, or from it.
+    /// Cuts all paths from a server if the flag is set, otherwise all paths to it.
     Deaf(SiteNumber, bool),
-    /// A client does not reach a server.
+    /// Cuts a client off from a server.
     CutClient(usize, SiteNumber),
-    /// All ways are open again.
+    /// Heals all cuts.
     Mend,
-    /// Ways from and to a server are slow.
+    /// Slows down all paths to and from a server, or restores them.
     Slow(SiteNumber, Option<Slow>),
-    /// Leadership is handed over.
+    /// Transfers leadership to a random server.
     Transfer,
-    /// A server dies for good, and is removed.
+    /// Kills a server permanently and schedules its removal.
     Retire(SiteNumber),
-    /// An operator takes it out of the configuration.
+    /// Removes a server from the configuration, as an operator would.
     Remove(SiteNumber),
-    /// A server, or whoever leads, does not reach the database.
+    /// Cuts this server, or the leader, off from the database for a time.
     CutDatabase(SiteNumber, Duration),
-    /// A drill.
+    /// Runs one repetition of a scenario.
     Drill(Drill),
-    /// The first is cut off, and all but these two begin anew at once.
+    /// Partitions the first server and restarts all but these two at once.
     RestartAllBut(SiteNumber, SiteNumber),
 }
 
-/// When what is done.
+/// Schedules the faults of a simulation.
 pub(super) fn plan(ground: &mut Ground) {
     if ground.options.servers == 1 {
         return plan_one(ground);
@@ -86,7 +86,7 @@ pub(super) fn plan(ground: &mut Ground) {
     }
 }
 
-/// What is done to the database, or to the ways there.
+/// Schedules lease deletions and database outages.
 fn plan_database(ground: &mut Ground) {
     let busy = ground.options.busy;
     for _ in 0..ground.options.nemeses / 2 {
@@ -99,12 +99,12 @@ fn plan_database(ground: &mut Ground) {
     }
 }
 
-/// A server of those that the world began with.
+/// Picks one of the initial servers at random.
 fn any(ground: &mut Ground) -> SiteNumber {
     ground.rng.below(ground.options.servers as u64) as usize
 }
 
-/// Something that a single server may suffer too; in half of the cases it is the one that leads.
+/// Picks a single-server fault, aimed at the leader half of the time.
 fn one(ground: &mut Ground, at: Instant) -> Event {
     let (site, leads) = (any(ground), ground.rng.chance(1, 2));
     let what = match ground.rng.below(9) {
@@ -126,7 +126,7 @@ fn one(ground: &mut Ground, at: Instant) -> Event {
     if leads { Event::Cluster(ClusterNemesis::ToLeader(site, what)) } else { Event::Nemesis(site, what) }
 }
 
-/// Something between servers.
+/// Picks a network fault and schedules its end.
 fn several(ground: &mut Ground, at: Instant) -> Event {
     let (site, other) = (any(ground), any(ground));
     let until = at + Duration::from_millis(300) + ground.rng.jitter(Duration::from_secs(10));
@@ -171,7 +171,7 @@ fn plan_one(ground: &mut Ground) {
 }
 
 impl Ground {
-    /// Something is done to the cluster that lasts so long.
+    /// Records a fault of this duration, plus the recovery time, in a cluster's history.
     pub(super) fn trouble(&mut self, lasts: Duration) {
         if self.options.servers > 1 {
             self.history.troubles.push((self.now, self.now + lasts + RECOVERY));
@@ -182,7 +182,7 @@ impl Ground {
         0..self.sites.len()
     }
 
-    /// Something is done that lasts as long as anything of its kind.
+    /// Counts a fault and records it with the maximum duration.
     pub(super) fn injected_long(&mut self, kind: &'static str) {
         self.inject(kind);
         self.trouble(LONGEST);
@@ -200,7 +200,7 @@ impl Ground {
 }
 
 impl World {
-    /// Something is done to one server.
+    /// Applies a fault or phase change to one server.
     pub(super) fn nemesis(&mut self, site: SiteNumber, nemesis: Nemesis) {
         self.ground.note(&format!("server {site}: {nemesis:?}"));
         let now = self.ground.now;
@@ -210,7 +210,7 @@ impl World {
                 self.ground.inject("power cuts");
                 let offset = self.ground.torn_at(site);
                 self.die(site);
-                // What cannot be read is found, and told, when the next process begins.
+                // Corruption is detected and reported when the next process starts.
                 let _ = self.ground.site(site).disk.crash(offset);
             }
             Nemesis::Kill => {
@@ -236,7 +236,7 @@ impl World {
                 }
                 self.ground.history.pauses.push((site, now, now + time));
                 if let Some(process) = self.process_mut(site) {
-                    // A shorter pause within a longer one ends nothing: what came is read at the end of both.
+                    // A shorter pause inside a longer one does not end it: input is read when both are over.
                     process.paused_until = process.paused_until.max(now + time);
                 }
             }
@@ -260,7 +260,7 @@ impl World {
         }
     }
 
-    /// Something is done to several.
+    /// Applies a fault to the cluster.
     pub(super) fn cluster_nemesis(&mut self, nemesis: ClusterNemesis) {
         if self.ground.quiet && !matches!(nemesis, ClusterNemesis::Mend | ClusterNemesis::Remove(_)) {
             return;
@@ -323,14 +323,14 @@ impl World {
         }
     }
 
-    /// Leadership is to go to this server.
+    /// Asks for a leadership transfer to this server.
     pub(super) fn transfer(&mut self, to: SiteNumber) {
         self.ground.inject("leadership transfers");
         self.ground.trouble(Duration::ZERO);
         self.administer(Asked::Transfer { to }, None);
     }
 
-    /// Clients begin nothing new, and all that was done to servers is over.
+    /// Starts the quiet phase: clients start no new operations, and disk and network faults end.
     fn quiet(&mut self) {
         self.ground.quiet = true;
         let sync_time = self.ground.options.sync_time;

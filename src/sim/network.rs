@@ -1,6 +1,6 @@
-//! Wires between clients and servers, and between servers: delay, cut and merged pieces, full buffers, resets at any
-//! byte, ends that go silent, clients that vanish, and ways that are cut: what is sent on them is held back until they
-//! are mended, or until the system gives the wire up. Knows nothing of what flows.
+//! Simulated TCP links between clients and servers, and between servers. Models delay, split and merged segments, full
+//! buffers, resets at any byte, silent links, vanishing clients, and partitions, which hold data back until they heal
+//! or the link times out. The content of the bytes is opaque.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,25 +12,25 @@ use super::cuts::{Held, Slow};
 use super::ground::{Event, Ground, Net};
 use super::site::SiteNumber;
 
-/// Names a connection; never used again.
+/// ID of a link; never reused.
 pub type LinkId = u64;
 
-/// Between two reads of one end.
+/// Delay before each read of an end.
 const READ_PAUSE: Duration = Duration::from_micros(40);
 /// Bytes of the smallest buffer between servers.
 const SERVER_ROOM: usize = 8 * 1024;
 
-/// An end of a wire.
+/// An end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Side {
-    /// The one that dialled.
+    /// The end that dialled.
     Client,
-    /// The other one.
+    /// The end that accepted.
     Server,
 }
 
 impl Side {
-    /// The other one.
+    /// Returns the opposite end.
     pub fn other(self) -> Side {
         match self {
             Side::Client => Side::Server,
@@ -39,32 +39,32 @@ impl Side {
     }
 }
 
-/// What is to become of a wire.
+/// The failure planned for a link.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Fate {
-    /// It is reset after so many bytes of both directions.
+    /// The link is reset after this many bytes, counting both directions.
     pub reset_after: Option<u64>,
-    /// It goes silent after so many bytes.
+    /// The link goes silent after this many bytes.
     pub silent_after: Option<u64>,
 }
 
-/// What a write came to.
+/// The result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Written {
-    /// So many bytes were taken.
+    /// This many bytes were accepted.
     Took(usize),
-    /// None; a [`Net::Writable`] comes.
+    /// The buffer is full; a [`Net::Writable`] follows.
     Blocked,
-    /// The wire is gone.
+    /// The link is closed.
     Gone,
 }
 
-/// What a read came to.
+/// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Got {
-    /// These bytes.
+    /// The bytes read.
     Bytes(Vec<u8>),
-    /// Nothing at present.
+    /// No bytes are available yet.
     Nothing,
     /// The other end sends no more.
     Eof,
@@ -74,7 +74,7 @@ pub enum Got {
 pub(super) struct End {
     open: bool,
     arrived: VecDeque<u8>,
-    /// When the first of them came.
+    /// Arrival time of the oldest unread bytes.
     unread_since: Instant,
     flying: usize,
     fin: bool,
@@ -82,7 +82,7 @@ pub(super) struct End {
     pub(super) last_arrival: Instant,
     reading: bool,
     read_queued: bool,
-    /// The other end waits for room here.
+    /// Whether the other end is waiting for buffer space at this one.
     other_blocked: bool,
 }
 
@@ -103,23 +103,23 @@ impl End {
     }
 }
 
-/// Who stands at an end of a wire.
+/// The owner of an end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Party {
     /// A client.
     Client(usize),
-    /// A server's machine.
+    /// A server's host.
     Site(SiteNumber),
 }
 
-/// One wire.
+/// A simulated TCP connection.
 #[derive(Debug)]
 pub struct Link {
-    /// Who dialled.
+    /// The party that dialled.
     pub from: Party,
-    /// Whom.
+    /// The host that was dialled.
     pub to: SiteNumber,
-    /// Nothing passes any more, and nobody is told.
+    /// Whether the link drops everything without notifying either end.
     pub silent: bool,
     pub(super) latency: Duration,
     room: usize,
@@ -127,14 +127,14 @@ pub struct Link {
     bytes: u64,
     ends: [End; 2],
     accepted: bool,
-    /// By the end that it goes to.
+    /// Segments held back by a partition, by destination end.
     pub(super) held: [VecDeque<Held>; 2],
-    /// How often something was held back.
+    /// Number of times the link began to hold segments back.
     pub(super) holds: u64,
 }
 
 impl Link {
-    /// Who stands at an end.
+    /// Returns the owner of an end.
     pub fn place(&self, side: Side) -> Party {
         match side {
             Side::Client => self.from,
@@ -159,42 +159,42 @@ impl Link {
     }
 }
 
-/// All wires.
+/// All links, and the cut and slow paths.
 #[derive(Debug, Default)]
 pub struct Network {
     pub(super) links: BTreeMap<LinkId, Link>,
-    /// Wires on which bytes may wait to be read, at either end.
+    /// Links that may have unread bytes at either end.
     unread: SortedMap<LinkId, ()>,
     next: LinkId,
-    /// Ways on which nothing gets through: from and to.
+    /// The cut paths: from and to.
     pub(super) cuts: BTreeSet<(Party, Party)>,
     pub(super) slow: BTreeMap<(Party, Party), Slow>,
 }
 
 impl Network {
-    /// How many wires there are that are still open at the server's end.
+    /// Returns the number of links that are still open at the server's end.
     pub fn open_at_server(&self) -> usize {
         self.links.values().filter(|link| link.ends[1].open).count()
     }
 
-    /// A wire.
+    /// Returns a link, if it still exists.
     pub fn link(&self, id: LinkId) -> Option<&Link> {
         self.links.get(&id)
     }
 
-    /// All wires.
+    /// Returns the IDs of all links.
     pub fn ids(&self) -> Vec<LinkId> {
         self.links.keys().copied().collect()
     }
 }
 
 impl Ground {
-    /// Somebody dials a server.
+    /// Opens a link to a server.
     pub fn dial(&mut self, from: Party, to: SiteNumber, fate: Fate) -> LinkId {
         self.network.next += 1;
         let id = self.network.next;
         let latency = self.rng.jitter(self.options.latency);
-        // A long list through a small buffer takes long, and is no more of a test.
+        // Sending a long list through a small buffer is slow and tests nothing more.
         let least = if matches!(from, Party::Site(_)) { SERVER_ROOM } else { self.options.silent_nodes * 128 };
         let room = (256 << self.rng.below(9)).max(least);
         let ends = [End::new(self.now), End::new(self.now)];
@@ -206,7 +206,7 @@ impl Ground {
         id
     }
 
-    /// An end writes; less than all may be taken.
+    /// Writes bytes at one end. The write may be short.
     pub fn write(&mut self, id: LinkId, from: Side, bytes: &[u8]) -> Written {
         let short = self.rng.below(4) == 0;
         let cut = self.rng.below(bytes.len() as u64) as usize + 1;
@@ -231,7 +231,7 @@ impl Ground {
         Written::Took(taken)
     }
 
-    /// Sends bytes on their way, as far as the wire's fate lets them.
+    /// Schedules the delivery of bytes, up to the link's planned failure.
     fn fly(&mut self, id: LinkId, from: Side, bytes: &[u8]) {
         let delay = self.a_while(self.options.latency * 8);
         let now = self.now;
@@ -266,7 +266,7 @@ impl Ground {
         }
     }
 
-    /// Bytes reach an end.
+    /// Delivers bytes to an end.
     pub fn arrive(&mut self, id: LinkId, to: Side, bytes: &[u8]) {
         let now = self.now;
         let Some(link) = self.network.links.get_mut(&id) else { return };
@@ -282,7 +282,7 @@ impl Ground {
         self.queue_read(id, to);
     }
 
-    /// The word that no more comes reaches an end.
+    /// Delivers a FIN to an end.
     pub fn fin_arrives(&mut self, id: LinkId, to: Side) {
         if let Some(link) = self.network.links.get_mut(&id) {
             link.end(to).fin = true;
@@ -302,7 +302,7 @@ impl Ground {
         }
     }
 
-    /// Stops an end's reading, or goes on with it.
+    /// Pauses or resumes reading at an end.
     pub fn set_reading(&mut self, id: LinkId, side: Side, on: bool) {
         if let Some(link) = self.network.links.get_mut(&id) {
             link.end(side).reading = on;
@@ -310,7 +310,7 @@ impl Ground {
         self.queue_read(id, side);
     }
 
-    /// An end reads what a read may give: one byte, some, or all.
+    /// Reads one, some or all of the bytes available at an end, chosen at random.
     pub fn read(&mut self, id: LinkId, side: Side) -> Got {
         let (all, one) = (self.rng.below(3) > 0, self.rng.below(8) == 0);
         let draw = self.rng.next_u64();
@@ -346,7 +346,7 @@ impl Ground {
         Got::Bytes(bytes)
     }
 
-    /// A time by which everything that had reached a server's machine was read: the first byte that waits came then.
+    /// Returns the time up to which a host has read all its input: the arrival of the oldest unread byte, or now.
     pub fn heard_at(&self, site: SiteNumber) -> Instant {
         let own = Party::Site(site);
         let ends = self.network.unread.keys().filter_map(|id| self.network.link(id)).flat_map(|link| {
@@ -360,7 +360,7 @@ impl Ground {
         ends.map(|(_, end)| end.unread_since).min().unwrap_or(self.now)
     }
 
-    /// An end closes in order: the other one reads what was sent, then the end of it.
+    /// Closes an end gracefully: the other end reads the data sent, then the end of the stream.
     pub fn close(&mut self, id: LinkId, from: Side) {
         let now = self.now;
         let Some(link) = self.network.links.get_mut(&id) else { return };
@@ -376,7 +376,7 @@ impl Ground {
         self.forget_if_over(id);
     }
 
-    /// An end closes with a reset: what was on its way to the other one is lost.
+    /// Closes an end with a reset: data still in flight to the other end is lost.
     pub fn abort(&mut self, id: LinkId, from: Side) {
         let Some(link) = self.network.links.get_mut(&id) else { return };
         link.end(from).open = false;
@@ -387,7 +387,7 @@ impl Ground {
         self.forget_if_over(id);
     }
 
-    /// A client goes without a word.
+    /// Makes the client's end disappear without notifying the server.
     pub fn vanish(&mut self, id: LinkId) {
         let Some(link) = self.network.links.get_mut(&id) else { return };
         link.silent = true;
@@ -397,7 +397,7 @@ impl Ground {
         self.forget_if_over(id);
     }
 
-    /// A reset reached an end: true when that end was open until now.
+    /// Delivers a reset to an end. Returns whether that end was still open.
     pub fn reset_arrives(&mut self, id: LinkId, to: Side) -> bool {
         let Some(link) = self.network.links.get_mut(&id) else { return false };
         let was_open = std::mem::replace(&mut link.end(to).open, false);
@@ -411,7 +411,7 @@ impl Ground {
         was_open
     }
 
-    /// A server took the connection: what came before is read.
+    /// Marks a link as accepted, so that the server can read what has arrived.
     pub fn accepted(&mut self, id: LinkId) {
         if let Some(link) = self.network.links.get_mut(&id) {
             link.accepted = true;
@@ -419,7 +419,7 @@ impl Ground {
         self.queue_read(id, Side::Server);
     }
 
-    /// How long one way takes on a wire.
+    /// Returns the one-way latency of a link.
     pub fn latency_of(&self, id: LinkId) -> Duration {
         self.network.links.get(&id).map_or(Duration::ZERO, |link| link.latency)
     }

@@ -1,4 +1,4 @@
-//! Planted faults that are about sessions: mistakes of servers that would do a write twice, or end a session that lives.
+//! Session mutants: bugs that would apply a write twice or end a live session.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,30 +15,30 @@ use super::fault::Fault;
 use super::ground::Ground;
 use super::site::SiteNumber;
 
-/// Session and number.
+/// Session ID and sequence number.
 type Stamp = (u64, u64);
 
-/// How the number of a write begins in its place.
+/// The key that precedes the sequence number in an encoded write.
 const SEQUENCE: &[u8] = b"Sequence";
 
-/// What planted faults remember of one process.
+/// Per-process state of the session mutants.
 #[derive(Debug, Default)]
 pub(super) struct OnceHarm {
-    /// Writes that this process has proposed, and what became of them.
+    /// Session writes that this process has proposed, with their results once known.
     places: BTreeMap<Stamp, Option<Resolution>>,
     proposed: BTreeMap<CallId, Stamp>,
-    /// Writes that wait for the end of the same one.
+    /// Retries that wait for the result of the first attempt.
     waiting: Vec<(Stamp, CallId)>,
-    /// Sessions of servers that are not to be had.
+    /// Proposals to open a server's own session, which are to be rejected.
     refused: Vec<CallId>,
-    /// Places that were sent to another server.
+    /// Session writes that were already forwarded to another server.
     sent: BTreeSet<Stamp>,
-    /// The state as this server alone sees it.
+    /// This server's diverged copy of the state.
     own: Option<Arc<State>>,
 }
 
 impl OnceHarm {
-    /// Writes leave the server.
+    /// Mutates proposals as they leave the server.
     pub(super) fn proposals(
         &mut self,
         ground: &mut Ground,
@@ -82,7 +82,7 @@ impl OnceHarm {
         *proposals = left;
     }
 
-    /// The server is told what became of its writes.
+    /// Records the results of proposals, and adds results for those that a mutant withheld.
     pub(super) fn notices(&mut self, notices: &mut Vec<Notice>) {
         for notice in notices.iter() {
             let Notice::Resolved { id, resolution } = notice else { continue };
@@ -104,8 +104,8 @@ impl OnceHarm {
         }
     }
 
-    /// Bytes leave for another server: a write in a place that was sent before gets another number. `None` when nothing
-    /// is altered.
+    /// Changes the sequence number of a session write that is forwarded a second time. Returns `None` if nothing
+    /// changed.
     pub(super) fn restamped(&mut self, ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
         if ground.options.fault != Some(Fault::Restamp) {
             return None;
@@ -119,7 +119,7 @@ impl OnceHarm {
                 continue;
             }
             let number = from + find(said.get(from..)?, SEQUENCE)? + SEQUENCE.len();
-            // A number of as many bytes: the highest bit but that which says how many there are.
+            // Keep the encoded length: set the highest bit that is not part of the marker.
             let (at, bit) = match *said.get(number)? {
                 marker if marker < 0x80 => (number, 0x40),
                 _ => (number + 1, 0x80),
@@ -132,7 +132,7 @@ impl OnceHarm {
         (said != bytes).then_some(said)
     }
 
-    /// A root that is published: sessions have ended by this server's calendar where the log says when to look.
+    /// Mutates a state before it is published: expiry entries are evaluated with this server's wall clock.
     pub(super) fn root(&mut self, ground: &mut Ground, site: SiteNumber, root: Arc<State>) -> Arc<State> {
         if ground.options.fault != Some(Fault::LocalExpiry) {
             return root;
@@ -164,7 +164,7 @@ impl OnceHarm {
     }
 }
 
-/// Some mistakes do no harm to a write with a place in a session: servers get none of their own.
+/// Returns whether the mutant is harmless to session writes, in which case servers are denied their own sessions.
 fn needs_plain_writes(ground: &Ground) -> bool {
     matches!(ground.options.fault, Some(Fault::RetrySentWrite | Fault::UnknownAsRefused))
 }

@@ -1,10 +1,10 @@
-//! One process of the server, in memory: what `edge::event_loop` does around the machine, with every output performed
-//! on the ground. The thread of the consensus is in [`super::writer`], the handler threads in [`super::jobs`],
-//! its sockets in `sockets.rs`.
+//! A simulated server process. It drives the server's state machine as `edge::event_loop` does, and performs every
+//! output in memory. The consensus thread is in [`super::writer`], the handler threads in [`super::jobs`], and the
+//! sockets in `sockets.rs`.
 //!
-//! Planted faults are here and there, never in the product.
+//! Mutants hook in at several points here, never in the product.
 //!
-//! One file over five hundred lines: the loop's turns, and what they share.
+//! The file exceeds five hundred lines because the steps of the event loop share their state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -40,30 +40,30 @@ use super::site::{SiteNumber, replica_id};
 use super::sockets::Socket;
 use super::writer::Writer;
 
-/// How long a proposal waits for room in the channel to the consensus thread.
+/// Time a proposal may wait for space in the channel to the consensus thread.
 const ENQUEUE_WAIT: Duration = Duration::from_secs(30);
-/// Between two tries.
+/// Interval between attempts to enqueue a proposal.
 const ENQUEUE_RETRY: Duration = Duration::from_millis(10);
-/// A turn of the loop that only reads.
+/// Duration of an event loop iteration that only reads.
 const TURN: Duration = Duration::from_micros(100);
-/// How often the process reads its own facts, when it does anything at all.
+/// Interval at which the process samples its own statistics.
 const FACTS_EVERY: Duration = Duration::from_secs(10);
 
-/// Proposals that wait for room on their way to the consensus thread.
+/// Proposals that wait for space in the channel to the consensus thread.
 struct Waiting {
     until: Instant,
-    /// When they were taken up, as this machine's clock shows it.
+    /// Time at which they were proposed, on this host's clock.
     since: Instant,
     proposals: Vec<Proposal>,
 }
 
-/// One process.
+/// A simulated server or relay process.
 pub struct Process {
-    /// Its number, from 0, among all processes.
+    /// Number of this process among all processes, from 0.
     pub life: usize,
-    /// The machine that it runs on.
+    /// The host that the process runs on.
     pub site: SiteNumber,
-    /// The machine, of whatever role.
+    /// The state machine of the server or relay.
     pub server: Box<dyn Machine>,
     pub(super) root: Arc<ArcSwap<State>>,
     pub(super) writer: Writer,
@@ -73,18 +73,18 @@ pub struct Process {
     pub(super) by_link: BTreeMap<(LinkId, Side), ConnId>,
     pub(super) dirty: BTreeSet<ConnId>,
     pub(super) flush_queued: bool,
-    /// Inputs that came of performing outputs.
+    /// Inputs produced while performing outputs.
     pub(super) follow_ups: VecDeque<Input<'static>>,
     waiting: VecDeque<Waiting>,
     retry_queued: bool,
     /// The server's own proposals.
     own: BTreeMap<CallId, OperationId>,
     pub(super) accepting: bool,
-    /// The exit status, once it has asked to end.
+    /// The exit status, once the server has asked to exit.
     pub exit: Option<u8>,
-    /// Stands still until then.
+    /// The process is paused until this time.
     pub paused_until: Instant,
-    /// Time-outs that it got since then.
+    /// Start of the current one-second window, and the number of timeouts in it.
     pub(super) timeouts: (Instant, u32),
     last_commands_at: Instant,
     pub(super) last_lane_at: Instant,
@@ -94,24 +94,24 @@ pub struct Process {
     pub(super) cluster_harm: ClusterHarm,
     pub(super) once_harm: OnceHarm,
     pub(super) relay_harm: RelayHarm,
-    /// Not published yet (a planted fault).
+    /// A state whose publication a mutant has delayed.
     pub(super) late_root: Option<Arc<State>>,
-    /// Who leads, as the loop was told.
+    /// The leader last reported to the event loop.
     told_leader: Option<ReplicaId>,
 }
 
 impl Process {
-    /// A process that begins with what the disk gives.
+    /// Starts a process from the contents of the host's disk.
     ///
     /// # Errors
-    /// What the disk gives makes no sense.
+    /// Fails if the recovered data is invalid or differs from what was written.
     pub fn start(ground: &mut Ground, site: SiteNumber, life: usize) -> Result<Process, String> {
         let recovered = ground.site(site).disk.recover()?;
         ground.site(site).log.recover(&recovered)?;
         ground.truth.check_snapshot(&recovered)?;
         let seed = ground.rng.next_u64();
         let (now, shown, wall) = (ground.now, ground.clock(site), ground.wall(site));
-        // Planted fault: it was told that it began longer ago, so that it has nothing to wait for.
+        // Mutant: backdate the replica's start, so that it does not wait before voting.
         let since = if ground.fault(Fault::VoteAtOnce, 100) { ELECTION_TIMEOUT } else { Duration::ZERO };
         let began = Instant::from_nanos(shown.as_nanos().saturating_sub(u64::try_from(since.as_nanos()).unwrap_or(0)));
         let writer = Writer::new(&ground.options, site, seed, recovered, began)?;
@@ -157,7 +157,7 @@ impl Process {
         Ok(process)
     }
 
-    /// When the process wants to act by itself.
+    /// Returns the virtual time of the process's next timer.
     pub fn next_at(&self, ground: &Ground) -> Option<Instant> {
         let late =
             if ground.options.fault == Some(Fault::LateTimeouts) { Duration::from_secs(60) } else { Duration::ZERO };
@@ -173,7 +173,7 @@ impl Process {
         Some(at.max(self.paused_until))
     }
 
-    /// Planted fault: the loop's clock follows the calendar.
+    /// Reads the event loop's clock, which one mutant makes jump with the wall clock.
     pub(super) fn loop_now(&self, ground: &Ground) -> Instant {
         let shown = ground.clock(self.site);
         match ground.options.fault {
@@ -185,21 +185,21 @@ impl Process {
         }
     }
 
-    /// When, in the world, the loop's clock shows this.
+    /// Returns the virtual time at which the event loop's clock reads `at`.
     fn unskewed(&self, ground: &Ground, at: Instant) -> Instant {
         let skew = self.loop_now(ground).since(ground.clock(self.site));
         let shown = at.as_nanos().saturating_sub(u64::try_from(skew.as_nanos()).unwrap_or(0));
         ground.when(self.site, Instant::from_nanos(shown))
     }
 
-    /// Up to when everything that had arrived was read, as the loop's clock shows it.
+    /// Returns the time up to which all input has been read, on the event loop's clock.
     pub(super) fn heard(&self, ground: &Ground) -> Instant {
         let unread = ground.now.since(ground.heard_at(self.site));
         let shown = self.loop_now(ground).as_nanos();
         Instant::from_nanos(shown.saturating_sub(u64::try_from(unread.as_nanos()).unwrap_or(u64::MAX)))
     }
 
-    /// Hands an input in and performs what comes of it, and what comes of that.
+    /// Passes an input to the server and performs its outputs, including all follow-up inputs.
     pub fn feed(&mut self, ground: &mut Ground, input: Input<'_>) {
         self.feed_one(ground, input);
         while let Some(input) = self.follow_ups.pop_front() {
@@ -257,7 +257,7 @@ impl Process {
                 ground.trace.bytes(text.as_bytes());
                 ground.note(&text);
             }
-            // None are taken: a simulated server is given no interval.
+            // A simulated server has no backup interval, so it takes no backups.
             Output::Backup(_) => {}
             Output::Audit(line) => ground.trace.bytes(line.as_bytes()),
             Output::Stop => self.follow_ups.push_back(Input::Stop),
@@ -312,7 +312,7 @@ impl Process {
         }
     }
 
-    /// Hands waiting proposals over as far as there is room, and refuses those that waited too long.
+    /// Moves waiting proposals into the channel while it has space, and refuses those that waited too long.
     fn hand_over(&mut self, ground: &mut Ground) {
         while self.writer.commands() < ground.options.commands_max
             && let Some(Waiting { since, proposals, .. }) = self.waiting.pop_front()
@@ -332,7 +332,7 @@ impl Process {
         }
     }
 
-    /// What the loop learns of who leads is part of the history.
+    /// Records leadership changes and contacts with the leader in the history.
     fn note_leadership(&mut self, ground: &mut Ground, notices: &[Notice]) {
         let now = ground.now;
         for notice in notices {
@@ -360,7 +360,7 @@ impl Process {
         self.told_leader == Some(replica_id(self.site))
     }
 
-    /// Something of another server is about to be read: it may be the leader's word.
+    /// Records a contact in the history if the bytes about to be read come from the presumed leader.
     pub(super) fn note_heard(&self, ground: &mut Ground, from: SiteNumber) {
         let now = ground.now;
         if self.told_leader == Some(replica_id(from))
@@ -370,7 +370,7 @@ impl Process {
         }
     }
 
-    /// What the loop learns of its own proposals is part of the history.
+    /// Records the results of the server's own proposals in the history.
     fn note_resolved(&mut self, ground: &mut Ground, notices: &[Notice]) {
         for notice in notices {
             let Notice::Resolved { id, resolution } = notice else { continue };
@@ -388,7 +388,7 @@ impl Process {
         }
     }
 
-    /// Something from another thread.
+    /// Handles a message from another thread, or an internal timer.
     pub fn inner(&mut self, ground: &mut Ground, inner: Inner) {
         match inner {
             Inner::Commands(since, proposals) => {
@@ -465,7 +465,7 @@ impl Process {
         }
     }
 
-    /// The process has ended: the system closes its sockets, and writes what was handed over for parting.
+    /// Cleans up after the process has ended. Lingering sockets close gracefully; the others close or reset at random.
     pub fn end(&mut self, ground: &mut Ground) {
         for (conn, socket) in std::mem::take(&mut self.sockets) {
             let _ = conn;

@@ -1,5 +1,4 @@
-//! Planted faults of a relay: what it asks of servers is altered on its way to them, and what its clients ask and get
-//! when one of them ends.
+//! Relay mutants: they alter a relay's requests to servers, and its clients' traffic after a server has died.
 
 use std::ops::Range;
 
@@ -7,22 +6,22 @@ use super::fault::Fault;
 use super::ground::Ground;
 use super::site::SiteNumber;
 
-/// How many entries are skipped.
+/// Number of entries that a resumed stream skips.
 const SKIPPED: u8 = 3;
 /// Bytes of a yamux header.
 const HEADER: usize = 12;
 
-/// What planted faults remember of one process.
+/// Per-process state of the relay mutants.
 #[derive(Debug, Default)]
 pub(super) struct RelayHarm {
-    /// Event streams that were asked for by now: the first ones are the clients' own wishes.
+    /// Number of event streams requested so far; the first ones come from clients and are not resumptions.
     streams: usize,
-    /// A connection to a server has ended, and nothing was made of that yet.
+    /// Whether a connection to a server has ended and no mutant has acted on that yet.
     moves: bool,
 }
 
 impl RelayHarm {
-    /// Bytes leave a relay for a server. `None` when nothing is altered.
+    /// Mutates bytes that a relay sends to a server. Returns `None` if nothing changed.
     pub(super) fn altered(&mut self, ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut said = bytes.to_vec();
         match ground.options.fault? {
@@ -31,7 +30,7 @@ impl RelayHarm {
                 let topics = find(bytes, b"Topics")?;
                 self.streams += 1;
                 let index = find(bytes, b"\xa5Index").filter(|at| at.abs_diff(topics) < 200)? + 6;
-                // An entry's number: those of a byte, or the last of two bytes.
+                // Find the low byte of the index, which is encoded in one or two bytes.
                 let at = match *bytes.get(index)? {
                     small if (1..0x80).contains(&small) => index,
                     0xcc | 0xd0 => index + 1,
@@ -46,7 +45,7 @@ impl RelayHarm {
                 *byte += SKIPPED;
             }
             Fault::LongerWait => {
-                // Eight bytes after their mark; the fourth counts in steps of four seconds.
+                // Eight bytes follow the marker; the fourth counts in steps of four seconds.
                 let at = find(bytes, b"MaxQueryTime")? + b"MaxQueryTime".len();
                 let (mark, byte) = (*bytes.get(at)?, said.get_mut(at + 4)?);
                 if !matches!(mark, 0xcf | 0xd3) || *byte > 0x7f || !ground.fault(Fault::LongerWait, 100) {
@@ -59,13 +58,13 @@ impl RelayHarm {
         Some(said)
     }
 
-    /// The far end of a connection that this process began has ended: at a relay, a server.
+    /// Notes that an outgoing connection has ended, which at a relay means that it lost a server.
     pub(super) fn server_lost(&mut self, ground: &Ground, site: SiteNumber) {
         self.moves = ground.options.is_relay(site);
     }
 
-    /// Bytes leave a relay for a client: half of an event, and then that event from its beginning. `None` when nothing is
-    /// altered.
+    /// Mutates bytes that a relay sends to a client: half of an event is followed by the same event from its start.
+    /// Returns `None` if nothing changed.
     pub(super) fn torn(&mut self, ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
         if !self.moves || ground.options.fault != Some(Fault::TearMessage) {
             return None;
@@ -83,7 +82,7 @@ impl RelayHarm {
         Some(said)
     }
 
-    /// Whether what a client says is lost: requests on streams that it has, and nothing else.
+    /// Returns whether to drop bytes from a client. Only data frames on open streams are dropped.
     pub(super) fn loses(&mut self, ground: &mut Ground, bytes: &[u8]) -> bool {
         let lost = self.moves
             && ground.options.fault == Some(Fault::LoseWhileMoving)
@@ -94,7 +93,7 @@ impl RelayHarm {
     }
 }
 
-/// Where the data lies in bytes that are whole data frames of streams that are open; `None` for others.
+/// Returns the payload ranges if `bytes` consists of complete data frames on open streams, otherwise `None`.
 fn payloads(bytes: &[u8]) -> Option<Vec<Range<usize>>> {
     let (mut at, mut found) = (0, Vec::new());
     while at < bytes.len() {

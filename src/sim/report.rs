@@ -1,4 +1,4 @@
-//! What a world was like, in figures, and what is wrong with it.
+//! The report of a simulation: its statistics and violations.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,51 +10,51 @@ use super::ground::Ground;
 use super::history::{Answered, Asked, Operation, Outcome, SERVER};
 use super::options::HOLD_TIMEOUT;
 
-/// What came of a world.
+/// The result of a simulation.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// The seed that replays it.
+    /// The seed that reproduces the run.
     pub seed: u64,
     /// The hash of everything that happened.
     pub hash: u64,
-    /// How much happened.
+    /// Number of steps in the trace.
     pub steps: u64,
     /// Operations that were answered.
     pub answered: usize,
     /// Entries of the log.
     pub entries: u64,
-    /// Processes of the servers.
+    /// Number of server processes started.
     pub lives: usize,
-    /// How long the world was.
+    /// Virtual duration of the run.
     pub time: Duration,
     /// Times that a server began to lead.
     pub reigns: usize,
-    /// What was done to servers, by kind.
+    /// Number of injected faults, by kind.
     pub injected: BTreeMap<&'static str, u64>,
     /// Documents that subscribers got.
     pub documents: usize,
-    /// Writes with a place in a session that were answered.
+    /// Session writes that were answered.
     pub stamped: usize,
     /// Sessions of clients that were opened.
     pub sessions: usize,
-    /// Writes without a place that were answered with words that nobody knows what became of them.
+    /// Writes outside a session that failed with an unknown-outcome error.
     pub unknown: usize,
-    /// Those of them that were answered sooner than a call is held for.
+    /// Writes counted in `unknown` that failed before the hold timeout.
     pub hurried: usize,
-    /// Writes without a place whose connection, or server, went before the answer.
+    /// Writes outside a session whose connection or server died before the reply.
     pub lost: usize,
-    /// Writes without a place that are counted as `unknown` or `lost`: who, what, and when.
+    /// Client, request and times of each write counted in `unknown` or `lost`.
     pub unsure: Vec<String>,
-    /// Times at which the planted fault was in effect.
+    /// Number of times the mutant took effect.
     pub faults_done: u64,
-    /// What is wrong; empty when all is well.
+    /// Descriptions of the violations; empty if the run passed.
     pub wrongs: Vec<String>,
-    /// The last lines of what happened, when they were kept.
+    /// The last log lines, if `keep_log` was set.
     pub log: Vec<String>,
 }
 
 impl Report {
-    /// Counts what was written down.
+    /// Builds the report from the final state of a simulation.
     pub(super) fn of(ground: Ground, wrongs: Vec<String>) -> Report {
         let history = &ground.history;
         let is_lost = |one: &Operation| is_plain_write(one) && one.outcome == Outcome::Unknown;
@@ -87,7 +87,7 @@ impl Report {
     }
 }
 
-/// Whether it is a client's write without a place in a session.
+/// Returns whether an operation is a client's write outside a session.
 fn is_plain_write(operation: &Operation) -> bool {
     operation.client != SERVER && operation.asked.writes() && !matches!(operation.asked, Asked::Stamped(_))
 }

@@ -1,4 +1,4 @@
-//! What clients ask, as bodies, and what they are told, read back. Knows no connection.
+//! Encodes the simulated clients' requests and decodes the replies, independently of any connection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use super::options::REGION;
 use super::site::server_id;
 use super::{sessions, variables};
 
-/// Where an entry carries its nonce.
+/// The metadata key, or event message prefix, that carries a write's nonce.
 pub const NONCE: &str = "sim.nonce";
 
-/// Method and body.
+/// Returns the method and encoded body of a request.
 pub fn request(asked: &Asked, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
     let none = || Vec::new();
     let of = |node: &NodeNumber| fleet.get(*node);
@@ -188,10 +188,10 @@ pub fn call_body(node_id: &str, nonce: u64) -> Vec<u8> {
     e.out
 }
 
-/// Node and nonce of [`call_body`].
+/// Decodes the node ID and nonce from a [`call_body`].
 ///
 /// # Errors
-/// Bytes that it does not make.
+/// Fails if the body is malformed.
 pub fn read_call_body(body: &[u8]) -> Result<(String, u64)> {
     let mut d = Decoder::new(body);
     let (mut node, mut nonce) = (String::new(), 0);
@@ -205,10 +205,10 @@ pub fn read_call_body(body: &[u8]) -> Result<(String, u64)> {
     Ok((node, nonce))
 }
 
-/// Reads the answer.
+/// Decodes the reply to a request.
 ///
 /// # Errors
-/// A body that no server gives to this request: says why.
+/// Says why the body is not a valid reply to this request.
 pub fn answer(asked: &Asked, body: &[u8], fleet: &[FleetNode]) -> std::result::Result<Answered, String> {
     let wrong = |error: crate::wire::msgpack::DecodeError| format!("the answer to {asked:?}: {error}");
     match asked {

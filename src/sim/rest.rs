@@ -1,5 +1,5 @@
-//! The end of a world: when all clients are gone, nothing of them may be left at any server, and the state of each is
-//! what the log says.
+//! Final checks of a simulation: once all clients are gone, no server may hold resources for them, and each server's
+//! state must match a replay of the log.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::process::Process;
 use super::site::SiteNumber;
 use super::world::World;
 
-/// What must be zero at a server that nobody uses.
+/// Metrics that must be zero on an idle server.
 const OF_CLIENTS: [(Id, &str); 11] = [
     (Id::Calls, "calls"),
     (Id::Parked, "parked queries"),
@@ -26,7 +26,7 @@ const OF_CLIENTS: [(Id, &str); 11] = [
 ];
 
 impl World {
-    /// All servers that are left.
+    /// Runs the final checks on all remaining servers.
     pub(super) fn look_at_rest(&mut self) {
         let mut left = Vec::new();
         let several = self.ground.options.servers > 1;
@@ -58,8 +58,8 @@ impl World {
         let alone = (!several).then_some((Id::Connections, "connections"));
         for (id, what) in OF_CLIENTS.into_iter().chain(alone) {
             let sum = sum(process, id);
-            // Servers keep their own sessions alive, and streams to each other for the next time; calls tell enough.
-            // A relay waits to be told of another table of servers.
+            // Servers keep their own sessions alive and pool streams to each other, so there the call count must
+            // suffice. Each relay keeps one query parked for changes to the server list.
             let asked =
                 matches!(id, Id::Calls | Id::Parked | Id::ParkedGroups) && !is_relay && sum <= relays.len() as f64;
             if sum != 0.0 && !asked && !(several && id == Id::Streams) {
@@ -79,7 +79,7 @@ impl World {
         if root.index().0 != last || truth != last {
             text(format!("the state is at {}, the log at {last}, applied was {truth}", root.index()));
         }
-        // A relay keeps its session, and one that it opened without hearing so.
+        // A relay keeps its session, and possibly one whose opening was never acknowledged.
         let of_clients =
             |session: &&Arc<Session>| session.open.server_id.is_empty() && !relays.contains(&session.open.name);
         let sessions = root.sessions().filter(of_clients).count();
@@ -93,7 +93,7 @@ impl World {
     }
 }
 
-/// A metric of a server; of all its labels together.
+/// Returns a server's metric, summed over all its labels.
 pub(super) fn sum(process: &mut Process, id: Id) -> f64 {
     let values = process.server.metrics().map(|metrics| metrics.values()).unwrap_or_default();
     values

@@ -1,6 +1,6 @@
-//! Clients that write exactly once: each opens a session, gives its writes a place in it, and sends a write again in the
-//! same place when its answer was lost, wherever. Some fall silent for longer than their session lives. Others send what
-//! they have seen once more, or write in sessions that are not theirs.
+//! Clients that write exactly once. Each opens a session, numbers its writes, and retries a write with the same
+//! sequence number, at any server, if the reply is lost. Some stay silent for longer than their session's TTL. Other
+//! clients replay writes they have seen, or write in sessions that are not theirs.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,47 +21,47 @@ use super::options::REGION;
 use super::variables::{self, FIRST_LOCK, VarAsked, VarWrite};
 use super::workload::Next;
 
-/// Writes that are remembered for those who send them once more.
+/// Number of recent writes kept for clients that replay them.
 const SENT_KEPT: usize = 24;
-/// Between two looks whether there is a session.
+/// Interval at which a lane checks whether its session is open.
 const LOOKS: Duration = Duration::from_millis(300);
 
-/// A write with its place in a session.
+/// A write with a session ID and sequence number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stamped {
-    /// The place.
+    /// The session ID, key and sequence numbers.
     pub stamp: WriteStamp,
     /// The write.
     pub write: VarAsked,
-    /// Whoever sends it does not know the session's key.
+    /// Whether the sender does not know the session's key.
     pub stranger: bool,
 }
 
-/// What is asked about a session.
+/// A request about a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionAsked {
     /// Session.Open.
     Open {
-        /// Without a sign of life for so long it is over.
+        /// The session expires after this long without activity.
         ttl: Duration,
     },
     /// Session.KeepAlive.
     KeepAlive {
-        /// Which.
+        /// ID of the session.
         id: u64,
-        /// Its key.
+        /// The session's key.
         key: SessionKey,
     },
     /// Session.Close.
     Close {
-        /// Which.
+        /// ID of the session.
         id: u64,
-        /// Its key.
+        /// The session's key.
         key: SessionKey,
     },
 }
 
-/// Method and body.
+/// Returns the method and encoded body of a session request.
 pub fn request(asked: &SessionAsked) -> (&'static str, Vec<u8>) {
     let write = WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
     let of = |id: &u64, key: &SessionKey, write| SessionRequest { id: *id, key: key.clone(), write }.to_bytes();
@@ -76,17 +76,17 @@ pub fn request(asked: &SessionAsked) -> (&'static str, Vec<u8>) {
     }
 }
 
-/// The same of a write with a place.
+/// Returns the method and encoded body of a write in a session.
 pub fn stamped_request(stamped: &Stamped) -> (&'static str, Vec<u8>) {
     let (method, body) = variables::request(&stamped.write);
     let patch = Patch { stamp: Some(&stamped.stamp), ..Patch::default() };
     (method, patched(&body, &patch).unwrap_or_default())
 }
 
-/// Reads the answer.
+/// Decodes the reply to a session request.
 ///
 /// # Errors
-/// A body that no server gives to this request: says why.
+/// Says why the body is not a valid reply to this request.
 pub fn answer(asked: &SessionAsked, body: &[u8]) -> Result<Answered, String> {
     let wrong = |error: crate::wire::msgpack::DecodeError| format!("the answer to {asked:?}: {error}");
     match asked {
@@ -109,20 +109,20 @@ pub fn answer(asked: &SessionAsked, body: &[u8]) -> Result<Answered, String> {
 /// One client's session; its lanes share it.
 #[derive(Clone, Debug, Default)]
 pub struct Holder {
-    /// Its id and key, while there is one.
+    /// ID and key of the open session, if any.
     place: Option<(u64, SessionKey)>,
     ttl: Duration,
     next: u64,
     /// Numbers of writes that are not acknowledged.
     open: BTreeSet<u64>,
-    /// It says nothing until then.
+    /// The client stays silent until this time.
     silent_until: Instant,
-    /// What was sent last, whatever became of it.
+    /// The most recently sent writes, whatever their outcome.
     sent: VecDeque<Stamped>,
 }
 
 impl Holder {
-    /// One without a session.
+    /// Creates a holder without a session.
     pub fn new(ttl: Duration) -> Holder {
         Holder { ttl, ..Holder::default() }
     }
@@ -144,7 +144,7 @@ impl Holder {
         self.open.first().copied().unwrap_or(self.next + 1)
     }
 
-    /// The place of a new write.
+    /// Allocates the sequence number for a new write. Returns `None` without a session.
     fn stamp(&mut self) -> Option<WriteStamp> {
         let (id, key) = self.place.clone()?;
         self.next += 1;
@@ -170,19 +170,19 @@ impl Holder {
     }
 }
 
-/// What a lane does about sessions.
+/// A lane's role in the session workload.
 #[derive(Clone, Debug)]
 pub enum Once {
     /// Opens a session, keeps it alive, lets it end.
     Keep {
-        /// Whose.
+        /// Index of the session's holder.
         of: usize,
     },
-    /// Writes in it.
+    /// Writes in a session.
     Write {
-        /// Whose.
+        /// Index of the session's holder.
         of: usize,
-        /// What was sent and may be sent again; and whether it was answered already.
+        /// The write that may be sent again, and whether it was already answered.
         pending: Option<(Stamped, bool)>,
     },
     /// Sends what others have sent, or writes in their sessions.
@@ -190,7 +190,7 @@ pub enum Once {
 }
 
 impl Once {
-    /// What to do next.
+    /// Chooses the next action.
     pub fn next(&mut self, ground: &mut Ground) -> Next {
         match self {
             Once::Keep { of } => keep(ground, *of),
@@ -199,7 +199,7 @@ impl Once {
         }
     }
 
-    /// How it went; says how long to wait before the next.
+    /// Handles an outcome. Returns the delay before the next action.
     pub fn learn(&mut self, ground: &mut Ground, asked: &Asked, outcome: &Outcome) -> Duration {
         match (self, asked) {
             (Once::Keep { of }, Asked::Session(asked)) => {
@@ -250,7 +250,7 @@ fn a_write(ground: &mut Ground) -> VarAsked {
     let one = |ground: &mut Ground, path| {
         let (kind, check) = match ground.rng.below(10) {
             0..6 => (VarOpKind::Set, 0),
-            // Only where there is none: it conflicts mostly.
+            // Succeeds only if the variable does not exist, so it usually conflicts.
             6..9 => (VarOpKind::Cas, 0),
             _ => (VarOpKind::Delete, 0),
         };
@@ -269,7 +269,7 @@ fn next_write(ground: &mut Ground, of: usize, pending: &mut Option<(Stamped, boo
     if let Some(left) = holder.silence(now) {
         return Next::Sleep(left);
     }
-    // What became of a write in a session that is over will not be known (R2.28).
+    // The outcome of a write in an ended session stays unknown (R2.28).
     pending.take_if(|(stamped, _)| !holder.is_in(stamped.stamp.id));
     if let Some((stamped, _)) = pending {
         stamped.stamp.acknowledged_below = holder.lowest();
@@ -297,7 +297,7 @@ fn learn_write(ground: &mut Ground, of: usize, pending: &mut Option<(Stamped, bo
     let Some(holder) = ground.holders.get_mut(of) else { return };
     let Some((stamped, was_answered)) = pending else { return };
     let settled = match outcome {
-        // Some answers are not believed at once.
+        // Some answered writes are sent once more.
         Outcome::Done(_) => !again || std::mem::replace(was_answered, true),
         Outcome::Refused(text) => match Class::of_text(text) {
             Class::SessionExpired => {
@@ -327,7 +327,7 @@ fn echo(ground: &mut Ground) -> Next {
         stamped.stranger = true;
         stamped.write = a_write(ground);
         stamped.stamp.sequence += ahead;
-        // The planted fault is a server that does not look at it.
+        // Using the real key imitates the mutant: a server that does not check keys.
         if !ground.fault(Fault::AnyKey, 100) {
             let key = ground.rng.next_u64().to_be_bytes();
             stamped.stamp.key = SessionKey([key, key].concat());

@@ -1,4 +1,4 @@
-//! A machine that a server runs on: its disk, its keys, its clock and its address. It outlives the server's processes.
+//! A simulated host: its disk, keys, clock and address. A host outlives the server processes that run on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -14,33 +14,33 @@ use crate::wire::raft::SecretFile;
 use super::disk::Disk;
 use super::truth::Truth;
 
-/// A machine, by its place in the list.
+/// Index of a host.
 pub type SiteNumber = usize;
 
-/// A monotonic clock that goes a little wrong, and began at another time than the world.
+/// A host's monotonic clock, with an offset and drift relative to virtual time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SiteClock {
-    /// What it showed when the world began, nanoseconds.
+    /// The reading at the start of the simulation, in nanoseconds.
     pub offset: u64,
-    /// How much faster than the world it goes, millionths.
+    /// Drift relative to virtual time, in parts per million.
     pub ppm: i64,
-    /// How long it stood still, nanoseconds (a planted fault).
+    /// Time for which a mutant stopped the clock, in nanoseconds.
     pub lost: u64,
 }
 
 const MILLION: u64 = 1_000_000;
 
 impl SiteClock {
-    /// What the clock shows at a time of the world.
+    /// Returns the clock's reading at a virtual time.
     pub fn read(&self, world: Instant) -> Instant {
-        // Millions apart from the rest: a division of 128 bits takes long, and clocks are read all the time.
+        // Split off the millions: 128-bit division is slow, and clocks are read all the time.
         let (millions, rest) = (world.as_nanos() / MILLION, world.as_nanos() % MILLION);
         let gone = i128::from(millions) * i128::from(self.rate()) + i128::from(rest * self.rate() / MILLION);
         let shown = i128::from(self.offset) + gone - i128::from(self.lost);
         Instant::from_nanos(u64::try_from(shown.max(0)).unwrap_or(u64::MAX))
     }
 
-    /// The first time of the world at which the clock shows this, or more.
+    /// Returns the earliest virtual time at which the clock reads at least `shown`.
     pub fn when(&self, shown: Instant) -> Instant {
         let gone = i128::from(shown.as_nanos()) - i128::from(self.offset) + i128::from(self.lost);
         let (gone, rate) = (u64::try_from(gone.max(0)).unwrap_or(u64::MAX), self.rate());
@@ -49,38 +49,38 @@ impl SiteClock {
         )
     }
 
-    /// What it counts in a million nanoseconds of the world.
+    /// Returns the nanoseconds counted per million nanoseconds of virtual time.
     fn rate(&self) -> u64 {
         MILLION.saturating_add_signed(self.ppm)
     }
 }
 
-/// A machine.
+/// A simulated host.
 #[derive(Clone, Debug, Default)]
 pub struct Site {
     /// The log and the snapshots.
     pub disk: Disk,
-    /// Private signing keys on it: id and seed.
+    /// Private signing keys: seed by key ID.
     pub signing_keys: BTreeMap<String, [u8; 32]>,
-    /// What the server remembers of its cluster.
+    /// The contents of the cluster file.
     pub cluster: ClusterFile,
-    /// What it knows of the cluster's secret.
+    /// The contents of the cluster secret file.
     pub secret: SecretFile,
     /// The entries that were written here since the last snapshot that was installed; never compacted.
     pub log: Truth,
-    /// Applied before they were seen to be written.
+    /// Indexes of entries that were applied before their write was observed.
     pub unseen: BTreeSet<u64>,
-    /// What a sync takes at least.
+    /// Minimum duration of a sync.
     pub sync_time: Duration,
     /// The next sync fails.
     pub disk_fails: bool,
-    /// How far the calendar was set, nanoseconds.
+    /// Offset of the wall clock, in nanoseconds.
     pub calendar_offset: i64,
     /// The monotonic clock.
     pub clock: SiteClock,
-    /// The process that runs here, by its place in the history.
+    /// Index in the history of the process that runs here.
     pub life: Option<usize>,
-    /// No process begins here any more.
+    /// Whether the host is retired and starts no more processes.
     pub gone: bool,
 }
 
@@ -89,10 +89,10 @@ pub fn server_id(site: SiteNumber) -> String {
     format!("00000000-0000-4000-8000-{:012x}", site + 1)
 }
 
-/// Sites whose replicas' ids are kept: a world has fewer.
+/// Number of hosts whose replica IDs are cached; more than any simulation has.
 const KEPT_IDS: usize = 16;
 
-/// As raft names the server of a cluster: of its id (the first bytes of SHA-256).
+/// Returns the raft ID of a host's server in a cluster: the first bytes of the SHA-256 of its server ID.
 pub fn replica_id(site: SiteNumber) -> ReplicaId {
     static IDS: LazyLock<[ReplicaId; KEPT_IDS]> = LazyLock::new(|| std::array::from_fn(made_replica_id));
     IDS.get(site).copied().unwrap_or_else(|| made_replica_id(site))
@@ -104,12 +104,12 @@ fn made_replica_id(site: SiteNumber) -> ReplicaId {
     ReplicaId(number.max(1))
 }
 
-/// Where the server is reached.
+/// Returns the RPC address of a host's server.
 pub fn address(site: SiteNumber) -> String {
     format!("10.0.0.{}:4647", site + 1)
 }
 
-/// Whose address this is.
+/// Returns the host with this RPC address.
 pub fn site_of(address: &str) -> Option<SiteNumber> {
     address.strip_prefix("10.0.0.")?.strip_suffix(":4647")?.parse::<usize>().ok()?.checked_sub(1)
 }

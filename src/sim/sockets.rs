@@ -1,4 +1,4 @@
-//! The sockets of one process, in memory: what `edge::traffic` does with the kernel's.
+//! The sockets of a simulated process: the in-memory counterpart of `edge::traffic`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use super::ground::{Event, Ground, Inner, Net};
 use super::network::{Got, LinkId, Party, Side, Written};
 use super::process::Process;
 
-/// How long a closed socket may take for its last bytes.
+/// Time limit for a lingering close to send its remaining bytes.
 const PARTING_WAIT: Duration = Duration::from_secs(5);
 
 /// One socket.
 pub(super) struct Socket {
     pub(super) link: LinkId,
-    /// Our end of it.
+    /// The process's end of the link.
     pub(super) side: Side,
-    /// Its last bytes, once the server has closed it.
+    /// The bytes left to send in a lingering close.
     pub(super) parting: Option<VecDeque<u8>>,
-    /// Bytes that were written, of which the server does not know that (a planted fault).
+    /// Number of bytes whose write a mutant has concealed from the server.
     pub(super) untold: usize,
 }
 
@@ -33,7 +33,7 @@ impl Socket {
 }
 
 impl Process {
-    /// A connection reaches the server.
+    /// Accepts an incoming connection, or resets it if the server has stopped accepting.
     pub fn accept(&mut self, ground: &mut Ground, link: LinkId) {
         let Some(from) = ground.network.link(link).map(|link| link.from) else { return };
         if !self.accepting {
@@ -56,7 +56,7 @@ impl Process {
         self.feed(ground, Input::Accepted { conn, listener: Listener::Rpc, peer });
     }
 
-    /// The server's end of a wire reads.
+    /// Reads from the process's end of a link and passes the result to the server.
     pub fn read(&mut self, ground: &mut Ground, link: LinkId, side: Side) {
         let Some(conn) = self.by_link.get(&(link, side)).copied() else { return };
         let got = ground.read(link, side);
@@ -85,7 +85,7 @@ impl Process {
         }
     }
 
-    /// A wire broke at the server's end.
+    /// Handles a reset at the process's end of a link.
     pub fn broken(&mut self, ground: &mut Ground, link: LinkId, side: Side) {
         if side == Side::Client && self.dial_broken(ground, link, "connect: connection refused") {
             return;
@@ -101,7 +101,7 @@ impl Process {
         }
     }
 
-    /// A socket can be written to again.
+    /// Resumes writing to a socket that has become writable.
     pub fn writable(&mut self, ground: &mut Ground, link: LinkId, side: Side) {
         if let Some(conn) = self.by_link.get(&(link, side)).copied() {
             self.dirty.insert(conn);
@@ -193,7 +193,7 @@ impl Process {
         }
     }
 
-    /// All that the server has for a connection: it may forget it then.
+    /// Takes all unsent bytes of a connection, so that the server can drop it.
     fn take_tail(&mut self, ground: &mut Ground, conn: ConnId) -> VecDeque<u8> {
         self.tell_written(ground, conn);
         let now = self.loop_now(ground);
@@ -224,7 +224,7 @@ impl Process {
         ground.close(link, side);
     }
 
-    /// A closed socket has had its time.
+    /// Resets a socket whose lingering close has timed out.
     pub(super) fn end_parting(&mut self, ground: &mut Ground, link: LinkId, side: Side) {
         if let Some(conn) = self.by_link.get(&(link, side)).copied()
             && self.sockets.get(&conn).is_some_and(|socket| socket.parting.is_some())

@@ -1,4 +1,4 @@
-//! Event streams of a simulated client: opened, read, and written down.
+//! Opens, reads and records the event streams of a simulated client.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl Client {
         self.flush(ground);
     }
 
-    /// Bytes came on a lane's event stream.
+    /// Decodes and records the messages received on a lane's event stream.
     pub(super) fn on_events(&mut self, ground: &mut Ground, lane: usize) {
         loop {
             let (Some(connection), Some(held)) = (&mut self.connection, self.lanes.get_mut(lane)) else { return };
@@ -84,7 +84,7 @@ impl Client {
     }
 }
 
-/// A document with events or a gap; `None` for a sign of life.
+/// Parses a document with events or a gap. Returns `None` for a heartbeat.
 fn document(at: Instant, json: &serde_json::Value) -> Option<Document> {
     let index = json.get("Index")?.as_u64()?;
     let text = |event: &serde_json::Value, key: &str| event.get(key).and_then(|v| v.as_str()).unwrap_or("").to_owned();

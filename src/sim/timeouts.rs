@@ -1,5 +1,5 @@
-//! Deadlines of a process that are due, and the word that a machine in it is never content: it asks for a time-out that is
-//! due again at once, which would cost a real server a core and a world its end.
+//! Fires the timers of a process and detects busy loops. A state machine whose next timeout is always due at once would
+//! occupy a core on a real server, and would keep the simulation from ending.
 
 use std::time::Duration;
 
@@ -10,14 +10,15 @@ use super::fault::Fault;
 use super::ground::Ground;
 use super::process::Process;
 
-/// Time-outs in a second of the world that only a machine asks for which is never content.
+/// More timeouts than this in one virtual second indicate a busy loop.
 const MOST_TIMEOUTS: u32 = 10_000;
 
 impl Process {
-    /// Deadlines that are due.
+    /// Fires the timers that are due.
     ///
     /// # Errors
-    /// One follows another without end, which would cost a real server a core: names the machine that asks for them.
+    /// Returns the name of a state machine that asks for timeouts endlessly, which would occupy a core on a real
+    /// server.
     pub fn timeouts(&mut self, ground: &mut Ground) -> Result<(), &'static str> {
         let (since, count) = self.timeouts;
         let goes_on = ground.now.since(since) < Duration::from_secs(1);
@@ -27,7 +28,7 @@ impl Process {
         asks
     }
 
-    /// The machine whose deadline is the first.
+    /// Returns the name of the state machine with the earliest deadline.
     fn most_urgent(&self, ground: &Ground) -> &'static str {
         if self.writer.next_at().is_some_and(|at| at <= ground.clock(self.site)) {
             return "consensus";
@@ -44,7 +45,7 @@ impl Process {
         if self.writer.next_at().is_some_and(|at| at <= ground.clock(self.site)) {
             self.turn_writer_timeout(ground);
         }
-        // To find out what was heard takes long, and nothing is due before it.
+        // Computing the read progress is slow, so first check that a timer is due at all.
         let Some(due) = self.server.poll_timeout().filter(|at| *at <= self.loop_now(ground)) else { return };
         let heard = self.heard(ground);
         if due <= heard {

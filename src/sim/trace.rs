@@ -1,6 +1,6 @@
-//! A hash over everything that happened, in order: the same seed twice gives the same hash.
+//! A hash of all events of a run, in order: the same seed always gives the same hash.
 //!
-//! In the way of FNV-1a (Fowler, Noll, Vo), but by eight bytes where there are so many. Not for secrets.
+//! Modelled on FNV-1a (Fowler, Noll, Vo), but consumes eight bytes at a time where it can. Not cryptographic.
 
 /// The running hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ impl Default for Trace {
 }
 
 impl Trace {
-    /// Adds a thing that happened: a mark of its kind, then numbers of it.
+    /// Adds an event: a label for its kind, then its numeric arguments.
     pub fn step(&mut self, mark: &str, numbers: &[u64]) {
         self.steps += 1;
         self.bytes(mark.as_bytes());
@@ -33,7 +33,7 @@ impl Trace {
     }
 
     fn add(&mut self, value: u64) {
-        // What a multiplication moves up comes down again, so that every bit counts in all.
+        // The rotation brings the high bits back down, so that every input bit affects all of the hash.
         self.hash = (self.hash ^ value).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(29);
     }
 
@@ -42,7 +42,7 @@ impl Trace {
         self.hash
     }
 
-    /// How many things were added.
+    /// Returns the number of events added.
     pub fn steps(&self) -> u64 {
         self.steps
     }

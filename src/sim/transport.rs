@@ -1,5 +1,5 @@
-//! The client's end of a connection, as bytes: plain calls (0x01), a plain streaming call (0x05), or yamux (0x03 and
-//! 0x06) with calls of both sides. Understands what the server sends and says when it makes no sense.
+//! The protocol layer of a simulated client's connection: plain calls (0x01), a plain streaming call (0x05), or yamux
+//! (0x03 and 0x06) with calls in both directions. Parses what the server sends and reports malformed input.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use crate::wire::rpc::{
 };
 use crate::wire::streaming::StreamingHeader;
 
-/// A longer message is none that this server sends, bytes.
+/// Maximum message size in bytes; the simulated server sends nothing longer.
 const MAX_MESSAGE_BYTES: usize = 1024 * 1024;
 
-/// What the client hears.
+/// An event on a client's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heard {
     /// Bytes were added to a stream's input.
@@ -28,16 +28,16 @@ pub enum Heard {
     Gone(u32),
     /// The server takes no new streams.
     GoAway,
-    /// The connection is of no more use: why.
+    /// The connection has ended, for this reason.
     Over(String),
 }
 
 #[derive(Debug, Default)]
 struct Stream {
     input: Vec<u8>,
-    /// Waits for the server's window.
+    /// Bytes that wait for window credit from the server.
     unsent: Vec<u8>,
-    /// The server opened it; its first byte is looked at first.
+    /// Whether the server opened the stream, in which case it begins with a protocol byte.
     incoming: bool,
     finish_after: bool,
 }
@@ -52,7 +52,7 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// A connection that says first what it speaks.
+    /// Creates a transport and queues its protocol byte.
     pub fn new(kind: FirstByte, limits: Limits, now: Instant) -> Transport {
         let is_mux = matches!(kind, FirstByte::MultiplexV1 | FirstByte::MultiplexV2);
         let mut transport = Transport {
@@ -68,7 +68,7 @@ impl Transport {
         transport
     }
 
-    /// Whether calls can go side by side.
+    /// Returns whether calls can run concurrently.
     pub fn is_mux(&self) -> bool {
         self.mux.is_some()
     }
@@ -183,7 +183,7 @@ impl Transport {
         self.events(now, &[])
     }
 
-    /// When [`Transport::handle_timeout`] is wanted.
+    /// Returns the time at which [`Transport::handle_timeout`] must be called.
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.mux.as_ref().and_then(MuxSession::poll_timeout)
     }
@@ -278,7 +278,7 @@ impl Transport {
         self.streams.get_mut(&stream).map(|held| held.input.drain(..count).collect()).unwrap_or_default()
     }
 
-    /// What is to be written to the wire.
+    /// Returns the buffer of bytes to write to the link.
     pub fn output(&mut self) -> &mut Vec<u8> {
         if let Some(mux) = &mut self.mux {
             mux.take_output(&mut self.out);
@@ -287,7 +287,7 @@ impl Transport {
     }
 }
 
-/// Where the first of two values ends, and where the second one does.
+/// Returns the end offsets of the first two msgpack values, if both are complete.
 fn two_values(bytes: &[u8]) -> Result<Option<(usize, usize)>, String> {
     let Some(head) = value_end(bytes)? else { return Ok(None) };
     Ok(value_end(bytes.get(head..).unwrap_or_default())?.map(|body| (head, head + body)))

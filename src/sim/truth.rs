@@ -1,5 +1,6 @@
-//! The log, kept apart from the disks and never compacted: as one server wrote it, and as it was applied by all of
-//! them. What a replay of the second one gives is what every server must hold.
+//! The oracle: reference copies of the log, kept apart from the disks and never compacted. Each host has one of the
+//! entries it wrote, and the simulation has one of the entries that any server applied. A replay of the latter gives
+//! the state that every server must have.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,41 +14,41 @@ use crate::state::{Applied, ApplyResult};
 use crate::wire::entry::session::SessionStamp;
 use crate::wire::entry::{Command, Entry as WireEntry};
 
-/// Every entry that stands.
+/// A reference copy of the log.
 #[derive(Clone, Debug, Default)]
 pub struct Truth {
     entries: BTreeMap<u64, LogEntry>,
-    /// What stood there when the disk was synced last; a crash may bring it back.
+    /// Entries overwritten since the last sync, which a crash may bring back.
     replaced: BTreeMap<u64, LogEntry>,
 }
 
-/// What one entry of the replay did.
+/// The effect of one entry in a replay of the log.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// Its index.
+    /// The entry's index.
     pub index: u64,
-    /// Its time, nanoseconds since the Unix epoch.
+    /// The entry's time, in nanoseconds since the Unix epoch.
     pub time: i64,
-    /// What it did; nothing where it has no place in its session.
+    /// The entry's command, or a no-op if its session made the state skip it.
     pub command: Command,
-    /// Its place in a session.
+    /// The entry's session ID and sequence number.
     pub stamp: Option<SessionStamp>,
-    /// What the state answered.
+    /// The result of applying the entry.
     pub result: ApplyResult,
-    /// What happened.
+    /// The events that the entry produced.
     pub events: Events,
     /// Paths of variables that came, went, or have a new index.
     pub vars: Vec<String>,
     /// The nodes table was written.
     pub touched_nodes: bool,
-    /// Nodes that came, went, or have a new index.
+    /// IDs of the nodes that were created, deleted or modified.
     pub touched: Vec<String>,
-    /// Those of them that are there and not down.
+    /// The nodes in `touched` that exist and are not down.
     pub alive: Vec<String>,
 }
 
 impl Truth {
-    /// Entries were written; they take the place of what was there and of what followed.
+    /// Records written entries. Each replaces the entry at its index and all later ones.
     pub fn write(&mut self, entries: &[LogEntry]) {
         for entry in entries {
             self.replaced.append(&mut self.entries.split_off(&entry.index.0));
@@ -55,23 +56,22 @@ impl Truth {
         }
     }
 
-    /// What was written is safe, and what it replaced is gone.
+    /// Records a sync, after which overwritten entries cannot come back.
     pub fn synced(&mut self) {
         self.replaced.clear();
     }
 
-    /// A process began with this: entries that the disk lost are gone. Says what the disk gives that was never
-    /// written.
+    /// Reconciles the log with what a starting process recovered, dropping entries that the disk lost.
     ///
     /// # Errors
-    /// A sentence about the difference.
+    /// Fails if the disk returned an entry that was never written.
     pub fn recover(&mut self, recovered: &Recovered) -> Result<(), String> {
         let snapshot = recovered.snapshot.as_ref().map_or(0, |(meta, _)| meta.index.0);
         let last = recovered.entries.last().map_or(snapshot, |entry| entry.index.0);
         drop(self.entries.split_off(&(last + 1)));
         let replaced = std::mem::take(&mut self.replaced);
         for entry in &recovered.entries {
-            // What took its place was never synced.
+            // The entry that overwrote it was never synced.
             if replaced.get(&entry.index.0) == Some(entry) {
                 self.entries.insert(entry.index.0, entry.clone());
             }
@@ -82,10 +82,10 @@ impl Truth {
         Ok(())
     }
 
-    /// A snapshot of a disk holds what the log says.
+    /// Checks that a recovered snapshot matches a replay of the log.
     ///
     /// # Errors
-    /// A sentence about the difference.
+    /// Names the snapshot that differs.
     pub fn check_snapshot(&self, recovered: &Recovered) -> Result<(), String> {
         match &recovered.snapshot {
             Some((meta, state)) if state.digest() != self.replay_to(meta.index.0).digest() => {
@@ -95,10 +95,10 @@ impl Truth {
         }
     }
 
-    /// A server has applied this entry: no other one ever stands at its place.
+    /// Records that a server applied this entry.
     ///
     /// # Errors
-    /// Another one does.
+    /// Fails if a different entry was applied at the same index.
     pub fn witness(&mut self, entry: &LogEntry) -> Result<(), String> {
         match self.entries.entry(entry.index.0) {
             Entry::Vacant(place) => drop(place.insert(entry.clone())),
@@ -116,7 +116,7 @@ impl Truth {
         self.entries.get(&index)
     }
 
-    /// All entries are gone: a snapshot took their place.
+    /// Removes all entries, after a snapshot has replaced them.
     pub fn clear(&mut self) {
         self.entries.clear();
         self.replaced.clear();
@@ -127,7 +127,7 @@ impl Truth {
         self.entries.last_key_value().map_or(0, |(index, _)| *index)
     }
 
-    /// The entry at an index, read.
+    /// Decodes the entry at an index.
     pub fn entry(&self, index: u64) -> Option<WireEntry> {
         self.entries.get(&index).filter(|entry| entry.kind == 0).and_then(|entry| WireEntry::decode(&entry.data).ok())
     }
@@ -141,7 +141,7 @@ impl Truth {
         state
     }
 
-    /// What each entry did, in order.
+    /// Replays the log and returns the effect of each entry, in order.
     pub fn replay(&self) -> Vec<Step> {
         let mut state = State::new();
         let mut steps = Vec::new();

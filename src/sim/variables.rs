@@ -1,5 +1,5 @@
-//! Variables and locks in the world: what clients ask about them, how that is written and read back. Knows no
-//! connection.
+//! The simulated clients' requests about variables and locks, with their encoding and the decoding of replies,
+//! independently of any connection.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,44 +16,44 @@ use crate::wire::msgpack::Msg;
 
 use super::options::REGION;
 
-/// The paths of the world; locks are taken on the last two.
+/// The variable paths used in a simulation; locks are taken on the last two.
 pub const PATHS: [&str; 6] = ["app/a", "app/b", "app", "web", "lock/x", "lock/y"];
 /// Prefixes that are listed.
 pub(super) const PREFIXES: [&str; 4] = ["", "app", "app/", "lock/"];
-/// The first path with a lock.
+/// Index in [`PATHS`] of the first lock path.
 pub(super) const FIRST_LOCK: usize = 4;
-/// The namespace of all of it.
+/// The namespace of all variables.
 pub const NAMESPACE: &str = "default";
 /// The item whose value is the nonce.
 const ITEM: &str = "nonce";
 
-/// A path, by its place in [`PATHS`].
+/// Index of a path in [`PATHS`].
 pub type PathNumber = usize;
 
 /// One write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VarWrite {
-    /// What it does.
+    /// The kind of write.
     pub kind: VarOpKind,
-    /// To which.
+    /// The target variable.
     pub path: PathNumber,
     /// The item's value; 0 for no items.
     pub nonce: u64,
-    /// The ModifyIndex that it demands.
+    /// The expected ModifyIndex of a check-and-set.
     pub check: u64,
     /// The lock's id.
     pub lock_id: String,
-    /// Of a lock that is taken.
+    /// TTL of the lock to acquire.
     pub ttl: Duration,
-    /// Of a lock that is taken.
+    /// Delay of the lock to acquire.
     pub delay: Duration,
-    /// The fence that it demands.
+    /// The fence that the write presents; 0 for none.
     pub fence: u64,
-    /// How long a lock-acquire waits for its turn.
+    /// Time for which a lock acquisition may wait in the queue.
     pub wait: Duration,
 }
 
-/// What was asked about variables.
+/// A request about variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VarAsked {
     /// Variables.Apply.
@@ -62,28 +62,28 @@ pub enum VarAsked {
     Txn(Vec<VarWrite>),
     /// Variables.RenewLock.
     Renew {
-        /// Of which.
+        /// The locked variable.
         path: PathNumber,
         /// The lock's id.
         lock_id: String,
     },
     /// Variables.Read.
     Read {
-        /// Which.
+        /// The variable to read.
         path: PathNumber,
         /// MinQueryIndex.
         min: u64,
         /// MaxQueryTime, nanoseconds.
         wait_nanos: u64,
     },
-    /// Variables.Read of whatever the server holds that is asked.
+    /// A stale Variables.Read, which any server answers from its own state.
     Glance {
-        /// Which.
+        /// The variable to read.
         path: PathNumber,
     },
     /// Variables.List.
     List {
-        /// How the paths begin.
+        /// The path prefix.
         prefix: &'static str,
         /// MinQueryIndex.
         min: u64,
@@ -95,7 +95,7 @@ pub enum VarAsked {
 /// A variable as a reply showed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SeenVar {
-    /// Its ModifyIndex.
+    /// The variable's ModifyIndex.
     pub modify_index: u64,
     /// The item's value; 0 for no items.
     pub nonce: u64,
@@ -103,14 +103,14 @@ pub struct SeenVar {
     pub locked: bool,
 }
 
-/// What was answered about variables.
+/// A decoded reply about variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VarAnswered {
     /// Writes at this index: whether they were done, and the fence of the first where it has one.
     Written {
         /// The index.
         index: u64,
-        /// Not a conflict.
+        /// Whether the writes succeeded rather than conflicted.
         ok: bool,
         /// The variable's fence.
         fence: u64,
@@ -119,13 +119,13 @@ pub enum VarAnswered {
     Renewed,
     /// The index, and the variable if there is one.
     Read(u64, Option<SeenVar>),
-    /// The same from any server.
+    /// The reply to a stale read.
     Glanced {
         /// The index.
         index: u64,
         /// The variable, if there is one.
         seen: Option<SeenVar>,
-        /// When the server last heard its leader, it says.
+        /// The server's reported time since its last contact with the leader.
         last_contact: Duration,
     },
     /// The index, and the ModifyIndex of each.
@@ -148,7 +148,7 @@ impl VarAsked {
         }
     }
 
-    /// How long the server may take by the caller's own wish.
+    /// Returns the longest time that the request allows the server to block.
     pub fn wait(&self) -> Duration {
         match self {
             VarAsked::Apply(write) => write.wait,
@@ -156,7 +156,7 @@ impl VarAsked {
         }
     }
 
-    /// All of its writes.
+    /// Returns all writes in the request.
     pub fn all_writes(&self) -> &[VarWrite] {
         match self {
             VarAsked::Apply(write) => std::slice::from_ref(write),
@@ -165,7 +165,7 @@ impl VarAsked {
         }
     }
 
-    /// Whether a change of this path concerns it.
+    /// Returns whether the request reads this path.
     pub fn reads(&self, path: &str) -> bool {
         match self {
             VarAsked::Read { path: own, .. } => PATHS.get(*own) == Some(&path),
@@ -191,7 +191,7 @@ fn variable(write: &VarWrite) -> Variable {
     }
 }
 
-/// Method and body.
+/// Returns the method and encoded body of a request.
 pub fn request(asked: &VarAsked) -> (&'static str, Vec<u8>) {
     let write = || WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
     let query = |min: u64, wait_nanos: u64, prefix: &str| QueryOptions {
@@ -241,10 +241,10 @@ pub fn request(asked: &VarAsked) -> (&'static str, Vec<u8>) {
     }
 }
 
-/// Reads the answer.
+/// Decodes the reply to a request.
 ///
 /// # Errors
-/// A body that no server gives to this request: says why.
+/// Says why the body is not a valid reply to this request.
 pub fn answer(asked: &VarAsked, body: &[u8]) -> Result<VarAnswered, String> {
     let wrong = |error: crate::wire::msgpack::DecodeError| format!("the answer to {asked:?}: {error}");
     match asked {
@@ -302,7 +302,7 @@ fn nonce_in(items: &BTreeMap<String, String>) -> u64 {
     items.get(ITEM).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// The world's own key ring: a key's secret is its id.
+/// Returns the simulation's keyring for one key, whose secret is its ID.
 pub fn sealer(key_id: &str) -> Option<Sealer> {
     Sealer::new(vec![SealingKey::derive(key_id, key_id.as_bytes()).ok()?], key_id)
 }

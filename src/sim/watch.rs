@@ -1,5 +1,5 @@
-//! What must hold between servers at every moment, looked at as it happens: one leader in a term, no two leases at
-//! once, one cluster, the same entry at the same index, the same state after it. (R7.1, R7.8, R7.15.)
+//! Cluster invariants, checked during the run: one leader per term, no two leases at once, a single cluster, the same
+//! entry at each index, and the same state after it. (R7.1, R7.8, R7.15.)
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,31 +12,31 @@ use crate::state::State;
 use super::ground::Ground;
 use super::site::SiteNumber;
 
-/// States of every so many indexes are held against each other.
+/// The servers' states are compared at every index that is a multiple of this.
 const DIGEST_EVERY: u64 = 4;
 
-/// When a server led and served.
+/// A period in which one process was the leader and ready to serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reign {
-    /// Which process.
+    /// Number of the process.
     pub life: usize,
-    /// In which term.
+    /// The leader's term.
     pub term: u64,
-    /// It was ready from here on.
+    /// Time at which the leader became ready.
     pub from: Instant,
-    /// Until it knew better, or ended.
+    /// Time at which the process learnt that this term's leadership was over, or ended.
     pub to: Option<Instant>,
 }
 
-/// What one server believes.
+/// One server's view of the leadership and of its lease.
 #[derive(Clone, Debug, Default)]
 struct Belief {
     leadership: Leadership,
-    /// As the clock of its machine shows it: what is done to that clock counts.
+    /// End of the lease on the host's own clock, so that clock faults affect it.
     lease: Instant,
 }
 
-/// What was seen so far.
+/// The observations against which the invariants are checked.
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
     leaders: BTreeMap<u64, SiteNumber>,
@@ -47,20 +47,20 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// The server that leads and is ready, as far as it knows itself; that of the highest term.
+    /// Returns the server with the highest term among those that consider themselves the leader and ready.
     pub fn leader(&self) -> Option<SiteNumber> {
         let ready = self.beliefs.iter().filter(|(_, belief)| belief.leadership.is_self && belief.leadership.ready);
         ready.max_by_key(|(_, belief)| belief.leadership.term).map(|(site, _)| *site)
     }
 
-    /// Clusters that were founded.
+    /// Returns the number of clusters that were bootstrapped.
     pub fn clusters(&self) -> usize {
         self.clusters.len()
     }
 }
 
 impl Ground {
-    /// A replica told its server something.
+    /// Checks a notice that a replica sends to its server.
     pub(super) fn watch_notice(&mut self, site: SiteNumber, life: usize, notice: &Notice) {
         match notice {
             Notice::Leadership(known) => self.watch_leadership(site, life, known),
@@ -69,7 +69,7 @@ impl Ground {
         }
     }
 
-    /// A server is told how long it may serve reads.
+    /// Records a notice of how long a server may serve reads, and checks that leases do not overlap.
     pub(super) fn watch_lease(&mut self, site: SiteNumber, notice: &Notice) {
         if let Notice::Lease(until) = notice {
             self.watch.beliefs.entry(site).or_default().lease = *until;
@@ -104,7 +104,7 @@ impl Ground {
         }
     }
 
-    /// A process has ended: it believes nothing any more.
+    /// Discards the leadership view of a process that has ended.
     pub(super) fn watch_end(&mut self, site: SiteNumber, life: usize) {
         self.watch.beliefs.remove(&site);
         self.end_reign(life, None);
@@ -121,7 +121,7 @@ impl Ground {
         self.watch.beliefs.get(&site).filter(leads).is_some_and(|belief| belief.lease <= self.clock(site))
     }
 
-    /// The lease that a server was told last, as its clock shows it.
+    /// Returns the end of the last lease reported to a server, on its own clock.
     pub(super) fn lease_of(&self, site: SiteNumber) -> Instant {
         self.watch.beliefs.get(&site).map_or(Instant::ZERO, |belief| belief.lease)
     }
@@ -137,7 +137,7 @@ impl Ground {
         }
     }
 
-    /// A server has promised itself to a cluster.
+    /// Records that a server has committed to a cluster ID, and checks that there is only one.
     pub(super) fn watch_cluster(&mut self, cluster_id: &str) {
         if !cluster_id.is_empty() && self.watch.clusters.insert(cluster_id.to_owned()) && self.watch.clusters.len() > 1
         {
@@ -145,14 +145,14 @@ impl Ground {
         }
     }
 
-    /// A server founds its group.
+    /// Records a bootstrap, and checks that all bootstraps have the same voters.
     pub(super) fn watch_founding(&mut self, voters: &[ReplicaId]) {
         if self.watch.foundings.insert(voters.to_vec()) && self.watch.foundings.len() > 1 {
             self.wrong(format!("two foundings: {:?}", self.watch.foundings));
         }
     }
 
-    /// An entry is applied: it is the truth from now on.
+    /// Adds an applied entry to the oracle, or defers that until its write is observed.
     fn witness(&mut self, site: SiteNumber, index: u64) {
         let entry = match self.options.engine {
             Engine::Postgres => self.database.kept.get(&index).cloned(),
@@ -167,14 +167,14 @@ impl Ground {
         }
     }
 
-    /// Entries were written that may have been applied before.
+    /// Adds to the oracle the entries that were applied before their write was observed.
     pub(super) fn witness_written(&mut self, site: SiteNumber) {
         for index in std::mem::take(&mut self.site(site).unseen) {
             self.witness(site, index);
         }
     }
 
-    /// A root was published: all servers have the same one at the same index.
+    /// Checks that a published state equals that of the other servers at the same index.
     pub(super) fn watch_root(&mut self, site: SiteNumber, root: &State) {
         let index = root.index().0;
         if self.options.servers < 2 || !index.is_multiple_of(DIGEST_EVERY) {

@@ -1,4 +1,4 @@
-//! What simulated clients do: a role decides what a lane asks next, and learns how it went.
+//! Workloads of the simulated clients. A role chooses a lane's next action and handles its outcome.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,32 +12,32 @@ use super::keepers::{Follower, Keeper, Locker};
 use super::options::{GRACE, MIN_TTL};
 use super::sessions::Once;
 
-/// What a lane is for.
+/// The workload of a lane.
 #[derive(Clone, Debug)]
 pub enum Role {
-    /// Keeps one node registered and alive, with naps.
+    /// Keeps one node registered and sends its heartbeats, with occasional pauses.
     Agent {
-        /// Which.
+        /// The agent's node.
         node: NodeNumber,
         /// The server knows the node.
         registered: bool,
-        /// Between heartbeats, as last told.
+        /// The heartbeat TTL from the last reply.
         ttl: Duration,
     },
-    /// Does things to any node.
+    /// Makes random administrative calls and reads on any node.
     Operator,
     /// Follows one node, or all.
     Watcher {
-        /// Which; `None` for all.
+        /// The watched node, or `None` for all.
         node: Option<NodeNumber>,
         /// The index last seen.
         seen: u64,
     },
     /// Reads events.
     Subscriber {
-        /// Only of this node.
+        /// Restricts the stream to this node.
         node: Option<NodeNumber>,
-        /// The next stream begins here.
+        /// Index at which the next stream starts.
         from: i64,
     },
     /// Registers nodes, one after another, and leaves them alone.
@@ -51,9 +51,9 @@ pub enum Role {
     Follower(Follower),
     /// Takes turns at a lock.
     Locker(Locker),
-    /// Connects and sends what is no protocol, or half of one.
+    /// Connects and sends garbage or truncated messages.
     Noise,
-    /// Changes the cluster, when the world wants that.
+    /// Transfers leadership and removes members when the simulator asks for it.
     Administrator(Administrator),
     /// Writes exactly once.
     Once(Once),
@@ -62,28 +62,28 @@ pub enum Role {
 /// An operator of the cluster: asks any server, and again until a removal is done.
 #[derive(Clone, Debug, Default)]
 pub struct Administrator {
-    /// What is to be asked, one after another.
+    /// The queued requests, in order.
     pub asks: VecDeque<Asked>,
 }
 
-/// Between two looks of an administrator whether there is something to do.
+/// Interval at which an administrator polls its queue.
 const ADMINISTRATOR_LOOKS: Duration = Duration::from_millis(100);
 
-/// What a lane does next.
+/// The next action of a lane.
 #[derive(Clone, Debug)]
 pub enum Next {
-    /// Asks.
+    /// Makes a call.
     Ask(Asked),
     /// Opens an event stream.
     Subscribe {
-        /// Only of this node.
+        /// Restricts the stream to this node.
         node: Option<NodeNumber>,
-        /// From this index.
+        /// Index at which the stream starts.
         from: i64,
     },
-    /// Makes noise.
+    /// Sends garbage on a separate connection.
     Noise,
-    /// Nothing for a while.
+    /// Waits for this long.
     Sleep(Duration),
 }
 
@@ -92,7 +92,7 @@ fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> Option<T> {
 }
 
 impl Role {
-    /// What to do next.
+    /// Chooses the next action.
     pub fn next(&mut self, ground: &mut Ground) -> Next {
         match self {
             Role::Agent { node, registered, .. } => {
@@ -137,7 +137,7 @@ impl Role {
         }
     }
 
-    /// How it went; says how long to wait before the next.
+    /// Handles an outcome. Returns the delay before the next action.
     pub fn learn(&mut self, ground: &mut Ground, asked: &Asked, outcome: &Outcome) -> Duration {
         match self {
             Role::Agent { registered, ttl, .. } => match (asked, outcome) {

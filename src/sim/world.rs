@@ -1,5 +1,6 @@
-//! The world: servers, their clients and a clock in one thread. [`World::run`] lives through all of a seed and hands
-//! what was written down to the checkers. What is done to servers is in `nemesis.rs`, how they end in `rest.rs`.
+//! The main loop of the simulation: servers, clients and a virtual clock on one thread. [`World::run`] runs a seed to
+//! its end and passes the history to the checkers. Fault injection is in `nemesis.rs`, and the final checks are in
+//! `rest.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,21 +25,21 @@ use super::workload::{Administrator, Role};
 
 /// The longest wait of a query, with its jitter.
 const LONGEST_WAIT: Duration = Duration::from_secs(22);
-/// From the end of a pause until the process reads what came meanwhile.
+/// Delay between the end of a pause and the reading of the input that arrived during it.
 const WAKING: Duration = Duration::from_micros(50);
-/// Beyond what can be reckoned, at the end.
+/// Safety margin added to the calculated length of the final phases.
 const REST: Duration = Duration::from_secs(30);
-/// The shortest session that can be had.
+/// The minimum session TTL that servers allow.
 const SESSION_TTL: Duration = Duration::from_secs(5);
 /// Writes that a client with a session has under way at once.
 const WRITERS: usize = 3;
 
-/// A world.
+/// One simulation run.
 pub struct World {
-    /// What everything stands on.
+    /// The state shared by all parts of the simulation.
     pub ground: Ground,
     processes: Vec<Option<Process>>,
-    /// When each process wants to act, while nothing has happened to it; it takes long to find out.
+    /// Cached time of each process's next timer, which is slow to compute. Cleared by events that affect the process.
     wants: Vec<Option<Option<Instant>>>,
     clients: Vec<Client>,
     end: Instant,
@@ -46,7 +47,7 @@ pub struct World {
 }
 
 impl World {
-    /// A world in which nothing has happened.
+    /// Creates a simulation and schedules its initial events.
     pub fn new(options: Options) -> World {
         let mut ground = Ground::new(options);
         let quiet = ground.options.quiet_at();
@@ -75,23 +76,23 @@ impl World {
         World { ground, processes, wants, clients, end, broken: false }
     }
 
-    /// Lives through it all and looks at what came of it.
+    /// Runs the simulation to its end and checks the result.
     pub fn run(mut self) -> Report {
         while self.step() {}
         self.finish()
     }
 
-    /// Lives until a time, or until the end.
+    /// Runs until a virtual time or the end of the simulation.
     pub fn run_until(&mut self, until: Instant) {
         while self.ground.now < until && self.step() {}
     }
 
-    /// The next thing happens. False at the end of the world.
+    /// Processes the next event or timer. Returns false once the simulation has ended.
     pub fn step(&mut self) -> bool {
         let queued = self.ground.queue.next_at();
         let own = self.next_own();
         let Some(at) = queued.into_iter().chain(own.map(|(at, _)| at)).min() else { return false };
-        // What follows a mistake that was found shows nothing more, and may end in anything.
+        // Stop once a mutant is caught: what follows shows nothing more and could fail in any way.
         let found = self.ground.options.fault.is_some() && !self.ground.history.wrongs.is_empty();
         if found {
             self.broken = true;
@@ -117,7 +118,7 @@ impl World {
         true
     }
 
-    /// The process that wants to act first, and when.
+    /// Returns the earliest process timer and its host.
     fn next_own(&mut self) -> Option<(Instant, SiteNumber)> {
         let mut first = None;
         for (process, wants) in self.processes.iter().zip(&mut self.wants) {
@@ -129,13 +130,13 @@ impl World {
         first
     }
 
-    /// Something happens to this process, or to any.
+    /// Clears the cached timer of one host's process, or of all.
     fn forget_wants(&mut self, site: Option<SiteNumber>) {
         let all = self.wants.iter_mut().enumerate();
         all.filter(|(one, _)| site.is_none_or(|site| site == *one)).for_each(|(_, wants)| *wants = None);
     }
 
-    /// What a process wants may change with this.
+    /// Clears the cached timers that this event may change.
     fn unsettle(&mut self, event: &Event) {
         let site = match event {
             Event::Lane(..) | Event::ClientTimer(_) | Event::Patience(..) | Event::Answer(..) => return,
@@ -150,7 +151,7 @@ impl World {
         self.forget_wants(site);
     }
 
-    /// The process of a machine, while one runs.
+    /// Returns the process running on a host, if any.
     pub fn process(&self, site: SiteNumber) -> Option<&Process> {
         self.processes.get(site)?.as_ref()
     }
@@ -165,7 +166,7 @@ impl World {
         }
     }
 
-    /// An operator asks something of the cluster: of this server, or of any.
+    /// Queues an administrator's request for the server `at`, or for any server.
     pub(super) fn administer(&mut self, asked: Asked, at: Option<SiteNumber>) {
         if let Some(client) = self.clients.last_mut() {
             client.administer(&mut self.ground, asked, at);
@@ -210,7 +211,7 @@ impl World {
         }
     }
 
-    /// Whose end of a wire is about to do something.
+    /// Returns the party that must handle a network event, if any.
     fn actor(&self, net: &Net) -> Option<Party> {
         let (link, side) = match net {
             Net::Accept(link) => (link, Side::Server),
@@ -279,7 +280,7 @@ impl World {
         }
     }
 
-    /// Clients hang up.
+    /// Disconnects all clients, and records a violation if one still waits for a reply.
     pub(super) fn hang_up(&mut self) {
         for client in &mut self.clients {
             if client.is_waiting() {
@@ -308,7 +309,7 @@ impl World {
         }
     }
 
-    /// The process has gone; another one begins soon.
+    /// Ends a host's process and schedules a restart.
     pub(super) fn die(&mut self, site: SiteNumber) {
         let Some(mut process) = self.processes.get_mut(site).and_then(Option::take) else { return };
         process.end(&mut self.ground);
@@ -323,7 +324,7 @@ impl World {
         self.ground.after(wait, Event::Nemesis(site, Nemesis::Start));
     }
 
-    /// A process that asked to end, ends.
+    /// Ends the processes that have asked to exit.
     fn bury(&mut self) {
         let asks = |process: &Process| Some((process.exit?, process.site, process.life));
         let asked: Vec<(u8, SiteNumber, usize)> = self.processes.iter().flatten().filter_map(asks).collect();
@@ -357,7 +358,7 @@ impl World {
     }
 }
 
-/// A handshake goes both ways, and is tried again.
+/// Completes a TCP handshake, or retries it later if either direction is cut.
 fn accept(ground: &mut Ground, process: Option<&mut Process>, link: LinkId) {
     let Some((from, to)) = ground.network.link(link).map(|link| (link.from, Party::Site(link.to))) else { return };
     if ground.network.is_apart(from, to) {
@@ -369,7 +370,7 @@ fn accept(ground: &mut Ground, process: Option<&mut Process>, link: LinkId) {
     }
 }
 
-/// The clients of a world: an agent for each node, and others.
+/// Creates the clients of a simulation: an agent for each node, and the other roles.
 fn clients(ground: &mut Ground) -> Vec<Client> {
     const MUX: [FirstByte; 4] =
         [FirstByte::MultiplexV2, FirstByte::MultiplexV2, FirstByte::MultiplexV2, FirstByte::MultiplexV1];

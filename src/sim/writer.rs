@@ -1,7 +1,7 @@
-//! The consensus thread of one process, in memory: what `edge::consensus_thread` does with the replica and the disk.
+//! The simulated consensus thread of a process. It drives the replica and the disk as `edge::consensus_thread` does.
 //!
-//! While a sync is under way the thread waits for it and does nothing else; or, as the world has it, goes on with what
-//! needs no disk.
+//! During a sync the thread either blocks or continues with work that needs no disk, depending on the simulation's
+//! options.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,28 +26,28 @@ use super::options::Options;
 use super::process::Process;
 use super::site::SiteNumber;
 
-/// Where the ids of doubled proposals begin (a planted fault).
+/// The bit set in the IDs of proposals that a mutant duplicates.
 const DOUBLED: u64 = 1 << 63;
 
-/// `RaftMessage::kind` of a follower's word that it has the entries up to an index.
+/// `RaftMessage::kind` of a follower's acknowledgement of the entries up to an index.
 const APPENDED: u8 = 4;
 
-/// The thread and what it has in hand.
+/// The state of the consensus thread.
 pub struct Writer {
     replica: Box<dyn Replica + Send>,
-    /// Before all commands.
+    /// Inputs that are handled before any proposal.
     lane: VecDeque<Input>,
     commands: Vec<(Instant, Vec<Proposal>)>,
     /// Commands on their way to the thread.
     expected: usize,
     told: Vec<Notice>,
-    /// Taken from the replica and to be done later (a planted fault).
+    /// Replica outputs that a mutant has deferred.
     put_off: VecDeque<Output>,
-    /// Nothing is done while a sync is under way.
+    /// Whether the thread blocks during a sync.
     blocks: bool,
     /// The ticket of the sync under way, and whether the replica knows of its end already.
     syncing: Option<(u64, bool)>,
-    /// Takes the place of the log, once it is synced.
+    /// A snapshot that replaces the log once it is synced.
     installing: Option<Installing>,
     snapshot: Option<(SnapshotMeta, Vec<u8>)>,
     snapshot_done: Option<Index>,
@@ -109,12 +109,12 @@ impl Writer {
         self.lane.extend(inputs);
     }
 
-    /// Who leads, as the replica knows.
+    /// Returns the replica's view of the leadership.
     pub(super) fn leadership(&self) -> &Leadership {
         self.replica.leadership()
     }
 
-    /// For the disk.
+    /// Returns whether the thread is blocked on the disk.
     fn waits(&self) -> bool {
         self.blocks && self.syncing.is_some()
     }
@@ -123,7 +123,7 @@ impl Writer {
         self.put_off.pop_front().or_else(|| self.replica.poll_output())
     }
 
-    /// When the replica wants to act by itself; never while a sync is under way.
+    /// Returns the replica's next deadline, or `None` if the thread is blocked or has ended.
     pub(super) fn next_at(&self) -> Option<Instant> {
         if self.waits() || self.ended { None } else { self.replica.poll_timeout() }
     }
@@ -147,9 +147,9 @@ impl Process {
         }
     }
 
-    /// Does what the replica asks for, then takes what waits, until there is nothing or the disk is busy.
+    /// Performs the replica's outputs and feeds it queued inputs, until none are left or the thread blocks on the disk.
     pub(super) fn turn_writer(&mut self, ground: &mut Ground) {
-        // Nothing is agreed on at a relay.
+        // A relay takes no part in consensus.
         while !self.writer.waits() && !self.writer.ended && !ground.options.is_relay(self.site) {
             if !self.follow_outputs(ground) {
                 return;
@@ -158,7 +158,7 @@ impl Process {
                 self.hand_in(ground, input);
                 continue;
             }
-            // The order of the two is the seed's, as a select's is chance.
+            // The order of the two is random, as in a real select.
             let snapshot_first = ground.rng.chance(1, 2);
             if snapshot_first && let Some(index) = self.writer.snapshot_done.take() {
                 self.hand_in(ground, Input::SnapshotWritten { index });
@@ -168,7 +168,7 @@ impl Process {
                     let doubled: Vec<Proposal> = batches
                         .iter()
                         .flat_map(|(_, proposals)| proposals)
-                        // With its place in a session it would be harmless.
+                        // A duplicate with a session ID and sequence number would be harmless.
                         .map(|one| Proposal { id: CallId(one.id.0 | DOUBLED), session: None, ..one.clone() })
                         .collect();
                     batches.push((ground.clock(self.site), doubled));
@@ -187,7 +187,7 @@ impl Process {
         self.writer.replica.handle_input(shown, wall, input);
     }
 
-    /// True when the replica asks for nothing more; false when the thread waits for the disk, or has ended.
+    /// Performs the replica's outputs. Returns false if the thread blocks on the disk or has ended.
     fn follow_outputs(&mut self, ground: &mut Ground) -> bool {
         let (asker, is_shared) = (Asker { life: self.life, site: self.site }, ground.options.has_database());
         while let Some(output) = self.writer.next_output() {
@@ -278,7 +278,7 @@ impl Process {
         self.writer.told.extend(notices);
     }
 
-    /// Writes, and begins to sync.
+    /// Writes to the log and starts a sync.
     fn persist(&mut self, ground: &mut Ground, persist: &Persist) {
         ground.trace.step("persist", &[persist.ticket, persist.entries.len() as u64]);
         let mut written = persist.clone();
@@ -296,7 +296,7 @@ impl Process {
         let early = ground.fault(Fault::AckBeforeSync, 50);
         self.writer.syncing = Some((persist.ticket, early));
         if early {
-            // The replica goes on; the thread's wait for the disk has become nobody's.
+            // Mutant: the replica continues without waiting for the sync.
             self.hand_in(ground, Input::Persisted { ticket: persist.ticket });
             while let Some(output) = self.writer.replica.poll_output() {
                 match output {
@@ -308,7 +308,7 @@ impl Process {
         }
     }
 
-    /// A leader's snapshot is written and synced; then it takes the place of the log.
+    /// Starts writing and syncing a leader's snapshot, which then replaces the log.
     fn install(&mut self, ground: &mut Ground, ticket: u64, installing: Installing) {
         ground.trace.step("install", &[installing.meta.index.0]);
         self.writer.installing = Some(installing);
@@ -323,7 +323,7 @@ impl Process {
         site.log.clear();
     }
 
-    /// The process ends: what was about to take the place of the log has done so, or has not.
+    /// Decides at random whether a snapshot installation that the process's end interrupted has completed.
     pub(super) fn end_writer(&mut self, ground: &mut Ground) {
         if let Some(installing) = self.writer.installing.take()
             && ground.rng.chance(1, 2)
@@ -350,7 +350,7 @@ impl Process {
             if !ignored {
                 return self.fail(ground, ticket, "writing the log: input/output error");
             }
-            // What was not written is missed only when the power goes.
+            // The missing data shows only after a power cut.
             let at = ground.now + ground.rng.jitter(Duration::from_millis(20));
             ground.queue.push(at, Event::Nemesis(self.site, Nemesis::CutPower));
         } else if !ground.fault(Fault::SkipSync, 30) {
@@ -368,7 +368,7 @@ impl Process {
     }
 
     fn fail(&mut self, ground: &mut Ground, ticket: u64, why: &str) {
-        // Planted fault: the next process takes what it finds in memory for the disk's.
+        // Mutant: the next process trusts the page cache.
         let trusts = ground.options.fault == Some(Fault::TrustMemory);
         ground.faults_done += u64::from(trusts);
         ground.site(self.site).disk.trusts_memory = trusts;
@@ -388,8 +388,8 @@ impl Process {
         self.turn_writer(ground);
     }
 
-    /// A replica never tells a leader of entries that are not on its disk. What is not synced yet, it never tells either:
-    /// that shows when the power goes.
+    /// Checks that a replica acknowledges no entries that a failed sync left off its disk. Acknowledging entries before
+    /// their sync is also a bug, but that shows at a power cut.
     fn watch_vouched(&self, ground: &mut Ground, notices: &[Notice]) {
         let Some(last) = ground.site(self.site).disk.last_on_disk() else { return };
         for notice in notices {
@@ -404,7 +404,7 @@ impl Process {
         }
     }
 
-    /// Sends what is to be told to the loop.
+    /// Sends the pending notices to the event loop.
     fn tell(&mut self, ground: &mut Ground) {
         let mut notices = std::mem::take(&mut self.writer.told);
         if notices.is_empty() {
@@ -435,7 +435,7 @@ impl Process {
     }
 }
 
-/// Planted faults in what the loop is told.
+/// Applies the mutants that alter, drop or duplicate notices to the event loop.
 fn harm_notices(ground: &mut Ground, notices: &mut Vec<Notice>) {
     let mut kept = Vec::with_capacity(notices.len());
     for mut notice in std::mem::take(notices) {

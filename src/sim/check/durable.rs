@@ -1,4 +1,5 @@
-//! Acknowledged writes are in the log, each once; what was refused did nothing. (R7.4, R7.5.)
+//! Checks durability: every acknowledged write is in the log exactly once, and refused writes had no effect. (R7.4,
+//! R7.5.)
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use super::super::requests::NONCE;
 use super::super::truth::Step;
 use super::{Case, is_unsure};
 
-/// One more error after which a write may have happened all the same.
+/// An additional error after which a write may still have taken effect.
 const UNSURE: &str = "node not found";
 
 pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
@@ -50,7 +51,7 @@ fn did_something(step: &Step) -> bool {
     !matches!(step.result, ApplyResult::Refused(_))
 }
 
-/// Whether an entry is that of an operation.
+/// Returns whether a log entry is the one that an operation wrote.
 fn is_of(case: &Case<'_>, operation: &Operation, step: &Step) -> bool {
     let id = operation.asked.node().and_then(|node| case.history.nodes.get(node));
     let Some(id) = id else { return false };

@@ -1,5 +1,5 @@
-//! Event streams: in the order of indexes, nothing twice, nothing missing without an announced gap, and each document
-//! is what the log says. (R7.7, R8.6.)
+//! Checks event streams: documents arrive in index order, without duplicates or unannounced gaps, and match the log.
+//! (R7.7, R8.6.)
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use super::super::history::{Document, Subscription};
 use super::super::subscriber::hash_of;
 use super::{Case, SLACK};
 
-/// The documents of the log: index to kind, key and hash of the payload, each.
+/// The events of each log index: kind, key and payload hash.
 type Told = BTreeMap<u64, Vec<(String, String, u64)>>;
 
 pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
@@ -72,7 +72,7 @@ fn check_one(case: &Case<'_>, told: &Told, subscription: &Subscription) -> Resul
     check_end(case, subscription, upto, &wanted)
 }
 
-/// A stream on a wire that was whole to its end has everything that happened a while before that.
+/// Checks that a stream whose connection stayed intact received every event applied well before it ended.
 fn check_end<'a>(
     case: &Case<'_>,
     subscription: &Subscription,

@@ -1,5 +1,5 @@
-//! Heartbeats: a node that is heard in time is never down, and one that is not is down after its TTL and the grace,
-//! not before.
+//! Checks heartbeat expiry: a node that sends heartbeats in time is never marked down, and a silent node is marked down
+//! after its TTL and the grace period, not before.
 
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use super::super::history::{Answered, Asked, Life, NodeNumber, Operation, Outcom
 use super::super::options::{FAILOVER_TTL, GRACE, MIN_TTL};
 use super::{Case, WRITE_SLACK};
 
-/// What a clock that goes wrong makes of the longest wait.
+/// Allowance for clock drift over the longest wait.
 const SKEW: Duration = Duration::from_millis(30);
 
-/// Something that may have set a node's timer.
+/// An operation that may have reset a node's heartbeat timer.
 #[derive(Clone, Copy, Debug)]
 struct Reset {
-    /// Not before.
+    /// Earliest time of the reset.
     from: Instant,
-    /// Not after.
+    /// Latest time of the reset.
     to: Instant,
     least: Duration,
     most: Duration,
-    /// It surely did.
+    /// Whether the reset definitely happened.
     sure: bool,
 }
 
@@ -36,8 +36,8 @@ pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
     }
 }
 
-/// Whoever leads marks no node down that was heard by it in time, and none soon after it began: what was heard is not
-/// known to it.
+/// Checks that a leader marks no node down whose heartbeat it received in time, and none soon after taking over, since
+/// it does not know of the heartbeats to its predecessor.
 fn check_cluster(case: &Case<'_>, wrongs: &mut Vec<String>) {
     let expiries = case.history.operations.iter().filter(|one| one.client == SERVER);
     for expiry in expiries.filter(|one| matches!(one.asked, Asked::Expire { .. })) {
@@ -47,7 +47,7 @@ fn check_cluster(case: &Case<'_>, wrongs: &mut Vec<String>) {
             wrongs.push(format!("node {node:?} was down by a server that does not lead at t={at}"));
             continue;
         };
-        // Who leads on into the next term, without a break, has heard its nodes in the one before.
+        // A leader that continues into the next term without a break keeps the timers of the previous one.
         let led = case.history.lives.get(expiry.life).into_iter().flat_map(|life| &life.led);
         let since = led.map(|(from, _)| *from).filter(|from| *from <= at).max();
         let began = since.map_or(began, |since| since.min(began));
@@ -106,13 +106,14 @@ fn reset(operation: &Operation) -> Option<Reset> {
             let ttl = Duration::from_nanos(*ttl);
             Some(Reset { from, to, least: ttl, most: ttl, sure: true })
         }
-        // Nobody knows what became of it, nor when.
+        // The outcome and its time are unknown.
         _ => Some(Reset { from, to: to + WRITE_SLACK, least: MIN_TTL, most: 2 * MIN_TTL, sure: false }),
     }
 }
 
-/// What an operation may have done in a life. One that was asked before it began, or answered after its end, may have been
-/// served by another process: a connection can wait for the next one to accept it.
+/// Returns the reset that an operation may have caused in one process. An operation that began before the process
+/// started or returned after it ended may have been served by another process, since a connection can wait for the next
+/// one to accept it.
 fn reset_in(operation: &Operation, number: usize, life: &Life) -> Option<Reset> {
     let ended = life.ended.unwrap_or(Instant::from_nanos(u64::MAX));
     let reset = reset(operation)?;
@@ -121,7 +122,7 @@ fn reset_in(operation: &Operation, number: usize, life: &Life) -> Option<Reset> 
     overlaps.then(|| Reset { from: reset.from.max(life.started), sure: reset.sure && whole, ..reset })
 }
 
-/// Whenever a node was there and not down, something must have set its timer shortly before.
+/// Checks that a node stayed up only while its timer had been reset recently.
 fn check_downs(case: &Case<'_>, life: usize, node: NodeNumber, resets: &[Reset], wrongs: &mut Vec<String>) {
     let (Some(of_life), Some(id)) = (case.history.lives.get(life), case.history.nodes.get(node)) else { return };
     let Some(ready) = of_life.ready else { return };
@@ -167,8 +168,8 @@ mod tests {
         Instant::from_nanos(seconds * 1_000_000_000)
     }
 
-    /// What is wrong when a node was heard from one time to another for 12 s, and marked down then; a process ended at
-    /// 10 s and the next began at 12 s.
+    /// Returns the violations for a node that gets a TTL of 12 s during `heard` and is marked down at `down`. One
+    /// process ends at 10 s and the next starts at 12 s.
     fn wrongs(life: usize, heard: (u64, u64), down: u64) -> Vec<String> {
         let beat = Operation {
             client: 0,

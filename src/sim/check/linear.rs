@@ -1,6 +1,6 @@
-//! Is there an order of all operations on one node that fits what everybody saw? A search over partial orders (Wing
-//! and Gong 1993; Lowe 2017): an operation takes effect at one moment between its question and its answer, and one
-//! whose answer never came at any moment after its question, or never.
+//! Checks that the operations on each node are linearizable, by a search over partial orders (Wing and Gong 1993; Lowe
+//! 2017). An operation takes effect at one moment between its request and its reply; one without a reply at any moment
+//! after its request, or never.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,8 @@ use super::super::history::{Answered, Asked, NodeNumber, Operation, Outcome};
 use super::model::Node;
 use super::{Case, is_unsure};
 
-/// How the search is tried until one way comes to an end: states that are looked at before it is given up, and whether
-/// operations that may never have happened are placed before others or after them.
+/// Search strategies, tried in order until one finishes: the maximum number of states, and whether operations of
+/// unknown outcome are tried first.
 const TRIES: [(usize, bool); 3] = [(400_000, false), (400_000, true), (6_000_000, false)];
 
 pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
@@ -27,14 +27,14 @@ pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
     }
 }
 
-/// An operation and when it had ended at the latest.
+/// An operation and the latest time at which it can take effect.
 struct Span<'a> {
     operation: &'a Operation,
     until: Instant,
-    /// It may never have happened.
+    /// Whether the operation may never have taken effect.
     optional: bool,
     reads: bool,
-    /// Of a write whose writer was told.
+    /// The log index of an acknowledged write.
     index: Option<u64>,
 }
 
@@ -53,7 +53,7 @@ fn of_node<'a>(all: &'a [Operation], node: NodeNumber, id: &str) -> Vec<Span<'a>
     let mut spans = Vec::new();
     for operation in all.iter().filter(|operation| touches(operation)) {
         let (writes, reads) = (operation.asked.writes(), !operation.asked.writes());
-        // What is told of a node that went meanwhile: it may have been written before.
+        // A write that races with the node's deregistration may have been applied despite "node not found".
         let races = gone.iter().any(|(from, to)| *from <= operation.returned && operation.invoked <= *to);
         let unsure = match &operation.outcome {
             Outcome::Done(_) => false,
@@ -83,7 +83,7 @@ enum Verdict {
     Wrong(String),
 }
 
-/// Which operations are placed: those before `first` all, then one bit each.
+/// A search state: the node, and the operations placed so far (all before `first`, then one bit each).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Placed {
     first: usize,
@@ -157,7 +157,7 @@ fn search(spans: &[Span<'_>], node: NodeNumber, most: usize, lost_first: bool) -
                 operation.outcome = Outcome::Unknown;
             }
             let Some(after) = placed.node.after(&operation, node) else { continue };
-            // A read that tells the index of a write whose writer was not told: no other write may have it.
+            // If a read reveals the index of an unacknowledged write, no other write may have that index.
             if span.reads && after != placed.node && after.index().is_some_and(|index| known.contains(&index)) {
                 continue;
             }

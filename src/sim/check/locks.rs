@@ -1,5 +1,5 @@
-//! Locks, as their holders see them: never two holders at once, no write that a demanded fence should have kept out,
-//! turns in the order of arrival, and an end in time. (R7.6, R8.1, R8.3, R8.28.)
+//! Checks locks from their holders' point of view: at most one holder at a time, no write with an outdated fence,
+//! waiters served in arrival order, and timely expiry. (R7.6, R8.1, R8.3, R8.28.)
 
 use std::time::Duration;
 
@@ -12,19 +12,19 @@ use super::super::variables::{PATHS, PathNumber, VarAnswered, VarAsked, VarWrite
 use super::rules::{Hold, Replay};
 use super::{Case, SLACK, WRITE_SLACK};
 
-/// A lock that its holder was told to have.
+/// An acknowledged lock acquisition.
 struct Held<'a> {
     write: &'a VarWrite,
     operation: &'a Operation,
     index: u64,
     fence: u64,
-    /// It is the holder's at least until then.
+    /// The lock is held at least until this time.
     until: Instant,
-    /// Its holder gave it back, or may have.
+    /// Time of the holder's first attempt to release the lock.
     released: Option<Instant>,
 }
 
-/// What became of an operation with one write.
+/// Returns the write, index, success and fence of an answered single write.
 fn written(operation: &Operation) -> Option<(&VarWrite, u64, bool, u64)> {
     match (&operation.asked, &operation.outcome) {
         (
@@ -71,7 +71,7 @@ fn holds<'a>(case: &Case<'a>, path: PathNumber) -> Vec<Held<'a>> {
                 _ => {}
             }
         }
-        // A wait for one's turn is no time of the lock's.
+        // Time spent waiting in the queue does not extend the lock.
         until = until.max(operation.invoked + write.ttl);
         holds.push(Held { write, operation, index, fence, until, released });
     }
@@ -79,7 +79,8 @@ fn holds<'a>(case: &Case<'a>, path: PathNumber) -> Vec<Held<'a>> {
     holds
 }
 
-/// Whoever is told to hold a lock is the only one, and no one gets it before the last one's delay is over.
+/// Checks that a lock has one holder at a time, that the next holder waits out the lock delay, and that fences
+/// increase.
 fn check_holders(case: &Case<'_>, holds: &[Held<'_>], wrongs: &mut Vec<String>) {
     for (first, second) in holds.iter().zip(holds.iter().skip(1)) {
         let told = second.operation.returned;
@@ -97,7 +98,7 @@ fn check_holders(case: &Case<'_>, holds: &[Held<'_>], wrongs: &mut Vec<String>) 
     }
 }
 
-/// A write that demands a fence is not done when somebody else has had the lock since.
+/// Checks that a fenced write fails if another client has acquired the lock since.
 fn check_fences(case: &Case<'_>, path: PathNumber, holds: &[Held<'_>], wrongs: &mut Vec<String>) {
     for operation in &case.history.operations {
         let Some((write, index, true, _)) = written(operation) else { continue };
@@ -110,7 +111,7 @@ fn check_fences(case: &Case<'_>, path: PathNumber, holds: &[Held<'_>], wrongs: &
     }
 }
 
-/// Who waits for a turn and came first has it first.
+/// Checks that waiters acquire a lock in arrival order.
 fn check_turns(case: &Case<'_>, path: PathNumber, wrongs: &mut Vec<String>) {
     let waits = |operation: &&Operation| match &operation.asked {
         Asked::Var(VarAsked::Apply(write)) => {
@@ -139,7 +140,7 @@ fn check_turns(case: &Case<'_>, path: PathNumber, wrongs: &mut Vec<String>) {
     }
 }
 
-/// A lock that is not renewed ends in time.
+/// Checks that a lock that is not renewed expires in time.
 fn check_end(case: &Case<'_>, hold: &Hold, wrongs: &mut Vec<String>) {
     let applied = |index: u64| case.history.lives.iter().filter_map(move |life| life.applied.get(&index)).min();
     let ended = match hold.ended {
@@ -149,7 +150,7 @@ fn check_end(case: &Case<'_>, hold: &Hold, wrongs: &mut Vec<String>) {
     };
     let renewed = applied(hold.renewed).copied().unwrap_or(Instant::ZERO);
     let path = PATHS.get(hold.path);
-    // Whoever began to lead since had to find the lock, and gave it a grace.
+    // A new leader must first find the lock, and gives it a grace period.
     let ready = if case.history.is_cluster {
         let reigns = case.history.reigns.iter().filter(|reign| reign.from <= ended);
         reigns.map(|reign| reign.from).max().filter(|from| case.history.is_calm(*from, ended))
@@ -158,7 +159,7 @@ fn check_end(case: &Case<'_>, hold: &Hold, wrongs: &mut Vec<String>) {
         lives.next_back().and_then(|life| life.ready)
     };
     let Some(ready) = ready else { return };
-    // What the leader before had decided may be applied only now.
+    // An expiry proposed by the previous leader may be applied just after the change.
     if hold.expired && !hold.graced && renewed < ready && ended > ready + SLACK {
         wrongs.push(format!(
             "a lock on {path:?} of index {} ended at t={ended} without a grace, a server began to lead at t={ready}",

@@ -1,4 +1,4 @@
-//! Is what was written down right? The checkers know the history and the log, and nothing of the world that made them.
+//! Checkers for a finished simulation. They see only the history and the log, not the simulator's state.
 
 mod durable;
 mod events;
@@ -19,47 +19,46 @@ use crate::base::time::Instant;
 use super::history::{History, Operation, Outcome};
 use super::truth::{Step, Truth};
 
-/// What everything on the way takes at most, when nothing is broken: wires, threads, a pause of the process.
+/// Upper bound on the delays without faults: network, threads and a process pause.
 pub(crate) const SLACK: Duration = Duration::from_secs(5);
-/// The same when the disk has to write, which may be slow.
+/// The upper bound when a disk write, which may be slow, is also needed.
 pub(crate) const WRITE_SLACK: Duration = Duration::from_secs(15);
 
-/// Of how many parts of a time a clock that goes wrong loses one at most.
+/// A clock drifts by at most one part in this many.
 const SKEW_PARTS: u32 = 1000;
 
-/// How errors begin after which a write may have happened all the same.
+/// Prefixes of the errors after which a write may still have taken effect.
 const UNSURE: [&str; 3] =
     ["leadership lost while committing log", "outcome unknown", "failed to reset heartbeat since server is not leader"];
 
-/// Whether nobody knows if a write that was refused with this text was done.
+/// Returns whether this error text leaves the outcome of a write unknown.
 pub(crate) fn is_unsure(text: &str) -> bool {
     // Another server may have passed it on.
     let text = text.trim_start_matches("rpc error: ");
     UNSURE.iter().any(|unsure| text.starts_with(unsure))
 }
 
-/// Whether whoever asked was told that nobody knows what became of it.
+/// Returns whether the operation failed with an error that leaves its outcome unknown.
 pub(crate) fn is_told_unsure(operation: &Operation) -> bool {
     matches!(&operation.outcome, Outcome::Refused(text) if is_unsure(text))
 }
 
-/// What checkers know.
+/// The input of the checkers.
 pub(crate) struct Case<'a> {
     pub(crate) history: &'a History,
-    /// What each entry of the log did.
+    /// The effect of each log entry.
     pub(crate) steps: &'a [Step],
-    /// The end of the world.
+    /// Time at which the simulation ended.
     pub(crate) end: Instant,
 }
 
 impl Case<'_> {
-    /// By how much a server's clock may have been ahead of the world's after so long: those of a cluster go a little
-    /// wrong.
+    /// Returns the most that a server's clock can gain on simulated time over `time`. Clocks drift only in a cluster.
     pub(crate) fn skew(&self, time: Duration) -> Duration {
         if self.history.is_cluster { time / SKEW_PARTS } else { Duration::ZERO }
     }
 
-    /// Whether the cluster was well, and one server led it, from a time to another.
+    /// Returns whether the cluster had no faults and a single leader during the interval.
     pub(crate) fn is_steady(&self, from: Instant, to: Instant) -> bool {
         self.history.is_calm(from, to) && self.history.is_one_reign(from, to)
     }
@@ -73,7 +72,7 @@ impl Case<'_> {
     }
 }
 
-/// Everything that is wrong, a sentence each.
+/// Runs all checkers. Returns a description of each violation.
 pub fn all(history: &History, truth: &Truth, end: Instant) -> Vec<String> {
     let steps = truth.replay();
     let case = Case { history, steps: &steps, end };

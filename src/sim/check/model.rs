@@ -1,35 +1,35 @@
-//! What one node of the registry is, as clients can tell: which results each operation may have, and what it leaves.
+//! A sequential model of one node in the registry: the results that each operation may return, and the state it leaves.
 
 use crate::state::node::NodeStatus;
 
 use super::super::history::{Answered, Asked, NodeNumber, Operation, Outcome, Seen};
 
-/// What one node is.
+/// The modelled state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Node {
-    /// Registered.
+    /// Whether the node is registered.
     pub(super) there: bool,
     status: NodeStatus,
     eligible: bool,
     draining: bool,
-    /// Its ModifyIndex; `None` after a write whose index nobody was told.
+    /// The node's ModifyIndex; `None` after a write whose index is unknown.
     index: Option<u64>,
     /// Every later write has an index above this one.
     last: u64,
 }
 
 impl Node {
-    /// Before anything.
+    /// Returns the state of a node that was never registered.
     pub(super) fn nothing() -> Node {
         Node { there: false, status: NodeStatus::Initializing, eligible: true, draining: false, index: None, last: 0 }
     }
 
-    /// Its ModifyIndex, as far as it was told.
+    /// Returns the node's ModifyIndex, if known.
     pub(super) fn index(self) -> Option<u64> {
         self.index
     }
 
-    /// A write at this index, if that is known.
+    /// Applies a write at `index`, if known. Returns `None` if the index does not increase.
     fn written(mut self, index: Option<u64>) -> Option<Node> {
         if let Some(index) = index {
             if index <= self.last {
@@ -41,7 +41,7 @@ impl Node {
         Some(self)
     }
 
-    /// What the node is after an operation took effect with its result; `None` where that cannot be.
+    /// Returns the state after an operation, or `None` if its result is impossible in this state.
     pub(super) fn after(self, operation: &Operation, node: NodeNumber) -> Option<Node> {
         match (&operation.asked, &operation.outcome) {
             (Asked::Get { .. }, Outcome::Done(Answered::Node(_, seen))) => self.is_seen(seen.as_ref()),
@@ -55,7 +55,7 @@ impl Node {
         }
     }
 
-    /// Reads it; the first one after a write without a known index tells that index.
+    /// Applies a read. The first read after a write of unknown index reveals that index.
     fn is_seen(mut self, seen: Option<&Seen>) -> Option<Node> {
         let Some(seen) = seen else { return (!self.there).then_some(self) };
         let same = (self.there, self.status, self.eligible, self.draining)
@@ -73,7 +73,7 @@ impl Node {
         Some(self)
     }
 
-    /// A write that found nothing to do.
+    /// Applies a write that reported no change. Returns `None` if it should have changed the node.
     fn unchanged(self, asked: &Asked) -> Option<Node> {
         let is_so = match asked {
             Asked::Status { status, .. } => self.status == *status,

@@ -1,5 +1,5 @@
-//! Blocking queries: each ends by its deadline, is woken by a change of what it reads, never sleeps past a write, is
-//! never answered early with nothing new, and its index never goes back. (R1.85 to R1.98, R7.7.)
+//! Checks blocking queries: each returns by its deadline, is woken by a change to the data it reads, never misses a
+//! write, and never returns early without a change. Its index never decreases. (R1.85 to R1.98, R7.7.)
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::super::variables::{VarAnswered, VarAsked};
 use super::super::watch::Reign;
 use super::{Case, SLACK};
 
-/// A millisecond's rounding is no early answer.
+/// Tolerance for rounding before a reply counts as early.
 const EARLY: Duration = Duration::from_millis(1);
 
 pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
@@ -43,7 +43,7 @@ fn index_of(operation: &Operation) -> Option<u64> {
     }
 }
 
-/// What a read is about.
+/// The object or collection that a read covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Object {
     Node(usize),
@@ -60,10 +60,10 @@ fn object_of(asked: &Asked) -> Object {
     }
 }
 
-/// When, whether it is an answer, the index in it, and which operation.
+/// A request or reply: its time, whether it is the reply, the reply's index, and the operation.
 type Moment = (Instant, bool, u64, usize);
 
-/// Whoever asks after an answer was given is not told of less.
+/// Checks that a read never returns a lower index than a reply that preceded its request.
 fn check_order(case: &Case<'_>, wrongs: &mut Vec<String>) {
     let mut by_object: BTreeMap<Object, Vec<Moment>> = BTreeMap::new();
     for (at, operation) in case.history.operations.iter().enumerate() {
@@ -118,7 +118,7 @@ fn check_answer(case: &Case<'_>, operation: &Operation, asked: (u64, Duration, u
     }
 }
 
-/// When the writer of each entry was told of it.
+/// Returns the time at which each entry was acknowledged to its writer.
 fn acknowledged(case: &Case<'_>) -> BTreeMap<u64, Instant> {
     let mut times = BTreeMap::new();
     for operation in &case.history.operations {
@@ -135,8 +135,9 @@ fn acknowledged(case: &Case<'_>) -> BTreeMap<u64, Instant> {
     times
 }
 
-/// A query that waits to its deadline and is told of nothing new is answered from what was true then, whoever led when
-/// it was asked (R1.89, R1.99): an entry that it was to wait for, and whose writer was told before.
+/// Returns an entry that a query missed: one that concerns it and was acknowledged before its deadline. A query that
+/// times out without a change must reflect the state at its deadline, whichever server led when it began (R1.89,
+/// R1.99).
 fn passed_over(
     case: &Case<'_>,
     acknowledged: &BTreeMap<u64, Instant>,
@@ -163,7 +164,7 @@ fn concerns(case: &Case<'_>, operation: &Operation, step: &Step) -> bool {
     }
 }
 
-/// When the first entry that the query waits for could be read.
+/// Returns the time at which the first entry that the query waits for became readable.
 fn change_at(case: &Case<'_>, operation: &Operation, min: u64) -> Option<Instant> {
     // In a cluster the leader answers, whoever was asked.
     let leads =
@@ -178,9 +179,9 @@ fn change_at(case: &Case<'_>, operation: &Operation, min: u64) -> Option<Instant
     if first.index > last_applied {
         return None;
     }
-    // An entry of before this process was there from its beginning.
+    // An entry older than this process was readable from its start.
     let ready = if case.history.is_cluster { life.started } else { life.ready? };
-    // One that came in a snapshot was there with the first that is applied since.
+    // An entry received in a snapshot became readable with the next index applied.
     let there = match case.history.is_cluster {
         true => life.applied.range(first.index..).next().map(|(_, at)| *at),
         false => life.applied.get(&first.index).copied(),

@@ -1,5 +1,5 @@
-//! The rules of variables and locks once more, in few words: what each entry of the log must have done. Knows nothing
-//! of the state that the server keeps; the two are held against each other.
+//! A small reference model of variables and locks, which gives the expected effect of each log entry. It is independent
+//! of the server's state machine and is compared with it.
 
 use std::collections::BTreeMap;
 
@@ -19,16 +19,16 @@ struct Lock {
     graced: bool,
 }
 
-/// A variable and what outlives it.
+/// A variable, with its lock and the fence that outlives it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Row {
-    /// ModifyIndex and nonce.
+    /// ModifyIndex and nonce, if the variable exists.
     stands: Option<(u64, u64)>,
     lock: Option<Lock>,
     fence: u64,
 }
 
-/// How a variable looked from an index on.
+/// The contents of a variable from an index on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Version {
     /// The first index.
@@ -37,37 +37,37 @@ pub(super) struct Version {
     pub(super) seen: Option<(u64, u64, bool)>,
 }
 
-/// How one hold of a lock went.
+/// One tenure of a lock, from acquisition to its end.
 #[derive(Clone, Debug)]
 pub(super) struct Hold {
     pub(super) path: PathNumber,
     pub(super) id: String,
-    /// The entry that took it.
+    /// Index of the entry that acquired the lock.
     pub(super) acquired: u64,
-    /// The last entry that gave it more time.
+    /// Index of the last entry that extended the lock.
     pub(super) renewed: u64,
     pub(super) ttl: i64,
     pub(super) delay: i64,
-    /// The entry that ended it.
+    /// Index of the entry that ended the lock.
     pub(super) ended: Option<u64>,
-    /// By its time.
+    /// Whether the lock ended by expiry.
     pub(super) expired: bool,
-    /// It had been given a grace since it was renewed last.
+    /// Whether the lock got a grace period after its last renewal.
     pub(super) graced: bool,
 }
 
-/// What the log did to variables.
+/// The result of replaying the log in the model.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
-    /// For each entry of a write: whether it was done, and the fence of the first variable after it.
+    /// For each write entry: whether it succeeded, and the resulting fence of its first variable.
     pub(super) results: BTreeMap<u64, (bool, u64)>,
-    /// For each path.
+    /// The versions of each path.
     pub(super) versions: Vec<Vec<Version>>,
     /// Indexes at which the table changed.
     pub(super) table: Vec<u64>,
-    /// In the order in which they were taken.
+    /// Lock tenures, in order of acquisition.
     pub(super) holds: Vec<Hold>,
-    /// The entry that did the write with each nonce.
+    /// Index of the entry that applied the write with each nonce.
     pub(super) done: BTreeMap<u64, u64>,
     /// Nonces of writes that were done twice, with the two entries.
     pub(super) doubled: Vec<(u64, u64, u64)>,
@@ -75,7 +75,7 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// Follows the log.
+    /// Replays the log in the model.
     pub(super) fn of(steps: &[Step]) -> Replay {
         let versions = vec![vec![Version { from: 0, seen: None }]; PATHS.len()];
         let mut replay = Replay { versions, rows: vec![Row::default(); PATHS.len()], ..Replay::default() };
@@ -148,7 +148,7 @@ impl Replay {
         }
     }
 
-    /// One write; false where it is refused.
+    /// Applies one write. Returns false if it is refused.
     fn write(&mut self, op: &VarOp, index: u64, time: i64) -> bool {
         let Some(row) = row_number(&op.path).and_then(|at| self.rows.get_mut(at)) else { return false };
         if op.fence > 0 && op.fence < row.fence {
@@ -187,7 +187,7 @@ impl Replay {
         true
     }
 
-    /// Writes down what changed.
+    /// Records the versions and lock tenures that an entry changed.
     fn note(&mut self, before: &[Row], step: &Step) {
         let index = step.index;
         let expired = matches!(step.command, Command::LocksExpire { .. });
@@ -234,13 +234,13 @@ impl Replay {
         }
     }
 
-    /// The index of the table at an index.
+    /// Returns the index of the last table change at or before `index`.
     pub(super) fn table_at(&self, index: u64) -> u64 {
         let before = self.table.partition_point(|change| *change <= index);
         before.checked_sub(1).and_then(|at| self.table.get(at)).copied().unwrap_or(0)
     }
 
-    /// From which to which index a path looked so.
+    /// Returns the index ranges in which the version of a path satisfies `is`.
     pub(super) fn spans(&self, path: PathNumber, is: impl Fn(&Version) -> bool) -> Vec<(u64, u64)> {
         let versions = self.versions.get(path).map_or(&[][..], Vec::as_slice);
         let ends = versions.iter().skip(1).map(|next| next.from - 1).chain([u64::MAX]);

@@ -1,8 +1,9 @@
-//! Sessions: a write with a place in one is done once at most, whoever sends it how often; whoever sends it again is
-//! told the same; a session lives as long as its owner gives signs of life, and nothing is done in it afterwards.
-//! (R2.22 to R2.32.)
+//! Checks client sessions: a write with a session ID and sequence number is applied at most once, however often it is
+//! sent; every retry gets the same reply; a session lives as long as its owner keeps it alive, and accepts no writes
+//! afterwards. (R2.22 to R2.32.)
 //!
-//! Follows the log in a few rules of its own, and holds them against what the state did and what clients were told.
+//! Replays the log in a small reference model, and compares that with the state machine's results and the clients'
+//! replies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,35 +22,35 @@ use super::Case;
 use super::rules::Replay;
 use super::vars::check_written;
 
-/// A session as the log makes it.
+/// The modelled state of a session.
 #[derive(Debug, Default)]
 struct Row {
     server_id: String,
     ttl: i64,
     active: i64,
     below: u64,
-    /// The entries of the writes that were done.
+    /// Log index of each applied write, by sequence number.
     answers: BTreeMap<u64, u64>,
 }
 
-/// How a session ended.
+/// The reason a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     Closed,
     Expired,
-    /// A server has too many of its own.
+    /// The server that owns the session opened too many newer ones.
     Replaced,
 }
 
-/// What the log did to sessions.
+/// The reference model of the session table.
 #[derive(Debug, Default)]
 struct Sessions {
     rows: BTreeMap<u64, Row>,
-    /// The entry that ended each.
+    /// For each ended session, the index of the entry that ended it and the reason.
     ended: BTreeMap<u64, (u64, End)>,
 }
 
-/// What the rules say of an entry with a place.
+/// The expected result of an entry that belongs to a session.
 #[derive(Debug, PartialEq, Eq)]
 enum Expected {
     Done,
@@ -138,7 +139,7 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) 
     check_ends(case, &sessions, &first_applied, &tries, wrongs);
 }
 
-/// When each entry was first applied by any server.
+/// Returns the time at which any server first applied each entry.
 fn first_applied(case: &Case<'_>) -> BTreeMap<u64, Instant> {
     let mut first: BTreeMap<u64, Instant> = BTreeMap::new();
     for (index, at) in case.history.lives.iter().flat_map(|life| &life.applied) {
@@ -148,7 +149,7 @@ fn first_applied(case: &Case<'_>) -> BTreeMap<u64, Instant> {
     first
 }
 
-/// All that was sent for a place: session and number.
+/// All attempts at each write, by session ID and sequence number.
 type Tries<'a> = BTreeMap<(u64, u64), Vec<(&'a Operation, &'a Stamped)>>;
 
 fn tries<'a>(case: &Case<'a>) -> Tries<'a> {
@@ -170,7 +171,7 @@ fn written(operation: &Operation) -> Option<&VarAnswered> {
     }
 }
 
-/// All who were answered were told the same, and what they were told is in the log.
+/// Checks that all answered attempts at a write got the same reply, and that the reply matches the log.
 fn check_tries(
     case: &Case<'_>,
     replay: &Replay,
@@ -186,7 +187,7 @@ fn check_tries(
         nonces.iter().any(|nonce| *nonce > 0 && replay.done.contains_key(nonce))
     };
     let Some((operation, stamped, first)) = answers.next() else {
-        // Whoever hears refusals alone is right to believe that nothing was done.
+        // A client that gets only refusals may assume that the write had no effect.
         let all_refused = tries.iter().all(|(operation, _)| {
             matches!(&operation.outcome, Outcome::Refused(text) if Class::of_text(text) == Class::Refused)
         });
@@ -203,9 +204,10 @@ fn check_tries(
     }
 }
 
-/// Nobody was told of an end that was not, of a key that fits, or of an answer that is gone before its time.
+/// Checks that no live session was reported as expired, no correct key was refused and no wrong one accepted, and no
+/// stored reply was dropped before its acknowledgement.
 fn check_told(case: &Case<'_>, sessions: &Sessions, first_applied: &BTreeMap<u64, Instant>, wrongs: &mut Vec<String>) {
-    // The highest number below which all of a session was acknowledged, and when that was first sent.
+    // For each session, the time at which each `acknowledged_below` was first sent.
     let mut acknowledged: BTreeMap<u64, BTreeMap<u64, Instant>> = BTreeMap::new();
     for operation in &case.history.operations {
         if let Asked::Stamped(stamped) = &operation.asked {
@@ -245,7 +247,7 @@ fn check_told(case: &Case<'_>, sessions: &Sessions, first_applied: &BTreeMap<u64
     }
 }
 
-/// A session ends because its owner wants it, or because it was silent for its time.
+/// Checks that a session ends only when its owner closes it or stays silent for its TTL.
 fn check_ends(
     case: &Case<'_>,
     sessions: &Sessions,
@@ -254,7 +256,7 @@ fn check_ends(
     wrongs: &mut Vec<String>,
 ) {
     let mut closed: BTreeMap<u64, Instant> = BTreeMap::new();
-    // Signs of life that were answered: their entries, and when they were given at the earliest.
+    // Answered calls that kept each session alive: their log index and the earliest time they were sent.
     let mut signs: BTreeMap<u64, Vec<(u64, Instant)>> = BTreeMap::new();
     let mut ttls: BTreeMap<u64, Duration> = BTreeMap::new();
     for operation in &case.history.operations {

@@ -1,5 +1,5 @@
-//! Reads that any server may answer from what it holds: it was there once, a server never goes back, and what it says
-//! of its leader is so. (R1.83, R1.99, R7.8.)
+//! Checks stale reads, which any server may answer from its own state: the value existed at some point, a server's
+//! index never decreases, and the reported last contact with the leader is true. (R1.83, R1.99, R7.8.)
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::rules::Replay;
 use super::vars::{check_index, meet};
 
 pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
-    // The index that each process has told of a path: when it was answered.
+    // For each process and path, the time and index of every reply.
     let mut told: BTreeMap<(usize, usize), Vec<(Instant, u64)>> = BTreeMap::new();
     for operation in &case.history.operations {
         let (Asked::Var(VarAsked::Glance { path }), Outcome::Done(Answered::Var(answered))) =
@@ -24,12 +24,12 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) 
         let VarAnswered::Glanced { index, seen, last_contact } = answered else { continue };
         let Some(life) = case.history.lives.get(operation.life) else { continue };
         let began_before = life.started <= operation.invoked;
-        // One that lacks a key has the leader answer, who hears itself.
+        // A server that lacks a key forwards the read to the leader, whose last contact is zero.
         let is_leaders = last_contact.is_zero() && !life.led.iter().any(|(from, _)| *from <= operation.returned);
         let lives = if is_leaders { &case.history.lives[..] } else { std::slice::from_ref(life) };
         let applied = lives.iter().flat_map(|life| &life.applied).filter(|(_, at)| **at <= operation.returned);
         let applied = applied.map(|(index, _)| *index).max();
-        // A process that has applied nothing yet holds what its disk gave.
+        // A process that has applied nothing yet serves the state recovered from its disk.
         let most = applied.unwrap_or(u64::MAX);
         let expected = seen.map(|SeenVar { modify_index, nonce, locked }| (modify_index, nonce, locked));
         let spans = meet(&replay.spans(*path, |version| version.seen == expected), &[(0, most)]);
@@ -51,13 +51,13 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) 
     }
 }
 
-/// Whether the server heard whom it took for its leader, or led itself, so long before it answered. It answered at some
-/// moment between the question and the answer; its clock may go a little wrong meanwhile.
+/// Returns whether the server heard from its presumed leader, or was the leader, `before` its reply. The reply was made
+/// at some moment between the call's start and return; the check allows for clock drift.
 fn was_heard(case: &Case<'_>, operation: &Operation, life: &Life, before: Duration) -> bool {
     let skew = case.skew(before);
     let back = |from: Instant, by: Duration| Some(Instant::ZERO + from.since(Instant::ZERO).checked_sub(by)?);
     let Some(to) = back(operation.returned + skew, before) else {
-        // It never heard one, it says.
+        // The server reports that it never heard from a leader.
         return true;
     };
     let from = back(operation.invoked, before + skew).unwrap_or(Instant::ZERO);

@@ -1,8 +1,8 @@
-//! Variables: the log did what its rules say, whoever was answered was told what the log did, and there is an order of
-//! all operations that fits what everybody saw. (R7.1, R7.4, R7.5, R8.29.)
+//! Checks variables: the state machine agrees with the reference model, every reply matches the log, and all operations
+//! are linearizable. (R7.1, R7.4, R7.5, R8.29.)
 //!
-//! The order is that of the log: a read saw the state at one of its indexes, none before what was acknowledged when it
-//! was asked, and none after what was applied when it was answered.
+//! The log gives the order. A read must see the state at an index no lower than any acknowledged before its request,
+//! and no higher than the last one applied before its reply.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) 
     }
 }
 
-/// The state answered each write as the rules do.
+/// Checks that the state machine gave each write the same result as the model.
 fn check_state(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
     for step in case.steps {
         let Some((expected, _)) = replay.results.get(&step.index) else { continue };
@@ -59,13 +59,13 @@ fn check_state(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
     }
 }
 
-/// What was acknowledged and what was applied, when.
+/// The times at which indexes were acknowledged and applied.
 struct Times {
-    /// When an answer was given, and the highest index in answers up to then.
+    /// The time of each write's reply, with the highest index acknowledged by then.
     acknowledged: Vec<(Instant, u64)>,
     /// For each process: when something was applied, and the index.
     applied: Vec<Vec<(Instant, u64)>>,
-    /// When anything was first applied by any of several servers, with the highest index up to then.
+    /// In a cluster, the time of each apply on any server, with the highest index applied by then.
     anywhere: Option<Vec<(Instant, u64)>>,
 }
 
@@ -102,7 +102,7 @@ impl Times {
         Times { acknowledged, applied, anywhere }
     }
 
-    /// The first index that a read may have seen, and the last.
+    /// Returns the lowest and highest index that a read may have seen.
     fn window(&self, operation: &Operation) -> (u64, u64) {
         let before = self.acknowledged.partition_point(|(at, _)| *at < operation.invoked);
         let least = before.checked_sub(1).and_then(|at| self.acknowledged.get(at)).map_or(0, |(_, index)| *index);
@@ -160,7 +160,7 @@ fn check_answer(
     }
 }
 
-/// What a write was answered with is what its entry did.
+/// Checks that the reply to a write matches the effect of its log entry.
 pub(super) fn check_written(
     case: &Case<'_>,
     replay: &Replay,
@@ -190,7 +190,7 @@ fn check_entry(
     }
 }
 
-/// The index of a reply: the variable's own, or the table's at one of the times at which it may have been read.
+/// Checks the index of a reply: the variable's own, or the table's at some point at which the read may have happened.
 pub(super) fn check_index(replay: &Replay, index: u64, own: Option<u64>, spans: &[(u64, u64)]) -> Result<(), String> {
     let fits = |(from, to): &(u64, u64)| match own {
         Some(own) => index == own,
@@ -199,13 +199,13 @@ pub(super) fn check_index(replay: &Replay, index: u64, own: Option<u64>, spans: 
     if spans.iter().any(fits) { Ok(()) } else { Err(format!("its index does not fit what was there in {spans:?}")) }
 }
 
-/// Where two lists of spans meet.
+/// Returns the intersection of two lists of index ranges.
 pub(super) fn meet(some: &[(u64, u64)], others: &[(u64, u64)]) -> Vec<(u64, u64)> {
     let both = some.iter().flat_map(|a| others.iter().map(move |b| (a.0.max(b.0), a.1.min(b.1))));
     both.filter(|(from, to)| from <= to).collect()
 }
 
-/// Whether a write of an entry is that which was asked for.
+/// Returns whether a write in a log entry is the requested one.
 fn is_of(op: &VarOp, asked: &VarWrite) -> bool {
     let is_lock = asked.kind == VarOpKind::LockAcquire;
     op.kind == asked.kind

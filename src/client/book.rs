@@ -1,23 +1,24 @@
-//! What a session remembers of its writes: which numbers were given out, and which are answered. No calls, no clock.
+//! Tracks the sequence numbers of a session's writes: which were assigned, and which were answered. Does no I/O and
+//! reads no clock.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::wire::body::session::{SessionKey, WriteStamp};
 
-/// Writes whose outcome is unknown, and that the server is still to remember; the oldest is given up first.
+/// Maximum number of writes with an unknown outcome that the server is asked to remember. The oldest is given up first.
 pub(crate) const MAX_UNKNOWN: usize = 64;
-/// Sessions before this one that can still be asked about.
+/// Number of earlier sessions whose keys are kept for outcome queries.
 const MAX_PAST: usize = 8;
 
-/// The sessions of one handle: the one that writes go to now, and those that were over before.
+/// The sequence state of one handle: its current session, and the keys of its earlier ones.
 #[derive(Debug, Default)]
 pub(crate) struct Book {
     id: u64,
     key: SessionKey,
-    /// No session stands: none was opened, or the last is over.
+    /// Whether there is no open session: none was opened yet, or the last one has ended.
     is_over: bool,
     next: u64,
-    /// Numbers that may be asked for again.
+    /// Sequence numbers whose results the client may still ask for.
     unanswered: BTreeSet<u64>,
     unknown: VecDeque<u64>,
     past: VecDeque<(u64, SessionKey)>,
@@ -28,7 +29,7 @@ impl Book {
         Book { is_over: true, ..Book::default() }
     }
 
-    /// Turns to a new session.
+    /// Makes the newly opened session `id` the current one.
     pub(crate) fn open(&mut self, id: u64, key: SessionKey) {
         if self.id != 0 {
             self.past.push_back((self.id, std::mem::take(&mut self.key)));
@@ -41,12 +42,12 @@ impl Book {
         self.unknown.clear();
     }
 
-    /// The session that stands, if one does.
+    /// Returns the ID of the open session, if there is one.
     pub(crate) fn current(&self) -> Option<u64> {
         (!self.is_over).then_some(self.id)
     }
 
-    /// The key of a session, this one or an earlier one.
+    /// Returns the key of the current session or of an earlier one.
     pub(crate) fn key(&self, id: u64) -> Option<SessionKey> {
         if id == self.id && id != 0 {
             return Some(self.key.clone());
@@ -54,12 +55,12 @@ impl Book {
         self.past.iter().find(|(past, _)| *past == id).map(|(_, key)| key.clone())
     }
 
-    /// A session is over.
+    /// Marks session `id` as ended if it is the current one.
     pub(crate) fn end(&mut self, id: u64) {
         self.is_over |= id == self.id;
     }
 
-    /// A number for a write; `None` when no session stands.
+    /// Assigns the next sequence number and returns it after the session ID. Returns `None` if no session is open.
     pub(crate) fn begin(&mut self) -> Option<(u64, u64)> {
         let id = self.current()?;
         let sequence = self.next;
@@ -68,7 +69,7 @@ impl Book {
         Some((id, sequence))
     }
 
-    /// The stamp of a write as it is to be sent now; `None` when its session is over.
+    /// Returns the stamp for the next attempt of a write, or `None` if its session has ended.
     pub(crate) fn stamp(&self, id: u64, sequence: u64) -> Option<WriteStamp> {
         if self.current() != Some(id) {
             return None;
@@ -77,7 +78,7 @@ impl Book {
         Some(WriteStamp { id, key: self.key.clone(), sequence, acknowledged_below })
     }
 
-    /// A write will not be asked for again.
+    /// Marks a write as settled: the client will not ask for its result again.
     pub(crate) fn settle(&mut self, id: u64, sequence: u64) {
         if id == self.id {
             self.unanswered.remove(&sequence);
@@ -85,8 +86,8 @@ impl Book {
         }
     }
 
-    /// The session was full for a write that acknowledged all below `lowest`. Gives up that number if its outcome is
-    /// unknown. Says whether the write would acknowledge more now.
+    /// Frees a slot after the session was full for a write that acknowledged everything below `lowest`: gives up write
+    /// `lowest` if its outcome is unknown. Returns whether a retry would acknowledge more.
     pub(crate) fn make_room(&mut self, id: u64, lowest: u64) -> bool {
         if self.unknown.contains(&lowest) {
             self.settle(id, lowest);
@@ -94,7 +95,8 @@ impl Book {
         self.current() == Some(id) && self.unanswered.first().is_some_and(|first| *first > lowest)
     }
 
-    /// The outcome of a write is unknown: the server is to remember it, for a while.
+    /// Records that a write's outcome is unknown. The write stays unacknowledged, so that the server remembers its
+    /// result, until [`MAX_UNKNOWN`] newer ones displace it.
     pub(crate) fn forget_later(&mut self, id: u64, sequence: u64) {
         if id != self.id {
             return;

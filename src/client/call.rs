@@ -1,4 +1,4 @@
-//! One net/rpc call over a byte channel: request out, reply in, nothing else on the connection meanwhile.
+//! Performs one net/rpc call on a byte channel, which carries nothing else until the reply has arrived.
 
 use std::io;
 use std::io::{Read, Write};
@@ -10,28 +10,28 @@ use crate::client::socket::Channel;
 use crate::wire::msgpack::{Encoder, Scan, Scanner};
 use crate::wire::rpc;
 
-/// Bytes asked for in one read.
+/// Size of the buffer for one read.
 pub(crate) const READ_BYTES: usize = 64 * 1024;
 
-/// What a server that hangs up after its answer begins it with: it could not make sense of the request.
+/// Prefix of the error that a server sends before it closes the connection, when it cannot understand a request.
 const HANGS_UP: &str = "rpc: ";
 
-/// How a call on a connection ended.
+/// The result of a call on one connection.
 #[derive(Debug)]
 pub(crate) struct Ended {
     /// The reply's body.
     pub(crate) outcome: Result<Vec<u8>, Error>,
-    /// Why the connection is not to be used again, if it is not (R2.36).
+    /// The reason to discard the connection, or `None` if it can be reused (R2.36).
     pub(crate) discard: Option<&'static str>,
 }
 
 impl Ended {
-    /// The connection is of no more use.
+    /// Creates the result of a call that left its connection unusable.
     pub(crate) fn broken(error: Error) -> Ended {
         Ended { outcome: Err(error), discard: Some("error") }
     }
 
-    /// A reply came, with or without bytes behind it.
+    /// Creates the result of a call whose reply arrived, followed by `rest` stray bytes.
     pub(crate) fn answered(outcome: Result<Vec<u8>, Error>, rest: usize) -> Ended {
         let discard = match &outcome {
             _ if rest > 0 => Some("stray"),
@@ -43,7 +43,7 @@ impl Ended {
     }
 }
 
-/// A request as it goes out: head, then body.
+/// Encodes a request: the header, then the body.
 pub(crate) fn encode_request(seq: u64, method: &str, body: &[u8]) -> Vec<u8> {
     let mut e = Encoder::new();
     rpc::encode_request_head(&mut e, seq, method);
@@ -51,10 +51,10 @@ pub(crate) fn encode_request(seq: u64, method: &str, body: &[u8]) -> Vec<u8> {
     e.out
 }
 
-/// Reads a reply's head and body.
+/// Checks a reply's header and returns its body.
 ///
 /// # Errors
-/// The server's, and bytes that are no reply to request `seq`.
+/// Returns the server's error, or [`Error::Malformed`] if `head` is not the header of a reply to request `seq`.
 pub(crate) fn read_reply(head: &[u8], body: Vec<u8>, seq: u64) -> Result<Vec<u8>, Error> {
     let head = rpc::decode_reply_head(head).map_err(|e| Error::Malformed(e.to_string()))?;
     if head.seq != seq {
@@ -84,7 +84,7 @@ pub(crate) fn exchange(channel: &mut Channel, request: &[u8], seq: u64, deadline
     }
 }
 
-/// What a failed read or write means for the request.
+/// Converts an I/O error into a call error. `before` is the number of bytes written to the channel before the request.
 pub(crate) fn classify(channel: &Channel, before: u64, cause: &io::Error) -> Error {
     let sent = channel.bytes_written() > before;
     match cause.kind() {
@@ -94,7 +94,7 @@ pub(crate) fn classify(channel: &Channel, before: u64, cause: &io::Error) -> Err
     }
 }
 
-/// What can go wrong while a value arrives.
+/// An error while reading a value: an I/O error, or invalid bytes.
 pub(crate) enum Arrival {
     Io(io::Error),
     Bytes(Error),
@@ -109,7 +109,7 @@ impl Arrival {
     }
 }
 
-/// Bytes of a reply that have arrived and belong to no value yet.
+/// A buffer of received bytes that have not been taken as a value yet.
 #[derive(Default)]
 pub(crate) struct Incoming {
     pub(crate) bytes: Vec<u8>,
@@ -117,10 +117,10 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    /// Takes the next value out, when it is whole.
+    /// Removes and returns the next value if it is complete.
     ///
     /// # Errors
-    /// Bytes that are none, and a value of too many.
+    /// Fails if the bytes are not valid msgpack, or if the value is longer than [`MAX_REPLY_BYTES`].
     pub(crate) fn take(&mut self) -> Result<Option<Vec<u8>>, Error> {
         match self.scanner.scan(&self.bytes, MAX_REPLY_BYTES) {
             Ok(Scan::Complete(len)) => {
@@ -133,7 +133,7 @@ impl Incoming {
         }
     }
 
-    /// Reads until one whole msgpack value is there, and takes it.
+    /// Reads until a complete msgpack value has arrived, and returns it.
     pub(crate) fn value(&mut self, channel: &mut Channel) -> Result<Vec<u8>, Arrival> {
         loop {
             if let Some(value) = self.take().map_err(Arrival::Bytes)? {

@@ -1,4 +1,4 @@
-//! The monotonic clocks, as the sans-IO parts want them.
+//! Monotonic clocks that return the `Instant` type of the sans-IO modules.
 
 use std::sync::OnceLock;
 use std::time;
@@ -7,13 +7,13 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::base::time::Instant;
 
-/// The time since this was first asked.
+/// Returns the time since the first call of this function, not counting system suspend.
 pub(crate) fn now() -> Instant {
     static START: OnceLock<time::Instant> = OnceLock::new();
     Instant::ZERO + START.get_or_init(time::Instant::now).elapsed()
 }
 
-/// Time since the machine started, its sleep included.
+/// Returns the time since the host booted, including system suspend.
 pub(crate) fn boot_now() -> Instant {
     let time = clock_gettime(ClockId::Boottime);
     let nanos = time.tv_sec.saturating_mul(1_000_000_000).saturating_add(time.tv_nsec);

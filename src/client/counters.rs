@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::wire::class::Class;
 
-/// What moves while calls are made; shared by all handles of a client.
+/// The live counters, shared by all clones of a client.
 #[derive(Debug, Default)]
 pub(crate) struct Counting {
     pub(crate) open: AtomicU64,
@@ -28,12 +28,12 @@ pub(crate) fn subtract(counter: &AtomicU64) {
 }
 
 impl Counting {
-    /// An attempt, or a call, ended so.
+    /// Counts an attempt or a call that failed with an error of `class`.
     pub(crate) fn error(&self, class: Class) {
         self.named(format!("holdfast.client.error.{class}"));
     }
 
-    /// A connection was closed for this reason.
+    /// Counts a connection that was closed for `reason`.
     pub(crate) fn discard(&self, reason: &str) {
         self.named(format!("holdfast.pool.discard.{reason}"));
     }
@@ -42,7 +42,7 @@ impl Counting {
         *self.named.lock().unwrap_or_else(PoisonError::into_inner).entry(name).or_insert(0) += 1;
     }
 
-    /// All of them as they are now.
+    /// Returns a snapshot of all counters.
     pub(crate) fn read(&self) -> Counters {
         let mut values = self.named.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for (name, counter) in [

@@ -8,8 +8,7 @@ use std::fmt;
 pub use crate::wire::class::Class;
 use crate::wire::class::{OUTCOME_UNKNOWN, without_prefixes};
 
-/// Identifies a write by its session and its number in that session. The place is needed to ask for the write's outcome
-/// later.
+/// The session ID and sequence number that identify a write. They are needed to ask for the write's outcome later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     /// The ID of the session.
@@ -54,7 +53,8 @@ pub enum Error {
     Malformed(String),
     /// A write may or may not have been carried out, and waiting will not settle it.
     OutcomeUnknown {
-        /// The place of the write if it was made in a session. See [`crate::client::Session::outcome`].
+        /// The write's session ID and sequence number, if it was made in a session. See
+        /// [`crate::client::Session::outcome`].
         place: Option<Place>,
         /// The error that left the outcome unknown.
         cause: Box<Error>,
@@ -111,7 +111,8 @@ impl Error {
         }
     }
 
-    /// As the caller of a write is told that cannot be made again: what may have happened has an unknown outcome.
+    /// Converts the error of a write that cannot be retried: if the write may have been applied, the result is
+    /// [`Error::OutcomeUnknown`].
     pub(crate) fn of_write(self, place: Option<Place>) -> Error {
         match self {
             Error::OutcomeUnknown { cause, place: known } => Error::OutcomeUnknown { place: place.or(known), cause },

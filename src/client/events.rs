@@ -13,11 +13,11 @@ use crate::wire::body::event::EventStreamRequest;
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::EventStreamWrapper;
 
-/// Servers say each 30 s that a stream lives.
+/// Maximum time without a message before the stream is reopened. Servers send a heartbeat every 30 s.
 const SILENCE_MAX: Duration = Duration::from_secs(75);
-/// An iterator bears with errors that pass for so long before it says so.
+/// Time for which the iterator retries temporary errors before it returns one.
 const TROUBLE: Duration = Duration::from_secs(60);
-/// How a stream ends that its caller is to open again.
+/// Suffix of the error with which a server asks the client to reopen the stream.
 const RESUBSCRIBE: &str = "client should resubscribe";
 
 /// An item of an event stream.
@@ -61,7 +61,7 @@ pub struct Events {
     client: Client,
     scope: Scope,
     topics: BTreeMap<String, Vec<String>>,
-    /// The index that the next event has at least.
+    /// The lowest index that the next event can have.
     next: u64,
     stream: Option<Stream>,
 }
@@ -95,9 +95,9 @@ impl Events {
             }
             match self.hear(left.min(SILENCE_MAX)) {
                 Ok(Some(heard)) => return Ok(Some(heard)),
-                // A sign of life.
+                // A heartbeat, or a duplicate.
                 Ok(None) => {}
-                // The stream is whole, and quiet.
+                // The stream is intact, but idle.
                 Err(Error::Deadline { .. }) if left < SILENCE_MAX && self.stream.is_some() => return Ok(None),
                 Err(error) => {
                     self.stream = None;
@@ -110,7 +110,7 @@ impl Events {
         }
     }
 
-    /// One message, of a stream that is opened when there is none.
+    /// Reads one message, opening the stream first if necessary. Returns `None` for a heartbeat or a duplicate.
     fn hear(&mut self, limit: Duration) -> Result<Option<Heard>, Error> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
@@ -136,7 +136,7 @@ impl Events {
             Some(Heard::Gap { to, .. }) => *to,
             None => return Ok(None),
         };
-        // What was heard before the stream was opened again is not told twice.
+        // Skip events that were already delivered before the stream was reopened.
         if end < self.next {
             return Ok(None);
         }
@@ -168,7 +168,7 @@ impl Iterator for Events {
     }
 }
 
-/// A document; `None` for a sign of life.
+/// Parses one JSON document of the stream. Returns `None` for a heartbeat.
 fn read(document: &[u8]) -> Result<Option<Heard>, Error> {
     let wrong = |what: &str| Error::Malformed(format!("an event cannot be read: {what}"));
     let json: Value = serde_json::from_slice(document).map_err(|error| wrong(&error.to_string()))?;
@@ -181,7 +181,7 @@ fn read(document: &[u8]) -> Result<Option<Heard>, Error> {
     Ok(Some(Heard::Events { index, events }))
 }
 
-/// Whether the stream may be opened again: it was lost, or the server asks for that.
+/// Returns whether the stream may be reopened after `error`: the error is temporary, or the server asks for it.
 fn passes(error: &Error) -> bool {
     error.class().may_try_again(true)
         || error.class() == Class::Broken

@@ -1,4 +1,4 @@
-//! A server for tests: threads that answer calls, plain or on yamux streams, with what a closure says.
+//! A fake server for tests. It answers plain and yamux calls as a closure directs, with one thread per connection.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,7 +21,7 @@ use crate::wire::msgpack::{Encoder, Msg, Scan, Scanner};
 use crate::wire::rpc;
 use crate::wire::yamux::GoAway;
 
-/// What the fake does with a call.
+/// The fake server's reaction to a call.
 pub(crate) enum Act {
     /// Answers with this body.
     Reply(Vec<u8>),
@@ -33,7 +33,7 @@ pub(crate) enum Act {
     ReplyAndClose(Vec<u8>),
     /// Hangs up without an answer.
     Close,
-    /// Says nothing more, and keeps the connection.
+    /// Never answers, and keeps the connection open.
     Silence,
     /// Answers with these bytes, whatever they are.
     Bytes(Vec<u8>),
@@ -41,28 +41,28 @@ pub(crate) enum Act {
     Then(Option<Vec<u8>>, Ending),
 }
 
-/// What a server does to a connection, or to a stream of it.
+/// An action of the server on a connection or on one of its streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// Ends its bytes; under TLS without a word.
+    /// Shuts down the write side, without a TLS `close_notify`.
     Fin,
-    /// Says so under TLS, then as [`Ending::Fin`].
+    /// Sends a TLS `close_notify`, then acts as [`Ending::Fin`].
     Notify,
-    /// Sends an alert that nobody sealed.
+    /// Sends an unencrypted TLS alert.
     Alert,
-    /// Resets it.
+    /// Resets the connection.
     Rst,
     /// Resets the stream.
     StreamRst,
     /// Ends the stream.
     StreamFin,
-    /// Says that it goes away, and stays.
+    /// Sends a yamux go-away and keeps the connection open.
     GoAway,
-    /// Says that it goes away and ends its bytes.
+    /// Sends a yamux go-away and shuts down the write side.
     GoAwayFin,
     /// Pings.
     Ping,
-    /// Sends a byte more on the stream.
+    /// Sends one stray byte on the stream.
     Stray,
 }
 
@@ -80,7 +80,7 @@ impl Wire {
         }
     }
 
-    /// Ends the connection; false when it is none of its endings.
+    /// Ends the connection. Returns false, and does nothing, if `how` does not end connections.
     fn end(&mut self, how: Ending) -> io::Result<bool> {
         match (how, &mut *self) {
             (Ending::Notify, Wire::Tls(tls)) => {
@@ -174,7 +174,7 @@ fn greet(
     }
 }
 
-/// What goes out for what is to be done: bytes, and what happens then.
+/// Returns the bytes to send for `act`, the action that follows them, and whether the server then stays silent.
 fn answer(act: Act, seq: u64, method: &str) -> (Vec<u8>, Option<Ending>, bool) {
     let encode = |error: &str, body: &[u8]| {
         let mut e = Encoder::new();
@@ -217,9 +217,9 @@ fn serve_rpc(mut stream: Wire, act: &dyn Fn(&str, &[u8]) -> Act) -> io::Result<(
 struct Mux {
     wire: Wire,
     session: MuxSession,
-    /// What came on each stream; the first byte too.
+    /// Bytes received on each stream, including the protocol byte.
     incoming: BTreeMap<StreamId, Vec<u8>>,
-    /// What the client's windows have no room for.
+    /// Bytes that wait for credit in the client's receive windows.
     outgoing: BTreeMap<StreamId, Vec<u8>>,
 }
 
@@ -262,7 +262,7 @@ impl Mux {
         }
     }
 
-    /// Answers what is whole; true when the connection is over.
+    /// Answers all complete requests on `stream`. Returns true if the connection has ended.
     fn serve_stream(&mut self, stream: StreamId, act: &dyn Fn(&str, &[u8]) -> Act) -> io::Result<bool> {
         while let Some(bytes) = self.incoming.get(&stream) {
             let Some((0x01, rest)) = bytes.split_first() else { return Ok(false) };
@@ -306,7 +306,7 @@ impl Mux {
     }
 }
 
-/// One whole msgpack value, and what follows.
+/// Splits off the first msgpack value, if it is complete.
 fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     match Scanner::default().scan(bytes, usize::MAX - 1).unwrap() {
         Scan::Complete(len) => Some(bytes.split_at(len)),
@@ -327,7 +327,7 @@ fn value(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     }
 }
 
-/// A CA, and what it signed: `<name>.pem` and `<name>-key.pem` in a folder, `ca.pem` beside them.
+/// Writes a CA to `ca.pem` in `folder`, and for each name a certificate `<name>.pem` and its key `<name>-key.pem`.
 pub(crate) fn certificates(folder: &Path, names: &[&str]) {
     let ca_key = KeyPair::generate().unwrap();
     let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();

@@ -20,7 +20,7 @@ pub struct Happened {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Thing {
-    /// A machine of the fleet.
+    /// A registered node.
     #[non_exhaustive]
     Node {
         /// The node's ID.

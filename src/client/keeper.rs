@@ -1,6 +1,6 @@
-//! The one thread of a client: it keeps sessions alive and closes connections that were idle for too long.
+//! The client's background thread, which keeps sessions alive and closes connections that were idle for too long.
 //!
-//! It begins with the first session and ends with the last.
+//! The thread starts with the first session and exits after the last.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use crate::client::error::Error;
 use crate::client::session::SessionCore;
 
-/// A session that could not be kept alive is tried again after this.
+/// Delay before a failed keep-alive is retried.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// Who is kept.
+/// A handle to the keep-alive thread and its list of sessions.
 #[derive(Debug, Default)]
 pub(crate) struct Keeper {
     inner: Arc<Inner>,
@@ -31,10 +31,10 @@ struct List {
 }
 
 impl Keeper {
-    /// Keeps a session alive while it has handles.
+    /// Keeps a session alive for as long as it has handles.
     ///
     /// # Errors
-    /// The system gives no thread.
+    /// Fails if the thread cannot be started.
     pub(crate) fn keep(&self, session: &Arc<SessionCore>) -> Result<(), Error> {
         let mut list = self.inner.list();
         list.sessions.push(Arc::downgrade(session));
@@ -49,9 +49,9 @@ impl Keeper {
         Ok(())
     }
 
-    /// Has the thread look again.
+    /// Wakes the thread, so that it checks its sessions again.
     pub(crate) fn wake(&self) {
-        // Whoever is about to wait has looked before this, and hears it.
+        // The thread holds the mutex from its check until it waits, so taking it here prevents a lost wakeup.
         drop(self.inner.list());
         self.inner.woken.notify_all();
     }
@@ -87,7 +87,7 @@ impl Inner {
     }
 }
 
-/// Keeps alive whatever is due; says when the next is.
+/// Renews the sessions that are due, and returns the time of the next renewal.
 fn keep_all(sessions: &[Weak<SessionCore>]) -> Instant {
     let mut next = Instant::now() + Duration::from_secs(60);
     for session in sessions.iter().filter_map(Weak::upgrade) {

@@ -1,4 +1,4 @@
-//! A connection that calls are made on, whatever it speaks: what the pool keeps.
+//! A pooled connection, which hides whether calls use plain RPC or yamux.
 
 use std::time::Instant;
 
@@ -13,34 +13,34 @@ use crate::mux::liveness::{Dead, Look, Meant};
 #[derive(Debug)]
 pub(crate) struct Link {
     way: Way,
-    /// What was found once stays so.
+    /// The cached result of a failed liveness check. A dead connection stays dead.
     found: Option<Found>,
 }
 
-/// How it speaks.
+/// The transport of a connection's calls.
 #[derive(Debug)]
 enum Way {
-    /// Calls straight on the connection.
+    /// Calls are made directly on the connection.
     Plain(Channel),
     /// Calls on a stream of a yamux session.
     Mux(Box<MuxLink>),
 }
 
-/// A connection that was found dead.
+/// The result of a failed liveness check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) dead: Dead,
-    /// The server ended it as servers do that stop, or that close what is idle (R2.4).
+    /// Whether the server closed the connection cleanly, as it does on shutdown or after an idle timeout (R2.4).
     pub(crate) orderly: bool,
 }
 
 impl Link {
-    /// Calls straight on a channel.
+    /// Creates a link that makes its calls directly on `channel`.
     pub(crate) fn plain(channel: Channel) -> Link {
         Link { way: Way::Plain(channel), found: None }
     }
 
-    /// Calls on a stream of a yamux session.
+    /// Creates a link that makes its calls on a stream of a yamux session.
     pub(crate) fn mux(channel: Channel) -> Link {
         Link { way: Way::Mux(Box::new(MuxLink::new(channel))), found: None }
     }
@@ -54,10 +54,10 @@ impl Link {
         }
     }
 
-    /// One look, without waiting, at whether it may be used for another call.
+    /// Checks, without blocking, whether the connection can be used for another call.
     ///
     /// # Errors
-    /// Why it must not be used.
+    /// Returns the reason why it must not be used.
     pub(crate) fn liveness(&mut self) -> Result<(), Found> {
         if let Some(found) = self.found {
             return Err(found);

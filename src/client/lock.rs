@@ -24,23 +24,23 @@ use crate::wire::body::var::{
     VariablesRenewLockRequest, VariablesRenewLockResponse,
 };
 
-/// A lock is renewed this many times within its TTL.
+/// Number of renewals per TTL.
 const RENEWALS_A_TTL: u32 = 3;
-/// What failed is tried again after this, while somebody waits for the lock, or after a renewal.
+/// Delay before a failed acquisition or renewal is retried.
 const RETRY: Duration = Duration::from_millis(250);
-/// Servers let nobody wait longer for a turn.
+/// The longest wait that servers allow for one acquisition request.
 const TURN_MAX: Duration = Duration::from_secs(300);
-/// How long the end of a guard waits for the servers to hear of it.
+/// Time limit for releasing a lock when its guard is dropped or its acquisition is abandoned.
 const RELEASE_LIMIT: Duration = Duration::from_secs(1);
 
 /// Options for acquiring a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockOptions {
-    /// How long the lock lasts without a renewal. Servers have a minimum TTL.
+    /// Time for which the lock lasts without a renewal. Servers have a minimum TTL.
     pub ttl: Duration,
-    /// How long nobody can acquire the lock after it has expired.
+    /// Time after the lock's expiry during which no client can acquire it.
     pub delay: Duration,
-    /// How long to wait for the lock while another client holds it.
+    /// Maximum time to wait for the lock while another client holds it.
     pub wait: Duration,
     /// The name of the holder that other clients see.
     pub owner: String,
@@ -89,11 +89,11 @@ struct Shared {
 }
 
 struct Held {
-    /// From then on it may be somebody else's.
+    /// The time from which another client may hold the lock.
     until: time::Instant,
-    /// Why it is lost.
+    /// The reason why the lock was lost, if it was.
     lost: Option<String>,
-    /// The guard is gone.
+    /// Whether the guard was released or dropped.
     over: bool,
 }
 
@@ -365,12 +365,13 @@ impl fmt::Debug for LockGuard {
     }
 }
 
-/// Whether the answer to a renewal says that the lock is gone: no variable, no lock, or another one.
+/// Returns whether the error of a renewal means that the lock is lost: the variable is missing, is not locked, or has
+/// another holder. Other errors, such as a missing leader, say nothing about the lock.
 fn says_lost(error: &Error) -> bool {
     error.answer().is_some_and(|text| text.starts_with("RPC Error:: 404,") || text.starts_with("RPC Error:: 409,"))
 }
 
-/// Whether it is worth to ask again: it is safe with the same id, whatever became of the last time.
+/// Returns whether to retry an acquisition. A retry with the same ID is safe, whatever the outcome of the last attempt.
 fn passes(error: &Error) -> bool {
     error.class() == Class::OutcomeUnknown || error.class().may_try_again(true)
 }
@@ -379,7 +380,7 @@ fn nanos(time: Duration) -> i64 {
     i64::try_from(time.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// A random UUID, which nobody guesses.
+/// Returns a random UUID that cannot be guessed.
 pub(crate) fn new_id() -> Result<String, Error> {
     let mut bytes = [0; 16];
     let filled = SystemRandom::new().fill(&mut bytes);

@@ -129,7 +129,7 @@ pub struct Settings {
     /// Whether to retry a call until its deadline if no address has a leader. If false, the client tries each address
     /// once.
     pub waits_for_leader: bool,
-    /// How many connections the client keeps, and for how long.
+    /// Limits on the number and the age of pooled connections.
     pub pool: PoolLimits,
 }
 
@@ -162,7 +162,7 @@ pub(crate) struct Core {
     preferred: AtomicUsize,
     /// Number of the last request. It counts over all connections, as Go clients do.
     last_seq: AtomicU64,
-    /// Used only for the length of pauses.
+    /// Source of jitter for the backoff between retries.
     rng: Mutex<Rng>,
     keeper: Keeper,
 }

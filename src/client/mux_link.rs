@@ -1,6 +1,7 @@
-//! A yamux session under one caller at a time: a stream that is used again call after call, while it is sound.
+//! A yamux session that serves one caller at a time, and reuses one stream for as long as it works.
 //!
-//! Nobody reads between calls; what came meanwhile is taken in by one look before the next use (R3.5).
+//! Nothing reads between calls. Frames that arrive meanwhile are processed by the liveness check before the next use
+//! (R3.5).
 
 use std::io;
 use std::io::{Read, Write};
@@ -15,34 +16,34 @@ use crate::mux::liveness::Meant;
 use crate::mux::session::{Event, Limits, MuxSession, Side};
 use crate::wire::first_byte::FirstByte;
 
-/// How long the news that a stream was given up may take to leave; it is only a courtesy.
+/// Time limit for sending the reset of an abandoned stream, which is only a courtesy to the server.
 const COURTESY: Duration = Duration::from_millis(50);
 
-/// A session and its stream.
+/// A yamux session and the stream that its calls use.
 pub(crate) struct MuxLink {
     channel: Channel,
     session: MuxSession,
     /// The stream that calls are made on.
     stream: Option<StreamId>,
-    /// The peer takes no more streams.
+    /// Whether the peer has sent a go-away and accepts no more streams.
     gone_away: bool,
-    /// Why the session is over.
+    /// The reason why the session ended, if it has.
     over: Option<String>,
-    /// Bytes of the peer that were read.
+    /// Number of bytes that calls have read from the peer.
     heard: u64,
     buffer: Vec<u8>,
 }
 
-/// What became of the stream that a reply is owed on.
+/// The way in which a stream was lost while its reply was outstanding.
 enum Lost {
-    /// Nothing that was sent on it was read.
+    /// The server refused the stream and read nothing from it.
     Refused,
-    /// It ended.
+    /// The stream was reset or closed.
     Ended(&'static str),
 }
 
 impl MuxLink {
-    /// Takes a channel on which the first byte was said.
+    /// Starts a session on a channel whose protocol byte was already sent.
     pub(crate) fn new(channel: Channel) -> MuxLink {
         let session = MuxSession::new(Side::Client, Limits::default(), clock::now());
         MuxLink { channel, session, stream: None, gone_away: false, over: None, heard: 0, buffer: Vec::new() }
@@ -55,7 +56,7 @@ impl MuxLink {
             Ok(stream) => stream,
             Err(error) => return Ended::broken(error),
         };
-        // Frames of the session itself that go out before the request are no part of it.
+        // Session frames that are queued before the request do not count as part of it.
         let ahead = if self.channel.is_secure() { 0 } else { self.session.output_bytes() as u64 };
         let attempt = Attempt { stream, written: self.channel.bytes_written() + ahead, heard: self.heard, deadline };
         let mut reply = Incoming::default();
@@ -73,7 +74,7 @@ impl MuxLink {
         }
     }
 
-    /// The stream, opened now when there is none.
+    /// Returns the stream, opening one if necessary.
     fn ready_stream(&mut self) -> Result<StreamId, Error> {
         if let Some(stream) = self.stream {
             return Ok(stream);
@@ -97,7 +98,7 @@ impl MuxLink {
             let taken = taken.map_err(|_| self.classify_text(attempt, "the stream ended within the request"))?;
             rest = rest.get(taken..).unwrap_or_default();
             if let Err(cause) = self.flush() {
-                // A frame that is half out makes the connection useless, late or not.
+                // A partly written frame makes the connection unusable, even if the cause was only a timeout.
                 self.over = Some(cause.to_string());
                 return Err(self.classify(attempt, &cause));
             }
@@ -122,7 +123,7 @@ impl MuxLink {
         }
     }
 
-    /// Reads once, and gives what came on the attempt's stream to its reply.
+    /// Reads once, and appends the data of the attempt's stream to `reply`.
     fn read(&mut self, attempt: &Attempt, reply: &mut Incoming) -> Result<(), Error> {
         if self.stream.is_none() {
             return Err(self.classify_text(attempt, "the stream ended within the answer"));
@@ -164,7 +165,8 @@ impl MuxLink {
         }
     }
 
-    /// Waits for bytes until the deadline, minding the session's own times. 0 when one of those was due.
+    /// Reads into the buffer, waiting until the deadline at most. Returns 0 if the read was interrupted or a timer of
+    /// the session expired first.
     fn read_some(&mut self, attempt: &Attempt) -> Result<usize, Error> {
         let result = self.flush().and_then(|()| {
             self.buffer.resize(READ_BYTES, 0);
@@ -197,10 +199,10 @@ impl MuxLink {
         }
     }
 
-    /// What happens beside the call.
+    /// Handles a session event that does not belong to the call.
     fn on_event(&mut self, event: Event) {
         match event {
-            // Servers open streams to agents; this is none.
+            // Servers open streams only to agents, and this client is not one.
             Event::Opened(stream) => self.session.reset(stream),
             Event::GoAway => self.gone_away = true,
             Event::Ended(reason) => self.over = Some(format!("the session ended: {reason:?}")),
@@ -216,8 +218,8 @@ impl MuxLink {
         }
     }
 
-    /// A call that has no reply: its stream goes, and the connection stays when the server showed a sign of life
-    /// since (R2.11).
+    /// Ends a call that got no reply. Resets its stream, and keeps the connection only if the server has sent something
+    /// since the call began (R2.11).
     fn given_up(&mut self, attempt: &Attempt, error: Error) -> Ended {
         self.drop_stream();
         let alive = self.heard > attempt.heard && self.over.is_none() && !self.gone_away;
@@ -231,7 +233,7 @@ impl MuxLink {
         Ended::broken(error)
     }
 
-    /// One look at what came between two calls.
+    /// Processes the bytes that arrived between two calls, and returns what they mean for the session's liveness.
     pub(crate) fn take_in(&mut self, bytes: &[u8], closed: bool) -> Meant {
         self.session.handle_bytes(clock::now(), bytes);
         let mut data = false;
@@ -248,7 +250,7 @@ impl MuxLink {
         &mut self.channel
     }
 
-    /// Why it must not be used again, if so.
+    /// Returns the reason to discard the connection, if there is one.
     fn condition(&self) -> Option<&'static str> {
         match (&self.over, self.gone_away) {
             (Some(_), _) => Some("closed"),
@@ -290,9 +292,9 @@ impl MuxLink {
 /// One call on the session.
 struct Attempt {
     stream: StreamId,
-    /// Bytes that the system had taken when all but the request was out.
+    /// The channel's count of written bytes at which the request begins.
     written: u64,
-    /// Bytes heard before.
+    /// Number of bytes read from the peer before the call.
     heard: u64,
     deadline: Instant,
 }

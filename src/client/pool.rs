@@ -22,7 +22,7 @@ pub struct PoolLimits {
     /// The maximum number of open connections to one address. A call waits if all of them are in use. By default,
     /// servers accept 100 connections from one address.
     pub max_open: usize,
-    /// How long a connection may be idle before the client stops using it. Servers close idle connections after some
+    /// Maximum idle time after which the client stops using a connection. Servers close idle connections after some
     /// minutes.
     pub idle_limit: Duration,
     /// The maximum age of a connection. The client closes an older one when its call is over, never during the call.
@@ -50,9 +50,9 @@ pub(crate) struct Pool {
 /// The connections to one address.
 #[derive(Default)]
 struct Shelf {
-    /// The last used is at the end.
+    /// Idle connections, the most recently used last.
     idle: Vec<Idle>,
-    /// Those in use too.
+    /// Number of slots taken: by connections that are idle, in use or being dialled.
     open: usize,
 }
 
@@ -62,13 +62,13 @@ struct Idle {
     since: Instant,
 }
 
-/// A connection for one call. Unless it is given back, it is closed.
+/// A connection checked out for one call. It is closed on drop unless it was given back.
 pub(crate) struct Lease<'p> {
     pool: &'p Pool,
     at: usize,
     link: Option<Link>,
     born: Instant,
-    /// It was used before.
+    /// Whether the connection has served an earlier call.
     pub(crate) is_used: bool,
 }
 
@@ -83,10 +83,11 @@ impl Pool {
         &self.addresses
     }
 
-    /// A connection to the server at `at`, or to the next one that can be reached; `fresh`: dialled now.
+    /// Checks out a connection to the address with index `at`, or to the next reachable one, and returns the index
+    /// used. If `fresh` is set, the connection is newly dialled.
     ///
     /// # Errors
-    /// None can be reached, none came free in time.
+    /// Fails if no address is reachable, or if no connection becomes free before the deadline.
     pub(crate) fn take(&self, at: usize, fresh: bool, deadline: Instant) -> Result<(Lease<'_>, usize), Error> {
         let count = self.addresses.len();
         let mut causes = Vec::new();
@@ -99,7 +100,7 @@ impl Pool {
             let left = deadline.saturating_duration_since(Instant::now());
             let others = u32::try_from(count - nth).unwrap_or(u32::MAX);
             let born = Instant::now();
-            // From here on the place is ours; the lease gives it back when dialling fails.
+            // The slot is reserved. Dropping the lease frees it if dialling fails.
             let mut lease = Lease { pool: self, at, link: None, born, is_used: false };
             match self.dial(address, self.settings.speech.first_byte(), born + left / others) {
                 Ok(channel) => {
@@ -117,7 +118,7 @@ impl Pool {
         Err(unreachable(&causes))
     }
 
-    /// A kept connection that is sound; `None` when one is to be dialled, for which a place is then taken.
+    /// Returns a live idle connection, or reserves a slot and returns `None` if the caller must dial.
     fn place(&self, at: usize, fresh: bool, deadline: Instant) -> Result<Option<Lease<'_>>, Error> {
         let mut shelves = self.shelves();
         loop {
@@ -125,7 +126,7 @@ impl Pool {
             let now = Instant::now();
             let old = self.aged(shelf, now);
             let full = shelf.open.saturating_sub(old.len()) >= self.settings.pool.max_open.max(1);
-            // A fresh one needs a place of its own; the kept one that was used longest ago makes room.
+            // A fresh connection needs its own slot. If none is free, evict the least recently used connection.
             let wanted = if !fresh {
                 shelf.idle.pop()
             } else if full && !shelf.idle.is_empty() {
@@ -163,7 +164,7 @@ impl Pool {
         }
     }
 
-    /// Those that are kept no longer.
+    /// Removes and returns the idle connections that have exceeded the idle limit or their lifetime.
     fn aged(&self, shelf: &mut Shelf, now: Instant) -> Vec<Idle> {
         let (old, kept) = shelf.idle.drain(..).partition(|idle| self.has_had_its_time(idle, now));
         shelf.idle = kept;
@@ -184,7 +185,7 @@ impl Pool {
         self.discard(at, reason, idle.link);
     }
 
-    /// Looks at a connection that is about to be used again (R3.1, R3.13).
+    /// Checks the liveness of an idle connection before it is reused, and discards it if it is dead (R3.1, R3.13).
     fn inspect(&self, at: usize, mut idle: Idle) -> Option<Lease<'_>> {
         if self.settings.pool.check {
             add(&self.counters.check);
@@ -206,7 +207,7 @@ impl Pool {
         self.leave(at);
     }
 
-    /// Gives a place back.
+    /// Frees a slot and wakes the callers that wait for one.
     fn leave(&self, at: usize) {
         if let Some(shelf) = self.shelves().get_mut(at) {
             shelf.open = shelf.open.saturating_sub(1);
@@ -214,7 +215,7 @@ impl Pool {
         self.freed.notify_all();
     }
 
-    /// Closes what was idle for too long; whoever has a thread for it calls this.
+    /// Closes connections that were idle for too long. The keep-alive thread calls this.
     pub(crate) fn sweep(&self) {
         let now = Instant::now();
         for at in 0..self.addresses.len() {
@@ -228,10 +229,10 @@ impl Pool {
         }
     }
 
-    /// Connects, with TLS if it is set, and says what will be spoken.
+    /// Connects, with TLS if it is configured, and sends the protocol byte.
     ///
     /// # Errors
-    /// The system's, and every reason why TLS does not trust the server.
+    /// Fails on an I/O error, or if the TLS handshake fails.
     pub(crate) fn dial(&self, address: &str, speech: FirstByte, deadline: Instant) -> io::Result<Channel> {
         let socket = connect(address, deadline)?;
         let mut channel = match &self.settings.tls {
@@ -242,7 +243,7 @@ impl Pool {
         Ok(channel)
     }
 
-    /// Looks at the connection that would be used next.
+    /// Calls `look` with the idle connection that would be used next.
     #[cfg(test)]
     pub(crate) fn peek<T>(&self, look: impl FnOnce(&mut Link) -> T) -> Option<T> {
         let mut shelves = self.shelves();
@@ -255,12 +256,12 @@ impl Pool {
 }
 
 impl Lease<'_> {
-    /// The connection.
+    /// Returns the connection.
     pub(crate) fn link(&mut self) -> Option<&mut Link> {
         self.link.as_mut()
     }
 
-    /// Keeps the connection for the next call, or says why not.
+    /// Returns the connection to the pool, or closes it if `discard` gives a reason or its lifetime is over.
     pub(crate) fn give_back(mut self, discard: Option<&'static str>) {
         let Some(link) = self.link.take() else { return };
         let (pool, now) = (self.pool, Instant::now());
@@ -276,7 +277,7 @@ impl Lease<'_> {
                 let mut shelves = pool.shelves();
                 if let Some(shelf) = shelves.get_mut(self.at) {
                     shelf.idle.push(Idle { link, born: self.born, since: now });
-                    // Its place stays taken.
+                    // Dropping the lease frees a slot, but the idle connection still needs it.
                     shelf.open += 1;
                 }
             }
@@ -304,14 +305,14 @@ fn log_dead(server: &str, found: Found, idle: Duration) {
     let (error, idle) = (found.dead.text(), idle.as_millis());
     let level = match (found.dead, found.orderly) {
         (Dead::Stray, _) => log::Level::Warn,
-        // A server that stops, or that closes what is idle, is nobody's trouble (R2.4, R3.15).
+        // A server shutdown or an idle timeout is routine (R2.4, R3.15).
         (_, true) => log::Level::Debug,
         (_, false) => log::Level::Info,
     };
     log::log!(level, "closing bad idle connection: {error} server={server} idle_ms={idle}");
 }
 
-/// Tries each address the name has, until one answers.
+/// Connects to the first address of `name` that accepts the connection.
 pub(crate) fn connect(name: &str, deadline: Instant) -> io::Result<TimedSocket> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidInput, not_an_address(name, &why));
@@ -329,7 +330,7 @@ pub(crate) fn connect(name: &str, deadline: Instant) -> io::Result<TimedSocket> 
     Err(last)
 }
 
-/// One cause as it is; several with their addresses.
+/// Builds the error for failed dials. If there are several causes, each is prefixed with its address.
 pub(crate) fn unreachable(causes: &[(&str, io::Error)]) -> Error {
     let all: Vec<&str> = causes.iter().map(|(address, _)| *address).collect();
     let cause = match causes {

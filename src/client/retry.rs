@@ -1,4 +1,4 @@
-//! What is made again, where, and when: by the class of each error, within the call's deadline.
+//! The retry policy: decides from the class of an error whether, where and when a call is retried within its deadline.
 //!
 //! | class | a read | a write | a write in a session |
 //! |---|---|---|---|
@@ -8,9 +8,9 @@
 //! | leadership lost | - | never: outcome unknown | again until the deadline |
 //! | refused, stale binding, session expired | never | never | never |
 //!
-//! Of three tries the first two may use a kept connection, and the last is made on one that was dialled for it
-//! (R3.11). A server that cannot be dialled is passed over; that none can be is told at once, but for a session's
-//! writes (R3.12). Rules: R2.1 to R2.13, R2.21, R3.9 to R3.12.
+//! The first two of three attempts may use a pooled connection; the last uses a newly dialled one (R3.11). A server
+//! that cannot be dialled is skipped. If none can be dialled, the call fails at once, unless it is a write in a session
+//! (R3.12). Rules: R2.1 to R2.13, R2.21, R3.9 to R3.12.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
@@ -22,34 +22,34 @@ use crate::client::Core;
 use crate::client::counters::add;
 use crate::client::error::{Class, Error};
 
-/// Connections that a call is tried on (R3.11); the last is dialled for it.
+/// Number of connections that a call is tried on (R3.11). The last is newly dialled.
 const TRIES: u32 = 3;
 
-/// The first pause between two rounds of tries; each is twice as long as the one before.
+/// The initial backoff between two rounds of attempts. It doubles with each round.
 const FIRST_PAUSE: Duration = Duration::from_millis(25);
-/// The longest.
+/// The maximum backoff.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// What a second try would mean.
+/// The kind of a call, which determines whether a retry is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// It changes nothing.
+    /// A call that changes nothing.
     Read,
-    /// It must not be made a second time once it may have been carried out.
+    /// A call that must not be repeated once it may have been applied.
     Write,
-    /// Carried out once at most, however often it is sent.
+    /// A call that is applied at most once, however often it is sent.
     Repeatable,
 }
 
-/// What ended a call that has no reply.
+/// The failure of a call after its last attempt.
 #[derive(Debug)]
 pub(crate) struct Failed {
     pub(crate) error: Error,
-    /// One of the tries may have been carried out.
+    /// Whether any attempt may have been applied.
     pub(crate) may_be_done: bool,
 }
 
-/// Pauses that grow, each somewhere between its half and its whole.
+/// Exponential backoff with jitter: each pause lasts between half and all of its nominal length.
 pub(crate) struct Pauses<'a> {
     rng: &'a Mutex<Rng>,
     next: Duration,
@@ -60,7 +60,7 @@ impl<'a> Pauses<'a> {
         Pauses { rng, next: FIRST_PAUSE }
     }
 
-    /// Waits; false when that would be too long for the deadline.
+    /// Sleeps for the next pause. Returns false, without sleeping, if the pause would reach the deadline.
     pub(crate) fn wait(&mut self, deadline: Instant) -> bool {
         let half = self.next / 2;
         let pause = half + self.rng.lock().unwrap_or_else(PoisonError::into_inner).jitter(half);
@@ -73,25 +73,25 @@ impl<'a> Pauses<'a> {
     }
 }
 
-/// One call with all its tries.
+/// The retry state of one call.
 struct Course<'a> {
     core: &'a Core,
     kind: Kind,
     deadline: Instant,
-    /// The address that is tried next.
+    /// Index of the address to try next.
     at: usize,
-    /// Connections that were lost in this round.
+    /// Number of connections lost in this round.
     lost: u32,
-    /// Servers that said that they do not lead.
+    /// Number of attempts that failed for lack of a leader.
     leaderless: usize,
     pauses: Pauses<'a>,
 }
 
 impl Core {
-    /// Makes a call; `body` gives the request anew for each try, and `None` when there is no sense in another.
+    /// Makes a call, with retries. `body` builds the request for each attempt, and returns `None` to stop retrying.
     ///
     /// # Errors
-    /// That of the last try.
+    /// Returns the error of the last attempt.
     pub(crate) fn perform(
         &self,
         method: &str,
@@ -120,11 +120,12 @@ impl Core {
     }
 }
 
-/// What a try had come to: the address, and whether its connection had been used before.
+/// The index of the address that an attempt reached, and whether its connection was reused. `None` if it got no
+/// connection.
 type Reached = Option<(usize, bool)>;
 
 impl Course<'_> {
-    /// One try on one connection.
+    /// Makes one attempt on one connection.
     fn attempt(&mut self, method: &str, body: &[u8]) -> Result<Vec<u8>, (Error, Reached)> {
         let fresh = self.lost >= TRIES - 1;
         if fresh {
@@ -145,7 +146,7 @@ impl Course<'_> {
         ended.outcome.map_err(|error| (error, reached))
     }
 
-    /// Whether there is to be another try, after the pause that it needs.
+    /// Returns whether to make another attempt, after sleeping for any backoff that is due.
     fn goes_on(&mut self, error: &Error, reached: Reached) -> bool {
         let class = error.class();
         if !class.may_try_again(self.kind != Kind::Write) || Instant::now() >= self.deadline {
@@ -163,7 +164,7 @@ impl Course<'_> {
     fn on_lost(&mut self, reached: Reached) -> bool {
         self.lost += 1;
         if let Some((at, is_used)) = reached {
-            // That a kept connection is bad says nothing about the server behind it.
+            // A dead pooled connection says nothing about its server, so try the same address again.
             self.at = self.other(at, !is_used);
         }
         if self.lost < TRIES {

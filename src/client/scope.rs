@@ -1,5 +1,5 @@
-//! What all calls have in common: the region, the namespace and the token, and the trait [`Caller`], through which a
-//! session can take the place of a client.
+//! The parameters that all calls share (region, namespace and token), and the trait [`Caller`], which lets a session
+//! stand in for a client.
 
 use std::fmt;
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl Default for Scope {
 }
 
 impl Scope {
-    /// Options of a read that any server may answer.
+    /// Returns the options for a read that any server may answer.
     pub(crate) fn query(&self) -> QueryOptions {
         QueryOptions {
             region: self.region.clone(),
@@ -39,12 +39,12 @@ impl Scope {
         }
     }
 
-    /// Options of a read by the leader.
+    /// Returns the options for a read that the leader must answer.
     pub(crate) fn fresh(&self) -> QueryOptions {
         QueryOptions { allow_stale: false, ..self.query() }
     }
 
-    /// Options of a write.
+    /// Returns the options for a write.
     pub(crate) fn write(&self) -> WriteRequest {
         WriteRequest {
             region: self.region.clone(),

@@ -20,11 +20,11 @@ use crate::wire::body::session::{
 use crate::wire::class::SESSION_FULL;
 use crate::wire::msgpack::Msg;
 
-/// How long the end of the last handle waits for the servers to hear of it.
+/// Time limit for closing the session when its last handle is dropped.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
-/// Renewals within a TTL.
+/// Number of renewals per TTL.
 pub(crate) const RENEWALS_A_TTL: u32 = 3;
-/// The TTL of a server that names none.
+/// The TTL to assume if the server reports none.
 const FALLBACK_TTL: Duration = Duration::from_secs(60);
 
 /// Options for opening a session.
@@ -32,7 +32,7 @@ const FALLBACK_TTL: Duration = Duration::from_secs(60);
 pub struct SessionOptions {
     /// The name that operators see, at most 128 bytes long.
     pub name: String,
-    /// How long the session lives without a renewal. Zero selects the servers' default.
+    /// Time for which the session lives without a renewal. Zero selects the servers' default.
     pub ttl: Duration,
     /// The region of the session and of its writes; `global` by default.
     pub region: String,
@@ -108,14 +108,14 @@ pub struct Session {
     core: Arc<SessionCore>,
 }
 
-/// What the handles share.
+/// The state that all handles of a session share.
 #[derive(Debug)]
 pub(crate) struct SessionCore {
     client: Client,
     options: SessionOptions,
     book: Mutex<Book>,
     times: Mutex<Times>,
-    /// Held by whoever opens a session, so that there is one of them.
+    /// Held while a session is opened, so that concurrent writers open only one.
     opening: Mutex<()>,
     /// Index of the last write that was answered (R2.30).
     seen: AtomicU64,
@@ -124,7 +124,7 @@ pub(crate) struct SessionCore {
 #[derive(Debug)]
 struct Times {
     ttl: Duration,
-    /// When the last request was sent that kept it alive.
+    /// Send time of the last request that renewed the session.
     renewed: Instant,
 }
 
@@ -170,7 +170,7 @@ impl Session {
     ///
     /// # Errors
     /// Returns the same errors as [`Client::call`]. [`Error::OutcomeUnknown`] occurs only if the deadline passed or the
-    /// session expired, and contains the write's place.
+    /// session expired, and contains the write's session ID and sequence number.
     pub fn call<Q: Msg, R: Msg>(&self, method: &str, request: &Q) -> Result<R, Error> {
         self.call_within(method, request, self.core.client.core.settings.timeout)
     }
@@ -189,7 +189,7 @@ impl Session {
             };
             self.core.client.call_bytes(method, body, limit)?
         } else if !takes_stamp(method) {
-            // It has no place in a session: what it does is no single entry, and it is made once at most.
+            // The method gets no sequence number, because its effect is not a single log entry. It runs at most once.
             self.core.client.call_bytes(method, body, limit)?
         } else {
             self.core.write(method, &body, deadline)?
@@ -272,7 +272,7 @@ impl SessionCore {
         self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// When it is to be renewed next.
+    /// Returns the time at which the next renewal is due.
     pub(crate) fn renewal_due(&self) -> Instant {
         let times = self.times();
         times.renewed + times.ttl / RENEWALS_A_TTL
@@ -288,8 +288,8 @@ impl SessionCore {
         WriteRequest { region, auth_token, ..WriteRequest::default() }
     }
 
-    /// Opens a session when none stands. One that nobody kept alive for its TTL, as when this process stood still, is
-    /// over, whatever the servers' clock says.
+    /// Opens a session unless one is open. A session that was not renewed within its TTL, for example because this
+    /// process stalled, counts as ended, whatever the servers' clock says.
     fn ensure_open(&self, deadline: Instant) -> Result<(), Error> {
         let stands = || {
             let is_late = {
@@ -316,7 +316,7 @@ impl SessionCore {
             write: self.write_request(),
             ..SessionOpenRequest::default()
         };
-        // One that is opened twice, because the first answer was lost, ends by its TTL.
+        // If a reply is lost, the retry opens a second session and the first expires after its TTL.
         let reply = self.repeat("Session.Open", &request.to_bytes(), deadline)?;
         let reply = SessionReply::from_bytes(&reply).map_err(|error| Error::Malformed(error.to_string()))?;
         let ttl = u64::try_from(reply.ttl).ok().filter(|ttl| *ttl > 0).map_or(FALLBACK_TTL, Duration::from_nanos);
@@ -331,11 +331,11 @@ impl SessionCore {
         answer.map_err(|failed| failed.error)
     }
 
-    /// Makes a write, in a session that stands.
+    /// Makes a write in the current session, opening one if necessary.
     fn write(&self, method: &str, body: &[u8], deadline: Instant) -> Result<Vec<u8>, Error> {
         loop {
             self.ensure_open(deadline)?;
-            // A session that ends before a byte of the write was sent has done it no harm: it goes into the next.
+            // If the session ends before any byte of the write was sent, the write moves to the next session.
             let begun = self.book().begin();
             if let Some((session, sequence)) = begun
                 && let Some(answer) = self.write_as(Place { session, sequence }, method, body, deadline)
@@ -348,7 +348,8 @@ impl SessionCore {
         }
     }
 
-    /// Makes a write, again and again with its one number, until it is answered; `None` when nothing was sent.
+    /// Sends a write, and retries it with the same sequence number until it is answered. Returns `None` if nothing was
+    /// sent.
     fn write_as(&self, place: Place, method: &str, body: &[u8], deadline: Instant) -> Option<Result<Vec<u8>, Error>> {
         let Place { session, sequence } = place;
         let mut sent = None;
@@ -365,7 +366,7 @@ impl SessionCore {
             });
             let Err(failed) = answer else { break answer };
             may_be_done |= failed.may_be_done;
-            // An outcome that nobody asks for would keep the session full for ever.
+            // An unknown outcome that is never queried would keep the session full for ever.
             let is_full = matches!(&failed.error, Error::Answered { text, .. } if text.contains(SESSION_FULL));
             if !(is_full && self.book().make_room(session, lowest)) {
                 break Err(Failed { may_be_done, ..failed });
@@ -388,14 +389,14 @@ impl SessionCore {
         }
     }
 
-    /// What the caller of a write hears that has no reply.
+    /// Records the failure of a write, and returns the error for its caller.
     fn told(&self, place: Place, failed: Failed) -> Error {
         let mut book = self.book();
         let is_over = failed.error.class() == Class::SessionExpired;
         if is_over {
             book.end(place.session);
         }
-        // A copy of it may have been carried out before the session was over (R2.28).
+        // An earlier attempt may have been applied before the session ended (R2.28).
         if is_over || failed.may_be_done {
             book.forget_later(place.session, place.sequence);
             drop(book);
@@ -406,7 +407,7 @@ impl SessionCore {
         failed.error
     }
 
-    /// Says that the session lives; the keeper's thread does.
+    /// Renews the session. The keep-alive thread calls this.
     pub(crate) fn keep_alive(&self) {
         let (sent, limit) = (Instant::now(), self.times().ttl / RENEWALS_A_TTL);
         let (id, key) = {

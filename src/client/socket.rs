@@ -13,24 +13,24 @@ use crate::client::tls::TlsSettings;
 use crate::mux::liveness::{ASKED_AFTER, ASKED_AGAIN, GONE_AFTER};
 use crate::wire::first_byte::{FirstByte, stranger};
 
-/// Bytes of one look at a connection that was kept.
+/// Buffer size for one read of a liveness check.
 const LOOK_BYTES: usize = 4096;
 
-/// Bytes that may come while no answer is owed; a peer that sends more is not listened to any longer.
+/// Number of unsolicited bytes after which a liveness check stops reading.
 const LOOK_BYTES_MAX: usize = 256 * 1024;
 
-/// What one look at a channel gave.
+/// The result of a non-blocking read of an idle channel.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
-    /// The peer's bytes ended.
+    /// Whether the socket reached end of file.
     pub(crate) ended: bool,
-    /// Reading failed.
+    /// Whether reading failed.
     pub(crate) failed: bool,
-    /// Bytes came, of whichever layer.
+    /// Whether any bytes arrived, including TLS records without application data.
     pub(crate) any: bool,
-    /// TLS says that the peer has closed, or cannot read it.
+    /// Whether the peer sent a TLS `close_notify`, or a record that TLS rejects.
     pub(crate) closed: bool,
-    /// What came for the layer above.
+    /// The application data that arrived.
     pub(crate) data: Vec<u8>,
 }
 
@@ -40,30 +40,30 @@ pub(crate) struct TimedSocket {
     stream: TcpStream,
     deadline: Instant,
     written: u64,
-    /// Until the peer has said a word: what it means when it says none.
+    /// The error text to use if the peer closes the connection before its first byte. `None` once a byte has arrived.
     unheard: Option<&'static str>,
 }
 
-/// What a server may want that closes a connection in clear at once.
+/// Error text for a server that closes a plaintext connection without sending anything.
 const NO_WORD: &str = "the server closed the connection without a word: it may want TLS, or have too many connections";
-/// The same where TLS was asked for.
+/// Error text for a server that closes the connection at the start of the TLS handshake.
 const NO_TLS: &str = "the server closed the connection when TLS began: it may have no TLS on this port";
 
 impl TimedSocket {
-    /// Takes a connected socket.
+    /// Wraps a connected socket.
     ///
     /// # Errors
-    /// When the socket refuses its options.
+    /// Fails if a socket option cannot be set.
     pub(crate) fn new(stream: TcpStream, deadline: Instant) -> io::Result<TimedSocket> {
         stream.set_nodelay(true)?;
-        // Whoever waits for a change may wait for many minutes, and the server may be gone.
+        // A blocking query can wait for many minutes, so TCP must detect a server that has vanished.
         let options = SockRef::from(&stream);
         options.set_tcp_keepalive(&TcpKeepalive::new().with_time(ASKED_AFTER).with_interval(ASKED_AGAIN))?;
         options.set_tcp_user_timeout(Some(GONE_AFTER))?;
         Ok(TimedSocket { stream, deadline, written: 0, unheard: None })
     }
 
-    /// Looks at the first word of a peer that is to speak one of our protocols.
+    /// Checks the result of the first read, and turns an immediate close or a foreign protocol into a helpful error.
     fn judge(&mut self, read: io::Result<usize>, into: &[u8]) -> io::Result<usize> {
         let Some(no_word) = self.unheard else { return read };
         let ended = match &read {
@@ -81,7 +81,7 @@ impl TimedSocket {
         }
     }
 
-    /// What is left of the time.
+    /// Returns the time until the deadline, or a `TimedOut` error if it has passed.
     fn left(&self) -> io::Result<Duration> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
@@ -112,22 +112,22 @@ impl Write for TimedSocket {
 /// A connection that calls travel on.
 #[derive(Debug)]
 pub(crate) enum Channel {
-    /// In clear.
+    /// A plaintext connection.
     Plain(TimedSocket),
-    /// Inside TLS.
+    /// A TLS connection.
     Secure(Box<rustls::StreamOwned<rustls::ClientConnection, TimedSocket>>),
 }
 
 impl Channel {
-    /// A channel in clear.
+    /// Creates a plaintext channel.
     pub(crate) fn plain(socket: TimedSocket) -> Channel {
         Channel::Plain(TimedSocket { unheard: Some(NO_WORD), ..socket })
     }
 
-    /// Says on the socket that TLS follows, and shakes hands.
+    /// Sends the protocol byte for TLS and performs the handshake.
     ///
     /// # Errors
-    /// The socket's, and every reason why TLS does not trust the server.
+    /// Fails on an I/O error, or if the handshake fails, for example because the server is not trusted.
     pub(crate) fn secure(mut socket: TimedSocket, tls: &TlsSettings, deadline: Instant) -> io::Result<Channel> {
         (socket.deadline, socket.unheard) = (deadline, Some(NO_TLS));
         socket.write_all(&[FirstByte::Tls.byte()])?;
@@ -138,32 +138,32 @@ impl Channel {
         Ok(Channel::Secure(Box::new(rustls::StreamOwned::new(session, socket))))
     }
 
-    /// Writes the byte that says what is spoken.
+    /// Sends the byte that selects the protocol.
     ///
     /// # Errors
-    /// The socket's.
+    /// Returns the socket's error.
     pub(crate) fn greet(&mut self, byte: FirstByte) -> io::Result<()> {
         self.write_all(&[byte.byte()])?;
         self.flush()
     }
 
-    /// Moves the deadline of all that follows.
+    /// Sets the deadline for all later reads and writes.
     pub(crate) fn set_deadline(&mut self, deadline: Instant) {
         self.socket_mut().deadline = deadline;
     }
 
-    /// Bytes the system has taken since the connection was made.
+    /// Returns the number of bytes written to the socket since it was connected.
     pub(crate) fn bytes_written(&self) -> u64 {
         self.socket().written
     }
 
-    /// Whether bytes are counted as they were given, or as TLS wrapped them.
+    /// Returns whether the channel uses TLS, in which case [`Channel::bytes_written`] counts encrypted bytes.
     pub(crate) fn is_secure(&self) -> bool {
         matches!(self, Channel::Secure(_))
     }
 
-    /// One look, without waiting and without a change to the descriptor, at what came since the last call (R3.1 to
-    /// R3.4). TLS takes its own bytes in first: tickets and key updates are no answer.
+    /// Reads the bytes that arrived since the last call, without blocking and without changing the descriptor's flags
+    /// (R3.1 to R3.4). TLS processes its records first, so session tickets and key updates do not count as data.
     pub(crate) fn look(&mut self) -> Seen {
         let mut seen = Seen::default();
         let mut bytes = [0; LOOK_BYTES];
@@ -221,7 +221,7 @@ impl Read for Channel {
         match self {
             Channel::Plain(socket) => socket.read(into),
             Channel::Secure(stream) => stream.read(into).or_else(|cause| match stream.conn.reader().read(into) {
-                // What came whole before the bytes that TLS cannot read counts.
+                // Return the plaintext that arrived intact before the invalid record.
                 Ok(count) if count > 0 && cause.kind() == io::ErrorKind::InvalidData => Ok(count),
                 _ => Err(cause),
             }),
@@ -245,7 +245,7 @@ impl Write for Channel {
     }
 }
 
-/// Bytes that TLS takes between two calls.
+/// Feeds bytes that arrived between two calls to TLS, and records the result in `seen`.
 fn take_in(session: &mut rustls::ClientConnection, mut bytes: &[u8], seen: &mut Seen) {
     while !bytes.is_empty() && !seen.closed {
         match session.read_tls(&mut bytes).map(|_| session.process_new_packets()) {
@@ -258,7 +258,7 @@ fn take_in(session: &mut rustls::ClientConnection, mut bytes: &[u8], seen: &mut 
     }
 }
 
-/// What TLS has unwrapped.
+/// Moves the plaintext that TLS has decrypted into `seen`.
 fn drain(session: &mut rustls::ClientConnection, seen: &mut Seen) {
     let mut bytes = [0; LOOK_BYTES];
     while let Ok(count) = session.reader().read(&mut bytes) {

@@ -1,14 +1,15 @@
-//! Puts a field of ours into the body of a request: a write's place in its session, or what a read is to have seen.
+//! Adds holdfast's extension fields to an encoded request: a write's session ID and sequence number, or the minimum
+//! index that a read must see.
 
 use crate::wire::body::session::WriteStamp;
 use crate::wire::patch::{Patch, patched};
 
-/// The body with its place in a session. `None` for a body whose fields have no names.
+/// Returns `body` with the session ID and sequence number added, or `None` if its fields have no names.
 pub(crate) fn stamped(body: &[u8], stamp: &WriteStamp) -> Option<Vec<u8>> {
     patched(body, &Patch { stamp: Some(stamp), ..Patch::default() })
 }
 
-/// The body of a read that is to see at least this index.
+/// Returns `body` with the minimum index for a read added, or `None` if its fields have no names.
 pub(crate) fn seeing(body: &[u8], index: u64) -> Option<Vec<u8>> {
     patched(body, &Patch { seen: Some(index), ..Patch::default() })
 }

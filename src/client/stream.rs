@@ -17,12 +17,12 @@ use crate::wire::streaming::{StreamingAck, StreamingHeader};
 pub struct Stream {
     channel: Channel,
     incoming: Incoming,
-    /// Bytes written before the argument: what came after them may have had an effect.
+    /// Number of bytes written before the argument. Any later byte may have had an effect.
     before: u64,
 }
 
 impl Stream {
-    /// Sends the header, hears the ack, sends the argument.
+    /// Sends the header, waits for the acknowledgement, and sends the argument.
     pub(crate) fn open(
         mut channel: Channel,
         method: &str,

@@ -1,4 +1,4 @@
-//! The client against a server made of threads: every class of failure, and what is sent again.
+//! Tests of the client against a fake server: every class of failure, and which calls are retried.
 
 mod endings;
 mod sessions;
@@ -18,7 +18,7 @@ use crate::wire::msgpack::Raw;
 
 const PING: &str = "Status.Ping";
 
-/// Patience with the fake; no test waits for it.
+/// A time limit that is long enough for no test to reach it.
 const LONG: Duration = Duration::from_secs(20);
 
 fn settings(address: impl Into<String>) -> Settings {

@@ -81,7 +81,7 @@ pub fn load_tls(files: &TlsFiles, name: &ServerName) -> Result<TlsSettings, TlsE
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(|error| TlsError(error.to_string()))?;
-    // Without a name to expect, the connection still needs one to be made with; nothing looks at it.
+    // rustls needs a server name even if none is expected. The verifier ignores it.
     let (builder, name) = match name {
         ServerName::Expect(name) => (builder.with_root_certificates(roots), name.clone()),
         ServerName::Any => {
@@ -110,7 +110,7 @@ fn load_roots(files: &TlsFiles) -> Result<RootCertStore, TlsError> {
     Ok(roots)
 }
 
-/// Reads one file and takes out of it what it is to hold.
+/// Reads a PEM file and parses it with `take`.
 fn load<T>(file: &Path, take: impl Fn(&[u8]) -> Result<T, PemError>) -> Result<T, TlsError> {
     let mut bytes = Vec::new();
     let read = File::open(file).and_then(|open| open.take(pem::FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
@@ -120,7 +120,8 @@ fn load<T>(file: &Path, take: impl Fn(&[u8]) -> Result<T, PemError>) -> Result<T
     taken.map_err(|error| TlsError(error.in_file(file)))
 }
 
-/// What the library says of a certificate; of a key only that it is another's.
+/// Describes a rejected certificate or key. The text gives rustls's reason for a certificate, but says of a key only
+/// that it does not match.
 fn wrong(error: &rustls::Error, cert_file: &Path, key_file: &Path) -> TlsError {
     let (cert, key) = (secret::path(cert_file), secret::path(key_file));
     TlsError(match error {

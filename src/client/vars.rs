@@ -14,7 +14,7 @@ use crate::wire::body::var::{
 };
 use crate::wire::msgpack::Msg;
 
-/// Items of one page of a list.
+/// Page size for listings.
 const PAGE_ITEMS: i32 = 1000;
 
 /// The result of a write that the servers answered. A conflict is not an `Err`: match on the variants, or call

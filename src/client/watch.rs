@@ -7,11 +7,11 @@ use crate::client::error::{Class, Error};
 use crate::client::retry::Pauses;
 use crate::wire::body::query::QueryOptions;
 
-/// What a server is asked to wait at most; it adds up to a sixteenth of its own.
+/// Maximum wait that a blocking query asks for. The server adds up to a sixteenth as jitter.
 const WAIT: Duration = Duration::from_secs(60);
-/// Beyond that, an answer is late.
+/// Time allowed for the reply beyond the wait.
 const GRACE: Duration = Duration::from_secs(15);
-/// An iterator bears with errors that pass for so long before it says so.
+/// Time for which the iterator retries temporary errors before it returns one.
 const TROUBLE: Duration = Duration::from_secs(60);
 
 type Ask<T> = Box<dyn FnMut(QueryOptions, Duration) -> Result<(T, u64), Error> + Send>;
@@ -67,7 +67,7 @@ impl<T: Clone + PartialEq> Watch<T> {
         }
     }
 
-    /// Asks once; `None` when nothing new was heard.
+    /// Makes one query. Returns `None` if the state has not changed.
     fn ask_once(&mut self, left: Duration) -> Result<Option<T>, Error> {
         let wait = WAIT.min(left);
         let mut query = QueryOptions { min_query_index: self.index, ..self.query.clone() };
@@ -76,7 +76,7 @@ impl<T: Clone + PartialEq> Watch<T> {
         }
         let patience = if self.index > 0 { wait + GRACE } else { self.client.settings().timeout };
         let (state, index) = (self.ask)(query, patience)?;
-        // A server that is behind, or a state that was restored from an older one, is not gone back to.
+        // Never go back to an older index, from a lagging server or after a snapshot restore.
         if index < self.index {
             return Ok(None);
         }
@@ -109,7 +109,7 @@ impl<T> std::fmt::Debug for Watch<T> {
     }
 }
 
-/// Whether asking again may help.
+/// Returns whether an error of this class is temporary.
 fn passes(class: Class) -> bool {
     class.may_try_again(true)
 }

@@ -1,4 +1,5 @@
-//! How connections end, plain and TLS, with yamux and without: one class for each, and the looks that find it.
+//! Tests of the ways in which a connection can end, with and without TLS and yamux: the error class of each, and its
+//! detection by the liveness check.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Sessions against a server that remembers, loses answers and forgets sessions, as servers do.
+//! Tests of sessions against a fake server that stores results, loses replies and expires sessions.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -15,7 +15,7 @@ use crate::wire::msgpack::Decoder;
 
 const WRITE: &str = "Variables.Apply";
 
-/// What the server knows.
+/// The fake server's state.
 #[derive(Default)]
 struct World {
     index: u64,

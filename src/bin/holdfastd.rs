@@ -1,4 +1,4 @@
-//! `holdfastd`: arguments and configuration in, an exit status out; see holdfastd(8).
+//! The server program. Parses the arguments, then checks the configuration or runs the daemon. See holdfastd(8).
 
 use std::path::PathBuf;
 
@@ -49,7 +49,7 @@ struct Args {
 
 fn main() {
     completion::answer(Args::command);
-    // First of all, so that a signal during the start is kept and not deadly.
+    // Catch signals first, so that one that arrives during startup is queued and does not kill the process.
     let signals = Signals::catch();
     let args = match Args::try_parse() {
         Ok(args) => args,
@@ -58,7 +58,7 @@ fn main() {
     exit::at_once(run(args, signals))
 }
 
-/// Help is an answer; everything else is wrong usage, told without what may be a secret.
+/// Prints the help or a usage error and returns the exit status. Possible secrets are removed from the error.
 #[allow(clippy::print_stderr)]
 fn report_usage(error: &clap::Error) -> u8 {
     if !error.use_stderr() {

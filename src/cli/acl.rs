@@ -27,10 +27,10 @@ use crate::wire::msgpack::Bytes;
 /// Characters of a UUID.
 const UUID_LEN: usize = 36;
 
-/// Runs one of them.
+/// Runs an `acl` subcommand.
 ///
 /// # Errors
-/// The client's, and things that are not there.
+/// Fails if a call fails, or if the named token, policy or role does not exist.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &AclCommand) -> Result<Exit, Failure> {
     match command {
         AclCommand::Bootstrap { secret_file } => {
@@ -126,7 +126,8 @@ fn upsert_token(context: &Context, out: &mut dyn Write, token: AclToken) -> Resu
     show_tokens(context, out, &reply.tokens)
 }
 
-/// A token may name policies that are to be written later; or a name was misspelt, and gives no rights.
+/// Warns about each named policy that does not exist. It may be created later, but a misspelt name grants no
+/// permissions.
 fn warn_of_unknown(context: &Context, names: Vec<String>) {
     if names.is_empty() {
         return;
@@ -242,10 +243,10 @@ fn policy(context: &Context, out: &mut dyn Write, command: &PolicyCommand) -> Re
     }
 }
 
-/// Policies whose rules are asked for at once.
+/// Number of policies fetched in one call.
 const RULES_AT_ONCE: usize = 100;
 
-/// Why policies would be refused if they were written now, by name; those that would not are left out.
+/// Returns, by policy name, why each policy would be rejected if it were written today. Valid policies are omitted.
 fn refused(context: &Context, policies: &[AclPolicyListStub]) -> Result<BTreeMap<String, String>, Failure> {
     let mut refused = BTreeMap::new();
     for some in policies.chunks(RULES_AT_ONCE) {
@@ -258,14 +259,14 @@ fn refused(context: &Context, policies: &[AclPolicyListStub]) -> Result<BTreeMap
     Ok(refused)
 }
 
-/// Why rules would be refused if they were written now, in one line.
+/// Returns a one-line reason if `rules` would be rejected today.
 fn why_refused(rules: &str) -> Option<String> {
     let why = Rules::parse(rules).err()?;
     let line = why.lines().next().unwrap_or_default();
     Some(line.chars().take(REASON_CHARS_MAX).collect())
 }
 
-/// Characters of a reason that are shown: it may quote the whole text.
+/// Maximum number of characters shown of a reason, which may quote the whole policy.
 const REASON_CHARS_MAX: usize = 200;
 
 fn list_policies(
@@ -278,7 +279,7 @@ fn list_policies(
         let row = |one: &AclPolicyListStub| json!({"name": one.name, "description": one.description, "refused_now": refused.get(&one.name)});
         return Ok(output::json(out, &Value::from(policies.iter().map(row).collect::<Vec<_>>()))?);
     }
-    // The column is there when something stands in it.
+    // Show the third column only if it has content.
     let columns = if refused.is_empty() { 2 } else { 3 };
     let mut rows = vec![["Name", "Description", "Would be refused now"].map(str::to_owned).to_vec()];
     rows.extend(policies.iter().map(|one| {
@@ -378,7 +379,7 @@ fn policy_names(links: Option<&Vec<AclPolicyLink>>) -> Vec<&str> {
     links.into_iter().flatten().map(|link| link.name.as_str()).collect()
 }
 
-/// By id when it looks like one, else by name.
+/// Fetches a role by ID if `role` looks like one, otherwise by name.
 fn fetch_role(context: &Context, role: &str) -> Result<AclRole, Failure> {
     let client = context.client();
     let reply: SingleAclRoleResponse = if role.len() == UUID_LEN {

@@ -1,4 +1,4 @@
-//! Completion of command lines: the shell calls the program for each word, so that names come from the servers.
+//! Shell completion. The shell runs the program for each word, so that names can be fetched from the servers.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -18,16 +18,16 @@ use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{Member, ServerMembersResponse};
 use crate::wire::body::var::VariablesListResponse;
 
-/// The shell names itself in this variable when it calls a program for completions.
+/// The environment variable in which the shell passes its name when it asks for completions.
 const VARIABLE: &str = "HOLDFAST_COMPLETE";
-/// The programs that a script is for.
+/// The programs that the completion script covers.
 const PROGRAMS: [&str; 2] = ["holdfast", "holdfastd"];
-/// Whoever presses a key waits no longer than this for a server.
+/// Time limit for a call, kept short because a user is waiting at the prompt.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// More names than these help nobody.
+/// Maximum number of names to fetch.
 const NAMES_MAX: i32 = 1000;
 
-/// What the servers know the names of.
+/// The kinds of names that can be completed.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Names {
     Namespaces,
@@ -43,7 +43,7 @@ pub fn answer(command: fn() -> clap::Command) {
     CompleteEnv::with_factory(command).var(VARIABLE).complete();
 }
 
-/// The command line of `holdfast`, with the names that the servers know.
+/// Returns the command definition of `holdfast`, with completers that fetch names from the servers.
 pub fn holdfast() -> clap::Command {
     with_names(Cli::command(), "")
 }
@@ -77,7 +77,7 @@ fn with_names(command: clap::Command, path: &str) -> clap::Command {
     })
 }
 
-/// What an argument of a command names.
+/// Returns the kind of name that `argument` of `command` takes, if it can be completed.
 fn names_of(command: &str, argument: &str) -> Option<Names> {
     match (command, argument) {
         (_, "namespace") | ("namespace status" | "namespace apply" | "namespace delete", "name") => {
@@ -92,14 +92,14 @@ fn names_of(command: &str, argument: &str) -> Option<Names> {
     }
 }
 
-/// Names that begin with a word. None where no server answers: a shell shows no errors.
+/// Returns the names that begin with `word`. The list is empty if no server answers, because a shell shows no errors.
 fn candidates(names: Names, word: &OsStr) -> Vec<CompletionCandidate> {
     let Some(word) = word.to_str() else { return Vec::new() };
     let line: Vec<String> = std::env::args().skip_while(|word| word != "--").collect();
     context(&line).and_then(|context| known(&context, names, word, &line)).unwrap_or_default()
 }
 
-/// What a flag is set to on a command line.
+/// Returns the value of `flag` on the command line.
 fn value<'a>(line: &'a [String], flag: &str) -> Option<&'a str> {
     line.iter().enumerate().find_map(|(nth, word)| match word.strip_prefix(flag)? {
         "" => line.get(nth + 1).map(String::as_str),
@@ -167,7 +167,7 @@ fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result
     Ok(all)
 }
 
-/// As much of a path as the next key press should add: up to the next slash behind what is there.
+/// Returns `path` up to and including the first slash after `word`, so that each key press completes one segment.
 fn step<'a>(path: &'a str, word: &str) -> &'a str {
     let rest = path.get(word.len()..).unwrap_or_default();
     rest.find('/').map_or(path, |at| path.get(..=word.len() + at).unwrap_or(path))

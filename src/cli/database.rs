@@ -1,4 +1,4 @@
-//! `operator check`: looks through the log that servers have in a database.
+//! `holdfast operator check`: verifies the log that servers keep in a database.
 
 use std::io::Write;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::config::{Config, Overrides, PostgresConfig};
 use crate::edge::reload::ConfigSource;
 use crate::edge::{daemon, database};
 
-/// What servers of this configuration have as their database.
+/// Reads the database settings from a server's configuration file.
 fn configured(file: &Path) -> Result<PostgresConfig, Failure> {
     let source =
         ConfigSource { file: Some(file.to_owned()), overrides: Overrides::default(), host_name: daemon::host_name() };
@@ -24,10 +24,10 @@ fn configured(file: &Path) -> Result<PostgresConfig, Failure> {
     })
 }
 
-/// Looks through the log.
+/// Verifies the log and prints a report.
 ///
 /// # Errors
-/// There is no such database, or it cannot be asked; the writer's.
+/// Fails if no database is configured, if it cannot be queried, or if the output cannot be written.
 pub(crate) fn check(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, Failure> {
     let config = configured(file)?;
     let url = database::url(&config).map_err(Failure::Usage)?;

@@ -1,4 +1,4 @@
-//! `holdfast events` and `holdfast monitor`: what a server tells, as it tells it, until one of the two ends.
+//! `holdfast events` and `holdfast monitor`: print a server's event stream or log until either side ends it.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -14,15 +14,15 @@ use crate::wire::body::query::QueryOptions;
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamError};
 
-/// Servers say each 30 s that an event stream lives.
+/// Maximum time without a message on an event stream. Servers send a heartbeat every 30 s.
 const EVENTS_SILENCE_MAX: Duration = Duration::from_secs(75);
-/// A plain monitor says nothing while nothing is logged.
+/// Maximum time without a message on a log stream, which has no heartbeats in plain-text mode.
 const MONITOR_SILENCE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// Prints events, a document a line.
+/// Prints events, one JSON document per line.
 ///
 /// # Errors
-/// The client's, and the end that the server gave a reason for.
+/// Fails if the call fails or the server ends the stream.
 pub(crate) fn events(context: &Context, out: &mut dyn Write, args: &EventsArgs) -> Result<Exit, Failure> {
     let mut topics: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for topic in &args.topic {
@@ -48,9 +48,9 @@ pub(crate) fn events(context: &Context, out: &mut dyn Write, args: &EventsArgs) 
     Err(ended())
 }
 
-/// Topics of which servers here tell.
+/// Topics for which holdfast servers publish events.
 pub(crate) const TOLD: [&str; 5] = ["*", TOPIC_NODE, TOPIC_VARIABLE, TOPIC_ACL_TOKEN, TOPIC_ACL_POLICY];
-/// Those that the peers have beside them.
+/// Topics that only Nomad servers publish.
 const SILENT: [&str; 13] = [
     "ACLAuthMethod",
     "ACLBindingRule",
@@ -67,7 +67,7 @@ const SILENT: [&str; 13] = [
     "Service",
 ];
 
-/// The topic that is meant, in whatever letter case.
+/// Returns the canonical spelling of a topic, which may be given in any letter case.
 fn known(name: &str) -> Result<&'static str, Failure> {
     let is_it = |topic: &&&str| topic.eq_ignore_ascii_case(name);
     if let Some(topic) = TOLD.iter().find(is_it) {
@@ -104,7 +104,7 @@ pub(crate) fn monitor(context: &Context, out: &mut dyn Write, args: &MonitorArgs
     Err(ended())
 }
 
-/// Nobody asked for the end: a script must be able to tell it from an interrupt.
+/// Returns the error for a stream that the server ended. A script must be able to tell this from an interrupt.
 fn ended() -> Failure {
     Failure::Lost("the server ended the stream: it is stopping or restarting".to_owned())
 }
@@ -113,7 +113,7 @@ fn read<T: Msg>(message: &[u8]) -> Result<T, Failure> {
     T::from_bytes(message).map_err(|error| Failure::Other(format!("message cannot be read: {error}")))
 }
 
-/// An error within a stream ends it.
+/// Converts an error message within a stream into a failure.
 fn refused(error: Option<StreamError>) -> Result<(), Failure> {
     match error {
         Some(error) => Err(Failure::Other(error.message)),

@@ -1,8 +1,8 @@
-//! Runs a command while it holds a lock.
+//! Runs a command while holding a lock.
 //!
-//! **Invariant:** the command is gone before the lock can pass to another holder. Times are counted from before each
-//! renewal was sent, so that the server's deadline is never earlier than the one kept here, and by a clock that goes on
-//! while the machine sleeps. Rule: R8.2.
+//! **Invariant:** the command has ended before the lock can pass to another holder. Times are measured from before each
+//! renewal was sent, so that the server's deadline is never earlier than the local one, and with a clock that counts
+//! system suspend. Rule: R8.2.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, ExitStatus};
@@ -19,25 +19,26 @@ use crate::cli::under_lock::{self, Guard, HANDED_ON, log_line};
 use crate::cli::{Context, Exit, Failure};
 use crate::client::boot_now as now;
 
-/// The command is gone this long before the lock can pass on, at most; a tenth of the TTL for short ones.
+/// Safety margin between killing the command and the time at which the lock can pass on. Short TTLs use a tenth of the
+/// TTL.
 const MARGIN_MAX: Duration = Duration::from_secs(1);
-/// What was killed is gone within this, or the system is in trouble.
+/// Maximum time to wait for killed processes to disappear.
 const DYING_TIME_MAX: Duration = Duration::from_millis(500);
-/// Between two looks at whether it is.
+/// Polling interval for that wait.
 const DYING_STEP: Duration = Duration::from_millis(2);
 
-/// What happened while the command runs.
+/// An event that occurs while the command runs.
 enum News {
     Ended(std::io::Result<ExitStatus>),
     Signal(Signal),
-    /// A renewal that was sent at this time was answered, or was not.
+    /// The send time and the result of a renewal.
     Renewed(Instant, Result<(), NotRenewed>),
 }
 
-/// Takes the lock, runs the command, gives the lock back.
+/// Acquires the lock, runs the command, and releases the lock.
 ///
 /// # Errors
-/// The client's, times that do not go together, a command that cannot be started.
+/// Fails if a call fails, the durations in `args` are inconsistent, or the command cannot be started.
 pub(crate) fn run(context: &Context, args: &LockArgs) -> Result<Exit, Failure> {
     check_times(args)?;
     let claim = Claim::new(context, args)?;
@@ -49,26 +50,26 @@ pub(crate) fn run(context: &Context, args: &LockArgs) -> Result<Exit, Failure> {
         return Ok(Exit::NotLocked);
     };
     let outcome = run_under(context, args, &claim, taken);
-    // A lock that was lost is somebody else's, or soon will be.
+    // A lost lock belongs to another holder, or soon will.
     if outcome != Ok(Exit::LockLost) {
         claim.give_back();
     }
     outcome
 }
 
-/// When the command must be asked to end, and when it must be gone, for a lock that was renewed at `since`.
+/// Returns the deadlines for SIGTERM and for SIGKILL, for a lock that was renewed at `since`.
 fn limits(args: &LockArgs, since: Instant) -> (Instant, Instant) {
     let last = since + last_of(args);
     let asked = last_of(args).saturating_sub(args.kill_after).min(args.ttl);
     (since + asked, last)
 }
 
-/// How long after a renewal the command must be gone.
+/// Returns the time after a renewal by which the command must have ended.
 fn last_of(args: &LockArgs) -> Duration {
     (args.ttl + args.delay).saturating_sub(MARGIN_MAX.min(args.ttl / 10))
 }
 
-/// Before the command is asked to end there must be time for all renewals but one.
+/// Checks that all but one of the renewals of a TTL fit before the deadline for SIGTERM.
 fn check_times(args: &LockArgs) -> Result<(), Failure> {
     if args.ttl.is_zero() {
         return Err(Failure::Usage("--ttl must be longer than 0s".to_owned()));
@@ -112,7 +113,7 @@ fn run_under(context: &Context, args: &LockArgs, claim: &Claim<'_>, taken: Taken
         Watch::new(args, claim, taken, &mut guard).run(&heard, &ask)
     });
     signals.close();
-    // What the command left behind in its group does not outlive the lock either.
+    // Processes that the command left in its group must not outlive the lock either.
     signal_group(group, Signal::KILL);
     guard.wait();
     let deadline = now() + DYING_TIME_MAX;
@@ -129,9 +130,9 @@ fn start(args: &LockArgs, claim: &Claim<'_>, taken: Taken, guard: &Guard) -> Res
     command.spawn().map_err(|error| Failure::Other(format!("cannot start the command: {error}")))
 }
 
-/// Hands signals over, on a thread of its own, until the handle is closed.
+/// Sends the signals that this process receives to `news`, from its own thread, until the handle is closed.
 fn listen(news: &Sender<News>) -> Result<signal_hook::iterator::Handle, Failure> {
-    // What was ignored from the start, as HUP under nohup(1), stays so, also for the command.
+    // Signals that were ignored at startup, such as HUP under nohup(1), stay ignored, also for the command.
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let wanted = HANDED_ON.map(|(number, _)| number).into_iter().filter(|number| !is_ignored(&status, *number));
     let mut signals = signal_hook::iterator::Signals::new(wanted)
@@ -157,7 +158,7 @@ fn is_ignored(status: &str, number: i32) -> bool {
     u32::try_from(number - 1).is_ok_and(|bit| mask.checked_shr(bit).is_some_and(|mask| mask & 1 == 1))
 }
 
-/// A group that is gone needs no signal.
+/// Signals a process group, ignoring the error if it no longer exists.
 fn signal_group(group: Pid, signal: Signal) {
     let _ = kill_process_group(group, signal);
 }
@@ -169,9 +170,9 @@ struct Watch<'a> {
     guard: &'a mut Guard,
     ask_to_end: Instant,
     gone: Instant,
-    /// `None` while one is on its way.
+    /// Time of the next renewal; `None` while one is in flight.
     next_renewal: Option<Instant>,
-    /// Why the last renewal failed, as far as is known.
+    /// The reason why the last renewal failed, if known.
     trouble: String,
     lost: bool,
     killed: bool,
@@ -241,7 +242,7 @@ impl<'a> Watch<'a> {
     fn on_ended(&mut self, status: std::io::Result<ExitStatus>) -> Result<Exit, Failure> {
         let status = status.map_err(|error| Failure::Other(format!("cannot wait for the command: {error}")))?;
         if !self.lost && now() >= self.gone {
-            // This process stood still, and cannot say whether the command ended in time or was killed by the guard.
+            // This process stalled, and cannot tell whether the command ended in time or the guard killed it.
             log_line(&format!("the lock on {} expired while this process was paused", self.path));
             self.lost = true;
         }
@@ -249,7 +250,7 @@ impl<'a> Watch<'a> {
     }
 }
 
-/// The status as shells show it: 128 and the signal's number for a command that was killed.
+/// Returns the exit status as a shell reports it: 128 plus the signal's number for a command that was killed.
 fn status_of(status: ExitStatus) -> u8 {
     let number = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
     u8::try_from(number).unwrap_or(1)

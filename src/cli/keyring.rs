@@ -13,10 +13,10 @@ use crate::wire::body::keyring::{
 };
 use crate::wire::body::query::{GenericRequest, GenericResponse};
 
-/// Runs one of them.
+/// Runs a `keyring` subcommand.
 ///
 /// # Errors
-/// The client's.
+/// Fails if the call fails, or if the key to remove does not exist.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringCommand) -> Result<Exit, Failure> {
     match command {
         KeyringCommand::List => {
@@ -33,7 +33,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &KeyringComma
         KeyringCommand::Remove { key_id } => {
             let request = KeyringDeleteRequest { key_id: key_id.clone(), write: context.write() };
             let reply: GenericResponse = context.client().call("Keyring.Delete", &request)?;
-            // Nothing was written: there was nothing to forget.
+            // Index 0 means that nothing was written, because the key does not exist.
             if reply.meta.index == 0 {
                 let text = format!("there is no key {key_id:?}; see \"holdfast operator keyring list\"");
                 return Err(Failure::Other(text));

@@ -1,4 +1,4 @@
-//! `holdfast var lock`: shows, lists and breaks locks. What holds one is in [`super::hold`].
+//! `holdfast var lock`: shows, lists and breaks locks. [`super::hold`] runs a command under a lock.
 
 use std::io::Write;
 
@@ -15,10 +15,10 @@ use crate::wire::body::var::{
     FencesForgetRequest, LockBreakRequest, LockListResponse, LockReadRequest, LockReadResponse, LockStub,
 };
 
-/// Runs one of them.
+/// Runs a `var lock` subcommand, or a command under a lock.
 ///
 /// # Errors
-/// The client's, a lock that is not there, a command that cannot be started.
+/// Fails if a call fails, the lock does not exist, or the command cannot be started.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &LockArgs) -> Result<Exit, Failure> {
     match &args.command {
         None => hold::run(context, args),
@@ -38,7 +38,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &LockArgs) -> Re
     }
 }
 
-// Looking.
+// Listing and showing.
 
 fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -> Result<Exit, Failure> {
     let query = QueryOptions { prefix: prefix.to_owned(), ..query(context, namespace) };

@@ -1,7 +1,7 @@
-//! What people type: `holdfast` and its commands, their output and their exit statuses.
+//! The `holdfast` command line: its commands, their output and their exit statuses.
 //!
-//! Answers go to standard output, everything else to standard error. To a terminal long transfers show progress, and
-//! the verdicts of `doctor` are coloured; nothing else.
+//! Results go to standard output, everything else to standard error. On a terminal, long transfers show progress and
+//! the verdicts of `doctor` are coloured; nothing else is.
 
 mod acl;
 pub mod args;
@@ -52,7 +52,7 @@ pub(crate) use crate::console::{Context, Failure, output};
 /// Runs a command line, the program's name first.
 pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &mut dyn Write) -> Exit {
     let line: Vec<OsString> = line.into_iter().collect();
-    // This program again, as one of the processes under a lock.
+    // `var lock` runs this program again, as its watchdog and as the wrapper of its command.
     if let Some(rest) = under_lock::wanted(&line) {
         return under_lock::become_one(rest, err);
     }
@@ -67,7 +67,7 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
         Ok(exit) => exit,
         Err(failure) => {
             if failure != Failure::OutputClosed {
-                // Nobody is left to tell when this fails too; the exit status still says it.
+                // If this write fails too, the exit status still reports the failure.
                 let _ = match failure.hint() {
                     _ if as_json => output::json(err, &failure.to_json()),
                     Some(hint) => writeln!(err, "holdfast: {failure}; {hint}"),
@@ -79,7 +79,7 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
     }
 }
 
-/// Help and version are answers; everything else that clap says is wrong usage.
+/// Prints the help or the version to `out`, or a usage error to `err`.
 fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err: &mut dyn Write) -> Exit {
     let text = secret::scrub(&error.render().to_string(), line.iter().filter_map(|one| one.to_str()));
     let _ = if error.use_stderr() { write!(err, "{text}") } else { write!(out, "{text}").and_then(|()| out.flush()) };
@@ -117,12 +117,12 @@ fn execute(cli: Cli, out: &mut dyn Write) -> Result<Exit, Failure> {
     }
 }
 
-/// What a variable of the environment says, unless that is nothing.
+/// Returns the value of an environment variable, or `None` if it is unset or empty.
 fn environment(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Address and TLS from flags, environment and defaults.
+/// Builds the client settings from the flags, the environment and the defaults.
 fn settings(global: &Global) -> Result<Settings, Failure> {
     let address = global.address.clone().or_else(|| environment(args::ADDRESS_VARIABLE));
     let address = address.unwrap_or_else(|| args::DEFAULT_ADDRESS.to_owned());
@@ -157,14 +157,14 @@ fn settings(global: &Global) -> Result<Settings, Failure> {
     Ok(Settings {
         tls,
         timeout: global.timeout,
-        // A command makes a call or two, and says at once what it was told.
+        // A command makes only one or two calls, and reports errors immediately.
         speech: Speech::Plain,
         waits_for_leader: false,
         ..Settings::new(address)
     })
 }
 
-/// The token, without the line's end.
+/// Reads the token from `file` or the environment, and trims surrounding whitespace.
 fn token(file: Option<&Path>) -> Result<String, Failure> {
     let text = match file {
         None => environment(args::TOKEN_VARIABLE).unwrap_or_default(),
@@ -178,17 +178,17 @@ fn token(file: Option<&Path>) -> Result<String, Failure> {
     Ok(text.to_owned())
 }
 
-/// Whether standard input was read: there is no second one.
+/// Whether standard input has been read. It can be read only once.
 static INPUT_READ: AtomicBool = AtomicBool::new(false);
 
-/// The bytes of a file, or of standard input for `-`.
+/// Reads a file, or standard input for `-`.
 ///
 /// # Errors
-/// A file that cannot be read, and standard input a second time.
+/// Fails if the file cannot be read, or if standard input was already read.
 pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Failure> {
     if file.as_os_str() != "-" {
         return fs::read(file).map_err(|error| match error.kind() {
-            // Not the file, but what belongs in it.
+            // The user gave the file's content in place of its name.
             io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename if secret::is_content(file) => {
                 Failure::Usage(format!("{}: write the name of a file, not its content", secret::path(file)))
             }
@@ -203,15 +203,15 @@ pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Failure> {
     read.map(|_| bytes).map_err(|error| Failure::Usage(format!("standard input: {error}")))
 }
 
-/// The text of a file, or of standard input for `-`, whatever editor has saved it.
+/// Reads a text file, or standard input for `-`, accepting the encodings that editors use.
 ///
 /// # Errors
-/// As [`read_bytes`], and bytes that are no text.
+/// As [`read_bytes`], and fails if the content is not text.
 pub(crate) fn read_input(file: &Path) -> Result<String, Failure> {
     text::read(read_bytes(file)?).map_err(|wrong| Failure::Usage(format!("{}:{}: {wrong}", file.display(), wrong.line)))
 }
 
-/// What somebody keeps in a file, or gives on standard input: taken byte for byte.
+/// Reads a value from a file, or from standard input for `-`, keeping every byte unchanged.
 ///
 /// # Errors
 /// As [`read_input`].

@@ -15,10 +15,10 @@ use crate::wire::body::namespace::{
 };
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions};
 
-/// Runs one of them.
+/// Runs a `namespace` subcommand.
 ///
 /// # Errors
-/// The client's, and a namespace that is not there.
+/// Fails if a call fails, or if the namespace does not exist.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &NamespaceCommand) -> Result<Exit, Failure> {
     match command {
         NamespaceCommand::List { prefix } => list(context, out, prefix),
@@ -46,7 +46,7 @@ fn list(context: &Context, out: &mut dyn Write, prefix: &str) -> Result<Exit, Fa
     Ok(Exit::Done)
 }
 
-/// Says so when there is no such namespace: a name may have been misspelt. Whoever may not know is told nothing.
+/// Warns if the namespace does not exist, since its name may be misspelt. Prints nothing if the caller may not read it.
 pub(crate) fn warn_if_unknown(context: &Context, name: &str) {
     if name != "default" && name != "*" && fetch(context, name) == Ok(None) {
         log_line(&format!("warning: there is no namespace {name:?}; see \"holdfast namespace list\""));
@@ -79,7 +79,7 @@ fn status(context: &Context, out: &mut dyn Write, name: &str) -> Result<Exit, Fa
     Ok(Exit::Done)
 }
 
-/// What is not said stays as it is.
+/// Creates or updates a namespace. Fields that are not given keep their values.
 fn apply(
     context: &Context,
     out: &mut dyn Write,

@@ -18,17 +18,17 @@ use crate::wire::body::node_call::{
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::msgpack::{Bytes, Msg};
 
-/// Characters of a whole node id.
+/// Length of a full node ID.
 const ID_LEN: usize = 36;
-/// A node is shown without its last heartbeat when the leader does not tell it by then.
+/// Time limit for asking the leader for a node's last heartbeat. After it, the node is shown without one.
 const HEARD_PATIENCE: Duration = Duration::from_secs(1);
 /// Seconds from year 1, where Go counts from, to 1970.
 const GO_EPOCH_SECONDS: i64 = 62_135_596_800;
 
-/// Runs one of the two.
+/// Runs a `node` subcommand.
 ///
 /// # Errors
-/// The client's, and a node that is not there.
+/// Fails if a call fails, or if the node does not exist.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &NodeCommand) -> Result<Exit, Failure> {
     match command {
         NodeCommand::List { prefix } => list(context, out, prefix),
@@ -46,10 +46,10 @@ fn list(context: &Context, out: &mut dyn Write, prefix: &str) -> Result<Exit, Fa
     Ok(Exit::Done)
 }
 
-/// Nodes whose id begins with `prefix`, by id.
+/// Returns the nodes whose ID begins with `prefix`, sorted by ID.
 ///
-/// Go servers take whole bytes of hexadecimal only, so the server is asked for as much of the prefix as that is, and
-/// the rest is compared here.
+/// Nomad servers accept only whole bytes of hexadecimal digits, so the server gets the longest such prefix, and the
+/// rest is compared here.
 pub(crate) fn nodes_with(context: &Context, client: &mut Client, prefix: &str) -> Result<Vec<NodeListItem>, Failure> {
     let prefix = prefix.to_ascii_lowercase();
     if let Some(odd) = prefix.chars().find(|c| !c.is_ascii_hexdigit() && *c != '-') {
@@ -63,7 +63,7 @@ pub(crate) fn nodes_with(context: &Context, client: &mut Client, prefix: &str) -
     Ok(list.nodes)
 }
 
-/// As much of a prefix as has an even number of digits.
+/// Shortens `prefix` to an even number of hexadecimal digits.
 fn whole_bytes(prefix: &str) -> String {
     let mut asked = prefix.to_owned();
     while asked.chars().filter(char::is_ascii_hexdigit).count() % 2 == 1 {
@@ -90,7 +90,7 @@ fn status(context: &Context, out: &mut dyn Write, id: &str) -> Result<Exit, Fail
     }
     let node =
         Node::from_bytes(&reply.node.0).map_err(|error| Failure::Other(format!("the node cannot be read: {error}")))?;
-    // Only the leader knows it, and there may be none.
+    // Only the leader knows the last heartbeat, and there may be no leader.
     let patience = context.settings.timeout.min(HEARD_PATIENCE);
     let leader = Client::new(Settings { timeout: patience, ..context.settings.clone() });
     let request = NodeSpecificRequest { node_id: id, secret_id: String::new(), query: context.fresh_query() };
@@ -104,7 +104,7 @@ fn status(context: &Context, out: &mut dyn Write, id: &str) -> Result<Exit, Fail
     Ok(Exit::Done)
 }
 
-/// Lists the candidates, as the result, and fails.
+/// Prints the nodes that match an ambiguous prefix, and fails.
 fn ambiguous(context: &Context, out: &mut dyn Write, id: &str, several: &[NodeListItem]) -> Result<Exit, Failure> {
     if context.json {
         output::json(out, &Value::from(several.iter().map(stub_json).collect::<Vec<_>>()))?;
@@ -117,7 +117,7 @@ fn ambiguous(context: &Context, out: &mut dyn Write, id: &str, several: &[NodeLi
 fn print_stubs(out: &mut dyn Write, nodes: &[NodeListItem]) -> Result<(), Failure> {
     let head = ["ID", "Name", "Address", "Datacenter", "Pool", "Class", "Version", "Drain", "Eligibility", "Status"];
     let mut rows = vec![head.map(str::to_owned).to_vec()];
-    // Short ids when they tell the nodes apart: they are sorted, so equal ones are neighbours.
+    // Use short IDs if they are unique. The list is sorted, so duplicates are adjacent.
     let apart = nodes.windows(2).all(|pair| match pair {
         [one, next] => output::short_id(&one.id) != output::short_id(&next.id),
         _ => true,
@@ -203,7 +203,7 @@ fn node_json(node: &Node, heard: Option<String>) -> Value {
     })
 }
 
-/// Go's binary time as text; its zone is not shown, the instant is the same in UTC.
+/// Formats a time in Go's binary encoding as UTC, ignoring its zone.
 fn go_time_text(time: &Bytes) -> String {
     let read = || {
         let seconds = i64::from_be_bytes(time.0.get(1..9)?.try_into().ok()?);

@@ -22,10 +22,10 @@ use crate::wire::body::operator::{
 use crate::wire::body::query::GenericRequest;
 use crate::wire::msgpack::Raw;
 
-/// Runs one of them.
+/// Runs an `operator` subcommand.
 ///
 /// # Errors
-/// The client's.
+/// Returns the subcommand's failure.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorCommand) -> Result<Exit, Failure> {
     match command {
         OperatorCommand::Connections => connections(context, out),
@@ -66,7 +66,7 @@ fn connections(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> 
     Ok(Exit::Done)
 }
 
-/// Says that it was done.
+/// Prints a confirmation: `value` with `--json`, otherwise `text`.
 fn done(context: &Context, out: &mut dyn Write, value: Value, text: &str) -> Result<Exit, Failure> {
     if context.json {
         output::json(out, &value)?

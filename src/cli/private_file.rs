@@ -1,4 +1,4 @@
-//! A file that only its owner may read, and that has its name only once it is whole.
+//! Writes a file that only its owner may read, and renames it into place once it is complete.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -10,21 +10,21 @@ use crate::cli::Failure;
 /// A file that is being written. Dropped before [`PrivateFile::keep`], it leaves nothing.
 pub(crate) struct PrivateFile {
     file: File,
-    /// Its name until it is whole; `None` for what is no regular file, as a pipe, and is written as it is.
+    /// The temporary path. `None` if the target is not a regular file, such as a pipe, and is written directly.
     part: Option<PathBuf>,
     name: PathBuf,
 }
 
 impl PrivateFile {
-    /// Begins it.
+    /// Creates a file that only its owner may read.
     ///
     /// # Errors
-    /// A place where no file can be made.
+    /// Fails if the file cannot be created.
     pub(crate) fn create(name: &Path) -> Result<PrivateFile, Failure> {
         PrivateFile::create_for(name, 0o600)
     }
 
-    /// Begins one that everybody may read, as far as the caller's umask lets them: for certificates.
+    /// Creates a file that all users may read, subject to the umask. Used for certificates.
     ///
     /// # Errors
     /// As [`PrivateFile::create`].
@@ -41,20 +41,20 @@ impl PrivateFile {
         let mut part = name.as_os_str().to_owned();
         part.push(format!(".{}.part", std::process::id()));
         let part = PathBuf::from(part);
-        // New, so that nobody else has opened it, and not at the end of somebody's link.
+        // `create_new` ensures that no other process has the file open, and follows no symbolic link.
         let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&part).map_err(failed)?;
         Ok(PrivateFile { file, part: Some(part), name: name.to_owned() })
     }
 
-    /// Adds bytes.
+    /// Appends bytes.
     ///
     /// # Errors
-    /// A full disk, and the like.
+    /// Fails on an I/O error, such as a full disk.
     pub(crate) fn write_all(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.file.write_all(bytes).map_err(|error| self.failed(&error))
     }
 
-    /// It is whole: gives it its name, on the disk.
+    /// Syncs the file and renames it to its final name.
     ///
     /// # Errors
     /// As [`PrivateFile::write_all`].
@@ -75,7 +75,7 @@ impl PrivateFile {
 impl Drop for PrivateFile {
     fn drop(&mut self) {
         if let Some(part) = &self.part {
-            // What is left of it harms nobody.
+            // A leftover file is harmless.
             let _ = fs::remove_file(part);
         }
     }

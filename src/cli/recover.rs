@@ -1,4 +1,4 @@
-//! `holdfast operator recover`: begins a cluster anew from the folder of one stopped server. Calls no server.
+//! `holdfast operator recover`: starts a new cluster from the data folder of one stopped server. Calls no server.
 
 use std::io::Write;
 use std::path::Path;
@@ -10,16 +10,16 @@ use crate::cli::{Context, Exit, Failure};
 use crate::edge::recover;
 use crate::edge::recover::{Dropped, Plan};
 
-/// Says what would be done, and does it with `yes`.
+/// Prints the recovery plan, and carries it out if `yes` is set.
 ///
 /// # Errors
-/// A folder that is in use, is damaged, or is not a server's.
+/// Fails if the folder is in use, is damaged, or is not a server's data folder.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, data_dir: &Path, yes: bool) -> Result<Exit, Failure> {
     let plan = recover::plan(data_dir).map_err(Failure::Other)?;
     let mut told = to_json(&plan);
     if !context.json {
         print(out, &plan)?;
-        // What is done next cannot be undone: it is said before, whatever happens then.
+        // Recovery cannot be undone, so the plan must be visible even if the next step fails.
         out.flush()?;
     }
     if !yes {
@@ -80,7 +80,7 @@ fn print(out: &mut dyn Write, plan: &Plan) -> Result<(), Failure> {
     writeln!(out, "Dropped, and never let in again with the data they have:\n")?;
     let mut rows = vec![["ID", "Name", "Address", "Voter"].map(str::to_owned).to_vec()];
     rows.extend(plan.dropped.iter().map(|one| {
-        // A member that the table of servers does not know has raft's name only.
+        // A member that is missing from the server table has only its raft replica ID.
         let id =
             if one.server_id.is_empty() { format!("{:016x}", one.replica.0) } else { output::clean(&one.server_id) };
         let voter = if one.voter { "yes" } else { "no" }.to_owned();

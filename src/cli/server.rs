@@ -1,4 +1,4 @@
-//! `holdfast server`: who the servers of the region are, and how they are.
+//! `holdfast server`: lists the servers of the region and shows their health.
 
 use std::io::Write;
 
@@ -13,10 +13,10 @@ use crate::wire::body::operator::{OperatorHealthReply, ServerHealth};
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{Member, ServerMembersResponse};
 
-/// Runs one of them.
+/// Runs a `server` subcommand.
 ///
 /// # Errors
-/// The client's.
+/// Fails if a call fails.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: ServerCommand) -> Result<Exit, Failure> {
     match command {
         ServerCommand::Members => members(context, out),
@@ -33,7 +33,7 @@ fn members(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let client = context.client();
     let request = GenericRequest { query: context.query() };
     let reply: ServerMembersResponse = client.call("Status.Members", &request)?;
-    // Whoever is asked says who leads as far as it knows; members are listed without it too.
+    // The server reports the leader that it knows of, if any. Members are listed either way.
     let leader: String = client.call("Status.Leader", &request)?;
     if context.json {
         let rows = reply.members.iter().map(|member| {
@@ -69,7 +69,7 @@ pub(crate) fn tag<'a>(member: &'a Member, name: &str) -> &'a str {
     member.tags.get(name).map_or("", String::as_str)
 }
 
-/// Whether it is said to have a vote.
+/// Returns whether the member's tags describe it as a voter.
 pub(crate) fn is_voter(member: &Member) -> bool {
     !member.tags.contains_key("nonvoter")
 }
@@ -79,7 +79,7 @@ pub(crate) fn leads(member: &Member, leader: &str) -> bool {
     !leader.is_empty() && leader == rpc_address(member)
 }
 
-/// Whether it is the server that answered.
+/// Returns whether `member` is the server that sent `reply`.
 pub(crate) fn asked(member: &Member, reply: &ServerMembersResponse) -> bool {
     member.name == format!("{}.{}", reply.server_name, reply.server_region)
 }
@@ -100,10 +100,11 @@ pub(crate) fn rpc_address(member: &Member) -> String {
     format!("{ip}:{port}")
 }
 
-/// Asks the leader. Fails when not all servers are healthy, so that scripts can tell.
+/// Prints the health of all servers as the leader sees it. The exit status is 1 unless all are healthy, for the use of
+/// scripts.
 ///
 /// # Errors
-/// The client's.
+/// Fails if the call fails.
 pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = GenericRequest { query: context.fresh_query() };
     let reply: OperatorHealthReply = context.client().call("Operator.ServerHealth", &request)?;
@@ -154,7 +155,7 @@ fn to_json(one: &ServerHealth) -> Value {
     })
 }
 
-/// The number of the gossip layer in words.
+/// Returns the name of a Serf member status.
 fn status(number: i64) -> &'static str {
     match number {
         1 => "alive",
@@ -172,7 +173,7 @@ fn heard(nanos: i64) -> String {
     }
 }
 
-/// When it became as it is; `None` when nobody knows.
+/// Returns the time of the server's last change of health, or `None` if it is unknown.
 fn since(one: &ServerHealth) -> Option<String> {
     let is_known = one.stable_since != go_zero_time();
     let nanos = go_time_unix_nanos(&one.stable_since.0).filter(|_| is_known)?;

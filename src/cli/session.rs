@@ -1,4 +1,4 @@
-//! `holdfast session`: the sessions that clients have open, and what became of a write in one of them.
+//! `holdfast session`: lists and closes client sessions, and queries the outcome of a write.
 
 use std::io::Write;
 
@@ -14,10 +14,10 @@ use crate::wire::body::session::{
     KEY_BYTES, SessionKey, SessionListReply, SessionOutcomeReply, SessionOutcomeRequest, SessionRequest, SessionStub,
 };
 
-/// Runs one of them.
+/// Runs a `session` subcommand.
 ///
 /// # Errors
-/// The client's, and a key that is none.
+/// Fails if a call fails, or if the session key is invalid.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SessionCommand) -> Result<Exit, Failure> {
     match command {
         SessionCommand::Ls => list(context, out),
@@ -91,7 +91,7 @@ fn outcome(context: &Context, out: &mut dyn Write, key: SessionKey, id: u64, seq
     Ok(Exit::Done)
 }
 
-/// A key in hexadecimal digits.
+/// Parses a session key from hexadecimal digits.
 fn read_key(text: &str) -> Result<SessionKey, Failure> {
     let wrong = || Failure::Usage(format!("a session's key is {} hexadecimal digits", 2 * KEY_BYTES));
     SessionKey::from_hex(text.trim()).ok_or_else(wrong)

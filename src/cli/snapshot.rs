@@ -18,19 +18,19 @@ use crate::wire::json::push_base64;
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError};
 
-/// A server packs the snapshot before it says a word.
+/// Time limit for the server's reply, which comes only after it has compressed or restored the snapshot.
 const PACKING_TIME_MAX: Duration = Duration::from_secs(600);
-/// Without a byte for this long the transfer has failed.
+/// Time without progress after which a transfer fails.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Bytes of one piece of a transfer.
+/// Size of one chunk of a transfer.
 const PIECE_BYTES: usize = 64 * 1024;
-/// Bytes between two words about progress.
+/// Number of bytes between two progress updates.
 const PROGRESS_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Runs one of them.
+/// Runs a `snapshot` subcommand.
 ///
 /// # Errors
-/// The client's, files', and whatever is wrong with an archive.
+/// Fails if a call fails, a file cannot be read or written, or the archive is invalid.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SnapshotCommand) -> Result<Exit, Failure> {
     match command {
         SnapshotCommand::Save { stale, file } => save(context, out, *stale, file),
@@ -39,7 +39,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SnapshotComm
     }
 }
 
-/// Tells a person who waits how far it is.
+/// Shows the progress of a transfer on standard error.
 struct Progress {
     shown: bool,
     bytes: u64,
@@ -76,7 +76,7 @@ fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Res
     let head = SnapshotSaveResponse::from_bytes(&head)
         .map_err(|error| Failure::Other(format!("answer cannot be read: {error}")))?;
     refused(&head)?;
-    // Whole or not at all: it has its name only once its sum is right.
+    // The file gets its final name only after its checksum was verified.
     let mut to = if file.as_os_str() == "-" { None } else { Some(PrivateFile::create(file)?) };
     let mut sum = digest::Context::new(&digest::SHA256);
     let mut progress = Progress::new(context);
@@ -115,7 +115,7 @@ fn refused(head: &SnapshotSaveResponse) -> Result<(), Failure> {
     Err(Failure::Other(head.error_msg.clone()))
 }
 
-/// A file that is no whole snapshot of ours is a wrong file.
+/// Returns the usage error for a file that is not a complete holdfast snapshot.
 fn wrong(file: &Path, why: &dyn std::fmt::Display) -> Failure {
     Failure::Usage(format!("{}: {why}", file.display()))
 }
@@ -158,7 +158,7 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
 
 fn restore(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, Failure> {
     let bytes = read_bytes(file)?;
-    // What cannot be read here is not sent.
+    // Validate the archive before sending it.
     archive::read(&bytes).map_err(|error| wrong(file, &error))?;
     let mut stream = context.client().stream("Operator.SnapshotRestore", &context.write())?;
     let mut progress = Progress::new(context);
@@ -174,7 +174,7 @@ fn restore(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
     progress.end();
     let end = StreamErrWrapper { error: Some(StreamError { message: "EOF".to_owned(), code: None }), payload: None };
     let sent = sent.and_then(|()| stream.send_within(&end.to_bytes(), SILENCE_MAX));
-    // A server that takes no more has said why, most likely.
+    // If sending failed, the server has probably replied with the reason.
     let reply = match (stream.next(PACKING_TIME_MAX), sent) {
         (Ok(Some(reply)), _) => reply,
         (_, Err(error)) | (Err(error), Ok(())) => return Err(error.into()),

@@ -1,5 +1,5 @@
-//! `holdfast status`: the servers, who leads, the regions, how far the log is and how the nodes fare, all as the server
-//! that is asked knows it.
+//! `holdfast status`: shows the servers, the leader, the regions, the log position and the node counts, as the queried
+//! server knows them.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -19,7 +19,7 @@ use crate::wire::msgpack::Msg;
 /// A part of the answer, or the server's text when it refused just that part.
 type Part<T> = Result<T, String>;
 
-/// All that is shown.
+/// The data that the command shows.
 struct Overview {
     leader: Part<String>,
     peers: Part<Vec<String>>,
@@ -29,10 +29,11 @@ struct Overview {
     nodes: Part<BTreeMap<String, usize>>,
 }
 
-/// Asks and prints. Exit 1 when the server refused a part; the other parts are printed all the same.
+/// Queries the server and prints the overview. If the server refused a part, the rest is printed and the exit status is
+/// 1.
 ///
 /// # Errors
-/// No answer from the server.
+/// Fails if the server does not answer.
 pub(crate) fn run(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let overview = ask(context)?;
     if context.json {
@@ -122,7 +123,7 @@ fn known<T: serde::Serialize>(part: &Result<T, &String>) -> Value {
     }
 }
 
-/// How many servers there are, how they are, and how many have a vote.
+/// Summarizes the members: their total, their number by status, and the number of voters.
 fn cluster(members: &[Member]) -> String {
     let mut by_status: BTreeMap<&str, usize> = BTreeMap::new();
     for member in members {

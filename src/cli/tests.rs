@@ -1,4 +1,4 @@
-//! `holdfast` as people call it, against a server made of threads: output, exit statuses, what goes where.
+//! Tests of `holdfast` against a fake server: output, exit statuses, and the use of standard output and standard error.
 
 mod bench;
 mod cluster;
@@ -43,7 +43,7 @@ fn stub(id: &str) -> NodeListItem {
     }
 }
 
-/// A server as a Go peer behaves: prefixes of an odd number of digits are refused.
+/// Starts a server that, like Nomad, refuses prefixes with an odd number of digits.
 fn fleet() -> String {
     serve(None, |method, body| match method {
         "Node.List" => {

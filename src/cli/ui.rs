@@ -1,4 +1,4 @@
-//! `holdfast ui`: where a server's web page is, and a browser that shows it.
+//! `holdfast ui`: prints the URL of a server's web interface and opens it in a browser.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -15,10 +15,10 @@ use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::ServerMembersResponse;
 
-/// Bytes of an answer that says whether a port speaks TLS.
+/// Maximum body size to read when probing whether a port uses TLS.
 const ANSWER_BYTES: usize = 1024;
 
-/// Prints the address; opens it too, where there is a desktop and nobody reads the output in a program's place.
+/// Prints the URL. Also opens it if there is a desktop and standard output is a terminal, unless `only_print` is set.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> Result<Exit, Failure> {
     let servers = context.client();
     let reply: ServerMembersResponse = servers.call("Status.Members", &GenericRequest { query: context.query() })?;
@@ -27,8 +27,8 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
     if address.is_empty() {
         return Err(Failure::Other("the server does not say where its HTTP port is: see advertise.http".to_owned()));
     }
-    // Whoever speaks plain HTTP to a port with TLS is answered 400. A port that cannot be reached from here speaks what the
-    // RPC port does.
+    // A TLS port answers plain HTTP with status 400. If the port is unreachable from here, assume that it uses TLS if
+    // the RPC port does.
     let site = Site { address, tls: None, token: "" };
     let speaks_tls = match web::get(site, "/livez", context.settings.timeout, ANSWER_BYTES) {
         Ok(answer) => answer.status == 400,

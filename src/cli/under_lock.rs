@@ -1,10 +1,10 @@
-//! The processes that run under a lock, in one group: a guard, which kills the group when the holder of the lock is
-//! gone or stands still, and the command.
+//! The process group that runs under a lock: the command, and a guard that kills the group if the lock's holder dies or
+//! stalls.
 //!
-//! Both begin as this program once more. The guard hears from the holder over a pipe by when the group must be gone,
-//! and takes the end of the pipe for the holder's death. It leads the group, so that the group's number is nobody
-//! else's as long as it lives. The command asks the system, before it becomes itself, to be killed with the holder:
-//! only the process itself can ask (prctl(2), `PR_SET_PDEATHSIG`; the wish outlives execve(2)).
+//! Both start by running this program again. The holder sends the guard the group's deadline through a pipe, and the
+//! guard treats the end of the pipe as the holder's death. The guard leads the group, so the group ID cannot be reused
+//! while it lives. Before it executes the command, the other process asks the kernel to kill it when the holder dies.
+//! Only the process itself can ask for that (prctl(2), `PR_SET_PDEATHSIG`; the setting survives execve(2)).
 
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -23,14 +23,14 @@ use crate::base::time::Instant;
 use crate::cli::{Exit, Failure};
 use crate::client::boot_now as now;
 
-/// First argument of this use of the program.
+/// The first argument, which marks this internal use of the program.
 pub(crate) const MARK: &str = "__under-lock";
 /// Second argument of the guard.
 const GUARD: &str = "guard";
 /// Second argument of the command; the holder's process id follows.
 const RUN: &str = "run";
 
-/// Signals that the holder hands on to the group. The guard ignores them.
+/// Signals that the holder forwards to the group. The guard ignores them.
 pub(crate) const HANDED_ON: [(i32, Signal); 6] = [
     (SIGHUP, Signal::HUP),
     (SIGINT, Signal::INT),
@@ -40,28 +40,28 @@ pub(crate) const HANDED_ON: [(i32, Signal); 6] = [
     (SIGUSR2, Signal::USR2),
 ];
 
-/// Status of a command that is not there, as shells say it.
+/// The shell's exit status for a command that was not found.
 const NOT_FOUND: u8 = 127;
-/// Status of a command that cannot be run.
+/// The shell's exit status for a command that cannot be executed.
 const NOT_RUNNABLE: u8 = 126;
-/// What the guard says once it guards.
+/// The byte that the guard writes once it is ready.
 const READY: u8 = b'!';
-/// The guard looks at the clock at least this often: the wait for the pipe does not count the time that the machine
-/// sleeps, the clock does.
+/// Maximum interval between two checks of the clock by the guard. The clock counts system suspend, but the timeout on
+/// the pipe does not.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
-/// A line for whoever runs this; standard output is the command's.
+/// Prints a message on standard error, since standard output belongs to the command.
 #[allow(clippy::print_stderr)]
 pub(crate) fn log_line(text: &str) {
     eprintln!("holdfast: {text}");
 }
 
-/// The arguments behind the mark.
+/// Returns the arguments after [`MARK`], or `None` if the command line does not begin with it.
 pub(crate) fn wanted(line: &[OsString]) -> Option<&[OsString]> {
     line.get(1).filter(|first| *first == MARK).and_then(|_| line.get(2..))
 }
 
-/// Guards, or becomes the command; comes back only when that fails.
+/// Runs the guard or executes the command. Returns only on failure.
 pub(crate) fn become_one(line: &[OsString], err: &mut dyn Write) -> Exit {
     match line {
         [what] if what == GUARD => guard(),
@@ -72,7 +72,7 @@ pub(crate) fn become_one(line: &[OsString], err: &mut dyn Write) -> Exit {
 
 fn become_command(holder: &OsString, command: &OsString, arguments: &[OsString], err: &mut dyn Write) -> Exit {
     let asked = set_parent_process_death_signal(Some(Signal::KILL));
-    // The holder may have died before that: then nobody holds the lock.
+    // If the holder died before that call, no signal will come and nothing renews the lock.
     let is_held = getppid().is_some_and(|parent| holder.to_str() == Some(&parent.as_raw_nonzero().to_string()));
     if asked.is_err() || !is_held {
         return Exit::LockLost;
@@ -82,7 +82,7 @@ fn become_command(holder: &OsString, command: &OsString, arguments: &[OsString],
     Exit::Of(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE })
 }
 
-// The guard as the holder knows it.
+// The holder's handle to the guard.
 
 /// The guard process, which leads the group of the command.
 pub(crate) struct Guard {
@@ -91,10 +91,10 @@ pub(crate) struct Guard {
     program: std::path::PathBuf,
 }
 
-/// Starts the guard, and waits until it guards.
+/// Starts the guard and waits until it is ready.
 ///
 /// # Errors
-/// A process that cannot be started.
+/// Fails if the process cannot be started.
 pub(crate) fn start_guard() -> Result<Guard, Failure> {
     let failed =
         |error: std::io::Error| Failure::Other(format!("cannot start the process that guards the lock: {error}"));
@@ -106,21 +106,21 @@ pub(crate) fn start_guard() -> Result<Guard, Failure> {
     let pipe = child.stdin.take().ok_or_else(lost)?;
     let mut ready = [0];
     child.stdout.take().ok_or_else(lost)?.read_exact(&mut ready).map_err(failed)?;
-    // A guard that is stopped must not stop its holder.
+    // A stopped guard must not block the holder's writes to the pipe.
     rustix::io::ioctl_fionbio(&pipe, true).map_err(|error| failed(error.into()))?;
     Ok(Guard { child, pipe, program })
 }
 
 impl Guard {
-    /// The group that it leads.
+    /// Returns the ID of the process group.
     pub(crate) fn group(&self) -> Pid {
         Pid::from_child(&self.child)
     }
 
-    /// The command, ready to be started in the group.
+    /// Builds the command so that it starts in the guard's group.
     ///
     /// # Errors
-    /// The guard's number is no process id.
+    /// Fails if the guard's process ID is out of range.
     pub(crate) fn command(&self, run: &[OsString]) -> Result<Command, Failure> {
         let group = i32::try_from(self.child.id()).map_err(|error| Failure::Other(error.to_string()))?;
         let mut command = Command::new(&self.program);
@@ -128,13 +128,13 @@ impl Guard {
         Ok(command)
     }
 
-    /// Tells by when the group must be gone, unless a later call says otherwise. A guard that is dead is no reason to
-    /// end the command: the holder is there.
+    /// Sets the deadline at which the guard kills the group, replacing the previous one. A dead guard is no reason to
+    /// end the command, because the holder still enforces the deadline.
     pub(crate) fn gone_by(&mut self, time: Instant) {
         let _ = self.pipe.write_all(format!("{}\n", time.as_nanos()).as_bytes());
     }
 
-    /// Waits for its end; it was killed with the group.
+    /// Reaps the guard, which was killed with its group.
     pub(crate) fn wait(mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -143,7 +143,7 @@ impl Guard {
 
 // The guard itself.
 
-/// Kills its own group once the last time that it heard is over, or the holder is gone.
+/// Runs the guard: kills its own group when the latest deadline passes or the holder exits.
 fn guard() -> Exit {
     let ignored = Arc::new(AtomicBool::new(false));
     for (number, _) in HANDED_ON {

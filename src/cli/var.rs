@@ -1,4 +1,4 @@
-//! `holdfast var`: variables, read and written. Locks are in [`super::lock`].
+//! `holdfast var`: reads and writes variables. Locks are in [`super::lock`].
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -24,13 +24,13 @@ use crate::wire::entry::var::VarOpKind;
 
 /// The namespace when none is named.
 const DEFAULT_NAMESPACE: &str = "default";
-/// Items of one page of a list.
+/// Page size for listings.
 const PAGE_ITEMS: i32 = 1000;
 
-/// Runs one of them.
+/// Runs a `var` subcommand.
 ///
 /// # Errors
-/// The client's, a refused check, a variable that is not there.
+/// Fails if a call fails, a write conflicts, or the variable does not exist.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &VarCommand) -> Result<Exit, Failure> {
     match command {
         VarCommand::Put(args) => put(context, out, args),
@@ -44,12 +44,12 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &VarCommand) 
     }
 }
 
-/// Options of a read of this namespace, by the leader.
+/// Returns the options for a read in `namespace` that the leader must answer.
 pub(crate) fn query(context: &Context, namespace: &str) -> QueryOptions {
     QueryOptions { namespace: namespace.to_owned(), ..context.fresh_query() }
 }
 
-/// Options of a write to this namespace.
+/// Returns the options for a write in `namespace`.
 pub(crate) fn write(context: &Context, namespace: &str) -> WriteRequest {
     WriteRequest { namespace: namespace.to_owned(), ..context.write() }
 }
@@ -81,7 +81,7 @@ fn put(context: &Context, out: &mut dyn Write, args: &PutArgs) -> Result<Exit, F
     context.done(out, "Wrote", &path, reply.meta.index)
 }
 
-/// What is to be written, and where.
+/// The variable to write, and the index to check.
 #[derive(Debug, PartialEq, Eq)]
 struct Wanted {
     namespace: String,
@@ -90,14 +90,14 @@ struct Wanted {
     check_index: Option<u64>,
 }
 
-/// What a file and the command line say, which wins.
+/// Merges the input file with the command line, which takes precedence.
 fn wanted(args: &PutArgs) -> Result<Wanted, Failure> {
     let named = |word: &str| match word.strip_prefix('@') {
         Some(file) if !word.contains('=') => Some(PathBuf::from(file)),
         _ => (word == "-").then(|| PathBuf::from("-")),
     };
     let (mut path, mut pairs, mut file) = (Some(&args.path), args.items.as_slice(), args.input.clone());
-    // The file may stand where the path does, or behind it.
+    // The file may be given in place of the path, or after it.
     let first = match pairs.split_first() {
         None if file.is_none() => named(&args.path).inspect(|_| path = None),
         _ if args.path.starts_with('@') => named(&args.path).inspect(|_| path = None),
@@ -141,10 +141,10 @@ fn wanted(args: &PutArgs) -> Result<Wanted, Failure> {
     })
 }
 
-/// One item of the command line, the `nth`.
+/// Parses `KEY=VALUE`, the `nth` item on the command line.
 fn item(nth: usize, pair: &str) -> Result<(String, String), Failure> {
     let Some((key, value)) = pair.split_once('=').filter(|(key, _)| !key.is_empty()) else {
-        // It may be the value itself, which is not repeated.
+        // The argument may be a secret value, so do not quote it.
         return Err(Failure::Usage(format!("item {nth} has no name or no \"=\": KEY=VALUE is wanted")));
     };
     let value = match value.strip_prefix('@') {
@@ -155,8 +155,8 @@ fn item(nth: usize, pair: &str) -> Result<(String, String), Failure> {
     Ok((key.to_owned(), value))
 }
 
-/// The id of the lock under which is written: of the file that was named, or of the lock that this process runs under
-/// when it is that of this variable.
+/// Returns the lock ID for a write: from the lock file if one is given, otherwise from the environment if this process
+/// runs under the lock of the same variable.
 fn lock_id(args: &PutArgs, namespace: &str, path: &str) -> Result<Option<String>, Failure> {
     // An empty id would write without regard to the lock.
     let wanted = |id: &str, whence: &str| match id.trim() {
@@ -173,8 +173,8 @@ fn lock_id(args: &PutArgs, namespace: &str, path: &str) -> Result<Option<String>
     Ok(None)
 }
 
-/// Why a write was refused, in words. A refusal that shows a variable is for its index or its fence, one that shows
-/// none for its lock, or because there is none.
+/// Explains why a write was refused. A conflict that includes the variable is due to its index or its fence. A conflict
+/// without one is due to a lock, or the variable does not exist.
 fn conflict(args: &PutArgs, check_index: Option<u64>, reply: &VariablesApplyResponse) -> String {
     let there = reply.conflict.as_ref().map_or(0, |there| there.modify_index);
     match (there, check_index) {
@@ -216,7 +216,7 @@ fn get(
         Some(item) => {
             let value = var.items.as_ref().and_then(|items| items.get(item));
             let value = value.ok_or_else(|| Failure::Other(format!("{path} has no item {item:?}")))?;
-            // As it is, for whoever reads it; a line's end only for people.
+            // Print the exact value, and add a newline only on a terminal.
             text.extend_from_slice(value.as_bytes());
             if file.is_none() && context.is_terminal {
                 text.push(b'\n');
@@ -249,7 +249,7 @@ fn print(out: &mut dyn Write, var: &Variable) -> Result<(), Failure> {
     Ok(output::map(out, "Items", var.items.as_ref())?)
 }
 
-/// Nanoseconds since the Unix epoch as text, in whole seconds.
+/// Formats nanoseconds since the Unix epoch in whole seconds, or as `-` for 0.
 pub(crate) fn time(unix_nanos: i64) -> String {
     if unix_nanos == 0 { "-".to_owned() } else { format_rfc3339(unix_nanos.div_euclid(1_000_000_000), 0) }
 }
@@ -294,7 +294,7 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, filter: &str, p
     Ok(Exit::Done)
 }
 
-/// All pages of a list.
+/// Lists the variables below `prefix`, fetching all pages.
 fn all_below(context: &Context, namespace: &str, filter: &str, prefix: &str) -> Result<Vec<VariableMetadata>, Failure> {
     let client = context.client();
     let mut all: Vec<VariableMetadata> = Vec::new();
@@ -348,7 +348,7 @@ fn purge(
     context.done(out, "Removed", path, reply.meta.index)
 }
 
-/// Why a removal was refused, in words.
+/// Explains why a deletion was refused.
 fn standing(reply: &VariablesApplyResponse, check_index: Option<u64>) -> String {
     match (reply.conflict.as_ref().map_or(0, |there| there.modify_index), check_index) {
         (0, Some(_)) => "it does not exist, or it is locked; see \"holdfast var lock show\"".to_owned(),
@@ -373,7 +373,7 @@ fn txn(context: &Context, out: &mut dyn Write, namespace: &str, file: &Path) -> 
         if var.namespace.is_empty() {
             namespace.clone_into(&mut var.namespace);
         }
-        // Of a lock that was read with its variable the id alone says under which lock is written.
+        // The input may contain a whole lock, as read with its variable. A write needs only the lock's ID.
         var.lock = var.lock.take().map(|lock| VariableLock { id: lock.id, ..VariableLock::default() });
     }
     let paths: Vec<String> = ops.iter().filter_map(|op| op.var.as_ref().map(|var| var.path.clone())).collect();

@@ -1,17 +1,16 @@
-//! Paths of variables as people type them.
+//! Normalizes the variable paths that users type.
 
 use crate::cli::Context;
 use crate::cli::var::query;
 use crate::wire::body::var::{VariablesReadRequest, VariablesReadResponse};
 
-/// The path without spaces and slashes at its ends, and with one slash where there are several: as the peers' own
-/// library has it.
+/// Removes spaces and slashes from both ends of a path and collapses repeated slashes, as Nomad's client library does.
 pub(crate) fn clean(typed: &str) -> String {
     let parts = typed.trim().split('/').filter(|part| !part.is_empty());
     parts.collect::<Vec<_>>().join("/")
 }
 
-/// The path that is meant: the clean one, unless a variable is there under the path as it was typed.
+/// Returns the normalized path, unless a variable exists under the path exactly as typed.
 pub(crate) fn meant(context: &Context, namespace: &str, typed: &str) -> String {
     let clean = clean(typed);
     if clean == typed || clean.is_empty() {

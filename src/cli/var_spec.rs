@@ -1,5 +1,5 @@
-//! What `holdfast var put` reads: items alone, or a whole variable, in the form of the peers' specification files (HCL or
-//! JSON), of what their commands print, and of what `holdfast var get --json` prints.
+//! Parses the input of `holdfast var put`: either items alone or a whole variable. Accepts Nomad's specification files
+//! (HCL or JSON), the output of Nomad's commands, and the output of `holdfast var get --json`.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::{Map, Value as Json};
 
 use crate::wire::hcl::{self, Item, Value};
 
-/// A variable as a file has it. What the file does not say is `None`.
+/// A variable as given in a file. Fields that the file omits are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Spec {
     pub(crate) namespace: Option<String>,
@@ -17,14 +17,14 @@ pub(crate) struct Spec {
     pub(crate) modify_index: Option<u64>,
 }
 
-/// What a variable has beside its items, without the underscores of some programs. The last ones are the server's own.
+/// The known keys of a variable, in lower case and without underscores. The server sets the last four.
 const KEYS: [&str; 8] =
     ["namespace", "path", "items", "modifyindex", "createindex", "createtime", "modifytime", "lock"];
 
-/// Reads one: JSON when it begins as such, else HCL.
+/// Parses `text` as JSON if it begins like JSON, otherwise as HCL.
 ///
 /// # Errors
-/// What is wrong with it, and where; never a value, which may be a secret.
+/// Returns the problem and its position. The error never quotes a value, which may be a secret.
 pub(crate) fn read(text: &str) -> Result<Spec, String> {
     if text.trim_start().starts_with(['{', '[', '"']) {
         return of_json(text);
@@ -40,7 +40,7 @@ fn of_json(text: &str) -> Result<Spec, String> {
     let wanted = "write a JSON object of names and values, each in double quotes";
     let object: Map<String, Json> = serde_json::from_str(text).map_err(|error| match error.line() {
         0 => wanted.to_owned(),
-        // Errors of other kinds repeat what stands there, which may be a secret.
+        // Other kinds of errors quote the input, which may be a secret.
         _ if error.is_syntax() || error.is_eof() => format!("{wanted}: {error}"),
         line => format!("line {line}, column {}: {wanted}", error.column()),
     })?;
@@ -104,7 +104,7 @@ fn item_of(item: &Item) -> Result<(String, String), String> {
     }
 }
 
-/// Passes what a write has no use for, and refuses what nobody knows.
+/// Accepts a known key that a write ignores. Rejects an unknown key, and a used key whose value has the wrong type.
 fn check_key(name: &str, written: &str) -> Result<(), String> {
     match name {
         "namespace" | "path" | "items" | "modifyindex" => Err(format!("{written} must have another type here")),
@@ -113,7 +113,7 @@ fn check_key(name: &str, written: &str) -> Result<(), String> {
     }
 }
 
-/// A key in lower case, without underscores.
+/// Converts a key to lower case and removes its underscores.
 fn plain(key: &str) -> String {
     key.chars().filter(|c| *c != '_').map(|c| c.to_ascii_lowercase()).collect()
 }

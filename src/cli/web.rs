@@ -1,4 +1,4 @@
-//! One GET over HTTP/1.1, whose every wait ends at a deadline: for what servers tell only that way.
+//! A minimal HTTP/1.1 GET client with a deadline, for data that servers offer only over HTTP.
 
 use std::io;
 use std::io::{Read, Write};
@@ -7,23 +7,23 @@ use std::time::{Duration, Instant};
 use crate::client;
 use crate::client::TlsSettings;
 
-/// Heads of an answer at most.
+/// Maximum number of headers in a response.
 const HEADERS_MAX: usize = 64;
-/// Bytes that an answer's head may have.
+/// Maximum size of a response's head.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
-    /// The server's clock, as it came.
+    /// The value of the `Date` header.
     pub(crate) date: String,
     pub(crate) body: Vec<u8>,
-    /// Whether there was more than was wanted.
+    /// Whether the body was truncated.
     pub(crate) is_cut: bool,
 }
 
-/// Who is asked, and how.
+/// The server to query, with the TLS settings and the token to use.
 #[derive(Clone, Copy)]
 pub(crate) struct Site<'a> {
     pub(crate) address: &'a str,
@@ -31,10 +31,10 @@ pub(crate) struct Site<'a> {
     pub(crate) token: &'a str,
 }
 
-/// Asks for a path, and takes at most so many bytes of the answer's body.
+/// Requests `path`, and keeps at most `bytes_max` bytes of the body.
 ///
 /// # Errors
-/// In words: no address, no connection, no answer in time, or bytes that are none.
+/// Returns a message if resolving or connecting fails, the request times out, or the response is invalid.
 pub(crate) fn get(site: Site<'_>, path: &str, limit: Duration, bytes_max: usize) -> Result<Answer, String> {
     let deadline = Instant::now() + limit;
     let mut socket = client::connect(site.address, deadline).map_err(|error| said(&error))?;
@@ -51,7 +51,7 @@ pub(crate) fn get(site: Site<'_>, path: &str, limit: Duration, bytes_max: usize)
     parse(&bytes.map_err(|error| said(&error))?, bytes_max)
 }
 
-/// What went wrong, in few words.
+/// Returns a short description of an I/O error.
 pub(crate) fn said(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => "no answer in time".to_owned(),
@@ -60,14 +60,14 @@ pub(crate) fn said(error: &io::Error) -> String {
     }
 }
 
-/// Writes the request and reads to the end, or to one byte more than is wanted.
+/// Writes the request, then reads until the end of the stream or the size limit for head and body.
 fn exchange<S: Read + Write>(stream: &mut S, request: &[u8], bytes_max: usize) -> io::Result<Vec<u8>> {
     stream.write_all(request)?;
     stream.flush()?;
     let most = u64::try_from(bytes_max.saturating_add(HEAD_BYTES_MAX)).unwrap_or(u64::MAX);
     let mut bytes = Vec::new();
     match stream.take(most).read_to_end(&mut bytes) {
-        // Some servers do not say goodbye in TLS.
+        // Some servers close the connection without a TLS `close_notify`.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && !bytes.is_empty() => Ok(bytes),
         Err(error) => Err(error),
         Ok(_) => Ok(bytes),

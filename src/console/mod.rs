@@ -1,4 +1,4 @@
-//! What all commands have in common: how they end, what they work with, and how they print.
+//! Types that all commands share: exit statuses, errors, the context of a run, and output formatting.
 
 pub(crate) mod output;
 
@@ -10,29 +10,29 @@ use crate::client;
 use crate::client::{Client, Settings};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 
-/// How a run ended.
+/// The result of a run, which determines the exit status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Done.
+    /// The command succeeded.
     Done,
-    /// The server refused, or what was asked for is not there.
+    /// The server refused the request, or the requested object does not exist.
     Failed,
     /// The command line, or a file it names, is wrong.
     Usage,
-    /// No answer from the server: not reached, lost, or late.
+    /// The server did not answer: it was unreachable, the connection broke, or the call timed out.
     Unreachable,
-    /// A write that may have been carried out, or not.
+    /// The outcome of a write is unknown.
     OutcomeUnknown,
-    /// A lock was not to be had.
+    /// Another client holds the lock.
     NotLocked,
     /// A lock was lost while its command ran.
     LockLost,
-    /// What a command under a lock ended with.
+    /// The exit status of a command that ran under a lock.
     Of(u8),
 }
 
 impl Exit {
-    /// The exit status.
+    /// Returns the exit status.
     pub fn status(self) -> u8 {
         match self {
             Exit::Done => 0,
@@ -47,18 +47,18 @@ impl Exit {
     }
 }
 
-/// Why a command ended without its result.
+/// The error of a command.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Failure {
     /// The command line, or a file it names, is wrong.
     Usage(String),
-    /// The client's error.
+    /// A call to the server failed.
     Call(client::Error),
-    /// Anything else, in words.
+    /// Any other failure, with its message.
     Other(String),
-    /// No answer from the server, in words.
+    /// The server did not answer; contains the message.
     Lost(String),
-    /// Standard output is gone; whoever read it has seen enough.
+    /// The reader of standard output has closed it, which counts as success.
     OutputClosed,
 }
 
@@ -77,7 +77,7 @@ impl Failure {
 }
 
 impl Failure {
-    /// What to do about it, where the text does not say.
+    /// Returns a remedy, if there is one that the error text does not already give.
     pub(crate) fn hint(&self) -> Option<&'static str> {
         match self {
             // The cause has the remedy.
@@ -114,7 +114,7 @@ impl Failure {
         }
     }
 
-    /// For programs: the text, and what it means by [`client::Class`] where a call failed.
+    /// Returns the failure as JSON: its text, its hint, and the [`client::Class`] of a failed call.
     pub(crate) fn to_json(&self) -> serde_json::Value {
         let mut json = serde_json::json!({ "error": self.to_string() });
         if let (Failure::Call(error), Some(fields)) = (self, json.as_object_mut()) {
@@ -126,8 +126,8 @@ impl Failure {
         json
     }
 
-    /// A server's text as people read it: without the number that marks its kind for programs, and without the frame
-    /// of a list of errors around a single one.
+    /// Returns a server's error text for display: without the status code, and without the header of a list that holds
+    /// a single error.
     pub(crate) fn words(text: &str) -> &str {
         let numbered = text.strip_prefix("RPC Error:: ").and_then(|rest| rest.split_once(','));
         let text = numbered.filter(|(number, _)| number.parse::<u16>().is_ok()).map_or(text, |(_, words)| words);
@@ -153,7 +153,7 @@ impl From<client::Error> for Failure {
 }
 
 impl From<io::Error> for Failure {
-    /// Only writing to standard output gives these.
+    /// Converts an error from writing to standard output, the only I/O error that commands pass on unconverted.
     fn from(error: io::Error) -> Failure {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Failure::OutputClosed,
@@ -162,25 +162,25 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// What every command works with.
+/// The connection settings and output options of a run.
 pub(crate) struct Context {
     pub(crate) settings: Settings,
     pub(crate) region: String,
     pub(crate) token: String,
     pub(crate) json: bool,
-    /// Whether a person reads the output.
+    /// Whether standard output is a terminal.
     pub(crate) is_terminal: bool,
-    /// Whether a person reads what is said beside it.
+    /// Whether to show progress, which is the case if standard error is a terminal.
     pub(crate) tells_progress: bool,
 }
 
 impl Context {
-    /// A client that is not connected.
+    /// Creates a client, which is not connected yet.
     pub(crate) fn client(&self) -> Client {
         Client::new(self.settings.clone())
     }
 
-    /// Options of a read that any server may answer.
+    /// Returns the options for a read that any server may answer.
     pub(crate) fn query(&self) -> QueryOptions {
         QueryOptions {
             region: self.region.clone(),
@@ -190,17 +190,17 @@ impl Context {
         }
     }
 
-    /// Options of a read that a write will follow: by the leader, so that nothing newer is undone.
+    /// Returns the options for a read that the leader must answer, so that a write based on it undoes nothing newer.
     pub(crate) fn fresh_query(&self) -> QueryOptions {
         QueryOptions { allow_stale: false, ..self.query() }
     }
 
-    /// Options of a write.
+    /// Returns the options for a write.
     pub(crate) fn write(&self) -> WriteRequest {
         WriteRequest { region: self.region.clone(), auth_token: self.token.clone(), ..WriteRequest::default() }
     }
 
-    /// Says that something was done, and at which index.
+    /// Prints the confirmation of a write, with its index.
     pub(crate) fn done(&self, out: &mut dyn Write, what: &str, name: &str, index: u64) -> Result<Exit, Failure> {
         if self.json {
             output::json(out, &serde_json::json!({ "name": name, "index": index }))?;

@@ -1,4 +1,4 @@
-//! Tables and JSON, as text; knows nothing of what is in them.
+//! Generic formatting of tables and JSON.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,10 +6,10 @@ use std::io::Write;
 
 use serde_json::Value;
 
-/// Rows of cells in columns as wide as their widest cell, two spaces apart. The first row is the head.
+/// Writes a table whose columns are as wide as their widest cell, and two spaces apart. The first row is the header.
 ///
 /// # Errors
-/// The writer's.
+/// Returns the writer's error.
 pub(crate) fn table(out: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()> {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
@@ -23,19 +23,19 @@ pub(crate) fn table(out: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()>
     Ok(())
 }
 
-/// Names and values, the values in one column.
+/// Writes names and values in two columns.
 ///
 /// # Errors
-/// The writer's.
+/// Returns the writer's error.
 pub(crate) fn pairs(out: &mut dyn Write, pairs: &[(&str, String)]) -> io::Result<()> {
     let rows: Vec<Vec<String>> = pairs.iter().map(|(name, value)| vec![(*name).to_owned(), value.clone()]).collect();
     table(out, &rows)
 }
 
-/// A title and its names and values, below an empty line; nothing when there are none.
+/// Writes an empty line, a title and the entries of `map`. Writes nothing if there are no entries.
 ///
 /// # Errors
-/// The writer's.
+/// Returns the writer's error.
 pub(crate) fn map(out: &mut dyn Write, title: &str, map: Option<&BTreeMap<String, String>>) -> io::Result<()> {
     let rows: Vec<_> = map.into_iter().flatten().map(|(key, value)| vec![clean(key), clean(value)]).collect();
     if rows.is_empty() {
@@ -45,15 +45,15 @@ pub(crate) fn map(out: &mut dyn Write, title: &str, map: Option<&BTreeMap<String
     table(out, &rows)
 }
 
-/// One JSON document, indented, with a line's end.
+/// Writes an indented JSON document and a newline.
 ///
 /// # Errors
-/// The writer's.
+/// Returns the writer's error.
 pub(crate) fn json(out: &mut dyn Write, value: &Value) -> io::Result<()> {
     writeln!(out, "{value:#}")
 }
 
-/// Text that came from a server, fit for a terminal: control characters are shown, not obeyed.
+/// Escapes control characters, so that text from a server is safe to print on a terminal.
 pub(crate) fn clean(text: &str) -> String {
     if text.chars().any(char::is_control) {
         text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
@@ -62,12 +62,12 @@ pub(crate) fn clean(text: &str) -> String {
     }
 }
 
-/// What stands in a cell for an empty text.
+/// Returns the escaped text, or `-` if it is empty.
 pub(crate) fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { clean(text) }
 }
 
-/// The first eight characters of an id.
+/// Returns the first eight characters of an ID.
 pub(crate) fn short_id(id: &str) -> String {
     clean(&id.chars().take(8).collect::<String>())
 }

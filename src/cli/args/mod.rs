@@ -1,4 +1,5 @@
-//! Every command and every flag of `holdfast` once: name, default, meaning. `man/holdfast.1` is checked against it.
+//! The definition of every command and flag of `holdfast`, with defaults and help. `man/holdfast.1` is checked against
+//! it.
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -45,10 +46,10 @@ pub const KEY_VARIABLE: &str = "HOLDFAST_KEY_FILE";
 pub const SERVER_NAME_VARIABLE: &str = "HOLDFAST_TLS_SERVER_NAME";
 /// Environment variable that holds the token.
 pub const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN";
-/// What `--tls-server-name` says to mean that any name will do.
+/// The value of `--tls-server-name` that accepts any name.
 pub const ANY_NAME: &str = "none";
 
-/// What `--version` says, after the name; `-V` says the first line only.
+/// The text that `--version` prints after the program's name. `-V` prints only the first line.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
     format!(
         "{}\ncommit: {}\nTLS: rustls with ring, 1.2 and 1.3\nprotocol: Nomad server RPC, first bytes 01 (calls), 04 (TLS), \

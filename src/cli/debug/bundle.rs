@@ -1,6 +1,6 @@
-//! The archive that grows: files, an index that names each with its source, and what could not be had.
+//! Builds the debug archive: its files, and an index that lists the source of each and what could not be collected.
 //!
-//! Whatever goes in passes the redaction first. A file has a cap, and so has the whole.
+//! All content is redacted as it is added. Both the size of a file and the total size are limited.
 
 use serde_json::{Value, json};
 
@@ -8,14 +8,14 @@ use crate::wire::archive;
 
 use super::redact;
 
-/// Bytes of one file; a longer text is cut, longer JSON is left out.
+/// Maximum size of one file. Longer text is truncated, and longer JSON is omitted.
 pub(super) const FILE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Bytes of all files together, before they are packed.
+/// Maximum total size of all files, before compression.
 const ALL_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Files and their index.
 pub(super) struct Bundle {
-    /// Values that are in no file: the caller's own token.
+    /// Secret values to remove from every file: the caller's own token.
     known: Vec<String>,
     files: Vec<(String, Vec<u8>)>,
     index: Vec<Value>,
@@ -23,17 +23,17 @@ pub(super) struct Bundle {
     errors: usize,
 }
 
-/// Something that was asked for, on its way in.
+/// A collected item, before redaction.
 pub(super) struct Item {
-    /// Its path in the archive.
+    /// The item's path in the archive.
     pub(super) file: String,
-    /// What was asked for it.
+    /// The method or request that produced the item.
     pub(super) source: String,
-    /// What came.
+    /// The content, or the reason why it could not be collected.
     pub(super) content: Result<Content, String>,
 }
 
-/// What is in a file.
+/// The content of a file.
 pub(super) enum Content {
     Json(Value),
     Text(Vec<u8>),
@@ -44,12 +44,12 @@ impl Bundle {
         Bundle { known, files: Vec::new(), index: Vec::new(), bytes: 0, errors: 0 }
     }
 
-    /// How many files there are, and how many things could not be had.
+    /// Returns the number of files and the number of items that are missing.
     pub(super) fn counts(&self) -> (usize, usize) {
         (self.files.len(), self.errors)
     }
 
-    /// Takes something in, or notes why it is missing.
+    /// Redacts and adds an item, or records in the index why it is missing.
     pub(super) fn add(&mut self, item: Item) {
         let Item { file, source, content } = item;
         let mut cut_from = None;
@@ -92,10 +92,10 @@ impl Bundle {
         }
     }
 
-    /// The archive, with the index as its first file.
+    /// Returns the compressed archive, with the index as its first file.
     ///
     /// # Errors
-    /// A name that no archive takes.
+    /// Fails if a file name is not valid in an archive.
     pub(super) fn pack(mut self, unix_seconds: u64) -> Result<Vec<u8>, String> {
         let index = format!("{:#}\n", json!({ "files": self.index }));
         self.files.insert(0, ("index.json".to_owned(), index.into_bytes()));

@@ -1,4 +1,4 @@
-//! What is asked of one server, and of the cluster as a whole. Values of variables are never asked for.
+//! Collects debug data from each server and from the cluster as a whole. Never requests the values of variables.
 
 use std::time::{Duration, Instant};
 
@@ -15,9 +15,9 @@ use crate::wire::streaming::StreamErrWrapper;
 
 use super::bundle::{Content, FILE_BYTES_MAX, Item};
 
-/// Rows of a list that are asked for.
+/// Maximum number of rows requested of a list.
 const ROWS_MAX: i32 = 2_000;
-/// What the cluster is asked: file, method, whether the leader must answer, namespace.
+/// The cluster-wide queries: file name, method, whether the leader must answer, and namespace.
 const OF_CLUSTER: [(&str, &str, bool, &str); 9] = [
     ("members", "Status.Members", false, ""),
     ("leader", "Status.Leader", false, ""),
@@ -30,25 +30,25 @@ const OF_CLUSTER: [(&str, &str, bool, &str); 9] = [
     ("nodes", "Node.List", false, ""),
 ];
 
-/// A server that is asked.
+/// A server to collect from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
-    /// Its folder in the archive.
+    /// The server's folder in the archive.
     pub(super) folder: String,
-    /// Its RPC address.
+    /// The server's RPC address.
     pub(super) rpc: String,
-    /// Its HTTP address; empty when it is not known.
+    /// The server's HTTP address; empty if it is unknown.
     pub(super) http: String,
 }
 
-/// How long its log is listened to, and how much of it.
+/// The duration and the level at which a server's log is recorded.
 #[derive(Clone, Debug)]
 pub(super) struct Listening {
     pub(super) duration: Duration,
     pub(super) level: String,
 }
 
-/// What is asked of the cluster.
+/// Runs the cluster-wide queries.
 pub(super) fn cluster(context: &Context) -> Vec<Item> {
     let client = context.client();
     let ask = |(file, method, needs_leader, namespace): (&str, &str, bool, &str)| {
@@ -63,7 +63,7 @@ pub(super) fn cluster(context: &Context) -> Vec<Item> {
     OF_CLUSTER.into_iter().map(ask).collect()
 }
 
-/// What is asked of one server; its log is listened to between the first figures and the last.
+/// Collects from one server. Its log is recorded between the first and the last sample of its metrics.
 pub(super) fn server(context: &Context, target: &Target, listening: &Listening) -> Vec<Item> {
     let address = target.rpc.clone();
     let client = Client::new(Settings { address, speech: Speech::Plain, ..context.settings.clone() });
@@ -73,7 +73,7 @@ pub(super) fn server(context: &Context, target: &Target, listening: &Listening) 
         content,
     };
     let configuration = agent_self(&client, context);
-    // Without its own word it is asked as it is over RPC.
+    // If the server does not report whether HTTP uses TLS, assume the same as for RPC.
     let secure = match &configuration {
         Ok(told) => told.pointer("/config/TLSConfig/EnableHTTP") == Some(&Value::Bool(true)),
         Err(_) => context.settings.tls.is_some(),
@@ -105,7 +105,7 @@ fn call(client: &Client, method: &str, query: QueryOptions) -> Result<Content, S
     serde_json::from_str(&text).map(Content::Json).map_err(|error| error.to_string())
 }
 
-/// The configuration in force, and figures: with them how far its log is, and its state's digest.
+/// Fetches the server's effective configuration and its statistics, which include its log position and state digest.
 fn agent_self(client: &Client, context: &Context) -> Result<Value, String> {
     let request = GenericRequest { query: context.query() };
     let told: AgentSelfResponse = client.call("Holdfast.AgentSelf", &request).map_err(|error| error.to_string())?;
@@ -129,7 +129,7 @@ fn web_text(context: &Context, target: &Target, secure: bool, path: &str) -> Res
     Ok(Content::Text(answer.body))
 }
 
-/// Text that is JSON, as JSON: so that fields are redacted by their names.
+/// Parses a text item as JSON, so that its fields are redacted by name.
 fn json_of_text(mut item: Item) -> Item {
     item.content = item.content.and_then(|content| match content {
         Content::Text(text) => serde_json::from_slice(&text).map(Content::Json).map_err(|error| error.to_string()),
@@ -138,7 +138,7 @@ fn json_of_text(mut item: Item) -> Item {
     item
 }
 
-/// Lines that are logged in the time, to the end of a line.
+/// Records the server's log for the given duration, in whole lines.
 fn log(client: &Client, context: &Context, listening: &Listening) -> Result<Vec<u8>, String> {
     let deadline = Instant::now() + listening.duration;
     let request = MonitorRequest {
@@ -151,7 +151,7 @@ fn log(client: &Client, context: &Context, listening: &Listening) -> Result<Vec<
     let mut lines = Vec::new();
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
-        // One byte more than fits says that there was more.
+        // Reading past the limit lets the index record that the log was truncated.
         if left.is_zero() || lines.len() > FILE_BYTES_MAX {
             return Ok(lines);
         }

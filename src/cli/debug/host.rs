@@ -1,4 +1,4 @@
-//! Facts of the machine that this program runs on.
+//! Collects information about the host that this program runs on.
 
 use std::fs;
 use std::path::Path;
@@ -6,12 +6,12 @@ use std::thread;
 
 use serde_json::{Map, Value, json};
 
-/// Places whose room is told.
+/// Paths whose free space is reported.
 const PLACES: [&str; 3] = ["/", "/var/lib/holdfast", "/tmp"];
-/// Lines of `/proc/meminfo` that are told.
+/// Lines of `/proc/meminfo` that are reported.
 const MEMORY: [&str; 4] = ["MemTotal", "MemFree", "MemAvailable", "SwapFree"];
 
-/// The facts.
+/// Returns the host's name, kernel, CPU count, load, memory and disk space.
 pub(super) fn facts() -> Value {
     let name = rustix::system::uname();
     let text = |part: &std::ffi::CStr| part.to_string_lossy().into_owned();

@@ -1,6 +1,6 @@
-//! `holdfast operator debug`: one archive with what support wants to know of servers (R8.26), and no secret in it.
+//! `holdfast operator debug`: collects diagnostic data from servers into one archive without secrets (R8.26).
 //!
-//! What cannot be had is an entry in the archive's index, not the end of the command.
+//! Data that cannot be collected is noted in the archive's index, and does not stop the command.
 
 mod bundle;
 mod collect;
@@ -27,22 +27,23 @@ use crate::wire::body::status::{Member, ServerMembersResponse};
 use self::bundle::{Bundle, Content, Item};
 use self::collect::{Listening, Target};
 
-/// Servers that are asked at most, side by side.
+/// Maximum number of servers to collect from. They are queried concurrently.
 const SERVERS_MAX: usize = 32;
-/// Characters of a server's name in its folder: names in an archive are short.
+/// Maximum length of a server's name in its folder name, because the archive format limits path lengths.
 const FOLDER_CHARS_MAX: usize = 40;
 
-/// Asks and writes. Exit 3 when no server answered: the archive is written all the same.
+/// Collects the data and writes the archive. If no server answered, the archive is still written and the exit status is
+/// 3.
 ///
 /// # Errors
-/// A file that cannot be written, and a server that is meant and not known.
+/// Fails if the file cannot be written, or if `--servers` names an unknown server.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> Result<Exit, Failure> {
     let began = clock::wall();
     let file = args.out.clone().unwrap_or_else(|| default_name(began));
     let members = context.client().call("Status.Members", &GenericRequest { query: context.query() });
     let targets = match &members {
         Ok(members) => targets(members, &args.servers)?,
-        // It is there, and does not say to everybody who the others are.
+        // The server is reachable, but refuses to list the members.
         Err(client::Error::Answered { .. }) => asked_alone(context),
         Err(_) => Vec::new(),
     };
@@ -93,7 +94,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
     Ok(if targets.is_empty() { Exit::Unreachable } else { Exit::Done })
 }
 
-/// Servers and the cluster, side by side.
+/// Collects from all servers and from the cluster concurrently.
 fn collect_all(context: &Context, targets: &[Target], listening: &Listening) -> Vec<Item> {
     thread::scope(|scope| {
         let asked: Vec<_> =
@@ -109,7 +110,7 @@ fn collect_all(context: &Context, targets: &[Target], listening: &Listening) -> 
     })
 }
 
-/// The servers that the command line names.
+/// Returns the servers of `--address`, for use when the members cannot be listed.
 fn asked_alone(context: &Context) -> Vec<Target> {
     let target = |(nth, address): (usize, &str)| Target {
         folder: format!("servers/{:02}-{}", nth + 1, folder_name(address)),
@@ -119,7 +120,7 @@ fn asked_alone(context: &Context) -> Vec<Target> {
     context.settings.addresses().into_iter().take(SERVERS_MAX).enumerate().map(target).collect()
 }
 
-/// The servers that are meant: all, or those named by name or address.
+/// Returns the members that `wanted` selects by name or address, or all members if it is empty.
 fn targets(members: &ServerMembersResponse, wanted: &[String]) -> Result<Vec<Target>, Failure> {
     let name = |member: &Member| {
         member.name.strip_suffix(&format!(".{}", members.server_region)).unwrap_or(&member.name).to_owned()
@@ -140,13 +141,13 @@ fn targets(members: &ServerMembersResponse, wanted: &[String]) -> Result<Vec<Tar
     Ok(chosen.take(SERVERS_MAX).enumerate().map(target).collect())
 }
 
-/// A name that leads nowhere else.
+/// Turns a server's name into a safe folder name, which cannot escape its parent.
 fn folder_name(name: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '-' | '_') { c } else { '_' };
     name.chars().map(plain).take(FOLDER_CHARS_MAX).collect()
 }
 
-/// Named by the time, which no later run has.
+/// Returns the default file name, which contains the start time so that later runs do not reuse it.
 fn default_name(began: WallTime) -> PathBuf {
     PathBuf::from(format!("holdfast-debug-{}.tar.gz", began.basic_utc()))
 }

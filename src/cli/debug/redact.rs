@@ -1,10 +1,11 @@
-//! What is secret, by the names of fields and by known values: the one place where that is decided for an archive.
+//! Removes secrets from debug data, by field name and by known value. This module alone decides what is secret in an
+//! archive.
 //!
-//! A field's name is compared without case, `_` and `-`. Knows no servers and no files.
+//! Field names are compared ignoring case, `_` and `-`. The module does no I/O.
 
 use serde_json::Value;
 
-/// What stands in the place of a secret.
+/// The text that replaces a secret.
 pub(super) const REDACTED: &str = "<redacted>";
 
 /// Fields that are secret, whatever they hold.
@@ -26,7 +27,7 @@ const SECRET_NAMES: [&str; 16] = [
     "signedidentities",
     "token",
 ];
-/// What a secret field's name ends in.
+/// Suffixes that mark a field name as secret.
 const SECRET_ENDS: [&str; 6] = ["password", "secret", "secretid", "token", "secretkey", "passwd"];
 
 /// Whether a field of this name is secret.
@@ -40,7 +41,7 @@ pub(super) fn redact(value: &mut Value, known: &[String]) {
     match value {
         Value::Object(fields) => {
             for (name, field) in fields {
-                // That there is none is no secret.
+                // The absence of a secret is not secret.
                 let is_empty = matches!(field, Value::Null | Value::Bool(_)) || *field == "";
                 if is_secret(name) && !is_empty {
                     *field = REDACTED.into();

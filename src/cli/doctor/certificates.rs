@@ -1,4 +1,4 @@
-//! The files of TLS: whether they fit together, whom a caller would take this server for, and how long they last.
+//! Checks the TLS files: whether they match, which name the certificate proves, and when they expire.
 
 use std::fs;
 use std::io;
@@ -16,10 +16,10 @@ use crate::wire::pem;
 use super::Site;
 use super::finding::Finding;
 
-/// What makes new ones.
+/// Hint that points to the command for creating certificates.
 const HINT: &str = "see holdfast-tls(1)";
 
-/// Looks at all of them.
+/// Checks all TLS files of the configuration.
 pub(super) fn check(site: &Site) -> Vec<Finding> {
     let config = &site.config;
     if !config.tls.rpc && !config.tls.http && !config.tls.dials {
@@ -42,7 +42,7 @@ fn look(tls: &TlsConfig, region: &str, now: WallTime) -> Vec<Finding> {
             _ => {}
         }
     }
-    // The words and the verdict are those of the server itself.
+    // Use the server's own loader, so that the verdict and the wording are the same.
     let material = match tls_files::load(tls, region, now) {
         Ok(material) => material,
         Err(faults) => return faults.iter().map(Finding::of_fault).collect(),
@@ -63,7 +63,7 @@ fn look(tls: &TlsConfig, region: &str, now: WallTime) -> Vec<Finding> {
     found
 }
 
-/// What a caller makes of a certificate that has no fault.
+/// Reports how a client would judge the chain and the name of an otherwise valid certificate.
 fn chain(tls: &TlsConfig, region: &str, now: WallTime) -> Finding {
     let name = format!("server.{region}.nomad");
     if !tls.rpc {
@@ -83,7 +83,7 @@ fn judge_end(end: &CertificateEnd, now: WallTime) -> Finding {
     let (left, when) = (end.unix_seconds - now.unix_seconds(), format_rfc3339(end.unix_seconds, 0));
     let days = left.div_euclid(DAY_SECONDS);
     match left {
-        // What the server shows does not need it, or there would be a fault.
+        // The server's own chain does not depend on it, or loading would have reported a fault.
         i64::MIN..=0 => Finding::warn(
             "expiry",
             format!("{} expired {when}: certificates that it signed are refused", end.name),
@@ -95,7 +95,7 @@ fn judge_end(end: &CertificateEnd, now: WallTime) -> Finding {
 }
 
 fn lists(file: &Path, now: WallTime) -> Vec<Finding> {
-    // The server has read it just now.
+    // The server's loader has just read this file successfully.
     let read = tls_files::read_bytes(file).and_then(|bytes| pem::revocations(&bytes)).unwrap_or_default();
     read.iter().filter_map(|der| list(file, der, now)).collect()
 }

@@ -1,6 +1,6 @@
-//! The data folder: whose it is, how much room there is, and how long its disk takes to keep a write for good.
+//! Checks the data folder: ownership, permissions, free space and sync latency.
 //!
-//! Writes 8 KiB into a file of its own in the folder, and removes it.
+//! Writes 8 KiB to a temporary file in the folder, and removes it.
 
 use std::fs;
 use std::fs::{File, OpenOptions};
@@ -17,18 +17,18 @@ use crate::edge::service_user::ServiceUser;
 
 use super::finding::Finding;
 
-/// Writes that are timed.
+/// Number of writes to time.
 const WRITES: usize = 32;
-/// Bytes of each.
+/// Size of each write.
 const WRITE_BYTES: usize = 256;
-/// The writes end after this long, however few they were.
+/// Time limit for the measurement, however few writes have completed.
 const MEASURING_MAX: Duration = Duration::from_millis(2_500);
-/// Files of the data folder that are looked at; a server has some dozens.
+/// Maximum number of files to check in the data folder. A server has a few dozen.
 const FILES_MAX: usize = 100_000;
-/// Above this each write that clients make is slow.
+/// Median sync latency above which every client write is slow.
 const SLOW_SYNC: Duration = Duration::from_millis(10);
 
-/// Looks at the data folder.
+/// Checks the data folder.
 pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding> {
     let Some(dir) = config.data_dir.as_deref() else { return Vec::new() };
     let meta = match fs::metadata(dir) {
@@ -59,7 +59,7 @@ fn user_hint(uid: u32) -> String {
     format!("setpriv --reuid {uid} --clear-groups holdfast doctor")
 }
 
-/// The server makes the folder itself, with those above it.
+/// Reports a missing data folder as a note, because the server creates it and its parents.
 fn missing(dir: &Path) -> Finding {
     let above = dir.ancestors().skip(1).find(|folder| folder.is_dir()).unwrap_or(Path::new("/"));
     let hint = format!("the server makes it if it may write in {}", above.display());
@@ -73,7 +73,7 @@ fn owner(dir: &Path, uid: u32, mode: u32) -> Finding {
             let detail = format!("{name}, of user {uid}, mode {mode:03o}: not only its owner can write there");
             Finding::fail("data_dir", detail, format!("chmod 0700 {name}"))
         }
-        // Its group may list it: the package makes it so, and what is in it is closed to the group.
+        // The group may list the folder: the package sets it up so, and its contents are closed to the group.
         _ if mode & 0o005 != 0 => {
             let detail = format!("{name}, of user {uid}, mode {mode:03o}: every user can look into it");
             Finding::warn("data_dir", detail, format!("chmod 0700 {name}"))
@@ -82,7 +82,7 @@ fn owner(dir: &Path, uid: u32, mode: u32) -> Finding {
     }
 }
 
-/// Whether the server may use everything in its folder, and nobody else may change it.
+/// Checks that the server's user can use everything in the folder, and that no other user can change it.
 fn files(dir: &Path, user: &ServiceUser) -> Option<Finding> {
     let (mut seen, mut unusable, mut open) = (0, Vec::new(), Vec::new());
     let mut folders = vec![dir.to_owned()];
@@ -90,12 +90,12 @@ fn files(dir: &Path, user: &ServiceUser) -> Option<Finding> {
     if !user.may_use(&own) {
         unusable.push(dir.to_owned());
     }
-    // A caller who may not look into it hears that with the measurement of the disk.
+    // If this user cannot list the folder, the sync measurement reports that.
     fs::read_dir(dir).ok()?;
     while let Some(folder) = folders.pop() {
         let Ok(entries) = fs::read_dir(&folder) else { continue };
         for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
-            // The file system's own, at the top of a disk.
+            // `lost+found` belongs to the file system.
             let is_foreign = path.file_name().is_some_and(|name| name == "lost+found");
             let Some(meta) = fs::metadata(&path).ok().filter(|_| !is_foreign && seen < FILES_MAX) else { continue };
             seen += 1;
@@ -147,7 +147,7 @@ fn judge_space(free_bytes: u64, floor_bytes: u64) -> Finding {
     }
 }
 
-/// File systems that keep nothing, or not here (`statfs(2)`).
+/// Warns if the folder is on a volatile or a network file system (`statfs(2)`).
 fn kind(dir: &Path) -> Option<Finding> {
     let kind = rustix::fs::statfs(dir).ok()?.f_type;
     match u64::try_from(kind).ok()? {
@@ -165,7 +165,7 @@ fn kind(dir: &Path) -> Option<Finding> {
     }
 }
 
-/// A file that is removed whatever happens.
+/// A temporary file that is removed on drop.
 struct Probe {
     file: File,
     path: PathBuf,
@@ -173,7 +173,7 @@ struct Probe {
 
 impl Drop for Probe {
     fn drop(&mut self) {
-        // Nobody reads it, were it left.
+        // A leftover file is harmless.
         let _ = fs::remove_file(&self.path);
     }
 }

@@ -1,4 +1,4 @@
-//! What a check found, and how it is shown. Looks at nothing itself.
+//! The results of checks, and their output as text or JSON. Performs no checks itself.
 
 use std::io;
 use std::io::Write;
@@ -8,16 +8,16 @@ use serde_json::{Value, json};
 use crate::cli::output::clean;
 use crate::edge::tls_verdict::Fault;
 
-/// What to think of it.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
-    /// As it should be.
+    /// The check passed.
     Ok,
-    /// Worth knowing, or not to be seen from here.
+    /// Information, or something that cannot be checked from here.
     Note,
-    /// It works, and will hurt.
+    /// A problem that does not stop the server yet.
     Warn,
-    /// It does not work.
+    /// A problem that stops the server from working.
     Fail,
 }
 
@@ -31,7 +31,7 @@ impl Verdict {
         }
     }
 
-    /// Of a terminal (ECMA-48, SGR).
+    /// Returns the terminal colour code (ECMA-48, SGR).
     fn colour(self) -> &'static str {
         match self {
             Verdict::Ok => "32",
@@ -42,15 +42,15 @@ impl Verdict {
     }
 }
 
-/// What one check found.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Finding {
     pub(super) verdict: Verdict,
-    /// What was looked at.
+    /// The subject of the check.
     pub(super) what: String,
-    /// What it is like.
+    /// The observed state.
     pub(super) detail: String,
-    /// What to do; may be empty.
+    /// The suggested remedy; may be empty.
     pub(super) hint: String,
 }
 
@@ -75,19 +75,19 @@ impl Finding {
         Finding::new(Verdict::Fail, what, detail, hint)
     }
 
-    /// In the words of the server.
+    /// Creates a failure with the server's own description and remedy.
     pub(super) fn of_fault(fault: &Fault) -> Finding {
         Finding::fail(fault.key, fault.detail(), &fault.remedy)
     }
 
-    /// What this user may not look at is no fault of the thing.
+    /// Creates a note for something that this user may not inspect, which does not count as a failure.
     pub(super) fn unseen(what: impl Into<String>, error: &io::Error) -> Finding {
         let hint = "run it as root, or as the user that the server runs as";
         Finding::note(what, format!("this user cannot check it: {error}"), hint)
     }
 }
 
-/// All that was found, by group.
+/// All findings, by group.
 #[derive(Debug, Default)]
 pub(super) struct Report {
     groups: Vec<(&'static str, Vec<Finding>)>,
@@ -106,12 +106,12 @@ impl Report {
         self.all().filter(|finding| finding.verdict == verdict).count()
     }
 
-    /// Whether something does not work.
+    /// Returns whether any check failed.
     pub(super) fn has_failed(&self) -> bool {
         self.count(Verdict::Fail) > 0
     }
 
-    /// For programs.
+    /// Returns the report as JSON.
     pub(super) fn to_json(&self) -> Value {
         let one = |group: &str, finding: &Finding| {
             json!({
@@ -126,10 +126,10 @@ impl Report {
         json!({ "checks": rows, "ok": ok, "note": note, "warn": warn, "fail": fail })
     }
 
-    /// For people.
+    /// Prints the report as text.
     ///
     /// # Errors
-    /// The writer's.
+    /// Returns the writer's error.
     pub(super) fn print(&self, out: &mut dyn Write, coloured: bool) -> io::Result<()> {
         let width = self.all().map(|finding| clean(&finding.what).chars().count()).max().unwrap_or(0);
         for (group, findings) in self.groups.iter().filter(|(_, findings)| !findings.is_empty()) {

@@ -1,7 +1,7 @@
-//! The machine: whether its clock is set, how many files the server may open, how much memory there is.
+//! Checks the host: clock synchronization, the limit on open files, and available memory.
 //!
-//! Whether the clock is set is asked of the kernel only by way of files that time services keep: the system call for it
-//! is not to be had without `unsafe`.
+//! Clock synchronization is inferred from files that time services create, because the system call that reports it
+//! needs `unsafe`.
 
 use std::fs;
 use std::path::Path;
@@ -12,16 +12,16 @@ use crate::config::Config;
 
 use super::finding::Finding;
 
-/// A server with fewer descriptors than these soon refuses somebody: connections, log files, and some to spare.
+/// Descriptor limit below which a server soon refuses connections. It covers connections, log files and a reserve.
 const FEW_DESCRIPTORS: u64 = 4_096;
-/// A server alone needs little; its State grows with what is stored.
+/// Minimum available memory. The server itself needs little, but its state grows with the stored data.
 const LITTLE_MEMORY_BYTES: u64 = 256 << 20;
-/// What `timesyncd` makes once it has set the clock (`systemd-timesyncd.service(8)`).
+/// The file that `timesyncd` creates once it has set the clock (`systemd-timesyncd.service(8)`).
 const TIMESYNC_MARK: &str = "/run/systemd/timesync/synchronized";
-/// Where other time services say that they run.
+/// Files that show that another time service is running.
 const SERVICES: [&str; 4] = ["/run/chrony/chronyd.pid", "/run/chronyd.pid", "/run/ntpd.pid", "/run/ntpd-rs/observe"];
 
-/// Whether something sets the clock.
+/// Checks whether a time service sets the clock.
 pub(super) fn check_clock() -> Vec<Finding> {
     vec![judge_clock(Path::new(TIMESYNC_MARK).exists(), SERVICES.iter().find(|file| Path::new(file).exists()).copied())]
 }
@@ -38,7 +38,7 @@ fn judge_clock(is_set: bool, service: Option<&str>) -> Finding {
     }
 }
 
-/// Descriptors and memory.
+/// Checks the descriptor limit and the available memory.
 pub(super) fn check_limits(config: &Config) -> Vec<Finding> {
     let mut found = vec![descriptors(config)];
     let info = fs::read_to_string("/proc/meminfo").unwrap_or_default();
@@ -50,7 +50,7 @@ fn descriptors(config: &Config) -> Finding {
     let lock = config.data_dir.as_ref().map(|dir| dir.join("lock"));
     let pid = lock.and_then(|lock| fs::read_to_string(lock).ok()).and_then(|text| text.trim().parse::<u32>().ok());
     let proc = pid.map(|pid| format!("/proc/{pid}"));
-    // The file stays when a server ends, and the number may be another program's by now.
+    // The lock file outlives the server, so the process ID may have been reused.
     let is_server =
         |proc: &String| fs::read_to_string(format!("{proc}/comm")).is_ok_and(|name| name.trim() == "holdfastd");
     if let Some(proc) = proc.filter(is_server) {
@@ -81,7 +81,7 @@ fn limit_of(limits: &str) -> Option<u64> {
 fn judge_descriptors(limit: u64, open: Option<u64>, config: &Config) -> Finding {
     let used = open.map_or_else(|| "cannot tell how many are open".to_owned(), |open| format!("{open} open"));
     let detail = format!("{limit} at most, {used}");
-    // Two callers that use up what each may must not shut the door for all others.
+    // Two clients that use up their connection limits must not lock out all others.
     let callers = config.rpc_max_conns_per_client.saturating_add(config.http_max_conns_per_client) as u64;
     let enough = FEW_DESCRIPTORS.max(callers.saturating_mul(2));
     let hint = format!("each connection needs a descriptor: set LimitNOFILE to at least {enough}, better 262144");

@@ -1,7 +1,7 @@
-//! `holdfast doctor`: looks at a server's machine, and at what it reaches from there, before or while the server runs.
+//! `holdfast doctor`: checks a server's host and its connectivity, before or while the server runs.
 //!
-//! Changes nothing but a file of 8 KiB that it removes. Checks run side by side and each has its time; what cannot be
-//! seen is said, and is no fault of the thing.
+//! Changes nothing except for a temporary file of 8 KiB. The checks run concurrently, with time limits. Anything that
+//! cannot be inspected is reported as a note, not as a failure.
 
 mod certificates;
 mod disk;
@@ -30,24 +30,24 @@ use crate::wire::msgpack::Raw;
 
 use self::finding::{Finding, Report};
 
-/// One wait on a network.
+/// Time limit for one network operation.
 const WAIT_MAX: Duration = Duration::from_secs(3);
-/// All waits of the peers, which are asked side by side.
+/// Time limit for checking all peers, which are queried concurrently.
 const GROUP_MAX: Duration = Duration::from_secs(12);
-/// The whole run.
+/// Time limit for the whole run.
 const RUN_MAX: Duration = Duration::from_secs(14);
 
-/// The server that is looked at, and who looks.
+/// The configuration of the server under inspection, and the caller's token.
 #[derive(Clone)]
 struct Site {
     config: Arc<Config>,
     token: String,
-    /// Who runs the server: files are judged for this user.
+    /// The user that the server runs as. File permissions are checked for this user.
     user: Option<ServiceUser>,
 }
 
 impl Site {
-    /// How servers of a region are dialled with this server's files.
+    /// Loads the TLS settings with which this server would dial the servers of `region`.
     fn tls(&self, region: &str) -> Result<TlsSettings, String> {
         let tls = &self.config.tls;
         let ca_file = tls.ca_file.clone().ok_or_else(|| "tls.ca_file is not set".to_owned())?;
@@ -59,12 +59,12 @@ impl Site {
         client::load_tls(&TlsFiles { ca_file, own }, &name).map_err(|error| error.0)
     }
 
-    /// The same for HTTP, where it is on.
+    /// Loads the TLS settings for HTTP, or returns `None` if HTTP does not use TLS.
     fn http_tls(&self, region: &str) -> Result<Option<TlsSettings>, String> {
         self.config.tls.http.then(|| self.tls(region)).transpose()
     }
 
-    /// A client of these servers, as this server would be one.
+    /// Creates a client that connects to `address` as this server would.
     fn client(&self, address: &str, region: &str) -> Result<Client, String> {
         Ok(Client::new(Settings {
             tls: self.config.tls.rpc.then(|| self.tls(region)).transpose()?,
@@ -75,10 +75,11 @@ impl Site {
         }))
     }
 
-    /// Who answers there, and whom it knows; `None` when it says that only to whoever has a token.
+    /// Asks the server at `address` for its identity and its members. Returns `None` if it refuses, as it does without
+    /// a valid token.
     fn hear(&self, address: &str, region: &str) -> Result<Option<ServerMembersResponse>, String> {
         let client = self.client(address, region)?;
-        // The token is shown only to who speaks the protocol.
+        // Ping first, so that the token is sent only to a peer that speaks the protocol.
         client.call::<_, Raw>("Status.Ping", &GenericRequest::default()).map_err(|error| error.to_string())?;
         let query = QueryOptions { auth_token: self.token.clone(), ..QueryOptions::default() };
         match client.call("Status.Members", &GenericRequest { query }) {
@@ -89,10 +90,10 @@ impl Site {
     }
 }
 
-/// Looks, and says what it found.
+/// Runs all checks and prints the report.
 ///
 /// # Errors
-/// A configuration that is not there; the writer's.
+/// Fails if the configuration file does not exist, or if the output cannot be written.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DoctorArgs) -> Result<Exit, Failure> {
     let mut report = Report::default();
     let (config, found) = settings::read(&args.config)?;
@@ -113,7 +114,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DoctorArgs) -> 
 
 type Check = fn(&Site) -> Vec<Finding>;
 
-/// Groups of checks, as they are shown.
+/// The groups of checks, in the order of the report.
 const CHECKS: [(&str, Check); 9] = [
     ("secrets", |site| settings::check(&site.config, site.user.as_ref())),
     ("data", |site| disk::check(&site.config, site.user.as_ref())),
@@ -126,7 +127,7 @@ const CHECKS: [(&str, Check); 9] = [
     ("cluster", peers::check_cluster),
 ];
 
-/// The database, where the servers have their log in one.
+/// Checks the database, if the servers keep their log in one.
 fn check_database(site: &Site) -> Vec<Finding> {
     let Some(postgres) = &site.config.postgres else { return Vec::new() };
     let finding = |seen: database::Seen| match seen.trouble {
@@ -138,7 +139,7 @@ fn check_database(site: &Site) -> Vec<Finding> {
     database::examine(postgres).into_iter().map(finding).collect()
 }
 
-/// Runs all checks side by side, and waits for each until the time is up.
+/// Runs all checks concurrently. A check that has not finished by the deadline fails.
 fn look(site: &Site, report: &mut Report) {
     let deadline = Instant::now() + RUN_MAX;
     let jobs = CHECKS.map(|(_, check)| {
@@ -151,8 +152,8 @@ fn look(site: &Site, report: &mut Report) {
     }
 }
 
-/// Does these side by side, each on a thread of its own. `None` for one that is not done by then: it ends with the
-/// process, as on a disk that is gone.
+/// Runs each job on its own thread. The result is `None` for a job that misses the deadline, for example on a dead
+/// disk; its thread ends with the process.
 fn side_by_side<T, J>(jobs: impl IntoIterator<Item = J>, deadline: Instant) -> Vec<Option<T>>
 where
     T: Send + 'static,
@@ -163,7 +164,7 @@ where
         let begun = thread::Builder::new().spawn(move || sender.send(job()));
         begun.is_ok().then_some(answer)
     };
-    // All are begun before the first is waited for.
+    // Start all jobs before waiting for the first.
     let running: Vec<Option<mpsc::Receiver<T>>> = jobs.into_iter().map(begin).collect();
     let wait = |answer: mpsc::Receiver<T>| answer.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok();
     running.into_iter().map(|answer| answer.and_then(wait)).collect()

@@ -1,5 +1,5 @@
-//! The other servers: each address of `cluster.join` and `[regions]` resolved, dialled and asked, side by side; then the
-//! cluster as a whole, as a server that answers knows it.
+//! Checks the other servers. Resolves, dials and queries each address of `cluster.join` and `[regions]` concurrently,
+//! and checks the cluster as a whole through the first server that answers.
 
 use std::net::ToSocketAddrs;
 use std::time::{Duration, Instant};
@@ -18,16 +18,16 @@ use super::finding::Finding;
 use super::ports::own_rpc;
 use super::{GROUP_MAX, Site, WAIT_MAX, side_by_side};
 
-/// What shows more.
+/// Hint for checks that need a token.
 pub(super) const TOKEN_HINT: &str = "see --token-file and HOLDFAST_TOKEN";
-/// Looking for a server that speaks for the cluster ends after this long.
+/// Time limit for finding a server that answers for the cluster.
 const LOOKING_MAX: Duration = Duration::from_secs(6);
-/// Addresses that are asked, at most; as many threads.
+/// Maximum number of addresses to check. Each uses a thread.
 const ADDRESSES_MAX: usize = 64;
-/// Clocks that differ by more lead to surprises, milliseconds.
+/// Largest clock difference that causes no warning, in milliseconds.
 const CLOCK_DIFFERENCE_MAX_MILLIS: i64 = 1_000;
 
-/// Asks all of them.
+/// Checks every configured peer address.
 pub(super) fn check_peers(site: &Site) -> Vec<Finding> {
     let config = &site.config;
     let own =
@@ -52,7 +52,7 @@ pub(super) fn check_peers(site: &Site) -> Vec<Finding> {
         .collect()
 }
 
-/// One address: its name, its port, who answers there, and that one's clock.
+/// Checks one address: name resolution, the connection, the identity of the server, and its clock.
 fn look(site: &Site, region: &str, address: &str) -> Vec<Finding> {
     let began = Instant::now();
     let resolved: Vec<_> = match address.to_socket_addrs() {
@@ -68,7 +68,7 @@ fn look(site: &Site, region: &str, address: &str) -> Vec<Finding> {
     let dialling = Instant::now();
     if let Err(error) = client::connect(address, Instant::now() + WAIT_MAX) {
         let detail = format!("{first}: {}", web::said(&error));
-        // Where a machine answers and no server, the server has perhaps not been started.
+        // The host is up, so the server may just not have been started.
         return vec![if error.kind() == std::io::ErrorKind::ConnectionRefused {
             Finding::warn(address, detail, "is the server running, and does it listen on that address?")
         } else {
@@ -125,7 +125,8 @@ fn look_at_clock(site: &Site, region: &str, address: &str, http: &str) -> Findin
     }
 }
 
-/// A date in an answer is of a second that lay between question and answer.
+/// Compares a peer's HTTP `Date` with the local clock. The date has a resolution of one second, and was taken between
+/// `before` and `after`.
 fn judge_clock(what: &str, date: &str, before: WallTime, after: WallTime) -> Finding {
     let millis = |time: WallTime| time.unix_nanos().div_euclid(1_000_000);
     let (from, to) = (millis(before), millis(after));
@@ -144,7 +145,7 @@ fn judge_clock(what: &str, date: &str, before: WallTime, after: WallTime) -> Fin
     Finding::ok(what, format!("within {CLOCK_DIFFERENCE_MAX_MILLIS} ms of this machine's clock"))
 }
 
-/// The cluster, as whoever answers first knows it.
+/// Checks the cluster's members, leader and health, as reported by the first server that answers.
 pub(super) fn check_cluster(site: &Site) -> Vec<Finding> {
     let (own, joined) = (own_rpc(site), site.config.join.iter().cloned());
     let query = QueryOptions {

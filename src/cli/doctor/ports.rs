@@ -1,5 +1,5 @@
-//! The addresses that the server listens on: free, held by a server that answers, or held by something else; and what
-//! others are told to dial.
+//! Checks the listen addresses (free, held by a responding server, or held by another program) and the advertised
+//! addresses.
 
 use std::fs;
 use std::io;
@@ -15,10 +15,10 @@ use super::finding::Finding;
 use super::peers::TOKEN_HINT;
 use super::{Site, WAIT_MAX};
 
-/// Looks at both ports.
+/// Checks the RPC and HTTP ports.
 pub(super) fn check(site: &Site) -> Vec<Finding> {
     let (config, tls) = (&site.config, &site.config.tls);
-    // Without the files nobody can be asked who he is.
+    // Without usable TLS files, the process on the port cannot be identified.
     let blind = |is_on: bool| is_on.then(|| site.tls(&config.region).err()).flatten();
     let rpc = listener("listen.rpc", config.listen_rpc, blind(tls.rpc), |address| answers_rpc(site, address));
     let http = listener("listen.http", config.listen_http, blind(tls.http), |address| answers_http(site, address));
@@ -30,12 +30,12 @@ pub(super) fn check(site: &Site) -> Vec<Finding> {
     found
 }
 
-/// Who answers on a port.
+/// The identity of the server that answers on a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Holder {
-    /// The server whose data this is.
+    /// The server that owns this data folder.
     Ours(String),
-    /// A server that may be this one: it tells its id to whoever has a token.
+    /// A server that may be this one. It reveals its ID only to a caller with a token.
     Perhaps(String),
     /// Another server.
     Other(String),
@@ -79,13 +79,13 @@ fn judge_id(data_dir: Option<&Path>, told: Option<&str>, who: &str) -> Holder {
         (Some(Err(error)), Some(told)) if error.kind() == io::ErrorKind::NotFound => {
             Holder::Other(format!("{who} has the id {told}, and no server has used data_dir yet"))
         }
-        // Who uses the data folder is the one that answers.
+        // The data folder is in use, so assume that its server is the one that answered.
         _ if data_dir.is_some_and(service_user::is_in_use) => Holder::Ours(format!("{who}, which answers")),
         _ => Holder::Perhaps(format!("{who}, which answers; cannot tell whether it is this one")),
     }
 }
 
-/// Who listens everywhere is reached on loopback too.
+/// Returns the address to dial for a listener: loopback if it listens on all interfaces.
 fn reached_at(address: SocketAddr) -> String {
     let ip = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -95,7 +95,7 @@ fn reached_at(address: SocketAddr) -> String {
     SocketAddr::new(ip, address.port()).to_string()
 }
 
-/// Where the server's own RPC listener is reached from here.
+/// Returns the address at which the server's own RPC listener is reachable from this host.
 pub(super) fn own_rpc(site: &Site) -> String {
     reached_at(site.config.listen_rpc)
 }
@@ -109,7 +109,7 @@ fn answers_rpc(site: &Site, address: &str) -> Result<Holder, String> {
     Ok(judge_id(data_dir, id.map(String::as_str), &name))
 }
 
-/// Asks what is answered without a leader too: whether it lives, and whom it knows.
+/// Identifies the server on an HTTP port by its liveness and member endpoints, which work without a leader.
 fn answers_http(site: &Site, address: &str) -> Result<Holder, String> {
     let tls = site.http_tls(&site.config.region)?;
     let get = |path, token| web::get(web::Site { address, tls: tls.as_ref(), token }, path, WAIT_MAX, 1024 * 1024);

@@ -1,4 +1,4 @@
-//! The configuration as the server would read it, and who may read and write the files that it names.
+//! Checks the configuration as the server would read it, and the permissions of the files that it names.
 
 use std::fs;
 use std::io;
@@ -14,10 +14,10 @@ use crate::edge::service_user::ServiceUser;
 
 use super::finding::Finding;
 
-/// Reads the configuration; without one nothing else can be looked at.
+/// Reads the configuration, which all other checks need.
 ///
 /// # Errors
-/// A file that is not there.
+/// Fails if the file does not exist.
 pub(super) fn read(file: &Path) -> Result<(Option<Config>, Vec<Finding>), Failure> {
     let meta = match fs::metadata(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -47,7 +47,7 @@ pub(super) fn read(file: &Path) -> Result<(Option<Config>, Vec<Finding>), Failur
     }
 }
 
-/// Who may read the secrets on disk: the key of the certificate and the key ring.
+/// Checks who may read the secrets on disk: the TLS key and the key ring.
 pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding> {
     let mut found = Vec::from_iter(open_to_all(config));
     let data_dir = config.data_dir.as_deref();
@@ -77,7 +77,7 @@ pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding>
     found
 }
 
-/// Without ACLs whoever reaches the ports may do everything.
+/// Warns if ACLs are off and other hosts can reach the ports, which gives them full access.
 fn open_to_all(config: &Config) -> Option<Finding> {
     let is_here_only = config.listen_rpc.ip().is_loopback() && config.listen_http.ip().is_loopback();
     if config.acl_enabled || is_here_only {
@@ -87,7 +87,7 @@ fn open_to_all(config: &Config) -> Option<Finding> {
     Some(Finding::warn("acl", detail, "see acl.enabled, and \"holdfast acl bootstrap\""))
 }
 
-/// Whether others may read it. What else is wrong with the file is said with the certificates.
+/// Checks whether other users can read a key file. The certificate checks report its other problems.
 fn key_finding(what: &str, file: &Path) -> Option<Finding> {
     let name = secret::path(file);
     let mode = match fs::metadata(file) {

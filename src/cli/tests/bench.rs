@@ -1,4 +1,4 @@
-//! The benches, whole, against a server made of threads: what they ask, what they leave behind, how they end.
+//! Tests of the benchmarks against a fake server: their calls, their cleanup and their exit statuses.
 
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ fn bench(address: &str, line: &str) -> (Exit, String, String) {
     (exit, String::from_utf8(out).unwrap(), String::from_utf8(err).unwrap())
 }
 
-/// The same with JSON, which must have worked.
+/// Runs a benchmark with `--json`, asserts that it succeeded, and returns its results.
 fn results(address: &str, line: &str) -> Value {
     let (exit, out, err) = bench(address, &format!("{line} --json --pid {}", std::process::id()));
     assert_eq!((exit, err.as_str()), (Exit::Done, ""));
@@ -180,7 +180,7 @@ fn silence_and_absence_are_no_answer() {
     assert_eq!(bench("10.0.0.1:4647", "idle --sources 2").0, Exit::Usage);
 }
 
-/// A server with variables for check-and-set that does this harm at the third one, and at each twentieth.
+/// Starts a check-and-set server that injects the fault `planted` at the third write and at every twentieth.
 fn variables(planted: Harm) -> String {
     use crate::client::fake::Act;
     use crate::wire::body::var::*;

@@ -1,4 +1,4 @@
-//! What operators of several servers type.
+//! Tests of the commands that operate on a cluster of several servers.
 
 use super::*;
 use crate::wire::body::operator::{

@@ -1,4 +1,5 @@
-//! A server for the bench's tests: a thread for each connection, plain or multiplexed, with nodes and blocking queries.
+//! A fake server for the benchmark tests, with nodes and blocking queries. Each connection, plain or yamux, has a
+//! thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -17,7 +18,7 @@ use crate::wire::msgpack::{Encoder, Msg, Scan, Scanner};
 use crate::wire::rpc;
 use crate::wire::rpc::RequestHead;
 
-/// What the server knows and has seen.
+/// The fake server's state and statistics.
 #[derive(Default)]
 pub(crate) struct World {
     /// Index of the last write.
@@ -116,7 +117,7 @@ fn serve(mut socket: TcpStream, world: &Mutex<World>) {
     }
 }
 
-/// The requests that bytes complete.
+/// Buffers `bytes` and returns the requests that they complete.
 fn requests(connection: &mut Connection, bytes: &[u8]) -> Vec<(StreamId, RequestHead, Vec<u8>)> {
     let mut arrived: Vec<(StreamId, Vec<u8>)> = Vec::new();
     match &mut connection.session {
@@ -216,7 +217,7 @@ fn handle(world: &mut World, connection: &Arc<Mutex<Connection>>, stream: Stream
     }
 }
 
-/// Makes a write of it: a new index, an answer for whoever waited for it, and the writer's reply.
+/// Records a write: advances the index, answers the queries that waited for it, and returns the writer's reply.
 fn written(world: &mut World, node: Option<&str>) -> Vec<u8> {
     world.index += 1;
     world.changed.extend(node.map(|node| (node.to_owned(), world.index)));

@@ -1,7 +1,8 @@
-//! An authority: makes itself, certificates with the names that servers and agents look for, and revocation lists.
+//! A certificate authority. Creates the CA, certificates with the names that servers and agents expect, and revocation
+//! lists.
 //!
-//! Opens no file and prints nothing; texts in, texts out. Keys are ECDSA on P-256, which every peer's TLS takes. Source:
-//! RFC 5280; Nomad's `tls cert create` for names and uses.
+//! Does no I/O: it takes and returns PEM text. Keys are ECDSA on P-256, which every peer's TLS supports. Sources: RFC
+//! 5280; Nomad's `tls cert create` for names and key usages.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
@@ -21,28 +22,28 @@ use crate::base::time::WallTime;
 use crate::edge::certificates::DAY_SECONDS;
 use crate::wire::pem::{self, PemError};
 
-/// Clocks of machines that have just started are allowed to be this late.
+/// Backdating of the validity period, for hosts whose clock is behind just after boot.
 const EARLY_SECONDS: i64 = 3_600;
 /// The beginning of the year 9999, seconds since the Unix epoch: the last year that a certificate can name.
 const LAST_SECONDS: i64 = 253_370_764_800;
 /// Bytes of a serial number; its first bit is 0, so that it is a positive number (RFC 5280 section 4.1.2.2).
 const SERIAL_BYTES: usize = 16;
-/// Bytes of an authority's name (RFC 5280, ub-common-name).
+/// Maximum length of a CA's name in bytes (RFC 5280, ub-common-name).
 const NAME_BYTES_MAX: usize = 64;
 
-/// Whom a certificate is for.
+/// The role of a certificate's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// A server: is called, and calls other servers.
+    /// A server, which accepts connections and dials other servers.
     Server,
-    /// A node's agent: calls, and is called on the connection it made.
+    /// A node's agent, which dials servers and accepts calls on those connections.
     Client,
     /// A person or a program that only calls.
     Cli,
 }
 
 impl Role {
-    /// The first label of its name, and the stem of its files.
+    /// Returns the first label of the role's DNS name, which is also the default stem of its file names.
     pub(super) fn word(self) -> &'static str {
         match self {
             Role::Server => "server",
@@ -56,13 +57,13 @@ impl Role {
 pub(super) struct Made {
     pub(super) certificate: String,
     pub(super) key: String,
-    /// What it is good for, as people read it.
+    /// The names that the certificate is valid for, for display.
     pub(super) names: Vec<String>,
-    /// Seconds since the Unix epoch.
+    /// Expiry time, in seconds since the Unix epoch.
     pub(super) ends: i64,
 }
 
-/// What a certificate is to say.
+/// The parameters of a certificate to issue.
 pub(super) struct Wanted<'a> {
     pub(super) role: Role,
     pub(super) region: &'a str,
@@ -74,16 +75,16 @@ pub(super) struct Wanted<'a> {
 /// A revocation list.
 pub(super) struct Revocations {
     pub(super) text: String,
-    /// How many certificates are in it.
+    /// Number of revoked certificates.
     pub(super) count: usize,
-    /// Seconds since the Unix epoch.
+    /// Time at which the next list is due, in seconds since the Unix epoch.
     pub(super) next_update: i64,
 }
 
-/// Makes a new authority.
+/// Creates a self-signed CA.
 ///
 /// # Errors
-/// A name that cannot be in a certificate, and no randomness.
+/// Fails if the name is not valid in a certificate, or if the random number generator fails.
 pub(super) fn make_authority(name: &str, days: u32, now: WallTime) -> Result<Made, String> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
         return Err(format!("{name:?} cannot be the name of an authority: write 1 to {NAME_BYTES_MAX} bytes of text"));
@@ -105,10 +106,10 @@ pub(super) struct Authority {
 }
 
 impl Authority {
-    /// Reads it from its two files' texts.
+    /// Parses a CA from its PEM certificate and key.
     ///
     /// # Errors
-    /// A certificate that is no authority's, and a key that is not its own. The key's text is never repeated.
+    /// Fails if the certificate is not a CA's, or if the key does not match it. The error never quotes the key.
     pub(super) fn read(certificate: &[u8], key: &[u8]) -> Result<Authority, AuthorityError> {
         let der = first_certificate(certificate).map_err(AuthorityError::CertificateFile)?;
         let wrong = |why: &str| AuthorityError::Certificate(why.to_owned());
@@ -128,10 +129,10 @@ impl Authority {
         Ok(Authority { issuer, certificate: der })
     }
 
-    /// Makes a certificate.
+    /// Issues a certificate.
     ///
     /// # Errors
-    /// A region or a name that no certificate can bear; an authority that has ended.
+    /// Fails if the region or a name is not valid in a certificate, or if the CA has expired.
     pub(super) fn issue(&self, wanted: &Wanted<'_>, now: WallTime) -> Result<Made, String> {
         let (_, authority) = X509Certificate::from_der(&self.certificate).map_err(|error| error.to_string())?;
         let authority_ends = authority.validity().not_after.timestamp();
@@ -147,7 +148,7 @@ impl Authority {
         (params.subject_alt_names, params.is_ca) = (alternative_names(&name, wanted)?, IsCa::ExplicitNoCa);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // Servers dial each other, and agents of Nomad show theirs where they listen.
+        // Servers dial each other, and Nomad agents present their certificate on their own listeners.
         params.extended_key_usages = match wanted.role {
             Role::Server | Role::Client => {
                 vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
@@ -160,10 +161,10 @@ impl Authority {
         Ok(Made { certificate: certificate.pem(), key: key.serialize_pem(), names, ends })
     }
 
-    /// Makes a list of these certificates and of what `before`, an older list, holds.
+    /// Creates a revocation list of `certificates` and of the entries of `before`, an older list.
     ///
     /// # Errors
-    /// A certificate or a list that is not this authority's; names which by its place.
+    /// Fails if this CA did not sign a certificate or the older list. The error names the file.
     pub(super) fn revoke(
         &self,
         certificates: &[(PathBuf, Vec<u8>)],
@@ -201,16 +202,16 @@ impl Authority {
     }
 }
 
-/// Which of an authority's two texts is wrong, and how.
+/// An error in a CA's certificate or key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum AuthorityError {
-    /// The certificate.
+    /// The certificate is unsuitable.
     Certificate(String),
-    /// The key.
+    /// The key is unsuitable.
     Key(String),
-    /// The certificate's file.
+    /// The certificate's file is not valid PEM or has no certificate.
     CertificateFile(PemError),
-    /// The key's file.
+    /// The key's file is not valid PEM or has no usable key.
     KeyFile(PemError),
 }
 
@@ -228,11 +229,11 @@ fn entry(serial: &[u8], at: i64) -> RevokedCertParams {
     }
 }
 
-/// Serial numbers of an older list, and since when they are in it.
+/// Returns the serial numbers and revocation times in an older list.
 fn known(file: &Path, text: &[u8], authority: &X509Certificate<'_>) -> Result<Vec<(Vec<u8>, i64)>, String> {
     let lists = pem::revocations(text).map_err(|error| error.in_file(file))?;
     let file = file.display();
-    // A file of several was not made here, and one list would take the place of all.
+    // This command did not write a file with several lists, and rewriting it would drop all but one.
     let [der] = lists.as_slice() else { return Err(format!("{file}: there is more than one revocation list in it")) };
     let (_, list) =
         CertificateRevocationList::from_der(der).map_err(|_| format!("{file}: the revocation list cannot be read"))?;
@@ -263,12 +264,13 @@ fn serial() -> Result<SerialNumber, String> {
     Ok(SerialNumber::from_slice(&bytes))
 }
 
-/// What is to be added to 1970, never past the years that a certificate can name.
+/// Converts a Unix time to an offset from 1970, clamped to the years that a certificate can express.
 fn since_1970(unix_seconds: i64) -> Duration {
     Duration::from_secs(unix_seconds.clamp(0, LAST_SECONDS).unsigned_abs())
 }
 
-/// The name of the role first, then the machine itself, then what was asked for, each once.
+/// Returns the subject alternative names without duplicates: the role's name, `localhost` and the requested names, then
+/// the loopback and the requested addresses.
 fn alternative_names(name: &str, wanted: &Wanted<'_>) -> Result<Vec<SanType>, String> {
     let mut names = Vec::new();
     for dns in [name, "localhost"].into_iter().chain(wanted.dns.iter().map(String::as_str)) {

@@ -1,5 +1,5 @@
-//! `holdfast tls`: an authority, certificates with the right names, revocation lists. Asks no server; a file that is
-//! there is never replaced unless that was asked for.
+//! `holdfast tls`: creates a CA, certificates with the expected names, and revocation lists. Calls no server, and
+//! replaces an existing file only on request.
 
 mod authority;
 #[cfg(test)]
@@ -21,13 +21,13 @@ use crate::edge::{clock, tls_files};
 
 use self::authority::{Authority, AuthorityError, Made, Role, Wanted};
 
-/// Where the packaged unit reads certificates.
+/// The folder from which the packaged service reads certificates.
 const SERVICE_FOLDER: &str = "/etc/holdfast/tls";
 
-/// Runs one of them.
+/// Runs a `tls` subcommand.
 ///
 /// # Errors
-/// Files that are there already, cannot be read or written, or are not what they should be.
+/// Fails if a file already exists, cannot be read or written, or has invalid content.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &TlsCommand) -> Result<Exit, Failure> {
     match command {
         TlsCommand::Ca(args) => ca(context, out, args),
@@ -88,8 +88,8 @@ fn cert(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Result<Exit,
     Ok(Exit::Done)
 }
 
-/// Where the service finds the files, with the commands that bring them there: it runs as a user of its own, and sees no
-/// home folders.
+/// Returns the paths at which the service can read the files, and prints the commands that install them there. The
+/// service runs as its own user and cannot see home folders.
 fn for_the_service(out: &mut dyn Write, files: [PathBuf; 3]) -> Result<[PathBuf; 3], Failure> {
     let folder = Path::new(SERVICE_FOLDER);
     if files.iter().all(|file| file.starts_with("/etc")) {
@@ -105,7 +105,7 @@ fn for_the_service(out: &mut dyn Write, files: [PathBuf; 3]) -> Result<[PathBuf;
     Ok(there)
 }
 
-/// A path as a shell takes it.
+/// Quotes a path for the shell, if necessary.
 fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '-' | '_' | '+' | '@' | ':' | ',');
@@ -133,7 +133,7 @@ fn crl(context: &Context, out: &mut dyn Write, args: &CrlArgs) -> Result<Exit, F
     Ok(Exit::Done)
 }
 
-/// The authority that signs, and the file of its certificate.
+/// Loads the signing CA, and returns it with the path of its certificate.
 fn signer(signer: &Signer, dir: &Path) -> Result<(Authority, PathBuf), Failure> {
     let ca = signer.ca.clone().unwrap_or_else(|| below(dir, "ca.pem"));
     let ca_key = signer.ca_key.clone().unwrap_or_else(|| ca.with_file_name("ca-key.pem"));
@@ -160,10 +160,10 @@ struct Files {
 }
 
 impl Files {
-    /// Their names.
+    /// Derives both paths from `dir` and `stem`.
     ///
     /// # Errors
-    /// One of them is there and is not to be replaced; a stem that leads elsewhere.
+    /// Fails if a file exists and `replaces` is false, or if `stem` is not a plain file name.
     fn new(dir: &Path, stem: &str, replaces: bool) -> Result<Files, Failure> {
         if stem.is_empty() || stem.starts_with('.') || stem.contains('/') {
             return Err(Failure::Usage(format!("--name {stem:?} is not a name for files; --dir says where they are")));
@@ -187,7 +187,7 @@ impl Files {
         self.key_file.display().to_string()
     }
 
-    /// Both or none, as far as a disk can promise that: the first is named once the second is whole.
+    /// Writes both files, and renames neither until both are written, so that a failure rarely leaves only one.
     fn write(&self, made: &Made) -> Result<(), Failure> {
         let mut key = PrivateFile::create(&self.key_file)?;
         let mut cert = PrivateFile::create_readable(&self.cert_file)?;
@@ -208,12 +208,12 @@ fn until(made: &Made) -> String {
     format_rfc3339(made.ends, 0)
 }
 
-/// A file in a folder; here it has its bare name.
+/// Joins `dir` and `name`, omitting a leading `./`.
 fn below(dir: &Path, name: &str) -> PathBuf {
     if dir == Path::new(".") { PathBuf::from(name) } else { dir.join(name) }
 }
 
-/// Whether there is anything of that name, were it a link to nowhere.
+/// Returns whether the path exists, even as a dangling symbolic link.
 fn is_there(file: &Path) -> bool {
     fs::symlink_metadata(file).is_ok()
 }
@@ -222,7 +222,7 @@ fn read(file: &Path) -> Result<Vec<u8>, Failure> {
     tls_files::read_bytes(file).map_err(|error| Failure::Usage(error.in_file(file)))
 }
 
-/// As a program in another folder finds it.
+/// Returns the absolute path, or `file` unchanged if that fails.
 fn absolute(file: &Path) -> PathBuf {
     std::path::absolute(file).unwrap_or_else(|_| file.to_owned())
 }

@@ -1,4 +1,4 @@
-//! `holdfast tls` as it is typed: what rustls and openssl's readers make of the files, and what is refused.
+//! Tests of `holdfast tls`: whether rustls accepts its files, and which input it refuses.
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ fn roots(folder: &Path) -> Arc<RootCertStore> {
     Arc::new(roots)
 }
 
-/// What a rustls client says of a server that shows this file and is called by this name, so many days from now.
+/// Verifies the server certificate in `file` for `name` as a rustls client would, `days` days from now.
 fn judged(folder: &Path, file: &str, name: &str, days: i64) -> Result<(), Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let crls = CertificateRevocationListDer::from_pem_file(folder.join("crl.pem")).ok();

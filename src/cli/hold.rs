@@ -14,10 +14,10 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
 use crate::base::time::{Instant, format_duration};
 use crate::cli::args::LockArgs;
-use crate::cli::claim::{Claim, NotRenewed, RENEWALS_A_TTL, RETRY, Taken};
 use crate::cli::under_lock::{self, Guard, HANDED_ON, log_line};
-use crate::cli::{Context, Exit, Failure};
-use crate::client::boot_now as now;
+use crate::cli::{Context, Exit, Failure, var_path};
+use crate::client::lock::{AcquireError, AcquirePolicy, Claim, Grant, RENEWALS_A_TTL, RETRY, says_lost};
+use crate::client::{self, LockOptions, Scope, boot_now as now};
 
 /// Safety margin between killing the command and the time at which the lock can pass on. Short TTLs use a tenth of the
 /// TTL.
@@ -32,7 +32,7 @@ enum News {
     Ended(std::io::Result<ExitStatus>),
     Signal(Signal),
     /// The send time and the result of a renewal.
-    Renewed(Instant, Result<(), NotRenewed>),
+    Renewed(Instant, Result<(), client::Error>),
 }
 
 /// Acquires the lock, runs the command, and releases the lock.
@@ -41,20 +41,81 @@ enum News {
 /// Fails if a call fails, the durations in `args` are inconsistent, or the command cannot be started.
 pub(crate) fn run(context: &Context, args: &LockArgs) -> Result<Exit, Failure> {
     check_times(args)?;
-    let claim = Claim::new(context, args)?;
-    let Some(taken) = claim.acquire()? else {
+    let claim = new_claim(context, args)?;
+    let Some(grant) = acquire(context, args, &claim)? else {
         log_line(&format!(
             "another client holds the lock on {}: see \"holdfast var lock show\", and --wait",
             claim.path
         ));
         return Ok(Exit::NotLocked);
     };
-    let outcome = run_under(context, args, &claim, taken);
+    let outcome = run_under(context, args, &claim, grant);
     // A lost lock belongs to another holder, or soon will.
-    if outcome != Ok(Exit::LockLost) {
-        claim.give_back();
+    if outcome != Ok(Exit::LockLost)
+        && let Err(error) = release(context, &claim)
+    {
+        log_line(&format!("the lock on {} was not released and ends after its TTL: {error}", claim.path));
     }
     outcome
+}
+
+fn new_claim(context: &Context, args: &LockArgs) -> Result<Claim, Failure> {
+    let path = var_path::meant(context, &args.namespace, args.path.as_deref().unwrap_or_default());
+    let scope =
+        Scope { region: context.region.clone(), namespace: args.namespace.clone(), token: context.token.clone() };
+    let owner = args.owner.clone().unwrap_or_else(default_owner);
+    Ok(Claim::new(scope, path, LockOptions { ttl: args.ttl, delay: args.delay, wait: args.wait, owner })?)
+}
+
+/// Returns `user@host`, with the user's ID if the environment has no name.
+fn default_owner() -> String {
+    let named = ["USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok().filter(|user| !user.is_empty()));
+    let user = named.unwrap_or_else(|| format!("uid{}", rustix::process::getuid().as_raw()));
+    format!("{user}@{}", rustix::system::uname().nodename().to_string_lossy())
+}
+
+/// Acquires the lock, and logs the first error that is retried. Returns `None` if another client still holds the lock
+/// after `--wait`.
+fn acquire(context: &Context, args: &LockArgs, claim: &Claim) -> Result<Option<Grant>, Failure> {
+    let mut logged = false;
+    let mut should_retry = |error: &client::Error| {
+        let failure = Failure::Call(error.clone());
+        let retries = passes(&failure);
+        if retries && !logged {
+            log_line(&format!("{failure}: trying again"));
+            logged = true;
+        }
+        retries
+    };
+    let policy = AcquirePolicy {
+        clock: now,
+        always_renews: !args.wait.is_zero(),
+        should_retry: &mut should_retry,
+        abandon: &|| drop(release(context, claim)),
+    };
+    claim.acquire(&context.client(), policy).map_err(|error| match error {
+        AcquireError::Failed(error) => Failure::Call(error),
+        AcquireError::NotRenewed(error) => {
+            Failure::Lost(format!("the lock on {} was acquired but not renewed: {}", claim.path, Failure::Call(error)))
+        }
+    })
+}
+
+/// Returns whether to retry an acquisition: the server was unreachable or had no leader. Unlike the library, the
+/// command gives up on a malformed reply.
+fn passes(failure: &Failure) -> bool {
+    match failure {
+        Failure::Call(client::Error::OutcomeUnknown { cause, .. }) => !matches!(**cause, client::Error::Malformed(_)),
+        Failure::Call(client::Error::Malformed(_)) => false,
+        Failure::Call(error) => error.class().may_try_again(true),
+        _ => false,
+    }
+}
+
+/// Releases the lock, on a new connection and within `--timeout`.
+fn release(context: &Context, claim: &Claim) -> Result<(), Failure> {
+    let released = claim.release(&context.client(), context.settings.timeout)?;
+    if released { Ok(()) } else { Err(Failure::Other("another holds it".to_owned())) }
 }
 
 /// Returns the deadlines for SIGTERM and for SIGKILL, for a lock that was renewed at `since`.
@@ -85,13 +146,13 @@ fn check_times(args: &LockArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-fn run_under(context: &Context, args: &LockArgs, claim: &Claim<'_>, taken: Taken) -> Result<Exit, Failure> {
+fn run_under(context: &Context, args: &LockArgs, claim: &Claim, grant: Grant) -> Result<Exit, Failure> {
     let (news, heard) = unbounded();
     let signals = listen(&news)?;
     let mut guard = under_lock::start_guard()?;
-    guard.gone_by(limits(args, taken.since).1);
+    guard.gone_by(limits(args, grant.since).1);
     // This thread lives as long as the command: the system ties the command's life to the thread that started it.
-    let child = start(args, claim, taken, &guard)?;
+    let child = start(args, claim, grant, &guard)?;
     let group = guard.group();
     let exit = thread::scope(|scope| {
         let (ask, asked) = unbounded::<()>();
@@ -101,16 +162,16 @@ fn run_under(context: &Context, args: &LockArgs, claim: &Claim<'_>, taken: Taken
             let _ = ended.send(News::Ended(child.wait()));
         });
         scope.spawn(move || {
-            let mut client = context.client();
+            let client = context.client();
             for () in asked {
                 let sent = now();
-                let renewed = claim.renew(&mut client);
+                let renewed = claim.renew(&client);
                 if news.send(News::Renewed(sent, renewed)).is_err() {
                     return;
                 }
             }
         });
-        Watch::new(args, claim, taken, &mut guard).run(&heard, &ask)
+        Watch::new(args, claim, grant, &mut guard).run(&heard, &ask)
     });
     signals.close();
     // Processes that the command left in its group must not outlive the lock either.
@@ -123,10 +184,10 @@ fn run_under(context: &Context, args: &LockArgs, claim: &Claim<'_>, taken: Taken
     exit
 }
 
-fn start(args: &LockArgs, claim: &Claim<'_>, taken: Taken, guard: &Guard) -> Result<Child, Failure> {
+fn start(args: &LockArgs, claim: &Claim, grant: Grant, guard: &Guard) -> Result<Child, Failure> {
     let mut command = guard.command(&args.run)?;
     command.env("HOLDFAST_LOCK_PATH", &claim.path).env("HOLDFAST_LOCK_NAMESPACE", &args.namespace);
-    command.env("HOLDFAST_LOCK_ID", &claim.id).env("HOLDFAST_LOCK_FENCE", taken.fence.to_string());
+    command.env("HOLDFAST_LOCK_ID", &claim.id).env("HOLDFAST_LOCK_FENCE", grant.fence.to_string());
     command.spawn().map_err(|error| Failure::Other(format!("cannot start the command: {error}")))
 }
 
@@ -179,9 +240,9 @@ struct Watch<'a> {
 }
 
 impl<'a> Watch<'a> {
-    fn new(args: &'a LockArgs, claim: &'a Claim<'_>, taken: Taken, guard: &'a mut Guard) -> Watch<'a> {
-        let (ask_to_end, gone) = limits(args, taken.since);
-        let next_renewal = Some(taken.since + args.ttl / RENEWALS_A_TTL);
+    fn new(args: &'a LockArgs, claim: &'a Claim, grant: Grant, guard: &'a mut Guard) -> Watch<'a> {
+        let (ask_to_end, gone) = limits(args, grant.since);
+        let next_renewal = Some(grant.since + args.ttl / RENEWALS_A_TTL);
         let trouble = "no answer".to_owned();
         Watch { args, path: &claim.path, guard, ask_to_end, gone, next_renewal, trouble, lost: false, killed: false }
     }
@@ -214,20 +275,20 @@ impl<'a> Watch<'a> {
         }
     }
 
-    fn on_renewed(&mut self, sent: Instant, answer: Result<(), NotRenewed>) {
+    fn on_renewed(&mut self, sent: Instant, answer: Result<(), client::Error>) {
         match answer {
             Ok(()) => {
                 (self.ask_to_end, self.gone) = limits(self.args, sent);
                 self.next_renewal = Some(sent + self.args.ttl / RENEWALS_A_TTL);
                 self.guard.gone_by(self.gone);
             }
-            Err(NotRenewed::Lost(text)) => {
+            Err(error) if says_lost(&error) => {
                 self.gone = self.gone.min(now() + self.args.kill_after);
                 self.guard.gone_by(self.gone);
-                self.lose(&format!("is lost ({text})"));
+                self.lose(&format!("is lost ({})", Failure::Call(error)));
             }
-            Err(NotRenewed::Unknown(text)) => {
-                self.trouble = text;
+            Err(error) => {
+                self.trouble = Failure::Call(error).to_string();
                 self.next_renewal = Some(now() + RETRY);
             }
         }
@@ -297,6 +358,15 @@ mod tests {
             assert!(text.contains(&format!("{longest} at most")), "{text}");
         }
         assert!(check_times(&args(0, 10, 0)).is_err());
+    }
+
+    #[test]
+    fn what_passes_is_asked_for_again() {
+        let refused = |text: &str| Failure::Call(client::Error::answered(text));
+        assert!(passes(&refused("rpc error: No cluster leader")));
+        assert!(passes(&Failure::Call(client::Error::Broken("reset".to_owned()))));
+        assert!(!passes(&refused("Permission denied")));
+        assert!(!passes(&Failure::Usage("wrong".to_owned())));
     }
 
     #[test]

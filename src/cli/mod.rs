@@ -5,7 +5,6 @@
 
 mod acl;
 pub mod args;
-mod claim;
 pub mod completion;
 mod database;
 mod debug;

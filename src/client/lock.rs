@@ -1,6 +1,8 @@
 //! Locks as guards. A thread renews the lock, dropping the guard releases it, and the guard reports when the lock is
 //! lost.
 //!
+//! [`Claim`] makes the calls that acquire, renew and release a lock, for the guard and for `holdfast var lock`.
+//!
 //! The holder chooses the lock's ID itself, so that it can repeat or release an acquisition whose answer was lost. The
 //! client measures the TTL from before it sends each request, with a clock that continues while the machine sleeps. The
 //! holder therefore considers the lock lost before anybody else can acquire it. Rules: R8.1, R8.2, R8.28.
@@ -10,14 +12,15 @@ use std::fmt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ring::rand::{SecureRandom, SystemRandom};
 
-use crate::base::time;
-use crate::client::clock::boot_now;
+use crate::base::time::Instant;
+use crate::client::Client;
+use crate::client::clock::{self, boot_now};
 use crate::client::error::{Class, Error};
-use crate::client::scope::Caller;
+use crate::client::scope::{Caller, Scope};
 use crate::client::vars::{Demands, Variables, Written};
 use crate::wire::body::var::{
     Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse, VariablesReadRequest, VariablesReadResponse,
@@ -25,9 +28,9 @@ use crate::wire::body::var::{
 };
 
 /// Number of renewals per TTL.
-const RENEWALS_A_TTL: u32 = 3;
+pub(crate) const RENEWALS_A_TTL: u32 = 3;
 /// Delay before a failed acquisition or renewal is retried.
-const RETRY: Duration = Duration::from_millis(250);
+pub(crate) const RETRY: Duration = Duration::from_millis(250);
 /// The longest wait that servers allow for one acquisition request.
 const TURN_MAX: Duration = Duration::from_secs(300);
 /// Time limit for releasing a lock when its guard is dropped or its acquisition is abandoned.
@@ -90,7 +93,7 @@ struct Shared {
 
 struct Held {
     /// The time from which another client may hold the lock.
-    until: time::Instant,
+    until: Instant,
     /// The reason why the lock was lost, if it was.
     lost: Option<String>,
     /// Whether the guard was released or dropped.
@@ -105,63 +108,115 @@ impl<C: Caller> Variables<C> {
     /// Returns the same errors as [`Caller::call`]. If it is unknown whether the lock was acquired, the client tries to
     /// release it; if that fails, the lock expires.
     pub fn lock(&self, path: &str, options: LockOptions) -> Result<Option<LockGuard>, Error> {
-        let claim = Claim { vars: self.clone(), path: path.to_owned(), id: new_id()?, options };
-        claim.acquire()?.map(|(fence, until)| claim.guard(fence, until)).transpose()
+        let claim = Claim::new(self.scope.clone(), path.to_owned(), options)?;
+        let policy = AcquirePolicy {
+            clock: clock::now,
+            always_renews: false,
+            should_retry: &mut passes,
+            abandon: &|| drop(claim.release(self.caller.client(), RELEASE_LIMIT)),
+        };
+        let grant = claim.acquire(&self.caller, policy);
+        let grant = grant.map_err(|(AcquireError::Failed(error) | AcquireError::NotRenewed(error))| error)?;
+        grant.map(|grant| LockGuard::start(self, claim, grant)).transpose()
     }
 }
 
-/// A lock that is wanted.
+/// One client's claim to a lock: the parameters of the calls that acquire, renew and release it.
 #[derive(Clone)]
-struct Claim<C: Caller> {
-    vars: Variables<C>,
-    path: String,
-    /// A bearer secret.
-    id: String,
+pub(crate) struct Claim {
+    scope: Scope,
+    /// The path of the variable.
+    pub(crate) path: String,
+    /// The lock's ID, a bearer secret.
+    pub(crate) id: String,
     options: LockOptions,
 }
 
-impl<C: Caller> Claim<C> {
-    /// Asks until it is ours or the time is over: the fence, and until when.
-    fn acquire(&self) -> Result<Option<(u64, time::Instant)>, Error> {
-        let give_up = Instant::now() + self.options.wait;
+/// The result of a successful acquisition.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Grant {
+    /// The fencing token; 0 if the servers do not support fencing tokens.
+    pub(crate) fence: u64,
+    /// The time, by [`boot_now`], just before the request that started the current TTL was sent.
+    pub(crate) since: Instant,
+}
+
+/// The decisions that [`Claim::acquire`] leaves to its caller.
+pub(crate) struct AcquirePolicy<'a> {
+    /// The clock that measures [`LockOptions::wait`]. The TTL is always measured by [`boot_now`].
+    pub(crate) clock: fn() -> Instant,
+    /// Whether to renew a granted lock even if the request that got it did not wait at the server.
+    pub(crate) always_renews: bool,
+    /// Returns whether to retry after an error. It is called only if there is time for a retry.
+    pub(crate) should_retry: &'a mut dyn FnMut(&Error) -> bool,
+    /// Releases the lock after a failed acquisition that the servers may have granted.
+    pub(crate) abandon: &'a dyn Fn(),
+}
+
+/// The reason why an acquisition failed.
+#[derive(Debug)]
+pub(crate) enum AcquireError {
+    /// The last request for the lock failed.
+    Failed(Error),
+    /// The lock was granted, but the renewal that starts its TTL failed.
+    NotRenewed(Error),
+}
+
+impl Claim {
+    /// Creates a claim with a new lock ID.
+    ///
+    /// # Errors
+    /// Fails if the system's random number generator fails.
+    pub(crate) fn new(scope: Scope, path: String, options: LockOptions) -> Result<Claim, Error> {
+        Ok(Claim { scope, path, id: new_id()?, options })
+    }
+
+    /// Acquires the lock. Returns `None` if another client still holds it after the waiting time.
+    ///
+    /// # Errors
+    /// Returns the error of the last call, after [`AcquirePolicy::abandon`] if the lock may have been granted.
+    pub(crate) fn acquire(
+        &self,
+        caller: &impl Caller,
+        policy: AcquirePolicy<'_>,
+    ) -> Result<Option<Grant>, AcquireError> {
+        let AcquirePolicy { clock, always_renews, should_retry, abandon } = policy;
+        let give_up = clock() + self.options.wait;
         loop {
             let since = boot_now();
-            let wait = give_up.saturating_duration_since(Instant::now()).min(TURN_MAX);
-            let failure = match self.ask(wait) {
-                Ok(Some(fence)) if wait.is_zero() => return Ok(Some((fence, since + self.options.ttl))),
-                // How long its turn took is not known; a renewal counts from now.
+            let wait = give_up.since(clock()).min(TURN_MAX);
+            let failure = match self.ask(caller, wait) {
+                Ok(Some(fence)) if wait.is_zero() && !always_renews => return Ok(Some(Grant { fence, since })),
+                // The time of the grant within the wait is unknown. A renewal gives the TTL a known start.
                 Ok(Some(fence)) => {
                     let since = boot_now();
-                    return match self.renew() {
-                        Ok(()) => Ok(Some((fence, since + self.options.ttl))),
-                        Err(error) => {
-                            let _ = self.release(RELEASE_LIMIT);
-                            Err(error)
-                        }
-                    };
+                    if let Err(error) = self.renew(caller.client()) {
+                        abandon();
+                        return Err(AcquireError::NotRenewed(error));
+                    }
+                    return Ok(Some(Grant { fence, since }));
                 }
                 Ok(None) => None,
                 Err(error) => Some(error),
             };
-            let is_over = Instant::now() + RETRY >= give_up;
+            let is_over = clock() + RETRY >= give_up;
             match failure {
                 None if is_over => return Ok(None),
-                Some(error) if is_over || !passes(&error) => {
+                Some(error) if is_over || !should_retry(&error) => {
                     if error.is_outcome_unknown() {
-                        let _ = self.release(RELEASE_LIMIT);
+                        abandon();
                     }
-                    return Err(error);
+                    return Err(AcquireError::Failed(error));
                 }
                 _ => thread::sleep(RETRY),
             }
         }
     }
 
-    /// Asks once; the fence, or `None` when another holds it.
-    fn ask(&self, wait: Duration) -> Result<Option<u64>, Error> {
-        let (caller, scope) = (&self.vars.caller, &self.vars.scope);
-        // For servers that put the items of the request in the place of those that are there.
-        let read = VariablesReadRequest { path: self.path.clone(), query: scope.fresh() };
+    /// Requests the lock once. Returns the fencing token, or `None` if another client holds the lock.
+    fn ask(&self, caller: &impl Caller, wait: Duration) -> Result<Option<u64>, Error> {
+        // Nomad servers ignore `keep_items` and replace the items with those of the request, so send the current ones.
+        let read = VariablesReadRequest { path: self.path.clone(), query: self.scope.fresh() };
         let there: VariablesReadResponse = caller.call("Variables.Read", &read)?;
         let items = there.data.and_then(|var| var.items).unwrap_or_default();
         let lock = VariableLock {
@@ -172,11 +227,11 @@ impl<C: Caller> Claim<C> {
         };
         let request = VariablesApplyRequest {
             op: "lock-acquire".to_owned(),
-            var: Some(Variable { lock: Some(lock), ..self.vars.variable(&self.path, 0, Some(items)) }),
+            var: Some(Variable { items: Some(items), ..self.variable(lock) }),
             owner: self.options.owner.clone(),
             wait_time: nanos(wait),
             keep_items: true,
-            write: scope.write(),
+            write: self.scope.write(),
             ..VariablesApplyRequest::default()
         };
         let limit = caller.client().settings().timeout.saturating_add(wait);
@@ -184,50 +239,35 @@ impl<C: Caller> Claim<C> {
         Ok((reply.result == "ok").then_some(reply.fence))
     }
 
-    fn renew(&self) -> Result<(), Error> {
+    /// Restarts the TTL. Never uses a session: a late renewal must not be carried out for a lock that has ended.
+    ///
+    /// # Errors
+    /// Returns the call's error; [`says_lost`] tells whether it means that the lock is lost.
+    pub(crate) fn renew(&self, client: &Client) -> Result<(), Error> {
         let (path, lock_id) = (self.path.clone(), self.id.clone());
-        let request = VariablesRenewLockRequest { path, lock_id, write: self.vars.scope.write() };
-        let limit = (self.options.ttl / RENEWALS_A_TTL).min(self.vars.caller.client().settings().timeout);
-        // Never through a session: a renewal that comes late must not be carried out for a lock that is over.
-        let client = self.vars.caller.client();
+        let request = VariablesRenewLockRequest { path, lock_id, write: self.scope.write() };
+        let limit = (self.options.ttl / RENEWALS_A_TTL).min(client.settings().timeout);
         client.call_within::<_, VariablesRenewLockResponse>("Variables.RenewLock", &request, limit).map(|_| ())
     }
 
-    fn release(&self, limit: Duration) -> Result<(), Error> {
-        let lock = VariableLock { id: self.id.clone(), ..VariableLock::default() };
+    /// Releases the lock. Returns false if another client holds it.
+    ///
+    /// # Errors
+    /// Returns the call's error.
+    pub(crate) fn release(&self, client: &Client, limit: Duration) -> Result<bool, Error> {
         let request = VariablesApplyRequest {
             op: "lock-release".to_owned(),
-            var: Some(Variable { lock: Some(lock), ..self.vars.variable(&self.path, 0, None) }),
-            write: self.vars.scope.write(),
+            var: Some(self.variable(VariableLock { id: self.id.clone(), ..VariableLock::default() })),
+            write: self.scope.write(),
             ..VariablesApplyRequest::default()
         };
-        let client = self.vars.caller.client();
         let reply: VariablesApplyResponse = client.call_within("Variables.Apply", &request, limit)?;
-        match reply.result.as_str() {
-            "ok" => Ok(()),
-            _ => Err(Error::answered("another holds the lock")),
-        }
+        Ok(reply.result == "ok")
     }
 
-    fn guard(self, fence: u64, until: time::Instant) -> Result<LockGuard, Error> {
-        let held = Held { until, lost: None, over: false };
-        let shared = Arc::new(Shared { state: Mutex::new(held), changed: Condvar::new() });
-        let (renewed, claim) = (Arc::clone(&shared), self.clone());
-        let thread = thread::Builder::new().name("holdfast-lock".to_owned()).spawn(move || renewed.renew_on(&claim));
-        let thread = thread.map_err(|error| {
-            let _ = self.release(RELEASE_LIMIT);
-            Error::System(format!("no thread can be started: {error}"))
-        })?;
-        let (path, writer) = (self.path.clone(), self.clone());
-        let demands = Demands { index: None, fence, lock_id: self.id.clone() };
-        Ok(LockGuard {
-            shared,
-            fence,
-            path,
-            put: Box::new(move |items| writer.vars.put_when(&writer.path, &demands, items)),
-            release: Box::new(move |limit| self.release(limit)),
-            thread: Some(thread),
-        })
+    fn variable(&self, lock: VariableLock) -> Variable {
+        let (namespace, path) = (self.scope.namespace.clone(), self.path.clone());
+        Variable { namespace, path, lock: Some(lock), ..Variable::default() }
     }
 }
 
@@ -237,7 +277,7 @@ impl Shared {
     }
 
     /// Renews until the guard is gone or the lock is lost.
-    fn renew_on<C: Caller>(&self, claim: &Claim<C>) {
+    fn renew_on(&self, claim: &Claim, client: &Client) {
         let step = claim.options.ttl / RENEWALS_A_TTL;
         let mut pause = step;
         loop {
@@ -249,7 +289,7 @@ impl Shared {
             }
             drop(held);
             let since = boot_now();
-            let renewed = claim.renew();
+            let renewed = claim.renew(client);
             let mut held = self.held();
             match renewed {
                 Ok(()) if since < held.until => {
@@ -273,6 +313,31 @@ impl Shared {
 }
 
 impl LockGuard {
+    /// Starts the thread that renews a granted lock. Releases the lock if the thread cannot be started.
+    fn start<C: Caller>(vars: &Variables<C>, claim: Claim, Grant { fence, since }: Grant) -> Result<LockGuard, Error> {
+        let held = Held { until: since + claim.options.ttl, lost: None, over: false };
+        let shared = Arc::new(Shared { state: Mutex::new(held), changed: Condvar::new() });
+        let renew = {
+            let (shared, claim, caller) = (Arc::clone(&shared), claim.clone(), vars.caller.clone());
+            move || shared.renew_on(&claim, caller.client())
+        };
+        let thread = thread::Builder::new().name("holdfast-lock".to_owned()).spawn(renew).map_err(|error| {
+            let _ = claim.release(vars.caller.client(), RELEASE_LIMIT);
+            Error::System(format!("no thread can be started: {error}"))
+        })?;
+        let put = {
+            let (vars, path) = (vars.clone(), claim.path.clone());
+            let demands = Demands { index: None, fence, lock_id: claim.id.clone() };
+            Box::new(move |items| vars.put_when(&path, &demands, items))
+        };
+        let (path, caller) = (claim.path.clone(), vars.caller.clone());
+        let release = Box::new(move |limit| {
+            let released = claim.release(caller.client(), limit)?;
+            if released { Ok(()) } else { Err(Error::answered("another holds the lock")) }
+        });
+        Ok(LockGuard { shared, fence, path, put, release, thread: Some(thread) })
+    }
+
     /// Returns the lock's fencing token, a number that increases with each holder. A system that receives it can reject
     /// earlier holders. It is 0 if the servers do not support fencing tokens.
     pub fn fence(&self) -> u64 {
@@ -367,7 +432,7 @@ impl fmt::Debug for LockGuard {
 
 /// Returns whether the error of a renewal means that the lock is lost: the variable is missing, is not locked, or has
 /// another holder. Other errors, such as a missing leader, say nothing about the lock.
-fn says_lost(error: &Error) -> bool {
+pub(crate) fn says_lost(error: &Error) -> bool {
     error.answer().is_some_and(|text| text.starts_with("RPC Error:: 404,") || text.starts_with("RPC Error:: 409,"))
 }
 
@@ -381,7 +446,7 @@ fn nanos(time: Duration) -> i64 {
 }
 
 /// Returns a random UUID that cannot be guessed.
-pub(crate) fn new_id() -> Result<String, Error> {
+fn new_id() -> Result<String, Error> {
     let mut bytes = [0; 16];
     let filled = SystemRandom::new().fill(&mut bytes);
     filled.map_err(|_| Error::System("the system's random number generator failed".to_owned()))?;
@@ -398,6 +463,22 @@ pub(crate) fn new_id() -> Result<String, Error> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    // R8.2: that nobody leads, or that a token has ended, does not say that somebody else has the lock.
+    #[test]
+    fn only_an_answer_about_the_lock_loses_it() {
+        for (text, lost) in [
+            ("RPC Error:: 404,variable doesn't exist", true),
+            ("RPC Error:: 409,variable doesn't hold a lock", true),
+            ("RPC Error:: 409,attempting to modify locked variable", true),
+            ("No cluster leader", false),
+            ("Not ready to serve consistent reads", false),
+            ("Permission denied", false),
+            ("rpc error: failed to get conn: dial tcp 10.0.0.1:4647: connect: connection refused", false),
+        ] {
+            assert_eq!(says_lost(&Error::answered(text)), lost, "{text}");
+        }
+    }
 
     #[test]
     fn an_id_is_a_random_uuid() {

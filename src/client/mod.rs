@@ -39,7 +39,7 @@ mod happened;
 mod keeper;
 mod known;
 mod link;
-mod lock;
+pub(crate) mod lock;
 mod mux_link;
 mod pool;
 mod retry;
@@ -75,8 +75,6 @@ use crate::wire::msgpack::Msg;
 
 #[cfg(feature = "server")]
 pub(crate) use crate::client::clock::boot_now;
-#[cfg(feature = "server")]
-pub(crate) use crate::client::lock::new_id;
 #[cfg(feature = "server")]
 pub(crate) use crate::client::pool::connect;
 

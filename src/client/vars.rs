@@ -194,7 +194,7 @@ impl<C: Caller> Variables<C> {
         })
     }
 
-    pub(crate) fn variable(&self, path: &str, modify_index: u64, items: Option<BTreeMap<String, String>>) -> Variable {
+    fn variable(&self, path: &str, modify_index: u64, items: Option<BTreeMap<String, String>>) -> Variable {
         let (namespace, path) = (self.scope.namespace.clone(), path.to_owned());
         Variable { namespace, path, modify_index, items, ..Variable::default() }
     }

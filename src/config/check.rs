@@ -1,4 +1,4 @@
-//! One value of the file against the type and the bounds of its key. Knows no other keys.
+//! Validates a single value against the type and bounds of its key. Rules between keys are in `reader`.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -12,18 +12,18 @@ use crate::base::network::{Network, NotANetwork};
 use crate::base::secret::quoted;
 use crate::base::time::parse_duration;
 
-/// Limits of connections in 1..=25 are refused: the limit for streaming connections is 20 lower and must leave room.
+/// Connection limits from 1 to this are rejected: the limit for streaming connections is 20 lower and must stay usable.
 const CONNS_TOO_FEW_MAX: i64 = 25;
 /// Beyond any number of sockets a process can hold.
 const CONNS_MAX: i64 = 1_000_000;
-/// Each accepted connection is held against all of them.
+/// Maximum number of networks. Every accepted connection is matched against all of them.
 const NETWORKS_MAX: usize = 256;
-/// Each request of a web page is held against all of them.
+/// Maximum number of origins. Every request from a web page is matched against all of them.
 const ORIGINS_MAX: usize = 256;
 /// Bytes of a name.
 const NAME_BYTES_MAX: usize = 128;
 
-/// A value that passed.
+/// A validated value.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Checked {
     Text(String),
@@ -58,7 +58,7 @@ pub(super) fn check(key: &Key, value: &DeValue<'_>) -> Result<Checked, String> {
         (Kind::Addresses, DeValue::Array(list)) => addresses(list),
         (Kind::Networks, DeValue::Array(list)) => networks(list),
         (Kind::Origins, DeValue::Array(list)) => origins(list),
-        // Kinds that are no texts say so there.
+        // `check_text` rejects the kinds that do not take a string.
         (kind, DeValue::String(text)) => check_text(kind, text),
         (kind, other) => Err(wrong_type(kind, other.type_str())),
     }
@@ -106,7 +106,7 @@ pub(super) fn check_text(kind: Kind, text: &str) -> Result<Checked, String> {
     }
 }
 
-/// What about a checked value this build lacks.
+/// Returns the feature that a validated value needs and this build lacks, if any.
 pub(super) fn refused(key: &Key, value: &Checked) -> Option<&'static str> {
     match (key.later, value) {
         (Later::Set(what), _) => Some(what),
@@ -149,7 +149,7 @@ fn rate(kind: Kind, number: f64) -> Result<Checked, String> {
     }
 }
 
-/// R1.2: the words are those of the peer.
+/// Validates a connection limit. The error texts are Nomad's (R1.2).
 fn conns(name: &str, number: i64) -> Result<Checked, String> {
     let last = name.rsplit('.').next().unwrap_or(name);
     if number < 0 || (1..=CONNS_TOO_FEW_MAX).contains(&number) {
@@ -187,7 +187,7 @@ fn within(kind: Kind, number: u64, found: &str) -> Result<Checked, String> {
     }
 }
 
-/// What to say about a value outside of its bounds.
+/// Returns the error message for a value outside its bounds.
 fn out_of_bounds(kind: Kind, found: &str) -> String {
     format!("must be from {}; found: {found}", kind.bounds().unwrap_or_default())
 }

@@ -1,7 +1,6 @@
-//! Every key of the configuration once: name, type, bounds, default, meaning, and what this build lacks.
+//! The table of configuration keys: name, type, bounds, default, meaning, and which uses this build does not support.
 //!
-//! The parser, the manual page and the sample file are all held to this table (`tests/library/docs.rs`). It reads
-//! nothing.
+//! The parser, the manual page and the sample file are all checked against this table (`tests/library/docs.rs`).
 
 use std::time::Duration;
 
@@ -10,18 +9,18 @@ use crate::base::time::format_duration;
 
 use super::VARIABLE_BYTES_MAX;
 
-/// One key.
+/// The definition of a configuration key.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Key {
-    /// Dotted: table and key. A last part of `*` stands for any name.
+    /// Dotted name: table and key. A last part of `*` matches any name.
     pub name: &'static str,
-    /// What may stand there.
+    /// Type and bounds of the value.
     pub kind: Kind,
-    /// What holds when it does not stand there.
+    /// Default that applies when the key is not set.
     pub default: WhenUnset,
-    /// A sentence, without a full stop.
+    /// Description: one sentence, without a full stop.
     pub meaning: &'static str,
-    /// Which use of it this build refuses.
+    /// Uses of the key that this build rejects.
     pub later: Later,
 }
 
@@ -61,12 +60,12 @@ pub enum Kind {
 }
 
 impl Key {
-    /// Whether it has a meaning for a relay alone.
+    /// Whether the key applies only to relays.
     pub fn is_of_relays(&self) -> bool {
         self.name.starts_with("relay.") || self.name == "listen.unix"
     }
 
-    /// Whether it has a meaning for the engine postgres alone.
+    /// Whether the key applies only to the postgres engine.
     pub fn is_of_database(&self) -> bool {
         self.name.starts_with("cluster.postgres.")
     }
@@ -112,23 +111,23 @@ fn format_size(bytes: u64) -> String {
     format!("{bytes}B")
 }
 
-/// What holds for a key that is not set.
+/// The default of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WhenUnset {
-    /// A value as it would stand in the file.
+    /// A value in TOML syntax.
     Value(&'static str),
-    /// Nothing, or what other settings make of it: words for the manual page.
+    /// No fixed value, or one derived from other settings. The text describes it for the manual page.
     Words(&'static str),
 }
 
 /// Uses of a key that this build refuses: `not in this build: ...`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Later {
-    /// All of it is here.
+    /// The key is fully supported.
     No,
-    /// Being set at all is such a use; what it belongs to.
+    /// Setting the key at all is rejected. The text names the missing feature.
     Set(&'static str),
-    /// This word.
+    /// The first string is rejected as a value. The second names the missing feature.
     Word(&'static str, &'static str),
 }
 
@@ -152,7 +151,7 @@ const fn unset(name: &'static str, kind: Kind, words: &'static str, meaning: &'s
 
 const LEASE: Later = Later::Set("[cluster.postgres]");
 
-/// A key of the engine postgres, which not every build has.
+/// Marks a key of the postgres engine as unsupported in builds without that engine.
 const fn postgres(key: Key, later: Later) -> Key {
     if cfg!(feature = "postgres") { key } else { Key { later, ..key } }
 }
@@ -428,10 +427,10 @@ pub fn is_table(name: &str) -> bool {
     KEYS.iter().any(|key| key.name.strip_prefix(name).is_some_and(|rest| rest.starts_with('.')))
 }
 
-/// The known name of a key or table that is nearest to an unknown one.
+/// Returns the known key or table name that is nearest to an unknown one.
 ///
-/// Nearest is by edit distance, of the whole dotted names or of their last parts: a key in the wrong table is told
-/// the right one.
+/// Nearness is the edit distance of the whole dotted names or of their last parts, so that a key in the wrong table
+/// gets the right suggestion.
 pub fn nearest(name: &str) -> &'static str {
     let distance = |known: &str| {
         let whole = edit_distance(name, known);

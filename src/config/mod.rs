@@ -1,6 +1,7 @@
-//! Text to settings. An error names the file, the line and the key, and for an unknown key the nearest known one.
+//! Parses and validates the configuration. An error names the file, the line and the key, and suggests the nearest
+//! known key for an unknown one.
 //!
-//! Never opens a file: whether a path exists is the edge's to find out.
+//! Never opens a file: `edge` checks whether paths exist.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -17,10 +18,10 @@ use crate::base::host::Trusted;
 use crate::base::network::Network;
 use reader::{Reader, Values};
 
-/// Bytes that one variable may have at most, whatever `variables.max_size` says.
+/// Upper bound of `variables.max_size`, in bytes.
 pub const VARIABLE_BYTES_MAX: usize = 512 * 1024;
 
-/// Everything that can be set, checked, with defaults filled in.
+/// The validated configuration, with defaults filled in.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
     /// `name`; default: the host name, which the caller hands in.
@@ -45,7 +46,7 @@ pub struct Config {
     pub http_origins: Vec<Trusted>,
     /// `listen.ui`
     pub ui: bool,
-    /// `advertise.rpc`; `None`: what is listened on.
+    /// `advertise.rpc`; `None`: the address of the listener.
     pub advertise_rpc: Option<String>,
     /// `advertise.http`
     pub advertise_http: Option<String>,
@@ -142,12 +143,12 @@ pub struct PostgresConfig {
     pub lease_refresh: Duration,
 }
 
-/// An address that may hold a password.
+/// A database URL, which may contain a password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Url(pub String);
 
 impl fmt::Debug for Url {
-    /// Shows nothing of it.
+    /// Hides the URL.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Url")
     }
@@ -177,7 +178,7 @@ pub struct TlsConfig {
     pub rpc: bool,
     /// `tls.http`
     pub http: bool,
-    /// Servers are dialled with TLS by a relay, whatever its own ports speak: `tls.ca_file` is set.
+    /// Whether a relay dials servers with TLS, whatever its own listeners use: true if `tls.ca_file` is set.
     pub dials: bool,
     /// `tls.ca_file`
     pub ca_file: Option<PathBuf>,
@@ -193,7 +194,7 @@ pub struct TlsConfig {
     pub crl_file: Option<PathBuf>,
 }
 
-/// What the command line sets over the file.
+/// Command-line options that override the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overrides {
     /// `--name`
@@ -213,14 +214,14 @@ pub struct Overrides {
 }
 
 impl TlsConfig {
-    /// Whether callers of the RPC port must have a certificate with a name that fits. While plain connections are let in
-    /// beside TLS there is nothing to look at.
+    /// Whether RPC clients must present a certificate with a matching name. Names are not checked while plaintext
+    /// connections are also accepted.
     pub fn checks_names(&self) -> bool {
         self.rpc && self.verify_server_hostname && !self.rpc_upgrade_mode
     }
 }
 
-/// Why a configuration is refused. Prints as `FILE:LINE: KEY: what is wrong`.
+/// An error in the configuration. Displays as `FILE:LINE: KEY: what is wrong`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
     /// The file's name, or `command line`.
@@ -229,7 +230,7 @@ pub struct ConfigError {
     pub line: usize,
     /// The key, dotted (`rpc.hold_timeout`), or the option.
     pub key: String,
-    /// A sentence.
+    /// Description of the problem.
     pub what: String,
 }
 
@@ -250,10 +251,10 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 impl Config {
-    /// Reads a configuration. `text` is empty when there is no file (`--dev`).
+    /// Parses a configuration. `text` is empty when there is no file (`--dev`).
     ///
     /// # Errors
-    /// All that is wrong, in the order of the lines; never empty.
+    /// Every problem found, in line order; never empty.
     pub fn parse(file: &str, text: &str, overrides: &Overrides, host_name: &str) -> Result<Config, Vec<ConfigError>> {
         let mut reader = Reader::new(file);
         reader.read_file(text);
@@ -267,7 +268,7 @@ impl Config {
         Err(errors)
     }
 
-    /// What works, and an operator should know of before it does.
+    /// Returns warnings about settings that are valid but risky.
     pub fn warnings(&self) -> Vec<String> {
         let doors = [
             ("listen.rpc", self.listen_rpc, "tls.rpc", self.tls.rpc && !self.tls.rpc_upgrade_mode),
@@ -289,7 +290,7 @@ fn is_relay(values: &Values) -> bool {
     values.text("role").as_deref() == Some("relay")
 }
 
-/// Puts checked values and defaults in their places.
+/// Builds the configuration from validated values and defaults.
 fn assemble(values: &Values, overrides: &Overrides, host_name: &str) -> Config {
     let max_query_time = values.span("rpc.max_query_time");
     let tls_rpc = values.flag("tls.rpc");

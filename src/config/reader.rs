@@ -1,4 +1,4 @@
-//! The file and the command line against the table of keys: gathers what is set and all that is wrong.
+//! Reads the file and the command line against the table of keys, collecting the values and all errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,10 +18,10 @@ use crate::base::secret;
 /// The name of the command line where the name of the file would stand in an error.
 const COMMAND_LINE: &str = "command line";
 
-/// Backups are not taken more often.
+/// Minimum interval between backups.
 const BACKUP_EVERY_MIN: Duration = Duration::from_secs(1);
 
-/// What is set, by dotted name.
+/// The values that are set, by dotted name.
 #[derive(Debug, Default)]
 pub(super) struct Values {
     set: BTreeMap<String, Set>,
@@ -40,7 +40,7 @@ pub(super) struct Reader {
     file: String,
     pub(super) values: Values,
     pub(super) errors: Vec<ConfigError>,
-    /// Keys whose values were refused for themselves: the rules between keys leave them out.
+    /// Keys whose own values are invalid. The rules between keys skip them.
     refused: BTreeSet<String>,
 }
 
@@ -56,7 +56,8 @@ impl Reader {
         self.errors.push(error);
     }
 
-    /// Reads the file. Where it is no TOML, only that is said: what else seems wrong may come of it.
+    /// Reads the file. If it is not valid TOML, only the syntax errors are reported, since other errors may follow from
+    /// them.
     pub(super) fn read_file(&mut self, text: &str) {
         let (table, broken) = DeTable::parse_recoverable(text);
         let lines = Lines::of(text);
@@ -107,7 +108,7 @@ impl Reader {
         }
     }
 
-    /// Says what this build lacks, once for each thing.
+    /// Reports a feature that this build lacks, once per feature.
     fn refuse_later(&mut self, key: &Key, name: &str, line: usize, value: &Checked) {
         let Some(lacking) = refused(key, value) else { return };
         let what = format!("not in this build: {lacking}");
@@ -120,7 +121,7 @@ impl Reader {
         }
     }
 
-    /// Lets the command line win over the file.
+    /// Applies the command-line options over the file.
     pub(super) fn read_overrides(&mut self, overrides: &Overrides) {
         let texts = [
             ("--name", "name", &overrides.name),
@@ -153,7 +154,7 @@ impl Reader {
         }
     }
 
-    /// Rules between keys.
+    /// Checks the rules that involve several keys.
     pub(super) fn check_together(&mut self, dev: bool, host_name: &str) {
         // Without a file that could be read, what is missing in it cannot be told.
         if self.errors.iter().any(|error| error.key.is_empty()) {
@@ -203,8 +204,8 @@ impl Reader {
         }
     }
 
-    /// Two sets of servers that know nothing of each other must not both found a cluster: each set has to be more than
-    /// half of all that are named.
+    /// Checks that `bootstrap_expect` is a majority of the named servers, so that two disjoint sets of them cannot both
+    /// bootstrap a cluster.
     fn check_founders(&mut self) {
         let names = ["cluster.bootstrap_expect", "cluster.join", "advertise.rpc"];
         if self.is_refused(&names) {
@@ -242,7 +243,8 @@ impl Reader {
         }
     }
 
-    /// R5.6: the words are those of the peer.
+    /// Checks that the lease is refreshed within its first half. The error text is that of the original implementation
+    /// (R5.6).
     fn check_lease(&mut self) {
         let names = ["cluster.postgres.lease_duration", "cluster.postgres.lease_refresh"];
         let [duration, refresh] = names.map(|name| self.values.span(name));
@@ -271,7 +273,8 @@ impl Reader {
     }
 }
 
-/// What a text editor or a web page has put in the place of a plain character, and where.
+/// Describes the first typographic character in a line, such as a curly quote, that an editor or web page may have
+/// substituted for a plain one.
 fn typeset(line: &str) -> Option<String> {
     let named = |c: char| match c {
         '\u{201c}'..='\u{201f}' | '\u{ab}' | '\u{bb}' => Some("a curly quote: write a plain one, \""),
@@ -289,7 +292,7 @@ fn typeset(line: &str) -> Option<String> {
     Some(format!("character {} is {what}", at + 1))
 }
 
-/// Where the lines of a text end: a file may have very many keys.
+/// Offsets of the line ends in a text, for fast lookup in a file with very many keys.
 struct Lines(Vec<usize>);
 
 impl Lines {
@@ -309,7 +312,7 @@ impl Values {
         names.iter().filter_map(|name| self.set.get(*name)).map(|set| set.line).max().unwrap_or_default()
     }
 
-    /// What is set, or else the default.
+    /// Returns a key's value, or its default if it is not set.
     fn value(&self, name: &str) -> Option<Checked> {
         self.set.get(name).map(|set| set.value.clone()).or_else(|| default(name))
     }

@@ -1,6 +1,6 @@
-//! What the parser takes, what it refuses, and in which words.
+//! Tests of what the parser accepts and rejects, and of its error messages.
 //!
-//! One file over five hundred lines: tables of files and of what is said of them.
+//! This file is over 500 lines because it consists of tables of inputs and messages.
 
 #![allow(clippy::unwrap_used)]
 

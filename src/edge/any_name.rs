@@ -1,5 +1,5 @@
-//! A check of servers that are dialled where their names are not verified (`tls.verify_server_hostname = false`): the
-//! chain must lead to an authority and not be revoked, whatever name it is for.
+//! Certificate verification for outgoing connections when `tls.verify_server_hostname = false`: the chain must lead to
+//! a trusted CA and must not be revoked, but it may be for any name.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-/// Checks all but the name.
+/// A server certificate verifier that checks everything except the name.
 #[derive(Debug)]
 pub(super) struct AnyName {
     pub(super) chain: Arc<WebPkiServerVerifier>,

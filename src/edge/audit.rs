@@ -1,8 +1,8 @@
-//! The audit log's own thread: lines come through a bounded queue and are appended to a file, or go to standard error
+//! The audit log writer: a thread that takes lines from a bounded queue and appends them to a file or to standard error
 //! (R8.15).
 //!
-//! Nobody who writes a line ever waits. A line for which there is no room, or that the disk does not take, is lost and
-//! counted. The file is opened anew at SIGHUP, so that it can be moved away before.
+//! Logging a line never blocks. A line is dropped and counted if the queue is full or the write fails. SIGHUP reopens
+//! the file, so that it can be rotated.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -18,11 +18,11 @@ use super::receive::next_message;
 
 /// Lines that may wait to be written; one more is lost and counted.
 const QUEUED_LINES_MAX: usize = 8192;
-/// Lines that are written with one call.
+/// Maximum number of lines in one write call.
 const BATCH_LINES_MAX: u64 = 256;
-/// The target that is no file.
+/// The value of `audit.file` that selects standard error.
 const STANDARD_ERROR: &str = "stderr";
-/// What lines may say is not for everybody.
+/// Mode of the file. Only its owner may read it, because audit lines are sensitive.
 const FILE_MODE: u32 = 0o600;
 
 enum Queued {
@@ -30,7 +30,7 @@ enum Queued {
     Reopen,
 }
 
-/// The way to the audit log.
+/// Handle to the audit log thread.
 #[derive(Debug)]
 pub struct Audit {
     queue: Sender<Queued>,
@@ -64,7 +64,7 @@ impl Audit {
     /// Opens the log and starts its thread. `path` is a file, or `stderr`.
     ///
     /// # Errors
-    /// The file cannot be opened, or the system has no more threads: names the key.
+    /// The file cannot be opened or the thread cannot be spawned. The message names the configuration key.
     pub fn start(path: &Path) -> Result<Audit, String> {
         let wrong = |error: io::Error| format!("audit.file = {path:?}: {error}");
         let target = Target::open(path).map_err(wrong)?;
@@ -76,27 +76,27 @@ impl Audit {
         Ok(Audit { queue, lost, thread })
     }
 
-    /// Writes a line, some time soon.
+    /// Queues a line for writing.
     pub fn line(&self, line: String) {
         if self.queue.try_send(Queued::Line(line)).is_err() {
             self.lost.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Opens the file anew, after the lines that were written before.
+    /// Reopens the file once the lines queued so far are written.
     pub fn reopen(&self) {
-        // A queue that is full is written out first; the next signal finds room.
+        // If the queue is full, the operator must send the signal again once it has drained.
         if self.queue.try_send(Queued::Reopen).is_err() {
             log::warn!("audit log not reopened: too many lines are waiting");
         }
     }
 
-    /// Lines that were lost.
+    /// Returns the number of lines lost.
     pub fn lost(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
     }
 
-    /// Writes what waits, and ends the thread.
+    /// Writes the queued lines and joins the thread.
     pub fn finish(self) {
         drop(self.queue);
         // A panic there has left its own line in the log.
@@ -104,7 +104,7 @@ impl Audit {
     }
 }
 
-/// Writes lines until nobody can send any more.
+/// Writes lines until every sender is dropped.
 fn write_lines(lines: &Receiver<Queued>, mut target: Target, lost: &AtomicU64) {
     let mut failing = false;
     let mut reopen = false;

@@ -1,9 +1,9 @@
-//! The folder of backups: archives such as `holdfast operator snapshot save` writes, taken and read back on a thread of
-//! their own (R8.16).
+//! The backup directory: writes and verifies archives in the format of `holdfast operator snapshot save`, on a separate
+//! thread (R8.16).
 //!
-//! A file is written under another name, synced, renamed, and its folder synced; then it is read back and looked
-//! through as a restore would, and only then is it one. Files that do not bear our names are never touched, and a good
-//! one is removed only for being older than as many good ones as are kept. When, the server machine says.
+//! A backup is written under a temporary name, synced and renamed, and the directory is synced. It counts only after it
+//! has been read back and validated as a restore would validate it. Files with other names are never touched, and a
+//! good backup is removed only when `keep` newer good ones exist. The server state machine decides when to take one.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -27,51 +27,51 @@ use super::from_disk;
 use super::inbox::{Post, Told};
 use super::log_store::panic_text;
 
-/// Where backups are when nothing else is said, in the data folder.
+/// Default backup directory, relative to the data directory.
 const FOLDER: &str = "backups";
-/// After the name of one that is being written.
+/// Suffix of a backup that is still being written.
 const UNFINISHED: &str = ".tmp";
-/// Bytes of the time in a name.
+/// Length of the timestamp in a file name, in bytes.
 const TIME_BYTES: usize = 16;
-/// What a name tells is whole seconds.
+/// Resolution of the timestamp in a file name.
 const ONE_SECOND_NANOS: i64 = 1_000_000_000;
 
-/// The folder.
+/// The directory that holds the backups.
 #[derive(Clone, Debug)]
 pub struct BackupFolder {
     path: PathBuf,
     region: String,
-    /// So much is left free on its file system, bytes.
+    /// Free space that backups must leave on the file system, in bytes.
     floor_bytes: u64,
 }
 
-/// A file that bears our name.
+/// A file whose name matches the pattern of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Named {
     at: WallTime,
     name: String,
 }
 
-/// What the folder holds, newest first.
+/// The backups in the directory, newest first.
 #[derive(Debug, Default)]
 struct Found {
     all: Vec<Named>,
-    /// At most as many as are kept; older ones were not read.
+    /// Valid backups and their sizes, at most `keep` of them. Older ones were not read.
     good: Vec<(Named, u64)>,
     damaged: Vec<(Named, String)>,
 }
 
 impl BackupFolder {
-    /// As it is configured; nothing is touched before the first wish.
+    /// Returns the configured directory. Does not touch the disk.
     pub fn new(config: &Config, data_dir: &Path) -> BackupFolder {
         let path = config.backup_dir.clone().unwrap_or_else(|| data_dir.join(FOLDER));
         BackupFolder { path, region: config.region.clone(), floor_bytes: config.min_free_bytes }
     }
 
-    /// Grants a wish on a thread of its own; the loop is told [`Told::BackedUp`].
+    /// Runs a backup request on a new thread, which sends [`Told::BackedUp`] to the event loop.
     ///
     /// # Errors
-    /// When the system has no more threads.
+    /// The thread cannot be spawned.
     pub(super) fn start(&self, wish: BackupWish, post: &Post) -> Result<(), String> {
         let (folder, post) = (self.clone(), post.clone());
         let work = move || {
@@ -114,7 +114,7 @@ impl BackupFolder {
         report
     }
 
-    /// Reads back what is there.
+    /// Lists the backups and verifies them, newest first, until `keep` good ones are found.
     fn look(&self, keep: usize, troubles: &mut Vec<String>) -> Result<Found, String> {
         // Only the last folder is made: what should lie on a disk that is not mounted is not put elsewhere.
         match DirBuilder::new().mode(0o700).create(&self.path) {
@@ -138,7 +138,7 @@ impl BackupFolder {
         Ok(found)
     }
 
-    /// Those that bear our names, newest first. What a dead process left half written is removed.
+    /// Lists the backups, newest first, and removes partial files left by a crash.
     fn list(&self, troubles: &mut Vec<String>) -> Result<Vec<Named>, String> {
         let listing = |error: io::Error| said("listing", &self.path, &error);
         let mut all = Vec::new();
@@ -158,7 +158,7 @@ impl BackupFolder {
         Ok(all)
     }
 
-    /// The time in a name of ours.
+    /// Parses the timestamp from a backup's file name. Returns `None` for other files.
     fn time_of(&self, name: &str) -> Option<WallTime> {
         let rest = name.strip_prefix("holdfast-")?.strip_prefix(&self.region)?.strip_prefix('-')?;
         let (time, rest) = rest.split_at_checked(TIME_BYTES)?;
@@ -167,7 +167,7 @@ impl BackupFolder {
         WallTime::from_basic_utc(time).filter(|_| is_index)
     }
 
-    /// Writes one and reads it back.
+    /// Writes a backup and verifies it by reading it back.
     fn take(&self, found: &Found, state: &State, meta: Meta, at: WallTime) -> Result<(Named, u64), String> {
         self.has_room(0)?;
         let index = meta.index;
@@ -175,7 +175,7 @@ impl BackupFolder {
         let packed = packed.map_err(|error| format!("{}: {error}", self.path.display()))?;
         let bytes: u64 = packed.pieces.iter().map(|piece| piece.len() as u64).sum();
         self.has_room(bytes)?;
-        // The order of the names is that in which they were taken, also when the calendar was set back.
+        // Names must sort in the order of creation, even if the wall clock was set back.
         let after = found.all.first().map(|newest| newest.at.unix_nanos().saturating_add(ONE_SECOND_NANOS));
         let at = WallTime::from_unix_nanos(after.unwrap_or(i64::MIN).max(at.unix_nanos()));
         let name = format!("holdfast-{}-{}-{index}.snap", self.region, at.basic_utc());
@@ -184,7 +184,7 @@ impl BackupFolder {
         let renamed = written
             .and_then(|()| fs::rename(&unfinished, &path).map_err(|error| said("renaming", &unfinished, &error)));
         if let Err(error) = renamed {
-            // A full disk gets its room back; the error that counts is the first.
+            // Free the space in case the disk is full, and report the first error.
             let _ = fs::remove_file(&unfinished);
             return Err(error);
         }
@@ -201,7 +201,7 @@ impl BackupFolder {
         Ok((Named { at: self.time_of(&name).unwrap_or(at), name }, bytes))
     }
 
-    /// Backups never take the room that the floor keeps free (R8.17).
+    /// Checks that writing `bytes` leaves the configured minimum of free space (R8.17).
     fn has_room(&self, bytes: u64) -> Result<(), String> {
         let Some(free) = free_bytes(&self.path) else { return Ok(()) };
         if free >= self.floor_bytes.saturating_add(bytes) {
@@ -212,8 +212,8 @@ impl BackupFolder {
         Err(format!("{path}: {free} bytes are free on its disk; {bytes} are needed, and {floor} are kept free"))
     }
 
-    /// Removes what is older than as many good ones as are kept. One that was found damaged just now stays for another
-    /// round, for somebody to look at.
+    /// Removes backups older than the newest `keep` good ones. A backup that was just found damaged stays for another
+    /// round, so that an operator can inspect it.
     fn remove_old(&self, found: &mut Found, keep: usize, troubles: &mut Vec<String>) {
         found.good.truncate(keep);
         let Some((oldest, _)) = found.good.get(keep.saturating_sub(1)) else { return };
@@ -241,7 +241,7 @@ fn write(path: &Path, pieces: &[impl AsRef<[u8]>]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The size of a backup that a restore would take.
+/// Validates a backup as a restore would, and returns its size.
 fn check(path: &Path) -> io::Result<u64> {
     let bytes = read(path)?;
     check_bytes(&bytes)?;
@@ -252,7 +252,7 @@ fn check_bytes(bytes: &[u8]) -> io::Result<()> {
     look_through(bytes).map(drop).map_err(io::Error::other)
 }
 
-/// Reads a file as the disk has it.
+/// Reads a file's on-disk contents, not what the page cache holds.
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let most = u64::try_from(MAX_ARCHIVE_BYTES).unwrap_or(u64::MAX).saturating_add(1);
     let mut bytes = Vec::new();

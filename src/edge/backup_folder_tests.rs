@@ -1,4 +1,4 @@
-//! The folder of backups against a real disk: what is kept, what is removed, what is told.
+//! Tests of the backup directory on a real disk: which backups are kept, removed and reported.
 
 #![allow(clippy::unwrap_used)]
 use std::os::unix::fs::{PermissionsExt, symlink};

@@ -1,7 +1,7 @@
-//! When the consensus thread takes the next proposals, and how many.
+//! Batching policy of the consensus thread: when it takes the next proposals, and how many.
 //!
-//! In a cluster each batch costs every server a sync, two messages and their answers, however few entries it has. While
-//! several writes wait for agreement, the next ones therefore gather in their queue. A single write holds up nobody.
+//! In a cluster each batch costs every server a sync, two messages and their replies, however few entries it has. While
+//! several writes await commit, later ones therefore accumulate in the queue. A single write delays nothing.
 
 use std::time::Duration;
 
@@ -9,15 +9,15 @@ use crate::base::time::Instant;
 use crate::consensus::Proposal;
 use crate::wire::entry::Command;
 
-/// How long proposals gather at most: between distant servers several batches have to be on their way.
+/// Maximum time that proposals accumulate. Distant servers need several batches in flight.
 const GATHER_MAX: Duration = Duration::from_millis(2);
 
-/// Proposals that are handed over at once; the rest wait for the next sync, and for raft's messages before it (R8.23).
+/// Maximum number of proposals in a batch. The rest wait for the next sync, and Raft messages go before them (R8.23).
 pub(super) const MAX_GATHERED: usize = 4096;
-/// The same in bytes: no heartbeat leaves while they are copied into entries and messages.
+/// Maximum size of a batch in bytes: no heartbeat is sent while they are copied into entries and messages.
 const MAX_GATHERED_BYTES: usize = 4 * 1024 * 1024;
 
-/// How much a batch holds.
+/// Size of a batch, in proposals and bytes.
 #[derive(Debug, Default)]
 pub(super) struct BatchSize {
     pub(super) proposals: usize,
@@ -25,19 +25,20 @@ pub(super) struct BatchSize {
 }
 
 impl BatchSize {
-    /// These have joined it.
+    /// Counts `proposals` towards the batch.
     pub(super) fn add(&mut self, proposals: &[Proposal]) {
         self.proposals += proposals.len();
         self.bytes += proposals.iter().map(|proposal| bulk_bytes(&proposal.command)).sum::<usize>();
     }
 
-    /// Whether more would have to wait for the next one.
+    /// Whether further proposals must wait for the next batch.
     pub(super) fn is_full(&self) -> bool {
         self.proposals >= MAX_GATHERED || self.bytes >= MAX_GATHERED_BYTES
     }
 }
 
-/// About the size of a write that a whole fleet may send at once, found without encoding it.
+/// Estimates, without encoding it, the size of a command that a whole fleet may send at once. Other commands count as
+/// 0.
 fn bulk_bytes(command: &Command) -> usize {
     match command {
         Command::NodeRegister { node } => node.0.len(),
@@ -47,24 +48,24 @@ fn bulk_bytes(command: &Command) -> usize {
     }
 }
 
-/// The last batch.
+/// Tracks whether the previous batch is delaying the next one.
 #[derive(Debug, Default)]
 pub(super) struct Batching {
     until: Option<Instant>,
 }
 
 impl Batching {
-    /// So many proposals were handed to the replica.
+    /// Records that a batch of `proposals` was passed to the replica.
     pub(super) fn on_batch(&mut self, now: Instant, proposals: usize) {
         self.until = (proposals > 1).then(|| now + GATHER_MAX);
     }
 
-    /// A proposal was settled, or the thread has slept for as long as it may.
+    /// Ends the delay, because a proposal was resolved or the thread's timer expired.
     pub(super) fn stop_gathering(&mut self) {
         self.until = None;
     }
 
-    /// Until when proposals stay in their queue; `None` when they are taken as they come.
+    /// Returns the time until which proposals stay queued, or `None` if they are taken immediately.
     pub(super) fn gathers_until(&self, now: Instant) -> Option<Instant> {
         self.until.filter(|until| now < *until)
     }

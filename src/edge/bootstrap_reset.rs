@@ -1,29 +1,29 @@
-//! The file `acl-bootstrap-reset`: an operator who lost the first management token writes the index into it that a
-//! second bootstrap named, and may make another one.
+//! Reads the file `acl-bootstrap-reset`. An operator who lost the first management token writes into it the reset index
+//! that a repeated bootstrap reported, and may then bootstrap again.
 //!
-//! Never writes or removes it: once it was used, the index in it is an old one. Source: Nomad `nomad/acl_endpoint.go`.
+//! The file is never written or removed here: once used, its index is stale. Source: Nomad `nomad/acl_endpoint.go`.
 
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// More than any number has, bytes.
+/// Maximum number of bytes read, which is more than any index needs.
 const FILE_BYTES_MAX: u64 = 64;
 
-/// Where the file may lie.
+/// Possible locations of the reset file.
 #[derive(Clone, Debug)]
 pub struct BootstrapReset {
     places: [PathBuf; 2],
 }
 
 impl BootstrapReset {
-    /// In the data folder: in `server`, where Nomad has it, or at its top.
+    /// Looks for the file in `<data_dir>/server`, as Nomad does, and in `data_dir` itself.
     pub fn new(data_dir: &Path) -> BootstrapReset {
         const NAME: &str = "acl-bootstrap-reset";
         BootstrapReset { places: [data_dir.join("server").join(NAME), data_dir.join(NAME)] }
     }
 
-    /// The number in the first of the files that is there and holds one. 0 is none.
+    /// Returns the index from the first file that exists and holds a nonzero number.
     pub fn read(&self) -> Option<u64> {
         self.places.iter().find_map(|path| {
             let mut text = String::new();

@@ -1,4 +1,4 @@
-//! When certificates end, and when to say so (R8.14: at 30, 7 and 1 days).
+//! Tracks certificate expiry and decides when to warn about it (R8.14: 30, 7 and 1 days before).
 //!
 //! Reads no clock: time is an argument.
 
@@ -13,21 +13,21 @@ use crate::base::time::{WallTime, format_rfc3339};
 
 /// Seconds of a day.
 pub const DAY_SECONDS: i64 = 86_400;
-/// Fewer days than these before the end are few.
+/// A certificate with fewer days left than this expires soon.
 pub const FEW_DAYS: i64 = 30;
-/// Days before the end at which a line is logged, and how severe it is.
+/// Days before expiry at which a line is logged, and its level.
 const WARNINGS: [(i64, Level); 3] = [(FEW_DAYS, Level::Warn), (7, Level::Warn), (1, Level::Error)];
 
-/// When one certificate ends.
+/// Expiry time of one certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateEnd {
-    /// The file, and `#2` and so on for those after the first in it.
+    /// Name of the file, followed by `#2` and so on for certificates after the first.
     pub name: String,
     /// Seconds since the Unix epoch.
     pub unix_seconds: i64,
 }
 
-/// The ends of all certificates of a file. One that cannot be read has none; TLS refuses it.
+/// Returns the expiry times of a file's certificates. Skips those that cannot be parsed, which TLS rejects anyway.
 pub fn ends(file: &Path, certificates: &[CertificateDer<'_>]) -> Vec<CertificateEnd> {
     certificates.iter().enumerate().filter_map(|(at, certificate)| end(file, at, certificate)).collect()
 }
@@ -41,13 +41,13 @@ fn end(file: &Path, at: usize, certificate: &CertificateDer<'_>) -> Option<Certi
     Some(CertificateEnd { name, unix_seconds: parsed.validity().not_after.timestamp() })
 }
 
-/// How far each certificate's end was announced; says what is to be announced next.
+/// Tracks which expiry warnings have been logged for each certificate.
 #[derive(Debug, Default)]
 pub struct Expiry {
     ends: Vec<(CertificateEnd, Stage)>,
 }
 
-/// Which of the warnings was given: 0 none, then one a step; the last one is that it has ended.
+/// Number of warnings already due: 0 for none, one more for each threshold, and a last one for expiry itself.
 type Stage = usize;
 
 fn stage(seconds_left: i64) -> Stage {
@@ -56,17 +56,17 @@ fn stage(seconds_left: i64) -> Stage {
 }
 
 impl Expiry {
-    /// Watches these from now on, in the place of others.
+    /// Replaces the watched certificates.
     pub fn watch(&mut self, ends: &[CertificateEnd]) {
         self.ends = ends.iter().map(|end| (end.clone(), 0)).collect();
     }
 
-    /// The ends, as [`crate::server::port::ProcessFacts`] wants them.
+    /// Returns the expiry times in the form of [`crate::server::port::ProcessFacts`].
     pub fn facts(&self) -> Vec<(String, i64)> {
         self.ends.iter().map(|(end, _)| (end.name.clone(), end.unix_seconds)).collect()
     }
 
-    /// The lines that are due.
+    /// Returns the log lines that have become due.
     pub fn due(&mut self, now: WallTime) -> Vec<(Level, String)> {
         let mut lines = Vec::new();
         for (end, announced) in &mut self.ends {
@@ -80,7 +80,7 @@ impl Expiry {
         lines
     }
 
-    /// How long until the next line; `None` when none will come.
+    /// Returns the time until the next warning, or `None` if there will be none.
     pub fn next(&self, now: WallTime) -> Option<Duration> {
         let steps = WARNINGS.iter().map(|(days, _)| days * DAY_SECONDS).chain([0]);
         let left = |end: &CertificateEnd| end.unix_seconds - now.unix_seconds();

@@ -1,17 +1,17 @@
-//! The clocks of the machine: monotonic and calendar. The only file that reads either for the daemon.
+//! The system's monotonic and wall clocks. The only file that reads either for the daemon.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::base::time::{Clock, Instant, WallTime};
 
-/// The system's clocks; its monotonic time begins when it is made.
+/// The system clocks. Monotonic time counts from the creation of this value.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemClock {
     began: std::time::Instant,
 }
 
 impl SystemClock {
-    /// A clock that stands at zero now.
+    /// Returns a clock whose monotonic time starts at zero.
     pub fn start() -> SystemClock {
         SystemClock { began: std::time::Instant::now() }
     }
@@ -27,9 +27,9 @@ impl Clock for SystemClock {
     }
 }
 
-/// The calendar.
+/// Returns the wall-clock time.
 pub fn wall() -> WallTime {
-    // Before 1970 only on a machine whose calendar was never set: the epoch is as good as any other wrong time.
+    // A time before 1970 means that the clock was never set, and the epoch is as good as any other wrong time.
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     WallTime::from_unix_nanos(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
 }

@@ -1,5 +1,5 @@
-//! The loop's work for the cluster: what the machine asks of the consensus thread, of files and of snapshots, and what
-//! their threads answer.
+//! Cluster I/O of the event loop: passes the server's requests to the consensus, file and snapshot threads, and feeds
+//! their replies back.
 
 use crate::base::time::{Clock, Instant};
 use crate::consensus;
@@ -11,7 +11,7 @@ use super::file_worker::Wish;
 use super::inbox::Told;
 
 impl<M: Machine> EventLoop<M> {
-    /// Performs what is about other servers.
+    /// Performs an output that concerns other servers.
     pub(super) fn perform_for_cluster(&mut self, output: ClusterOutput) {
         match output {
             ClusterOutput::Consensus(inputs) => self.tell_consensus(inputs),
@@ -39,7 +39,7 @@ impl<M: Machine> EventLoop<M> {
         self.set_consensus_alarm(self.clock.now());
     }
 
-    /// Tries to hand over what the consensus thread had no room for.
+    /// Retries inputs that did not fit into the consensus thread's channel.
     pub(super) fn retry_consensus(&mut self, now: Instant) {
         self.hands.consensus.retry();
         self.set_consensus_alarm(now);
@@ -62,7 +62,7 @@ impl<M: Machine> EventLoop<M> {
         };
         match refused {
             None => {}
-            // What rests on it waits: it is tried again once the thread has answered something.
+            // The server is waiting for this write, so retry it after the thread's next reply.
             Some(Wish::KeepCluster(file)) => self.cluster_to_keep = Some(file),
             Some(Wish::KeepSecret(file)) => self.secret_to_keep = Some(file),
             Some(Wish::ReadKeys(_)) => self.follow_ups.push_back(Input::KeyFiles(Vec::new())),
@@ -92,7 +92,7 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// Hands on what a thread said of dials, files and snapshots.
+    /// Feeds a reply about a dial, a file or a snapshot to the server.
     pub(super) fn hear_for_cluster(&mut self, told: Told) {
         match told {
             Told::Resolved { ticket, result } => self.resolved(ticket, result),

@@ -1,7 +1,8 @@
-//! What a server remembers of its cluster: `<data_dir>/cluster.json`, small, written rarely and whole or not at all.
+//! Reads and writes `<data_dir>/cluster.json`, a server's persistent cluster metadata. The file is small, and is
+//! written rarely and atomically.
 //!
-//! It says which cluster may be joined and which founders were promised, so that a damaged one is refused: a guess
-//! could let two clusters grow out of one. The checksum finds what JSON's grammar does not.
+//! It records which cluster the server may join and which bootstrap set it has committed to. A damaged file is
+//! therefore rejected: a guess could split one cluster into two. The checksum catches damage that is still valid JSON.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +23,7 @@ use super::members::Members;
 const FILE: &str = "cluster.json";
 /// Version of the format.
 const VERSION: u64 = 1;
-/// A file above this is none of ours, bytes.
+/// Maximum size of a valid file, in bytes.
 const BYTES_MAX: u64 = 1024 * 1024;
 
 /// The file's content.
@@ -33,7 +34,7 @@ struct Content {
     cluster_id: String,
     founders: Vec<String>,
     known: BTreeMap<String, String>,
-    /// CRC-32C of the others, as [`sum`] takes it.
+    /// CRC-32C of the other fields, as computed by [`sum`].
     sum: u32,
 }
 
@@ -41,7 +42,7 @@ fn path_of(data_dir: &Path) -> PathBuf {
     data_dir.join(FILE)
 }
 
-/// Of every text with its length in front, so that no byte can pass from one to the next.
+/// Computes the checksum. Each string is prefixed with its length, so that bytes cannot move between fields unnoticed.
 fn sum(content: &Content) -> u32 {
     let mut bytes = Vec::new();
     let mut add = |text: &str| {
@@ -59,25 +60,25 @@ fn sum(content: &Content) -> u32 {
     crc32c(&bytes)
 }
 
-/// Tells of a file that is missing where there are other servers: one that is alone never has it.
+/// Logs a warning if the file is missing although the cluster has other members. A single server never has it.
 pub fn warn_if_lost(data_dir: &Path, recovered: &Recovered) {
     if is_lost(data_dir, recovered) {
-        // The others tell it which cluster is theirs; it founds none, as its log is not empty.
+        // The other servers supply the cluster ID. This one will not bootstrap, because its log is not empty.
         let path = path_of(data_dir);
         log::warn!("{} is missing: this server restores it from the other servers", path.display());
     }
 }
 
 fn is_lost(data_dir: &Path, recovered: &Recovered) -> bool {
-    // A log that cannot be read is told of by whoever begins with it.
+    // An unreadable log is reported when the replica starts.
     let members = Members::of(recovered).unwrap_or_default();
     members.voters.len() + members.learners.len() > 1 && !path_of(data_dir).exists()
 }
 
-/// Reads the file; nothing is remembered where there is none.
+/// Reads the file. Returns empty metadata if it does not exist.
 ///
 /// # Errors
-/// It is damaged, or cannot be read: names the file, and says what to do.
+/// The file is damaged or unreadable. The message names the file and the remedy.
 pub fn read(data_dir: &Path) -> Result<ClusterFile, String> {
     let path = path_of(data_dir);
     let damaged = |what: &str| {
@@ -109,10 +110,10 @@ pub fn read(data_dir: &Path) -> Result<ClusterFile, String> {
     })
 }
 
-/// Keeps it: on disk when it returns, or as it was before.
+/// Writes the file atomically and durably.
 ///
 /// # Errors
-/// Names the file.
+/// The write failed. The message names the file.
 pub fn keep(data_dir: &Path, file: &ClusterFile) -> Result<(), String> {
     let path = path_of(data_dir);
     let mut content = Content {

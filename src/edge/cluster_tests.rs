@@ -1,4 +1,4 @@
-//! Files, keys and snapshots by way of the loop, with a double of the server machine.
+//! Tests of file, key and snapshot I/O through the event loop, with a double of the server state machine.
 
 #![allow(clippy::unwrap_used)]
 

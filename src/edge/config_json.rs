@@ -1,6 +1,6 @@
-//! The configuration in force as `/v1/agent/self` shows it: the keys that Nomad's clients read, and holdfast's own.
+//! Renders the effective configuration for `/v1/agent/self`: the fields that Nomad's clients read, and holdfast's own.
 //!
-//! Nothing secret is in it: of keys and certificates only the files' names. Source: Nomad
+//! It contains no secrets; keys and certificates appear only as file names. Source: Nomad
 //! `command/agent/agent_endpoint.go`.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use crate::api::status::NOMAD_BUILD;
 use crate::base::time::format_duration;
 use crate::config::Config;
 
-/// The configuration as JSON. `rpc` and `http` are what this server is reached at.
+/// Returns the configuration as JSON. `rpc` and `http` are the advertised addresses.
 pub(super) fn config_json(config: &Config, rpc: &str, http: &str, acl_enabled: bool) -> String {
     json!({
         "Addresses": { "HTTP": config.listen_http.ip().to_string(), "RPC": config.listen_rpc.ip().to_string() },
@@ -65,7 +65,7 @@ pub(super) fn config_json(config: &Config, rpc: &str, http: &str, acl_enabled: b
     .to_string()
 }
 
-/// What Nomad does not have.
+/// Returns the settings that Nomad does not have.
 fn own(config: &Config) -> Value {
     json!({
         "Version": env!("CARGO_PKG_VERSION"),

@@ -1,7 +1,7 @@
-//! The sockets of all connections under their ids, and the two lists of a turn: which to read, which to write.
+//! The table of open sockets, indexed by connection ID, and the queues of sockets to read and write in a turn.
 //!
-//! **Invariant:** an event, a list entry or a timer that names a connection that is gone finds nothing, also when its
-//! slot is used again: ids carry a generation.
+//! **Invariant:** an event, queue entry or timer that refers to a closed connection finds nothing, even if its slot has
+//! been reused: IDs carry a generation.
 
 use std::mem;
 
@@ -22,13 +22,13 @@ pub(super) const FIRST_TOKEN: usize = 16;
 #[derive(Default)]
 pub(super) struct Connections {
     sockets: Slab<Socket>,
-    /// The id in each slot, for events: their token is the slot.
+    /// ID of the connection in each slot. An event's token identifies only the slot.
     ids: Vec<ConnId>,
-    /// Those that may have something to read and whose owner wants it.
+    /// Connections that may be readable and that the server wants to read.
     to_read: ReadOrder,
-    /// Those that may have something to write.
+    /// Connections that may have bytes to write.
     to_write: Vec<ConnId>,
-    /// Those on their way to somebody, of which the system has said something.
+    /// Outgoing connections, still being established, that had an event.
     dialling: Vec<ConnId>,
 }
 
@@ -38,7 +38,7 @@ fn slot_of(conn: ConnId) -> usize {
 }
 
 impl Connections {
-    /// Takes over a socket. No event of it comes before [`Connections::register`].
+    /// Adds a socket. It produces no events before [`Connections::register`].
     pub(super) fn insert(&mut self, stream: TcpStream) -> ConnId {
         let conn = ConnId(self.sockets.insert(Socket::new(stream)));
         let slot = slot_of(conn);
@@ -51,7 +51,7 @@ impl Connections {
         conn
     }
 
-    /// Takes over a socket that is on its way to somebody, for a dial.
+    /// Adds a socket that is still connecting for the dial `ticket`.
     pub(super) fn insert_dialling(&mut self, stream: TcpStream, ticket: u64) -> ConnId {
         let conn = self.insert(stream);
         if let Some(socket) = self.sockets.get_mut(conn.0) {
@@ -60,12 +60,12 @@ impl Connections {
         conn
     }
 
-    /// Those on their way of which the system has said something since this was asked last.
+    /// Returns the connecting sockets that had an event since the last call.
     pub(super) fn take_dialling(&mut self) -> Vec<ConnId> {
         mem::take(&mut self.dialling)
     }
 
-    /// Asks for the events of a socket, once for its whole life.
+    /// Registers a socket with the poll, once for its lifetime.
     pub(super) fn register(&mut self, conn: ConnId, registry: &Registry) -> std::io::Result<()> {
         let Some(socket) = self.sockets.get_mut(conn.0) else { return Ok(()) };
         let token = Token(FIRST_TOKEN + slot_of(conn));
@@ -76,12 +76,12 @@ impl Connections {
         self.sockets.get_mut(conn.0)
     }
 
-    /// Takes a socket out; closing it is dropping it.
+    /// Removes a socket. Dropping it closes it.
     pub(super) fn remove(&mut self, conn: ConnId) -> Option<Socket> {
         self.sockets.remove(conn.0)
     }
 
-    /// Notes what an event says. Gives the connection back when the system reports an error on it.
+    /// Records the readiness that an event reports. Returns the connection if the event reports an error.
     pub(super) fn note(&mut self, event: &Event) -> Option<ConnId> {
         let slot = event.token().0.checked_sub(FIRST_TOKEN)?;
         let conn = *self.ids.get(slot)?;
@@ -101,7 +101,7 @@ impl Connections {
         event.is_error().then_some(conn)
     }
 
-    /// Puts a connection on the list to read, when it has something and its owner wants it.
+    /// Queues a connection for reading if it is readable and its input is wanted.
     pub(super) fn queue_read(&mut self, conn: ConnId) {
         let Some(socket) = self.sockets.get_mut(conn.0) else { return };
         let wanted = socket.reading || socket.parting.is_some();
@@ -111,14 +111,14 @@ impl Connections {
         }
     }
 
-    /// Puts a connection back on that list that has more to read than its share.
+    /// Requeues a connection that has more to read than its budget allowed.
     pub(super) fn queue_rest(&mut self, conn: ConnId) {
         if self.sockets.get_mut(conn.0).is_some_and(|socket| !mem::replace(&mut socket.queued, true)) {
             self.to_read.push_backlog(conn);
         }
     }
 
-    /// Puts a connection on the list to write.
+    /// Queues a connection for writing.
     pub(super) fn queue_write(&mut self, conn: ConnId) {
         let Some(socket) = self.sockets.get_mut(conn.0) else { return };
         if !socket.dirty {
@@ -127,17 +127,17 @@ impl Connections {
         }
     }
 
-    /// How many there are.
+    /// Returns the number of open sockets.
     pub(super) fn len(&self) -> usize {
         self.sockets.len()
     }
 
-    /// Whether any waits to be read.
+    /// Whether any connection is queued for reading.
     pub(super) fn has_reads(&self) -> bool {
         !self.to_read.is_empty()
     }
 
-    /// Whether any waits to be written.
+    /// Whether any connection is queued for writing.
     pub(super) fn has_writes(&self) -> bool {
         !self.to_write.is_empty()
     }
@@ -147,7 +147,7 @@ impl Connections {
         self.to_read.begin_turn()
     }
 
-    /// The next one to read in this turn, and its share in bytes.
+    /// Returns the next connection to read in this turn, and its budget in bytes.
     pub(super) fn next_read(&mut self) -> Option<(ConnId, usize)> {
         let (conn, share) = self.to_read.pop()?;
         if let Some(socket) = self.sockets.get_mut(conn.0) {
@@ -156,7 +156,7 @@ impl Connections {
         Some((conn, share))
     }
 
-    /// All to write; the list is empty afterwards.
+    /// Takes all connections queued for writing.
     pub(super) fn take_writes(&mut self) -> Vec<ConnId> {
         let list = mem::take(&mut self.to_write);
         for conn in &list {
@@ -167,7 +167,7 @@ impl Connections {
         list
     }
 
-    /// Gives the list's memory back to the next turn.
+    /// Keeps the allocation of `list` for the next turn.
     pub(super) fn reuse(&mut self, mut list: Vec<ConnId>) {
         if self.to_write.is_empty() {
             list.clear();
@@ -175,7 +175,7 @@ impl Connections {
         }
     }
 
-    /// Closed connections that still have bytes to write.
+    /// Returns the number of closed connections that still have bytes to write.
     pub(super) fn tails(&self) -> usize {
         self.sockets.iter().filter(|(_, socket)| socket.has_tail()).count()
     }

@@ -1,8 +1,8 @@
-//! What the server tells the consensus thread beside proposals: other replicas' messages before all, on a lane of its
-//! own, so that no flood of writes holds up a heartbeat (R8.23).
+//! The channel for all input to the consensus thread except proposals, mainly messages from other replicas. It is
+//! separate so that a flood of writes cannot delay a heartbeat (R8.23).
 //!
-//! Never waits: what finds no room stays here, in order, up to a cap; over it messages are dropped, which raft is made
-//! for, and nothing else is.
+//! Sending never blocks. Inputs that do not fit are queued here in order, up to a limit. Beyond it, Raft messages are
+//! dropped, which Raft tolerates. No other input is ever dropped.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use crossbeam_channel::{Receiver, Sender, TrySendError};
 use crate::base::time::Instant;
 use crate::consensus::{Input, raft};
 
-/// Batches that may wait in the channel.
+/// Capacity of the channel, in batches.
 pub const LANE_BATCHES_MAX: usize = 1024;
-/// Batches that may wait behind it; messages are dropped over that.
+/// Batches queued in addition to the channel before Raft messages are dropped.
 const WAITING_MAX: usize = 1024;
-/// Between two tries while some wait.
+/// Interval between retries while batches are queued.
 const RETRY: Duration = Duration::from_millis(5);
 
-/// The way to the consensus thread for everything but proposals.
+/// Sender of all input to the consensus thread except proposals.
 #[derive(Debug)]
 pub struct ConsensusLane {
     sender: Sender<Vec<Input>>,
@@ -28,13 +28,13 @@ pub struct ConsensusLane {
 }
 
 impl ConsensusLane {
-    /// A lane, and its end at the consensus thread.
+    /// Returns the sender and the consensus thread's receiver.
     pub fn new() -> (ConsensusLane, Receiver<Vec<Input>>) {
         let (sender, receiver) = crossbeam_channel::bounded(LANE_BATCHES_MAX);
         (ConsensusLane { sender, waiting: VecDeque::new(), dropped: 0 }, receiver)
     }
 
-    /// Hands these over, after those that wait already.
+    /// Sends `inputs`, after any that are already queued.
     pub fn send(&mut self, mut inputs: Vec<Input>) {
         if self.waiting.len() >= WAITING_MAX {
             let before = inputs.len();
@@ -47,13 +47,13 @@ impl ConsensusLane {
         self.retry();
     }
 
-    /// Tries again to hand over what waits.
+    /// Tries again to send the queued inputs.
     pub fn retry(&mut self) {
         while let Some(inputs) = self.waiting.pop_front() {
             match self.sender.try_send(inputs) {
                 Ok(()) => {}
                 Err(TrySendError::Full(inputs)) => return self.waiting.push_front(inputs),
-                // The end of the thread is told by its notices.
+                // The loop learns that the thread has ended from the channel of notices.
                 Err(TrySendError::Disconnected(_)) => return self.waiting.clear(),
             }
         }
@@ -63,7 +63,7 @@ impl ConsensusLane {
         }
     }
 
-    /// When [`ConsensusLane::retry`] is wanted.
+    /// Returns when [`ConsensusLane::retry`] should next be called.
     pub fn next_retry(&self, now: Instant) -> Option<Instant> {
         (!self.waiting.is_empty()).then(|| now + RETRY)
     }

@@ -1,9 +1,9 @@
-//! The consensus thread: owns the replica and its log, and does what the replica asks for.
+//! The consensus thread: owns the replica and its log, and performs the replica's outputs.
 //!
-//! It gathers all proposals that wait, so that they share a sync, but looks at the lane of raft's messages first and in
-//! between (R8.23); publishes the root before it tells anyone what changed; and sleeps without a timer when there is
-//! nothing to do. It never touches a socket. What a failed append means, the replica says; after any other error of the
-//! disk the thread stops: nothing is synced twice.
+//! It batches waiting proposals so that they share a sync, but checks the channel of Raft messages first and between
+//! batches (R8.23). It publishes the new state before it reports what changed, sleeps without a timer when idle, and
+//! never touches a socket. The replica decides what a failed append means. After any other disk error the thread stops:
+//! a failed sync is never repeated.
 
 mod running;
 
@@ -29,65 +29,65 @@ use crate::edge::log_store::panic_text;
 use crate::edge::sync_pace::SyncPace;
 use crate::state::State;
 
-/// Batches of other inputs that are taken before proposals are looked at.
+/// Maximum number of input batches handled before proposals are checked.
 const MAX_INPUTS: usize = 256;
 
-/// A proposal that waited longer for this thread is rejected: whoever asked has given up (R8.23).
+/// Proposals that waited longer than this for the thread are rejected, because the caller has given up (R8.23).
 const PROPOSAL_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// What the thread can be told.
+/// A command for the consensus thread.
 #[derive(Debug)]
 pub enum ConsensusCommand {
-    /// Proposals that came together, and when they were taken up.
+    /// A batch of proposals, and the time at which the event loop accepted it.
     Propose(Instant, Vec<Proposal>),
-    /// Settle what can be settled, then end.
+    /// Resolves the proposals that can still be resolved, then ends the thread.
     Stop,
 }
 
-/// Writes a snapshot; synced when it returns, an error with the path.
+/// A function that writes and syncs a snapshot. Its error names the path.
 pub type SnapshotWriter = dyn Fn(&SnapshotMeta, &State) -> Result<(), String> + Send + Sync;
 
-/// The way to the threads that speak with a database.
+/// Channels to and from the database threads.
 pub struct LeaseLane {
-    /// Hands a wish over; never waits.
+    /// Sends a request without blocking.
     pub ask: Box<dyn Fn(lease::Output) + Send>,
-    /// What came of it.
+    /// Replies to the requests.
     pub answers: Receiver<lease::Input>,
 }
 
-/// All that the thread works with.
+/// The resources that the consensus thread starts with.
 pub struct ConsensusParts {
     /// The replica.
     pub replica: Box<dyn Replica + Send>,
-    /// Its log.
+    /// The replica's log.
     pub log: Box<dyn Log + Send>,
     /// Writes one snapshot, on a thread of its own.
     pub write_snapshot: Arc<SnapshotWriter>,
-    /// Commands. A bounded channel: a full one is answered where it is filled.
+    /// Bounded channel of commands. The sender handles a full channel.
     pub commands: Receiver<ConsensusCommand>,
-    /// Everything else that goes to the replica, in order; bounded too, and emptied before commands. `never()` for a
-    /// server that will always be alone.
+    /// Bounded channel of all other inputs for the replica, in order. It is drained before `commands`. `never()` for a
+    /// server that will never have peers.
     pub inputs: Receiver<Vec<Input>>,
-    /// Where the root is published.
+    /// Cell in which the current state is published.
     pub root: Arc<ArcSwap<State>>,
-    /// Notices to the server, all of a round together. After [`Notice::Fatal`] nothing more is done.
+    /// Notices for the server, one batch per round. The thread stops after [`Notice::Fatal`].
     pub notices: Sender<Vec<Notice>>,
-    /// Called after each send.
+    /// Wakes the event loop. Called after each send on `notices`.
     pub wake: Box<dyn Fn() + Send>,
-    /// The time.
+    /// Source of time.
     pub clock: Box<dyn Clock + Send>,
 }
 
-/// Starts the thread. It ends after [`ConsensusCommand::Stop`], when nobody is left to send one, or when it cannot
-/// go on.
+/// Starts the thread. It ends after [`ConsensusCommand::Stop`], when all command senders are dropped, or on a fatal
+/// error.
 ///
 /// # Errors
-/// The system has no thread to give.
+/// The thread cannot be spawned.
 pub fn spawn(parts: ConsensusParts) -> io::Result<JoinHandle<()>> {
     spawn_with(parts, None)
 }
 
-/// The same, for an engine that leads by a lease in a database.
+/// Starts the thread like [`spawn`], optionally for an engine that leads by a lease in a database.
 ///
 /// # Errors
 /// As [`spawn`].
@@ -118,11 +118,11 @@ pub fn spawn_with(parts: ConsensusParts, lease: Option<LeaseLane>) -> io::Result
     })
 }
 
-/// Why the thread ends before it was asked to.
+/// Reason for the thread to end without being asked to.
 enum End {
-    /// The replica said so itself, or nobody listens.
+    /// The replica has already reported the reason, or the event loop is gone.
     Told,
-    /// To be told.
+    /// A failure that must still be reported to the server.
     Failed(String),
 }
 
@@ -137,14 +137,14 @@ struct ConsensusThread {
     notices: Sender<Vec<Notice>>,
     wake: Box<dyn Fn() + Send>,
     clock: Box<dyn Clock + Send>,
-    /// Not sent yet.
+    /// Notices not yet sent.
     told: Vec<Notice>,
-    /// As told last: a server that is alone writes its log here.
+    /// The membership last reported. A single server writes its log on this thread.
     members: Membership,
     snapshot: Option<Writing>,
     batching: Batching,
     pace: SyncPace,
-    /// The last step has emptied the lane.
+    /// Whether the last step drained `inputs`.
     emptied_inputs: bool,
     stopping: bool,
     failed: bool,
@@ -156,7 +156,7 @@ struct Writing {
     thread: JoinHandle<()>,
 }
 
-/// What woke the thread.
+/// The event that woke the thread.
 enum Woken {
     Inputs(Vec<Input>),
     Command(ConsensusCommand),
@@ -169,7 +169,7 @@ enum Woken {
 }
 
 impl ConsensusThread {
-    /// In turn: empties the lane, and waits for one thing of any kind.
+    /// Alternates between draining `inputs` and waiting for one event of any kind.
     fn step(&mut self) -> Result<(), End> {
         self.emptied_inputs = !self.emptied_inputs;
         if self.emptied_inputs {
@@ -191,7 +191,7 @@ impl ConsensusThread {
         self.stopping && self.replica.poll_timeout().is_none()
     }
 
-    /// A snapshot that is on its way is finished; what was still sent here is answered.
+    /// Waits for a snapshot in progress, answers the remaining commands and finishes pending log writes.
     fn finish(&mut self) -> Result<(), End> {
         if let Some(writing) = &self.snapshot {
             let written = writing.done.recv().unwrap_or_else(|_| Err("the snapshot writer ended".to_owned()));
@@ -246,13 +246,13 @@ impl ConsensusThread {
         }
     }
 
-    /// Takes what waits on the lane of raft's messages, up to a cap.
+    /// Handles the inputs waiting in the channel, up to `MAX_INPUTS` batches.
     fn empty_inputs(&mut self) -> Result<(), End> {
         let inputs: Vec<Input> = self.inputs.try_iter().take(MAX_INPUTS).flatten().collect();
         if inputs.is_empty() { Ok(()) } else { self.take_inputs(inputs) }
     }
 
-    /// Hands inputs in; messages that stand side by side as one.
+    /// Passes inputs to the replica, merging consecutive Raft messages into one input.
     fn take_inputs(&mut self, inputs: Vec<Input>) -> Result<(), End> {
         let mut messages = Vec::new();
         for input in inputs {
@@ -269,7 +269,7 @@ impl ConsensusThread {
         if messages.is_empty() { Ok(()) } else { self.input(Input::Raft(raft::Input::Messages(messages))) }
     }
 
-    /// Takes proposals that wait, in order, and hands them over as one batch.
+    /// Passes the waiting proposals to the replica, in order and as one batch.
     fn gather(&mut self, first: ConsensusCommand) -> Result<(), End> {
         let mut batches = Vec::new();
         let mut size = BatchSize::default();
@@ -321,7 +321,7 @@ impl ConsensusThread {
         self.replica.handle_input(now, wall, input);
     }
 
-    /// Does what the replica asks for, until it asks for nothing more; then tells the server, once.
+    /// Performs all of the replica's outputs, then sends the collected notices to the server.
     fn follow_outputs(&mut self) -> Result<(), End> {
         while let Some(output) = self.replica.poll_output() {
             match output {
@@ -354,7 +354,7 @@ impl ConsensusThread {
     }
 
     fn write(&mut self, job: Job) -> Result<(), End> {
-        // Nobody waits for a sync that is not his.
+        // Send notices first, so that no caller waits for an unrelated sync.
         self.tell()?;
         let writer = self.writer_of(&job);
         if let Some(done) = self.disk.write(job, writer).map_err(End::Failed)?
@@ -381,7 +381,7 @@ impl ConsensusThread {
         }
     }
 
-    /// Takes the end of a write, if one has ended.
+    /// Handles the completion of a log write, if there is one.
     fn take_stored(&mut self) -> Result<(), End> {
         self.disk.done().and_then(|done| done.try_recv().ok()).map_or(Ok(()), |done| self.stored(done))
     }
@@ -427,7 +427,7 @@ impl ConsensusThread {
 
     fn snapshot_written(&mut self, written: Result<Index, String>) -> Result<(), End> {
         if let Some(writing) = self.snapshot.take() {
-            // It has sent its last word; the join only waits for its stack to go.
+            // The thread has sent its result, so the join returns almost at once.
             let _ = writing.thread.join();
         }
         let index = written.map_err(End::Failed)?;
@@ -435,13 +435,13 @@ impl ConsensusThread {
     }
 }
 
-/// Lets all other threads go before this one, which writes what nobody waits for.
+/// Lowers the calling thread's priority. Used for background writes that no caller waits for.
 fn give_way() {
-    // On Linux the number is the thread's own. A system that refuses it only serves a little slower meanwhile.
+    // On Linux the nice value is per thread. If the call fails, the server is only a little slower meanwhile.
     let _ = setpriority_process(None, 10);
 }
 
-/// What the replica is told of a write, if it waits for it. One that nobody waits for must not fail.
+/// Converts a completed write into the input that the replica awaits, if any. Failure of any other write is fatal.
 fn answer(done: Done) -> Result<Option<Input>, End> {
     match (done.ticket, done.result) {
         (Some(ticket), Ok(())) => Ok(Some(Input::Persisted { ticket })),

@@ -1,4 +1,4 @@
-//! Builds the daemon: settings, threads and the loop; runs it, and takes it down in order.
+//! Assembles the daemon from its settings, threads and event loop, runs it, and shuts it down cleanly.
 
 use std::panic;
 use std::path::Path;
@@ -50,25 +50,26 @@ use super::snapshot_in::SnapshotKeeper;
 use super::systemd::Notifier;
 use super::{certificates, database, engine, entropy, relay, secret_file};
 
-/// Stopped as asked.
+/// Exit status after a requested shutdown.
 pub const STOPPED: u8 = 0;
-/// Bad configuration or usage.
+/// Exit status for a bad configuration or command line.
 pub const BAD_CONFIGURATION: u8 = 1;
-/// Could not start.
+/// Exit status when the daemon could not start.
 pub const NO_START: u8 = 2;
-/// Lost what it needs to go on.
+/// Exit status after a fatal error at run time.
 pub const LOST: u8 = 3;
 
 /// Batches of proposals that may wait for the consensus thread.
 const COMMANDS_MAX: usize = 1024;
 /// Batches of notices that may wait for the loop; the consensus thread waits when there are more.
 const NOTICES_MAX: usize = 1024;
-/// At the end: for the last lines of the log.
+/// Time allowed at shutdown for writing the last log lines.
 const LAST_LINES_WAIT: Duration = Duration::from_secs(1);
-/// At the end: for the consensus thread to settle what it has and to close its log. A disk that hangs is left alone.
+/// Time allowed at shutdown for the consensus thread to resolve its proposals and close its log. A disk that hangs
+/// longer is abandoned.
 const LAST_ENTRIES_WAIT: Duration = Duration::from_secs(10);
 
-/// Runs a server until it is asked to stop. Gives the exit status.
+/// Runs a server until it is asked to stop. Returns the exit status.
 pub fn run(source: &ConfigSource, signals: Signals) -> u8 {
     let loaded = match source.read_all() {
         Ok(loaded) => loaded,
@@ -99,7 +100,7 @@ pub fn run(source: &ConfigSource, signals: Signals) -> u8 {
     status
 }
 
-/// Tells the operator before there is a log.
+/// Prints errors to standard error before logging is set up.
 #[allow(clippy::print_stderr)]
 fn report(lines: &[String]) {
     for line in lines {
@@ -107,19 +108,19 @@ fn report(lines: &[String]) {
     }
 }
 
-/// The consensus thread, from outside.
+/// Handle to the consensus thread.
 struct Consensus {
     commands: Sender<ConsensusCommand>,
-    /// Until the loop takes it.
+    /// Channel for inputs other than proposals. `None` once the event loop has taken it.
     lane: Option<ConsensusLane>,
     replica: ReplicaId,
-    /// Of the cluster whose log a database has.
+    /// ID of the cluster as stored in the database, with the postgres engine.
     cluster_id: Option<String>,
     notices: Receiver<Vec<Notice>>,
-    /// Until it has ended.
+    /// `None` once the thread has been joined.
     thread: Option<thread::JoinHandle<()>>,
     root: Arc<ArcSwap<State>>,
-    /// Kept until the log is closed.
+    /// Lock on the data directory, held until the log is closed.
     _lock: super::data_dir::DataDirLock,
 }
 
@@ -199,8 +200,8 @@ fn serve(source: &ConfigSource, loaded: Reloaded, mut signals: Signals, logs: Lo
     };
     let needs_others = config.bootstrap_expect > 1 || !config.join.is_empty();
     if needs_others && !loaded.tls.faults.is_empty() {
-        // A server that others refuse may never be ready, and the manager passes no reload on before that
-        // (systemd, `unit_reload`). The new certificate comes by a reload.
+        // A server that its peers reject may never become ready, and systemd passes no reload on before that
+        // (`unit_reload`). But a new certificate arrives by a reload.
         hands.notifier.ready();
     }
     let parts = Parts { machine, poll, bell, clock, listeners, signals: Some(signals), channels, hands };
@@ -215,7 +216,7 @@ fn serve(source: &ConfigSource, loaded: Reloaded, mut signals: Signals, logs: Lo
     Ok(status)
 }
 
-/// What this server can show of the cluster's secret. A member needs no file that gives it.
+/// Loads the stored and the configured cluster secret. A member that has a stored one needs no configured file.
 fn belonging(config: &Config, data_dir: &Path) -> Result<Belonging, String> {
     let kept = secret_file::read(data_dir)?;
     let given = match secret_file::given(config.secret_file.as_deref()) {
@@ -228,7 +229,7 @@ fn belonging(config: &Config, data_dir: &Path) -> Result<Belonging, String> {
     Ok(Belonging { kept, given })
 }
 
-/// Runs the loop on a thread that carries its name, and stops the handlers after it.
+/// Runs the event loop on a named thread, then stops the handler pool and the audit log.
 pub(super) fn run_loop(event_loop: EventLoop<Server>) -> std::io::Result<u8> {
     let thread = thread::Builder::new().name("event-loop".to_owned()).spawn(|| event_loop.run())?;
     match thread.join() {
@@ -250,8 +251,8 @@ pub(super) fn run_loop(event_loop: EventLoop<Server>) -> std::io::Result<u8> {
     }
 }
 
-/// Opens the data folder, begins the replica with what it holds, and starts the consensus thread. `None` when the daemon
-/// is to stop before there is anything to begin with.
+/// Opens the data directory, recovers the replica from it and starts the consensus thread. Returns `None` if the daemon
+/// is stopped while it waits for the database.
 fn start_consensus(
     config: &Config,
     folder: &DataFolder,
@@ -282,7 +283,7 @@ fn start_consensus(
         seed: settings.seed,
         limits: engine::limits(config),
         recovered: dir.recovered,
-        // Several found their group once they know each other: the server machine says when.
+        // Several servers bootstrap once they know each other; the server state machine decides when.
         founds_alone: config.bootstrap_expect == 1,
         lease: config.postgres.as_ref().map(database::times).unwrap_or_default(),
         now: clock.now(),
@@ -322,7 +323,7 @@ fn start_consensus(
     }))
 }
 
-/// The number of the replica whose disk this is. A lone server that was founded as number 1 stays that.
+/// Returns the replica ID for a data directory. A single server that was bootstrapped as replica 1 keeps that ID.
 pub(super) fn replica_of_disk(server_id: &str, recovered: &Recovered) -> Result<ReplicaId, String> {
     let id = replica_id(server_id);
     let members = Members::of(recovered)?;
@@ -330,14 +331,15 @@ pub(super) fn replica_of_disk(server_id: &str, recovered: &Recovered) -> Result<
     Ok(if is_first { ReplicaId(1) } else { id })
 }
 
-/// A replica's number follows from the server's id, so that it is the same after a restart. Never 0.
+/// Derives the replica ID from the server ID, so that it is stable across restarts. Never 0.
 pub(super) fn replica_id(server_id: &str) -> ReplicaId {
     let hash = digest(&SHA256, server_id.as_bytes());
     let number = hash.as_ref().iter().take(8).fold(0u64, |n, byte| n << 8 | u64::from(*byte));
     ReplicaId(number.max(1))
 }
 
-/// Proposals go to the consensus thread without waiting; a full channel gives them back.
+/// Returns a function that sends proposals to the consensus thread without blocking, and gives them back if the channel
+/// is full.
 fn hand_over(commands: Sender<ConsensusCommand>) -> super::proposals::HandOver {
     Box::new(move |since, proposals| match commands.try_send(ConsensusCommand::Propose(since, proposals)) {
         Ok(()) => Ok(()),
@@ -349,11 +351,11 @@ fn hand_over(commands: Sender<ConsensusCommand>) -> super::proposals::HandOver {
 }
 
 impl Drop for Consensus {
-    /// Has the log closed in order, also after a start that went no further.
+    /// Stops the thread so that the log is closed cleanly, even if startup failed halfway.
     fn drop(&mut self) {
         let deadline = std::time::Instant::now() + LAST_ENTRIES_WAIT;
         let mut stop = Some(ConsensusCommand::Stop);
-        // It may be waiting for room to say something, so it is listened to until it has hung up.
+        // The thread may be blocked on a full channel of notices, so drain that until it disconnects.
         loop {
             if let Some(command) = stop.take()
                 && let Err(TrySendError::Full(command)) = self.commands.try_send(command)
@@ -375,14 +377,14 @@ impl Drop for Consensus {
     }
 }
 
-/// The name of this machine, for servers that are given none.
+/// Returns the host name without its domain: the default name of a server.
 pub fn host_name() -> String {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     // Up to the first dot: the rest is the domain.
     name.split('.').next().filter(|name| !name.is_empty()).unwrap_or("holdfast").to_owned()
 }
 
-/// What `--version` prints.
+/// Returns the text that `--version` prints.
 pub fn version_text() -> String {
     format!(
         "holdfastd {}\ncommit: {}\nrustc: {}\ntls: rustls with ring, 1.2 and 1.3\nengines: {}\nprotocols: net/rpc over msgpack, \

@@ -1,7 +1,7 @@
-//! The data directory of a server: who may use it, and what it held when the process began.
+//! Locks a server's data directory and recovers its contents at startup.
 //!
 //! ```text
-//! <data_dir>/format                  the version of all this
+//! <data_dir>/format                  version of the directory's format
 //! <data_dir>/lock                    held while a process uses the directory
 //! <data_dir>/raft/                   the log
 //! <data_dir>/snapshots/              the newest two snapshots
@@ -25,26 +25,27 @@ use crate::state::State;
 
 /// An open data directory.
 pub struct DataDir {
-    /// The log, ready for more.
+    /// The log, open for appending.
     pub log: RaftEngineLog,
-    /// Where snapshots are written.
+    /// The snapshot directory.
     pub snapshots: SnapshotFiles,
-    /// What the replica begins with.
+    /// The snapshot, entries and hard state that the replica starts from.
     pub recovered: Recovered,
-    /// What was wrong and could be helped; for the operator.
+    /// Problems that were repaired, as messages for the operator.
     pub warnings: Vec<String>,
-    /// Keeps other processes out: to be dropped after the log, or to end with the process.
+    /// Lock that keeps other processes out. Must be dropped after the log, or held until the process exits.
     pub lock: DataDirLock,
 }
 
 impl DataDir {
-    /// Opens the directory, or makes an empty one.
+    /// Opens the directory, creating it if necessary.
     ///
-    /// A newest snapshot that is damaged is set aside for the one before, when the log reaches back to that.
+    /// If the newest snapshot is damaged, it is set aside and the previous one is used, provided the log reaches back
+    /// to it.
     ///
     /// # Errors
-    /// Another process uses it, it is of a later format, a file may not be used or is missing, a disk fails, or there is
-    /// damage that cannot be helped: says which file, where, and what to do.
+    /// Another process uses the directory, its format is too new, a file is inaccessible or missing, the disk fails, or
+    /// there is irreparable damage. The message gives the file, the position and the remedy.
     pub fn open(path: &Path) -> Result<DataDir, String> {
         make_private_folder(path).map_err(|error| unusable("making the folder", path, &error))?;
         format::check(path)?;
@@ -53,7 +54,7 @@ impl DataDir {
         let snapshots = SnapshotFiles::open(path)?;
         has_log(path, &snapshots)?;
         let mut warnings = Vec::new();
-        // Side by side: each waits for the disk much of its time.
+        // Read the log and the snapshot in parallel: both mostly wait for the disk.
         let (mut log, newest) = thread::scope(|scope| {
             let opening =
                 thread::Builder::new().name("log-read".to_owned()).spawn_scoped(scope, || RaftEngineLog::open(path));
@@ -67,14 +68,14 @@ impl DataDir {
     }
 }
 
-/// A snapshot is written behind a log only: where there is one and no log, the log is gone, and with it what was
-/// acknowledged since.
+/// Fails if there is a snapshot but no log. Snapshots are only written beside a log, so the log was lost, together with
+/// every write acknowledged since the snapshot.
 fn has_log(data_dir: &Path, snapshots: &SnapshotFiles) -> Result<(), String> {
     let folder = data_dir.join(log_store::FOLDER);
     let is_missing = match fs::read_dir(&folder) {
         Ok(listing) => {
             let names: Vec<PathBuf> = listing.flatten().map(|entry| entry.path()).collect();
-            // An empty one was made by somebody who was told to.
+            // An empty directory was created by an operator, as the error below advises.
             !names.is_empty() && names.iter().all(|path| path.extension().is_none_or(|kind| kind != "raftlog"))
         }
         Err(error) => error.kind() == ErrorKind::NotFound,
@@ -90,7 +91,7 @@ fn has_log(data_dir: &Path, snapshots: &SnapshotFiles) -> Result<(), String> {
     }
 }
 
-/// The newest snapshot that is whole, and the damaged ones that are newer.
+/// The newest intact snapshot, and the damaged ones that are newer.
 struct Newest {
     snapshot: Option<(SnapshotMeta, State)>,
     set_aside: Vec<PathBuf>,
@@ -146,16 +147,16 @@ pub struct DataDirLock {
 }
 
 impl DataDirLock {
-    /// Takes the lock `<data_dir>/lock`, and writes this process's id into it.
+    /// Takes the lock `<data_dir>/lock` and writes this process's ID into it.
     ///
     /// # Errors
-    /// Another process holds it: says which, when it is known. Or whatever the disk said.
+    /// Another process holds the lock (the message names it, if known), or an I/O error occurs.
     pub fn take(data_dir: &Path) -> Result<DataDirLock, String> {
         let path = data_dir.join("lock");
         let said = |e: std::io::Error| unusable("taking the lock", &path, &e);
         let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
         let mut file = opened.map_err(said)?;
-        // It may still be held for a moment, as that of the log.
+        // Like the log's lock, it may still be held briefly by a child process.
         let mut tries = 1;
         loop {
             match flock(&file, FlockOperation::NonBlockingLockExclusive) {

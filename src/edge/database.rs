@@ -1,5 +1,5 @@
-//! The database that has the lease and the log of servers with the engine postgres: what the daemon and the command line
-//! see of it, also in a build without that engine.
+//! Interface of the daemon and the CLI to the database that holds the lease and the log under the postgres engine. It
+//! also compiles in builds without that engine.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,30 +23,30 @@ pub(crate) use super::postgres::{
     url,
 };
 
-/// The database, once it was reached.
+/// Handles to a database that has been reached.
 pub(super) struct Database {
-    /// The cluster whose log is there.
+    /// ID of the cluster whose log the database holds.
     pub(super) cluster_id: String,
     pub(super) lane: LeaseLane,
     pub(super) log: Box<dyn Log + Send>,
     pub(super) write_snapshot: Arc<SnapshotWriter>,
 }
 
-/// Who a server is to the database.
+/// A server's identity in the database.
 #[cfg_attr(not(feature = "postgres"), allow(dead_code))]
 pub(super) struct Member<'a> {
     pub(super) replica: ReplicaId,
     pub(super) name: &'a str,
-    /// Where its RPC port is reached.
+    /// Advertised address of the server's RPC port.
     pub(super) address: &'a str,
-    /// The cluster that it founds, if it is the first.
+    /// Cluster ID to store if this server is the first.
     pub(super) cluster_id: &'a str,
 }
 
-/// Waits for the database, where one is configured. `None` when the daemon is to stop before it was reached.
+/// Waits until the database is reachable and opens it. Returns `None` if the daemon is stopped first.
 ///
 /// # Errors
-/// It refuses, and would again.
+/// The database refuses permanently.
 pub(super) fn open(
     config: &PostgresConfig,
     member: &Member<'_>,
@@ -57,27 +57,27 @@ pub(super) fn open(
     start(config, member, clock, signals)
 }
 
-/// Times of the lease.
+/// Returns the configured duration and refresh interval of the lease.
 pub(super) fn times(config: &PostgresConfig) -> Times {
     Times { duration: config.lease_duration, refresh: config.lease_refresh }
 }
 
-/// What the threads that speak with a database tell of it, for metrics.
+/// Metrics that the database threads record.
 #[derive(Debug, Default)]
 pub(super) struct DatabaseWatch {
-    /// When the lease was renewed last, as the clock of the process shows it; 0 for no lease.
+    /// Time of the last lease renewal, in nanoseconds on the process's monotonic clock; 0 without a lease.
     pub(super) renewed: AtomicU64,
-    /// The slowest write since it was read, nanoseconds.
+    /// Duration of the slowest write since the last reading, in nanoseconds.
     pub(super) slowest: AtomicU64,
     is_used: AtomicBool,
 }
 
-/// Of this process; it has one database at most.
+/// Metrics of this process's database. A process has at most one.
 pub(super) static DATABASE: DatabaseWatch =
     DatabaseWatch { renewed: AtomicU64::new(0), slowest: AtomicU64::new(0), is_used: AtomicBool::new(false) };
 
 impl DatabaseWatch {
-    /// The age of the lease and the slowest write, where there is a database.
+    /// Returns the age of the lease and the slowest write since the last call, or `None` without a database.
     pub(super) fn read(&self, now: Instant) -> Option<(Duration, Duration)> {
         let renewed = self.renewed.load(Ordering::Relaxed);
         let age = if renewed == 0 { Duration::ZERO } else { now.since(Instant::from_nanos(renewed)) };
@@ -86,18 +86,18 @@ impl DatabaseWatch {
     }
 }
 
-/// What one look at the database found.
+/// The result of one check of the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// 0: as it should be; 1: worth knowing; 2: it will hurt; 3: it does not work.
+    /// Severity. 0: fine; 1: worth knowing; 2: will cause trouble; 3: does not work.
     pub(crate) trouble: u8,
     pub(crate) what: &'static str,
     pub(crate) detail: String,
-    /// What to do; may be empty.
+    /// Suggested remedy; may be empty.
     pub(crate) hint: &'static str,
 }
 
-/// What the log in a database is like.
+/// The result of verifying the log in a database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogReport {
     pub(crate) first: u64,
@@ -105,7 +105,7 @@ pub(crate) struct LogReport {
     pub(crate) last_epoch: u64,
     /// The last entry of the newest snapshot; 0 for none.
     pub(crate) snapshot: u64,
-    /// What is wrong; a sentence each.
+    /// Problems found, one sentence each.
     pub(crate) faults: Vec<String>,
 }
 
@@ -114,7 +114,7 @@ use lacking::start;
 #[cfg(not(feature = "postgres"))]
 pub(crate) use lacking::{check_log, examine, url};
 
-/// What a build without the engine says.
+/// Stubs for builds without the postgres engine.
 #[cfg(not(feature = "postgres"))]
 mod lacking {
     use super::{Database, LogReport, Member, PostgresConfig, Seen, Signals, SystemClock};

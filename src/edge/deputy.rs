@@ -1,7 +1,7 @@
-//! A thread that takes over the work of another one which stays in a system call for too long.
+//! The takeover thread: continues the work of another thread that is blocked in a system call for too long.
 //!
-//! Handing each call to another thread costs two wake-ups. A deputy costs one in each period, however many calls there
-//! are, and none while there are no calls.
+//! Handing each call to another thread costs two wake-ups. The takeover thread costs one per period, however many calls
+//! there are, and none while there are no calls.
 
 use std::io;
 use std::thread::{self, Builder, Scope};
@@ -11,17 +11,17 @@ use crossbeam_channel::{Sender, bounded};
 
 use super::receive::next_message;
 
-/// Between two looks. A call is noticed after one or two of these.
+/// Interval between checks. A blocked call is noticed after one or two periods.
 const PERIOD: Duration = Duration::from_millis(5);
 
-/// The way to the thread, which ends when this is dropped.
+/// Handle to the takeover thread, which ends when this is dropped.
 pub(super) struct Deputy {
     calls: Sender<()>,
 }
 
 impl Deputy {
-    /// Starts the thread. It runs `take_over` when no further call has begun for a period: the last one has ended, or it
-    /// hangs. `take_over` has to find out which.
+    /// Starts the thread. It runs `take_over` when no further call has begun for a period, which means that the last
+    /// call has either returned or hangs. `take_over` must find out which.
     pub(super) fn start<'s>(scope: &'s Scope<'s, '_>, take_over: impl Fn() + Send + 's) -> io::Result<Deputy> {
         let (calls, begun) = bounded(1);
         Builder::new().name("deputy".to_owned()).spawn_scoped(scope, move || {
@@ -35,9 +35,9 @@ impl Deputy {
         Ok(Deputy { calls })
     }
 
-    /// A call begins. All that `take_over` needs must be unlocked by now.
+    /// Signals that a call is about to begin. Everything that `take_over` needs must already be unlocked.
     pub(super) fn on_call(&self) {
-        // In a full channel the same news waits already.
+        // A full channel already holds the same signal.
         let _ = self.calls.try_send(());
     }
 }

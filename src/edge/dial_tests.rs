@@ -1,4 +1,4 @@
-//! Dials over real sockets on loopback, with a double of the server machine.
+//! Tests of dialling over real loopback sockets, with a double of the server state machine.
 
 #![allow(clippy::unwrap_used)]
 

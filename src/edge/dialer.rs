@@ -1,8 +1,8 @@
-//! Connections that the server asks for: a name is resolved, its addresses are tried in order, and all of it ends in
-//! time (R8.19, R1.76). What is connected is driven like any accepted connection from then on.
+//! Opens outgoing connections for the server: resolves the name and tries its addresses in order, within a deadline
+//! (R8.19, R1.76). An established connection is then handled like an accepted one.
 //!
-//! Never blocks: connecting goes through the poll, and names through the resolver's threads. The texts are those of
-//! Go's `net.OpError`, which the peers' logs and answers carry.
+//! Never blocks: connecting goes through the poll, and names go to the resolver's threads. Error texts match Go's
+//! `net.OpError`, which appears in Nomad's logs and replies.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -21,9 +21,10 @@ use super::doors;
 use super::event_loop::{Alarm, EventLoop};
 use super::resolver::Resolver;
 
-/// Dials under way; the ones after fail at once. Seven servers of a region and those of some others need few.
+/// Maximum number of dials in progress; further ones fail at once. A region's seven servers and those of a few other
+/// regions need far fewer.
 const UNDER_WAY_MAX: usize = 256;
-/// Of several addresses, each gets its part of the time, and at least this (Go's `partialDeadline`).
+/// Minimum time for each address when the timeout is divided among several (Go's `partialDeadline`).
 const ADDRESS_TIME_MIN: Duration = Duration::from_secs(2);
 
 /// A dial under way.
@@ -33,11 +34,11 @@ struct Dial {
     deadline: Instant,
     /// Addresses not tried yet.
     rest: VecDeque<SocketAddr>,
-    /// The try under way, and when it is given up.
+    /// The connection attempt in progress, and its address.
     trying: Option<(ConnId, SocketAddr)>,
-    /// The one timer of it.
+    /// Expiry time of the dial's only timer.
     alarm: Instant,
-    /// What went wrong first: Go tells of that.
+    /// The first error, which is the one that Go reports.
     first_error: Option<String>,
 }
 
@@ -45,11 +46,11 @@ struct Dial {
 #[derive(Debug, Default)]
 pub(super) struct Dials {
     by_ticket: BTreeMap<u64, Dial>,
-    /// Started with the first name that is no address.
+    /// The resolver, started when the first host name is dialled.
     resolver: Option<Resolver>,
 }
 
-/// What an address that is to be dialled turned out to be.
+/// The parsed form of an address to dial.
 #[derive(Debug, PartialEq, Eq)]
 enum Target {
     Address(SocketAddr),
@@ -68,7 +69,7 @@ fn target_of(address: &str) -> Target {
     }
 }
 
-/// An error of the system in Go's words: `connection refused`.
+/// Formats an OS error as Go does, for example `connection refused`.
 fn system_words(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or(&text);
@@ -76,7 +77,7 @@ fn system_words(error: &io::Error) -> String {
     letters.next().map(|first| first.to_lowercase().chain(letters).collect()).unwrap_or_default()
 }
 
-/// How long one of several addresses may take.
+/// Returns the time allowed for the next of `addresses` remaining addresses.
 fn part_of(left: Duration, addresses: usize) -> Duration {
     let share = left / u32::try_from(addresses.max(1)).unwrap_or(u32::MAX);
     share.max(ADDRESS_TIME_MIN).min(left)
@@ -125,12 +126,12 @@ impl<M: Machine> EventLoop<M> {
         resolver.ask(ticket, host, port, deadline).map_err(str::to_owned)
     }
 
-    /// Told apart from the output that asked, like every answer.
+    /// Reports a failed dial. Like every reply, it is queued instead of being fed in during the output that caused it.
     fn refuse_dial(&mut self, ticket: u64, error: String) {
         self.follow_ups.push_back(Input::DialFailed { ticket, error });
     }
 
-    /// The resolver has answered; perhaps for a dial that was given up.
+    /// Handles the resolver's reply, which may be for a dial that has already ended.
     pub(super) fn resolved(&mut self, ticket: u64, result: Result<Vec<SocketAddr>, String>) {
         let Some(dial) = self.dials.by_ticket.get_mut(&ticket) else { return };
         match result {
@@ -146,7 +147,7 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// Tries addresses until one is on its way, or none is left.
+    /// Tries addresses until a connection attempt is in progress or none is left.
     fn try_next_address(&mut self, ticket: u64) {
         loop {
             let now = self.clock.now();
@@ -188,7 +189,7 @@ impl<M: Machine> EventLoop<M> {
         Ok(conn)
     }
 
-    /// Looks at the sockets on their way that an event named.
+    /// Checks the connecting sockets that had an event.
     pub(super) fn go_on_dialling(&mut self) {
         for conn in self.connections.take_dialling() {
             let Some(socket) = self.connections.get_mut(conn) else { continue };
@@ -216,7 +217,7 @@ impl<M: Machine> EventLoop<M> {
         self.try_next_address(ticket);
     }
 
-    /// The time of a dial, or of one of its addresses, is over.
+    /// Handles the timeout of a dial or of one of its addresses.
     pub(super) fn dial_is_late(&mut self, now: Instant, ticket: u64) {
         let Some(dial) = self.dials.by_ticket.get_mut(&ticket) else { return };
         match dial.trying {
@@ -240,7 +241,7 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// The daemon is about to end: nobody waits for a connection any more.
+    /// Abandons all dials at shutdown.
     pub(super) fn give_up_dials(&mut self) {
         for (_, dial) in std::mem::take(&mut self.dials).by_ticket {
             if let Some((conn, _)) = dial.trying {
@@ -250,13 +251,13 @@ impl<M: Machine> EventLoop<M> {
     }
 }
 
-/// Who is at the other end, once somebody is.
+/// Returns the peer's address once the connection is established.
 fn reached(stream: &TcpStream) -> io::Result<Option<SocketAddr>> {
     if let Some(error) = stream.take_error()? {
         return Err(error);
     }
     match stream.peer_addr() {
-        // Dialling a port of this machine that nobody listens on can meet itself (RFC 9293, simultaneous open).
+        // Dialling a closed local port can connect the socket to itself (RFC 9293, simultaneous open).
         Ok(peer) if stream.local_addr()? == peer => Err(rustix::io::Errno::CONNREFUSED.into()),
         Ok(peer) => Ok(Some(peer)),
         Err(error) if error.kind() == io::ErrorKind::NotConnected => Ok(None),

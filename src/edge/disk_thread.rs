@@ -1,4 +1,4 @@
-//! Writes of the log, in order, each by the [`Writer`] that is named for it. One write is one sync, whoever makes it.
+//! Performs log writes in order, each on the thread that its [`Writer`] selects. Every write is one sync.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,14 +14,14 @@ use crate::edge::log_store::panic_text;
 use crate::edge::receive::next_message;
 use crate::state::State;
 
-/// Writes that may wait. There is one of the replica's at a time, and now and then a compaction.
+/// Maximum number of queued writes. The replica has one at a time, plus an occasional compaction.
 const JOBS_MAX: usize = 64;
 
-/// What is to be written.
+/// A write to the log.
 pub(super) enum Job {
     Persist(Persist),
     Compact(Index),
-    /// A leader's snapshot, and the log anew behind it.
+    /// Installs a leader's snapshot and restarts the log after it.
     Install(u64, SnapshotMeta, Arc<State>, HardState),
 }
 
@@ -35,15 +35,15 @@ impl Job {
     }
 }
 
-/// What became of a write.
+/// The result of a write.
 pub(super) struct Done {
-    /// The ticket that is to be answered, if there is one.
+    /// Ticket to acknowledge to the replica, if any.
     pub(super) ticket: Option<u64>,
     pub(super) result: Result<(), AppendError>,
 }
 
 impl Done {
-    /// Nothing can be written any more, whatever was asked.
+    /// Returns a result which says that the log can no longer be written.
     pub(super) fn broken(why: String) -> Done {
         Done { ticket: None, result: Err(AppendError::Broken(why)) }
     }
@@ -53,28 +53,28 @@ impl Done {
     }
 }
 
-/// Who makes a write. Behind another write that is not done, it is always the log's thread.
+/// The thread that performs a write. A write queued behind an unfinished one always goes to the log thread.
 #[derive(Clone, Copy)]
 pub(super) enum Writer {
-    /// The thread that asks, before it goes on: for a group of one server, which has nothing else to do.
+    /// The calling thread, synchronously. For a single server, which has nothing else to do meanwhile.
     AtOnce,
-    /// The thread that asks, by [`Disk::take_own_write`]: it can leave its work to a deputy first.
+    /// The calling thread, through [`Disk::take_own_write`], so that the takeover thread can run its work meanwhile.
     Own,
-    /// A thread that does nothing else, so that a leader whose disk is slow goes on ticking (R8.4).
+    /// A dedicated thread, so that a leader with a slow disk keeps ticking (R8.4).
     LogThread,
 }
 
-/// The log and who writes it.
+/// The log and its pending writes.
 pub(super) struct Disk {
     store: Arc<Store>,
     done: Receiver<Done>,
     thread: Option<LogThread>,
     own: Option<Own>,
-    /// Writes whose end is still to be noted.
+    /// Number of writes whose completion has not been handled yet.
     under_way: usize,
 }
 
-/// What all writers share.
+/// State shared by all writers.
 struct Store {
     log: Mutex<Box<dyn Log + Send>>,
     write_snapshot: Arc<SnapshotWriter>,
@@ -86,11 +86,11 @@ struct LogThread {
     thread: JoinHandle<()>,
 }
 
-/// A write of [`Writer::Own`], until its end is noted.
+/// A [`Writer::Own`] write whose completion has not been handled yet.
 struct Own {
-    /// `None` once it was taken.
+    /// The write, or `None` once it has been taken.
     job: Option<Job>,
-    /// Asked for meanwhile. On the log's thread they could overtake it.
+    /// Writes requested meanwhile. They are held back because on the log thread they could overtake this one.
     behind: Vec<Job>,
 }
 
@@ -98,7 +98,7 @@ struct Own {
 pub(super) struct OwnWrite(Arc<Store>, Job);
 
 impl OwnWrite {
-    /// Writes; [`Disk::done`] tells the end.
+    /// Performs the write. Its result arrives on [`Disk::done`].
     pub(super) fn perform(self) {
         self.0.perform_and_tell(self.1);
     }
@@ -111,7 +111,8 @@ impl Disk {
         Disk { store, done, thread: None, own: None, under_way: 0 }
     }
 
-    /// Writes at once, or has it written: then [`Disk::done`] tells the end. `None` for the latter.
+    /// Performs or queues a write. Returns its result if it was performed synchronously; otherwise returns `None`, and
+    /// the result arrives on [`Disk::done`].
     pub(super) fn write(&mut self, job: Job, writer: Writer) -> Result<Option<Done>, String> {
         match (writer, &mut self.own) {
             (_, Some(own)) => own.behind.push(job),
@@ -123,29 +124,29 @@ impl Disk {
         Ok(None)
     }
 
-    /// The write that waits for the thread that asked for it.
+    /// Takes the write that the calling thread must perform itself, if any.
     pub(super) fn take_own_write(&mut self) -> Option<OwnWrite> {
         self.own.as_mut()?.job.take().map(|job| OwnWrite(Arc::clone(&self.store), job))
     }
 
-    /// Whether one was taken, and its end is not noted.
+    /// Whether such a write has been taken and its completion not yet handled.
     pub(super) fn is_in_own_write(&self) -> bool {
         self.own.as_ref().is_some_and(|own| own.job.is_none())
     }
 
-    /// Where the ends of writes are told; `None` while there is nothing to wait for.
+    /// Returns the channel of write results, or `None` if no write is pending.
     pub(super) fn done(&self) -> Option<&Receiver<Done>> {
         (self.under_way > 0).then_some(&self.done)
     }
 
-    /// The end of the oldest write was taken note of.
+    /// Records the completion of the oldest write, and releases the writes held back behind it.
     pub(super) fn took_note(&mut self, done: &Done) -> Result<(), String> {
         self.under_way = self.under_way.saturating_sub(1);
         let Some(own) = self.own.take().filter(|_| !done.is_broken()) else { return Ok(()) };
         own.behind.into_iter().try_for_each(|job| self.hand_over(job))
     }
 
-    /// Waits for what the log's thread has to write.
+    /// Waits for the log thread to finish its writes.
     pub(super) fn end(&mut self) -> Result<(), String> {
         let Some(LogThread { jobs, thread }) = self.thread.take() else { return Ok(()) };
         drop(jobs);
@@ -170,7 +171,7 @@ impl Disk {
 }
 
 impl Store {
-    /// Says whether more may be written.
+    /// Performs a write and sends its result. Returns whether further writes may follow.
     fn perform_and_tell(&self, job: Job) -> bool {
         let ticket = job.ticket();
         let done = catch_unwind(AssertUnwindSafe(|| self.perform(job)))

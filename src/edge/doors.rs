@@ -1,7 +1,7 @@
-//! The listening sockets: opening them, accepting, and what happens while the system refuses (R1.4 to R1.7).
+//! Listening sockets: opening them, accepting connections, and backing off when `accept` fails (R1.4 to R1.7).
 //!
-//! Never sleeps: a refusal sets a delay, and the loop's timer tries again, since no event will come for connections
-//! that wait in the backlog already.
+//! Never sleeps. A failure sets a delay, and a timer of the event loop retries, because connections already in the
+//! backlog produce no further event.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -21,21 +21,21 @@ use crate::base::time::Instant;
 use crate::conn::liveness::{ASKED_AFTER, ASKED_AGAIN, GONE_AFTER};
 use crate::server::port::Listener;
 
-/// Connections that the system may hold for us before they are accepted; it cuts this to its own cap.
+/// Requested length of the listen backlog. The kernel may cap it.
 const BACKLOG: i32 = 4096;
 /// The first delay after a failed accept.
 const DELAY_FIRST: Duration = Duration::from_millis(5);
-/// The longest delay after an error that passes by itself (no descriptors, no memory).
+/// The longest delay after a transient error (out of descriptors or memory).
 const DELAY_PASSING_MAX: Duration = Duration::from_secs(1);
-/// The longest delay after any other.
+/// The longest delay after any other error.
 const DELAY_OTHER_MAX: Duration = Duration::from_secs(5);
 
-/// Opens a listening socket.
+/// Opens a listening TCP socket.
 ///
-/// `[::]` takes IPv4 too. The socket does not block.
+/// `[::]` accepts IPv4 too. The event loop makes the socket non-blocking when it takes it over.
 ///
 /// # Errors
-/// Whatever the system says; the caller knows the address and the key it came from.
+/// Any I/O error. The caller adds the address and its configuration key.
 pub fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
@@ -50,9 +50,9 @@ pub fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 /// A listening socket, ours or the service manager's.
 #[derive(Debug)]
 pub enum Ear {
-    /// Of TCP.
+    /// A TCP socket.
     Tcp(std::net::TcpListener),
-    /// A file.
+    /// A Unix domain socket.
     Unix(UnixListener),
 }
 
@@ -62,11 +62,11 @@ impl From<std::net::TcpListener> for Ear {
     }
 }
 
-/// Opens a socket that is a file, which everybody who gets there may write to. One that a process has left behind makes
-/// room; one that somebody listens on does not.
+/// Opens a Unix domain socket that anyone who can reach its path may connect to. A stale socket file is replaced; one
+/// that is in use is not.
 ///
 /// # Errors
-/// Somebody listens there, something else lies there, or whatever the system says.
+/// Another process listens on the path, another kind of file is there, or an I/O error occurs.
 pub fn listen_at(path: &Path) -> io::Result<UnixListener> {
     let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
     if is_socket && UnixStream::connect(path).is_err() {
@@ -77,18 +77,17 @@ pub fn listen_at(path: &Path) -> io::Result<UnixListener> {
     Ok(socket)
 }
 
-/// What every connection has: bytes go out at once, a silent peer is asked whether it is there, and one that is gone is
-/// given up in time.
+/// Sets the options that every connection has: no send delay, keepalive probes, and a timeout for dead peers.
 ///
 /// # Errors
-/// Whatever the system says.
+/// An option cannot be set.
 pub(super) fn set_options(socket: &SockRef<'_>) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(ASKED_AFTER).with_interval(ASKED_AGAIN))?;
     socket.set_tcp_user_timeout(Some(GONE_AFTER))
 }
 
-/// An address as the server knows it: IPv4 that came in by an IPv6 socket is IPv4.
+/// Converts an IPv4-mapped IPv6 address to IPv4, the form that the server expects.
 pub(super) fn plain_address(address: SocketAddr) -> SocketAddr {
     match address.ip() {
         IpAddr::V6(ip) => match ip.to_ipv4_mapped() {
@@ -99,47 +98,47 @@ pub(super) fn plain_address(address: SocketAddr) -> SocketAddr {
     }
 }
 
-/// What one try to accept gave.
+/// The result of one call to `accept`.
 #[derive(Debug)]
 pub(super) enum Accepted {
     /// A connection.
     Connection(TcpStream, SocketAddr),
-    /// Nobody waits.
+    /// No connection is pending.
     Nobody,
-    /// The system refused: try again after the delay.
+    /// The call failed and should be retried after `delay`.
     Refused {
-        /// What it said.
+        /// The error from `accept`.
         error: io::Error,
-        /// How long to wait.
+        /// Time to wait before retrying.
         delay: Duration,
     },
 }
 
-/// A socket as the poll has it.
+/// A listening socket in the form that the poll needs.
 #[derive(Debug)]
 enum Watched {
     Tcp(TcpListener),
     Unix(UnixListener),
 }
 
-/// A listening socket of the loop.
+/// A listening socket of the event loop, with its readiness and backoff state.
 #[derive(Debug)]
 pub(super) struct Door {
     pub(super) listener: Listener,
     socket: Watched,
-    /// Somebody may wait.
+    /// Whether a connection may be pending.
     pub(super) ready: bool,
-    /// Not to be tried before; set by a refusal.
+    /// Time until which accepting is paused after a failure.
     pub(super) shut_until: Option<Instant>,
-    /// The delay of the last refusal; zero after a success.
+    /// Delay after the last failure; zero after a success.
     delay: Duration,
 }
 
 impl Door {
-    /// Takes over a listening socket, ours or the init system's.
+    /// Takes over a listening socket, opened by this process or by the service manager.
     ///
     /// # Errors
-    /// When it cannot be made to not block.
+    /// The socket's options cannot be set.
     pub(super) fn new(listener: Listener, socket: impl Into<Ear>) -> io::Result<Door> {
         let socket = match socket.into() {
             Ear::Tcp(socket) => {
@@ -156,7 +155,7 @@ impl Door {
         Ok(Door { listener, socket, ready: false, shut_until: None, delay: Duration::ZERO })
     }
 
-    /// Another descriptor of its socket, which a program that is started has too.
+    /// Duplicates the socket's descriptor so that a child process inherits it.
     pub(super) fn duplicate(&self) -> io::Result<OwnedFd> {
         Ok(match &self.socket {
             Watched::Tcp(socket) => rustix::io::dup(socket)?,
@@ -164,7 +163,7 @@ impl Door {
         })
     }
 
-    /// Has the poll tell of those who come.
+    /// Registers the socket with the poll.
     pub(super) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         match &mut self.socket {
             Watched::Tcp(socket) => registry.register(socket, token, Interest::READABLE),
@@ -172,7 +171,7 @@ impl Door {
         }
     }
 
-    /// Nobody is let in any more, though the socket may stay open with others.
+    /// Stops polling the socket, which may stay open in other processes.
     pub(super) fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
         match &mut self.socket {
             Watched::Tcp(socket) => registry.deregister(socket),
@@ -193,7 +192,7 @@ impl Door {
         }
     }
 
-    /// Tries once.
+    /// Accepts one connection, if one is pending.
     pub(super) fn accept(&mut self) -> Accepted {
         loop {
             return match self.accept_once() {
@@ -229,7 +228,7 @@ fn is_of_one_peer(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset | ErrorKind::Interrupted)
 }
 
-/// Whether an error of accept passes by itself: no descriptors or no memory (R1.5).
+/// Whether an error from `accept` is transient: out of descriptors or memory (R1.5).
 fn is_passing(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let passing = [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM];

@@ -1,4 +1,5 @@
-//! A double of the server machine for tests: it echoes, records what it is told, and does what a test has it do.
+//! A test double of the server state machine. It echoes bytes, records its inputs and emits the outputs that a test
+//! asks for.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -26,10 +27,10 @@ use super::inbox::{Bell, Post};
 use super::proposals::Proposals;
 use super::systemd::Notifier;
 
-/// No test waits longer for what must come.
+/// Maximum time that a test waits for an expected event.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// What the double has seen, and what it is to do next.
+/// The inputs that the double has recorded, and its pending actions.
 #[derive(Default)]
 pub(super) struct Seen {
     pub(super) accepted: Vec<(ConnId, SocketAddr)>,
@@ -38,7 +39,7 @@ pub(super) struct Seen {
     pub(super) failed: Vec<ConnId>,
     pub(super) dialled: Vec<(u64, ConnId, SocketAddr)>,
     pub(super) dial_failed: Vec<(u64, String)>,
-    /// The disk's free room, each time that facts were told.
+    /// Free disk space in each `Input::Process`.
     pub(super) disk_looks: Vec<Option<u64>>,
     /// Every other input, as `Debug` prints it.
     pub(super) others: Vec<String>,
@@ -208,7 +209,7 @@ impl Rig {
         lock(&self.shared)
     }
 
-    /// Has the double do something.
+    /// Makes the double emit `output`.
     pub(super) fn perform(&self, output: Output) {
         self.seen().to_do.push_back(ToDo::Output(output));
         self.bell.ring();
@@ -219,7 +220,7 @@ impl Rig {
         self.bell.ring();
     }
 
-    /// Waits until something was seen.
+    /// Waits until `happened` is true of the recorded inputs.
     pub(super) fn wait(&self, what: &str, mut happened: impl FnMut(&Seen) -> bool) {
         let waited = self.shared.1.wait_timeout_while(self.seen(), DEADLINE, |seen| !happened(seen)).unwrap();
         assert!(!waited.1.timed_out(), "{what} did not happen");

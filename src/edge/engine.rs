@@ -1,4 +1,4 @@
-//! Which engine the daemon's servers agree with, and its settings. What an engine is, `consensus` knows.
+//! Selects the daemon's consensus engine and its limits. The engines themselves are in `consensus`.
 
 use std::path::Path;
 
@@ -9,11 +9,11 @@ use crate::consensus::{Limits, Recovered};
 
 use super::files::{unusable, write_whole};
 
-/// The file of a data folder whose server has its log elsewhere.
+/// Name of the file that marks a data directory whose log is in a database.
 const ELSEWHERE: &str = "engine";
 
-/// The engine. Tests can have the other one of a debug build: `HOLDFAST_ENGINE=memory` in their environment runs those of
-/// one server over it.
+/// Returns the configured engine. In a debug build, `HOLDFAST_ENGINE=memory` in the environment selects the in-memory
+/// engine, so that single-server tests can run on it.
 pub(super) fn engine(config: &Config) -> Engine {
     let is_memory = cfg!(debug_assertions) && std::env::var("HOLDFAST_ENGINE").is_ok_and(|name| name == "memory");
     match &config.postgres {
@@ -23,7 +23,7 @@ pub(super) fn engine(config: &Config) -> Engine {
     }
 }
 
-/// Settings of the replica.
+/// Returns the limits of the replica.
 pub(super) fn limits(config: &Config) -> Limits {
     Limits {
         max_entry_bytes: 16 * 1024 * 1024,
@@ -38,10 +38,10 @@ pub(super) fn limits(config: &Config) -> Limits {
     }
 }
 
-/// Holds a data folder to the engine that has its log.
+/// Checks that a data directory belongs to the configured engine, and marks a new one for postgres.
 ///
 /// # Errors
-/// The log is with the other engine: says how to take the state along.
+/// The directory was used with the other engine. The message explains how to migrate the state.
 pub(super) fn check_folder(config: &Config, path: &Path, recovered: &Recovered) -> Result<(), String> {
     let marker = path.join(ELSEWHERE);
     let is_elsewhere = marker.exists();

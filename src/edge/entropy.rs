@@ -4,17 +4,17 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 use crate::base::rng::Rng;
 
-/// Sixty-four bits from the system.
+/// Returns 64 random bits from the system.
 ///
 /// # Errors
-/// The system has no source of randomness; the text says so.
+/// The system's random number generator failed.
 pub fn seed() -> Result<u64, String> {
     let mut bytes = [0; 8];
     SystemRandom::new().fill(&mut bytes).map_err(|_| "the system's random number generator failed".to_owned())?;
     Ok(u64::from_ne_bytes(bytes))
 }
 
-/// Thirty-two bytes from the system, for secrets.
+/// Returns 32 random bytes from the system, for secrets.
 ///
 /// # Errors
 /// As [`seed`].

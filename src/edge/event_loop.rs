@@ -1,11 +1,12 @@
-//! The event loop: one thread that owns every socket. mio's events become inputs of the machine, its outputs become
-//! system calls.
+//! The event loop: one thread that owns every socket. It turns mio's events into inputs of the server state machine,
+//! and the outputs of that into system calls.
 //!
-//! It never waits but in the poll, and there only for what the machine or a timer of its own has asked for: an idle
-//! daemon is woken by its peers, by the watchdog and, when it has certificates, once an hour. A turn is bounded
-//! everywhere: what is left over is done in the next, after everybody else had their part.
+//! It blocks only in the poll, and only until the next deadline of the state machine or of its own timers. An idle
+//! daemon is woken by its peers, by the watchdog and, if it has certificates, once an hour. All work in a turn is
+//! bounded: the remainder is done in the next turn, after every other source has been served.
 //!
-//! Over five hundred lines by a few: what the loop owns, and its turn; what is done in one is in the files beside it.
+//! This file is slightly over 500 lines. It holds the loop's state and the order of a turn; the steps are in the files
+//! beside it.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -47,10 +48,10 @@ use super::snapshot_out::SnapshotReaders;
 use super::successor::Succession;
 use super::systemd::Notifier;
 
-/// The token of the bell; the poll's owner makes it with this.
+/// Poll token of the loop's waker. The owner of the poll creates the waker with it.
 pub const BELL_TOKEN: Token = Token(0);
 const SIGNALS_TOKEN: Token = Token(1);
-/// And up, a door each.
+/// Poll token of the first listener; the others follow.
 const FIRST_DOOR_TOKEN: usize = 2;
 
 /// Events taken from the poll at once.
@@ -59,52 +60,52 @@ const EVENTS_MAX: usize = 1024;
 const MESSAGES_PER_TURN: usize = 1024;
 /// Bytes read with one call, into a buffer that all connections share.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
-/// Certificates are looked at so often, since the calendar may be set in between.
+/// Maximum interval between checks of certificate expiry, because the wall clock may be set in between.
 const CERTIFICATES_LOOK: Duration = Duration::from_secs(3600);
-/// Between two tries to tell a service manager that had no room.
+/// Interval between retries when the service manager's socket is full.
 const NOTIFY_RETRY: Duration = Duration::from_millis(100);
-/// Between two tries to get a signing key from a disk that failed.
+/// Interval between retries after loading the signing key has failed.
 const SIGNING_KEY_RETRY: Duration = Duration::from_secs(10);
-/// At the end, for closed connections that still have bytes to write.
+/// Time allowed at shutdown for closed connections to write their remaining bytes.
 const LAST_BYTES_WAIT: Duration = Duration::from_secs(1);
 
-/// What the loop's own timers are for.
+/// The event loop's own timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Alarm {
-    /// A door was shut by a refusal.
+    /// Resumes accepting on a listener after a failure.
     Door(usize),
-    /// A closed connection has had its time.
+    /// Ends the lingering close of a connection.
     Parting(ConnId),
-    /// The watchdog wants to be fed.
+    /// Feeds the service manager's watchdog.
     Watchdog,
-    /// Proposals wait for room.
+    /// Retries proposals that did not fit into the consensus thread's channel.
     Proposals,
-    /// The service manager had no room.
+    /// Retries notifications to the service manager.
     Notify,
-    /// A certificate may be near its end.
+    /// Checks certificate expiry.
     Certificates,
-    /// The disk gave no signing key.
+    /// Retries loading the signing key.
     SigningKey,
-    /// A dial, or one of its addresses, takes too long.
+    /// Times out a dial or one of its addresses.
     Dial(u64),
-    /// The consensus thread had no room.
+    /// Retries inputs that did not fit into the consensus thread's channel.
     Consensus,
-    /// The disk is short of room: is there more?
+    /// Rechecks free space while the disk is low on it.
     Facts,
 }
 
-/// All that outputs are performed with, but for the sockets.
+/// The services with which the loop performs outputs, apart from its sockets.
 #[derive(Debug)]
 pub struct Hands {
     /// Runs jobs.
     pub pool: HandlerPool,
-    /// The way to the consensus thread.
+    /// Sender of proposals to the consensus thread.
     pub proposals: Proposals,
-    /// The way to it for everything else.
+    /// Sender of all other input to the consensus thread.
     pub consensus: ConsensusLane,
-    /// Small files; `None`: none can be kept.
+    /// Worker that reads and writes small files; `None` if they cannot be stored.
     pub files: Option<FileWorker>,
-    /// Takes snapshots that come in; `None`: none can be.
+    /// Worker that stores incoming snapshots; `None` if they cannot be received.
     pub snapshot_keeper: Option<SnapshotKeeper>,
     /// The disk that is watched, if any.
     pub disk: Option<DiskSpace>,
@@ -112,57 +113,57 @@ pub struct Hands {
     pub logs: Option<Logs>,
     /// The audit log, where there is one.
     pub audit: Option<Audit>,
-    /// The folder of backups; `None`: none can be taken.
+    /// The backup directory; `None` if backups cannot be taken.
     pub backups: Option<BackupFolder>,
     /// The service manager.
     pub notifier: Notifier,
     /// Signing keys; `None`: none can be made.
     pub keyring: Option<Keyring>,
-    /// The configuration; `None`: it cannot be read again.
+    /// Reloader of the configuration; `None` if it cannot be reloaded.
     pub reloader: Option<Reloader>,
-    /// Starts a successor; `None`: nobody takes over from this process.
+    /// Starts a successor process; `None` if this process cannot hand over.
     pub succession: Option<Succession>,
-    /// The ends of certificates.
+    /// Tracker of certificate expiry.
     pub expiry: Expiry,
-    /// Lets a lost management token be replaced; `None`: nothing does.
+    /// Reader of the file that allows a lost management token to be replaced; `None` disables that.
     pub bootstrap_reset: Option<BootstrapReset>,
-    /// For threads that the loop starts.
+    /// Inbox sender for threads that the loop starts.
     pub post: Post,
 }
 
-/// What other threads send; `crossbeam_channel::never()` where there is no such thread.
+/// Channels from other threads. Use `crossbeam_channel::never()` for a thread that does not exist.
 #[derive(Debug)]
 pub struct Channels {
-    /// Everything that has no channel of its own.
+    /// The inbox, for messages that have no channel of their own.
     pub told: Receiver<Told>,
-    /// From the consensus thread. Its end without a word ends the daemon.
+    /// Notices from the consensus thread. The daemon exits if this channel disconnects unexpectedly.
     pub notices: Receiver<Vec<Notice>>,
-    /// From the log's tap.
+    /// Log lines for monitors.
     pub log_lines: Receiver<Arc<LogLine>>,
 }
 
-/// What an event loop is made of.
+/// The components of an event loop.
 #[derive(Debug)]
 pub struct Parts<M> {
-    /// What it drives.
+    /// The state machine to drive.
     pub machine: M,
-    /// Where events come from; the bell belongs to it.
+    /// The poll, with which `bell` is registered.
     pub poll: Poll,
-    /// Ends its sleep.
+    /// Waker with which other threads interrupt the poll.
     pub bell: Arc<Bell>,
-    /// Time.
+    /// Source of time.
     pub clock: SystemClock,
     /// Open listening sockets.
     pub listeners: Vec<(Listener, Ear)>,
     /// Signals, when this loop is the process's own.
     pub signals: Option<Signals>,
-    /// Other threads.
+    /// Channels from other threads.
     pub channels: Channels,
-    /// Everything else.
+    /// Services that perform outputs.
     pub hands: Hands,
 }
 
-/// The loop.
+/// The event loop, which drives the state machine `M`.
 pub struct EventLoop<M> {
     pub(super) machine: M,
     pub(super) poll: Poll,
@@ -176,29 +177,29 @@ pub struct EventLoop<M> {
     pub(super) dials: Dials,
     pub(super) timers: Timers<Alarm>,
     listening: Listening,
-    /// Inputs that came of performing outputs.
+    /// Inputs that result from performing outputs. They are fed in later in the turn.
     pub(super) follow_ups: VecDeque<Input<'static>>,
-    /// The one timer of [`Alarm::Proposals`].
+    /// Expiry time of the single [`Alarm::Proposals`] timer.
     pub(super) proposals_alarm: Option<Instant>,
-    /// The one timer of [`Alarm::Consensus`].
+    /// Expiry time of the single [`Alarm::Consensus`] timer.
     pub(super) consensus_alarm: Option<Instant>,
-    /// States that are being sent.
+    /// Snapshots being sent to other servers.
     pub(super) snapshot_readers: SnapshotReaders,
-    /// What the thread of files had no room for.
+    /// A write of the cluster file that did not fit into the file worker's queue.
     pub(super) cluster_to_keep: Option<ClusterFile>,
-    /// The same of the cluster's secret.
+    /// A write of the cluster secret that did not fit into the file worker's queue.
     pub(super) secret_to_keep: Option<SecretFile>,
-    /// The disk has less room than it should.
+    /// Whether the disk is low on free space.
     pub(super) disk_is_short: bool,
-    /// The key that was asked for and did not come.
+    /// ID of the signing key that failed to load.
     wanted_key: Option<String>,
-    /// It is asked for again when [`Alarm::SigningKey`] rings, of which there is one only.
+    /// Whether the single [`Alarm::SigningKey`] timer is set.
     key_alarm: bool,
-    /// A channel may hold more than a turn took.
+    /// Whether a channel may hold more messages than the last turn took.
     more_messages: bool,
-    /// The machine has said that it can serve.
+    /// Whether the server has reported that it is ready.
     pub(super) ready: bool,
-    /// HUP came while the configuration was being read.
+    /// Whether a reload has been requested and not yet started.
     pub(super) reload_wanted: bool,
     pub(super) stopping: bool,
     pub(super) facts_at: Option<Instant>,
@@ -207,10 +208,10 @@ pub struct EventLoop<M> {
 }
 
 impl<M: Machine> EventLoop<M> {
-    /// Puts a loop together. Nothing is accepted before [`EventLoop::run`].
+    /// Builds a loop. No connection is accepted before [`EventLoop::run`].
     ///
     /// # Errors
-    /// When the poll cannot watch a socket.
+    /// A socket cannot be registered with the poll.
     pub fn new(mut parts: Parts<M>) -> io::Result<EventLoop<M>> {
         let mut doors = Vec::new();
         for (number, (listener, socket)) in parts.listeners.into_iter().enumerate() {
@@ -260,10 +261,10 @@ impl<M: Machine> EventLoop<M> {
         })
     }
 
-    /// Runs until the machine asks to end; gives the exit status and what is left to be taken down.
+    /// Runs until the state machine asks to exit. Returns the exit status and the services to shut down.
     ///
     /// # Errors
-    /// When the poll fails, which leaves the daemon without ears.
+    /// Polling failed, so the daemon can no longer receive events.
     pub fn run(mut self) -> io::Result<(u8, Hands)> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         self.drain_outputs();
@@ -290,12 +291,12 @@ impl<M: Machine> EventLoop<M> {
             next.map(|at| at.since(now))
         };
         match self.poll.poll(events, timeout) {
-            // By a signal, or because the process stood still: what came meanwhile is not reported yet.
+            // Interrupted by a signal or because the process was stopped: events since then are not reported yet.
             Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(()),
             polled => polled?,
         }
         self.listening.after_poll(events.iter().count(), EVENTS_MAX);
-        // It may have ended early, since the system knows no longer ones.
+        // The poll may return early, because the kernel caps the timeout.
         let end = timeout.filter(|_| events.is_empty()).map(|timeout| now + timeout);
         if let Some(end) = end.filter(|end| *end <= self.clock.now()) {
             self.listening.was_quiet(end);
@@ -329,7 +330,7 @@ impl<M: Machine> EventLoop<M> {
         }
         self.hear_threads();
         self.go_on_dialling();
-        // Whoever is accepted now may have sent something before: that is reported by the next poll.
+        // A connection accepted in this turn may already have sent data, which the next poll reports.
         let knocks = self.is_knocked_at();
         self.accept();
         if self.read_sockets() {
@@ -344,7 +345,7 @@ impl<M: Machine> EventLoop<M> {
         self.write_sockets();
     }
 
-    /// Hands an input in and performs what comes of it.
+    /// Passes an input to the state machine and performs the resulting outputs.
     pub(super) fn feed(&mut self, input: Input<'_>) {
         self.machine.handle_input(self.clock.now(), self.clock.wall(), input);
         self.drain_outputs();
@@ -377,7 +378,7 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// Tells the service manager, once.
+    /// Notifies the service manager of the shutdown, once.
     pub(super) fn begin_to_stop(&mut self) {
         if !std::mem::replace(&mut self.stopping, true) {
             self.hands.notifier.stopping();
@@ -436,7 +437,7 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// A key could not be had: it is asked for again, by one alarm however often it was asked for.
+    /// Logs that a key failed to load and schedules a retry. Repeated failures share one timer.
     pub(super) fn fetch_again(&mut self, wanted: Option<String>, error: &str) {
         log::error!("cannot read or make the signing key: error=\"{error}\" retry={SIGNING_KEY_RETRY:?}");
         self.wanted_key = wanted;
@@ -446,7 +447,7 @@ impl<M: Machine> EventLoop<M> {
     }
 
     fn ring_alarms(&mut self) {
-        // What is due since then waits for another turn, which comes at once: its end may be among what is to be read.
+        // Later deadlines wait for the next turn, which follows at once: unread input may still cancel them.
         let (now, heard) = (self.clock.now(), self.listening.heard());
         while let Some((_, alarm)) = self.timers.pop_due(heard) {
             self.ring(now, alarm);
@@ -455,7 +456,7 @@ impl<M: Machine> EventLoop<M> {
             self.feed(Input::Heard(heard));
             self.feed(Input::Timeout);
         }
-        // Room may have come with the notices of this turn.
+        // The consensus thread may have drained its channels meanwhile.
         self.retry_consensus(now);
         self.retry_proposals(now);
     }
@@ -470,7 +471,7 @@ impl<M: Machine> EventLoop<M> {
             Alarm::Parting(conn) => self.go_on_parting(conn),
             Alarm::Dial(ticket) => self.dial_is_late(now, ticket),
             Alarm::Watchdog => {
-                // A server that waits for others to found a cluster, or for a majority, has nothing to gain by being ended.
+                // Killing a server that is waiting for bootstrap or for a majority would not help it.
                 if !self.ready {
                     self.hands.notifier.still_starting();
                 }
@@ -480,7 +481,7 @@ impl<M: Machine> EventLoop<M> {
                     self.timers.set(now + interval, Alarm::Watchdog);
                 }
             }
-            // Every turn tries; this one only had to happen.
+            // Every turn retries; the timer only ensures that a turn happens.
             Alarm::Proposals => self.proposals_alarm = None,
             Alarm::Consensus => self.consensus_alarm = None,
             Alarm::Facts => {}
@@ -504,7 +505,7 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// Sends what the service manager had no room for, and comes back when it still has none.
+    /// Sends queued notifications to the service manager, and schedules a retry if some remain.
     pub(super) fn notify_waiting(&mut self) {
         if self.hands.notifier.send_waiting() {
             self.timers.set(self.clock.now() + NOTIFY_RETRY, Alarm::Notify);

@@ -1,13 +1,13 @@
-//! The end of the process.
+//! Immediate process exit.
 
 use std::io::Write;
 
-/// Ends the process with this status, and all threads that nobody has waited for.
+/// Exits with `status` without running exit handlers, which also ends all unjoined threads.
 ///
-/// The ordinary end first lets libraries in C take down what they hold, beside threads that still use it: one that speaks
-/// with a database then ends the process with a signal.
+/// A normal exit lets C libraries free their global state while other threads still use it. A thread that is talking to
+/// a database would then crash the process with a signal.
 pub fn at_once(status: u8) -> ! {
-    // Whoever prints says itself when that fails.
+    // Code that prints reports its own write errors.
     let _ = std::io::stdout().flush();
     signal_hook::low_level::exit(status.into())
 }

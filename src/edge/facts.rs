@@ -1,7 +1,8 @@
-//! What the loop reads of the process and its disk, and tells the machine: in turns that happen anyway, so that it is
-//! fresh in the answer to whoever asks and costs nothing while nobody does. The room on the disk is looked at more often,
-//! and told at once when there is too little or enough again. Only while it is short is it read without a cause, so that
-//! writes are taken again soon after there is more (R8.17).
+//! Samples gauges of the process and its disk, and passes them to the server state machine.
+//!
+//! Sampling happens in turns that run anyway, so the values are fresh for a caller who asks and cost nothing while the
+//! daemon is idle. Free space is sampled more often, and reported at once when it becomes low or recovers. Only while
+//! it is low does a timer force sampling, so that writes resume soon after space is freed (R8.17).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,20 +19,20 @@ use super::event_loop::{Alarm, EventLoop};
 use super::logging::Logs;
 use super::process_facts;
 
-/// How old facts of the process may be before they are read again.
+/// Maximum age of the gauges before they are sampled again.
 const FACTS_AGE: Duration = Duration::from_secs(10);
-/// The same where a reset file is among them, or while the disk is short of room.
+/// Maximum age of the gauges while an ACL reset file is being watched for or the disk is low on space.
 const FACTS_AGE_SHORT: Duration = Duration::from_secs(1);
-/// How old the reading of the disk's room may be before it is read again; the file system has it in memory.
+/// Maximum age of the reading of free space. It is cheap, because the file system keeps the figure in memory.
 const SPACE_AGE: Duration = Duration::from_secs(1);
 
-/// The disk of the data folder.
+/// Monitor of the free space on the data directory's disk.
 #[derive(Debug)]
 pub struct DiskSpace {
     path: PathBuf,
-    /// Below it the disk is short of room, bytes.
+    /// Threshold below which free space is low, in bytes.
     floor_bytes: u64,
-    /// What was read last, and when.
+    /// Time and value of the last reading.
     read: Option<(Instant, Option<u64>)>,
 }
 
@@ -41,7 +42,7 @@ impl DiskSpace {
         DiskSpace { path: data_dir.to_owned(), floor_bytes, read: None }
     }
 
-    /// Bytes that this process may still write, as of a short while ago.
+    /// Returns the bytes available to this process, from a recent reading.
     fn free_bytes(&mut self, now: Instant) -> Option<u64> {
         match self.read {
             Some((at, free)) if now.since(at) < SPACE_AGE => free,
@@ -54,7 +55,7 @@ impl DiskSpace {
     }
 }
 
-/// Bytes that this process may still write on the file system of a folder; `None` when it cannot be told.
+/// Returns the bytes available to this process on the file system of `path`, or `None` if that is unknown.
 pub fn free_bytes(path: &Path) -> Option<u64> {
     let found = rustix::fs::statvfs(path).ok()?;
     Some(found.f_bavail.saturating_mul(found.f_frsize))
@@ -63,7 +64,7 @@ pub fn free_bytes(path: &Path) -> Option<u64> {
 impl<M: Machine> EventLoop<M> {
     pub(super) fn tell_facts(&mut self) {
         let now = self.clock.now();
-        // Who has just written a reset file does not wait for it.
+        // An operator who has just written a reset file should not have to wait.
         let is_urgent = self.hands.bootstrap_reset.is_some() || self.disk_is_short;
         let age = if is_urgent { FACTS_AGE_SHORT } else { FACTS_AGE };
         let disk_free_bytes = self.hands.disk.as_mut().and_then(|disk| disk.free_bytes(now));

@@ -1,5 +1,5 @@
-//! Small files of the data folder that the server asks for: what it remembers of its cluster, and keys of the key ring.
-//! Written and read on one thread, in order, so that no disk holds up the loop.
+//! A thread that reads and writes small files in the data directory: the cluster file, the cluster secret and keys. It
+//! handles requests in order, so that a slow disk never blocks the event loop.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,19 +16,19 @@ use super::inbox::{Post, Told};
 use super::keyring::Keyring;
 use super::secret_file;
 
-/// Wishes that may wait.
+/// Maximum number of queued requests.
 const WAITING_MAX: usize = 256;
-/// Between two tries to keep what others rest on.
+/// Interval between retries of a write that the server is waiting for.
 const RETRY: Duration = Duration::from_secs(1);
-/// Keys that are read for one wish.
+/// Maximum number of keys read for one request.
 const KEYS_MAX: usize = 64;
 
-/// What is to be done.
+/// A request to the file worker.
 #[derive(Debug)]
 pub(super) enum Wish {
-    /// Answered with [`Told::ClusterKept`], once it is on disk: never before, and not at all when it never is.
+    /// Writes the cluster file. Answered with [`Told::ClusterKept`] only once the file is durable, so possibly never.
     KeepCluster(ClusterFile),
-    /// Answered with [`Told::SecretKept`], in the same way.
+    /// Writes the cluster secret. Answered with [`Told::SecretKept`] only once the file is durable.
     KeepSecret(SecretFile),
     /// Answered with [`Told::KeyFiles`].
     ReadKeys(Vec<String>),
@@ -36,11 +36,11 @@ pub(super) enum Wish {
     KeepKey(String, KeyFile),
 }
 
-/// The thread, from outside. It ends with this value.
+/// Handle to the file worker thread, which ends when this is dropped.
 #[derive(Debug)]
 pub struct FileWorker {
     wishes: Sender<Wish>,
-    /// Ends a wait of the thread by being dropped.
+    /// Dropping this interrupts the thread's wait between retries.
     _stop: Sender<()>,
 }
 
@@ -48,7 +48,7 @@ impl FileWorker {
     /// Starts the thread.
     ///
     /// # Errors
-    /// When the system has no more of them.
+    /// The thread cannot be spawned.
     pub fn start(data_dir: &Path, post: &Post) -> io::Result<FileWorker> {
         let (wishes, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         let (stop, stopped) = crossbeam_channel::bounded(0);
@@ -58,7 +58,7 @@ impl FileWorker {
         Ok(FileWorker { wishes, _stop: stop })
     }
 
-    /// Asks for something; gives it back when too much waits.
+    /// Queues a request. Returns it if the queue is full.
     pub(super) fn ask(&self, wish: Wish) -> Result<(), Wish> {
         self.wishes.try_send(wish).map_err(|error| match error {
             TrySendError::Full(wish) | TrySendError::Disconnected(wish) => wish,
@@ -104,7 +104,7 @@ impl Worker {
         })
     }
 
-    /// Tries until it is on disk; `None` when the daemon ends before.
+    /// Retries `write` until it succeeds. Returns `None` if the daemon stops first.
     fn keep(&self, write: impl Fn() -> Result<(), String>) -> Option<()> {
         loop {
             match write() {

@@ -1,7 +1,7 @@
-//! The data folder: that it is there, the server's id in it, files that are either whole or not there, and what an
-//! operator is told of one that cannot be used: it may not be, it is missing, or it is damaged.
+//! Basic operations on the data directory: creating it, the server ID, atomic writes, and error messages for files that
+//! are inaccessible, missing or damaged.
 //!
-//! Everything in it is for its owner only (0700 and 0600). Who may use it is settled where the log is opened.
+//! Everything in it is private to its owner (0700 and 0600). The directory is locked where the log is opened.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -15,7 +15,8 @@ use super::{entropy, format, from_disk};
 const SERVER_ID_FILE: &str = "server-id";
 /// A server's id is a UUID.
 const SERVER_ID_BYTES: usize = 36;
-/// What to do about a data folder that has lost something: an old copy of it may have promised less than was kept.
+/// Remedy for a data directory that has lost data. An old copy will not do: it may lack what the server has promised
+/// since.
 pub(crate) const START_ANEW: &str = "If the other servers of the cluster are well, have them remove this one, move the \
      data folder away and start it again as a new server; if it is the only one, move the data folder away and restore \
      a backup: see holdfast-backup(7)";
@@ -24,24 +25,24 @@ pub(crate) const START_ANEW: &str = "If the other servers of the cluster are wel
 #[derive(Debug)]
 pub struct DataFolder {
     path: PathBuf,
-    /// Removed with the value (`--dev`).
+    /// Whether the directory is removed on drop (`--dev`).
     temporary: bool,
 }
 
 impl DataFolder {
-    /// Opens a folder, or makes it with all that lead to it.
+    /// Opens a directory, creating it and its parents if necessary.
     ///
     /// # Errors
-    /// A sentence that names the path, when it cannot be made, or is of a later format than this build knows.
+    /// The directory cannot be created, or its format is newer than this build knows. The message names the path.
     pub fn open(path: &Path) -> Result<DataFolder, String> {
         make_private_folder(path).map_err(|error| unusable("data_dir", path, &error))?;
-        // Of the files in it the names are to last too, before anything rests on them.
+        // Make the directory's entries durable before anything depends on them.
         sync_folder(path)?;
         format::check(path)?;
         Ok(DataFolder { path: path.to_owned(), temporary: false })
     }
 
-    /// A new folder among the system's temporary ones; it is removed with the value.
+    /// Creates a temporary directory, which is removed on drop.
     ///
     /// # Errors
     /// As [`DataFolder::open`].
@@ -53,15 +54,15 @@ impl DataFolder {
         Ok(DataFolder { path, temporary: true })
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The id of this server, made and kept at the first start.
+    /// Returns this server's ID, which is generated and stored at the first start.
     ///
     /// # Errors
-    /// A sentence that names the file.
+    /// The file is damaged, inaccessible, or missing beside an existing log. The message names it.
     pub fn server_id(&self) -> Result<String, String> {
         let path = self.path.join(SERVER_ID_FILE);
         match from_disk::read_text(&path) {
@@ -86,7 +87,7 @@ impl DataFolder {
     }
 }
 
-/// The id never changes, so that a copy of any age will do.
+/// Remedy for a lost server ID. The ID never changes, so a copy of any age will do.
 const PUT_ID_BACK: &str = "put back a copy of the file, of any age";
 
 fn damaged_id(path: &Path, what: &str) -> String {
@@ -103,8 +104,8 @@ impl Drop for DataFolder {
     }
 }
 
-/// What an operator is told when the system does not let a file or folder be used: what was tried, the path, why, and,
-/// where it is a matter of permission, what to do. Absence is told where it is known what it means.
+/// Formats an I/O error for an operator: the operation, the path, the cause and, for a permission error, the remedy.
+/// Missing files are reported by callers, which know what their absence means.
 pub(crate) fn unusable(doing: &str, path: &Path, error: &io::Error) -> String {
     if error.kind() != ErrorKind::PermissionDenied {
         return format!("{doing} {}: {error}", path.display());
@@ -119,11 +120,11 @@ pub(crate) fn unusable(doing: &str, path: &Path, error: &io::Error) -> String {
     )
 }
 
-/// Makes a folder with all that lead to it, for its owner only, unless it is there. Its name is on disk when this
-/// returns, and so are those of the others that were made.
+/// Creates a directory and its parents with mode 0700, unless they exist. The directory entry of each is durable on
+/// return.
 ///
 /// # Errors
-/// Whatever the system says.
+/// Any I/O error.
 pub fn make_private_folder(path: &Path) -> io::Result<()> {
     let missing = path.ancestors().take_while(|folder| !folder.as_os_str().is_empty() && !folder.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
@@ -131,24 +132,24 @@ pub fn make_private_folder(path: &Path) -> io::Result<()> {
     path.ancestors().take(missing.max(1)).try_for_each(sync_name)
 }
 
-/// Syncs the name of a folder, which is in the folder above.
+/// Makes a directory's own entry durable by syncing its parent.
 ///
 /// # Errors
-/// Whatever the system says.
+/// Any I/O error.
 pub(crate) fn sync_name(folder: &Path) -> io::Result<()> {
     let Some(above) = folder.parent() else { return Ok(()) };
     match File::open(if above.as_os_str().is_empty() { Path::new(".") } else { above }) {
         Ok(above) => sync(&above),
-        // It may be entered and not listed: file systems sync a new folder's name with the folder.
+        // The parent may be searchable but not readable. File systems sync a new directory's entry with the directory.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => sync(&File::open(folder)?),
         Err(error) => Err(error),
     }
 }
 
-/// Syncs what was opened. File systems that never change, such as those of images, know no sync and need none.
+/// Syncs an open file. Succeeds on read-only file systems, such as images, which neither support nor need a sync.
 ///
 /// # Errors
-/// Whatever the system says.
+/// Any other I/O error.
 pub(crate) fn sync(file: &File) -> io::Result<()> {
     match file.sync_all() {
         Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
@@ -156,20 +157,20 @@ pub(crate) fn sync(file: &File) -> io::Result<()> {
     }
 }
 
-/// Syncs a folder, so that the names in it last.
+/// Syncs a directory, which makes its entries durable.
 ///
 /// # Errors
-/// A sentence that names the folder.
+/// Any I/O error. The message names the directory.
 pub(crate) fn sync_folder(folder: &Path) -> Result<(), String> {
     let synced = File::open(folder).and_then(|open| sync(&open));
     synced.map_err(|error| unusable("syncing the folder", folder, &error))
 }
 
-/// Writes a file so that it is either whole and on disk, or as it was before: beside it, synced, renamed, and the
-/// folder synced too. For its owner only.
+/// Replaces a file atomically and durably: writes a temporary file with mode 0600, syncs and renames it, then syncs the
+/// directory.
 ///
 /// # Errors
-/// Whatever the system says; the file is then as it was.
+/// Any I/O error. The file is unchanged unless only the last sync failed.
 pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let folder = path.parent().ok_or(ErrorKind::InvalidInput)?;
     let beside = path.with_extension("new");

@@ -1,7 +1,7 @@
-//! The version of a data directory's format, in the file `<data_dir>/format`: a number and a line end.
+//! The format version of a data directory, stored in `<data_dir>/format` as a number and a newline.
 //!
-//! It goes up when a build writes what an earlier one would misread. A directory without the file is of the first
-//! version. A build opens every version up to its own and no later one: what it does not know, it does not touch.
+//! The version is raised when a build writes data that an earlier one would misread. A directory without the file has
+//! version 1. A build opens every version up to its own, and never touches a later one.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -10,26 +10,26 @@ use std::path::Path;
 use super::files::{unusable, write_whole};
 use super::from_disk;
 
-/// What this build writes.
+/// The format version that this build writes.
 pub const DATA_FORMAT: u32 = 1;
-/// What a directory without the file is of.
+/// Version of a directory that has no format file.
 const FIRST: u32 = 1;
 const FORMAT_FILE: &str = "format";
-/// A longer file holds no number, bytes.
+/// Maximum size of a valid format file, in bytes.
 const FILE_BYTES_MAX: u64 = 64;
 
-/// Looks whether this build knows a data directory's format; changes nothing. One that is not there is fine.
+/// Checks that this build supports a data directory's format, without changing anything. A missing directory passes.
 ///
 /// # Errors
-/// It is of a later version, or its file cannot be read; names the directory or the file.
+/// The format is newer, or its file cannot be read. The message names the directory or the file.
 pub fn check(data_dir: &Path) -> Result<(), String> {
     read(data_dir).map(drop)
 }
 
-/// As [`check`]; then names the version in the directory, where it is not named.
+/// Runs [`check`], then writes the format file if there is none.
 ///
 /// # Errors
-/// As [`check`], and when the file cannot be written.
+/// As [`check`], or the file cannot be written.
 pub fn check_and_mark(data_dir: &Path) -> Result<(), String> {
     if read(data_dir)?.is_some() {
         return Ok(());
@@ -38,7 +38,7 @@ pub fn check_and_mark(data_dir: &Path) -> Result<(), String> {
     write_whole(&path, format!("{DATA_FORMAT}\n").as_bytes()).map_err(|error| unusable("writing", &path, &error))
 }
 
-/// The version that is named.
+/// Reads and checks the version. Returns `None` if there is no format file.
 fn read(data_dir: &Path) -> Result<Option<u32>, String> {
     let path = data_dir.join(FORMAT_FILE);
     let damaged = || {

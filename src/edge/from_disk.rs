@@ -1,12 +1,11 @@
-//! Reads files as the disk has them: the one way to all that is read when a process begins.
+//! Reads what is really on disk, regardless of the page cache. All persistent data is read this way at startup.
 //!
-//! After a sync that failed, Linux takes the pages in memory for written. The next process finds them there, its own
-//! sync succeeds, and a power cut takes what the disk never had. A file is therefore synced, dropped from memory, and
-//! only then read. Pages that another process holds cannot be dropped: they are compared with the disk by a read that
-//! passes memory by (`O_DIRECT`). A read with `RWF_NOWAIT` would not tell, as it fetches pages by itself since Linux
-//! 5.10.
+//! After a failed sync, Linux marks the cached pages clean. The next process reads them, its own sync succeeds, and a
+//! power cut then loses data that never reached the disk. A file is therefore synced and evicted from the cache before
+//! it is read. Pages that another process holds cannot be evicted, so they are compared with a direct read
+//! (`O_DIRECT`). A read with `RWF_NOWAIT` would not detect them, because since Linux 5.10 it fetches pages itself.
 //!
-//! A file system in memory has no disk, and some others know no such read: there the sync is what can be had.
+//! In-memory file systems and some others do not support direct reads. There the sync is the best available.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -19,15 +18,15 @@ use rustix::io::Errno;
 use super::files::sync;
 use super::os::ranges_without_place;
 
-/// Compared at once, bytes.
+/// Number of bytes compared at a time.
 const PIECE_BYTES: usize = 1024 * 1024;
-/// A read that passes memory by goes to addresses and places that are multiples of this, bytes.
+/// Alignment of buffer addresses and file offsets for direct reads, in bytes.
 const ALIGNED_BYTES: usize = 4096;
 
-/// Opens a file to read what is on the disk.
+/// Opens a file so that reads return its on-disk contents.
 ///
 /// # Errors
-/// Whatever the system says. Or memory holds something else than the disk, and another process keeps it there.
+/// Any I/O error, or the cache differs from the disk and another process pins it.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     let file = synced(path)?;
     match first_difference(&file)? {
@@ -40,11 +39,11 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
     }
 }
 
-/// The same for a file that is written in place, and whose last sync may have failed.
+/// Like [`open`], for a file that is written in place and whose last sync may have failed.
 ///
-/// Some kernels refuse to read blocks whose first write failed until the file system is mounted anew, and give zeros for
-/// them after that. They are made zeros here. A block that has a place on the disk is never touched: it may hold what was
-/// acknowledged.
+/// Some kernels refuse to read blocks whose first write failed until the file system is remounted, and return zeros
+/// after that. Such blocks are zeroed here. A block that is allocated on disk is never touched: it may hold
+/// acknowledged data.
 ///
 /// # Errors
 /// As [`open`].
@@ -66,12 +65,12 @@ fn clear_failed_writes(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens a file of which memory holds nothing that could be dropped.
+/// Opens a file, syncs it and evicts its pages from the cache.
 fn synced(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     if let Err(error) = sync(&file) {
-        // It may tell of what an earlier process wrote, and tells it once. What did not reach the disk is dropped, not
-        // synced again: the second sync is for the length of the file and the places of its blocks.
+        // The error may concern an earlier process's write, and is reported only once. Data that did not reach the disk
+        // is evicted, not synced again: the second sync is for the file's length and block map.
         log::warn!("syncing {}: {error}; what is on the disk counts", path.display());
         drop_pages(&file);
         sync(&file)?;
@@ -80,7 +79,7 @@ fn synced(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Reads a whole file as the disk has it.
+/// Reads a whole file's on-disk contents.
 ///
 /// # Errors
 /// As [`open`].
@@ -90,28 +89,28 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A large file as the disk has it, piece by piece: no more of it is in memory.
+/// Reader of a large file's on-disk contents, which keeps only one chunk in memory at a time.
 #[derive(Debug)]
 pub(crate) struct Pieces {
     file: File,
     at: u64,
-    /// Whether the file system knows reads that pass memory by. Such a read needs no comparison.
+    /// Whether the file system supports direct reads, which need no comparison with the cache.
     passes_memory: bool,
 }
 
 impl Pieces {
-    /// Begins with the first byte.
+    /// Opens a file for reading from its start.
     ///
     /// # Errors
-    /// Whatever the system says.
+    /// Any I/O error.
     pub(crate) fn open(path: &Path) -> io::Result<Pieces> {
         Ok(Pieces { file: synced(path)?, at: 0, passes_memory: true })
     }
 
-    /// Reads the next piece, to the start of this space: how long it is. 0 is the end.
+    /// Reads the next chunk into `into` and returns its length, which is 0 at the end of the file.
     ///
     /// # Errors
-    /// Whatever the system says.
+    /// Any I/O error.
     pub(crate) fn read(&mut self, into: &mut Space) -> io::Result<usize> {
         let into = into.aligned();
         let past_memory = self.passes_memory.then(|| read_past_memory(&self.file, into, self.at));
@@ -128,17 +127,17 @@ impl Pieces {
     }
 }
 
-/// Room for a piece, at a place that a read past memory may go to.
+/// A buffer aligned for direct reads.
 #[derive(Debug)]
 pub(crate) struct Space(Vec<u8>);
 
 impl Space {
-    /// For pieces of this many bytes.
+    /// Allocates a buffer for chunks of `bytes` bytes.
     pub(crate) fn new(bytes: usize) -> Space {
         Space(vec![0; bytes.next_multiple_of(ALIGNED_BYTES) + ALIGNED_BYTES])
     }
 
-    /// The first bytes in it.
+    /// Returns the first `len` bytes.
     pub(crate) fn start(&self, len: usize) -> &[u8] {
         self.0.get(self.first()..).and_then(|rest| rest.get(..len)).unwrap_or_default()
     }
@@ -153,10 +152,10 @@ impl Space {
     }
 }
 
-/// Reads a whole text as the disk has it.
+/// Reads a whole file's on-disk contents as text.
 ///
 /// # Errors
-/// As [`open`]; or it is not text.
+/// As [`open`], or the file is not UTF-8.
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
     String::from_utf8(read(path)?).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
 }
@@ -166,7 +165,7 @@ fn drop_pages(file: &File) {
     let _ = fadvise(file, 0, None, Advice::DontNeed);
 }
 
-/// The first byte that a reader would be given otherwise than the disk has it.
+/// Returns the offset of the first byte at which the cache differs from the disk, if any.
 fn first_difference(file: &File) -> io::Result<Option<u64>> {
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
     let mut space = Space::new(length.min(PIECE_BYTES));
@@ -177,7 +176,7 @@ fn first_difference(file: &File) -> io::Result<Option<u64>> {
         let count = match read_past_memory(file, disk, at) {
             Ok(0) => return Ok(None),
             Ok(count) => count,
-            // The file system knows no such read, or none at this place: the end of a file that is no multiple.
+            // Direct reads are unsupported, either at all or at this offset: the unaligned end of a file.
             Err(error) if is_unknown(&error) => return Ok(None),
             Err(error) => return Err(error),
         };
@@ -191,7 +190,7 @@ fn first_difference(file: &File) -> io::Result<Option<u64>> {
     }
 }
 
-/// Whether the file system knows no read that passes memory by, or none at this place.
+/// Whether an error means that direct reads are unsupported, either at all or at this offset.
 fn is_unknown(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported)
 }

@@ -1,8 +1,8 @@
-//! The handler threads and their bounded queue: heavy requests are answered here, against the root that was published
-//! when they began.
+//! The handler threads and their bounded queue. Expensive requests run here, against the state that is current when
+//! they start.
 //!
-//! A handler never waits; what it wants to wait for, it returns. Clients take turns (`turns.rs`). A full queue
-//! answers at once with an error.
+//! A handler never blocks; it returns what it needs to wait for. Clients are served round-robin (`turns.rs`). A job is
+//! rejected at once if the queue is full.
 
 use std::io;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::state::State;
 use super::inbox::{Post, Told};
 use super::turns::{Turns, address_of};
 
-/// Jobs of one client that may wait for a thread, half as many as of all together; one more is answered with
+/// Maximum number of queued jobs of one client, which is half the total capacity. A further job gets
 /// [`JobOutcome::Overloaded`].
 pub const QUEUED_JOBS_MAX: usize = 4096;
-/// How long the end of the process waits for handlers that are running.
+/// Time allowed at shutdown for running handlers to finish.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Threads that run jobs.
@@ -30,11 +30,11 @@ const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 pub struct HandlerPool {
     queue: Arc<Turns>,
     threads: Vec<JoinHandle<()>>,
-    /// Nothing is ever sent: it disconnects when the last thread has ended.
+    /// Channel that carries no messages and disconnects when the last thread has ended.
     all_ended: Receiver<()>,
 }
 
-/// Jobs of one client that run at once, for the setting `rpc.handler_threads`: 0 stands for one a core.
+/// Returns how many jobs of one client may run at once, given `rpc.handler_threads`. 0 means one per core.
 pub fn thread_count(setting: usize) -> usize {
     match setting {
         0 => thread::available_parallelism().map_or(1, std::num::NonZero::get),
@@ -43,11 +43,11 @@ pub fn thread_count(setting: usize) -> usize {
 }
 
 impl HandlerPool {
-    /// Starts `threads` threads for any one client and another for all others, with a queue before them: of `queued_max`
-    /// jobs for one client, of twice as many for all.
+    /// Starts `threads` threads that any one client may occupy, plus one for the other clients. The queue holds
+    /// `queued_max` jobs of one client and twice as many in total.
     ///
     /// # Errors
-    /// When the system has no more threads.
+    /// A thread cannot be spawned.
     pub fn start(
         threads: usize,
         queued_max: usize,
@@ -68,18 +68,19 @@ impl HandlerPool {
         Ok(pool)
     }
 
-    /// Hands a job over. `None`: its outcome comes by the inbox; otherwise this is its outcome.
+    /// Queues a job, whose outcome then arrives in the inbox. If the queue is full, returns the job and its outcome
+    /// instead.
     pub fn run(&self, job: Job) -> Option<(Job, JobOutcome)> {
         self.queue.push(job).err().map(|job| (job, JobOutcome::Overloaded))
     }
 
-    /// Jobs that wait for a thread.
+    /// Returns the number of queued jobs.
     pub fn queued(&self) -> usize {
         self.queue.len()
     }
 
-    /// Ends the threads: what waits is dropped, what runs is waited for, at most two seconds. False when a handler
-    /// still ran then; its thread ends with the process.
+    /// Drops queued jobs and waits up to two seconds for running ones. Returns `false` if a handler is still running
+    /// then; its thread ends with the process.
     pub fn stop(self) -> bool {
         self.queue.close();
         if self.all_ended.recv_timeout(STOP_WAIT_MAX) == Err(RecvTimeoutError::Timeout) {

@@ -1,6 +1,6 @@
-//! How other threads reach the event loop: a bounded channel each, and one bell that ends its sleep.
+//! Messages from other threads to the event loop: a bounded channel, and the waker that interrupts the poll.
 //!
-//! The loop never waits on a channel; it empties them in each turn, up to a cap.
+//! The loop never blocks on a channel. It drains each one in every turn, up to a limit.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,11 +20,11 @@ use crate::wire::raft::KeyFile;
 
 use super::reload::Reloaded;
 
-/// Messages that may wait for the loop; a thread with one more waits. Few, as each may hold a large reply, and as
-/// many handlers as there are cores keep the loop busy.
+/// Capacity of the inbox; further senders block. It is small because a message may hold a large reply, and one handler
+/// per core is enough to keep the loop busy.
 pub const INBOX_MESSAGES_MAX: usize = 16;
 
-/// Ends the loop's sleep. One system call for any number of rings in a turn.
+/// Wakes the event loop, with one system call for any number of wake-ups in a turn.
 #[derive(Debug)]
 pub struct Bell {
     waker: Waker,
@@ -32,15 +32,15 @@ pub struct Bell {
 }
 
 impl Bell {
-    /// A bell of a poll; only one may exist for each.
+    /// Creates the waker of a poll. A poll may have only one.
     ///
     /// # Errors
-    /// When the system has no descriptor for it.
+    /// The process is out of descriptors.
     pub fn new(registry: &Registry, token: Token) -> io::Result<Bell> {
         Ok(Bell { waker: Waker::new(registry, token)?, rung: AtomicBool::new(false) })
     }
 
-    /// Makes the loop look into its channels. Call it after sending.
+    /// Makes the loop check its channels. Call it after sending.
     pub fn ring(&self) {
         if !self.rung.swap(true, Ordering::SeqCst) {
             // It fails only when the poll is gone, and then nobody is left to be woken.
@@ -48,78 +48,78 @@ impl Bell {
         }
     }
 
-    /// The loop is about to empty its channels: what is sent from here on rings again.
+    /// Rearms the waker. The loop calls this before it drains its channels, so that any later send wakes it again.
     pub(super) fn hush(&self) {
         self.rung.store(false, Ordering::SeqCst);
     }
 }
 
-/// What other threads tell the loop.
+/// A message from another thread to the event loop.
 #[derive(Debug)]
 pub enum Told {
     /// A job has run.
     Ran {
-        /// Which.
+        /// ID of the job.
         job: CallId,
-        /// What came of it.
+        /// Outcome of the job.
         outcome: Box<JobOutcome>,
     },
-    /// The key that signs identities is there, or why not.
+    /// A signing key was loaded or generated, or that failed.
     SigningKey {
-        /// What was asked for.
+        /// ID of the requested key.
         wanted: Option<String>,
-        /// Whether a new one was.
+        /// Whether a new key was requested.
         fresh: bool,
-        /// The key.
+        /// The signer and the encryption keys, or an error message.
         result: Result<(Arc<Signer>, Arc<Sealer>), String>,
     },
-    /// What the system's resolver said of a name that is to be dialled.
+    /// The system's resolver has answered for a host name that is being dialled.
     Resolved {
-        /// The dial.
+        /// Ticket of the dial.
         ticket: u64,
-        /// Its addresses, at least one; or why there is none, in Go's words.
+        /// At least one address, or an error worded as in Go.
         result: Result<Vec<SocketAddr>, String>,
     },
-    /// What is remembered of the cluster is on disk.
+    /// The cluster file is durable.
     ClusterKept,
     /// The cluster's secret is on disk.
     SecretKept,
-    /// Keys' files that were asked for.
+    /// Contents of the requested key files.
     KeyFiles(Vec<(String, KeyFile)>),
-    /// A key of another server is on disk, or why not.
+    /// A key from another server was stored, or that failed.
     KeyKept {
-        /// Which.
+        /// ID of the key.
         key_id: String,
-        /// A sentence, when it failed.
+        /// Error message, if storing failed.
         error: Option<String>,
     },
-    /// A chunk of a state that is sent.
+    /// A chunk of an outgoing snapshot is ready.
     SnapshotChunk {
-        /// Of which.
+        /// Ticket of the snapshot.
         ticket: u64,
-        /// Counted from 0.
+        /// Number of the chunk, from 0.
         number: u32,
         /// The chunk.
         bytes: Vec<u8>,
-        /// Nothing follows.
+        /// Whether this is the last chunk.
         last: bool,
     },
-    /// A snapshot that came in is whole, or what is wrong with it.
+    /// An incoming snapshot is complete, or has failed.
     SnapshotWhole {
-        /// Which.
+        /// Ticket of the snapshot.
         ticket: u64,
-        /// What it holds.
+        /// The decoded state, or an error message.
         result: Result<Arc<State>, String>,
     },
-    /// A successor serves, or why not.
+    /// The successor process is ready and has this PID, or it failed.
     Succeeded(Result<u32, String>),
-    /// What became of a wish for a backup.
+    /// A backup request has finished.
     BackedUp(Box<BackupReport>),
-    /// The configuration was read again, or all that is wrong with it, a line each.
+    /// The configuration was reloaded, or had these errors, one per line.
     Reloaded(Result<Box<Reloaded>, Vec<String>>),
 }
 
-/// Puts messages into the loop's inbox; one for each thread.
+/// Sender to the event loop's inbox. Each thread has its own clone.
 #[derive(Clone, Debug)]
 pub struct Post {
     sender: Sender<Told>,
@@ -127,20 +127,20 @@ pub struct Post {
 }
 
 impl Post {
-    /// An inbox, and a way to reach it.
+    /// Creates an inbox and returns its sender and receiver.
     pub fn new(bell: Arc<Bell>) -> (Post, Receiver<Told>) {
         let (sender, receiver) = crossbeam_channel::bounded(INBOX_MESSAGES_MAX);
         (Post { sender, bell }, receiver)
     }
 
-    /// Tells the loop, waiting while its inbox is full. False when the loop has ended.
+    /// Sends a message and wakes the loop, blocking while the inbox is full. Returns `false` if the loop has ended.
     pub fn tell(&self, what: Told) -> bool {
         let told = self.sender.send(what).is_ok();
         self.bell.ring();
         told
     }
 
-    /// The bell, for channels of their own.
+    /// Returns the loop's waker, for use with other channels.
     pub fn bell(&self) -> &Arc<Bell> {
         &self.bell
     }

@@ -1,4 +1,4 @@
-//! Which sockets a process listens on, whoever opened them.
+//! Collects the process's listening sockets, whether inherited or opened here.
 
 use std::net::SocketAddr;
 
@@ -8,7 +8,8 @@ use crate::server::port::Listener;
 use super::doors::{self, Ear};
 use super::{successor, systemd};
 
-/// The sockets that a predecessor hands over, that the service manager has opened, or those that the configuration names.
+/// Returns the sockets inherited from a predecessor or the service manager, and opens the configured ones that are
+/// still missing.
 pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, Ear)>, String> {
     let mut listeners = match successor::inherited()? {
         Some(handed_over) => handed_over,

@@ -1,19 +1,19 @@
-//! How far the loop has listened: a time by which everything that had arrived was handed to the machine.
+//! Tracks the event loop's read progress: the time up to which all received input has been passed to the state machine.
 //!
-//! A process that stood still wakes up to sockets full of what came meanwhile, and to timers that are all due. Whoever
-//! is taken for silent at a time must have been silent until then, so a deadline counts only once the loop has listened
-//! up to it.
+//! A stalled process wakes up to full sockets and to timers that are all due. A peer may only be considered silent at
+//! some time if it really was silent until then, so a deadline takes effect only once the loop has read everything that
+//! arrived before it.
 //!
-//! It is reckoned in rounds. A round begins before a poll. It is over once a poll had no more events to report and every
-//! socket was read until it had nothing more; peers that send without end cannot draw it out for ever.
+//! Progress advances in rounds. A round begins before a poll, and ends once a poll has no more events to report and
+//! every socket has been drained. Peers that send without pause cannot prolong it indefinitely.
 
 use crate::base::time::Instant;
 
-/// Passes through all sockets after which a round is over, although some still have bytes. Each has then given more than
-/// the system usually keeps for it.
+/// Number of passes over all sockets after which a round ends even if some still have data. By then each socket has
+/// delivered more than the kernel usually buffers for it.
 const PASSES_MAX: u32 = 16;
 
-/// The rounds of one loop.
+/// Read progress of one event loop.
 #[derive(Debug, Default)]
 pub(super) struct Listening {
     heard: Instant,
@@ -22,36 +22,36 @@ pub(super) struct Listening {
 
 #[derive(Clone, Copy, Debug)]
 struct Round {
-    /// What had arrived by then is read in this round.
+    /// Start of the round. Input that had arrived by this time is read in it.
     began: Instant,
-    /// Sockets that may have been ready then and were not reported yet.
+    /// Number of sockets that may have been ready at the start and have not been reported yet.
     unreported: usize,
-    /// Passes since all were.
+    /// Number of passes since all sockets were reported.
     passes: u32,
 }
 
 impl Listening {
-    /// A poll of so many sockets is about to begin.
+    /// Starts a round, if none is in progress, before polling `sockets` sockets.
     pub(super) fn before_poll(&mut self, now: Instant, sockets: usize) {
         self.round.get_or_insert(Round { began: now, unreported: sockets.max(1), passes: 0 });
     }
 
-    /// The poll reported so many events, of `most` that it can. A socket that was reported comes again only behind all
-    /// others. Not to be called for a poll that was interrupted.
+    /// Records a poll that returned `events` of at most `most` events. A reported socket is reported again only after
+    /// all others. Must not be called for an interrupted poll.
     pub(super) fn after_poll(&mut self, events: usize, most: usize) {
         if let Some(round) = &mut self.round {
             round.unreported = if events < most { 0 } else { round.unreported.saturating_sub(events) };
         }
     }
 
-    /// The poll found nothing until this time.
+    /// Records that the poll had no events up to `until`.
     pub(super) fn was_quiet(&mut self, until: Instant) {
         if let Some(round) = &mut self.round {
             round.began = round.began.max(until);
         }
     }
 
-    /// Each socket that waited was read once more; `left` says whether there may be more to read.
+    /// Records a pass in which every waiting socket was read once. `left` is whether there may be more to read.
     pub(super) fn after_reads(&mut self, left: bool) {
         let Some(round) = self.round.as_mut().filter(|round| round.unreported == 0) else { return };
         round.passes += 1;
@@ -61,7 +61,7 @@ impl Listening {
         }
     }
 
-    /// Everything that had arrived by then was handed in.
+    /// Returns the time up to which all received input has been passed to the state machine.
     pub(super) fn heard(&self) -> Instant {
         self.heard
     }

@@ -1,13 +1,13 @@
-//! The files under raft-engine: names the one that failed, never syncs again after a sync that failed, and refuses
-//! to cut off what was promised.
+//! The file system layer beneath raft-engine. It names the file in errors, never syncs again after a failed sync, and
+//! refuses to truncate acknowledged records.
 //!
-//! raft-engine cuts its newest file at the first record it cannot read. That is right after a power cut, which tears
-//! the record that was being written; but a damaged record with whole ones behind it was on disk once, and cutting
-//! there would lose acknowledged writes in silence. Each record therefore carries a [`Stamp`] with a number that
-//! rises by one, and a cut that would take more than the one record being written is an error (R7.15).
+//! raft-engine truncates its newest file at the first record it cannot read. That is right after a power cut, which
+//! tears the record being written. But a damaged record followed by intact ones was once durable, and truncating there
+//! would silently lose acknowledged writes. Each record therefore carries a [`Stamp`] with a consecutive number, and a
+//! truncation that would remove more than the one record being written is an error (R7.15).
 //!
-//! Each file is brought to what the disk has before anything of it is read ([`from_disk`]): a record whose sync failed
-//! is not there then, and it is the last one, as nothing is written after it.
+//! Each file's cache is reconciled with the disk before it is read ([`from_disk`]). A record whose sync failed is then
+//! absent, and it was the last one, because nothing is written after such a failure.
 
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -34,13 +34,13 @@ const STAMP_MAGIC: &[u8; 16] = b"holdfast:stamp:1";
 /// Length of a stamp: magic, four numbers, checksum.
 const STAMP_BYTES: usize = 16 + 4 * 8 + 4;
 
-/// Where the first record begins; what is before it heads the file: a magic, a version, an alignment.
+/// Offset of the first record. The file header before it holds a magic, a version and an alignment.
 const FILE_HEAD_BYTES: u64 = 69;
 
-/// Where the alignment stands in the head. It is 0, and the engine would not notice another.
+/// Offset of the alignment in the header. The value is always 0, and raft-engine would not notice another.
 const ALIGNMENT_AT: u64 = 61;
 
-/// What every record of the log carries: its number and the hard state.
+/// Metadata stored in every log record: its sequence number and the hard state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Stamp {
     /// Counted from 1, without a gap.
@@ -80,7 +80,7 @@ impl Stamp {
     }
 }
 
-/// What all files of one log share.
+/// State shared by all files of one log.
 #[derive(Default)]
 struct Shared {
     opening: AtomicBool,
@@ -92,7 +92,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// Keeps the first trouble; what follows from it says less.
+    /// Records an error and returns the first one recorded, since later errors are usually its consequences.
     fn note(&self, what: String) -> io::Error {
         let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
         let first = trouble.get_or_insert(what);
@@ -114,18 +114,19 @@ pub(crate) struct LogFiles {
 }
 
 impl LogFiles {
-    /// For a log that is about to be opened: until [`LogFiles::opened`], a cut must not lose what was promised.
+    /// Returns the file system for a log about to be opened. Until [`LogFiles::opened`], truncations are checked so
+    /// that they lose no acknowledged record.
     pub(crate) fn opening() -> LogFiles {
         let files = LogFiles::default();
         files.shared.opening.store(true, Ordering::Relaxed);
         files
     }
 
-    /// The log is open: from here on cuts are the engine's own business. What opening wrote and cut is synced, so that
-    /// the head of a file is on disk before the first record behind it.
+    /// Marks the log as open, after which truncations are no longer checked. Syncs what opening wrote and truncated, so
+    /// that a file's header is durable before its first record.
     ///
     /// # Errors
-    /// Whatever the disk said, with the path.
+    /// Any I/O error, with the path.
     pub(crate) fn opened(&self, folder: &Path) -> Result<(), String> {
         self.shared.opening.store(false, Ordering::Relaxed);
         for path in log_files_in(folder)? {
@@ -135,12 +136,12 @@ impl LogFiles {
         Ok(())
     }
 
-    /// The first thing that went wrong, with its path.
+    /// Returns the first error that occurred, with its path.
     pub(crate) fn trouble(&self) -> Option<String> {
         self.shared.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The file that was read last, and from which byte on.
+    /// Returns the file and offset of the last read.
     pub(crate) fn last_read(&self) -> (PathBuf, u64) {
         self.shared.last_read.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -223,7 +224,7 @@ impl Handle for LogHandle {
     }
 }
 
-/// A place in an open file.
+/// A reader or writer at a position in an open file.
 pub(crate) struct LogFile {
     plain: PlainFile,
     handle: Arc<LogHandle>,
@@ -259,7 +260,7 @@ impl Write for LogFile {
         self.at = record.end;
         // Block by block: the kernel would keep a longer write in one large page, and go through all of it at each sync.
         for at in self.room.on_record(record).step_by(BLOCK_BYTES as usize) {
-            // Nothing rests on them. A disk that is full says so to the record that needs the room.
+            // The zeros are only an optimization. A full disk fails the record that needs the space.
             if self.handle.plain.write(at as usize, &[0; BLOCK_BYTES as usize]).is_err() {
                 break;
             }
@@ -287,7 +288,8 @@ impl WriteExt for LogFile {
     }
 }
 
-/// Checks what the engine reads of a file's head and does not check. A head that was never finished is its business.
+/// Checks the part of a file's header that raft-engine reads without checking. An incomplete header is left to
+/// raft-engine.
 fn check_head(path: &Path, file: &fs::File) -> Result<(), String> {
     let mut alignment = [0; 8];
     match file.read_exact_at(&mut alignment, ALIGNMENT_AT) {
@@ -300,8 +302,8 @@ fn check_head(path: &Path, file: &fs::File) -> Result<(), String> {
     }
 }
 
-/// Whether the engine may cut `path` at `offset` because it cannot read on there: only if the cut takes nothing but
-/// the one record that was being written.
+/// Checks that raft-engine may truncate `path` at `offset`, where it found an unreadable record. That is allowed only
+/// if it removes nothing but the one record that was being written.
 fn may_cut(path: &Path, offset: u64) -> Result<(), String> {
     let damaged = |what: &str| format!("{} is damaged at byte {offset}: {what}. {START_ANEW}", path.display());
     let read = |path: &Path| fs::read(path).map_err(|e| unusable("reading", path, &e));

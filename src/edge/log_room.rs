@@ -1,19 +1,19 @@
-//! Which part of a log file is filled with zeros ahead of the records.
+//! Decides which part of a log file to fill with zeros ahead of the records.
 //!
-//! Room that `fallocate` has reserved is marked as unwritten. The first sync of each of its blocks must change that mark,
-//! which is a second write to the disk, or a commit of the journal. Zeros change the mark for many blocks with one sync.
-//! They read as reserved room does, so nobody can tell the difference afterwards.
+//! Space reserved by `fallocate` is marked as unwritten. The first sync of each of its blocks must clear that mark,
+//! which costs a second disk write or a journal commit. Writing zeros clears it for many blocks with one sync. Reserved
+//! space also reads as zeros, so the file's contents are the same.
 
 use std::ops::Range;
 
 /// A block of the file system, bytes.
 pub(super) const BLOCK_BYTES: u64 = 4096;
-/// Zeros that go with one record at most, bytes: its writer waits for them.
+/// Maximum number of zero bytes written with one record, whose writer has to wait for them.
 const AHEAD_BYTES_MAX: u64 = 256 * 1024;
 /// Records above this fill their blocks about as fast as zeros would, bytes.
 const RECORD_BYTES_MAX: u64 = AHEAD_BYTES_MAX / 4;
 
-/// The room behind the last record of a file.
+/// The preallocated space after a file's last record.
 #[derive(Debug, Default)]
 pub(super) struct LogRoom {
     reserved_end: u64,
@@ -21,14 +21,14 @@ pub(super) struct LogRoom {
 }
 
 impl LogRoom {
-    /// The file ends here now: room was reserved, or cut off.
+    /// Records the file's new length after preallocation or truncation.
     pub(super) fn on_resized(&mut self, end: u64) {
         self.reserved_end = end;
         self.filled_end = self.filled_end.min(end);
     }
 
-    /// A record was written here. Returns the whole blocks behind it that are to be filled: no more than the file holds
-    /// already, so that a log which is hardly used writes hardly any.
+    /// Notes a write of the range `record` and returns the whole blocks after it that should be zeroed. They never
+    /// exceed what the file already holds, so a rarely used log writes few zeros.
     pub(super) fn on_record(&mut self, record: Range<u64>) -> Range<u64> {
         let start = record.end.next_multiple_of(BLOCK_BYTES);
         if record.end <= self.filled_end || record.end - record.start > RECORD_BYTES_MAX {

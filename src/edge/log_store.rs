@@ -1,7 +1,7 @@
-//! The log on disk: raft-engine in `<data_dir>/raft`, one write and one sync for each [`Persist`].
+//! The Raft log on disk: raft-engine in `<data_dir>/raft`, with one write and one sync for each [`Persist`].
 //!
-//! Read only when a process begins. Never used again after an error: what the kernel kept of it is not known.
-//! (raft-engine 0.4.2; its files are watched by `log_files`.)
+//! The log is read only at startup. It is never used again after an error, because what the kernel kept of the failed
+//! write is unknown. (raft-engine 0.4.2; its file access goes through `log_files`.)
 
 use std::fs;
 use std::mem;
@@ -22,13 +22,13 @@ use crate::consensus::{AppendError, LogEntry};
 use crate::edge::files::{START_ANEW, make_private_folder, sync_folder, unusable};
 use crate::edge::log_files::{LogFiles, Stamp};
 
-/// In the data folder.
+/// Name of the log's directory within the data directory.
 pub(crate) const FOLDER: &str = "raft";
 
 /// raft-engine keeps many groups in one log; this daemon has one.
 const GROUP: u64 = 1;
 
-/// Where the stamp is kept, beside the entries.
+/// Key under which the record stamp is stored beside the entries.
 const STAMP_KEY: &[u8] = b"stamp";
 
 /// A file is closed, and the next one begun, at this size.
@@ -37,14 +37,14 @@ const FILE_BYTES: ReadableSize = ReadableSize::mb(16);
 /// Files whose entries are all dropped are deleted once all of them are over this size together.
 const PURGE_BYTES: ReadableSize = ReadableSize::mb(16);
 
-/// A log that was closed just now may stay locked for a moment: by a child of this process, or of the one before it, that
-/// has not become another program yet.
+/// Number of attempts to take a lock. A log that was just closed may stay locked briefly by a child, of this process or
+/// its predecessor, that has not called `exec` yet.
 pub(super) const LOCK_TRIES: u32 = 100;
 pub(super) const LOCK_PAUSE: Duration = Duration::from_millis(10);
 
 /// The log of one server.
 pub struct RaftEngineLog {
-    /// Gone after an error.
+    /// The engine, or `None` after an error.
     engine: Option<Engine<LogFiles>>,
     files: LogFiles,
     folder: PathBuf,
@@ -54,12 +54,12 @@ pub struct RaftEngineLog {
 }
 
 impl RaftEngineLog {
-    /// Opens the log in `<data_dir>/raft`, or makes an empty one. What a power cut tore off at the end is dropped, and
-    /// what a sync did not bring to the disk: all that is given back is there.
+    /// Opens the log in `<data_dir>/raft`, creating it if necessary. Drops a tail that was torn by a power cut or whose
+    /// sync failed, so everything read from the log is durable.
     ///
     /// # Errors
-    /// A file that may not be used, a disk that fails, or a log that is damaged where it was once whole: says which file,
-    /// where, and what to do.
+    /// A file is inaccessible, the disk fails, or a once intact part of the log is damaged. The message gives the file,
+    /// the position and the remedy.
     pub fn open(data_dir: &Path) -> Result<RaftEngineLog, String> {
         let folder = data_dir.join(FOLDER);
         make_private_folder(&folder).map_err(|error| unusable("making the folder", &folder, &error))?;
@@ -144,8 +144,9 @@ impl RaftEngineLog {
         Ok(entries.iter().map(from_raft).collect())
     }
 
-    /// The entries after a snapshot's place. Those of a log that was about to be replaced by that snapshot when the
-    /// process ended are dropped: they go on from another entry at its place, and were never agreed on.
+    /// Returns the entries that follow the snapshot at `index` and `term`. If the process ended just before that
+    /// snapshot replaced the log, the log has another term at `index`; its entries were never committed and are
+    /// dropped.
     ///
     /// # Errors
     /// As [`RaftEngineLog::entries_after`].
@@ -166,7 +167,7 @@ impl RaftEngineLog {
         self.entries_after(index)
     }
 
-    /// One record, one sync.
+    /// Writes the current batch as one record, with one sync.
     fn write(&mut self, hard_state: Option<HardState>) -> Result<(), String> {
         let stamp = Stamp { number: self.stamp.number + 1, hard_state: hard_state.unwrap_or(self.stamp.hard_state) };
         let engine = self.engine.as_ref().ok_or("the log failed before")?;
@@ -223,7 +224,7 @@ impl Log for RaftEngineLog {
     }
 }
 
-/// How raft-engine finds an entry's index.
+/// Adapter that gives raft-engine the index of an entry.
 struct RaftEntries;
 
 impl MessageExt for RaftEntries {
@@ -237,7 +238,7 @@ impl MessageExt for RaftEntries {
 fn config(folder: &Path) -> Config {
     Config {
         dir: folder.to_string_lossy().into_owned(),
-        // The watch over the files decides which tails may be cut.
+        // `LogFiles` decides which tails may be truncated.
         recovery_mode: RecoveryMode::TolerateTailCorruption,
         recovery_threads: 1,
         // The stamps must be readable in the files, and a compressor's tables are memory at rest.
@@ -250,7 +251,7 @@ fn config(folder: &Path) -> Config {
     }
 }
 
-/// What a panic said, when it said it in words.
+/// Returns the message of a panic, or a generic one if its payload is not a string.
 pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("it panicked").to_owned()

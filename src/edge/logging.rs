@@ -1,8 +1,8 @@
-//! The log: one line an event on standard error, by `log` and `env_logger`.
+//! The daemon's logger: one line per event on standard error, built on `log` and `env_logger`.
 //!
-//! Nobody who logs ever waits: lines go through a bounded queue to a thread that writes them, and are counted where
-//! the queue is full (R6.27). Under journald each line carries its priority and no time. Monitors get
-//! their lines by a tap before the filter of the operator.
+//! Logging never blocks. Lines go through a bounded queue to a writer thread, and are dropped and counted when the
+//! queue is full (R6.27). Under journald each line carries its priority and no timestamp. Monitors receive lines from a
+//! tap that bypasses the operator's filter.
 
 use std::env;
 use std::fmt::Write as _;
@@ -33,20 +33,20 @@ const LINE_BYTES_MAX: usize = 8 * 1024;
 const TAPPED_LINES_MAX: usize = 1024;
 /// Lines that are written with one call.
 const BATCH_LINES_MAX: usize = 256;
-/// What is logged when nobody says.
+/// The filter used when none is configured.
 pub const DEFAULT_FILTER: &str = "info";
 
-/// How lines begin.
+/// Format of the prefix of each line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
-    /// With the time and the level.
+    /// Timestamp and level.
     Plain,
-    /// With the priority that journald takes off again (`<6>`).
+    /// A priority such as `<6>`, which journald strips.
     Journald,
 }
 
 impl Style {
-    /// What the reader of standard error wants, by `JOURNAL_STREAM` (`systemd.exec(5)`).
+    /// Detects from `JOURNAL_STREAM` whether standard error goes to journald (`systemd.exec(5)`).
     pub fn detect() -> Style {
         let wanted = env::var("JOURNAL_STREAM").ok();
         let ours = std::fs::metadata("/proc/self/fd/2").ok().map(|file| format!("{}:{}", file.dev(), file.ino()));
@@ -56,7 +56,7 @@ impl Style {
 
 enum Queued {
     Line(Vec<u8>),
-    /// All lines before it are to be written; then this is dropped.
+    /// A flush marker. The sender is dropped once all earlier lines are written.
     Flush(Sender<()>),
 }
 
@@ -87,16 +87,16 @@ impl std::fmt::Debug for Logs {
     }
 }
 
-/// The filter in force: the given one, else the environment's `RUST_LOG` when it is one, else [`DEFAULT_FILTER`].
+/// Returns the effective filter: `given`, else `RUST_LOG` if it is valid, else [`DEFAULT_FILTER`].
 pub fn filter_of(given: Option<&str>) -> String {
     let environment = || env::var("RUST_LOG").ok().filter(|filter| check_filter(filter).is_ok());
     given.map(str::to_owned).or_else(environment).unwrap_or_else(|| DEFAULT_FILTER.to_owned())
 }
 
-/// Checks a filter: `level`, `target`, `target=level`, parted by commas, and at last `/text`.
+/// Validates a filter: comma-separated `level`, `target` or `target=level` directives, optionally followed by `/text`.
 ///
 /// # Errors
-/// A sentence that names the part.
+/// A directive is invalid. The message quotes it.
 pub fn check_filter(filter: &str) -> Result<(), String> {
     let directives = filter.split('/').next().unwrap_or_default();
     for part in directives.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -113,7 +113,7 @@ impl Logs {
     /// Starts the thread that writes lines to `to`. Nothing is logged before [`Logs::install`].
     ///
     /// # Errors
-    /// When the system has no more threads.
+    /// The thread cannot be spawned.
     pub fn start(filter: &str, style: Style, to: impl Write + Send + 'static) -> io::Result<Logs> {
         let (queue, lines) = crossbeam_channel::bounded(QUEUED_LINES_MAX);
         let lost = Arc::new(AtomicU64::new(0));
@@ -124,21 +124,22 @@ impl Logs {
         Ok(Logs { inner: Arc::new(Inner { operator, queue, style, lost, tap_level, tap }) })
     }
 
-    /// Makes this the log of the whole process. Once; false when there is one already.
+    /// Installs this as the global logger. Returns `false` if one is already installed.
     pub fn install(&self) -> bool {
         let installed = log::set_boxed_logger(Box::new(self.clone())).is_ok();
         self.set_level();
         installed
     }
 
-    /// Puts a new filter in force.
+    /// Replaces the filter.
     pub fn set_filter(&self, filter: &str) {
         let inner = &self.inner;
         inner.operator.store(Arc::new(build(filter, inner.style, &inner.queue, &inner.lost)));
         self.set_level();
     }
 
-    /// Where monitored lines go; they are sent once [`Logs::monitor`] says a level. Once in a process.
+    /// Returns the receiver of log lines for monitors. Lines are sent once [`Logs::monitor`] sets a level. Call it only
+    /// once per process.
     pub fn connect_tap(&self, bell: &Arc<Bell>) -> Receiver<Arc<LogLine>> {
         let (lines, receiver) = crossbeam_channel::bounded(TAPPED_LINES_MAX);
         // A second tap would get nothing: its sender is dropped, and its receiver says so.
@@ -146,7 +147,7 @@ impl Logs {
         receiver
     }
 
-    /// From which level on lines go to the tap; `None`: none.
+    /// Sets the least severe level that is sent to the tap. `None` turns the tap off.
     pub fn monitor(&self, level: Option<Level>) {
         let filter = level.map_or(LevelFilter::Off, |level| level.to_level_filter());
         self.inner.tap_level.store(filter as usize, Ordering::SeqCst);
@@ -158,7 +159,7 @@ impl Logs {
         self.inner.lost.load(Ordering::SeqCst)
     }
 
-    /// Waits until all lines so far are written, but not longer than `wait`. True when they are.
+    /// Waits up to `wait` for all queued lines to be written. Returns whether they were.
     pub fn flush(&self, wait: Duration) -> bool {
         let (sender, receiver) = crossbeam_channel::bounded::<()>(0);
         let deadline = std::time::Instant::now() + wait;
@@ -176,7 +177,7 @@ impl Logs {
     }
 
     fn tapped(&self, metadata: &Metadata<'_>) -> bool {
-        // Other crates' talk is for who debugs them; it is also what reading the tap could give rise to.
+        // Other crates' debug output is of no use to monitors, and serving a monitor could itself produce it.
         let wanted = metadata.target().starts_with("holdfast") || metadata.level() <= Level::Warn;
         wanted && metadata.level() as usize <= self.inner.tap_level.load(Ordering::SeqCst)
     }
@@ -210,7 +211,7 @@ impl Log for Logs {
     fn flush(&self) {}
 }
 
-/// What env_logger writes to: each write is one line.
+/// The writer given to `env_logger`. Each write queues one line.
 struct LineQueue {
     queue: Sender<Queued>,
     lost: Arc<AtomicU64>,
@@ -284,7 +285,7 @@ fn write_text(line: &mut String, record: &Record<'_>) {
     }
 }
 
-/// The thread that writes. It alone may be blocked by whoever reads.
+/// Runs the writer thread, the only one that a slow reader of the log can block.
 fn write_lines(lines: &Receiver<Queued>, mut to: impl Write, style: Style, lost: &AtomicU64) {
     let mut told = 0;
     let mut batch = Vec::new();

@@ -1,4 +1,4 @@
-//! The event loop over real sockets on loopback, with a double of the server machine.
+//! Tests of the event loop over real loopback sockets, with a double of the server state machine.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,6 +1,7 @@
-//! Who the members of the group are, as a server's own disk says: the last snapshot's, changed by the entries after it.
+//! Reconstructs the Raft membership from a server's own disk: that of the last snapshot, plus the changes logged after
+//! it.
 //!
-//! Read only when a process begins; while it runs, raft itself knows.
+//! Used only at startup. At run time Raft tracks the membership itself.
 
 use std::collections::BTreeSet;
 
@@ -18,10 +19,10 @@ pub(super) struct Members {
 }
 
 impl Members {
-    /// The members after the last entry of the log, whether or not it is known to be committed.
+    /// Returns the members after the last log entry, whether or not that is known to be committed.
     ///
     /// # Errors
-    /// An entry that cannot be read; names it.
+    /// An entry cannot be decoded. The message gives its index.
     pub(super) fn of(recovered: &Recovered) -> Result<Members, String> {
         let mut members = Members::default();
         if let Some((meta, _)) = &recovered.snapshot {

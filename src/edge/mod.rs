@@ -1,7 +1,7 @@
-//! Performs: the one room of the daemon that touches the kernel. Sockets, files, threads, clocks, signals, the log and
-//! the service manager; each source of effect has a file of its own.
+//! The daemon's I/O layer, and its only module that calls the kernel: sockets, files, threads, clocks, signals, logging
+//! and the service manager. Each kind of effect has its own file.
 //!
-//! Decides nothing about the protocol: what is to be done, the server machine says.
+//! It makes no protocol decisions. It performs what the server state machine asks for.
 
 mod any_name;
 mod audit;

@@ -1,5 +1,4 @@
-//! What the system offers only by way of `unsafe`: descriptors that a parent process left open for us, and the map of
-//! a file's blocks.
+//! System interfaces that need `unsafe`: descriptors inherited from a parent process, and the extent map of a file.
 
 #![allow(unsafe_code)]
 
@@ -14,21 +13,22 @@ use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 use rustix::net::sockopt;
 use rustix::net::{AddressFamily, SocketType};
 
-/// The listening TCP socket that a service manager passed under this number (3 and up, `sd_listen_fds(3)`).
+/// Returns the listening TCP socket that a service manager passed as descriptor `number` (3 and up,
+/// `sd_listen_fds(3)`).
 ///
-/// The number stays open as long as the process; what is given back is a descriptor of its own, closed on exec.
+/// The original descriptor stays open for the life of the process. The returned one is a close-on-exec duplicate.
 ///
 /// # Errors
-/// The number is not open, or is no listening stream socket of IPv4 or IPv6.
+/// The descriptor is not open, or is not a listening IPv4 or IPv6 stream socket.
 pub(super) fn inherited_listener(number: RawFd) -> io::Result<TcpListener> {
     let is_inet = |family| matches!(family, AddressFamily::INET | AddressFamily::INET6);
     inherited(number, is_inet, "it is no listening TCP socket").map(TcpListener::from)
 }
 
-/// The same of a socket that is a file.
+/// Returns the listening Unix domain socket that was passed as descriptor `number`.
 ///
 /// # Errors
-/// The number is not open, or is no listening stream socket of that kind.
+/// The descriptor is not open, or is not a listening Unix stream socket.
 pub(super) fn inherited_unix_listener(number: RawFd) -> io::Result<UnixListener> {
     let is_unix = |family| family == AddressFamily::UNIX;
     inherited(number, is_unix, "it is no listening Unix socket").map(UnixListener::from)
@@ -65,7 +65,7 @@ struct MapHead {
     reserved: u32,
 }
 
-/// The same with one `struct fiemap_extent` behind it.
+/// `struct fiemap` followed by one `struct fiemap_extent`.
 #[derive(Default)]
 #[repr(C)]
 struct Map {
@@ -78,10 +78,10 @@ struct Map {
     more_reserved: [u32; 3],
 }
 
-/// The bytes of a file that were written, and have no place on the disk even after a sync.
+/// Returns the ranges of a file that were written but have no blocks allocated on disk, even after a sync.
 ///
 /// # Errors
-/// The file system has no such map, or the sync fails.
+/// The file system has no extent map, or the sync fails.
 pub(super) fn ranges_without_place(file: &File) -> io::Result<Vec<Range<u64>>> {
     const FS_IOC_FIEMAP: Opcode = opcode::read_write::<MapHead>(b'f', 11);
     const FIEMAP_FLAG_SYNC: u32 = 1;

@@ -1,16 +1,17 @@
-//! The address of this machine that others can dial, where a port listens on all of them.
+//! Finds the address to advertise for a listener that is bound to all interfaces.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use crate::config::Config;
 
-/// The same address; or, where it stands for all of the machine's, the one that the default route goes out from. `None`
-/// when there is no such route.
+/// Returns `bound` or, if its IP address is unspecified, the source address of the default route with the same port.
+/// Returns `None` if there is no such route.
 pub(super) fn dialable(bound: SocketAddr) -> Option<SocketAddr> {
     if !bound.ip().is_unspecified() {
         return Some(bound);
     }
-    // A datagram socket only looks the route up: nothing is sent. Both are for documentation (RFC 5737, RFC 3849).
+    // Connecting a UDP socket only looks up the route and sends nothing. Both addresses are reserved for documentation
+    // (RFC 5737, RFC 3849).
     let far: IpAddr = match bound.ip() {
         IpAddr::V4(_) => Ipv4Addr::new(198, 51, 100, 1).into(),
         IpAddr::V6(_) => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(),
@@ -21,7 +22,8 @@ pub(super) fn dialable(bound: SocketAddr) -> Option<SocketAddr> {
     (!own.is_unspecified() && !own.is_loopback()).then(|| SocketAddr::new(own, bound.port()))
 }
 
-/// For whoever asks before the server runs: each port that listens on all addresses, and what others are told to dial.
+/// Lists the listeners that are bound to all interfaces and have no advertised address configured, each as the key, the
+/// bound address and the address that would be advertised. For checks before the server runs.
 pub(crate) fn told(config: &Config) -> Vec<(&'static str, SocketAddr, Option<SocketAddr>)> {
     let ports = [
         ("advertise.rpc", config.listen_rpc, &config.advertise_rpc),

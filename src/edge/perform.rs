@@ -1,4 +1,4 @@
-//! The loop's work beside sockets: each output that is not about bytes, and what other threads answer to it.
+//! Performs the server's outputs other than socket I/O, and handles the replies of other threads to them.
 
 use crate::base::time::{Clock, Instant};
 use crate::server::backups::BackupReport;
@@ -75,7 +75,7 @@ impl<M: Machine> EventLoop<M> {
         self.set_proposals_alarm(now);
     }
 
-    /// One alarm at a time is enough: when it rings, or in any turn before, all that waits is tried.
+    /// Resets the retry timer. One is enough, because every turn retries all waiting proposals.
     fn set_proposals_alarm(&mut self, now: Instant) {
         if let Some(old) = self.proposals_alarm.take() {
             self.timers.cancel(old, Alarm::Proposals);
@@ -105,7 +105,7 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// Closing the sockets is dropping them; the machine has its line about it (R1.4).
+    /// Stops accepting and drops the listening sockets. The state machine logs this itself (R1.4).
     fn close_doors(&mut self) {
         self.accept_last();
         for mut door in self.doors.drain(..) {
@@ -124,7 +124,7 @@ impl<M: Machine> EventLoop<M> {
         log::info!("ready");
     }
 
-    /// Starts a reload that is wanted. A server that is not ready yet may be waiting for just that: a new certificate.
+    /// Starts a pending reload, even before the server is ready: it may be waiting for a new certificate.
     pub(super) fn start_reload(&mut self) {
         if !self.reload_wanted {
             return;
@@ -142,7 +142,7 @@ impl<M: Machine> EventLoop<M> {
         self.notify_waiting();
     }
 
-    /// The audit log may have been moved away: a new file takes its place.
+    /// Reopens the audit log, which may have been rotated.
     pub(super) fn reopen_audit(&self) {
         if let Some(audit) = &self.hands.audit {
             audit.reopen();

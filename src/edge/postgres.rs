@@ -1,7 +1,8 @@
-//! The engine `postgres` at the edge: a lease and a log in tables, by libpq.
+//! I/O of the `postgres` engine: a lease and a log in database tables, accessed through libpq.
 //!
-//! libpq blocks, so each connection has a thread of its own: one renews the lease, one writes entries, one reads the log
-//! and hears and gives notifications, and one writes a snapshot now and then. What they are for, `consensus::lease` decides.
+//! libpq blocks, so each connection has its own thread: one renews the lease, one appends entries, one reads the log
+//! and sends and receives notifications, and one occasionally writes a snapshot. `consensus::lease` makes the
+//! decisions.
 
 mod bell;
 mod gate;
@@ -32,18 +33,18 @@ use self::statements::{Holder, Statements};
 use self::table_log::TableLog;
 use self::threads::Shared;
 
-/// Between two tries to reach the database when the daemon starts.
+/// Interval between attempts to reach the database at startup.
 const RETRY: Duration = Duration::from_secs(1);
-/// The longest wait for an answer then.
+/// Timeout of each request to the database at startup.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The systemd credential that gives the URL, where the configuration has none.
 const CREDENTIAL: &str = "postgres.url";
 
-/// Where the database is.
+/// Returns the database URL from the configuration or the systemd credential.
 ///
 /// # Errors
-/// Nobody says so.
+/// Neither provides it, or the credential cannot be read.
 pub(crate) fn url(config: &PostgresConfig) -> Result<String, String> {
     if let Some(url) = &config.url {
         return Ok(url.0.clone());
@@ -60,11 +61,11 @@ pub(crate) fn url(config: &PostgresConfig) -> Result<String, String> {
     }
 }
 
-/// Whether the database will say the same the next time, whatever is waited for: a wrong password, a right that is missing.
+/// Whether an error is permanent, such as a wrong password or a missing privilege.
 fn is_for_good(error: &Error) -> bool {
     match error {
         Error::Refused { code, .. } => !code.starts_with("53") && !code.starts_with("57") && !code.starts_with("25006"),
-        // Before there is a connection libpq has words only. Those of the server begin so.
+        // While connecting, libpq reports only text. Messages from the server contain "FATAL".
         Error::Unreached(text) => {
             let passes = ["starting up", "shutting down", "recovery", "too many", "remaining connection"];
             text.contains("FATAL") && !passes.iter().any(|word| text.contains(word))
@@ -73,10 +74,11 @@ fn is_for_good(error: &Error) -> bool {
     }
 }
 
-/// Reaches the database, however long that takes, and starts the threads. `None` when the daemon is to stop before.
+/// Connects to the database, retrying indefinitely, and starts the threads. Returns `None` if the daemon is stopped
+/// first.
 ///
 /// # Errors
-/// The database refuses, and would again.
+/// The database refuses permanently.
 pub(super) fn start(
     config: &PostgresConfig,
     member: &Member<'_>,
@@ -125,7 +127,7 @@ pub(super) fn start(
     Ok(Some(Database { cluster_id, lane, log, write_snapshot }))
 }
 
-/// Settings with which the database may lose what it has confirmed.
+/// Returns the settings with which the database may lose committed transactions.
 pub(super) fn unsafe_settings(connection: &mut Connection) -> Result<Vec<String>, Error> {
     let sql = "SELECT name, setting FROM pg_settings WHERE name IN ('synchronous_commit', 'fsync', 'full_page_writes') \
                AND setting = 'off' ORDER BY name";

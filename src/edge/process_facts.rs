@@ -1,6 +1,6 @@
-//! What the process uses: memory and descriptors, from `/proc` (`proc(5)`).
+//! Reads the process's memory use and descriptor count from `/proc` (`proc(5)`).
 //!
-//! These files are made by the kernel as they are read, and wait for no disk. A system without them gives zeros.
+//! The kernel generates these files on demand, so reading them never waits for a disk. Without them the values are 0.
 
 use std::fs;
 

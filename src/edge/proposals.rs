@@ -1,4 +1,4 @@
-//! Proposals on their way to the consensus thread. When its queue is full they wait here, in order, and not for ever
+//! Passes proposals to the consensus thread. If its channel is full, they are queued here in order, for a limited time
 //! (R1.81).
 
 use std::collections::VecDeque;
@@ -8,17 +8,18 @@ use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::consensus::Proposal;
 
-/// How long a proposal waits for room.
+/// Maximum time that a proposal waits for space in the channel.
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Between two tries while some wait.
+/// Interval between retries while proposals are queued.
 const RETRY: Duration = Duration::from_millis(10);
 /// Proposals that may wait; the ones after are refused at once.
 const WAITING_MAX: usize = 65_536;
 
-/// Hands proposals over without waiting, with the time when they were taken up; gives them back when there is no room.
+/// A function that sends proposals, with the time they were accepted, without blocking. It returns them if the channel
+/// is full.
 pub type HandOver = Box<dyn FnMut(Instant, Vec<Proposal>) -> Result<(), Vec<Proposal>> + Send>;
 
-/// The way to the consensus thread.
+/// Sender of proposals to the consensus thread, with an overflow queue.
 pub struct Proposals {
     hand_over: HandOver,
     waiting: VecDeque<(Instant, Vec<Proposal>)>,
@@ -32,12 +33,13 @@ impl std::fmt::Debug for Proposals {
 }
 
 impl Proposals {
-    /// A way with nobody on it.
+    /// Creates a sender with an empty queue.
     pub fn new(hand_over: HandOver) -> Proposals {
         Proposals { hand_over, waiting: VecDeque::new(), count: 0 }
     }
 
-    /// Hands these over, after those that wait already. Says which are refused because too many wait.
+    /// Sends `proposals`, after any that are already queued. Returns the IDs of those rejected because the queue is
+    /// full.
     #[must_use]
     pub fn propose(&mut self, now: Instant, proposals: Vec<Proposal>) -> Vec<CallId> {
         let proposals = if self.waiting.is_empty() {
@@ -56,7 +58,7 @@ impl Proposals {
         Vec::new()
     }
 
-    /// Tries again. Says which have waited too long; they were never handed over.
+    /// Retries the queued proposals. Returns the IDs of those that timed out, which were never sent.
     #[must_use]
     pub fn retry(&mut self, now: Instant) -> Vec<CallId> {
         while let Some((since, proposals)) = self.waiting.pop_front() {
@@ -76,7 +78,7 @@ impl Proposals {
         late
     }
 
-    /// When [`Proposals::retry`] is wanted.
+    /// Returns when [`Proposals::retry`] should next be called.
     pub fn next_retry(&self, now: Instant) -> Option<Instant> {
         let (since, _) = self.waiting.front()?;
         Some((now + RETRY).min(*since + WAIT_MAX))

@@ -1,8 +1,8 @@
-//! In which order the loop reads its sockets (R8.23).
+//! Schedules the event loop's socket reads (R8.23).
 //!
-//! A socket that has just become readable is read in the same turn, but only a little: that is all of a heartbeat or of a
-//! usual call. One that has more joins the backlog, of which a turn takes a few. Many large requests at once therefore
-//! make for many short turns, and not for one in which the other servers hear nothing of their leader.
+//! A socket that has just become readable is read in the same turn, with a small budget that covers a heartbeat or a
+//! typical call. A socket with more data joins the backlog, of which each turn reads a few. Many large requests at once
+//! therefore cause many short turns, instead of one long turn in which the followers hear nothing from their leader.
 
 use std::collections::VecDeque;
 
@@ -20,26 +20,26 @@ const BACKLOG_PER_TURN: usize = 8;
 pub(super) struct ReadOrder {
     fresh: VecDeque<ConnId>,
     backlog: VecDeque<ConnId>,
-    /// What this turn still takes of `fresh`.
+    /// Number of sockets from `fresh` still to read in this turn.
     fresh_due: usize,
-    /// And of `backlog`.
+    /// Number of sockets from `backlog` still to read in this turn.
     backlog_due: usize,
     /// Sockets that the present pass through the backlog leaves to later turns.
     pass_left: usize,
 }
 
 impl ReadOrder {
-    /// A socket has become readable.
+    /// Queues a socket that has just become readable.
     pub(super) fn push_fresh(&mut self, conn: ConnId) {
         self.fresh.push_back(conn);
     }
 
-    /// A socket had more than its share.
+    /// Queues a socket that had more data than its budget.
     pub(super) fn push_backlog(&mut self, conn: ConnId) {
         self.backlog.push_back(conn);
     }
 
-    /// Chooses the sockets of a turn. Says whether they complete a pass, in which every socket has had its share.
+    /// Selects the sockets for a turn. Returns whether they complete a pass, in which every socket has been read once.
     pub(super) fn begin_turn(&mut self) -> bool {
         if self.pass_left == 0 {
             self.pass_left = self.backlog.len();
@@ -50,7 +50,7 @@ impl ReadOrder {
         self.pass_left == 0
     }
 
-    /// The next socket of this turn, and its share in bytes.
+    /// Returns the next socket of this turn, and its budget in bytes.
     pub(super) fn pop(&mut self) -> Option<(ConnId, usize)> {
         if self.fresh_due > 0 {
             self.fresh_due -= 1;

@@ -1,11 +1,11 @@
-//! Waits for a message from another thread without using the processor meanwhile.
+//! Receives from a channel without spinning.
 //!
-//! `recv` of crossbeam-channel looks for a message again and again, and yields in between, before it sleeps. A thread
-//! whose next message is a sync or a call away finds nothing in that time, and takes it from the others.
+//! `recv` of crossbeam-channel spins and yields before it sleeps. If the next message is a whole sync or call away,
+//! that only takes CPU time from other threads.
 
 use crossbeam_channel::{Receiver, Select};
 
-/// The next message; `None` when nobody is left to send one.
+/// Blocks until the next message. Returns `None` once all senders are dropped.
 pub(super) fn next_message<T>(from: &Receiver<T>) -> Option<T> {
     let mut select = Select::new();
     select.recv(from);

@@ -1,11 +1,12 @@
-//! A group whose majority is gone for good, begun anew by one server that is left (R8.20).
+//! Disaster recovery: restarts a cluster that has permanently lost its majority from one surviving server (R8.20).
 //!
-//! Works on the folder of a server that is stopped, and holds its lock meanwhile. What the server's log holds becomes
-//! its state, it is the only voter from then on, and its cluster has a new id: a member of the old one that comes back
-//! is a stranger to it, and cannot outvote it or be outvoted.
+//! Works on the data directory of a stopped server, and holds its lock meanwhile. The server's log becomes its state,
+//! it becomes the only voter, and the cluster gets a new ID. A member of the old cluster that returns is therefore a
+//! stranger, and can neither outvote this server nor be outvoted.
 //!
-//! **What is kept.** All entries of the log, also those that are not known to be committed: a server learns of a commit
-//! only with the next entry, so that its newest entries are acknowledged ones as a rule. What only the dead had is lost.
+//! **What is kept.** All log entries, including those not known to be committed: a server learns of a commit only with
+//! the next entry, so its newest entries have usually been acknowledged. Entries that only the lost servers had are
+//! lost.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -24,55 +25,55 @@ use super::files::{DataFolder, unusable};
 use super::members::Members;
 use super::{cluster_file, daemon, entropy, log_store};
 
-/// What recovering a folder would do.
+/// A planned recovery of a data directory.
 pub struct Plan {
-    /// The server whose folder it is.
+    /// ID of the server that owns the directory.
     pub server_id: String,
-    /// As raft names it.
+    /// The server's Raft replica ID.
     pub replica: ReplicaId,
-    /// The cluster that it belonged to; empty when it never knew.
+    /// ID of the old cluster; empty if the server never learned it.
     pub cluster_id: String,
-    /// The last entry that it knows to be committed.
+    /// Index of the last entry known to be committed.
     pub committed: Index,
-    /// The last entry of its log: what is kept reaches so far.
+    /// Index of the last log entry. Everything up to it is kept.
     pub last: Index,
-    /// The term of that entry.
+    /// Term of the last log entry.
     pub last_term: Term,
-    /// Members that are dropped, with what is known of them; those with a vote first.
+    /// Members that will be removed, voters first.
     pub dropped: Vec<Dropped>,
-    /// What is unusual about the folder, a sentence each.
+    /// Warnings about the directory, one sentence each.
     pub warnings: Vec<String>,
     data_dir: PathBuf,
     dir: DataDir,
     state: State,
 }
 
-/// A member that is no member afterwards.
+/// A member that recovery removes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dropped {
-    /// As raft names it.
+    /// The member's Raft replica ID.
     pub replica: ReplicaId,
-    /// Whether it has a vote.
+    /// Whether the member is a voter.
     pub voter: bool,
-    /// Its id; empty when it is not known.
+    /// The member's server ID; empty if unknown.
     pub server_id: String,
-    /// Its name; empty when it is not known.
+    /// The member's name; empty if unknown.
     pub name: String,
-    /// Its address; empty when it is not known.
+    /// The member's RPC address; empty if unknown.
     pub rpc_addr: String,
 }
 
-/// What was done.
+/// The result of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovery {
     /// The id of the new cluster.
     pub cluster_id: String,
-    /// The last entry in its first snapshot.
+    /// Index of the last entry in the new cluster's first snapshot.
     pub index: Index,
 }
 
 impl Plan {
-    /// Entries that are kept and not known to be committed.
+    /// Returns the number of entries that are kept but not known to be committed.
     pub fn uncertain(&self) -> u64 {
         self.last.0.saturating_sub(self.committed.0)
     }
@@ -84,15 +85,15 @@ impl std::fmt::Debug for Plan {
     }
 }
 
-/// Looks at the folder of a stopped server, and keeps it locked until the plan is dropped or performed. Changes nothing
-/// but what a start would.
+/// Plans the recovery of a stopped server's data directory, which stays locked until the plan is dropped or performed.
+/// Changes nothing that a normal start would not.
 ///
 /// # Errors
-/// A server runs on it, it was never one, or it is damaged: a sentence that names the folder or the file.
+/// The directory is in use, was never a server's, or is damaged. The message names the directory or the file.
 pub fn plan(data_dir: &Path) -> Result<Plan, String> {
     let id_file = data_dir.join("server-id");
     match fs::metadata(&id_file) {
-        // Beside a log it is missing, and the next step says so.
+        // If there is a log, the next step reports the missing ID.
         Err(error) if error.kind() == ErrorKind::NotFound && !data_dir.join(log_store::FOLDER).exists() => {
             return Err(format!("{} is not the data folder of a server", data_dir.display()));
         }
@@ -122,7 +123,7 @@ pub fn plan(data_dir: &Path) -> Result<Plan, String> {
     Ok(Plan { server_id, replica, cluster_id, committed, last, last_term, dropped, warnings, data_dir, dir, state })
 }
 
-/// The state after all entries, as a replica makes it that is told that they are committed.
+/// Returns the state after applying all entries as if they were committed.
 fn state_of(replica: ReplicaId, mut recovered: Recovered, last: Index) -> Result<State, String> {
     recovered.hard_state.commit = last;
     let limits = Limits {
@@ -156,13 +157,13 @@ fn dropped(members: &Members, own: ReplicaId, state: &State) -> Vec<Dropped> {
     others.map(of).collect()
 }
 
-/// Does what the plan says. All is on disk when it returns, and the folder is free again.
+/// Carries out a plan. On return everything is durable and the directory is unlocked.
 ///
 /// # Errors
-/// A sentence that names the file. Planned again, it can be tried again.
+/// A file cannot be written; the message names it. Recovery can then be planned and tried again.
 pub fn perform(plan: Plan) -> Result<Recovery, String> {
     let Plan { server_id, replica, last, last_term, data_dir, mut dir, mut state, .. } = plan;
-    // The servers' own table goes with them; these entries follow the last one and are only in the snapshot.
+    // Remove the other servers from the state too. These entries follow the last one and exist only in the snapshot.
     let gone: Vec<String> =
         state.servers().filter(|record| record.id != server_id).map(|record| record.id.clone()).collect();
     let mut index = last;

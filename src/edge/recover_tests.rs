@@ -1,4 +1,4 @@
-//! Folders that a replica wrote, recovered and started again.
+//! Tests that recover a replica's data directory and restart from it.
 
 #![allow(clippy::unwrap_used)]
 
@@ -77,7 +77,7 @@ fn folder(others: &[u64]) -> (tempfile::TempDir, ReplicaId) {
     (folder, own)
 }
 
-/// What a leader of others has sent since: entries, and how far they are known to be committed.
+/// Appends entries as if a leader had sent them, with `committed` as the commit index.
 fn receive(folder: &tempfile::TempDir, commands: Vec<Command>, committed: u64) {
     let mut dir = DataDir::open(folder.path()).unwrap();
     let first = dir.recovered.entries.last().unwrap().index.0 + 1;

@@ -1,4 +1,4 @@
-//! A relay: the loop and its machine, without a data folder and without a share in any agreement.
+//! Runs the daemon as a relay: the event loop and the server state machine, without a data directory or consensus.
 
 use std::fs;
 use std::io::Read;
@@ -36,13 +36,13 @@ use super::signals::Signals;
 use super::successor::Succession;
 use super::systemd::Notifier;
 
-/// Bytes of a file that holds a token.
+/// Maximum size of a token file, in bytes.
 const TOKEN_BYTES_MAX: u64 = 1024;
 
-/// What the machine is told of `[relay]`.
+/// Converts `[relay]` into the state machine's settings.
 ///
 /// # Errors
-/// The token cannot be read; names its file.
+/// The token cannot be read. The message names its file.
 pub(super) fn settings(config: &RelayConfig) -> Result<Relay, String> {
     let token = config.token_file.as_deref().map(read_token).transpose()?.unwrap_or_default();
     Ok(Relay {
@@ -68,10 +68,10 @@ fn read_token(path: &Path) -> Result<Token, String> {
     Ok(Token(token.to_owned()))
 }
 
-/// Runs a relay until it is asked to stop. Gives the exit status.
+/// Runs a relay until it is asked to stop. Returns the exit status.
 ///
 /// # Errors
-/// Why it cannot start.
+/// The relay cannot start.
 pub(super) fn serve(source: &ConfigSource, loaded: Reloaded, signals: Signals, logs: Logs) -> Result<u8, String> {
     let config = &loaded.config;
     let system = |error: std::io::Error| error.to_string();
@@ -84,9 +84,9 @@ pub(super) fn serve(source: &ConfigSource, loaded: Reloaded, signals: Signals, l
     let root = Arc::new(ArcSwap::from_pointee(State::new()));
     let threads = handler_pool::thread_count(config.handler_threads);
     let pool = HandlerPool::start(threads, handler_pool::QUEUED_JOBS_MAX, &root, &post).map_err(system)?;
-    // Nobody knows it by its id for longer than it runs.
+    // A relay's ID need not survive a restart.
     let id = Rng::from_seed(seed).uuid();
-    // How much anybody may take is up to the servers.
+    // The servers enforce quotas.
     let shares = Shares::default();
     let settings = Settings { shares, ..common_settings(config, &loaded, id, seed, &listeners)? };
     let (rpc, http) = (address_of(&listeners, Listener::Rpc)?, address_of(&listeners, Listener::Http)?);
@@ -103,7 +103,7 @@ pub(super) fn serve(source: &ConfigSource, loaded: Reloaded, signals: Signals, l
     let channels = Channels { told, notices: crossbeam_channel::never(), log_lines: logs.connect_tap(&bell) };
     let hands = Hands {
         pool,
-        // Nothing is ever agreed on here.
+        // A relay never proposes anything.
         proposals: Proposals::new(Box::new(|_, _| Ok(()))),
         consensus: ConsensusLane::new().0,
         files: None,

@@ -1,5 +1,5 @@
-//! Reading the configuration, at the start and again at SIGHUP. Again it is read on a thread of its own, so that no disk
-//! holds up the loop; what is wrong with it changes nothing.
+//! Loads the configuration at startup and on SIGHUP. A reload runs on its own thread, so that a slow disk never blocks
+//! the event loop, and changes nothing if the configuration is invalid.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,18 +19,18 @@ use super::service_user::ServiceUser;
 use super::tls_files::{self, TlsMaterial};
 use super::tls_verdict::Fault;
 
-/// Where the configuration comes from.
+/// The sources of the configuration.
 #[derive(Clone, Debug)]
 pub struct ConfigSource {
     /// `-c`; none with `--dev` alone.
     pub file: Option<PathBuf>,
-    /// What the command line sets over it.
+    /// Command-line options that override the file.
     pub overrides: Overrides,
-    /// The name of this machine.
+    /// Name of this host.
     pub host_name: String,
 }
 
-/// The configuration and what its files hold.
+/// A configuration together with the contents of the files it names.
 #[derive(Clone, Debug)]
 pub struct Reloaded {
     /// The settings.
@@ -43,7 +43,7 @@ impl ConfigSource {
     /// Reads and checks the file.
     ///
     /// # Errors
-    /// All that is wrong with it, a line each, with the file's name.
+    /// Every problem found, one per line, with the file's name.
     pub fn read(&self) -> Result<Config, Vec<String>> {
         let (name, text) = match &self.file {
             Some(path) => {
@@ -58,21 +58,21 @@ impl ConfigSource {
             .map_err(|errors| errors.iter().map(ToString::to_string).collect())
     }
 
-    /// Reads the file and all that it names, as a running server takes it over: also without a fault that others would
-    /// refuse its certificate for. For a reload, and for `-t`.
+    /// Reads the configuration and the files it names, and also rejects a certificate that peers would refuse. Used for
+    /// reloads and for `-t`.
     ///
     /// # Errors
-    /// As [`ConfigSource::read_all`], and those faults.
+    /// As [`ConfigSource::read_all`], plus the faults of the certificate.
     pub fn read_strictly(&self) -> Result<Reloaded, Vec<String>> {
         let read = self.read_all()?;
         if read.tls.faults.is_empty() { Ok(read) } else { Err(lines(&read.tls.faults)) }
     }
 
-    /// What `-t` says: whether a running server would take all of it over. Asked by root, it answers for the user that
-    /// runs the server. Gives what an operator should know of all the same.
+    /// Implements `-t`: checks that a running server would accept the configuration, and returns warnings for the
+    /// operator. When run as root, it checks file permissions for the user that runs the server.
     ///
     /// # Errors
-    /// As [`ConfigSource::read_strictly`], and files that this user may not read.
+    /// As [`ConfigSource::read_strictly`], plus files that this user may not read.
     pub fn check(&self) -> Result<Vec<String>, Vec<String>> {
         let read = self.read_strictly()?;
         let data_dir = read.config.data_dir.as_deref();
@@ -92,11 +92,11 @@ impl ConfigSource {
         Ok(known)
     }
 
-    /// Reads the file and all that it names, as a server starts with it: a certificate that has expired, or that others
-    /// refuse for another reason, is among the faults of [`TlsMaterial`].
+    /// Reads the configuration and the files it names, as at startup. A certificate that has expired or that peers
+    /// would otherwise refuse is not an error, but is listed in the faults of [`TlsMaterial`].
     ///
     /// # Errors
-    /// As [`ConfigSource::read`]; also what is wrong with a certificate, a key or a log filter.
+    /// As [`ConfigSource::read`], or a certificate, key or log filter is invalid.
     pub fn read_all(&self) -> Result<Reloaded, Vec<String>> {
         let config = self.read()?;
         if let Some(filter) = &config.log_filter {
@@ -111,26 +111,26 @@ fn lines(faults: &[Fault]) -> Vec<String> {
     faults.iter().map(ToString::to_string).collect()
 }
 
-/// Reads the configuration again when it is asked to, one reading at a time.
+/// Reloads the configuration on request, one reload at a time.
 #[derive(Debug)]
 pub struct Reloader {
     source: ConfigSource,
     in_force: Reloaded,
     reading: bool,
-    /// Asked for once more while a reading was under way.
+    /// Whether another reload was requested during the current one.
     again: bool,
 }
 
 impl Reloader {
-    /// Begins with what is in force.
+    /// Creates a reloader, given the configuration currently in effect.
     pub fn new(source: ConfigSource, in_force: Reloaded) -> Reloader {
         Reloader { source, in_force, reading: false, again: false }
     }
 
-    /// Starts a reading, or notes that another is wanted after the one under way. True when one was started.
+    /// Starts a reload and returns `true`. If one is in progress, notes that another is wanted and returns `false`.
     ///
     /// # Errors
-    /// When the system has no more threads.
+    /// The thread cannot be spawned.
     pub fn start(&mut self, post: &Post) -> std::io::Result<bool> {
         if self.reading {
             self.again = true;
@@ -144,14 +144,14 @@ impl Reloader {
         Ok(true)
     }
 
-    /// A reading has ended. True when another one is wanted.
+    /// Marks the current reload as finished. Returns whether another one is wanted.
     pub fn ended(&mut self) -> bool {
         self.reading = false;
         std::mem::take(&mut self.again)
     }
 
-    /// Takes new settings over. Gives what the server is to be told, and whether something changed that only a restart
-    /// puts in force.
+    /// Adopts a new configuration. Returns the settings to pass to the server, and whether anything changed that needs
+    /// a restart.
     pub fn take(&mut self, new: Reloaded) -> (Reload, bool) {
         let reload = Reload {
             rpc_security: new.tls.rpc.clone(),

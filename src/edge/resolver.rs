@@ -1,7 +1,8 @@
-//! Names to addresses, by the system's resolver, on threads of their own: it blocks, and has no limit but its own
-//! (R8.19: each dial asks again).
+//! Resolves host names with the system's resolver, on separate threads because it blocks and has only its own timeouts.
+//! Nothing is cached: each dial resolves again (R8.19).
 //!
-//! A name that is asked for too late, or while too many wait, is an error at once and never holds up the loop.
+//! A request fails at once if too many are queued, and is skipped if its deadline has passed. It never blocks the event
+//! loop.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -24,11 +25,11 @@ struct Question {
     ticket: u64,
     host: String,
     port: u16,
-    /// Nobody waits for the answer any longer.
+    /// Time after which the answer is no longer needed.
     deadline: Instant,
 }
 
-/// Asks the system. Its threads end with it, or with the process while they wait for the system.
+/// Handle to the resolver threads. They end when this is dropped or, if blocked in a lookup, with the process.
 #[derive(Debug)]
 pub(super) struct Resolver {
     questions: Sender<Question>,
@@ -38,7 +39,7 @@ impl Resolver {
     /// Starts the threads.
     ///
     /// # Errors
-    /// When the system has no more of them.
+    /// A thread cannot be spawned.
     pub(super) fn start(clock: SystemClock, post: &Post) -> io::Result<Resolver> {
         let (questions, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         for _ in 0..THREADS {
@@ -55,10 +56,10 @@ impl Resolver {
         Ok(Resolver { questions })
     }
 
-    /// Asks for a name; the loop is told [`Told::Resolved`].
+    /// Queues a lookup, whose result is sent to the event loop as [`Told::Resolved`].
     ///
     /// # Errors
-    /// Too many names wait.
+    /// Too many lookups are queued.
     pub(super) fn ask(&self, ticket: u64, host: &str, port: u16, deadline: Instant) -> Result<(), &'static str> {
         let question = Question { ticket, host: host.to_owned(), port, deadline };
         self.questions.try_send(question).map_err(|error| match error {
@@ -68,7 +69,7 @@ impl Resolver {
     }
 }
 
-/// `None` when it is too late.
+/// Resolves a name. Returns `None` if the deadline has already passed.
 fn answer(question: Question, now: Instant) -> Option<Told> {
     if now >= question.deadline {
         return None;
@@ -82,7 +83,7 @@ fn answer(question: Question, now: Instant) -> Option<Told> {
     Some(Told::Resolved { ticket: question.ticket, result })
 }
 
-/// The resolver's texts as Go's `net` has them.
+/// Translates a resolver error into the wording of Go's `net` package.
 fn words(error: &io::Error) -> String {
     let text = error.to_string();
     let none = ["Name or service not known", "No address associated", "Name does not resolve", "nodename nor servname"];

@@ -1,8 +1,8 @@
-//! The cluster's secret on disk: `<data_dir>/cluster-secret`, for its owner alone, written whole or not at all; and the
-//! file that gives it to a server which is to join.
+//! Reads and writes the cluster secret: `<data_dir>/cluster-secret`, which is private to its owner and written
+//! atomically, and the file that supplies the secret to a joining server.
 //!
-//! Its text ends in a checksum, so that a letter that was lost is found before anybody refuses the server for it. No
-//! message repeats what a file holds.
+//! The text form ends in a checksum, so that a copying mistake is caught before the cluster rejects the server for it.
+//! Error messages never repeat a file's contents.
 
 use std::ffi::OsString;
 use std::fs;
@@ -19,33 +19,33 @@ use super::from_disk;
 
 /// The file's name in the data folder.
 const FILE: &str = "cluster-secret";
-/// What the text of a secret begins with.
+/// Prefix of a secret's text form.
 const PREFIX: &str = "hfs1-";
 /// Bytes of a secret.
 const BYTES: usize = 32;
-/// A file above this is none of ours, bytes.
+/// Maximum size of a valid file, in bytes.
 const BYTES_MAX: u64 = 4096;
 /// The systemd credential that gives the secret, where `cluster.secret_file` names no file.
 const CREDENTIAL: &str = "cluster.secret";
 
-/// A secret as people and files have it.
+/// Encodes a secret as text, for operators and files.
 pub fn to_text(secret: &KeyFile) -> String {
     let mut bytes = secret.0.clone();
     bytes.extend(crc32c(&secret.0).to_be_bytes());
     format!("{PREFIX}{}", base64url(&bytes))
 }
 
-/// Reads such a text; `None` for any other.
+/// Decodes the text form of a secret. Returns `None` if it is invalid.
 fn from_text(text: &str) -> Option<KeyFile> {
     let bytes = from_base64url(text.strip_prefix(PREFIX)?)?;
     let (secret, sum) = bytes.split_at_checked(BYTES)?;
     (sum == crc32c(secret).to_be_bytes()).then(|| KeyFile(secret.to_vec()))
 }
 
-/// Reads what is kept in a data folder; nothing is known where there is no file.
+/// Reads the secret stored in a data directory. Returns an empty one if there is no file.
 ///
 /// # Errors
-/// It is damaged, or cannot be read: names the file, and says what to do.
+/// The file is damaged or unreadable. The message names the file and the remedy.
 pub fn read(data_dir: &Path) -> Result<SecretFile, String> {
     let path = data_dir.join(FILE);
     match fs::metadata(&path) {
@@ -97,25 +97,25 @@ fn whole(file: &SecretFile) -> String {
     format!("{body}sum {sum:08x}\n")
 }
 
-/// Keeps it: on disk when it returns, or as it was before.
+/// Writes the file atomically and durably.
 ///
 /// # Errors
-/// Names the file.
+/// The write failed. The message names the file.
 pub fn keep(data_dir: &Path, file: &SecretFile) -> Result<(), String> {
     let path = data_dir.join(FILE);
     write_whole(&path, whole(file).as_bytes()).map_err(|error| unusable("writing", &path, &error))
 }
 
-/// Where the secret is that an operator gives: the file that the configuration names, or the credential of the unit.
+/// Returns the path of the operator-supplied secret: the configured file, or else the systemd credential.
 fn source(named: Option<&Path>, credentials: Option<OsString>) -> Option<PathBuf> {
     let credential = || credentials.map(|folder| PathBuf::from(folder).join(CREDENTIAL)).filter(|path| path.exists());
     named.map(Path::to_owned).or_else(credential)
 }
 
-/// The secret that an operator gave this server; empty when none was given.
+/// Reads the operator-supplied secret. Returns an empty one if there is none.
 ///
 /// # Errors
-/// The file cannot be read or holds no secret; names it.
+/// The file is unreadable or holds no secret. The message names it.
 pub fn given(named: Option<&Path>) -> Result<KeyFile, String> {
     match source(named, std::env::var_os("CREDENTIALS_DIRECTORY")) {
         Some(path) => read_given(&path),

@@ -1,7 +1,7 @@
-//! Who runs the server, and what that user may do with a file: so that root hears from `-t` and `holdfast doctor` what
-//! the server would meet.
+//! Finds the user that runs the server and checks that user's file permissions, so that `-t` and `holdfast doctor`, run
+//! as root, report what the server would encounter.
 //!
-//! Goes by owner, group and mode; access lists of a file system are not looked at. Changes nothing.
+//! Only owner, group and mode are considered, not file system ACLs. Changes nothing.
 
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
@@ -14,11 +14,11 @@ use super::tls_verdict::Fault;
 
 /// The name of the packaged unit (`systemd.unit(5)`).
 const UNIT: &str = "holdfastd.service";
-/// Where units are, the strongest first.
+/// Directories of systemd units, in order of precedence.
 const UNIT_FOLDERS: [&str; 4] =
     ["/etc/systemd/system", "/run/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// Reading, writing, and entering a folder, as bits of a mode for others.
+/// Mode bits for reading, writing and searching, in the position for "others".
 const READ: u32 = 0o4;
 const WRITE: u32 = 0o2;
 const ENTER: u32 = 0o1;
@@ -26,17 +26,17 @@ const ENTER: u32 = 0o1;
 /// The user that the server runs as.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceUser {
-    /// Its name, or its number where it has none.
+    /// The user's name, or the UID if it has none.
     pub name: String,
-    /// Its number.
+    /// The user ID.
     pub uid: u32,
-    /// Its groups, the first one first.
+    /// The user's group IDs, primary group first.
     pub gids: Vec<u32>,
 }
 
 impl ServiceUser {
-    /// Who runs the server now; else whom the unit names that starts it with this configuration; else who owns the data
-    /// folder. `None` when nothing of it is there.
+    /// Returns the user of the running server, else that of the unit that starts it with this configuration, else the
+    /// owner of the data directory. Returns `None` if none of these exists.
     pub fn find(config_file: Option<&Path>, data_dir: Option<&Path>) -> Option<ServiceUser> {
         let folders = UNIT_FOLDERS.map(PathBuf::from);
         let named = || config_file.and_then(|file| unit_user(&folders, file)).and_then(|name| by_name(&name));
@@ -44,14 +44,15 @@ impl ServiceUser {
         data_dir.and_then(running).or_else(named).or_else(owner)
     }
 
-    /// Whether it may read a file, with all folders on the way. What cannot be seen is taken for readable.
+    /// Whether the user may read `file` and search all directories above it. Paths that cannot be inspected count as
+    /// readable.
     pub fn may_read(&self, file: &Path) -> bool {
         let whole = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
         let may = |path: &Path, bits| fs::metadata(path).map_or(true, |meta| self.may(&meta, bits));
         may(&whole, READ) && whole.ancestors().skip(1).all(|folder| may(folder, ENTER))
     }
 
-    /// Whether it may read and write this, and look into it where it is a folder.
+    /// Whether the user may read and write a file, or read, write and search a directory.
     pub fn may_use(&self, meta: &Metadata) -> bool {
         self.may(meta, if meta.is_dir() { READ | WRITE | ENTER } else { READ | WRITE })
     }
@@ -66,7 +67,7 @@ impl ServiceUser {
         meta.mode() >> shift & bits == bits
     }
 
-    /// Files of the configuration that it may not read.
+    /// Returns a fault for each configured file that the user may not read.
     pub fn cannot_read(&self, config: &Config) -> Vec<Fault> {
         let tls = &config.tls;
         let named = [
@@ -94,7 +95,7 @@ pub fn is_in_use(data_dir: &Path) -> bool {
     running(data_dir).is_some()
 }
 
-/// Who holds the lock of a data folder.
+/// Returns the user of the process that holds a data directory's lock.
 fn running(data_dir: &Path) -> Option<ServiceUser> {
     let pid: u32 = fs::read_to_string(data_dir.join("lock")).ok()?.trim().parse().ok()?;
     // The file stays when a server ends, and the number may be another program's by now.
@@ -137,7 +138,7 @@ fn named(table: &str, id: u32) -> String {
     line.and_then(|line| line.split(':').next()).map_or(id.clone(), str::to_owned)
 }
 
-/// `User=` of the unit and of what was added to it, when it starts a server with this configuration.
+/// Returns `User=` of the unit and its drop-ins, if the unit starts a server with this configuration file.
 fn unit_user(folders: &[PathBuf], config_file: &Path) -> Option<String> {
     let unit = folders.iter().find_map(|folder| fs::read_to_string(folder.join(UNIT)).ok())?;
     let mut added: Vec<PathBuf> = folders

@@ -1,4 +1,4 @@
-//! What a server or a relay is told when it begins: of the configuration, of the machine, and of what it listens on.
+//! Builds the settings of a server or relay from the configuration, the host and the bound listeners.
 
 use std::io::Read;
 use std::time::Duration;
@@ -31,10 +31,10 @@ const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(60);
 const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The settings. What only a server's disk knows is not in them yet.
+/// Returns the settings, without those that come from a server's disk.
 ///
 /// # Errors
-/// No address is known, a token cannot be read, or there is no chance to be had.
+/// A listener has no address, a token cannot be read, or the system's random number generator fails.
 pub(super) fn settings(
     config: &Config,
     loaded: &Reloaded,
@@ -73,7 +73,7 @@ pub(super) fn settings(
         dial_tls: loaded.tls.dial.clone(),
         dead_server_after: config.dead_server_after,
         election_timeout: config.election_timeout,
-        // Nothing of a log that is elsewhere needs room here.
+        // A log that is stored in a database needs no free space here.
         min_free_bytes: if config.postgres.is_some() { 0 } else { config.min_free_bytes },
         shares_log: config.postgres.is_some(),
         digest_entries: config.digest_entries,
@@ -122,8 +122,8 @@ pub(super) fn settings(
 const HOSTS_FILE_BYTES_MAX: u64 = 64 * 1024;
 const HOSTS_FILE_NAMES_MAX: usize = 256;
 
-/// What the server is called: its name, the machine's, those that its hosts file gives to loopback addresses, and the
-/// hosts that others are told.
+/// Returns the names of this server: its own, the host's, those that the hosts file maps to loopback addresses, and the
+/// advertised hosts.
 fn own_names(config: &Config, advertised: [&str; 2]) -> Vec<Host> {
     let machine = host_name();
     let names = [config.name.as_str(), &machine].into_iter().filter_map(Host::parse);

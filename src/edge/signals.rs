@@ -17,7 +17,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::{flag, low_level};
 
-/// Signals that came since they were asked for last.
+/// Signals received since the last check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Caught {
     /// TERM and INT.
@@ -37,15 +37,15 @@ pub struct Signals {
     reload: UnixStream,
     dump_metrics: UnixStream,
     hand_over: UnixStream,
-    /// A TERM or INT waits unread: another one ends the process at once, whatever the loop is doing.
+    /// Whether a TERM or INT is unread. Another one then ends the process at once, whatever the loop is doing.
     stop_waits: Arc<AtomicBool>,
 }
 
 impl Signals {
-    /// Catches them from now on. Once in a process.
+    /// Installs the signal handlers. Call it only once per process.
     ///
     /// # Errors
-    /// When the system has no descriptors for them.
+    /// The process is out of descriptors.
     pub fn catch() -> io::Result<Signals> {
         let stop_waits = Arc::new(AtomicBool::new(false));
         for signal in [SIGTERM, SIGINT] {
@@ -62,10 +62,10 @@ impl Signals {
         })
     }
 
-    /// Has the poll report them under one token.
+    /// Registers all signals with the poll under one token.
     ///
     /// # Errors
-    /// Whatever the poll says.
+    /// Registration failed.
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         for pipe in [&mut self.stop, &mut self.reload, &mut self.dump_metrics, &mut self.hand_over] {
             registry.register(pipe, token, Interest::READABLE)?;
@@ -73,14 +73,15 @@ impl Signals {
         Ok(())
     }
 
-    /// Waits so long for a wish to stop, before there is a loop that takes it. It stays unread.
+    /// Waits up to `time` for TERM or INT, for use before the event loop runs. Returns whether one arrived, and leaves
+    /// it unread.
     pub fn wait_for_stop(&mut self, time: Duration) -> bool {
         let Ok(time) = Timespec::try_from(time) else { return false };
         let mut polled = [PollFd::new(&self.stop, PollFlags::IN)];
         poll(&mut polled, Some(&time)).is_ok_and(|count| count > 0)
     }
 
-    /// What came since the last call.
+    /// Returns the signals received since the last call.
     pub fn take(&mut self) -> Caught {
         // Lowered before the bytes are read: a signal between the two is read here too.
         self.stop_waits.store(false, Ordering::SeqCst);
@@ -103,7 +104,7 @@ fn pipe(signals: &[i32]) -> io::Result<UnixStream> {
     Ok(UnixStream::from_std(reader))
 }
 
-/// How many bytes wait. Read to the end, as edge-triggered events demand.
+/// Drains a pipe, as edge-triggered polling requires, and returns the number of bytes read.
 fn count(pipe: &mut UnixStream) -> usize {
     let mut total = 0;
     let mut bytes = [0; 64];

@@ -1,4 +1,4 @@
-//! What a snapshot's file is made of: written, and read as its bytes come.
+//! The format of a snapshot file: encodes its header, and decodes a file incrementally.
 //!
 //! ```text
 //! "HFSNAP1\n"   u32 length of meta   meta   CRC-32C of all so far   chunks of the state, each with its own
@@ -13,7 +13,7 @@ use crate::consensus::SnapshotMeta;
 use crate::state::State;
 use crate::state::snapshot::{SnapshotError, StateReader};
 
-/// Begins each file.
+/// Magic bytes at the start of each file.
 const MAGIC: &[u8; 8] = b"HFSNAP1\n";
 
 /// Bytes of the largest meta that is read.
@@ -22,11 +22,11 @@ const MAX_META_BYTES: usize = 64 * 1024;
 /// Members of the largest group that is read.
 const MAX_MEMBERS: u32 = 1024;
 
-/// Why the content of a file is refused.
+/// An error in the contents of a snapshot file.
 pub(super) enum Fault {
-    /// From this byte on it makes no sense.
+    /// The file is invalid from this offset on.
     At(u64, String),
-    /// What is wrong with the state in it, which begins at this byte of the file.
+    /// The encoded state, which begins at this offset, is invalid.
     State(SnapshotError, u64),
 }
 
@@ -46,17 +46,17 @@ impl Fault {
     }
 }
 
-/// Makes of a file's bytes, as they come, what it holds.
+/// Incremental decoder of a snapshot file.
 #[derive(Default)]
 pub(super) struct FileReader {
     bytes: u64,
-    /// The head, and how long it is.
+    /// The decoded header and its length.
     head: Option<(SnapshotMeta, u64)>,
     state: StateReader,
 }
 
 impl FileReader {
-    /// Takes the next bytes. The first ones hold the whole head: a piece of a file is longer than any.
+    /// Decodes the next bytes. The first call must include the whole header, which is shorter than a read chunk.
     pub(super) fn take(&mut self, bytes: &[u8]) -> Result<(), Fault> {
         self.bytes += bytes.len() as u64;
         let (head, rest) = match self.head {
@@ -70,7 +70,7 @@ impl FileReader {
         self.state.take(rest).map_err(|error| Fault::State(error, head))
     }
 
-    /// What was read, once there are no more bytes. The file's name is to say its term and index.
+    /// Returns the snapshot after the last byte. `name` is the term and index from the file name, which must match.
     pub(super) fn finish(self, name: Option<(u64, u64)>) -> Result<(SnapshotMeta, State), Fault> {
         let (meta, head) = self.head.ok_or_else(|| Fault::At(0, "it is empty".to_owned()))?;
         if name != Some((meta.term.0, meta.index.0)) {
@@ -87,7 +87,7 @@ impl FileReader {
     }
 }
 
-/// What stands before the state.
+/// Encodes the file header.
 pub(super) fn head(meta: &SnapshotMeta) -> Vec<u8> {
     let mut body = Vec::new();
     body.extend_from_slice(&meta.index.0.to_le_bytes());
@@ -104,7 +104,7 @@ pub(super) fn head(meta: &SnapshotMeta) -> Vec<u8> {
     bytes
 }
 
-/// The meta, and where the chunks begin; or where it is damaged, and how.
+/// Decodes the header. Returns the metadata and the offset of the first chunk, or the offset and cause of the damage.
 fn read_head(bytes: &[u8]) -> Result<(SnapshotMeta, usize), (u64, &'static str)> {
     let mut rest = bytes;
     if take::<8>(&mut rest) != Some(*MAGIC) {

@@ -1,7 +1,9 @@
-//! A snapshot that comes in chunks: kept in a file beside those in force until it is whole, then read and checked.
+//! Receives a snapshot in chunks: stores them in a temporary file beside the current snapshots, then decodes and
+//! validates it.
 //!
-//! On one thread, so that no disk holds up the loop. What is in force is never touched: that is the consensus thread's.
-//! The files end in `.tmp`; what a dead process left of them is removed when the folder is opened.
+//! Runs on its own thread, so that a slow disk never blocks the event loop. The current snapshots belong to the
+//! consensus thread and are never touched. Temporary files end in `.tmp`; those left by a crash are removed when the
+//! directory is opened.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -23,27 +25,27 @@ const WAITING_MAX: usize = 128;
 /// Snapshots that come in at once; a server has one leader, and perhaps one before it.
 const INCOMING_MAX: usize = 4;
 
-/// Bytes that are read at once when it is whole.
+/// Size of each read of the completed file, in bytes.
 const PIECE_BYTES: usize = 1024 * 1024;
 
-/// What is to be done.
+/// A request to the thread.
 #[derive(Debug)]
 enum Wish {
     Keep { ticket: u64, number: u32, bytes: Vec<u8>, last: bool },
     Forget(u64),
 }
 
-/// The thread, from outside. It ends with this value.
+/// Handle to the thread that stores incoming snapshots, which ends when this is dropped.
 #[derive(Debug)]
 pub struct SnapshotKeeper {
     wishes: Sender<Wish>,
 }
 
 impl SnapshotKeeper {
-    /// Starts the thread; the files are made in `<data_dir>/snapshots`.
+    /// Starts the thread, which creates its files in `<data_dir>/snapshots`.
     ///
     /// # Errors
-    /// When the system has no more of them.
+    /// The thread cannot be spawned.
     pub fn start(data_dir: &Path, post: &Post) -> io::Result<SnapshotKeeper> {
         let (wishes, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         let mut keeper = Keeper { folder: data_dir.join("snapshots"), incoming: BTreeMap::new() };
@@ -52,25 +54,26 @@ impl SnapshotKeeper {
         Ok(SnapshotKeeper { wishes })
     }
 
-    /// Keeps a chunk. The last one, and one that cannot be kept, is answered with [`Told::SnapshotWhole`].
+    /// Queues a chunk for writing. The last chunk, and any that cannot be stored, is answered with
+    /// [`Told::SnapshotWhole`].
     ///
     /// # Errors
-    /// The disk is too slow: the snapshot is to be begun anew.
+    /// The queue is full because the disk is too slow. The transfer must restart.
     pub(super) fn keep(&self, ticket: u64, number: u32, bytes: Vec<u8>, last: bool) -> Result<(), String> {
         let kept = self.wishes.try_send(Wish::Keep { ticket, number, bytes, last });
         kept.map_err(|_| "the disk takes its chunks too slowly".to_owned())
     }
 
-    /// Forgets what was kept of one. True when it could be asked for.
+    /// Discards a snapshot's chunks. Returns whether the request could be queued.
     pub(super) fn forget(&self, ticket: u64) -> bool {
         self.wishes.try_send(Wish::Forget(ticket)).is_ok()
     }
 }
 
-/// A snapshot that is not whole.
+/// A partly received snapshot.
 struct Incoming {
     path: PathBuf,
-    /// Gone once something went wrong: what still comes of it is thrown away.
+    /// The file, or `None` after an error. Further chunks are then discarded.
     file: Option<File>,
     /// The chunk that comes next.
     next: u32,
@@ -105,12 +108,12 @@ impl Keeper {
         }
     }
 
-    /// The state, when this was the last chunk of it.
+    /// Stores a chunk. Returns the decoded state after the last one.
     fn keep(&mut self, ticket: u64, number: u32, bytes: &[u8], last: bool) -> Result<Option<State>, String> {
         if number == 0 {
             self.begin(ticket)?;
         }
-        // What follows a failure that was told, or a snapshot that was forgotten, is nobody's.
+        // The snapshot was discarded, or could not be started.
         let Some(incoming) = self.incoming.get_mut(&ticket) else {
             return Err("its first chunks are not here any more".to_owned());
         };
@@ -126,7 +129,7 @@ impl Keeper {
         };
         if written.is_err() {
             incoming.file = None;
-            // A full disk gets its room back.
+            // Free the space in case the disk is full.
             let _ = fs::remove_file(&path);
         }
         written?;
@@ -142,7 +145,7 @@ impl Keeper {
     fn begin(&mut self, ticket: u64) -> Result<(), String> {
         self.incoming.remove(&ticket);
         if self.incoming.len() >= INCOMING_MAX {
-            // The oldest ticket is the one that somebody gave up without a word.
+            // The oldest ticket belongs to a transfer that was silently abandoned.
             self.incoming.pop_first();
         }
         let path = self.folder.join(format!("incoming-{ticket}.tmp"));

@@ -1,8 +1,8 @@
-//! A state as chunks, for a server that is far behind: encoded on a thread of its own, one chunk each time one is asked
-//! for, so that never more than two of them are in memory.
+//! Encodes a state as chunks for a server that is far behind. A separate thread produces one chunk per request, so at
+//! most two are in memory.
 //!
-//! The same state gives the same chunks: a transfer that broke off goes on with the chunk after the last one that
-//! arrived, which costs encoding what is skipped and not sending it.
+//! The same state always yields the same chunks. An interrupted transfer therefore resumes after the last chunk that
+//! arrived; the skipped chunks are encoded again but not sent.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -22,10 +22,10 @@ const READERS_MAX: usize = 4;
 /// States that wait for their turn.
 const WAITING_MAX: usize = 16;
 
-/// Wishes for chunks that may wait at a reader: the server asks for one at a time.
+/// Maximum number of chunk requests queued for one encoder. The server asks for one at a time.
 const WISHES_MAX: usize = 64;
 
-/// One whose turn has not come.
+/// A snapshot that is waiting for an encoder thread.
 #[derive(Debug)]
 struct Waiting {
     ticket: u64,
@@ -48,7 +48,7 @@ impl SnapshotReaders {
         SnapshotReaders { post: post.clone(), readers: BTreeMap::new(), waiting: VecDeque::new() }
     }
 
-    /// Begins one, in the place of another with its ticket.
+    /// Starts encoding `state` at chunk `from`, replacing any snapshot with the same ticket.
     pub(super) fn begin(&mut self, ticket: u64, state: Arc<State>, from: u32) {
         self.end(ticket);
         if self.waiting.len() >= WAITING_MAX {
@@ -59,7 +59,7 @@ impl SnapshotReaders {
         self.start_waiting();
     }
 
-    /// Asks for the next chunk; the loop is told [`Told::SnapshotChunk`].
+    /// Requests the next chunk, which is sent to the event loop as [`Told::SnapshotChunk`].
     pub(super) fn next(&mut self, ticket: u64) {
         match self.readers.get(&ticket) {
             // A full channel means that as many chunks are on their way already.
@@ -74,7 +74,7 @@ impl SnapshotReaders {
         }
     }
 
-    /// No more of it is wanted.
+    /// Stops encoding a snapshot.
     pub(super) fn end(&mut self, ticket: u64) {
         self.readers.remove(&ticket);
         self.waiting.retain(|waiting| waiting.ticket != ticket);
@@ -92,19 +92,19 @@ impl SnapshotReaders {
             let job = move || give_chunks(next.ticket, &next.state, next.from, &receiver, &post);
             match thread::Builder::new().name("snapshot-out".to_owned()).spawn(job) {
                 Ok(_) => drop(self.readers.insert(ticket, wishes)),
-                // Whoever waits for it gives it up in time and asks again.
+                // The requester times out and asks again.
                 Err(error) => log::error!("cannot send a snapshot: error=\"{error}\""),
             }
         }
     }
 }
 
-/// Gives a chunk for each wish, until nobody wishes any more.
+/// Sends one chunk per request, until the last chunk or until the requests end.
 fn give_chunks(ticket: u64, state: &State, from: u32, wishes: &Receiver<()>, post: &Post) {
     let mut parts = snapshot::write(state);
     let mut chunks = std::iter::from_fn(|| join(&mut parts)).skip(from as usize).peekable();
     for (number, ()) in (from..).zip(wishes) {
-        // After the end there is an empty chunk, so that a wish is always answered.
+        // An empty chunk follows the end, so that every request is answered.
         let bytes = chunks.next().unwrap_or_default();
         let last = chunks.peek().is_none();
         if !post.tell(Told::SnapshotChunk { ticket, number, bytes, last }) || last {

@@ -18,21 +18,21 @@ use crate::edge::snapshot_file::{FileReader, head};
 use crate::state::State;
 use crate::state::snapshot;
 
-/// How many snapshots are kept.
+/// Number of snapshots kept.
 const KEPT: usize = 2;
 
 /// Bytes that are read at once.
 const PIECE_BYTES: usize = 4 * 1024 * 1024;
 
-/// Written bytes that the disk may be behind.
+/// Maximum number of bytes written between syncs.
 const SYNCED_BYTES: usize = 4 * 1024 * 1024;
 
-/// Why a snapshot is not read.
+/// An error reading a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unread {
-    /// It is damaged: says which file, and where. Another one and the log may make up for it.
+    /// The file is damaged; the message says where. An older snapshot and the log may make up for it.
     Damaged(String),
-    /// The system does not let it be read: what is in it is not known.
+    /// The system refused to read the file, so its condition is unknown.
     Refused(String),
 }
 
@@ -43,14 +43,14 @@ pub struct SnapshotFiles {
 }
 
 impl SnapshotFiles {
-    /// Opens the folder, or makes it, and removes files whose writing was cut short.
+    /// Opens the directory, creating it if necessary, and removes partly written files.
     ///
     /// # Errors
-    /// Whatever the disk said, with the path.
+    /// Any I/O error, with the path.
     pub fn open(data_dir: &Path) -> Result<SnapshotFiles, String> {
         let folder = data_dir.join("snapshots");
         make_private_folder(&folder).map_err(|error| unusable("making the folder", &folder, &error))?;
-        // What is renamed into place and not synced may go again, and the log is cut behind what is there.
+        // An unsynced rename could still be undone by a crash, but the log is compacted up to the snapshots found here.
         sync_folder(&folder)?;
         let files = SnapshotFiles { folder };
         for path in files.list_paths()? {
@@ -61,10 +61,10 @@ impl SnapshotFiles {
         Ok(files)
     }
 
-    /// The snapshots there are, newest first.
+    /// Lists the snapshot files, newest first.
     ///
     /// # Errors
-    /// Whatever the disk said, with the path.
+    /// Any I/O error, with the path.
     pub fn list(&self) -> Result<Vec<PathBuf>, String> {
         let mut found: Vec<(u64, u64, PathBuf)> = Vec::new();
         for path in self.list_paths()? {
@@ -76,10 +76,10 @@ impl SnapshotFiles {
         Ok(found.into_iter().rev().map(|(_, _, path)| path).collect())
     }
 
-    /// Writes a snapshot, and removes all but the newest two. All is synced when it returns.
+    /// Writes a snapshot durably, and removes all but the newest two.
     ///
     /// # Errors
-    /// Whatever the disk said, with the path. The snapshots that were there before still are.
+    /// Any I/O error, with the path. Existing snapshots are kept.
     pub fn write(&self, meta: &SnapshotMeta, state: &State) -> Result<(), String> {
         let path = self.folder.join(format!("{}-{}.snap", meta.term, meta.index));
         let temporary = path.with_extension("tmp");
@@ -101,10 +101,10 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// Reads a snapshot: the disk on a thread of its own, so that it and the processor do not wait for each other.
+    /// Reads a snapshot. A second thread reads the file while this one decodes it.
     ///
     /// # Errors
-    /// It is damaged, or may not be read.
+    /// The file is damaged or unreadable.
     pub fn read(&self, path: &Path) -> Result<(SnapshotMeta, State), Unread> {
         let refused = |error: io::Error| {
             let said = unusable("reading", path, &error);
@@ -121,7 +121,7 @@ impl SnapshotFiles {
             for piece in pieces {
                 let (space, len) = piece.map_err(refused)?;
                 reader.take(space.start(len)).map_err(|why| Unread::Damaged(why.say(path)))?;
-                // Whoever has read to the end wants none.
+                // The send fails once the reader has reached the end of the file.
                 let _ = give_back.send(space);
             }
             reader.finish(parse_name(path)).map_err(|why| Unread::Damaged(why.say(path)))
@@ -159,7 +159,7 @@ fn write_file(path: &Path, meta: &SnapshotMeta, state: &State) -> io::Result<()>
     file.sync_all()
 }
 
-/// Reads a file until its end, an error, or until nobody takes any more.
+/// Sends a file's chunks until the end of the file, an error, or until the receiver is dropped.
 fn read_pieces(path: &Path, spare: &Receiver<Space>, read: &Sender<io::Result<(Space, usize)>>) {
     let mut pieces = match Pieces::open(path) {
         Ok(pieces) => pieces,

@@ -1,6 +1,6 @@
-//! One connection's socket: read and write until they would block, and the parting that lets the last bytes arrive.
+//! One connection's socket: non-blocking reads and writes, and the lingering close that lets the last bytes arrive.
 //!
-//! Knows nothing of what the bytes mean.
+//! Does not interpret the bytes.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
@@ -11,19 +11,19 @@ use socket2::SockRef;
 
 use crate::base::time::Instant;
 
-/// Between the wish to close and the last byte taken by the peer's system; then the rest is dropped.
+/// Time allowed after a close for writing the remaining bytes. The rest is then dropped.
 pub(super) const PARTING_WRITE_MAX: Duration = Duration::from_secs(10);
-/// How long a closed connection listens for the peer's own end, so that what was written last is not lost to a reset.
+/// Time that a closed connection waits for the peer's FIN, so that a reset does not destroy the last bytes written.
 pub(super) const PARTING_DRAIN_MAX: Duration = Duration::from_secs(1);
-/// What is read and thrown away in that time; a peer that sends more is cut off.
+/// Maximum number of bytes read and discarded during that wait. A peer that sends more is cut off.
 const PARTING_DRAIN_BYTES_MAX: usize = 1024 * 1024;
 
-/// What one read gave.
+/// The result of one read.
 #[derive(Debug)]
 pub(super) enum ReadStep {
-    /// So many bytes.
+    /// This many bytes were read.
     Bytes(usize),
-    /// Nothing more until an event says so.
+    /// The read would block until the next readiness event.
     Blocked,
     /// The peer sends no more.
     Eof,
@@ -31,29 +31,29 @@ pub(super) enum ReadStep {
     Failed(io::Error),
 }
 
-/// What one write gave.
+/// The result of one write.
 #[derive(Debug)]
 pub(super) enum WriteStep {
-    /// So many bytes.
+    /// This many bytes were written.
     Took(usize),
-    /// Nothing more until an event says so.
+    /// The write would block until the next readiness event.
     Blocked,
     /// The socket is broken.
     Failed(io::Error),
 }
 
-/// A closed connection on its way out.
+/// State of a lingering close.
 #[derive(Debug)]
 pub(super) struct Parting {
-    /// What is still to be written.
+    /// The last bytes to send.
     tail: Vec<u8>,
-    /// How much of it was.
+    /// Number of bytes of `tail` written so far.
     written: usize,
-    /// Our half of the connection was ended.
+    /// Whether the write half has been shut down.
     ended: bool,
-    /// What may still be thrown away, bytes.
+    /// Number of bytes that may still be discarded.
     drain_left: usize,
-    /// When it is closed at the latest.
+    /// Time at which the socket is closed regardless.
     deadline: Instant,
 }
 
@@ -61,23 +61,24 @@ pub(super) struct Parting {
 #[derive(Debug)]
 pub(super) struct Socket {
     pub(super) stream: TcpStream,
-    /// An event said so, and no read has found the end since.
+    /// Whether an event reported the socket readable and no read has drained it since.
     pub(super) readable: bool,
-    /// The same for writing.
+    /// Whether the socket may accept a write without blocking.
     pub(super) writable: bool,
-    /// The event loop was told that the peer has ended its half: a short read is then not the end.
+    /// Whether an event reported that the peer closed its half. A short read then does not mean that the socket is
+    /// drained.
     pub(super) peer_ended: bool,
-    /// The owner wants bytes.
+    /// Whether the server wants input from this connection.
     pub(super) reading: bool,
-    /// The end was read.
+    /// Whether the end of the stream was read.
     pub(super) eof: bool,
-    /// It stands in the queue of sockets to read.
+    /// Whether the socket is in the read queue.
     pub(super) queued: bool,
-    /// It stands in the list of sockets to write.
+    /// Whether the socket is in the write queue.
     pub(super) dirty: bool,
-    /// The dial that it is for, until somebody is at the other end.
+    /// Ticket of the dial, while the socket is still connecting.
     pub(super) dialling: Option<u64>,
-    /// Set once its owner has closed it.
+    /// State of the lingering close, once the server has closed the connection.
     pub(super) parting: Option<Parting>,
 }
 
@@ -146,7 +147,7 @@ impl Socket {
         let _ = SockRef::from(&self.stream).set_linger(Some(Duration::ZERO));
     }
 
-    /// Its owner is done with it: from now on it only writes `tail`, then listens for the peer's end.
+    /// Starts a lingering close: the socket only writes `tail`, then waits for the peer's FIN.
     pub(super) fn part(&mut self, now: Instant, tail: Vec<u8>) {
         self.reading = false;
         self.parting = Some(Parting {
@@ -158,17 +159,17 @@ impl Socket {
         });
     }
 
-    /// When a parting socket wants [`Socket::go_on_parting`] at the latest.
+    /// Returns the time by which [`Socket::go_on_parting`] must be called during a lingering close.
     pub(super) fn parting_deadline(&self) -> Option<Instant> {
         self.parting.as_ref().map(|parting| parting.deadline)
     }
 
-    /// Whether it is parting and has bytes to write.
+    /// Whether a lingering close still has bytes to write.
     pub(super) fn has_tail(&self) -> bool {
         self.parting.as_ref().is_some_and(|parting| !parting.ended)
     }
 
-    /// Goes on with a parting. True when the socket is to be closed now.
+    /// Advances a lingering close. Returns `true` when the socket should be closed.
     pub(super) fn go_on_parting(&mut self, now: Instant, buffer: &mut [u8]) -> bool {
         let Some(mut parting) = self.parting.take() else { return false };
         let over = now >= parting.deadline
@@ -201,8 +202,8 @@ impl Socket {
         Ok(())
     }
 
-    /// Throws away what the peer still sends: unread bytes would turn the close into a reset, and that could take the
-    /// last answer from the peer.
+    /// Discards what the peer still sends. Unread bytes would turn the close into a reset, which could destroy the last
+    /// reply at the peer.
     fn drain(&mut self, parting: &mut Parting, buffer: &mut [u8]) -> io::Result<()> {
         while self.readable && !self.eof {
             match self.read(buffer) {

@@ -1,5 +1,6 @@
-//! Handing over: a relay starts the program that lies in its place by now, gives it the listening sockets, and ends once
-//! that one serves. Somebody listens at every moment, and who connects meanwhile is served by one of the two.
+//! Zero-downtime upgrade of a relay: starts the binary that is currently installed at its path, passes it the listening
+//! sockets, and exits once it is ready. The sockets stay open throughout, and one of the two processes serves every
+//! connection.
 
 use std::env;
 use std::io::{self, Read, Write};
@@ -19,14 +20,14 @@ use super::event_loop::EventLoop;
 use super::inbox::{Post, Told};
 use super::systemd;
 
-/// In the environment of a successor: who hands over, and a name and a number for each socket.
+/// Environment variable of the successor: the predecessor's PID, then a name and a descriptor for each socket.
 const SOCKETS: &str = "HOLDFAST_SOCKETS";
-/// What a service manager has told this process alone.
+/// Environment variables from the service manager that apply only to this process.
 const OF_THIS_PROCESS: [&str; 4] = ["LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES", "WATCHDOG_PID"];
-/// A successor that does not serve by then is ended.
+/// Time after which a successor that is not ready is killed.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
-/// How a successor is started.
+/// Starts a successor process.
 #[derive(Debug)]
 pub struct Succession {
     program: PathBuf,
@@ -34,15 +35,15 @@ pub struct Succession {
 }
 
 impl Succession {
-    /// Remembers where this program lies: by the time it is needed there may be a newer one.
+    /// Records the path of the running program, where a newer one may be installed later.
     ///
     /// # Errors
-    /// Whatever the system says.
+    /// The path cannot be determined.
     pub(super) fn new() -> io::Result<Succession> {
         Ok(Succession { program: env::current_exe()?, under_way: false })
     }
 
-    /// Starts it on a thread of its own, which tells by [`Told::Succeeded`] whether it serves.
+    /// Starts the successor from a new thread, which reports the result as [`Told::Succeeded`].
     fn start(&mut self, sockets: Vec<(Listener, OwnedFd)>, post: &Post) -> io::Result<()> {
         let (program, post) = (self.program.clone(), post.clone());
         thread::Builder::new().name("successor".to_owned()).spawn(move || {
@@ -53,7 +54,7 @@ impl Succession {
     }
 }
 
-/// Gives the successor's number once it serves.
+/// Starts the successor, waits until it is ready and returns its PID.
 fn run(program: &PathBuf, sockets: &[(Listener, OwnedFd)]) -> Result<u32, String> {
     let wrong = |error: io::Error| format!("{}: {error}", program.display());
     let (mut ours, theirs) = UnixStream::pair().map_err(wrong)?;
@@ -66,7 +67,7 @@ fn run(program: &PathBuf, sockets: &[(Listener, OwnedFd)]) -> Result<u32, String
     command.args(env::args_os().skip(1)).env(SOCKETS, text).stdin(Stdio::null()).stdout(OwnedFd::from(theirs));
     OF_THIS_PROCESS.iter().for_each(|name| _ = command.env_remove(name));
     let mut child = command.spawn().map_err(wrong)?;
-    // It holds the other end, whose closing tells that the successor has ended.
+    // `command` holds the other end, which must be closed here for the successor's exit to be noticed.
     drop(command);
     match ours.read(&mut [0]) {
         Ok(1) => Ok(child.id()),
@@ -80,14 +81,14 @@ fn run(program: &PathBuf, sockets: &[(Listener, OwnedFd)]) -> Result<u32, String
     }
 }
 
-/// The sockets that a predecessor has handed over; `None` where there is none.
+/// Returns the sockets passed by a predecessor, or `None` if there is no predecessor.
 ///
 /// # Errors
-/// A sentence, when what stands in the environment is no list of such sockets.
+/// The environment variable is not a valid list of such sockets.
 pub(super) fn inherited() -> Result<Option<Vec<(Listener, Ear)>>, String> {
     let Some(text) = env::var_os(SOCKETS).and_then(|text| text.into_string().ok()) else { return Ok(None) };
     let mut words = text.split(' ');
-    // It may have come down from further up.
+    // The variable may have been inherited from a more distant ancestor.
     if words.next() != Some(parent_id().to_string().as_str()) {
         return Ok(None);
     }
@@ -109,7 +110,7 @@ pub(super) fn tell_predecessor() {
 }
 
 impl<M: Machine> EventLoop<M> {
-    /// A successor is wanted.
+    /// Starts a successor, in response to SIGUSR2.
     pub(super) fn hand_over(&mut self) {
         let Some(succession) = &mut self.hands.succession else {
             return log::warn!("SIGUSR2 has no effect on a server: only a relay starts a new process");
@@ -126,7 +127,7 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// It serves, or there is none.
+    /// Stops this process if the successor is ready, or logs why it failed.
     pub(super) fn end_succession(&mut self, result: Result<u32, String>) {
         if let Some(succession) = &mut self.hands.succession {
             succession.under_way = false;

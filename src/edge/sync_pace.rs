@@ -1,6 +1,6 @@
-//! Whether the consensus thread of a cluster's member syncs a write itself.
+//! Decides whether the consensus thread of a cluster member syncs a write itself.
 //!
-//! That saves two changes of threads, but messages wait meanwhile. It pays only while small writes follow each other
+//! That saves two context switches, but messages wait meanwhile. It pays only while small writes follow each other
 //! closely and the disk is fast.
 
 use std::time::Duration;
@@ -11,17 +11,17 @@ use crate::base::time::Instant;
 const FAST: Duration = Duration::from_millis(1);
 /// After a longer pause the disk has to show again that it is fast.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
-/// The mean that is assumed then. It takes six writes or more to fall below [`FAST`].
+/// Mean write time assumed after a pause. It takes six writes or more to fall below [`FAST`].
 const UNKNOWN: Duration = Duration::from_millis(2);
 /// Bytes of entries in a small write.
 const SMALL_BYTES: usize = 128 * 1024;
 
-/// How the last writes went.
+/// Timing of recent writes.
 #[derive(Debug)]
 pub(super) struct SyncPace {
-    /// When a write began or ended last.
+    /// Time at which a write last began or ended.
     last: Instant,
-    /// The newest write counts for an eighth.
+    /// Moving average of the write time, in which the newest write has a weight of 1/8.
     mean: Duration,
 }
 
@@ -32,7 +32,7 @@ impl Default for SyncPace {
 }
 
 impl SyncPace {
-    /// A write of so many bytes begins. Says whether it is likely to be brief.
+    /// Records the start of a write of `bytes` bytes. Returns whether it is likely to be brief.
     pub(super) fn on_begin(&mut self, now: Instant, bytes: usize) -> bool {
         if now.since(self.last) > PAUSE_MAX {
             self.mean = self.mean.max(UNKNOWN);
@@ -41,7 +41,7 @@ impl SyncPace {
         self.mean < FAST && bytes <= SMALL_BYTES
     }
 
-    /// It has ended.
+    /// Records the end of the write.
     pub(super) fn on_end(&mut self, now: Instant) {
         self.mean = (self.mean * 7 + now.since(self.last)) / 8;
         self.last = now;

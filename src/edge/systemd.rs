@@ -1,8 +1,8 @@
-//! The service manager: what it is told (`sd_notify(3)`), its watchdog, and sockets that it opened for us
+//! Integration with the service manager: notifications (`sd_notify(3)`), the watchdog, and socket activation
 //! (`sd_listen_fds(3)`).
 //!
-//! Telling never blocks: a datagram that the manager has no room for waits, and a later one replaces it where that
-//! loses nothing. Without a manager everything here does nothing.
+//! Notifying never blocks. A datagram that does not fit into the manager's socket is queued, and a later one replaces
+//! it if that loses nothing. Without a service manager everything here is a no-op.
 
 use std::collections::VecDeque;
 use std::env;
@@ -21,26 +21,26 @@ use crate::server::port::Listener;
 use super::doors::Ear;
 use super::os;
 
-/// Datagrams that may wait for the manager; the oldest makes room.
+/// Maximum number of queued datagrams. The oldest is dropped first.
 const WAITING_MAX: usize = 16;
 
-/// How many turns of the watchdog a start is given more time for.
+/// Number of watchdog intervals by which a slow start's timeout is extended.
 const TURNS_OF_A_LONG_START: u32 = 4;
 
-/// Tells the service manager how we are.
+/// Sends state notifications to the service manager.
 #[derive(Debug, Default)]
 pub struct Notifier {
     socket: Option<UnixDatagram>,
     waiting: VecDeque<String>,
     watchdog: Option<Duration>,
-    /// It was told that the start is over.
+    /// Whether `READY=1` has been sent.
     told_ready: bool,
-    /// Another process is what the manager looks at.
+    /// Whether another process has become the main process of the service.
     passed_on: bool,
 }
 
 impl Notifier {
-    /// From the environment that the manager gave us.
+    /// Creates a notifier from the environment variables that the service manager has set.
     pub fn from_environment() -> Notifier {
         let watchdog = sd_notify::watchdog_enabled();
         let Some(address) = env::var_os("NOTIFY_SOCKET") else { return Notifier::default() };
@@ -53,10 +53,10 @@ impl Notifier {
         }
     }
 
-    /// Tells the socket at this address; one that begins with `@` is an abstract name.
+    /// Creates a notifier for the socket at `address`. A leading `@` denotes an abstract name.
     ///
     /// # Errors
-    /// When there is no such socket.
+    /// The socket does not exist.
     pub fn to(address: &OsStr, watchdog: Option<Duration>) -> io::Result<Notifier> {
         let socket = UnixDatagram::unbound()?;
         socket.set_nonblocking(true)?;
@@ -67,7 +67,7 @@ impl Notifier {
         Ok(Notifier { socket: Some(socket), waiting: VecDeque::new(), watchdog, ..Notifier::default() })
     }
 
-    /// How often the watchdog wants to be fed; half of what would end us.
+    /// Returns the interval at which to feed the watchdog, which is half of its timeout.
     pub fn watchdog_interval(&self) -> Option<Duration> {
         self.watchdog.filter(|interval| self.socket.is_some() && !interval.is_zero()).map(|interval| interval / 2)
     }
@@ -78,7 +78,8 @@ impl Notifier {
         self.tell(&[NotifyState::Ready]);
     }
 
-    /// `READY=1` at the end of a reload. One during the start is none to the manager, and does not end the start.
+    /// Sends `READY=1` at the end of a reload. A reload during startup is not reported, so that it does not end the
+    /// startup.
     pub fn reloaded(&mut self) {
         if self.told_ready {
             self.tell(&[NotifyState::Ready]);
@@ -101,7 +102,7 @@ impl Notifier {
         self.tell(&[NotifyState::Stopping]);
     }
 
-    /// `MAINPID=`: the manager hears of that process from now on, and of this one nothing more.
+    /// Sends `MAINPID=`, which makes `pid` the main process. This process sends nothing afterwards.
     pub fn pass_on(&mut self, pid: u32) {
         self.tell(&[NotifyState::MainPid(pid)]);
         self.passed_on = true;
@@ -123,8 +124,8 @@ impl Notifier {
         }
     }
 
-    /// `EXTEND_TIMEOUT_USEC=`: a start that takes long, and that ending it would not make shorter. It holds for some turns of
-    /// the watchdog, and is to be said at each.
+    /// Sends `EXTEND_TIMEOUT_USEC=` during a slow start that a restart would not speed up. It lasts a few watchdog
+    /// intervals and must be repeated in each.
     pub fn still_starting(&mut self) {
         let Some(interval) = self.watchdog_interval() else { return };
         let micros = u32::try_from((interval * TURNS_OF_A_LONG_START).as_micros()).unwrap_or(u32::MAX);
@@ -144,7 +145,7 @@ impl Notifier {
         self.send_waiting();
     }
 
-    /// Sends what waits, as far as there is room. True when something still waits.
+    /// Sends as many queued datagrams as fit. Returns whether some remain.
     pub fn send_waiting(&mut self) -> bool {
         let Some(socket) = &self.socket else { return false };
         while let Some(text) = self.waiting.front() {
@@ -167,7 +168,7 @@ pub(super) fn name_of(listener: Listener) -> &'static str {
     NAMES.iter().find(|(_, named)| *named == listener).map_or("", |(name, _)| name)
 }
 
-/// The socket of this number, which is meant for the listener of this name.
+/// Takes over the inherited `descriptor` as the listener called `name`.
 pub(super) fn socket_named(name: &str, descriptor: i32) -> Result<(Listener, Ear), String> {
     let Some((_, listener)) = NAMES.iter().find(|(known, _)| *known == name) else {
         return Err(format!("descriptor {descriptor} is named {name:?}, not \"rpc\", \"http\" or \"unix\""));
@@ -180,20 +181,21 @@ pub(super) fn socket_named(name: &str, descriptor: i32) -> Result<(Listener, Ear
     Ok((*listener, socket))
 }
 
-/// Sockets that the service manager opened, by name: `rpc`, `http` and `unix` (`FileDescriptorName=`).
+/// Returns the sockets that the service manager opened, identified by the names `rpc`, `http` and `unix`
+/// (`FileDescriptorName=`).
 ///
 /// # Errors
-/// A sentence, when the environment is malformed, a name is unknown, or a descriptor is no such listening socket.
+/// The environment is malformed, a name is unknown, or a descriptor is not a listening socket of the right kind.
 pub fn inherited_listeners() -> Result<Vec<(Listener, Ear)>, String> {
     let wrong = |why: &dyn std::fmt::Display| format!("socket activation: {why}");
     let named = sd_notify::listen_fds_with_names().map_err(|error| wrong(&error))?;
     named.into_iter().map(|(descriptor, name)| socket_named(&name, descriptor).map_err(|why| wrong(&why))).collect()
 }
 
-/// The address of an inherited socket, for what we tell others.
+/// Returns the local address of a listening TCP socket.
 ///
 /// # Errors
-/// Whatever the system says.
+/// The socket is a Unix domain socket, or an I/O error occurs.
 pub fn address_of(socket: &Ear) -> io::Result<SocketAddr> {
     match socket {
         Ear::Tcp(socket) => socket.local_addr(),

@@ -1,10 +1,11 @@
-//! TLS from files: certificates, keys, authorities and revocation lists to what rustls works by. An error names its file.
+//! Builds rustls configurations from files of certificates, keys, CAs and revocation lists. Every error names its file.
 //!
-//! Servers that are dialled are checked against the same authorities and the same list, and are shown our certificate.
-//! RPC always demands a certificate of the client and checks it (R1.24). HTTP asks for one,
-//! to count clients by (R8.12), and does without; one that is shown is checked.
-//! Handshakes are TLS 1.2 or 1.3 by `ring`. Sessions are resumed from a small cache in memory, never from tickets that
-//! hold the session themselves: a reload makes a new cache, so that nobody resumes past a new authority or revocation.
+//! Outgoing connections verify servers against the same CAs and revocation list, and present our certificate. The RPC
+//! listener always requires and verifies a client certificate (R1.24). The HTTP listener requests one to count clients
+//! by (R8.12), but it is optional; if presented, it is verified.
+//!
+//! Handshakes use TLS 1.2 or 1.3 with `ring`. Sessions are resumed from a small in-memory cache, never from
+//! self-contained tickets. A reload creates a new cache, so that no session survives a change of CA or a revocation.
 
 use std::fs;
 use std::io::Read;
@@ -31,32 +32,32 @@ use super::any_name::AnyName;
 use super::certificates::{self, CertificateEnd};
 use super::tls_verdict::{self, Fault, Shown, ShownTo};
 
-/// Sessions that can be resumed, of each listener; the oldest makes room.
+/// Size of each listener's session cache. The oldest session is evicted first.
 const RESUMABLE_SESSIONS_MAX: usize = 1024;
 /// Tickets after a TLS 1.3 handshake, each a key into that cache.
 const TICKETS: usize = 1;
 
-/// What the files gave.
+/// The TLS configurations built from the configured files.
 #[derive(Clone, Debug, Default)]
 pub struct TlsMaterial {
     /// For the RPC listener.
     pub rpc: Security,
     /// For the HTTP listener.
     pub http: Security,
-    /// How other servers are dialled, with [`TlsMaterial::rpc`].
+    /// Client configuration for dialling other servers; set together with [`TlsMaterial::rpc`].
     pub dial: Option<TlsClient>,
-    /// What others will refuse of it. It works here all the same.
+    /// Reasons why peers will reject the certificate, although it can be loaded.
     pub faults: Vec<Fault>,
-    /// When each certificate and authority ends.
+    /// Expiry times of all certificates and CAs.
     pub ends: Vec<CertificateEnd>,
     /// Changes with the keys, the certificates and the authorities, not with the revocation list (R1.13, R8.13).
     pub fingerprint: [u8; 32],
 }
 
-/// Reads all files that the configuration names, and judges what they hold at this time.
+/// Reads all configured TLS files and validates their contents at the time `now`.
 ///
 /// # Errors
-/// All that keeps TLS from being made of them.
+/// Every fault that prevents building a TLS configuration.
 pub fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<TlsMaterial, Vec<Fault>> {
     let mut material = TlsMaterial::default();
     let mut digest = Context::new(&SHA256);
@@ -102,7 +103,7 @@ pub fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<TlsMateri
     Ok(material)
 }
 
-/// Reads each file, whatever is wrong with the others.
+/// Reads every file, collecting the faults of all of them.
 fn read_all<'a>(config: &'a TlsConfig, digest: &mut Context) -> Result<(Identity, Option<Trust<'a>>), Vec<Fault>> {
     let mut faults = Vec::new();
     let identity = Identity::read(config, digest, &mut faults);
@@ -132,7 +133,7 @@ fn read_all<'a>(config: &'a TlsConfig, digest: &mut Context) -> Result<(Identity
     }
 }
 
-/// What we show of ourselves.
+/// This server's certificate chain and private key.
 struct Identity {
     cert_file: PathBuf,
     key_file: PathBuf,
@@ -141,7 +142,7 @@ struct Identity {
 }
 
 impl Identity {
-    /// `None` when something is wrong with it, which is then among the faults.
+    /// Reads the certificate and key. On failure, adds to `faults` and returns `None`.
     fn read(config: &TlsConfig, digest: &mut Context, faults: &mut Vec<Fault>) -> Option<Identity> {
         let mut named = |key, file: &Option<PathBuf>| {
             let file = file.clone();
@@ -163,7 +164,7 @@ impl Identity {
         }
     }
 
-    /// What the library says of a certificate; of a key only that it is another's.
+    /// Converts a rustls error into a fault. Reveals nothing about a key except that it does not match.
     fn wrong(&self, error: &rustls::Error) -> Fault {
         let fault = |cause: String, remedy: &str| Fault::new("tls.cert_file", &self.cert_file, cause, remedy);
         match error {
@@ -178,8 +179,8 @@ impl Identity {
         }
     }
 
-    /// For connections that we dial: our certificate is shown there too, and a session that was resumed is one that
-    /// this configuration has checked.
+    /// Builds the configuration for outgoing connections. It presents our certificate, and resumes only sessions that
+    /// it has verified itself.
     fn client(&self, verifier: Arc<WebPkiServerVerifier>, verify_names: bool) -> Result<TlsClient, Fault> {
         let wrong = |error: rustls::Error| self.wrong(&error);
         let verifier: Arc<dyn ServerCertVerifier> =
@@ -210,23 +211,23 @@ impl Identity {
     }
 }
 
-/// Whether a client may come without a certificate.
+/// Whether a client certificate is required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Demand {
-    /// It may not.
+    /// A certificate is required.
     Always,
-    /// It may; but one that it shows must be good.
+    /// A certificate is optional, but must be valid if presented.
     WhereShown,
 }
 
-/// Whom chains are checked against: the authorities, and the revocation list when there is one; then every certificate
-/// of the chain must be covered by it.
+/// The CAs and the optional revocation list that chains are verified against. If there is a list, it must cover every
+/// certificate of a chain.
 struct Trust<'a> {
     ca_file: &'a Path,
     authorities: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     revoked: Vec<CertificateRevocationListDer<'static>>,
-    /// The file to name when they do not fit together, and its key.
+    /// Configuration key and file to name in an error if no verifier can be built from them.
     blamed: (&'static str, &'a Path),
 }
 
@@ -267,7 +268,7 @@ impl<'a> Trust<'a> {
     }
 }
 
-/// Reads one file and takes out of it what it is to hold.
+/// Reads a file, parses it with `take` and adds its bytes to `digest`.
 fn read<T>(
     key: &'static str,
     file: &Path,
@@ -282,10 +283,10 @@ fn read<T>(
     Ok(taken)
 }
 
-/// The bytes of a certificate, a key or a list.
+/// Reads a certificate, key or revocation list file.
 ///
 /// # Errors
-/// It cannot be read, or is too long to be one.
+/// The file is unreadable or too large.
 pub fn read_bytes(file: &Path) -> Result<Vec<u8>, PemError> {
     let mut bytes = Vec::new();
     // A pipe has no length, and is read to the same limit.

@@ -1,4 +1,4 @@
-//! TLS from files that are whole, damaged, missing or of somebody else, and handshakes with what they gave.
+//! Tests of loading TLS files that are valid, damaged, missing or mismatched, and of handshakes with the result.
 
 #![allow(clippy::unwrap_used)]
 
@@ -111,7 +111,7 @@ impl Folder {
         path
     }
 
-    /// Its faults, a line each.
+    /// Loads the files. The error lists the faults, one per line.
     fn load(&self) -> Result<TlsMaterial, String> {
         self.load_at(clock::wall())
     }
@@ -214,7 +214,7 @@ fn the_configuration_decides_what_is_demanded() {
     assert!(none.rpc.tls.is_none() && none.ends.is_empty());
 }
 
-/// What a server with the material of the first would say to one with that of the second.
+/// Performs a handshake between a server and a dialling server, each configured from its own directory.
 fn dial(server: &Folder, client: &Folder, name: &str) -> Result<(), rustls::Error> {
     let dial = client.load().unwrap().dial.unwrap();
     assert_eq!(dial.verify_names, client.config.verify_server_hostname);

@@ -1,8 +1,9 @@
-//! What is wrong with the files of TLS, in the same words at a start, at a reload, for `-t` and for `holdfast doctor`.
+//! Validates TLS files and describes their faults, in the same words at startup, on reload, for `-t` and for `holdfast
+//! doctor`.
 //!
-//! Two kinds of faults: files that nothing can be made of ([`super::tls_files::load`] fails), and a certificate that
-//! works here and that others refuse. With one of the second kind a server starts, so that an operator can get at it, and
-//! takes no such certificate over while it runs.
+//! There are two kinds of fault: unusable files ([`super::tls_files::load`] fails), and a certificate that loads but
+//! that peers will reject. With the second kind a server still starts, so that an operator can reach it, but a reload
+//! does not accept such a certificate.
 
 use std::fmt;
 use std::path::Path;
@@ -19,19 +20,19 @@ use crate::base::secret;
 use crate::base::time::{WallTime, format_rfc3339};
 use crate::wire::pem::PemError;
 
-/// What makes a certificate that fits.
+/// Remedy for an unsuitable certificate.
 const MAKE_NEW: &str = "have a new one made, for example with \"holdfast tls cert --server\"";
 
-/// Something that is wrong with a file.
+/// A problem with a configured file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// The key of the configuration.
+    /// The configuration key.
     pub key: &'static str,
-    /// The file that it names, or nothing.
+    /// Path of the file; empty if the key is not set.
     pub file: String,
-    /// What is wrong.
+    /// Description of the problem.
     pub cause: String,
-    /// What to do about it.
+    /// Suggested remedy.
     pub remedy: String,
 }
 
@@ -57,18 +58,18 @@ impl fmt::Display for Fault {
     }
 }
 
-/// A certificate in its place, and whom it is checked against.
+/// A configured certificate chain and what it is verified against.
 pub(super) struct Shown<'a> {
     pub(super) cert_file: &'a Path,
     /// Our certificate first, then those between it and the authority.
     pub(super) chain: &'a [CertificateDer<'static>],
-    /// The authorities, and how servers are checked against them; `None` where nobody dials us by them.
+    /// The CAs and the server verifier; `None` if no peer verifies this server with them.
     pub(super) trust: Option<ShownTo<'a>>,
-    /// The name that callers ask for; `None` where they do not.
+    /// The name that clients expect; `None` if they do not check it.
     pub(super) name: Option<String>,
 }
 
-/// Who checks it.
+/// The CAs and revocation list with which peers verify the certificate.
 pub(super) struct ShownTo<'a> {
     pub(super) ca_file: &'a Path,
     pub(super) crl_file: Option<&'a Path>,
@@ -76,7 +77,7 @@ pub(super) struct ShownTo<'a> {
     pub(super) verifier: &'a WebPkiServerVerifier,
 }
 
-/// What others would refuse of it at this time.
+/// Returns the reasons why peers would reject the certificate at the time `now`.
 pub(super) fn judge(shown: &Shown<'_>, now: WallTime) -> Vec<Fault> {
     let mut faults = Vec::new();
     let (mut from, mut until) = (i64::MIN, i64::MAX);
@@ -93,7 +94,7 @@ pub(super) fn judge(shown: &Shown<'_>, now: WallTime) -> Vec<Fault> {
         }
     }
     if let (Some(trust), Some((first, between))) = (&shown.trust, shown.chain.split_first()) {
-        // When it is good, so that its name and its authority are judged too where it has expired.
+        // Verify at a time when the chain is valid, so that the name and CA of an expired certificate are checked too.
         let at = now.unix_seconds().min(until.saturating_sub(1)).max(from);
         faults.extend(judge_chain(shown, trust, first, between, at, now));
     }
@@ -147,7 +148,7 @@ fn judge_chain(
     }
 }
 
-/// An authority that has ended is good enough for this server, and for no agent: only those that have not count there.
+/// Returns a fault if the chain depends on an expired CA. This server accepts such a CA, but Nomad agents do not.
 fn ended_authority(
     trust: &ShownTo<'_>,
     verdict: &dyn Fn(&WebPkiServerVerifier) -> Result<(), Error>,

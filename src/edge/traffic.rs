@@ -1,4 +1,4 @@
-//! The loop's work on sockets: accepting, reading, writing and closing, each bounded in a turn.
+//! Socket I/O of the event loop: accepting, reading, writing and closing, each bounded per turn.
 
 use std::io;
 use std::mem;
@@ -21,14 +21,14 @@ const ACCEPTS_PER_TURN: usize = 256;
 const WRITE_BYTES_PER_TURN: usize = 1024 * 1024;
 /// Bytes that a closed connection may still have to write; the rest is dropped with it.
 const TAIL_BYTES_MAX: usize = 192 * 1024 * 1024;
-/// Bytes of the buffer on the stack into which a closed connection's are read.
+/// Size of the stack buffer into which a closed connection's input is discarded, in bytes.
 const DRAIN_BUFFER_BYTES: usize = 8 * 1024;
 
 impl<M: Machine> EventLoop<M> {
     pub(super) fn accept(&mut self) {
         for number in 0..self.doors.len() {
             for _ in 0..ACCEPTS_PER_TURN {
-                // Accepting may have closed the doors.
+                // Feeding an accepted connection may have closed the listeners.
                 let Some(door) = self.doors.get_mut(number) else { break };
                 if !door.ready || door.shut_until.is_some() {
                     break;
@@ -50,7 +50,7 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// Takes all who have come so far: whoever has connected may have sent a call, and is answered before the doors close.
+    /// Accepts the pending connections before the listeners close, because they may already have sent a call.
     pub(super) fn accept_last(&mut self) {
         self.doors.iter_mut().for_each(|door| door.ready = true);
         self.accept();
@@ -65,7 +65,7 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// Reads the sockets of one turn. Says whether that completes a pass through all that wait.
+    /// Reads the sockets scheduled for this turn. Returns whether that completes a pass over all waiting sockets.
     pub(super) fn read_sockets(&mut self) -> bool {
         let mut buffer = mem::take(&mut self.buffer);
         let completes_pass = self.connections.begin_reads();
@@ -142,14 +142,14 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    /// A socket broke: it is closed, then the machine is told.
+    /// Closes a failed socket, then reports the failure to the state machine.
     fn fail(&mut self, conn: ConnId, error: &io::Error) {
         if self.forget(conn) {
             self.feed(Input::Failed { conn, error: error.to_string() });
         }
     }
 
-    /// Closes a socket. True when its owner had not closed it before.
+    /// Closes a socket. Returns `true` if the server had not already closed the connection.
     fn forget(&mut self, conn: ConnId) -> bool {
         let Some(socket) = self.connections.remove(conn) else { return false };
         if let Some(deadline) = socket.parting_deadline() {
@@ -158,7 +158,7 @@ impl<M: Machine> EventLoop<M> {
         socket.parting.is_none()
     }
 
-    /// The system reported an error on a socket: also one that is not read at present ends now.
+    /// Closes a socket for which the poll reported an error, even if reading from it is paused.
     pub(super) fn check_broken(&mut self, conn: ConnId) {
         let Some(socket) = self.connections.get_mut(conn) else { return };
         if let Ok(Some(error)) | Err(error) = socket.stream.take_error() {
@@ -197,7 +197,7 @@ impl<M: Machine> EventLoop<M> {
         self.go_on_parting(conn);
     }
 
-    /// All that the machine has for a connection: it may forget it then.
+    /// Takes all unsent bytes of a connection from the state machine, which may then forget the connection.
     fn take_tail(&mut self, now: Instant, conn: ConnId) -> Vec<u8> {
         let mut tail = Vec::new();
         loop {

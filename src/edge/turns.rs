@@ -1,6 +1,6 @@
-//! Jobs that wait for a handler thread, in turns: each client address has its turn, and within it each connection, so
-//! that whoever asks much waits for himself and not others for him. No address has all threads at once, since a job that
-//! runs is not interrupted.
+//! The fair queue of jobs for the handler threads. Client addresses are served round-robin, and so are the connections
+//! of each address, so a busy client delays only itself. No address may occupy all threads, because a running job
+//! cannot be preempted.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::server::port::Job;
 
-/// Lines of things that wait, one line a key; the keys take turns.
+/// One queue per key, served round-robin.
 struct Lines<K, L> {
     lines: BTreeMap<K, L>,
     /// Keys whose line is not empty, the next one first.
@@ -22,7 +22,7 @@ impl<K, L> Default for Lines<K, L> {
 }
 
 impl<K: Ord + Copy, L: Default> Lines<K, L> {
-    /// The line of a key, which has something in it from now on.
+    /// Returns the queue of `key`, creating it if necessary. The caller must add an item.
     fn line(&mut self, key: K) -> &mut L {
         self.lines.entry(key).or_insert_with(|| {
             self.turns.push_back(key);
@@ -30,7 +30,7 @@ impl<K: Ord + Copy, L: Default> Lines<K, L> {
         })
     }
 
-    /// Takes from the line whose turn it is, of those that may have one now. `take` says whether something is left in it.
+    /// Takes from the next queue whose key `may` accepts. `take` returns the item and whether the queue has more.
     fn next<T>(&mut self, may: impl Fn(&K) -> bool, take: impl FnOnce(&mut L) -> (Option<T>, bool)) -> Option<T> {
         let at = self.turns.iter().position(may)?;
         let key = self.turns.remove(at)?;
@@ -84,13 +84,13 @@ impl std::fmt::Debug for Turns {
 }
 
 impl Turns {
-    /// A queue with room for so many jobs, which lets so many of one address run at once.
+    /// Creates a queue that holds `most` jobs and lets `at_once` jobs of one address run concurrently.
     pub(super) fn new(most: usize, at_once: usize) -> Turns {
         Turns { waiting: Mutex::default(), filled: Condvar::new(), most, at_once }
     }
 
-    /// Puts a job in line. Gives it back when there is no room: an address may have as many jobs here as there are
-    /// places left, so that no single one takes them all.
+    /// Queues a job, or returns it if there is no space. An address may hold only as many slots as remain free, so that
+    /// no address can take them all.
     pub(super) fn push(&self, job: Job) -> Result<(), Job> {
         let (address, port) = (address_of(&job), job.caller.peer.port());
         let mut waiting = self.lock();
@@ -107,7 +107,7 @@ impl Turns {
         Ok(())
     }
 
-    /// The next job; waits for one. [`Turns::done`] is to follow it. `None` once the queue is closed.
+    /// Blocks until a job is available, or returns `None` once the queue is closed. Call [`Turns::done`] after the job.
     pub(super) fn pop(&self) -> Option<Job> {
         let mut waiting = self.lock();
         loop {
@@ -125,7 +125,7 @@ impl Turns {
         }
     }
 
-    /// A job of this address that was taken has ended.
+    /// Records that a job of `address` has finished.
     pub(super) fn done(&self, address: IpAddr) {
         let mut waiting = self.lock();
         if let Some(count) = waiting.running.get_mut(&address) {
@@ -141,12 +141,12 @@ impl Turns {
         }
     }
 
-    /// How many wait.
+    /// Returns the number of queued jobs.
     pub(super) fn len(&self) -> usize {
         self.lock().count
     }
 
-    /// Drops what waits, and lets nobody wait any more.
+    /// Drops all queued jobs and wakes all waiting threads.
     pub(super) fn close(&self) {
         let mut waiting = self.lock();
         *waiting = Waiting { closed: true, ..Waiting::default() };
@@ -159,7 +159,7 @@ impl Turns {
     }
 }
 
-/// Whose job it is.
+/// Returns the address of the client that sent a job.
 pub(super) fn address_of(job: &Job) -> IpAddr {
     job.caller.peer.ip().to_canonical()
 }

@@ -1,6 +1,4 @@
-//! All that the outside can tell a server, and all that a server can ask of it.
-//!
-//! One file over five hundred lines: the whole border, so that both sides read it in one place.
+//! The inputs and outputs of the server state machine: its whole interface to the I/O layer.
 
 mod cluster;
 
@@ -35,121 +33,121 @@ use super::chores::backups::{BackupReport, BackupWish};
 use super::chores::reseal::Batch;
 use super::restore::Unpacked;
 
-/// Which port a connection came to.
+/// The listener that accepted a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Listener {
-    /// First-byte dispatch.
+    /// The RPC port, where the first byte selects the protocol.
     Rpc,
-    /// HTTP.
+    /// The HTTP port.
     Http,
-    /// Either, for programs on this machine: the first byte tells.
+    /// The Unix domain socket for local programs, where the first byte selects RPC or HTTP.
     Local,
 }
 
-/// What happened outside.
+/// An event that the I/O layer passes to the server.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// A connection was accepted; it has this id from now on.
+    /// A connection was accepted.
     Accepted {
-        /// Chosen by the edge.
+        /// ID of the connection, chosen by the I/O layer.
         conn: ConnId,
-        /// Where.
+        /// The listener that accepted it.
         listener: Listener,
-        /// The other end, an IPv4-mapped address already turned into IPv4.
+        /// Address of the peer, with an IPv4-mapped address already converted to IPv4.
         peer: SocketAddr,
     },
     /// Bytes arrived.
     Received {
-        /// Where.
+        /// The connection they arrived on.
         conn: ConnId,
-        /// Which; used up in the call.
+        /// The bytes, which the call consumes completely.
         bytes: &'a [u8],
     },
-    /// The peer sends no more.
+    /// The peer has closed its sending half.
     Eof {
-        /// Where.
+        /// The connection whose input has ended.
         conn: ConnId,
     },
     /// The socket failed, and is closed already.
     Failed {
-        /// Which.
+        /// The connection that failed.
         conn: ConnId,
-        /// The system's text.
+        /// The operating system's error message.
         error: String,
     },
-    /// The connection of [`ClusterOutput::Dial`] is there, and nothing was said on it.
+    /// The connection requested by [`ClusterOutput::Dial`] is established. Nothing has been sent on it.
     Dialled {
-        /// Of the wish.
+        /// Ticket of the dial.
         ticket: u64,
-        /// Its id from now on.
+        /// ID of the new connection.
         conn: ConnId,
-        /// The other end.
+        /// Address of the peer.
         peer: SocketAddr,
     },
-    /// It could not be made: the name has no address, nobody listens there, or it took too long. No byte was sent.
+    /// A dial failed: the name did not resolve, the connection was refused, or it timed out. No byte was sent.
     DialFailed {
-        /// Of the wish.
+        /// Ticket of the dial.
         ticket: u64,
-        /// The system's text, as Go has it (`dial tcp HOST:PORT: connect: connection refused`).
+        /// The error, worded as in Go (`dial tcp HOST:PORT: connect: connection refused`).
         error: String,
     },
-    /// What [`ClusterOutput::KeepCluster`] asked for is on disk.
+    /// The write requested by [`ClusterOutput::KeepCluster`] is durable.
     ClusterKept,
-    /// What [`ClusterOutput::KeepSecret`] asked for is on disk.
+    /// The write requested by [`ClusterOutput::KeepSecret`] is durable.
     SecretKept,
     /// A chunk of the snapshot of [`ClusterOutput::ReadSnapshot`].
     SnapshotChunk {
-        /// Of which.
+        /// Ticket of the snapshot.
         ticket: u64,
-        /// Counted from 0.
+        /// Number of the chunk, from 0.
         number: u32,
         /// The chunk.
         bytes: Vec<u8>,
-        /// Nothing follows.
+        /// Whether this is the last chunk.
         last: bool,
     },
-    /// All chunks of [`ClusterOutput::KeepChunk`] are there and make a whole snapshot; or they do not.
+    /// The snapshot stored with [`ClusterOutput::KeepChunk`] is complete, or has failed.
     SnapshotWhole {
-        /// Of which.
+        /// Ticket of the snapshot.
         ticket: u64,
-        /// What it holds; or what is wrong with it.
+        /// The decoded state, or an error message.
         result: Result<Arc<State>, String>,
     },
-    /// Keys' files that [`ClusterOutput::ReadKeys`] asked for; those that are not there are left out.
+    /// The key files requested by [`ClusterOutput::ReadKeys`]. Missing ones are left out.
     KeyFiles(Vec<(String, KeyFile)>),
-    /// What became of [`ClusterOutput::KeepKey`].
+    /// The result of [`ClusterOutput::KeepKey`].
     KeyKept {
-        /// Which.
+        /// ID of the key.
         key_id: String,
-        /// A sentence that names the file, when it failed.
+        /// Error message that names the file, if storing failed.
         error: Option<String>,
     },
-    /// What became of [`Output::Backup`].
+    /// The result of [`Output::Backup`].
     BackedUp(BackupReport),
     /// A job has run.
     Ran {
-        /// Which.
+        /// ID of the job.
         job: CallId,
-        /// What its handler wants.
+        /// The handler's outcome.
         outcome: JobOutcome,
     },
-    /// The consensus thread tells; what it published can be seen already.
+    /// Notices from the consensus thread. The state they refer to is already published.
     Notices(Vec<Notice>),
     /// A proposal could not be handed to the consensus thread in time (R1.81).
     NotEnqueued {
-        /// Which.
+        /// ID of the proposal.
         id: CallId,
     },
-    /// The keys of this server are on disk and ready; both use the one that was asked for or made last.
+    /// This server's keys are on disk and loaded. Both fields use the key that was last requested or generated.
     Keys {
         /// Signs identities.
         signer: Arc<Signer>,
-        /// Seals and opens the items of variables.
+        /// Encrypts and decrypts the items of variables.
         sealer: Arc<Sealer>,
     },
     /// A fresh key could not be put on disk.
     NoKey {
-        /// A sentence that names the file.
+        /// Error message that names the file.
         error: String,
     },
     /// A line of the log, for monitors; only while [`Output::Monitor`] asked for its level.
@@ -160,23 +158,23 @@ pub enum Input<'a> {
     Stop,
     /// SIGUSR1: dump the metrics to the log.
     DumpMetrics,
-    /// Everything that had arrived by then was handed in. Comes before a [`Input::Timeout`]: who was silent until a
-    /// deadline after it may have spoken. Without a word of it, all was.
+    /// All input that arrived up to this time has been passed in. Precedes an [`Input::Timeout`]: a peer that seems
+    /// silent until a later deadline may have unread input. Without this input, everything counts as read.
     Heard(Instant),
     /// A deadline may be due.
     Timeout,
-    /// Facts that only the edge can read, each 10 s: memory, descriptors, certificates' ends.
+    /// Gauges that only the I/O layer can sample, every 10 s: memory, descriptors, certificate expiry.
     Process(ProcessFacts),
 }
 
 /// One line of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLine {
-    /// When: the calendar, nanoseconds since the Unix epoch.
+    /// Wall-clock time, in nanoseconds since the Unix epoch.
     pub unix_nanos: i64,
-    /// How severe.
+    /// Severity of the line.
     pub level: Level,
-    /// From where.
+    /// The log target.
     pub target: String,
     /// The message.
     pub text: String,
@@ -184,7 +182,7 @@ pub struct LogLine {
     pub location: Option<String>,
 }
 
-/// Settings that SIGHUP reads anew.
+/// The settings that SIGHUP reloads.
 #[derive(Debug)]
 pub struct Reload {
     /// RPC listener.
@@ -195,28 +193,28 @@ pub struct Reload {
     pub verify_tls_names: bool,
     /// Whether keys, certificates or the CA changed, so that connections made under the old ones end (R1.13).
     pub tls_changed: bool,
-    /// Connections an address may have; 0 for no limit.
+    /// Maximum number of RPC connections per client address; 0 for no limit.
     pub rpc_max_conns_per_client: usize,
-    /// The same for HTTP.
+    /// Maximum number of HTTP connections per client address; 0 for no limit.
     pub http_max_conns_per_client: usize,
     /// Sources whose connections begin with a PROXY header.
     pub proxy_protocol_from: Vec<Network>,
-    /// How servers are dialled: with TLS when it is set.
+    /// TLS configuration for dialling servers; `None` for plaintext.
     pub dial_tls: Option<TlsClient>,
     /// Time between two backups; zero: none are taken.
     pub backup_every: Duration,
-    /// Good backups that are kept.
+    /// Number of good backups to keep.
     pub backup_keep: usize,
 }
 
-/// What the edge reads of the process.
+/// Gauges of the process, sampled by the I/O layer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProcessFacts {
     /// Resident memory, bytes.
     pub resident_bytes: u64,
     /// Open descriptors.
     pub descriptors: u64,
-    /// For each certificate and CA: its file and when it ends, seconds since the Unix epoch.
+    /// File name and expiry time of each certificate and CA, in seconds since the Unix epoch.
     pub certificates: Vec<(String, i64)>,
     /// Jobs waiting for the handler pool.
     pub handler_queue: usize,
@@ -226,22 +224,22 @@ pub struct ProcessFacts {
     pub audit_lines_lost: u64,
     /// The number in `acl-bootstrap-reset` of the data folder, when that file is there.
     pub acl_bootstrap_reset: Option<u64>,
-    /// Bytes free on the data folder's disk for this process; `None` when it cannot be told.
+    /// Bytes available to this process on the data directory's disk; `None` if unknown.
     pub disk_free_bytes: Option<u64>,
-    /// Where a database has the log: how old the lease is, and the slowest write since the last facts.
+    /// With the postgres engine: the age of the lease, and the slowest write since the last sample.
     pub database: Option<(Duration, Duration)>,
 }
 
-/// What a handler is to run.
+/// A unit of work for a handler.
 #[derive(Clone, Debug)]
 pub struct Job {
-    /// Names it in [`Input::Ran`].
+    /// Identifies the job in [`Input::Ran`].
     pub id: CallId,
-    /// What it is.
+    /// The work to do.
     pub work: Work,
-    /// Who sent the request.
+    /// The client that sent the request.
     pub caller: Arc<Caller>,
-    /// What it may know.
+    /// The server context that the handler may read.
     pub ctx: Arc<Ctx>,
 }
 
@@ -250,69 +248,69 @@ pub struct Job {
 pub enum Work {
     /// A call.
     Call {
-        /// What to run.
+        /// The method to run.
         method: &'static Method,
         /// The request's body.
         body: Arc<[u8]>,
-        /// Where it began on its stream.
+        /// Offset of the body in its stream.
         base: u64,
-        /// A parked query's last run: it answers.
+        /// Whether this is the last run of a blocking query, which must then reply.
         last_run: bool,
     },
     /// The argument of a streaming call.
     Streaming {
-        /// What to run.
+        /// The streaming method to run.
         method: &'static StreamingMethod,
         /// The argument.
         body: Arc<[u8]>,
-        /// Where it began on its stream.
+        /// Offset of the argument in its stream.
         base: u64,
     },
-    /// Turns the large answer of a call into that of an HTTP request, and packs it.
+    /// Renders the large reply of a call as an HTTP response, and compresses it.
     Show {
-        /// How.
+        /// The view that renders the reply.
         view: View,
         /// The call's answer.
         result: ReplyResult,
     },
-    /// Variables that are not under the newest key: opens and seals some.
+    /// Re-encrypts a batch of variables that are not under the newest key.
     Reseal {
-        /// So many are looked at.
+        /// Maximum number of variables to examine.
         most: usize,
     },
     /// Takes a digest of each table of a state.
     Digest {
-        /// The entry whose state it is.
+        /// Index of the last entry applied to the state.
         index: u64,
-        /// That state.
+        /// The state to digest.
         state: Arc<State>,
     },
-    /// Unpacks a snapshot and looks whether all of it is whole.
+    /// Decompresses and validates a snapshot archive.
     Restore {
         /// The archive.
         archive: Arc<Vec<u8>>,
     },
 }
 
-/// What a handler wants.
+/// The result of a job.
 #[derive(Clone, Debug, PartialEq)]
 pub enum JobOutcome {
-    /// Of [`Work::Show`].
+    /// Result of [`Work::Show`].
     Shown(HttpReply),
-    /// Of a call or the end of a write.
+    /// Result of a call, or of the second half of a write.
     Call(Outcome),
-    /// Of a streaming call.
+    /// Result of a streaming call.
     Streaming(StreamOutcome),
-    /// Of [`Work::Reseal`].
+    /// Result of [`Work::Reseal`].
     Resealed(Batch),
-    /// Of [`Work::Digest`].
+    /// Result of [`Work::Digest`].
     Digested {
-        /// The entry.
+        /// Index of the last entry applied to the digested state.
         index: u64,
         /// The tables' digests.
         digest: Vec<u8>,
     },
-    /// Of [`Work::Restore`]; or why not, as the caller is told.
+    /// Result of [`Work::Restore`], or the error message for the caller.
     Unpacked(Result<Arc<Unpacked>, String>),
     /// The handler panicked: a fault of ours. The text is for the log; the caller sees `internal error`.
     Panicked(String),
@@ -320,89 +318,89 @@ pub enum JobOutcome {
     Overloaded,
 }
 
-/// What the outside is to do.
+/// An action that the server asks the I/O layer to perform.
 #[derive(Debug)]
 pub enum Output {
-    /// Something waits in [`super::Server::to_send`] of this connection.
+    /// Writes the bytes that [`super::Server::to_send`] has for this connection.
     Flush(ConnId),
-    /// Close it, once what waits was written (`linger`) or at once.
+    /// Closes a connection, either after writing its pending bytes (`linger`) or at once.
     Close {
-        /// Which.
+        /// The connection to close.
         conn: ConnId,
-        /// Write what waits first.
+        /// Whether to write the pending bytes first.
         linger: bool,
-        /// End with an RST: nothing was ever read from it.
+        /// Whether to close with an RST, for a connection from which nothing was ever read.
         abort: bool,
     },
-    /// Stop or go on reading from it.
+    /// Pauses or resumes reading from a connection.
     Read {
-        /// Which.
+        /// The connection to pause or resume.
         conn: ConnId,
         /// Whether to read.
         on: bool,
     },
-    /// Run this on the handler pool; answer with [`Input::Ran`]. (Light work was run inside already.)
+    /// Runs a job on the handler pool. Answered with [`Input::Ran`]. Cheap jobs are run inline instead.
     Run(Job),
-    /// Hand these to the consensus thread; at most 30 s.
+    /// Passes proposals to the consensus thread, waiting at most 30 s for space.
     Propose(Vec<Proposal>),
-    /// About other servers, and what a server keeps for them.
+    /// Performs I/O that concerns other servers.
     Cluster(ClusterOutput),
-    /// Load the keys on disk, and make one when there is none or a new one is wanted; answer with [`Input::Keys`].
+    /// Loads the keys on disk, and generates one if there is none or `fresh` is set. Answered with [`Input::Keys`].
     MakeSigningKey {
-        /// The one to sign and seal with, rather than the first found.
+        /// ID of the key to sign and encrypt with, instead of the first one found.
         key_id: Option<String>,
-        /// Make a new one in any case.
+        /// Whether to generate a new key in any case.
         fresh: bool,
     },
-    /// A key was deleted: lay its file aside, so that nothing is sealed or opened with it at the next start.
+    /// Renames the file of a deleted key, so that it is not used for encryption or decryption after the next start.
     ForgetKey {
-        /// Which.
+        /// ID of the deleted key.
         key_id: String,
     },
-    /// Write a line to the audit log.
+    /// Writes a line to the audit log.
     Audit(String),
-    /// Look through the folder of backups, or take one; answer with [`Input::BackedUp`].
+    /// Scans the backup directory or takes a backup. Answered with [`Input::BackedUp`].
     Backup(BackupWish),
-    /// Read the configuration again, as for SIGHUP.
+    /// Reloads the configuration, as SIGHUP does.
     Reload,
-    /// End in order, as for SIGTERM; answer with [`Input::Stop`].
+    /// Begins a graceful shutdown, as SIGTERM does. Answered with [`Input::Stop`].
     Stop,
-    /// Write a line to the log.
+    /// Writes a line to the log.
     Log {
-        /// How severe.
+        /// Severity of the line.
         level: Level,
-        /// `holdfast::server` and its like.
+        /// The log target, such as `holdfast::server`.
         target: &'static str,
         /// The line.
         text: String,
     },
-    /// Send log lines of this level and above as [`Input::LogLine`]; `None`: none.
+    /// Subscribes to log lines of this level and above, as [`Input::LogLine`]. `None` unsubscribes.
     Monitor(Option<Level>),
-    /// Stop accepting on both listeners.
+    /// Stops accepting connections on all listeners.
     StopAccepting,
-    /// Tell the init system (`STATUS=`), when the text changed.
+    /// Sends a changed status text to the service manager (`STATUS=`).
     Status(String),
-    /// Requests can be served: `READY=1`. Comes once.
+    /// Reports that requests can be served (`READY=1`). Emitted once.
     Ready,
-    /// Stop the threads and end. 0: as asked; 3: lost what it needs.
+    /// Stops the threads and exits, with status 0 after a requested shutdown and 3 after a fatal error.
     Exit {
         /// The exit status.
         status: u8,
     },
 }
 
-/// What a server remembers of its cluster beside raft's log; a file of its own in the data folder.
+/// Cluster metadata that a server stores outside the Raft log, in its own file in the data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterFile {
-    /// Which cluster it belongs to; empty while it belongs to none.
+    /// ID of the server's cluster; empty until it belongs to one.
     pub cluster_id: String,
-    /// The founders it has promised itself to, their ids sorted; empty while it has not.
+    /// Sorted IDs of the servers with which this one has committed to bootstrap; empty until it has.
     pub founders: Vec<String>,
-    /// Servers by id that were reached before: where to look for them after a restart.
+    /// IDs and addresses of servers reached before, for finding them after a restart.
     pub known: Vec<(String, String)>,
 }
 
-/// The id of the cluster that these servers found: a UUID that follows from their ids, in whatever order they come.
+/// Returns the ID of the cluster that `founders` bootstrap: a UUID derived from their IDs, independent of their order.
 pub fn cluster_id_of(founders: &[String]) -> String {
     let mut sorted: Vec<&str> = founders.iter().map(String::as_str).collect();
     sorted.sort_unstable();
@@ -412,54 +410,54 @@ pub fn cluster_id_of(founders: &[String]) -> String {
     parts.map(<[String]>::concat).join("-")
 }
 
-/// How servers prove to each other that they belong to one cluster.
+/// The secrets with which servers prove to each other that they belong to the same cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Belonging {
-    /// What is on disk of the cluster's secret.
+    /// The cluster secret as stored on disk.
     pub kept: SecretFile,
     /// The secret that an operator gave this server; empty for none.
     pub given: KeyFile,
 }
 
-/// What a relay has to know.
+/// Settings of a relay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Relay {
-    /// Addresses of servers to begin with.
+    /// Addresses of the servers to contact first.
     pub servers: Vec<String>,
-    /// Opens the session of its writes where the servers have ACLs; empty for none.
+    /// Token that opens the session for the relay's writes if the servers have ACLs; empty for none.
     pub token: Token,
     /// Whether connections to servers begin with a PROXY header.
     pub says_who: bool,
-    /// Whether calls and streams are taken to another server when theirs ends.
+    /// Whether calls and streams move to another server when their connection ends.
     pub migrates: bool,
-    /// How long a stream may take to be taken up by another server.
+    /// Time limit for resuming a stream on another server.
     pub transfer_timeout: Duration,
-    /// Bytes of a write up to which it is sent again.
+    /// Maximum size of a write that is kept for resending, in bytes.
     pub replay_bytes: usize,
 }
 
 impl Settings {
-    /// Whether everything is passed on to other servers.
+    /// Whether this is a relay, which forwards every call to other servers.
     pub(super) fn is_relay(&self) -> bool {
         self.relay.as_ref().is_some_and(|relay| !relay.servers.is_empty())
     }
 
-    /// Whether calls and streams are taken to another server when theirs ends.
+    /// Whether calls and streams move to another server when their connection ends.
     pub fn migrates(&self) -> bool {
         self.relay.as_ref().is_none_or(|relay| relay.migrates)
     }
 
-    /// Whether a write of this size is kept, and can be sent again.
+    /// Whether a write of `bytes` bytes is kept so that it can be resent.
     pub fn sends_again(&self, bytes: usize) -> bool {
         self.relay.as_ref().is_none_or(|relay| relay.migrates && bytes <= relay.replay_bytes)
     }
 
-    /// How long a stream may take to be taken up by another server.
+    /// Returns the time limit for resuming a stream on another server.
     pub fn transfer_timeout(&self) -> Duration {
         self.relay.as_ref().map_or(self.hold_timeout, |relay| relay.transfer_timeout)
     }
 
-    /// The servers that a relay begins with.
+    /// Returns the servers that a relay contacts first.
     pub fn relay_servers(&self) -> &[String] {
         self.relay.as_ref().map_or(&[], |relay| &relay.servers)
     }
@@ -475,7 +473,7 @@ impl fmt::Debug for Token {
     }
 }
 
-/// Settings of a server, as plain values; the edge makes them from the configuration.
+/// Settings of a server, as plain values. The I/O layer builds them from the configuration.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Name without the region.
@@ -486,98 +484,98 @@ pub struct Settings {
     pub region: String,
     /// The datacenter.
     pub datacenter: String,
-    /// `ip:port` that others reach the RPC port at.
+    /// Advertised `ip:port` of the RPC listener.
     pub advertise_rpc: String,
-    /// The same for HTTP.
+    /// Advertised `ip:port` of the HTTP listener.
     pub advertise_http: String,
-    /// Servers that the cluster starts with.
+    /// Number of servers that bootstrap the cluster.
     pub bootstrap_expect: u64,
-    /// What a relay has to know; `None` for a server.
+    /// Settings of a relay; `None` for a server.
     pub relay: Option<Relay>,
     /// Addresses of other servers of the region.
     pub join: Vec<String>,
     /// Addresses of servers of other regions.
     pub regions: Vec<(String, Vec<String>)>,
-    /// As raft names this server.
+    /// This server's Raft replica ID.
     pub replica: ReplicaId,
-    /// What was remembered of the cluster.
+    /// Cluster metadata read from disk.
     pub cluster: ClusterFile,
-    /// How it proves that it is a server of the cluster.
+    /// Secrets with which this server proves that it belongs to the cluster.
     pub belonging: Belonging,
-    /// How servers are dialled: with TLS when it is set.
+    /// TLS configuration for dialling servers; `None` for plaintext.
     pub dial_tls: Option<TlsClient>,
-    /// A server that was not heard for so long is removed, when the others can do without it; zero: never.
+    /// Time after which a silent server is removed, if the others can do without it; zero: never.
     pub dead_server_after: Duration,
-    /// Without a word for so long, a leader is elected anew.
+    /// Time without contact from the leader after which an election starts.
     pub election_timeout: Duration,
-    /// Writes are refused while the disk has less room, bytes; 0: never (R8.17).
+    /// Free disk space below which writes are refused, in bytes; 0: never (R8.17).
     pub min_free_bytes: u64,
-    /// All servers read one log, which none of them keeps.
+    /// Whether all servers share one log in a database instead of each keeping its own.
     pub shares_log: bool,
     /// Entries between two digests of the state that servers compare; 0: never (R8.18).
     pub digest_entries: u64,
-    /// Pooled connections to servers end after so long without a call.
+    /// Idle time after which a pooled connection to a server is closed.
     pub pool_idle_timeout: Duration,
-    /// Connections, frames, messages.
+    /// Limits for connections, frames and messages.
     pub conn: crate::conn::Limits,
-    /// RPC listener.
+    /// TLS settings of the RPC listener.
     pub rpc_security: Security,
-    /// HTTP listener.
+    /// TLS settings of the HTTP listener.
     pub http_security: Security,
     /// Whether certificates' names are checked for methods.
     pub verify_tls_names: bool,
-    /// Connections an address may have; 0 for no limit.
+    /// Maximum number of RPC connections per client address; 0 for no limit.
     pub rpc_max_conns_per_client: usize,
-    /// The same for HTTP.
+    /// Maximum number of HTTP connections per client address; 0 for no limit.
     pub http_max_conns_per_client: usize,
     /// Sources whose connections, to both listeners, begin with a PROXY header (R8.12).
     pub proxy_protocol_from: Vec<Network>,
     /// Names and addresses of the server, as a Host header may have them.
     pub http_names: Vec<Host>,
-    /// Pages and names that are trusted without ACLs.
+    /// Origins and host names that are trusted without ACLs.
     pub http_origins: Vec<Trusted>,
-    /// The HTTP port serves the web page.
+    /// Whether the HTTP port serves the web UI.
     pub ui: bool,
-    /// How long a request waits for a leader.
+    /// Maximum time that a request waits for a leader.
     pub hold_timeout: Duration,
-    /// A blocking query waits this long at most.
+    /// Maximum wait of a blocking query.
     pub max_query_time: Duration,
-    /// And this long when it does not say.
+    /// Wait of a blocking query that specifies none.
     pub default_query_time: Duration,
-    /// Between the wish to stop and the end.
+    /// Time limit for a graceful shutdown.
     pub drain_timeout: Duration,
-    /// Heartbeats: the least TTL.
+    /// Minimum TTL of a node's heartbeat.
     pub heartbeat_min_ttl: Duration,
-    /// Heartbeats: added to the TTL before a node is down.
+    /// Time added to the heartbeat TTL before a node is marked down.
     pub heartbeat_grace: Duration,
-    /// Heartbeats: of all nodes together.
+    /// Target rate of heartbeats from all nodes together.
     pub heartbeat_max_per_second: f64,
-    /// Heartbeats: what each node gets from a new leader.
+    /// Heartbeat TTL that a new leader grants every node.
     pub heartbeat_failover_ttl: Duration,
-    /// Bytes of events kept.
+    /// Size of the event buffer, in bytes.
     pub events_buffer_bytes: usize,
     /// Whether metrics are served in Prometheus' form.
     pub prometheus: bool,
-    /// Where all chance begins.
+    /// Seed of all the server's pseudo-randomness.
     pub seed: u64,
-    /// For secrets that are made here.
+    /// Entropy for secrets that this server generates.
     pub entropy: Entropy,
     /// Whether callers need a token.
     pub acl_enabled: bool,
-    /// Names and values of one variable together, bytes.
+    /// Maximum total size of one variable's names and values, in bytes.
     pub variables_max_bytes: usize,
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
-    /// What one namespace or one client may take.
+    /// Quotas per namespace and per client.
     pub shares: Shares,
-    /// Whether [`Output::Audit`] is wanted.
+    /// Whether the server emits [`Output::Audit`].
     pub audit: bool,
     /// Time between two backups; zero: none are taken.
     pub backup_every: Duration,
-    /// Good backups that are kept.
+    /// Number of good backups to keep.
     pub backup_keep: usize,
     /// The configuration in force, without secrets, as JSON.
     pub config_json: Arc<str>,
-    /// What `--version` prints, for Status and metrics.
+    /// The version that `--version` prints, for Status and metrics.
     pub version: String,
 }

@@ -1,5 +1,5 @@
-//! A server whose edge is a few lines of memory, for tests of what goes through all of it: calls in, entries applied at
-//! once, answers out.
+//! A test harness that runs a whole server with in-memory I/O: calls go in, entries are applied at once, and replies
+//! come out.
 
 #![allow(clippy::unwrap_used)]
 
@@ -35,7 +35,7 @@ pub(super) fn node_id(number: u64) -> String {
     format!("{number:08x}-0000-4000-8000-000000000000")
 }
 
-/// A node that says that it is there, and has this name.
+/// Returns the registration request of a ready node called `name`.
 pub(super) fn registration(number: u64, name: &str) -> NodeRegisterRequest {
     let id = node_id(number);
     let mut e = Encoder::new();
@@ -54,13 +54,13 @@ pub(super) fn registration(number: u64, name: &str) -> NodeRegisterRequest {
     NodeRegisterRequest { node: NodeArgument { head: None, raw: Raw(e.out.into()) }, write, ..Default::default() }
 }
 
-/// What becomes of proposals.
+/// Behaviour of the simulated log for proposals.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Log {
     Applies,
-    /// As after leadership was lost.
+    /// Every proposal has an unknown outcome, as after a loss of leadership.
     Loses,
-    /// Nothing is agreed on before [`Rig::agree`].
+    /// Proposals wait until [`Rig::agree`].
     Waits,
 }
 
@@ -75,11 +75,11 @@ pub(super) struct Rig {
     pub(super) log: Log,
     /// Proposals that wait to be agreed on.
     pub(super) waiting: Vec<Proposal>,
-    /// All that was proposed.
+    /// Every command proposed so far.
     pub(super) proposed: Vec<Command>,
     /// Lines of the audit log.
     pub(super) audited: Vec<String>,
-    /// Keys that were laid aside.
+    /// IDs of the keys that were deleted.
     pub(super) forgotten: Vec<String>,
     pub(super) lines: Vec<String>,
     pub(super) heard: BTreeMap<ConnId, Vec<u8>>,
@@ -267,7 +267,7 @@ impl Rig {
         }
     }
 
-    /// What waited is agreed on after all.
+    /// Commits and applies the waiting proposals.
     pub(super) fn agree(&mut self) {
         self.log = Log::Applies;
         let waiting = std::mem::take(&mut self.waiting);
@@ -313,7 +313,7 @@ impl Rig {
         (index, applied)
     }
 
-    /// What the keys' thread answers.
+    /// Returns the keyring's reply to the oldest key request.
     pub(super) fn answer_keys(&mut self) -> Vec<Input<'static>> {
         let Some((wanted, fresh)) = self.wanted.pop_front() else { return Vec::new() };
         if let Err(error) = self.disk {
@@ -338,7 +338,7 @@ impl Rig {
         Sealer::new(keys.collect(), active).unwrap()
     }
 
-    /// Hands an input in and does nothing of what it asks for.
+    /// Passes an input to the server without performing its outputs.
     pub(super) fn hand_in(&mut self, input: Input<'_>) {
         self.server.handle_input(self.now, WallTime::from_unix_nanos(START), input);
     }
@@ -377,7 +377,7 @@ impl Rig {
         self.feed(Input::Received { conn, bytes });
     }
 
-    /// All that came on a connection since the last look.
+    /// Takes the bytes that the server has sent on a connection since the last call.
     pub(super) fn heard(&mut self, conn: ConnId) -> Vec<u8> {
         std::mem::take(self.heard.entry(conn).or_default())
     }

@@ -1,4 +1,4 @@
-//! The thread beside others: a disk that stands still, a flood of writes, proposals that waited too long.
+//! Tests of the consensus thread in a cluster: a stalled disk, a flood of writes, and proposals that waited too long.
 
 #![allow(clippy::unwrap_used)]
 
@@ -80,7 +80,8 @@ struct Running {
     thread: JoinHandle<()>,
 }
 
-/// The lane has no room of its own: whatever was sent on it has been taken.
+/// Starts the thread with an input channel of capacity `lane`. With capacity 0, a send returns once the thread has
+/// taken it.
 fn start(replica: Box<dyn Replica + Send>, log: Box<dyn Log + Send>, lane: usize) -> Running {
     let (commands, inbox) = bounded(64);
     let (inputs, lane) = bounded(lane);

@@ -1,7 +1,8 @@
-//! Who runs the consensus thread's steps: the thread itself, or its deputy while it is stuck in a write of its own.
+//! Runs the steps of the consensus thread, either on that thread or, while it is stuck in a log write, on the takeover
+//! thread.
 //!
-//! The thread holds the lock at all times but during such a write. The deputy holds it until the end of that write is
-//! noted, so ticks and heartbeats go on whatever the disk does (R8.4).
+//! The consensus thread holds the lock except during such a write. The takeover thread holds it until the completion of
+//! that write has been handled, so ticks and heartbeats continue however slow the disk is (R8.4).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,7 +13,7 @@ use crate::consensus::Notice;
 use crate::edge::deputy::Deputy;
 use crate::edge::log_store::panic_text;
 
-/// Runs until the stop, or until it cannot go on.
+/// Runs until the thread is stopped or fails.
 pub(super) fn run(consensus: ConsensusThread) {
     let shared = Mutex::new(consensus);
     if thread::scope(|scope| take_steps(scope, &shared)).is_none() {
@@ -21,7 +22,7 @@ pub(super) fn run(consensus: ConsensusThread) {
     }
 }
 
-/// `None` after a failure.
+/// Runs steps until the thread is stopped. Returns `None` after a failure.
 fn take_steps<'s>(scope: &'s Scope<'s, '_>, shared: &'s Mutex<ConsensusThread>) -> Option<()> {
     let (mut consensus, mut deputy) = (lock(shared), None);
     consensus.attempt(ConsensusThread::follow_outputs)?;
@@ -55,7 +56,7 @@ fn lock(shared: &Mutex<ConsensusThread>) -> MutexGuard<'_, ConsensusThread> {
 }
 
 impl ConsensusThread {
-    /// Does something, unless anything failed before. The server is told of the first failure.
+    /// Runs `work` unless an earlier step has failed. Reports the first failure to the server.
     fn attempt<T>(&mut self, work: impl FnOnce(&mut ConsensusThread) -> Result<T, End>) -> Option<T> {
         if self.failed {
             return None;

@@ -1,4 +1,4 @@
-//! The thread with a real disk, and with one that fails.
+//! Tests of the consensus thread with a real disk and with a failing one.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! The log on a real disk: what comes back after each step, and after damage at each byte.
+//! Tests of the log on a real disk: what is recovered after each step, and after damage at each byte.
 
 #![allow(clippy::unwrap_used)]
 

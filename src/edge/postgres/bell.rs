@@ -1,14 +1,14 @@
-//! Says that entries were written, for the thread that tells the other servers.
+//! Signals to the notifying thread that entries were written.
 //!
-//! A notification in the transaction of each entry would take a lock that is one for the whole database server, and wake
-//! every listener each time. So they are told soon after, once for all that was written meanwhile.
+//! A notification in each entry's transaction would take a lock that is global to the database server, and would wake
+//! every listener each time. Instead one notification is sent shortly afterwards, for everything written meanwhile.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Between the threads that have something to say and the one that speaks.
+/// A flag and a wake-up pipe, shared by the notifying thread and the threads that signal it.
 #[derive(Debug)]
 pub(super) struct Bell {
     is_rung: AtomicBool,
@@ -24,34 +24,34 @@ impl Bell {
         Ok(Bell { is_rung: AtomicBool::new(false), wake, woken })
     }
 
-    /// Entries were written.
+    /// Records that entries were written, and wakes the notifying thread.
     pub(super) fn ring(&self) {
         if !self.is_rung.swap(true, Ordering::AcqRel) {
             self.wake();
         }
     }
 
-    /// Ends the wait of the thread that speaks. A pipe that is full has woken it already.
+    /// Wakes the notifying thread. If the pipe is full, a wake-up is already pending.
     pub(super) fn wake(&self) {
         let _ = (&self.wake).write(&[1]);
     }
 
-    /// Whether somebody is to be told of entries.
+    /// Whether entries were written since the last notification.
     pub(super) fn is_rung(&self) -> bool {
         self.is_rung.load(Ordering::Acquire)
     }
 
-    /// The others are told now of all that was written.
+    /// Clears the flag, because a notification is about to be sent.
     pub(super) fn silence(&self) {
         self.is_rung.store(false, Ordering::Release);
     }
 
-    /// Becomes readable when there is something to do.
+    /// Returns a descriptor that becomes readable on a wake-up.
     pub(super) fn woken(&self) -> BorrowedFd<'_> {
         self.woken.as_fd()
     }
 
-    /// Whoever was woken waits for the next time.
+    /// Drains pending wake-ups.
     pub(super) fn rest(&self) {
         let _ = (&self.woken).read(&mut [0; 64]);
     }

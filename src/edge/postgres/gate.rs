@@ -1,30 +1,30 @@
-//! Lets a renewal of the lease go before the next entries: both lock the same row, and a busy log would take it again
-//! and again.
+//! Gives lease renewals priority over appends. Both lock the same row, so a busy log could otherwise starve the
+//! renewal.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Entries wait no longer than this for a renewal, which may not come through at all.
+/// Maximum time that an append waits for a renewal, which may never complete.
 const PATIENCE: Duration = Duration::from_millis(250);
 
-/// Between the thread that writes entries and the one that renews the lease.
+/// The gate between the thread that appends entries and the one that renews the lease.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     refreshing: Mutex<bool>,
     done: Condvar,
 }
 
-/// A renewal; it is over when this is dropped.
+/// Guard of a renewal in progress, which ends when this is dropped.
 pub(super) struct Refresh<'a>(&'a Gate);
 
 impl Gate {
-    /// A renewal begins.
+    /// Marks the start of a renewal.
     pub(super) fn refresh(&self) -> Refresh<'_> {
         *self.refreshing.lock().unwrap_or_else(PoisonError::into_inner) = true;
         Refresh(self)
     }
 
-    /// Waits until none is under way, within reason.
+    /// Waits until no renewal is in progress, for at most `PATIENCE`.
     pub(super) fn pass(&self) {
         let refreshing = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
         drop(self.done.wait_timeout_while(refreshing, PATIENCE, |refreshing| *refreshing));

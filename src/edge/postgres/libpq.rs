@@ -1,7 +1,7 @@
-//! A connection to PostgreSQL by libpq: the only unsafe code of this room.
+//! A safe wrapper around a libpq connection, and the only unsafe code of the postgres engine.
 //!
-//! No call waits longer than it is told: a statement is sent, and its answer is waited for with a deadline. A connection
-//! on which one was not met is of no use any more, and is closed. Its URL is never repeated, not even in part.
+//! Every call has a timeout: a statement is sent, and its result is awaited until a deadline. A connection that misses
+//! a deadline is unusable and is closed. Error messages never repeat the URL, even in part.
 
 #![allow(unsafe_code)]
 
@@ -19,19 +19,19 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 const SQLSTATE: c_int = b'C' as c_int;
 const PRIMARY: c_int = b'M' as c_int;
 
-/// Why the database did not do what it was asked for.
+/// A failed database request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::edge) enum Error {
-    /// It could not be reached: nothing was sent.
+    /// The database could not be reached, and nothing was sent.
     Unreached(String),
-    /// It answered, and did nothing. With the code of the standard for that.
+    /// The database rejected the statement, which had no effect.
     Refused {
         /// `SQLSTATE`, five characters.
         code: String,
-        /// What it said.
+        /// The server's error message.
         text: String,
     },
-    /// The connection ended, or no answer came in time: whether it was done is not known.
+    /// The connection was lost or timed out, so the statement's outcome is unknown.
     Lost(String),
 }
 
@@ -44,14 +44,14 @@ impl fmt::Display for Error {
     }
 }
 
-/// A value of a statement. Its type is said by a cast there.
+/// A statement parameter. A cast in the statement determines its type.
 #[derive(Clone, Debug)]
 pub(in crate::edge) enum Param {
-    /// As people write it.
+    /// A value in text format.
     Text(String),
-    /// As the database keeps it.
+    /// A value in binary format.
     Bytes(Vec<u8>),
-    /// None.
+    /// SQL `NULL`.
     Null,
 }
 
@@ -69,7 +69,7 @@ impl Param {
 
 impl From<u64> for Param {
     fn from(number: u64) -> Param {
-        // Numbers above the largest of the database's come back as what they were.
+        // Values above `i64::MAX` are stored as negative numbers and read back unchanged.
         Param::Text(number.cast_signed().to_string())
     }
 }
@@ -80,8 +80,8 @@ impl From<&str> for Param {
     }
 }
 
-/// A list in the database's own form: dimensions, whether any is null, the type, the length, the lower bound; then each
-/// with its length.
+/// Encodes an array in PostgreSQL's binary format: dimensions, null flag, element type, length and lower bound, then
+/// each element with its length.
 fn array<T: AsRef<[u8]>>(oid: i32, all: impl ExactSizeIterator<Item = T>) -> Vec<u8> {
     let count = i32::try_from(all.len()).unwrap_or(i32::MAX);
     let mut bytes = Vec::new();
@@ -100,13 +100,13 @@ fn array<T: AsRef<[u8]>>(oid: i32, all: impl ExactSizeIterator<Item = T>) -> Vec
 pub(in crate::edge) struct Rows(NonNull<pq_sys::PGresult>);
 
 impl Rows {
-    /// How many there are.
+    /// Returns the number of rows.
     pub(in crate::edge) fn len(&self) -> usize {
         // SAFETY: the result lives until it is dropped.
         usize::try_from(unsafe { pq_sys::PQntuples(self.0.as_ptr()) }).unwrap_or(0)
     }
 
-    /// A value; empty for null and for what is not there.
+    /// Returns a value's bytes, which are empty if it is null or out of range.
     pub(in crate::edge) fn bytes(&self, row: usize, column: usize) -> &[u8] {
         let (Ok(row), Ok(column)) = (c_int::try_from(row), c_int::try_from(column)) else { return &[] };
         let result = self.0.as_ptr();
@@ -162,7 +162,7 @@ impl Drop for Connection {
     }
 }
 
-/// Whether libpq can read this URL. Its own words for why not may hold a password, so they are not given.
+/// Whether libpq can parse `url`. Its error message is discarded, because it may contain a password.
 pub(in crate::edge) fn is_url(url: &str) -> bool {
     let Ok(url) = CString::new(url) else { return false };
     let mut message: *mut c_char = ptr::null_mut();
@@ -180,14 +180,14 @@ pub(in crate::edge) fn is_url(url: &str) -> bool {
     true
 }
 
-/// What a database says beside its answers is not written anywhere: libpq would print it.
+/// Discards the server's notices, which libpq would print.
 unsafe extern "C" fn say_nothing(_: *mut c_void, _: *const c_char) {}
 
 impl Connection {
-    /// Connects. `patience` is also how long data that was sent may stay without a word from the other machine.
+    /// Connects within `patience`, which also limits how long sent data may stay unacknowledged.
     ///
     /// # Errors
-    /// Whatever was in the way; nothing of the URL but the host and the user.
+    /// The connection failed. The message contains nothing of the URL but the host and the user.
     pub(in crate::edge) fn open(url: &str, patience: Duration) -> Result<Connection, Error> {
         let deadline = Instant::now() + patience;
         if !is_url(url) {
@@ -251,13 +251,13 @@ impl Connection {
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
-    /// The process that serves this connection, as it was told when it began.
+    /// Returns the PID of the backend process, as reported when the connection was established.
     pub(in crate::edge) fn backend(&self) -> u64 {
         // SAFETY: the connection lives.
         u64::try_from(unsafe { pq_sys::PQbackendPID(self.raw.as_ptr()) }).unwrap_or(0)
     }
 
-    /// Whose word can be waited for beside others'. A connection that is broken has none.
+    /// Returns the socket, for polling. A broken connection has none.
     pub(in crate::edge) fn socket(&self) -> Option<BorrowedFd<'_>> {
         // SAFETY: the connection lives.
         let socket = unsafe { pq_sys::PQsocket(self.raw.as_ptr()) };
@@ -268,7 +268,7 @@ impl Connection {
     fn wait(&self, wanted: PollFlags, deadline: Instant) -> bool {
         let left = deadline.saturating_duration_since(Instant::now());
         let Ok(left) = Timespec::try_from(left) else { return false };
-        // libpq says then what has become of it.
+        // Without a socket, libpq's next call reports the error.
         let Some(socket) = self.socket() else { return true };
         let mut polled = [PollFd::new(&socket, wanted)];
         match poll(&mut polled, Some(&left)) {
@@ -278,10 +278,10 @@ impl Connection {
         }
     }
 
-    /// Runs one statement, and gives its rows.
+    /// Runs one statement and returns its rows.
     ///
     /// # Errors
-    /// It was refused, or its end is not known: the connection is of no use then.
+    /// The statement was refused, or its outcome is unknown. In the second case the connection is unusable.
     pub(in crate::edge) fn run(&mut self, sql: &str, params: &[Param], patience: Duration) -> Result<Rows, Error> {
         let deadline = Instant::now() + patience;
         let texts: Vec<Option<CString>> = params
@@ -315,7 +315,7 @@ impl Connection {
         self.answer(sent, deadline)
     }
 
-    /// Has the database read a statement, unless it has. Gives its name there.
+    /// Prepares a statement unless it is prepared already, and returns its name.
     fn prepare(&mut self, sql: &str, deadline: Instant) -> Result<CString, Error> {
         if let Some(name) = self.prepared.get(sql) {
             return Ok(name.clone());
@@ -329,7 +329,7 @@ impl Connection {
         Ok(name)
     }
 
-    /// Waits for the whole answer to what was sent, if it was.
+    /// Waits for the complete result of a request. `sent` is the return value of the libpq call that sent it.
     fn answer(&mut self, sent: c_int, deadline: Instant) -> Result<Rows, Error> {
         if sent == 0 {
             return Err(Error::Lost(self.message()));
@@ -353,7 +353,7 @@ impl Connection {
         }
     }
 
-    /// Sends what waits, and reads until an answer is whole.
+    /// Flushes pending output and reads until a result is complete.
     fn receive(&mut self, deadline: Instant) -> Result<(), Error> {
         let raw = self.raw.as_ptr();
         loop {
@@ -390,10 +390,10 @@ impl Connection {
         Error::Refused { code, text }
     }
 
-    /// Notifications that have come, by their words; an error when the connection has ended.
+    /// Returns the payloads of the notifications received.
     ///
     /// # Errors
-    /// Whatever ended it.
+    /// The connection has ended.
     pub(in crate::edge) fn notifications(&mut self) -> Result<Vec<String>, Error> {
         let raw = self.raw.as_ptr();
         // SAFETY: the connection is this one's own.
@@ -412,10 +412,10 @@ impl Connection {
     }
 }
 
-/// A copy of a text of libpq's; empty for none.
+/// Copies a C string from libpq. Returns an empty string for a null pointer.
 ///
 /// # Safety
-/// It is null, or ends in a zero.
+/// `text` must be null or NUL-terminated.
 unsafe fn c_text(text: *const c_char) -> String {
     if text.is_null() {
         return String::new();

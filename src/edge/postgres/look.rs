@@ -1,4 +1,4 @@
-//! Looks at a database for people: whether a server can work with it, and whether the log in it is whole.
+//! Diagnostics for operators: checks whether a server can use a database, and whether the log in it is intact.
 
 use std::time::{Duration, Instant};
 
@@ -14,27 +14,27 @@ use crate::wire::msgpack::Msg;
 use super::libpq::{Connection, Error};
 use super::statements::{Holder, Statements, TABLES};
 
-/// One answer may take so long.
+/// Timeout of each request.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Commits whose time is taken.
+/// Number of commits that are timed.
 const COMMITS: u32 = 16;
-/// A commit that takes longer keeps every write waiting that is not made together with others.
+/// Commit latency above which a warning is given: every write that is not batched with others waits this long.
 const SLOW_COMMIT: Duration = Duration::from_millis(20);
-/// Faults of a log that are told one by one.
+/// Maximum number of log problems reported.
 const FAULTS_MAX: usize = 20;
 
 fn seen(trouble: u8, what: &'static str, detail: impl Into<String>, hint: &'static str) -> Seen {
     Seen { trouble, what, detail: detail.into(), hint }
 }
 
-/// Nobody: it only looks.
+/// Returns statements with an empty identity, for read-only use.
 fn onlooker(config: &PostgresConfig) -> Statements {
     let holder =
         Holder { client_id: String::new(), replica: ReplicaId(0), name: String::new(), address: String::new() };
     Statements { schema: config.schema.clone(), holder, times: times(config) }
 }
 
-/// Whether a server can work with the database. Changes nothing.
+/// Checks whether a server can use the database. Changes nothing.
 pub(crate) fn examine(config: &PostgresConfig) -> Vec<Seen> {
     let connected = super::url(config).and_then(|url| Connection::open(&url, PATIENCE).map_err(|why| why.to_string()));
     let mut connection = match connected {
@@ -122,10 +122,11 @@ impl LogReport {
     }
 }
 
-/// Reads the whole log and the newest snapshot: no gaps, no epoch below the one before, everything readable.
+/// Reads the whole log and the newest snapshot, and checks that there are no gaps, that epochs never decrease and that
+/// everything decodes.
 ///
 /// # Errors
-/// The database cannot be asked.
+/// The database cannot be queried.
 pub(crate) fn check_log(config: &PostgresConfig, url: &str) -> Result<LogReport, String> {
     check(&onlooker(config), url).map_err(|why| why.to_string())
 }

@@ -1,8 +1,8 @@
-//! What is said to the database: its tables, the lease, the log and the snapshots. Each function is one statement, and so
-//! one transaction, but for the making of the tables.
+//! The SQL statements for the tables, the lease, the log and the snapshots. Except when the tables are created, each
+//! statement is its own transaction.
 //!
-//! **Invariant:** whatever writes to the log or to the snapshots has locked the row of the lease first, against changes, and
-//! found this process and its epoch there. So a takeover waits for it, and nothing of an old epoch comes after.
+//! **Invariant:** a statement that writes the log or a snapshot first locks the lease row against changes, and finds
+//! this process and its epoch there. A takeover therefore waits for it, and no write of an old epoch can follow.
 
 use std::time::Duration;
 
@@ -14,28 +14,28 @@ use super::libpq::{Connection, Error, Param};
 
 /// Version of the tables.
 pub(in crate::edge) const FORMAT: u64 = 1;
-/// Entries that are read at once, and their bytes.
+/// Maximum number of entries, and of their bytes, read at once.
 const PAGE_ENTRIES: u64 = 1000;
 const PAGE_BYTES: u64 = 8 * 1024 * 1024;
 /// Entries that one statement drops: the lease cannot be renewed meanwhile.
 const PRUNED_AT_ONCE: u64 = 5000;
 /// Bytes of one part of a snapshot.
 pub(super) const PART_BYTES: usize = 1024 * 1024;
-/// The tables, as an array of the database.
+/// The table names, as an SQL array.
 pub(super) const TABLES: &str = "ARRAY['cluster', 'lease', 'log', 'snapshot', 'snapshot_part']";
-/// What processes that make the tables at the same time agree on, so that one does it.
+/// Key of the advisory lock that serializes the creation of the tables.
 const MAKING: &str = "7236270101";
-/// The word of a notification that the lease is free.
+/// Payload of the notification that the lease was released.
 pub(super) const FREE: &str = "free";
 
-/// Who this process is, to the database.
+/// This process's identity as a lease holder.
 #[derive(Clone, Debug)]
 pub(in crate::edge) struct Holder {
-    /// Drawn anew for each process.
+    /// Random ID, generated anew by each process.
     pub(in crate::edge) client_id: String,
     pub(in crate::edge) replica: ReplicaId,
     pub(in crate::edge) name: String,
-    /// Where its RPC port is reached.
+    /// Advertised address of the server's RPC port.
     pub(in crate::edge) address: String,
 }
 
@@ -47,12 +47,12 @@ pub(in crate::edge) struct Statements {
     pub(in crate::edge) times: Times,
 }
 
-/// An identifier, as it stands in a statement.
+/// Quotes an SQL identifier.
 pub(in crate::edge) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// The statements that make the tables, where they are not there.
+/// Returns the statements that create any missing tables.
 pub(in crate::edge) fn tables(schema: &str) -> Vec<String> {
     let s = quoted(schema);
     vec![
@@ -87,18 +87,18 @@ pub(in crate::edge) fn tables(schema: &str) -> Vec<String> {
 pub(in crate::edge) struct Page {
     pub(in crate::edge) entries: Vec<LogEntry>,
     pub(in crate::edge) is_end: bool,
-    /// The entry before them is not there, or is another one, although nothing was pruned that far.
+    /// Whether the entry before this page is missing or has another epoch, although the log was not pruned that far.
     pub(in crate::edge) is_replaced: bool,
 }
 
-/// What became of entries.
+/// The result of appending entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::edge) enum Appended {
-    /// All are there.
+    /// All entries are in the log.
     Done,
-    /// The lease is another's: nothing was written.
+    /// Another process holds the lease, and nothing was written.
     Fenced,
-    /// Others stand at their places, or the one before them is missing: the database has lost what it had confirmed.
+    /// Other entries have these indexes, or the preceding entry is missing: the database has lost committed data.
     Taken,
 }
 
@@ -107,13 +107,13 @@ impl Statements {
         Param::Text(format!("{:.6}", time.as_secs_f64()))
     }
 
-    /// A statement may take no longer than this, whatever the server thinks of it.
+    /// Returns the client-side timeout of a statement, which applies whatever the server does.
     fn patience(&self) -> Duration {
         self.times.duration
     }
 
-    /// Opens a connection on which nothing is held for longer than a lease lasts: a process that stands still in the middle
-    /// of a transaction must not lock the row for ever.
+    /// Opens a connection whose timeouts release any lock within one lease duration. A process that stalls in a
+    /// transaction must not lock the lease row forever.
     pub(in crate::edge) fn connect(&self, url: &str, patience: Duration) -> Result<Connection, Error> {
         let mut connection = Connection::open(url, patience)?;
         let millis = self.times.duration.as_millis();
@@ -123,7 +123,7 @@ impl Statements {
         Ok(connection)
     }
 
-    /// Makes the tables unless they are there, and gives the cluster's id: this one's, or the one that is there.
+    /// Creates any missing tables and returns the cluster ID: the stored one, or `cluster_id` if there is none yet.
     pub(in crate::edge) fn make_tables(&self, connection: &mut Connection, cluster_id: &str) -> Result<String, Error> {
         let s = quoted(&self.schema);
         let there = format!(
@@ -160,8 +160,8 @@ impl Statements {
         }
     }
 
-    /// Takes the lease, renews it, or tells who has it. All time is the database's. Epochs, and the end of the last lease,
-    /// are noted beside the row: when somebody deletes that, its holder is still not overtaken too early.
+    /// Takes or renews the lease, or reports its holder, using only the database's clock. The last epoch and expiry are
+    /// also kept outside the lease row, so that deleting the row cannot cause an early takeover.
     pub(in crate::edge) fn claim(
         &self,
         connection: &mut Connection,
@@ -234,7 +234,7 @@ impl Statements {
         connection.run(&sql, &params, patience).map(drop)
     }
 
-    /// The part that locks the row of the lease, and finds it only while it is this process's of this epoch.
+    /// Returns the CTE that locks the lease row. It yields a row only while this process holds the lease in this epoch.
     fn held(&self) -> String {
         let s = quoted(&self.schema);
         format!(
@@ -278,13 +278,13 @@ impl Statements {
         Ok(if rows.number(0, 0) == entries.len() as u64 { Appended::Done } else { Appended::Taken })
     }
 
-    /// Tells the servers that follow that there is more in the log.
+    /// Notifies the followers of new entries.
     pub(in crate::edge) fn tell(&self, connection: &mut Connection) -> Result<(), Error> {
         let sql = "SELECT pg_notify($1::text, '')::text";
         connection.run(sql, &[self.schema.as_str().into()], self.patience()).map(drop)
     }
 
-    /// Reads what is behind an entry of this epoch.
+    /// Reads a page of the entries that follow the entry `after`, whose epoch should be `epoch`.
     pub(in crate::edge) fn read(&self, connection: &mut Connection, after: Index, epoch: Term) -> Result<Page, Error> {
         let s = quoted(&self.schema);
         let sql = format!(
@@ -310,7 +310,7 @@ impl Statements {
         Ok(Page { entries, is_end, is_replaced })
     }
 
-    /// The newest whole snapshot, if there is one: what it stands for, and how many parts it has.
+    /// Returns the metadata and the number of parts of the newest complete snapshot, if any.
     pub(in crate::edge) fn newest_snapshot(
         &self,
         connection: &mut Connection,
@@ -327,7 +327,7 @@ impl Statements {
         Ok((rows.len() > 0).then(|| (meta(), rows.number(0, 2))))
     }
 
-    /// A whole snapshot of so many parts, which are read one by one.
+    /// Reads a complete snapshot of `parts` parts, one part at a time.
     pub(in crate::edge) fn snapshot_bytes(
         &self,
         connection: &mut Connection,
@@ -344,7 +344,7 @@ impl Statements {
         Ok(bytes)
     }
 
-    /// Puts a part of a snapshot there. It counts for nothing until [`Statements::finish_snapshot`].
+    /// Stores one part of a snapshot. It has no effect until [`Statements::finish_snapshot`].
     pub(super) fn put_snapshot_part(
         &self,
         connection: &mut Connection,
@@ -360,7 +360,7 @@ impl Statements {
         connection.run(&sql, &[index.0.into(), part.into(), Param::Bytes(bytes)], self.patience()).map(drop)
     }
 
-    /// All parts are there. False when the lease is another's.
+    /// Marks a snapshot as complete. Returns `false` if another process holds the lease.
     pub(super) fn finish_snapshot(
         &self,
         connection: &mut Connection,
@@ -406,7 +406,7 @@ impl Statements {
     }
 }
 
-/// An `int8[]` as the database sends it.
+/// Decodes an `int8[]` from binary format.
 fn numbers_of(bytes: &[u8]) -> Vec<u64> {
     let items = bytes.get(20..).unwrap_or_default().chunks_exact(12);
     items.map(|item| item[4..].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))).collect()

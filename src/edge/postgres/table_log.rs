@@ -1,4 +1,4 @@
-//! The log as a table, for the thread that writes it, and the snapshots beside it.
+//! Writes the log and the snapshots to database tables.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use super::threads::Shared;
 pub(super) struct TableLog {
     shared: Shared,
     connection: Option<Connection>,
-    /// Of the last entries.
+    /// Epoch of the entries written last.
     epoch: Term,
 }
 
@@ -38,7 +38,7 @@ impl TableLog {
     }
 }
 
-/// Whether the database undid it for what else goes on there, or may do the same later: the same may be asked again.
+/// Whether the SQLSTATE `code` is transient: the statement was rolled back and may be retried.
 fn is_passing(code: &str) -> bool {
     // Deadlocks and conflicts; time-outs; not enough of something; a standby that is about to be the primary.
     ["40", "57014", "55P03", "53200", "53300", "53400", "25006"].iter().any(|kind| code.starts_with(kind))
@@ -96,8 +96,8 @@ impl Log for TableLog {
     }
 }
 
-/// Writes a snapshot on a connection of its own. One that does not come about is made the next time: the log is pruned
-/// only as far as one that is whole.
+/// Writes a snapshot on a separate connection. A failure is only logged: the next snapshot makes up for it, and the log
+/// is pruned only up to a complete one.
 pub(super) fn write_snapshot(shared: &Shared, meta: &SnapshotMeta, state: &State) {
     let write = || -> Result<bool, Error> {
         let statements = &shared.statements;

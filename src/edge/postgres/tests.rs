@@ -1,5 +1,5 @@
-//! The statements against a real database: two sessions step through what may meet there. One is held in the middle of its
-//! transaction while the other goes on; then the first is committed, or undone.
+//! Tests of concurrent statements on a real database. One session is paused inside its transaction while another
+//! proceeds; then the first commits or rolls back.
 
 #![allow(clippy::unwrap_used)]
 
@@ -44,7 +44,7 @@ fn connect(server: &Postgres, replica: u64) -> Connection {
     connection
 }
 
-/// What a session does.
+/// An operation of a database session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     /// The first holder writes entry 2.
@@ -55,7 +55,7 @@ enum Step {
     TakeOver,
 }
 
-/// What came of it.
+/// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Came {
     Appended(Appended),

@@ -1,5 +1,5 @@
-//! The threads that speak with the database beside the one that writes the log: one for the lease, on whose connection
-//! nothing else runs, and one that reads the log and hears notifications.
+//! The database threads other than the log writer: one that holds the lease, on a connection used for nothing else, and
+//! one that reads the log and handles notifications.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,14 +23,14 @@ use super::gate::Gate;
 use super::libpq::{Connection, Error};
 use super::statements::{FREE, Statements};
 
-/// Wishes that may wait; there is one of each kind at a time.
+/// Maximum number of queued requests. There is one of each kind at a time.
 const WISHES_MAX: usize = 16;
 /// Answers that may wait for the consensus thread.
 const ANSWERS_MAX: usize = 64;
-/// Tries to come from one claim, when connections end.
+/// Maximum number of attempts for one claim when connections are lost.
 const TRIES: u32 = 3;
 
-/// What the threads have in common.
+/// State shared by the database threads.
 #[derive(Clone)]
 pub(super) struct Shared {
     pub(super) url: Arc<str>,
@@ -41,7 +41,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// The connection that is kept, or a new one.
+    /// Returns the connection in `kept`, opening one if there is none.
     pub(super) fn connected<'a>(
         &self,
         kept: &'a mut Option<Connection>,
@@ -55,7 +55,7 @@ impl Shared {
     }
 }
 
-/// Starts both. They end with whoever asks.
+/// Starts both threads. They end when the returned channels are dropped.
 pub(super) fn start(shared: &Shared) -> std::io::Result<LeaseLane> {
     let (answer, answers) = bounded(ANSWERS_MAX);
     let (claims, claimed) = bounded(WISHES_MAX);
@@ -85,13 +85,13 @@ pub(super) fn start(shared: &Shared) -> std::io::Result<LeaseLane> {
 struct LeaseThread {
     shared: Shared,
     connection: Option<Connection>,
-    /// The lease as it was held last, and when its last claim began.
+    /// Epoch of the lease while it is held, and the start time of the last successful claim.
     held: Option<(Term, Instant)>,
-    /// Claims in a row that another's lease, or an error, was in the way of.
+    /// Number of consecutive claims that failed or found another holder.
     tries: u64,
 }
 
-/// Whether the try of this number is worth a line: 0, 1, 2, 4 and so on to 512, then each thousandth.
+/// Whether attempt number `tries` is logged: 0, 1, 2, 4 and so on to 512, then every thousandth.
 fn is_told(tries: u64) -> bool {
     if tries < 1000 { tries == 0 || tries.is_power_of_two() } else { tries.is_multiple_of(1000) }
 }
@@ -131,7 +131,8 @@ impl LeaseThread {
         DATABASE.renewed.store(0, Ordering::Relaxed);
     }
 
-    /// How long a claim may take: a holder's for as long as it may lead without it.
+    /// Returns the timeout of a claim. For the holder it is the remaining lease time, but at least one refresh
+    /// interval.
     fn patience(&self, now: Instant) -> Duration {
         let times = self.shared.statements.times;
         match self.held {
@@ -169,7 +170,7 @@ impl LeaseThread {
                     }
                     self.connection = None;
                     why = Some(error.to_string());
-                    // The first new one at once, a second after a while.
+                    // Reconnect at once the first time; further attempts wait for the next claim.
                     if !had || nth > 0 {
                         break;
                     }
@@ -214,11 +215,11 @@ impl LeaseThread {
 
 struct ReadThread {
     shared: Shared,
-    /// Reads, and hears what others tell.
+    /// Connection for reading the log and receiving notifications.
     connection: Option<Connection>,
-    /// Tells the others, while this process writes.
+    /// Connection for sending notifications while this process writes the log.
     teller: Option<Connection>,
-    /// They are not told before.
+    /// Earliest time of the next notification.
     tells_at: Instant,
     asked: Receiver<(Index, Term)>,
 }
@@ -253,18 +254,18 @@ impl ReadThread {
         let Shared { statements, bell, .. } = &self.shared;
         self.tells_at = now + statements.times.news_gap();
         bell.silence();
-        // Whoever writes needs no news.
+        // The writer needs no notifications.
         self.connection = None;
         let patience = statements.times.duration;
         let told = self.shared.connected(&mut self.teller, patience).and_then(|teller| statements.tell(teller));
         if let Err(why) = told {
-            // They look by themselves too.
+            // The other servers also poll the log.
             debug!("the other servers were not told of new entries: {why}");
             self.teller = None;
         }
     }
 
-    /// Sleeps until something is asked or to be told, or the database has news.
+    /// Sleeps until a read is requested, a notification is due, or one arrives from the database.
     fn wait(&mut self) -> Option<Input> {
         let Shared { bell, clock, .. } = &self.shared;
         let until = bell.is_rung().then(|| Timespec::try_from(self.tells_at.since(clock.now())).ok()).flatten();

@@ -1,4 +1,4 @@
-//! What a server asks of the outside for the sake of other servers.
+//! Outputs of the server that concern other servers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,68 +9,68 @@ use crate::wire::raft::{KeyFile, SecretFile};
 
 use super::{ClusterFile, Output};
 
-/// About other servers: connections to them, what is kept of them, and snapshots that come and go.
+/// A request for cluster I/O: dialling other servers, storing cluster metadata and keys, and transferring snapshots.
 #[derive(Debug)]
 pub enum ClusterOutput {
-    /// Tell the consensus thread, before any proposal that waits (R8.23).
+    /// Sends inputs to the consensus thread, ahead of any waiting proposals (R8.23).
     Consensus(Vec<consensus::Input>),
     /// Dial an address; a name is resolved each time (R8.19). Answered with
     /// [`Input::Dialled`](super::Input::Dialled) or
     /// [`Input::DialFailed`](super::Input::DialFailed).
     Dial {
-        /// Names the wish.
+        /// Identifies the dial in the reply.
         ticket: u64,
         /// `HOST:PORT`.
         address: String,
-        /// For all of it.
+        /// Time limit for the whole dial, including name resolution.
         timeout: Duration,
     },
-    /// Keep this on disk before anything rests on it; answered with
+    /// Stores the cluster metadata durably, before anything depends on it. Answered with
     /// [`Input::ClusterKept`](super::Input::ClusterKept).
     KeepCluster(ClusterFile),
-    /// Keep the cluster's secret, in a file of its own; answered with
-    /// [`Input::SecretKept`](super::Input::SecretKept).
+    /// Stores the cluster secret in its own file. Answered with [`Input::SecretKept`](super::Input::SecretKept).
     KeepSecret(SecretFile),
-    /// Make the chunks of a snapshot, from this one on; each is given when [`ClusterOutput::NextChunk`] asks for it.
+    /// Starts encoding a snapshot. Each chunk is delivered when [`ClusterOutput::NextChunk`] asks for it.
     ReadSnapshot {
-        /// Names it.
+        /// Identifies the snapshot.
         ticket: u64,
-        /// What it holds.
+        /// The state to encode.
         state: Arc<State>,
-        /// The first one that is wanted.
+        /// Number of the first chunk to deliver.
         from: u32,
     },
-    /// Give the next chunk, as [`Input::SnapshotChunk`](super::Input::SnapshotChunk).
+    /// Requests the next chunk, which arrives as [`Input::SnapshotChunk`](super::Input::SnapshotChunk).
     NextChunk {
-        /// Of which snapshot.
+        /// Ticket of the snapshot.
         ticket: u64,
     },
-    /// No more chunks of it are wanted.
+    /// Stops encoding a snapshot.
     EndSnapshot {
-        /// Which.
+        /// Ticket of the snapshot.
         ticket: u64,
     },
-    /// Keep a chunk of a snapshot that comes in, beside what is in force; number 0 begins it anew.
+    /// Stores a chunk of an incoming snapshot, apart from the current snapshots. Chunk 0 restarts the transfer.
     KeepChunk {
-        /// Names the snapshot.
+        /// Identifies the snapshot.
         ticket: u64,
-        /// Counted from 0.
+        /// Number of the chunk, from 0.
         number: u32,
         /// The chunk.
         bytes: Vec<u8>,
-        /// Nothing follows: answer with [`Input::SnapshotWhole`](super::Input::SnapshotWhole).
+        /// Whether this is the last chunk, which is answered with
+        /// [`Input::SnapshotWhole`](super::Input::SnapshotWhole).
         last: bool,
     },
-    /// Forget the chunks that were kept.
+    /// Discards the stored chunks of an incoming snapshot.
     ForgetChunks {
-        /// Of which snapshot.
+        /// Ticket of the snapshot.
         ticket: u64,
     },
-    /// Read keys' files; answered with [`Input::KeyFiles`](super::Input::KeyFiles).
+    /// Reads the files of these keys. Answered with [`Input::KeyFiles`](super::Input::KeyFiles).
     ReadKeys(Vec<String>),
-    /// Keep a key that another server gave; answered with [`Input::KeyKept`](super::Input::KeyKept).
+    /// Stores a key received from another server. Answered with [`Input::KeyKept`](super::Input::KeyKept).
     KeepKey {
-        /// Which.
+        /// ID of the key.
         key_id: String,
         /// The file's bytes.
         secret: KeyFile,

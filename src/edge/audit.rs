@@ -16,6 +16,8 @@ use crossbeam_channel::{Receiver, Sender};
 
 use super::receive::next_message;
 
+const LOG_TARGET: &str = "holdfast::edge::audit";
+
 /// Lines that may wait to be written; one more is lost and counted.
 const QUEUED_LINES_MAX: usize = 8192;
 /// Maximum number of lines in one write call.
@@ -87,7 +89,7 @@ impl Audit {
     pub fn reopen(&self) {
         // If the queue is full, the operator must send the signal again once it has drained.
         if self.queue.try_send(Queued::Reopen).is_err() {
-            log::warn!("audit log not reopened: too many lines are waiting");
+            log::warn!(target: LOG_TARGET, "audit log not reopened: too many lines are waiting");
         }
     }
 
@@ -131,7 +133,7 @@ fn write_lines(lines: &Receiver<Queued>, mut target: Target, lost: &AtomicU64) {
                 lost.fetch_add(count, Ordering::Relaxed);
                 // Once, not for every line.
                 if !std::mem::replace(&mut failing, true) {
-                    log::error!("audit log not written: error=\"{error}\"");
+                    log::error!(target: LOG_TARGET, "audit log not written: error=\"{error}\"");
                 }
             }
         }
@@ -140,7 +142,12 @@ fn write_lines(lines: &Receiver<Queued>, mut target: Target, lost: &AtomicU64) {
         {
             match Target::open(path) {
                 Ok(new) => target = new,
-                Err(error) => log::error!("audit log not reopened, still writing to the old file: error=\"{error}\""),
+                Err(error) => {
+                    log::error!(
+                        target: LOG_TARGET,
+                        "audit log not reopened, still writing to the old file: error=\"{error}\""
+                    )
+                }
             }
         }
     }

@@ -10,6 +10,8 @@ use super::event_loop::{Alarm, EventLoop};
 use super::file_worker::Wish;
 use super::inbox::Told;
 
+const LOG_TARGET: &str = "holdfast::edge::cluster";
+
 impl<M: Machine> EventLoop<M> {
     /// Performs an output that concerns other servers.
     pub(super) fn perform_for_cluster(&mut self, output: ClusterOutput) {
@@ -28,7 +30,10 @@ impl<M: Machine> EventLoop<M> {
                 if let Some(keeper) = &self.hands.snapshot_keeper
                     && !keeper.forget(ticket)
                 {
-                    log::warn!("the chunks of an aborted snapshot stay on disk until the next one: ticket={ticket}");
+                    log::warn!(
+                        target: LOG_TARGET,
+                        "the chunks of an aborted snapshot stay on disk until the next one: ticket={ticket}"
+                    );
                 }
             }
         }

@@ -19,6 +19,8 @@ use super::files::{unusable, write_whole};
 use super::from_disk;
 use super::members::Members;
 
+const LOG_TARGET: &str = "holdfast::edge::cluster_file";
+
 /// The file's name.
 const FILE: &str = "cluster.json";
 /// Version of the format.
@@ -65,7 +67,7 @@ pub fn warn_if_lost(data_dir: &Path, recovered: &Recovered) {
     if is_lost(data_dir, recovered) {
         // The other servers supply the cluster ID. This one will not bootstrap, because its log is not empty.
         let path = path_of(data_dir);
-        log::warn!("{} is missing: this server restores it from the other servers", path.display());
+        log::warn!(target: LOG_TARGET, "{} is missing: this server restores it from the other servers", path.display());
     }
 }
 

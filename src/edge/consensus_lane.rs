@@ -12,6 +12,8 @@ use crossbeam_channel::{Receiver, Sender, TrySendError};
 use crate::base::time::Instant;
 use crate::consensus::{Input, raft};
 
+const LOG_TARGET: &str = "holdfast::edge::consensus_lane";
+
 /// Capacity of the channel, in batches.
 pub const LANE_BATCHES_MAX: usize = 1024;
 /// Batches queued in addition to the channel before Raft messages are dropped.
@@ -58,7 +60,7 @@ impl ConsensusLane {
             }
         }
         if self.dropped > 0 {
-            log::warn!("the consensus thread was too slow: dropped_batches={}", self.dropped);
+            log::warn!(target: LOG_TARGET, "the consensus thread was too slow: dropped_batches={}", self.dropped);
             self.dropped = 0;
         }
     }

@@ -50,6 +50,8 @@ use super::snapshot_in::SnapshotKeeper;
 use super::systemd::Notifier;
 use super::{certificates, database, engine, entropy, relay, secret_file};
 
+const LOG_TARGET: &str = "holdfast::edge::daemon";
+
 /// Exit status after a requested shutdown.
 pub const STOPPED: u8 = 0;
 /// Exit status for a bad configuration or command line.
@@ -88,11 +90,11 @@ pub fn run(source: &ConfigSource, signals: Signals) -> u8 {
     };
     logs.install();
     // A panic is a line of the log like any other, and never waits for whoever reads standard error.
-    panic::set_hook(Box::new(|panic| error!("panic: {}", panic.to_string().replace('\n', " "))));
+    panic::set_hook(Box::new(|panic| error!(target: LOG_TARGET, "panic: {}", panic.to_string().replace('\n', " "))));
     let status = match serve(source, loaded, signals, logs.clone()) {
         Ok(status) => status,
         Err(why) => {
-            error!("could not start: {why}");
+            error!(target: LOG_TARGET, "could not start: {why}");
             NO_START
         }
     };
@@ -156,10 +158,11 @@ fn serve(source: &ConfigSource, loaded: Reloaded, mut signals: Signals, logs: Lo
     };
     let settings = Settings { replica: consensus.replica, cluster, belonging, ..settings };
     if config.bootstrap_expect > 1 && config.bootstrap_expect.is_multiple_of(2) {
-        warn!("an even number of servers tolerates no more failures than one server fewer");
+        warn!(target: LOG_TARGET, "an even number of servers tolerates no more failures than one server fewer");
     }
     let (rpc, http) = (address_of(&listeners, Listener::Rpc)?, address_of(&listeners, Listener::Http)?);
     info!(
+        target: LOG_TARGET,
         "starting: name={} region={} datacenter={} id={} engine={} bootstrap_expect={} version={}",
         settings.name,
         settings.region,
@@ -169,12 +172,12 @@ fn serve(source: &ConfigSource, loaded: Reloaded, mut signals: Signals, logs: Lo
         settings.bootstrap_expect,
         settings.version
     );
-    info!("listening: rpc={rpc} http={http}");
+    info!(target: LOG_TARGET, "listening: rpc={rpc} http={http}");
     for warning in config.warnings() {
-        warn!("{warning}");
+        warn!(target: LOG_TARGET, "{warning}");
     }
     for fault in &loaded.tls.faults {
-        error!("others will refuse this server's certificate, replace it and reload: {fault}");
+        error!(target: LOG_TARGET, "others will refuse this server's certificate, replace it and reload: {fault}");
     }
     let machine = Server::new(settings, consensus.root.clone(), clock.now(), clock.wall());
     let mut expiry = certificates::Expiry::default();
@@ -212,7 +215,7 @@ fn serve(source: &ConfigSource, loaded: Reloaded, mut signals: Signals, logs: Lo
     } else {
         drop(consensus);
     }
-    info!("stopped: status={status}");
+    info!(target: LOG_TARGET, "stopped: status={status}");
     Ok(status)
 }
 
@@ -221,7 +224,7 @@ fn belonging(config: &Config, data_dir: &Path) -> Result<Belonging, String> {
     let kept = secret_file::read(data_dir)?;
     let given = match secret_file::given(config.secret_file.as_deref()) {
         Err(why) if kept.number > 0 => {
-            warn!("{why}");
+            warn!(target: LOG_TARGET, "{why}");
             KeyFile::default()
         }
         given => given?,
@@ -235,7 +238,7 @@ pub(super) fn run_loop(event_loop: EventLoop<Server>) -> std::io::Result<u8> {
     match thread.join() {
         Ok(Ok((status, hands))) => {
             if !hands.pool.stop() {
-                warn!("a request is still being handled: it ends with the process");
+                warn!(target: LOG_TARGET, "a request is still being handled: it ends with the process");
             }
             if let Some(audit) = hands.audit {
                 audit.finish();
@@ -243,7 +246,7 @@ pub(super) fn run_loop(event_loop: EventLoop<Server>) -> std::io::Result<u8> {
             Ok(status)
         }
         Ok(Err(error)) => {
-            error!("the event loop ended: error=\"{error}\"");
+            error!(target: LOG_TARGET, "the event loop ended: error=\"{error}\"");
             Ok(LOST)
         }
         // The panic's own line is in the log.
@@ -263,7 +266,7 @@ fn start_consensus(
 ) -> Result<Option<Consensus>, String> {
     let dir = DataDir::open(folder.path())?;
     for warning in &dir.warnings {
-        warn!("{warning}");
+        warn!(target: LOG_TARGET, "{warning}");
     }
     engine::check_folder(config, folder.path(), &dir.recovered)?;
     cluster_file::warn_if_lost(folder.path(), &dir.recovered);
@@ -366,7 +369,7 @@ impl Drop for Consensus {
                 Err(RecvTimeoutError::Disconnected) => break,
                 Ok(_) | Err(RecvTimeoutError::Timeout) if std::time::Instant::now() < deadline => {}
                 Ok(_) | Err(RecvTimeoutError::Timeout) => {
-                    warn!("the log was not closed in time; its entries are on disk");
+                    warn!(target: LOG_TARGET, "the log was not closed in time; its entries are on disk");
                     return;
                 }
             }

@@ -48,6 +48,8 @@ use super::snapshot_out::SnapshotReaders;
 use super::successor::Succession;
 use super::systemd::Notifier;
 
+const LOG_TARGET: &str = "holdfast::edge::event_loop";
+
 /// Poll token of the loop's waker. The owner of the poll creates the waker with it.
 pub const BELL_TOKEN: Token = Token(0);
 const SIGNALS_TOKEN: Token = Token(1);
@@ -410,7 +412,10 @@ impl<M: Machine> EventLoop<M> {
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Disconnected) => {
                     if self.exit.is_none() && !self.stopping {
-                        log::error!("the consensus thread has ended: this server cannot write any more");
+                        log::error!(
+                            target: LOG_TARGET,
+                            "the consensus thread has ended: this server cannot write any more"
+                        );
                         self.exit = Some(3);
                     }
                     self.channels.notices = crossbeam_channel::never();
@@ -426,7 +431,7 @@ impl<M: Machine> EventLoop<M> {
             Told::Ran { job, outcome } => self.feed(Input::Ran { job, outcome: *outcome }),
             Told::SigningKey { result: Ok((signer, sealer)), .. } => self.feed(Input::Keys { signer, sealer }),
             Told::SigningKey { fresh: true, result: Err(error), .. } => {
-                log::error!("cannot make a new key: error=\"{error}\"");
+                log::error!(target: LOG_TARGET, "cannot make a new key: error=\"{error}\"");
                 self.feed(Input::NoKey { error });
             }
             Told::SigningKey { wanted, result: Err(error), .. } => self.fetch_again(wanted, &error),
@@ -439,7 +444,10 @@ impl<M: Machine> EventLoop<M> {
 
     /// Logs that a key failed to load and schedules a retry. Repeated failures share one timer.
     pub(super) fn fetch_again(&mut self, wanted: Option<String>, error: &str) {
-        log::error!("cannot read or make the signing key: error=\"{error}\" retry={SIGNING_KEY_RETRY:?}");
+        log::error!(
+            target: LOG_TARGET,
+            "cannot read or make the signing key: error=\"{error}\" retry={SIGNING_KEY_RETRY:?}"
+        );
         self.wanted_key = wanted;
         if !std::mem::replace(&mut self.key_alarm, true) {
             self.timers.set(self.clock.now() + SIGNING_KEY_RETRY, Alarm::SigningKey);
@@ -498,7 +506,7 @@ impl<M: Machine> EventLoop<M> {
     fn look_at_certificates(&mut self) {
         let wall = self.clock.wall();
         for (level, text) in self.hands.expiry.due(wall) {
-            log::log!(level, "{text}");
+            log::log!(target: LOG_TARGET, level, "{text}");
         }
         if let Some(wait) = self.hands.expiry.next(wall) {
             self.timers.set(self.clock.now() + wait.min(CERTIFICATES_LOOK), Alarm::Certificates);

@@ -16,6 +16,8 @@ use super::inbox::{Post, Told};
 use super::keyring::Keyring;
 use super::secret_file;
 
+const LOG_TARGET: &str = "holdfast::edge::file_worker";
+
 /// Maximum number of queued requests.
 const WAITING_MAX: usize = 256;
 /// Interval between retries of a write that the server is waiting for.
@@ -97,7 +99,7 @@ impl Worker {
             Wish::KeepKey(key_id, secret) => {
                 let error = self.keyring.keep(&key_id, &secret.0).err();
                 if let Some(error) = &error {
-                    log::error!("key not saved: key_id={key_id} error=\"{error}\"");
+                    log::error!(target: LOG_TARGET, "key not saved: key_id={key_id} error=\"{error}\"");
                 }
                 Told::KeyKept { key_id, error }
             }
@@ -111,6 +113,7 @@ impl Worker {
                 Ok(()) => return Some(()),
                 Err(error) => {
                     log::error!(
+                        target: LOG_TARGET,
                         "cannot save what this server knows about the cluster: error=\"{error}\" retry={RETRY:?}"
                     )
                 }
@@ -127,7 +130,7 @@ impl Worker {
             match self.keyring.read(&key_id) {
                 Ok(Some(bytes)) => files.push((key_id, KeyFile(bytes))),
                 Ok(None) => {}
-                Err(error) => log::error!("key cannot be read: key_id={key_id} error=\"{error}\""),
+                Err(error) => log::error!(target: LOG_TARGET, "key cannot be read: key_id={key_id} error=\"{error}\""),
             }
         }
         files

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use super::log_store::FOLDER;
 use super::{entropy, format, from_disk};
 
+const LOG_TARGET: &str = "holdfast::edge::files";
+
 /// The file with the server's id.
 const SERVER_ID_FILE: &str = "server-id";
 /// A server's id is a UUID.
@@ -99,7 +101,11 @@ impl Drop for DataFolder {
         if self.temporary
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
-            log::warn!("temporary data directory not removed: path={} error=\"{error}\"", self.path.display());
+            log::warn!(
+                target: LOG_TARGET,
+                "temporary data directory not removed: path={} error=\"{error}\"",
+                self.path.display()
+            );
         }
     }
 }

@@ -18,6 +18,8 @@ use super::files::{make_private_folder, sync_folder, unusable, write_whole};
 use super::from_disk;
 use super::inbox::{Post, Told};
 
+const LOG_TARGET: &str = "holdfast::edge::keyring";
+
 /// The folder below the data folder.
 const FOLDER: &str = "keyring";
 /// `<key id>.pk8`: an Ed25519 key in PKCS#8 version 2 form (RFC 8410, RFC 5958).
@@ -55,12 +57,13 @@ impl Keyring {
                 }
                 let file = self.path_of(key_id);
                 log::warn!(
+                    target: LOG_TARGET,
                     "the signing key is missing on this server, making a new one: key_id={key_id} missing={}; what is sealed with it \
                      can be read once another server has given it, or a copy of the file is put back",
                     file.display()
                 );
             }
-            Some(_) => log::warn!("the ID of the signing key is not a UUID: making a new key"),
+            Some(_) => log::warn!(target: LOG_TARGET, "the ID of the signing key is not a UUID: making a new key"),
             None => {
                 if let Some(key_id) = self.first()? {
                     let vanished = || format!("{}: a key has vanished", self.folder.display());
@@ -105,8 +108,10 @@ impl Keyring {
     pub fn lay_aside(&self, key_id: String) -> std::io::Result<()> {
         let keyring = self.clone();
         thread::Builder::new().name("signing-key".to_owned()).spawn(move || match keyring.rename_deleted(&key_id) {
-            Ok(to) => log::info!("key deleted: key_id={key_id} moved_to={}", to.display()),
-            Err(error) => log::error!("deleted key is still on disk: key_id={key_id} error=\"{error}\""),
+            Ok(to) => log::info!(target: LOG_TARGET, "key deleted: key_id={key_id} moved_to={}", to.display()),
+            Err(error) => {
+                log::error!(target: LOG_TARGET, "deleted key is still on disk: key_id={key_id} error=\"{error}\"")
+            }
         })?;
         Ok(())
     }

@@ -80,6 +80,8 @@ mod dial_tests;
 #[allow(clippy::unwrap_used)]
 mod double;
 #[cfg(test)]
+mod log_target_tests;
+#[cfg(test)]
 mod loop_tests;
 #[cfg(test)]
 mod tls_tests;

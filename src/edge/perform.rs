@@ -10,6 +10,8 @@ use super::logging;
 use super::reload::Reloaded;
 use super::successor;
 
+const LOG_TARGET: &str = "holdfast::edge::perform";
+
 impl<M: Machine> EventLoop<M> {
     pub(super) fn perform(&mut self, output: Output) {
         match output {
@@ -90,7 +92,7 @@ impl<M: Machine> EventLoop<M> {
         let Some(keyring) = &self.hands.keyring else { return };
         if let Err(error) = keyring.fetch(key_id.clone(), fresh, &self.hands.post) {
             if fresh {
-                log::error!("cannot make a new key: error=\"{error}\"");
+                log::error!(target: LOG_TARGET, "cannot make a new key: error=\"{error}\"");
                 self.follow_ups.push_back(Input::NoKey { error: error.to_string() });
             } else {
                 self.fetch_again(key_id, &error.to_string());
@@ -101,7 +103,7 @@ impl<M: Machine> EventLoop<M> {
     fn lay_key_aside(&self, key_id: String) {
         let Some(keyring) = &self.hands.keyring else { return };
         if let Err(error) = keyring.lay_aside(key_id) {
-            log::error!("deleted key is still on disk: error=\"{error}\"");
+            log::error!(target: LOG_TARGET, "deleted key is still on disk: error=\"{error}\"");
         }
     }
 
@@ -111,7 +113,7 @@ impl<M: Machine> EventLoop<M> {
         for mut door in self.doors.drain(..) {
             // One that the service manager opened stays open with it, and would go on to wake us.
             if let Err(error) = door.deregister(self.poll.registry()) {
-                log::debug!("listener is watched no more: error=\"{error}\"");
+                log::debug!(target: LOG_TARGET, "listener is watched no more: error=\"{error}\"");
             }
         }
     }
@@ -121,7 +123,7 @@ impl<M: Machine> EventLoop<M> {
         self.hands.notifier.ready();
         self.notify_waiting();
         successor::tell_predecessor();
-        log::info!("ready");
+        log::info!(target: LOG_TARGET, "ready");
     }
 
     /// Starts a pending reload, even before the server is ready: it may be waiting for a new certificate.
@@ -133,11 +135,11 @@ impl<M: Machine> EventLoop<M> {
         let Some(reloader) = &mut self.hands.reloader else { return };
         match reloader.start(&self.hands.post) {
             Ok(true) => {
-                log::info!("reloading the configuration");
+                log::info!(target: LOG_TARGET, "reloading the configuration");
                 self.hands.notifier.reloading();
             }
             Ok(false) => {}
-            Err(error) => log::error!("configuration not reloaded: error=\"{error}\""),
+            Err(error) => log::error!(target: LOG_TARGET, "configuration not reloaded: error=\"{error}\""),
         }
         self.notify_waiting();
     }
@@ -161,13 +163,17 @@ impl<M: Machine> EventLoop<M> {
                 self.timers.set(self.clock.now(), Alarm::Certificates);
                 let (reload, needs_restart) = reloader.take(*new);
                 self.feed(Input::Reload(Box::new(reload)));
-                log::info!("configuration reloaded");
+                log::info!(target: LOG_TARGET, "configuration reloaded");
                 if needs_restart {
-                    log::warn!("some settings that changed need a restart");
+                    log::warn!(target: LOG_TARGET, "some settings that changed need a restart");
                 }
             }
             Err(errors) => {
-                log::error!("configuration not reloaded, the old one stays in force: {}", errors.join("; "));
+                log::error!(
+                    target: LOG_TARGET,
+                    "configuration not reloaded, the old one stays in force: {}",
+                    errors.join("; ")
+                );
             }
         }
         self.hands.notifier.reloaded();

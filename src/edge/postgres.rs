@@ -33,6 +33,8 @@ use self::statements::{Holder, Statements};
 use self::table_log::TableLog;
 use self::threads::Shared;
 
+const LOG_TARGET: &str = "holdfast::edge::postgres";
+
 /// Interval between attempts to reach the database at startup.
 const RETRY: Duration = Duration::from_secs(1);
 /// Timeout of each request to the database at startup.
@@ -105,13 +107,13 @@ pub(super) fn start(
             Ok(cluster_id) => break cluster_id,
             Err(why) if is_for_good(&why) => return Err(format!("the database refuses: {why}")),
             Err(why) if tries.is_multiple_of(10) => {
-                warn!("waiting for the database: tryCount={tries} error=\"{why}\"");
+                warn!(target: LOG_TARGET, "waiting for the database: tryCount={tries} error=\"{why}\"");
             }
             Err(_) => {}
         }
         tries += 1;
         if signals.wait_for_stop(RETRY) {
-            info!("stopped before the database was available");
+            info!(target: LOG_TARGET, "stopped before the database was available");
             return Ok(None);
         }
     };
@@ -137,7 +139,7 @@ pub(super) fn unsafe_settings(connection: &mut Connection) -> Result<Vec<String>
 
 fn warn_of_settings(connection: &mut Connection) {
     for setting in unsafe_settings(connection).unwrap_or_default() {
-        warn!("the database may lose confirmed writes: {setting}");
+        warn!(target: LOG_TARGET, "the database may lose confirmed writes: {setting}");
     }
 }
 

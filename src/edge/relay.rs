@@ -36,6 +36,8 @@ use super::signals::Signals;
 use super::successor::Succession;
 use super::systemd::Notifier;
 
+const LOG_TARGET: &str = "holdfast::edge::relay";
+
 /// Maximum size of a token file, in bytes.
 const TOKEN_BYTES_MAX: u64 = 1024;
 
@@ -91,11 +93,15 @@ pub(super) fn serve(source: &ConfigSource, loaded: Reloaded, signals: Signals, l
     let settings = Settings { shares, ..common_settings(config, &loaded, id, seed, &listeners)? };
     let (rpc, http) = (address_of(&listeners, Listener::Rpc)?, address_of(&listeners, Listener::Http)?);
     let (name, region, version) = (&settings.name, &settings.region, &settings.version);
-    info!("starting: role=relay name={name} region={region} version={version} servers={:?}", settings.relay_servers());
-    info!("listening: rpc={rpc} http={http}");
-    config.warnings().iter().for_each(|warning| warn!("{warning}"));
+    info!(
+        target: LOG_TARGET,
+        "starting: role=relay name={name} region={region} version={version} servers={:?}",
+        settings.relay_servers()
+    );
+    info!(target: LOG_TARGET, "listening: rpc={rpc} http={http}");
+    config.warnings().iter().for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
     for fault in &loaded.tls.faults {
-        error!("others will refuse this relay's certificate, replace it and reload: {fault}");
+        error!(target: LOG_TARGET, "others will refuse this relay's certificate, replace it and reload: {fault}");
     }
     let machine = Server::new(settings, root, clock.now(), clock.wall());
     let mut expiry = certificates::Expiry::default();
@@ -122,6 +128,6 @@ pub(super) fn serve(source: &ConfigSource, loaded: Reloaded, signals: Signals, l
     };
     let parts = Parts { machine, poll, bell, clock, listeners, signals: Some(signals), channels, hands };
     let status = run_loop(EventLoop::new(parts).map_err(system)?).map_err(system)?;
-    info!("stopped: status={status}");
+    info!(target: LOG_TARGET, "stopped: status={status}");
     Ok(status)
 }

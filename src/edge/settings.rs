@@ -21,6 +21,8 @@ use super::own_address::dialable;
 use super::reload::Reloaded;
 use super::{entropy, relay};
 
+const LOG_TARGET: &str = "holdfast::edge::settings";
+
 /// Incomplete requests of all streams of a connection together.
 const PARTIAL_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Replies that a connection's peer has not read.
@@ -48,11 +50,14 @@ pub(super) fn settings(
         }
         let bound = address_of(listeners, listener)?;
         let told = dialable(bound).unwrap_or_else(|| {
-            warn!("no address to advertise instead of {bound}: set advertise.rpc and advertise.http");
+            warn!(
+                target: LOG_TARGET,
+                "no address to advertise instead of {bound}: set advertise.rpc and advertise.http"
+            );
             bound
         });
         if told != bound {
-            info!("advertising the address of the default route instead of {bound}: {told}");
+            info!(target: LOG_TARGET, "advertising the address of the default route instead of {bound}: {told}");
         }
         Ok::<_, String>(told.to_string())
     };

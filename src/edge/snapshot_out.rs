@@ -15,6 +15,8 @@ use crate::state::snapshot;
 
 use super::inbox::{Post, Told};
 
+const LOG_TARGET: &str = "holdfast::edge::snapshot_out";
+
 /// Chunks of the snapshot's own format in one that is sent.
 const PARTS_PER_CHUNK: usize = 2;
 /// States that are encoded at once; a group has at most six that are behind.
@@ -52,7 +54,7 @@ impl SnapshotReaders {
     pub(super) fn begin(&mut self, ticket: u64, state: Arc<State>, from: u32) {
         self.end(ticket);
         if self.waiting.len() >= WAITING_MAX {
-            log::error!("too many snapshots wait to be sent: ticket={ticket}");
+            log::error!(target: LOG_TARGET, "too many snapshots wait to be sent: ticket={ticket}");
             return;
         }
         self.waiting.push_back(Waiting { ticket, state, from, asked: 0 });
@@ -93,7 +95,7 @@ impl SnapshotReaders {
             match thread::Builder::new().name("snapshot-out".to_owned()).spawn(job) {
                 Ok(_) => drop(self.readers.insert(ticket, wishes)),
                 // The requester times out and asks again.
-                Err(error) => log::error!("cannot send a snapshot: error=\"{error}\""),
+                Err(error) => log::error!(target: LOG_TARGET, "cannot send a snapshot: error=\"{error}\""),
             }
         }
     }

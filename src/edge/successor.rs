@@ -20,6 +20,8 @@ use super::event_loop::EventLoop;
 use super::inbox::{Post, Told};
 use super::systemd;
 
+const LOG_TARGET: &str = "holdfast::edge::successor";
+
 /// Environment variable of the successor: the predecessor's PID, then a name and a descriptor for each socket.
 const SOCKETS: &str = "HOLDFAST_SOCKETS";
 /// Environment variables from the service manager that apply only to this process.
@@ -113,7 +115,10 @@ impl<M: Machine> EventLoop<M> {
     /// Starts a successor, in response to SIGUSR2.
     pub(super) fn hand_over(&mut self) {
         let Some(succession) = &mut self.hands.succession else {
-            return log::warn!("SIGUSR2 has no effect on a server: only a relay starts a new process");
+            return log::warn!(
+                target: LOG_TARGET,
+                "SIGUSR2 has no effect on a server: only a relay starts a new process"
+            );
         };
         if succession.under_way || self.stopping {
             return;
@@ -122,8 +127,16 @@ impl<M: Machine> EventLoop<M> {
         let started =
             sockets.collect::<io::Result<Vec<_>>>().and_then(|sockets| succession.start(sockets, &self.hands.post));
         match started {
-            Ok(()) => log::info!("starting a new process to take over: program={}", succession.program.display()),
-            Err(error) => log::error!("cannot start the new process, this one continues: error=\"{error}\""),
+            Ok(()) => {
+                log::info!(
+                    target: LOG_TARGET,
+                    "starting a new process to take over: program={}",
+                    succession.program.display()
+                )
+            }
+            Err(error) => {
+                log::error!(target: LOG_TARGET, "cannot start the new process, this one continues: error=\"{error}\"")
+            }
         }
     }
 
@@ -134,14 +147,16 @@ impl<M: Machine> EventLoop<M> {
         }
         match result {
             Ok(pid) => {
-                log::info!("the new process is ready, this one ends: successor={pid}");
+                log::info!(target: LOG_TARGET, "the new process is ready, this one ends: successor={pid}");
                 // From now on the manager hears of the successor alone.
                 self.stopping = true;
                 self.hands.notifier.pass_on(pid);
                 self.notify_waiting();
                 self.feed(Input::Stop);
             }
-            Err(why) => log::error!("the new process did not become ready, this one continues: {why}"),
+            Err(why) => {
+                log::error!(target: LOG_TARGET, "the new process did not become ready, this one continues: {why}")
+            }
         }
     }
 }

@@ -21,6 +21,8 @@ use crate::server::port::Listener;
 use super::doors::Ear;
 use super::os;
 
+const LOG_TARGET: &str = "holdfast::edge::systemd";
+
 /// Maximum number of queued datagrams. The oldest is dropped first.
 const WAITING_MAX: usize = 16;
 
@@ -47,7 +49,11 @@ impl Notifier {
         match Notifier::to(&address, watchdog) {
             Ok(notifier) => notifier,
             Err(error) => {
-                log::warn!("cannot notify the service manager: socket={} error=\"{error}\"", address.display());
+                log::warn!(
+                    target: LOG_TARGET,
+                    "cannot notify the service manager: socket={} error=\"{error}\"",
+                    address.display()
+                );
                 Notifier::default()
             }
         }

@@ -15,6 +15,8 @@ use super::doors::Accepted;
 use super::event_loop::{Alarm, EventLoop};
 use super::socket::{ReadStep, WriteStep};
 
+const LOG_TARGET: &str = "holdfast::edge::traffic";
+
 /// Connections accepted by each listener in a turn.
 const ACCEPTS_PER_TURN: usize = 256;
 /// Bytes written to each connection in a turn.
@@ -41,7 +43,11 @@ impl<M: Machine> EventLoop<M> {
                     Accepted::Nobody => break,
                     Accepted::Refused { error, delay } => {
                         let until = self.clock.now() + delay;
-                        log::error!("failed to accept {} conn: error=\"{error}\" delay={delay:?}", door.name());
+                        log::error!(
+                            target: LOG_TARGET,
+                            "failed to accept {} conn: error=\"{error}\" delay={delay:?}",
+                            door.name()
+                        );
                         door.shut_until = Some(until);
                         self.timers.set(until, Alarm::Door(number));
                     }

@@ -15,6 +15,8 @@ use super::libpq::{Connection, Error};
 use super::statements::{Appended, PART_BYTES};
 use super::threads::Shared;
 
+const LOG_TARGET: &str = "holdfast::edge::postgres::table_log";
+
 /// The log of a leader.
 pub(super) struct TableLog {
     shared: Shared,
@@ -52,7 +54,7 @@ impl Log for TableLog {
         let took = began.elapsed();
         DATABASE.slowest.fetch_max(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
         if took > Duration::from_secs(1) {
-            warn!("the database was slow to write: entries={} took={took:?}", what.entries.len());
+            warn!(target: LOG_TARGET, "the database was slow to write: entries={} took={took:?}", what.entries.len());
         }
         match appended {
             Ok(Appended::Done) => Ok(()),
@@ -83,7 +85,7 @@ impl Log for TableLog {
         if let Some(connection) = &mut self.connection
             && let Err(why) = statements.prune(connection, self.epoch, up_to)
         {
-            info!("the log in the database was not pruned: {why}");
+            info!(target: LOG_TARGET, "the log in the database was not pruned: {why}");
             if !matches!(why, Error::Refused { .. }) {
                 self.connection = None;
             }
@@ -116,7 +118,9 @@ pub(super) fn write_snapshot(shared: &Shared, meta: &SnapshotMeta, state: &State
     };
     match write() {
         Ok(true) => {}
-        Ok(false) => info!("snapshot not saved: another server has the lease"),
-        Err(why) => warn!("cannot write a snapshot to the database: index={} error={why}", meta.index),
+        Ok(false) => info!(target: LOG_TARGET, "snapshot not saved: another server has the lease"),
+        Err(why) => {
+            warn!(target: LOG_TARGET, "cannot write a snapshot to the database: index={} error={why}", meta.index)
+        }
     }
 }

@@ -23,6 +23,8 @@ use super::gate::Gate;
 use super::libpq::{Connection, Error};
 use super::statements::{FREE, Statements};
 
+const LOG_TARGET: &str = "holdfast::edge::postgres::threads";
+
 /// Maximum number of queued requests. There is one of each kind at a time.
 const WISHES_MAX: usize = 16;
 /// Answers that may wait for the consensus thread.
@@ -76,7 +78,7 @@ pub(super) fn start(shared: &Shared) -> std::io::Result<LeaseLane> {
             other => claims.try_send(other).is_ok(),
         };
         if !sent {
-            debug!("a thread that speaks with the database is behind: {wish:?}");
+            debug!(target: LOG_TARGET, "a thread that speaks with the database is behind: {wish:?}");
         }
     };
     Ok(LeaseLane { ask: Box::new(ask), answers })
@@ -113,7 +115,7 @@ impl LeaseThread {
                         .connected(&mut self.connection, patience)
                         .and_then(|connection| statements.release(connection, heir, patience));
                     if let Err(why) = given {
-                        warn!("Error trying to release lease on cancelled ctx: {why}");
+                        warn!(target: LOG_TARGET, "Error trying to release lease on cancelled ctx: {why}");
                     }
                     self.forget();
                     Input::Released
@@ -144,8 +146,10 @@ impl LeaseThread {
     fn claim(&mut self, takes: bool, began: Instant) -> Claim {
         let id = self.shared.statements.holder.client_id.clone();
         match self.held {
-            Some((epoch, _)) => trace!("Refreshing database lease: client_id={id} epoch={epoch}"),
-            None if takes => debug!("Taking initial lease...: client_id={id} tryCount={}", self.tries),
+            Some((epoch, _)) => trace!(target: LOG_TARGET, "Refreshing database lease: client_id={id} epoch={epoch}"),
+            None if takes => {
+                debug!(target: LOG_TARGET, "Taking initial lease...: client_id={id} tryCount={}", self.tries)
+            }
             None => {}
         }
         let gate = Arc::clone(&self.shared.gate);
@@ -166,7 +170,10 @@ impl LeaseThread {
                 }
                 Err(error) => {
                     if had {
-                        warn!("DB connection was unexpectedly closed; checking out a new one: {error}");
+                        warn!(
+                            target: LOG_TARGET,
+                            "DB connection was unexpectedly closed; checking out a new one: {error}"
+                        );
                     }
                     self.connection = None;
                     why = Some(error.to_string());
@@ -179,10 +186,10 @@ impl LeaseThread {
         }
         let why = why.unwrap_or_default();
         if self.held.is_some() {
-            error!("Error trying to refresh database lease: {why}");
+            error!(target: LOG_TARGET, "Error trying to refresh database lease: {why}");
         } else {
             if is_told(self.tries) {
-                warn!("the lease cannot be asked for: tryCount={} error={why:?}", self.tries);
+                warn!(target: LOG_TARGET, "the lease cannot be asked for: tryCount={} error={why:?}", self.tries);
             }
             self.tries += 1;
         }
@@ -194,7 +201,7 @@ impl LeaseThread {
             Claim::Held(epoch) => {
                 if self.held.is_none_or(|(held, _)| held != *epoch) {
                     let id = &self.shared.statements.holder.client_id;
-                    debug!("Got exclusive lease on database: client_id={id} epoch={epoch}");
+                    debug!(target: LOG_TARGET, "Got exclusive lease on database: client_id={id} epoch={epoch}");
                 }
                 (self.held, self.tries) = (Some((*epoch, began)), 0);
                 DATABASE.renewed.store(began.as_nanos(), Ordering::Relaxed);
@@ -202,7 +209,7 @@ impl LeaseThread {
             Claim::Others { epoch, address, is_valid, .. } => {
                 if is_told(self.tries) {
                     let who = if *is_valid { "another server leads" } else { "nobody leads, this server waits" };
-                    info!("{who}: address={address} epoch={epoch} tryCount={}", self.tries);
+                    info!(target: LOG_TARGET, "{who}: address={address} epoch={epoch} tryCount={}", self.tries);
                 }
                 self.forget();
                 self.tries += 1;
@@ -229,7 +236,7 @@ impl ReadThread {
         loop {
             let answer = match self.asked.try_recv() {
                 Ok((after, epoch)) => Some(self.read(after, epoch).unwrap_or_else(|why| {
-                    debug!("the log was not read: {why}");
+                    debug!(target: LOG_TARGET, "the log was not read: {why}");
                     self.connection = None;
                     Input::NotRead
                 })),
@@ -260,7 +267,7 @@ impl ReadThread {
         let told = self.shared.connected(&mut self.teller, patience).and_then(|teller| statements.tell(teller));
         if let Err(why) = told {
             // The other servers also poll the log.
-            debug!("the other servers were not told of new entries: {why}");
+            debug!(target: LOG_TARGET, "the other servers were not told of new entries: {why}");
             self.teller = None;
         }
     }
@@ -319,7 +326,7 @@ impl ReadThread {
             Ok(state) => Ok(Input::Snapshot(meta, Arc::new(state))),
             // A newer one took its place meanwhile, or it is damaged: it is read again.
             Err(why) => {
-                warn!("the snapshot at {} cannot be read: {why}", meta.index);
+                warn!(target: LOG_TARGET, "the snapshot at {} cannot be read: {why}", meta.index);
                 Ok(Input::NotRead)
             }
         }

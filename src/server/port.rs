@@ -1,8 +1,8 @@
 //! The inputs and outputs of the server state machine: its whole interface to the I/O layer.
 
 mod cluster;
+mod settings;
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,8 @@ use crate::api::http::View;
 use crate::api::identity::Signer;
 use crate::api::outcome::{Outcome, ReplyResult, StreamOutcome};
 use crate::api::seal::Sealer;
-use crate::api::secrets::Entropy;
-use crate::api::shares::Shares;
 use crate::api::{Caller, Ctx, Method, StreamingMethod};
-use crate::base::host::{Host, Trusted};
-use crate::base::id::{CallId, ConnId, ReplicaId};
+use crate::base::id::{CallId, ConnId};
 use crate::base::network::Network;
 use crate::base::time::Instant;
 use crate::conn::Security;
@@ -25,9 +22,10 @@ use crate::conn::tls::TlsClient;
 use crate::consensus::{Notice, Proposal};
 use crate::state::State;
 use crate::wire::http::HttpReply;
-use crate::wire::raft::{KeyFile, SecretFile};
+use crate::wire::raft::KeyFile;
 
 pub use self::cluster::ClusterOutput;
+pub use self::settings::{Belonging, Relay, Settings, Token};
 
 use super::chores::backups::{BackupReport, BackupWish};
 use super::chores::reseal::Batch;
@@ -408,174 +406,4 @@ pub fn cluster_id_of(founders: &[String]) -> String {
     let hex: Vec<String> = hash.as_ref().iter().take(16).map(|byte| format!("{byte:02x}")).collect();
     let parts = [&hex[..4], &hex[4..6], &hex[6..8], &hex[8..10], &hex[10..]];
     parts.map(<[String]>::concat).join("-")
-}
-
-/// The secrets with which servers prove to each other that they belong to the same cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Belonging {
-    /// The cluster secret as stored on disk.
-    pub kept: SecretFile,
-    /// The secret that an operator gave this server; empty for none.
-    pub given: KeyFile,
-}
-
-/// Settings of a relay.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Relay {
-    /// Addresses of the servers to contact first.
-    pub servers: Vec<String>,
-    /// Token that opens the session for the relay's writes if the servers have ACLs; empty for none.
-    pub token: Token,
-    /// Whether connections to servers begin with a PROXY header.
-    pub says_who: bool,
-    /// Whether calls and streams move to another server when their connection ends.
-    pub migrates: bool,
-    /// Time limit for resuming a stream on another server.
-    pub transfer_timeout: Duration,
-    /// Maximum size of a write that is kept for resending, in bytes.
-    pub replay_bytes: usize,
-}
-
-impl Settings {
-    /// Whether this is a relay, which forwards every call to other servers.
-    pub(super) fn is_relay(&self) -> bool {
-        self.relay.as_ref().is_some_and(|relay| !relay.servers.is_empty())
-    }
-
-    /// Whether calls and streams move to another server when their connection ends.
-    pub fn migrates(&self) -> bool {
-        self.relay.as_ref().is_none_or(|relay| relay.migrates)
-    }
-
-    /// Whether a write of `bytes` bytes is kept so that it can be resent.
-    pub fn sends_again(&self, bytes: usize) -> bool {
-        self.relay.as_ref().is_none_or(|relay| relay.migrates && bytes <= relay.replay_bytes)
-    }
-
-    /// Returns the time limit for resuming a stream on another server.
-    pub fn transfer_timeout(&self) -> Duration {
-        self.relay.as_ref().map_or(self.hold_timeout, |relay| relay.transfer_timeout)
-    }
-
-    /// Returns the servers that a relay contacts first.
-    pub fn relay_servers(&self) -> &[String] {
-        self.relay.as_ref().map_or(&[], |relay| &relay.servers)
-    }
-}
-
-/// A token's secret, which is never shown.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Token(pub String);
-
-impl fmt::Debug for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_empty() { "Token(none)" } else { "Token(hidden)" })
-    }
-}
-
-/// Settings of a server, as plain values. The I/O layer builds them from the configuration.
-#[derive(Clone, Debug)]
-pub struct Settings {
-    /// Name without the region.
-    pub name: String,
-    /// A UUID, kept in the data folder.
-    pub server_id: String,
-    /// The region.
-    pub region: String,
-    /// The datacenter.
-    pub datacenter: String,
-    /// Advertised `ip:port` of the RPC listener.
-    pub advertise_rpc: String,
-    /// Advertised `ip:port` of the HTTP listener.
-    pub advertise_http: String,
-    /// Number of servers that bootstrap the cluster.
-    pub bootstrap_expect: u64,
-    /// Settings of a relay; `None` for a server.
-    pub relay: Option<Relay>,
-    /// Addresses of other servers of the region.
-    pub join: Vec<String>,
-    /// Addresses of servers of other regions.
-    pub regions: Vec<(String, Vec<String>)>,
-    /// This server's Raft replica ID.
-    pub replica: ReplicaId,
-    /// Cluster metadata read from disk.
-    pub cluster: ClusterFile,
-    /// Secrets with which this server proves that it belongs to the cluster.
-    pub belonging: Belonging,
-    /// TLS configuration for dialling servers; `None` for plaintext.
-    pub dial_tls: Option<TlsClient>,
-    /// Time after which a silent server is removed, if the others can do without it; zero: never.
-    pub dead_server_after: Duration,
-    /// Time without contact from the leader after which an election starts.
-    pub election_timeout: Duration,
-    /// Free disk space below which writes are refused, in bytes; 0: never (R8.17).
-    pub min_free_bytes: u64,
-    /// Whether all servers share one log in a database instead of each keeping its own.
-    pub shares_log: bool,
-    /// Entries between two digests of the state that servers compare; 0: never (R8.18).
-    pub digest_entries: u64,
-    /// Idle time after which a pooled connection to a server is closed.
-    pub pool_idle_timeout: Duration,
-    /// Limits for connections, frames and messages.
-    pub conn: crate::conn::Limits,
-    /// TLS settings of the RPC listener.
-    pub rpc_security: Security,
-    /// TLS settings of the HTTP listener.
-    pub http_security: Security,
-    /// Whether certificates' names are checked for methods.
-    pub verify_tls_names: bool,
-    /// Maximum number of RPC connections per client address; 0 for no limit.
-    pub rpc_max_conns_per_client: usize,
-    /// Maximum number of HTTP connections per client address; 0 for no limit.
-    pub http_max_conns_per_client: usize,
-    /// Sources whose connections, to both listeners, begin with a PROXY header (R8.12).
-    pub proxy_protocol_from: Vec<Network>,
-    /// Names and addresses of the server, as a Host header may have them.
-    pub http_names: Vec<Host>,
-    /// Origins and host names that are trusted without ACLs.
-    pub http_origins: Vec<Trusted>,
-    /// Whether the HTTP port serves the web UI.
-    pub ui: bool,
-    /// Maximum time that a request waits for a leader.
-    pub hold_timeout: Duration,
-    /// Maximum wait of a blocking query.
-    pub max_query_time: Duration,
-    /// Wait of a blocking query that specifies none.
-    pub default_query_time: Duration,
-    /// Time limit for a graceful shutdown.
-    pub drain_timeout: Duration,
-    /// Minimum TTL of a node's heartbeat.
-    pub heartbeat_min_ttl: Duration,
-    /// Time added to the heartbeat TTL before a node is marked down.
-    pub heartbeat_grace: Duration,
-    /// Target rate of heartbeats from all nodes together.
-    pub heartbeat_max_per_second: f64,
-    /// Heartbeat TTL that a new leader grants every node.
-    pub heartbeat_failover_ttl: Duration,
-    /// Size of the event buffer, in bytes.
-    pub events_buffer_bytes: usize,
-    /// Whether metrics are served in Prometheus' form.
-    pub prometheus: bool,
-    /// Seed of all the server's pseudo-randomness.
-    pub seed: u64,
-    /// Entropy for secrets that this server generates.
-    pub entropy: Entropy,
-    /// Whether callers need a token.
-    pub acl_enabled: bool,
-    /// Maximum total size of one variable's names and values, in bytes.
-    pub variables_max_bytes: usize,
-    /// The shortest TTL of a lock.
-    pub locks_min_ttl: Duration,
-    /// Quotas per namespace and per client.
-    pub shares: Shares,
-    /// Whether the server emits [`Output::Audit`].
-    pub audit: bool,
-    /// Time between two backups; zero: none are taken.
-    pub backup_every: Duration,
-    /// Number of good backups to keep.
-    pub backup_keep: usize,
-    /// The configuration in force, without secrets, as JSON.
-    pub config_json: Arc<str>,
-    /// The version that `--version` prints, for Status and metrics.
-    pub version: String,
 }

@@ -8,13 +8,10 @@ use super::port::{Input, JobOutcome, Listener, Output, Settings};
 use super::run::run_job;
 use crate::api::identity::Signer;
 use crate::api::seal::{Sealer, SealingKey};
-use crate::api::secrets::Entropy;
-use crate::api::shares::Shares;
 use crate::base::id::{ConnId, Index, ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
-use crate::conn::{Limits, Security};
+use crate::conn::Limits;
 use crate::consensus::{LEASE_FOR_EVER, Leadership, Notice, Proposal, Resolution};
-use crate::mux::session;
 use crate::state::State;
 use crate::wire::body::node_call::{NodeArgument, NodeRegisterRequest};
 use crate::wire::body::query::WriteRequest;
@@ -91,73 +88,9 @@ pub(super) struct Rig {
 }
 
 pub(super) fn settings() -> Settings {
-    Settings {
-        name: "hf1".to_owned(),
-        server_id: "00000000-0000-4000-8000-000000000001".to_owned(),
-        region: "global".to_owned(),
-        datacenter: "dc1".to_owned(),
-        advertise_rpc: "10.0.0.1:4647".to_owned(),
-        advertise_http: "10.0.0.1:4646".to_owned(),
-        bootstrap_expect: 1,
-        relay: None,
-        join: Vec::new(),
-        regions: Vec::new(),
-        replica: ReplicaId(1),
-        cluster: crate::server::port::ClusterFile::default(),
-        belonging: crate::server::port::Belonging::default(),
-        dial_tls: None,
-        dead_server_after: Duration::ZERO,
-        election_timeout: Duration::from_millis(500),
-        min_free_bytes: 0,
-        shares_log: false,
-        digest_entries: 0,
-        pool_idle_timeout: Duration::from_secs(120),
-        conn: Limits {
-            handshake_timeout: Duration::ZERO,
-            max_message_bytes: 1024 * 1024,
-            max_partial_bytes: 1024 * 1024,
-            max_unsent_bytes: 64 * 1024 * 1024,
-            idle_streams: 64,
-            max_raft_unsent_bytes: 8 * 1024 * 1024,
-            mux: session::Limits::default(),
-            http_max_head_bytes: 16 * 1024,
-            http_max_body_bytes: 64 * 1024,
-            http_head_timeout: Duration::from_secs(10),
-            http_body_timeout: Duration::from_secs(30),
-            http_idle_timeout: Duration::from_secs(120),
-            http_uploads: &[],
-        },
-        rpc_security: Security::default(),
-        http_security: Security::default(),
-        verify_tls_names: false,
-        rpc_max_conns_per_client: 0,
-        http_max_conns_per_client: 0,
-        proxy_protocol_from: Vec::new(),
-        http_names: Vec::new(),
-        http_origins: Vec::new(),
-        ui: true,
-        hold_timeout: Duration::from_secs(5),
-        max_query_time: Duration::from_secs(300),
-        default_query_time: Duration::from_secs(300),
-        drain_timeout: Duration::from_secs(10),
-        heartbeat_min_ttl: Duration::from_secs(10),
-        heartbeat_grace: Duration::from_secs(10),
-        heartbeat_max_per_second: 50.0,
-        heartbeat_failover_ttl: Duration::from_secs(300),
-        events_buffer_bytes: 1024 * 1024,
-        prometheus: false,
-        seed: 7,
-        entropy: Entropy([7; 32]),
-        acl_enabled: false,
-        variables_max_bytes: 64 << 10,
-        locks_min_ttl: Duration::from_secs(10),
-        shares: Shares::default(),
-        audit: false,
-        backup_every: Duration::ZERO,
-        backup_keep: 1,
-        config_json: "{}".into(),
-        version: "test".to_owned(),
-    }
+    let base = Settings::for_tests();
+    let conn = Limits { handshake_timeout: Duration::ZERO, max_unsent_bytes: 64 * 1024 * 1024, ..base.conn };
+    Settings { conn, ..base }
 }
 
 /// An Ed25519 key in PKCS#8 version 2 form (RFC 8410, section 7; RFC 5958).

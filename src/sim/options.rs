@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use crate::api::shares::Shares;
 use crate::base::id::ReplicaId;
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
 use crate::conn;
-use crate::conn::Security;
 use crate::consensus;
 use crate::consensus::engine::Engine;
 use crate::consensus::lease::port::Times;
@@ -314,72 +312,33 @@ impl Options {
             true => (1, ClusterFile { cluster_id: "shared".to_owned(), ..cluster }),
             false => (self.servers as u64, cluster),
         };
+        let base = Settings::for_tests();
         Settings {
             name: self.name(site),
             server_id: server_id(site),
             region: REGION.to_owned(),
-            datacenter: "dc1".to_owned(),
             advertise_rpc: address(site),
             advertise_http: format!("10.0.0.{}:4646", site + 1),
             bootstrap_expect,
             relay,
             join,
-            regions: Vec::new(),
             replica: self.replica_id(site),
             cluster,
             belonging: self.belonging(),
-            dial_tls: None,
-            dead_server_after: Duration::ZERO,
             election_timeout: ELECTION_TIMEOUT,
-            min_free_bytes: 0,
             shares_log: self.has_database(),
             digest_entries: if self.servers == 1 { 0 } else { 16 },
-            pool_idle_timeout: Duration::from_secs(120),
-            conn: conn::Limits {
-                handshake_timeout: Duration::from_secs(5),
-                max_message_bytes: 1024 * 1024,
-                max_partial_bytes: 1024 * 1024,
-                max_unsent_bytes: 1024 * 1024,
-                idle_streams: 64,
-                max_raft_unsent_bytes: 8 * 1024 * 1024,
-                mux: self.mux(),
-                http_max_head_bytes: 16 * 1024,
-                http_max_body_bytes: 64 * 1024,
-                http_head_timeout: Duration::from_secs(10),
-                http_body_timeout: Duration::from_secs(30),
-                http_idle_timeout: Duration::from_secs(120),
-                http_uploads: &[],
-            },
-            rpc_security: Security::default(),
-            http_security: Security::default(),
-            verify_tls_names: false,
-            rpc_max_conns_per_client: 0,
-            http_max_conns_per_client: 0,
-            proxy_protocol_from: Vec::new(),
-            http_names: Vec::new(),
-            http_origins: Vec::new(),
-            ui: true,
+            conn: conn::Limits { max_unsent_bytes: 1024 * 1024, mux: self.mux(), ..base.conn },
             hold_timeout: HOLD_TIMEOUT,
-            max_query_time: Duration::from_secs(300),
-            default_query_time: Duration::from_secs(300),
-            drain_timeout: Duration::from_secs(10),
             heartbeat_min_ttl: MIN_TTL,
             heartbeat_grace: GRACE,
-            heartbeat_max_per_second: 50.0,
             heartbeat_failover_ttl: FAILOVER_TTL,
             events_buffer_bytes: 32 * 1024 * 1024,
-            prometheus: false,
             entropy: crate::api::secrets::Entropy([life as u8; 32]),
-            acl_enabled: false,
-            variables_max_bytes: 64 << 10,
             locks_min_ttl: Duration::from_secs(2),
-            shares: Shares::default(),
-            audit: false,
-            backup_every: Duration::ZERO,
-            backup_keep: 1,
-            config_json: "{}".into(),
             seed: self.seed.wrapping_mul(31).wrapping_add(life as u64),
             version: "sim".to_owned(),
+            ..base
         }
     }
 }

@@ -9,7 +9,7 @@ use holdfast::api::shares::Shares;
 use holdfast::api::{Caller, Ctx, RaftFacts, ServerEntry, ServerFacts};
 use holdfast::base::id::{ConnId, Index, ReplicaId, Term};
 use holdfast::base::time::{Instant, WallTime};
-use holdfast::conn::{Limits, Security};
+use holdfast::conn::Limits;
 use holdfast::consensus::{Leadership, Notice, Proposal, Resolution};
 use holdfast::mux::limits::Limits as MuxLimits;
 use holdfast::server::Server;
@@ -130,57 +130,16 @@ pub fn ctx() -> Ctx {
 
 fn settings() -> Settings {
     Settings {
-        name: "hf1".into(),
         server_id: nodes::node_id(99),
-        region: "global".into(),
-        datacenter: "dc1".into(),
         advertise_rpc: "127.0.0.1:4647".into(),
         advertise_http: "127.0.0.1:4646".into(),
-        bootstrap_expect: 1,
-        relay: None,
-        join: Vec::new(),
-        regions: Vec::new(),
-        replica: ReplicaId(1),
-        cluster: holdfast::server::port::ClusterFile::default(),
-        belonging: holdfast::server::port::Belonging::default(),
-        dial_tls: None,
-        dead_server_after: Duration::ZERO,
-        election_timeout: Duration::from_millis(500),
-        min_free_bytes: 0,
-        shares_log: false,
-        digest_entries: 0,
-        pool_idle_timeout: Duration::from_secs(120),
         conn: conn_limits(),
-        rpc_security: Security::default(),
-        http_security: Security::default(),
-        verify_tls_names: false,
-        acl_enabled: false,
-        variables_max_bytes: 65_536,
-        locks_min_ttl: Duration::from_secs(10),
-        shares: Shares::default(),
-        entropy: holdfast::api::secrets::Entropy([7; 32]),
-        audit: false,
-        backup_every: Duration::ZERO,
-        backup_keep: 1,
-        config_json: "{}".into(),
         rpc_max_conns_per_client: 26,
         http_max_conns_per_client: 26,
-        proxy_protocol_from: Vec::new(),
-        http_names: Vec::new(),
-        http_origins: Vec::new(),
-        ui: true,
-        hold_timeout: Duration::from_secs(5),
-        max_query_time: Duration::from_secs(300),
-        default_query_time: Duration::from_secs(300),
-        drain_timeout: Duration::from_secs(10),
-        heartbeat_min_ttl: Duration::from_secs(10),
-        heartbeat_grace: Duration::from_secs(10),
-        heartbeat_max_per_second: 50.0,
-        heartbeat_failover_ttl: Duration::from_secs(300),
-        events_buffer_bytes: 1 << 20,
         prometheus: true,
         seed: 1,
         version: "0".into(),
+        ..Settings::for_tests()
     }
 }
 

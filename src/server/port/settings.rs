@@ -1,0 +1,321 @@
+//! The server's settings, and how they follow from the configuration.
+//!
+//! Only [`Settings::from_config`] lists every field. The daemon, the simulation and tests state what differs from it.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::secrets::Entropy;
+use crate::api::shares::Shares;
+use crate::base::host::{Host, Trusted};
+use crate::base::id::ReplicaId;
+use crate::base::network::Network;
+use crate::config::{Config, Overrides};
+use crate::conn::tls::TlsClient;
+use crate::conn::{self, Security};
+use crate::mux::session;
+use crate::wire::raft::{KeyFile, SecretFile};
+
+use super::ClusterFile;
+
+/// Incomplete requests of all streams of a connection together.
+const PARTIAL_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Replies that a connection's peer has not read.
+const UNSENT_BYTES_MAX: usize = 4 * 1024 * 1024;
+const HTTP_HEAD_BYTES_MAX: usize = 16 * 1024;
+const HTTP_BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
+const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(60);
+const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The secrets with which servers prove to each other that they belong to the same cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Belonging {
+    /// The cluster secret as stored on disk.
+    pub kept: SecretFile,
+    /// The secret that an operator gave this server; empty for none.
+    pub given: KeyFile,
+}
+
+/// Settings of a relay.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Relay {
+    /// Addresses of the servers to contact first.
+    pub servers: Vec<String>,
+    /// Token that opens the session for the relay's writes if the servers have ACLs; empty for none.
+    pub token: Token,
+    /// Whether connections to servers begin with a PROXY header.
+    pub says_who: bool,
+    /// Whether calls and streams move to another server when their connection ends.
+    pub migrates: bool,
+    /// Time limit for resuming a stream on another server.
+    pub transfer_timeout: Duration,
+    /// Maximum size of a write that is kept for resending, in bytes.
+    pub replay_bytes: usize,
+}
+
+/// A token's secret, which is never shown.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Token(pub String);
+
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0.is_empty() { "Token(none)" } else { "Token(hidden)" })
+    }
+}
+
+/// Settings of a server, as plain values. The I/O layer builds them from the configuration.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// Name without the region.
+    pub name: String,
+    /// A UUID, kept in the data folder.
+    pub server_id: String,
+    /// The region.
+    pub region: String,
+    /// The datacenter.
+    pub datacenter: String,
+    /// Advertised `ip:port` of the RPC listener.
+    pub advertise_rpc: String,
+    /// Advertised `ip:port` of the HTTP listener.
+    pub advertise_http: String,
+    /// Number of servers that bootstrap the cluster.
+    pub bootstrap_expect: u64,
+    /// Settings of a relay; `None` for a server.
+    pub relay: Option<Relay>,
+    /// Addresses of other servers of the region.
+    pub join: Vec<String>,
+    /// Addresses of servers of other regions.
+    pub regions: Vec<(String, Vec<String>)>,
+    /// This server's Raft replica ID.
+    pub replica: ReplicaId,
+    /// Cluster metadata read from disk.
+    pub cluster: ClusterFile,
+    /// Secrets with which this server proves that it belongs to the cluster.
+    pub belonging: Belonging,
+    /// TLS configuration for dialling servers; `None` for plaintext.
+    pub dial_tls: Option<TlsClient>,
+    /// Time after which a silent server is removed, if the others can do without it; zero: never.
+    pub dead_server_after: Duration,
+    /// Time without contact from the leader after which an election starts.
+    pub election_timeout: Duration,
+    /// Free disk space below which writes are refused, in bytes; 0: never (R8.17).
+    pub min_free_bytes: u64,
+    /// Whether all servers share one log in a database instead of each keeping its own.
+    pub shares_log: bool,
+    /// Entries between two digests of the state that servers compare; 0: never (R8.18).
+    pub digest_entries: u64,
+    /// Idle time after which a pooled connection to a server is closed.
+    pub pool_idle_timeout: Duration,
+    /// Limits for connections, frames and messages.
+    pub conn: conn::Limits,
+    /// TLS settings of the RPC listener.
+    pub rpc_security: Security,
+    /// TLS settings of the HTTP listener.
+    pub http_security: Security,
+    /// Whether certificates' names are checked for methods.
+    pub verify_tls_names: bool,
+    /// Maximum number of RPC connections per client address; 0 for no limit.
+    pub rpc_max_conns_per_client: usize,
+    /// Maximum number of HTTP connections per client address; 0 for no limit.
+    pub http_max_conns_per_client: usize,
+    /// Sources whose connections, to both listeners, begin with a PROXY header (R8.12).
+    pub proxy_protocol_from: Vec<Network>,
+    /// Names and addresses of the server, as a Host header may have them.
+    pub http_names: Vec<Host>,
+    /// Origins and host names that are trusted without ACLs.
+    pub http_origins: Vec<Trusted>,
+    /// Whether the HTTP port serves the web UI.
+    pub ui: bool,
+    /// Maximum time that a request waits for a leader.
+    pub hold_timeout: Duration,
+    /// Maximum wait of a blocking query.
+    pub max_query_time: Duration,
+    /// Wait of a blocking query that specifies none.
+    pub default_query_time: Duration,
+    /// Time limit for a graceful shutdown.
+    pub drain_timeout: Duration,
+    /// Minimum TTL of a node's heartbeat.
+    pub heartbeat_min_ttl: Duration,
+    /// Time added to the heartbeat TTL before a node is marked down.
+    pub heartbeat_grace: Duration,
+    /// Target rate of heartbeats from all nodes together.
+    pub heartbeat_max_per_second: f64,
+    /// Heartbeat TTL that a new leader grants every node.
+    pub heartbeat_failover_ttl: Duration,
+    /// Size of the event buffer, in bytes.
+    pub events_buffer_bytes: usize,
+    /// Whether metrics are served in Prometheus' form.
+    pub prometheus: bool,
+    /// Seed of all the server's pseudo-randomness.
+    pub seed: u64,
+    /// Entropy for secrets that this server generates.
+    pub entropy: Entropy,
+    /// Whether callers need a token.
+    pub acl_enabled: bool,
+    /// Maximum total size of one variable's names and values, in bytes.
+    pub variables_max_bytes: usize,
+    /// The shortest TTL of a lock.
+    pub locks_min_ttl: Duration,
+    /// Quotas per namespace and per client.
+    pub shares: Shares,
+    /// Whether the server emits [`Output::Audit`](super::Output::Audit).
+    pub audit: bool,
+    /// Time between two backups; zero: none are taken.
+    pub backup_every: Duration,
+    /// Number of good backups to keep.
+    pub backup_keep: usize,
+    /// The configuration in force, without secrets, as JSON.
+    pub config_json: Arc<str>,
+    /// The version that `--version` prints, for Status and metrics.
+    pub version: String,
+}
+
+impl Settings {
+    /// Returns the settings that follow from the configuration alone.
+    ///
+    /// Fields that need the host, a file or a bound socket are left empty for the caller: the server's identity and
+    /// addresses, its stored cluster state, TLS, the relay's settings and `config_json`.
+    pub(crate) fn from_config(config: &Config, seed: u64, entropy: Entropy) -> Settings {
+        Settings {
+            name: config.name.clone(),
+            region: config.region.clone(),
+            datacenter: config.datacenter.clone(),
+            bootstrap_expect: config.bootstrap_expect,
+            join: config.join.clone(),
+            regions: config.regions.clone(),
+            dead_server_after: config.dead_server_after,
+            election_timeout: config.election_timeout,
+            // A log that is stored in a database needs no free space here.
+            min_free_bytes: if config.postgres.is_some() { 0 } else { config.min_free_bytes },
+            shares_log: config.postgres.is_some(),
+            digest_entries: config.digest_entries,
+            pool_idle_timeout: config.pool_idle_timeout,
+            conn: conn_limits(config),
+            verify_tls_names: config.tls.checks_names(),
+            rpc_max_conns_per_client: config.rpc_max_conns_per_client,
+            http_max_conns_per_client: config.http_max_conns_per_client,
+            proxy_protocol_from: config.proxy_protocol_from.clone(),
+            http_origins: config.http_origins.clone(),
+            ui: config.ui,
+            hold_timeout: config.hold_timeout,
+            max_query_time: config.max_query_time,
+            default_query_time: config.default_query_time,
+            drain_timeout: config.drain_timeout,
+            heartbeat_min_ttl: config.heartbeat_min_ttl,
+            heartbeat_grace: config.heartbeat_grace,
+            heartbeat_max_per_second: config.heartbeat_max_per_second,
+            heartbeat_failover_ttl: config.heartbeat_failover_ttl,
+            events_buffer_bytes: config.events_buffer_bytes,
+            prometheus: config.prometheus,
+            seed,
+            entropy,
+            acl_enabled: config.acl_enabled,
+            variables_max_bytes: config.variables_max_size_bytes,
+            locks_min_ttl: config.locks_min_ttl,
+            shares: Shares {
+                variables: config.variables_per_namespace,
+                variable_bytes: config.variable_bytes_per_namespace,
+                new_nodes: config.new_nodes_per_client,
+            },
+            audit: config.audit_file.is_some(),
+            backup_every: config.backup_every,
+            backup_keep: config.backup_keep,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+
+            // The caller fills these in.
+            server_id: String::new(),
+            advertise_rpc: String::new(),
+            advertise_http: String::new(),
+            relay: None,
+            replica: ReplicaId(0),
+            cluster: ClusterFile::default(),
+            belonging: Belonging::default(),
+            dial_tls: None,
+            rpc_security: Security::default(),
+            http_security: Security::default(),
+            http_names: Vec::new(),
+            config_json: "{}".into(),
+        }
+    }
+
+    /// Returns the settings that tests and the simulation start from: a single server `hf1` with the default
+    /// configuration, but with small buffers, no quotas and no background checks.
+    ///
+    /// Its entropy is a constant, so its secrets are predictable.
+    #[doc(hidden)]
+    pub fn for_tests() -> Settings {
+        let overrides = Overrides { dev: true, ..Overrides::default() };
+        let config = Config::parse("", "", &overrides, "hf1").expect("the default configuration is valid");
+        let defaults = Settings::from_config(&config, 7, Entropy([7; 32]));
+        Settings {
+            server_id: "00000000-0000-4000-8000-000000000001".to_owned(),
+            advertise_rpc: "10.0.0.1:4647".to_owned(),
+            advertise_http: "10.0.0.1:4646".to_owned(),
+            replica: ReplicaId(1),
+            dead_server_after: Duration::ZERO,
+            min_free_bytes: 0,
+            digest_entries: 0,
+            conn: conn::Limits {
+                max_message_bytes: 1024 * 1024,
+                max_partial_bytes: 1024 * 1024,
+                http_max_body_bytes: 64 * 1024,
+                http_body_timeout: Duration::from_secs(30),
+                http_uploads: &[],
+                ..defaults.conn
+            },
+            rpc_max_conns_per_client: 0,
+            http_max_conns_per_client: 0,
+            events_buffer_bytes: 1024 * 1024,
+            prometheus: false,
+            shares: Shares::default(),
+            backup_keep: 1,
+            version: "test".to_owned(),
+            ..defaults
+        }
+    }
+
+    /// Whether this is a relay, which forwards every call to other servers.
+    pub(in crate::server) fn is_relay(&self) -> bool {
+        self.relay.as_ref().is_some_and(|relay| !relay.servers.is_empty())
+    }
+
+    /// Whether calls and streams move to another server when their connection ends.
+    pub fn migrates(&self) -> bool {
+        self.relay.as_ref().is_none_or(|relay| relay.migrates)
+    }
+
+    /// Whether a write of `bytes` bytes is kept so that it can be resent.
+    pub fn sends_again(&self, bytes: usize) -> bool {
+        self.relay.as_ref().is_none_or(|relay| relay.migrates && bytes <= relay.replay_bytes)
+    }
+
+    /// Returns the time limit for resuming a stream on another server.
+    pub fn transfer_timeout(&self) -> Duration {
+        self.relay.as_ref().map_or(self.hold_timeout, |relay| relay.transfer_timeout)
+    }
+
+    /// Returns the servers that a relay contacts first.
+    pub fn relay_servers(&self) -> &[String] {
+        self.relay.as_ref().map_or(&[], |relay| &relay.servers)
+    }
+}
+
+fn conn_limits(config: &Config) -> conn::Limits {
+    conn::Limits {
+        handshake_timeout: config.handshake_timeout,
+        max_message_bytes: config.max_message_bytes,
+        max_partial_bytes: PARTIAL_BYTES_MAX.max(config.max_message_bytes),
+        max_unsent_bytes: UNSENT_BYTES_MAX,
+        idle_streams: 64,
+        max_raft_unsent_bytes: 8 * 1024 * 1024,
+        mux: session::Limits::default(),
+        http_max_head_bytes: HTTP_HEAD_BYTES_MAX,
+        http_max_body_bytes: HTTP_BODY_BYTES_MAX,
+        http_head_timeout: HTTP_HEAD_TIMEOUT,
+        http_body_timeout: HTTP_BODY_TIMEOUT,
+        http_idle_timeout: HTTP_IDLE_TIMEOUT,
+        http_uploads: &[("PUT", "/v1/operator/snapshot"), ("POST", "/v1/operator/snapshot")],
+    }
+}

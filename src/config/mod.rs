@@ -2,13 +2,28 @@
 //! known key for an unknown one.
 //!
 //! Never opens a file: `edge` checks whether paths exist.
+//!
+//! # Adding a key
+//!
+//! 1. Add a row to [`keys::KEYS`].
+//! 2. In this file, add a field to [`Config`], read it in `assemble` and show it in `Config::holdfast_json`.
+//! 3. If the server state machine uses it, add a field to the server's `Settings` and to `Settings::from_config`.
+//! 4. Document it in `man/holdfastd.toml.5` and `packaging/holdfastd.toml`.
+//!
+//! A step that is left out fails to compile or fails a test. A change of the key takes effect after a restart, unless
+//! `Reloader::take` passes it on.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use serde_json::{Value, json};
+
 mod check;
+#[cfg(test)]
+pub(crate) mod key_tests;
 pub mod keys;
 mod reader;
 #[cfg(test)]
@@ -16,6 +31,7 @@ mod tests;
 
 use crate::base::host::Trusted;
 use crate::base::network::Network;
+use crate::base::time::format_duration;
 use reader::{Reader, Values};
 
 /// Upper bound of `variables.max_size`, in bytes.
@@ -283,6 +299,45 @@ impl Config {
         })
         .collect()
     }
+
+    /// Returns the `Holdfast` object of `/v1/agent/self`: the settings that Nomad does not have, without secrets.
+    pub(crate) fn holdfast_json(&self) -> Value {
+        json!({
+            "Version": env!("CARGO_PKG_VERSION"),
+            "HoldTimeout": format_duration(self.hold_timeout),
+            "MaxQueryTime": format_duration(self.max_query_time),
+            "DefaultQueryTime": format_duration(self.default_query_time),
+            "ProxyProtocolFrom": self.proxy_protocol_from.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "HTTPOrigins": self.http_origins.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "UI": self.ui,
+            "HandshakeTimeout": format_duration(self.handshake_timeout),
+            "HandlerThreads": self.handler_threads,
+            "MaxMessageBytes": self.max_message_bytes,
+            "DrainTimeout": format_duration(self.drain_timeout),
+            "VariablesMaxBytes": self.variables_max_size_bytes,
+            "LocksMinTTL": format_duration(self.locks_min_ttl),
+            "VariablesPerNamespace": self.variables_per_namespace,
+            "VariableBytesPerNamespace": self.variable_bytes_per_namespace,
+            "NewNodesPerClient": self.new_nodes_per_client,
+            "EventsBufferBytes": self.events_buffer_bytes,
+            "CRLFile": path_text(&self.tls.crl_file),
+            "ElectionTimeout": format_duration(self.election_timeout),
+            "DeadServerAfter": format_duration(self.dead_server_after),
+            "StalledSync": format_duration(self.stalled_sync),
+            "MinFreeBytes": self.min_free_bytes,
+            "DigestEntries": self.digest_entries,
+            "PoolIdleTimeout": format_duration(self.pool_idle_timeout),
+            "BackupEvery": format_duration(self.backup_every),
+            "BackupKeep": self.backup_keep,
+            "BackupDir": path_text(&self.backup_dir),
+            "Regions": self.regions.iter().cloned().collect::<BTreeMap<_, _>>(),
+        })
+    }
+}
+
+/// Returns a path as text, or an empty string if it is not set.
+pub(crate) fn path_text(path: &Option<PathBuf>) -> String {
+    path.as_deref().map(|path| path.display().to_string()).unwrap_or_default()
 }
 
 /// Whether the daemon is to be a relay.

@@ -3,15 +3,11 @@
 //! It contains no secrets; keys and certificates appear only as file names. Source: Nomad
 //! `command/agent/agent_endpoint.go`.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::api::status::NOMAD_BUILD;
 use crate::base::time::format_duration;
-use crate::config::Config;
+use crate::config::{Config, path_text};
 
 /// Returns the configuration as JSON. `rpc` and `http` are the advertised addresses.
 pub(super) fn config_json(config: &Config, rpc: &str, http: &str, acl_enabled: bool) -> String {
@@ -23,17 +19,17 @@ pub(super) fn config_json(config: &Config, rpc: &str, http: &str, acl_enabled: b
         "Region": config.region,
         "Datacenter": config.datacenter,
         "NodeName": config.name,
-        "DataDir": config.data_dir.as_deref().map(file),
+        "DataDir": config.data_dir.as_deref().map(|path| path.display().to_string()),
         "DevMode": config.dev,
         "LogLevel": config.log_filter.as_deref().unwrap_or("info"),
         "Server": {
             "Enabled": true,
             "BootstrapExpect": config.bootstrap_expect,
             "ServerJoin": { "RetryJoin": config.join },
-            "MinHeartbeatTTL": span(config.heartbeat_min_ttl),
-            "HeartbeatGrace": span(config.heartbeat_grace),
+            "MinHeartbeatTTL": format_duration(config.heartbeat_min_ttl),
+            "HeartbeatGrace": format_duration(config.heartbeat_grace),
             "MaxHeartbeatsPerSecond": config.heartbeat_max_per_second,
-            "FailoverHeartbeatTTL": span(config.heartbeat_failover_ttl),
+            "FailoverHeartbeatTTL": format_duration(config.heartbeat_failover_ttl),
         },
         "Client": { "Enabled": false },
         "ACL": { "Enabled": acl_enabled },
@@ -44,9 +40,9 @@ pub(super) fn config_json(config: &Config, rpc: &str, http: &str, acl_enabled: b
             "EnableHTTP": config.tls.http,
             "VerifyServerHostname": config.tls.verify_server_hostname,
             "RPCUpgradeMode": config.tls.rpc_upgrade_mode,
-            "CAFile": path(&config.tls.ca_file),
-            "CertFile": path(&config.tls.cert_file),
-            "KeyFile": path(&config.tls.key_file),
+            "CAFile": path_text(&config.tls.ca_file),
+            "CertFile": path_text(&config.tls.cert_file),
+            "KeyFile": path_text(&config.tls.key_file),
         },
         "Telemetry": { "PrometheusMetrics": config.prometheus },
         "Limits": {
@@ -60,62 +56,23 @@ pub(super) fn config_json(config: &Config, rpc: &str, http: &str, acl_enabled: b
             "VersionMetadata": "holdfast",
             "BuildDate": "0001-01-01T00:00:00Z",
         },
-        "Holdfast": own(config),
+        "Holdfast": config.holdfast_json(),
     })
     .to_string()
-}
-
-/// Returns the settings that Nomad does not have.
-fn own(config: &Config) -> Value {
-    json!({
-        "Version": env!("CARGO_PKG_VERSION"),
-        "HoldTimeout": span(config.hold_timeout),
-        "MaxQueryTime": span(config.max_query_time),
-        "DefaultQueryTime": span(config.default_query_time),
-        "ProxyProtocolFrom": config.proxy_protocol_from.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "HTTPOrigins": config.http_origins.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "UI": config.ui,
-        "HandshakeTimeout": span(config.handshake_timeout),
-        "HandlerThreads": config.handler_threads,
-        "MaxMessageBytes": config.max_message_bytes,
-        "DrainTimeout": span(config.drain_timeout),
-        "VariablesMaxBytes": config.variables_max_size_bytes,
-        "LocksMinTTL": span(config.locks_min_ttl),
-        "VariablesPerNamespace": config.variables_per_namespace,
-        "VariableBytesPerNamespace": config.variable_bytes_per_namespace,
-        "NewNodesPerClient": config.new_nodes_per_client,
-        "EventsBufferBytes": config.events_buffer_bytes,
-        "CRLFile": path(&config.tls.crl_file),
-        "ElectionTimeout": span(config.election_timeout),
-        "DeadServerAfter": span(config.dead_server_after),
-        "StalledSync": span(config.stalled_sync),
-        "MinFreeBytes": config.min_free_bytes,
-        "DigestEntries": config.digest_entries,
-        "PoolIdleTimeout": span(config.pool_idle_timeout),
-        "BackupEvery": span(config.backup_every),
-        "BackupKeep": config.backup_keep,
-        "BackupDir": path(&config.backup_dir),
-        "Regions": config.regions.iter().cloned().collect::<BTreeMap<_, _>>(),
-    })
-}
-
-fn span(duration: Duration) -> String {
-    format_duration(duration)
-}
-
-fn file(path: &Path) -> String {
-    path.display().to_string()
-}
-
-fn path(path: &Option<PathBuf>) -> String {
-    path.as_deref().map(file).unwrap_or_default()
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
     use crate::config::Overrides;
+    use crate::config::key_tests::changes;
+
+    /// Keys of a server that are not shown. The advertised addresses are shown as resolved, not as configured.
+    const NOT_SHOWN: &[&str] =
+        &["role", "advertise.rpc", "advertise.http", "cluster.engine", "cluster.secret_file", "audit.file"];
 
     #[test]
     fn clients_find_what_they_read() {
@@ -136,6 +93,16 @@ mod tests {
             ("/Holdfast/HoldTimeout", json!("5s")),
         ] {
             assert_eq!(json.pointer(place), Some(&value), "{place}");
+        }
+    }
+
+    #[test]
+    fn every_key_is_shown() {
+        let json = |config: &Config| config_json(config, "10.0.0.1:4647", "10.0.0.1:4646", config.acl_enabled);
+        for (key, before, after) in changes() {
+            if !key.is_of_relays() && !key.is_of_database() && !NOT_SHOWN.contains(&key.name) {
+                assert_ne!(json(&before), json(&after), "add {} to `Config::holdfast_json`", key.name);
+            }
         }
     }
 }

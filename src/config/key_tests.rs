@@ -1,0 +1,75 @@
+//! Tests that run for every row of [`KEYS`], so that a new key is covered without being listed in a test.
+
+use std::collections::BTreeMap;
+
+use super::keys::{KEYS, Key, Kind, Later};
+use super::{Config, Overrides};
+use crate::base::time::format_duration;
+
+type Lines<'a> = &'a [(&'a str, &'a str)];
+
+/// Settings under which any other key of a server can be changed on its own.
+const SERVER: Lines<'_> = &[
+    ("data_dir", "'/data'"),
+    ("cluster.bootstrap_expect", "3"),
+    ("tls.ca_file", "'/ca'"),
+    ("tls.cert_file", "'/cert'"),
+    ("tls.key_file", "'/key'"),
+];
+const RELAY: Lines<'_> = &[("role", "'relay'"), ("relay.servers", "['10.0.0.1:4647']")];
+const DATABASE: Lines<'_> = &[("cluster.engine", "'postgres'")];
+
+/// Parses [`SERVER`] with `more` laid over it. Returns `None` if the result is invalid.
+fn parse(more: Lines<'_>) -> Option<Config> {
+    let values: BTreeMap<&str, &str> = SERVER.iter().chain(more).copied().collect();
+    let text: String = values.iter().map(|(name, value)| format!("{name} = {value}\n")).collect();
+    Config::parse("h.toml", &text, &Overrides::default(), "host1").ok()
+}
+
+/// Returns values of a type in TOML syntax. At least one of them differs from any default.
+fn samples(kind: Kind) -> Vec<String> {
+    let one = |value: &str| vec![value.to_owned()];
+    match kind {
+        Kind::Name | Kind::Path => one("'other'"),
+        Kind::Choice(words) => words.iter().map(|word| format!("'{word}'")).collect(),
+        Kind::Listen | Kind::Address => one("'10.0.0.9:1'"),
+        Kind::Addresses => one("['10.0.0.9:1']"),
+        Kind::Networks => one("['10.0.0.0/8']"),
+        Kind::Origins => one("['https://example.org']"),
+        Kind::Url => one("'postgres://db/other'"),
+        Kind::Flag => vec!["true".to_owned(), "false".to_owned()],
+        Kind::Conns => vec!["0".to_owned(), "26".to_owned()],
+        Kind::Count(min, max) | Kind::Size(min, max) => vec![min.to_string(), max.to_string()],
+        Kind::Span(min, max) => [min, max].map(|span| format!("'{}'", format_duration(span))).to_vec(),
+        Kind::Rate(min, max) => vec![format!("{min:?}"), format!("{max:?}")],
+    }
+}
+
+/// Returns, for each key that this build supports, a configuration before and after that key is changed.
+///
+/// Panics if no sample value of a key changes the configuration.
+pub(crate) fn changes() -> Vec<(&'static Key, Config, Config)> {
+    let change = |key: &'static Key| {
+        let context = match key {
+            _ if key.is_of_relays() => RELAY,
+            _ if key.is_of_database() => DATABASE,
+            _ => &[],
+        };
+        let before = parse(context).expect("a valid configuration");
+        let name = key.name.replace('*', "other");
+        // A relay is not valid without its servers.
+        let context = if key.name == "role" { RELAY } else { context };
+        let after = samples(key.kind)
+            .iter()
+            .filter_map(|value| parse(&[context, &[(name.as_str(), value.as_str())]].concat()))
+            .find(|after| *after != before)
+            .unwrap_or_else(|| panic!("{name} has no effect: read it in `assemble`"));
+        (key, before, after)
+    };
+    KEYS.iter().filter(|key| key.later == Later::No).map(change).collect()
+}
+
+#[test]
+fn every_key_changes_the_configuration() {
+    assert!(!changes().is_empty());
+}

@@ -1,7 +1,7 @@
-//! What there is none of: told to those who may hear it.
+//! Stubs for Nomad resources that holdfast does not have, such as jobs: authorized callers get an empty list.
 //!
-//! Tools ask for these first, and agents pass the requests of their own HTTP ports on as these calls. Rights: those of
-//! Nomad `nomad/job_endpoint.go`, `alloc_endpoint.go`, `eval_endpoint.go`, `deployment_endpoint.go` and
+//! Tools request these first, and agents forward requests from their own HTTP ports as these calls. The permissions are
+//! those of Nomad `nomad/job_endpoint.go`, `alloc_endpoint.go`, `eval_endpoint.go`, `deployment_endpoint.go` and
 //! `system_endpoint.go`.
 
 use crate::state::State;
@@ -15,7 +15,7 @@ use super::answer::{Answer, arguments, body, query_meta};
 use super::outcome::{Outcome, Reply};
 use super::{Ctx, Request};
 
-/// Job.List and its like. Of all namespaces together everybody sees what they may see of each, and that is nothing.
+/// Handles Job.List and similar methods. The namespace `*` needs no permission: the result is filtered, and empty.
 pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;

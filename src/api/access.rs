@@ -1,7 +1,7 @@
-//! Who is calling, and what they may do.
+//! Authentication and authorization: resolves a token to the caller's identity and permissions.
 //!
-//! Looked up anew for each run of a handler: a token that was removed, has ended or lost a policy counts from the next
-//! run on. Keeps nothing and shows no secret. Source: Nomad `nomad/auth/auth.go`.
+//! The token is resolved on each run of a handler, so its deletion, expiry or loss of a policy takes effect on the next
+//! run. This module caches nothing and never prints a secret. Source: Nomad `nomad/auth/auth.go`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,24 +16,24 @@ use super::auth::is_uuid;
 use super::identity::{Checked, Identity as SignedIdentity};
 use super::{Ctx, Request};
 
-/// The accessor of whoever shows no token, and the policy that says what they may do.
+/// Accessor of callers without a token, and the name of the policy that applies to them.
 pub(super) const ANONYMOUS: &str = "anonymous";
 
-/// Who is calling.
+/// The identity of a caller.
 #[derive(Clone)]
 pub(super) enum Identity {
     /// ACLs are off: everybody may do everything.
     AclsOff,
-    /// No token was shown.
+    /// The caller presented no token.
     Anonymous,
     /// A token.
     Token(Arc<Token>),
-    /// A node, by its SecretID or a signed identity: its id.
+    /// ID of a node that authenticated with its SecretID or a signed identity.
     Node(Arc<str>),
 }
 
 impl fmt::Debug for Identity {
-    /// Says who; never a secret.
+    /// Prints the identity without any secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Identity::AclsOff => f.write_str("AclsOff"),
@@ -44,17 +44,17 @@ impl fmt::Debug for Identity {
     }
 }
 
-/// Who is calling, and what they may do.
+/// A caller's identity and permissions.
 #[derive(Clone, Debug)]
 pub(super) struct Access {
-    /// Who.
+    /// The caller's identity.
     pub(super) identity: Identity,
-    /// What.
+    /// The caller's permissions.
     pub(super) acl: Acl,
 }
 
 impl Access {
-    /// What LastDrain, locks and the audit log call the caller: an accessor, never a secret.
+    /// Returns the caller's name for LastDrain, locks and the audit log: an accessor, never a secret.
     pub(super) fn accessor(&self) -> String {
         match &self.identity {
             Identity::AclsOff => super::acl::DISABLED_ACCESSOR.to_owned(),
@@ -64,13 +64,13 @@ impl Access {
         }
     }
 
-    /// The same with its kind in front, as LastDrain.AccessorID has it: `token:<accessor>`, `client:<node id>`.
+    /// Returns the accessor prefixed with its kind, as in LastDrain.AccessorID: `token:<accessor>`, `client:<node id>`.
     pub(super) fn subject(&self) -> String {
         let kind = if matches!(self.identity, Identity::Node(_)) { "client" } else { "token" };
         format!("{kind}:{}", self.accessor())
     }
 
-    /// The node that calls, when one does.
+    /// Returns the calling node, or `None` if the caller is not a node.
     pub(super) fn node<'a>(&self, state: &'a State) -> Option<&'a Arc<Node>> {
         match &self.identity {
             Identity::Node(id) => state.node(id),
@@ -78,7 +78,7 @@ impl Access {
         }
     }
 
-    /// Names of the policies that the caller holds, by itself and by its roles; whether they exist or not.
+    /// Returns the names of the caller's policies, held directly or through roles, including those that do not exist.
     pub(super) fn policy_names<'a>(&'a self, state: &'a State) -> Vec<&'a str> {
         match &self.identity {
             Identity::AclsOff | Identity::Node(_) => Vec::new(),
@@ -93,7 +93,7 @@ impl Access {
         token.body.roles.iter().flatten().any(|link| link.id == role_id)
     }
 
-    /// Goes on if `allowed`.
+    /// Succeeds if `allowed` is true.
     ///
     /// # Errors
     /// `Permission denied` otherwise.
@@ -101,7 +101,7 @@ impl Access {
         if allowed { Ok(()) } else { Err(PERMISSION_DENIED.into()) }
     }
 
-    /// Goes on for management tokens, and while ACLs are off.
+    /// Succeeds for management tokens, and while ACLs are off.
     ///
     /// # Errors
     /// `Permission denied` otherwise.
@@ -110,21 +110,21 @@ impl Access {
     }
 }
 
-/// Why nobody is known by what was shown.
+/// The reason why a token failed to authenticate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotKnown {
     /// A UUID that belongs to no token and to no node.
     NotFound,
-    /// A token whose time is over.
+    /// An expired token.
     Expired,
     /// Neither a UUID nor in the form of a signed identity.
     NoForm,
-    /// A signed identity that does not hold, or of a node that is not there.
+    /// A signed identity that is invalid, or whose node is not registered.
     NotProven,
 }
 
 impl NotKnown {
-    /// The text for those methods that say the reason; all others say `Permission denied`.
+    /// Returns the error text for methods that disclose the reason; all others answer `Permission denied`.
     pub(super) fn reason(self) -> &'static str {
         match self {
             NotKnown::NotFound => PERMISSION_DENIED,
@@ -137,26 +137,25 @@ impl NotKnown {
     }
 }
 
-/// Finds out who shows `auth_token`, and what they may do.
+/// Resolves `auth_token` to the caller's identity and permissions.
 ///
-/// What else the request holds proves nothing here: over a proven connection an agent also carries the calls of its
-/// own users.
+/// The rest of the request is ignored: an agent also forwards its own users' calls over its authenticated connection.
 ///
 /// # Errors
-/// `Permission denied` for a token that is not known or over.
+/// `Permission denied` for an unknown or expired token.
 pub(super) fn access(auth_token: &str, _: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Access, Failure> {
     identify(auth_token, state, ctx).map_err(|_| PERMISSION_DENIED.into())
 }
 
-/// As [`access`], for the methods that say why (ACL.WhoAmI, ACL.GetToken, ACL.GetTokens).
+/// Like [`access`], for the methods that disclose why authentication failed (ACL.WhoAmI, ACL.GetToken, ACL.GetTokens).
 ///
 /// # Errors
-/// The reason.
+/// The text of [`NotKnown::reason`].
 pub(super) fn access_with_reason(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Access, Failure> {
     identify(auth_token, state, ctx).map_err(|why| why.reason().into())
 }
 
-/// Who shows this token. Policies and roles that do not exist are passed over.
+/// Resolves a token to the caller's identity and permissions. Policies and roles that do not exist are skipped.
 pub(super) fn identify(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Access, NotKnown> {
     if !ctx.server.acl_enabled {
         return Ok(Access { identity: Identity::AclsOff, acl: Acl::everything() });
@@ -183,7 +182,7 @@ fn by_token(token: &Arc<Token>, state: &State, ctx: &Ctx) -> Result<Access, NotK
     Ok(Access { identity: Identity::Token(Arc::clone(token)), acl })
 }
 
-/// The node of a signed identity that holds.
+/// Verifies a signed identity and returns its node.
 fn signed_by_node<'a>(token: &str, state: &'a State, ctx: &Ctx) -> Result<&'a Arc<Node>, NotKnown> {
     if token.split('.').count() != 3 {
         return Err(NotKnown::NoForm);

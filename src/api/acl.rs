@@ -1,4 +1,4 @@
-//! ACL.* beside tokens, policies and roles: the first token, who the caller is, and what is not served.
+//! ACL methods other than those for tokens, policies and roles: bootstrap, WhoAmI, introduction tokens and stubs.
 //!
 //! Source: Nomad `nomad/acl_endpoint.go`.
 
@@ -26,10 +26,10 @@ use super::outcome::{Finish, Outcome};
 use super::secrets::secret_uuid;
 use super::{Ctx, Request};
 
-/// The accessor that stands for everybody while ACLs are off; LastDrain names it too.
+/// Accessor of every caller while ACLs are off; also recorded in LastDrain.
 pub(super) const DISABLED_ACCESSOR: &str = "acls-disabled";
 
-/// Goes on while ACLs are on. Methods that need them ask this before they read anything.
+/// Succeeds if ACLs are on. Methods that need ACLs call this before they decode anything.
 ///
 /// # Errors
 /// `ACL support disabled`, coded 400.
@@ -37,7 +37,7 @@ pub(super) fn enabled(ctx: &Ctx) -> Result<(), Failure> {
     if ctx.server.acl_enabled { Ok(()) } else { Err(coded(400, "ACL support disabled")) }
 }
 
-/// Begins a method that needs ACLs: its arguments, and who calls.
+/// Checks that ACLs are on, then decodes the arguments and authenticates the caller.
 pub(super) fn begin<T: Msg>(
     request: &Request<'_>,
     state: &State,
@@ -50,7 +50,7 @@ pub(super) fn begin<T: Msg>(
     Ok((args, access))
 }
 
-/// ACL.Bootstrap: once; again only with the index of the last time in the file of the data folder.
+/// ACL.Bootstrap. Succeeds once; a repeat needs the previous bootstrap's index in the data directory's reset file.
 pub(super) fn bootstrap(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     enabled(ctx)?;
     let args: AclBootstrapRequest = arguments(request)?;
@@ -115,16 +115,16 @@ pub(super) fn who_am_i(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answe
     Ok(body(&WhoAmIResponse { identity: Some(identity), meta: query_meta(ctx, index) }))
 }
 
-/// ACL.GetClaimPolicies: for the tokens of workloads, of which there are none.
+/// ACL.GetClaimPolicies. Always denied: it serves workload identities, which holdfast does not issue.
 pub(super) fn claim_policies(_: &Request<'_>, _: &State, _: &Ctx) -> Answer {
     Err(PERMISSION_DENIED.into())
 }
 
-/// How long a token admits a node, seconds, unless it is said; and at most.
+/// Default and maximum lifetime of an introduction token, in seconds.
 const INTRODUCTION_SECONDS: i64 = 5 * 60;
 const INTRODUCTION_SECONDS_MAX: i64 = 30 * 60;
 
-/// ACL.CreateClientIntroductionToken: also without ACLs, for agents that are told to show one.
+/// ACL.CreateClientIntroductionToken. Also works without ACLs, for agents that are configured to present one.
 pub(super) fn introduce(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: IntroductionTokenRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
@@ -140,13 +140,13 @@ pub(super) fn introduce(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answ
     Ok(body(&IntroductionTokenResponse { jwt }))
 }
 
-/// Auth methods, binding rules, logins and one-time tokens: nothing is behind them, for anybody.
+/// Refuses the unimplemented methods (auth methods, binding rules, logins) with 501, for every caller.
 pub(super) fn not_served(request: &Request<'_>, _: &State, ctx: &Ctx) -> Answer {
     enabled(ctx)?;
     Err(coded(501, format_args!("not served by holdfast: {}", request.method)))
 }
 
-/// ACL.ListAuthMethods, which is for those who are about to log in: there are none.
+/// ACL.ListAuthMethods, which callers use before they log in. The list is always empty.
 pub(super) fn list_auth_methods(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let (args, _) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     blocking(

@@ -1,7 +1,7 @@
-//! Policies: read, listed, written, removed.
+//! Handlers that read, list, write and delete ACL policies.
 //!
-//! A caller reads those that its token or a role of it holds. Rules are checked when they are written, and shown
-//! parsed when one is read. Source: Nomad `nomad/acl_endpoint.go`, `nomad/structs/acl.go`.
+//! A caller may read the policies that its token holds, directly or through a role. Rules are validated on write and
+//! returned in parsed form when a single policy is read. Source: Nomad `nomad/acl_endpoint.go`, `nomad/structs/acl.go`.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ const MAX_NAME_BYTES: usize = 128;
 /// The longest description of policies, roles and namespaces, bytes.
 const MAX_DESCRIPTION_BYTES: usize = 256;
 
-/// The error of a write that holds none.
+/// Error for a write that names no policy.
 const NONE_GIVEN: &str = "must specify as least one policy";
 
 /// Whether a text may name a policy, a role or a namespace: `^[a-zA-Z0-9-]{1,128}$`.
@@ -38,7 +38,7 @@ pub(super) fn is_name(text: &str) -> bool {
     (1..=MAX_NAME_BYTES).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
 
-/// What is wrong with a description.
+/// Returns the validation error for a description, if any.
 pub(super) fn description_fault(text: &str) -> Option<String> {
     (text.len() > MAX_DESCRIPTION_BYTES).then(|| format!("description longer than {MAX_DESCRIPTION_BYTES}"))
 }
@@ -59,7 +59,7 @@ pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
     Ok(Outcome::Propose { command: Command::AclUpsertPolicies { policies: args.policies }, finish: Finish::WriteMeta })
 }
 
-/// All that is wrong with a policy, in the order Nomad looks.
+/// Returns all validation errors of a policy, in the order in which Nomad checks.
 fn faults(policy: &AclPolicy) -> Vec<String> {
     let mut faults = Vec::new();
     if !is_name(&policy.name) {
@@ -73,7 +73,7 @@ fn faults(policy: &AclPolicy) -> Vec<String> {
     faults
 }
 
-/// A policy may be meant for a job's workloads. That is kept for those who ask; nothing follows from it here.
+/// Validates the job that a policy is attached to. The attachment is stored and returned, but has no effect.
 fn job_faults(job: &Raw) -> Vec<String> {
     if job.is_nil() {
         return Vec::new();
@@ -93,7 +93,7 @@ fn job_faults(job: &Raw) -> Vec<String> {
     .collect()
 }
 
-/// ACL.DeletePolicies. Names of policies that do not exist are passed over.
+/// ACL.DeletePolicies. Policies that do not exist are ignored.
 pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let (args, access) = begin::<AclPolicyDeleteRequest>(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
@@ -103,7 +103,7 @@ pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
     Ok(Outcome::Propose { command: Command::AclDeletePolicies { names: args.names }, finish: Finish::WriteMeta })
 }
 
-/// Which policies a caller may read.
+/// The policies that a caller may read.
 struct Held<'a> {
     all: bool,
     /// Sorted.
@@ -162,7 +162,7 @@ fn stub(policy: &AclPolicy) -> AclPolicyListStub {
     }
 }
 
-/// ACL.GetPolicy. The policy `anonymous` is everybody's.
+/// ACL.GetPolicy. Every caller may read the policy `anonymous`.
 pub(super) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let (args, access) = begin::<AclPolicySpecificRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     access.require(args.name == ANONYMOUS || Held::by(&access, state).has(&args.name))?;

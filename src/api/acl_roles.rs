@@ -1,7 +1,6 @@
-//! Roles: policies under one name, read, listed, written, removed.
+//! Handlers that read, list, write and delete ACL roles, which are named sets of policies.
 //!
-//! A caller reads those that its token holds. Source: Nomad `nomad/acl_endpoint.go`,
-//! `nomad/structs/acl.go`.
+//! A caller may read the roles that its token holds. Source: Nomad `nomad/acl_endpoint.go`, `nomad/structs/acl.go`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,13 +26,13 @@ use super::secrets::secret_uuid;
 use super::var_check::errors;
 use super::{Ctx, Request, page};
 
-/// Policies of one role.
+/// Maximum number of policies in a role.
 pub(super) const MAX_POLICIES: usize = 1024;
 
-/// The error of a write that holds none.
+/// Error for a write that names no role.
 const NONE_GIVEN: &str = "must specify as least one role";
 
-/// ACL.UpsertRoles. Without an id a role is made, with one it is replaced.
+/// ACL.UpsertRoles. A role without an ID is created; one with an ID is replaced.
 pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let (args, access) = begin::<AclRoleUpsertRequest>(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
@@ -52,7 +51,7 @@ pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
     Ok(Outcome::Propose { command: Command::AclUpsertRoles { roles }, finish })
 }
 
-/// Checks one role, and fills in what the server makes.
+/// Validates a role and fills in the fields that the server generates.
 fn complete(role: &mut AclRole, nth: usize, missing_policies: bool, state: &State, ctx: &Ctx) -> Result<(), Failure> {
     let policies: BTreeSet<String> = role.policies.take().into_iter().flatten().map(|link| link.name).collect();
     let mut faults = Vec::new();

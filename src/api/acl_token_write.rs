@@ -1,7 +1,7 @@
-//! ACL.UpsertTokens: makes tokens, changes them, and takes over such as were made elsewhere.
+//! ACL.UpsertTokens: creates and updates tokens, and imports tokens that were created elsewhere.
 //!
-//! What a token is made of is fixed here, before the write: ids, secret, times. Source:
-//! Nomad `nomad/structs/acl.go`, `ACLToken.Canonicalize` and `Validate`.
+//! A token's IDs, secret and times are fixed here, before the write is proposed. Source: Nomad `nomad/structs/acl.go`,
+//! `ACLToken.Canonicalize` and `Validate`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,13 +26,13 @@ use super::{Ctx, Request};
 /// The longest name of a token, bytes.
 const MAX_NAME_BYTES: usize = 256;
 
-/// Policies and roles of one token, together.
+/// Maximum number of policies and roles of a token, combined.
 const MAX_LINKS: usize = 1024;
 
-/// How soon a token may end at the earliest, nanoseconds (Nomad's default, 1 min).
+/// Minimum lifetime of an expiring token, in nanoseconds (Nomad's default, 1 min).
 const MIN_TTL: i64 = 60 * 1_000_000_000;
 
-/// And at the latest (Nomad's default, 24 h).
+/// Maximum lifetime of an expiring token, in nanoseconds (Nomad's default, 24 h).
 const MAX_TTL: i64 = 24 * 60 * MIN_TTL;
 
 /// ACL.UpsertTokens.
@@ -55,7 +55,7 @@ pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
     Ok(Outcome::Propose { command: Command::AclUpsertTokens { tokens }, finish })
 }
 
-/// Checks one token, and fills in what the server makes.
+/// Validates a token and fills in the fields that the server generates.
 fn complete(token: &mut AclToken, nth: usize, state: &State, ctx: &Ctx) -> Result<(), Failure> {
     let known = state.token(&token.accessor_id);
     let ends = end_of(token);
@@ -86,7 +86,7 @@ fn complete(token: &mut AclToken, nth: usize, state: &State, ctx: &Ctx) -> Resul
     Ok(())
 }
 
-/// When the token is asked to end, nanoseconds since the Unix epoch.
+/// Returns the requested expiration time, in nanoseconds since the Unix epoch.
 fn end_of(token: &AclToken) -> Result<Option<i64>, String> {
     match &token.expiration_time {
         Some(time) if !time.0.is_empty() && *time != go_zero_time() => {
@@ -96,7 +96,7 @@ fn end_of(token: &AclToken) -> Result<Option<i64>, String> {
     }
 }
 
-/// A token that is not known: a new one, or one that was made elsewhere and brings both its ids.
+/// Initializes a token that is not in the state: a new one, or an imported one that brings both its IDs.
 fn make(token: &mut AclToken, nth: usize, ctx: &Ctx) -> Result<(), Failure> {
     if token.accessor_id.is_empty() {
         let number = u64::try_from(nth).unwrap_or(u64::MAX / 2).saturating_mul(2);
@@ -110,7 +110,7 @@ fn make(token: &mut AclToken, nth: usize, ctx: &Ctx) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What is wrong with any token.
+/// Returns the validation errors that apply to new and existing tokens alike.
 fn faults(token: &AclToken) -> Vec<String> {
     let mut faults = Vec::new();
     let links = token.policies.as_ref().map_or(0, Vec::len) + token.roles.as_ref().map_or(0, Vec::len);
@@ -129,7 +129,7 @@ fn faults(token: &AclToken) -> Vec<String> {
     faults
 }
 
-/// What is wrong with a token that is made now.
+/// Returns the validation errors that apply only to a new token.
 fn new_faults(token: &AclToken, ends: Option<i64>, now: i64, state: &State) -> Vec<String> {
     let mut faults = Vec::new();
     let ttl = token.expiration_ttl;
@@ -158,7 +158,7 @@ fn new_faults(token: &AclToken, ends: Option<i64>, now: i64, state: &State) -> V
     faults
 }
 
-/// What must not change of a token that is known.
+/// Returns an error for each immutable field that an update would change.
 fn changed_faults(token: &AclToken, ends: Option<i64>, known: &Arc<Token>) -> Vec<String> {
     let changed = [
         (token.global != known.body.global, "cannot toggle global mode"),
@@ -168,7 +168,7 @@ fn changed_faults(token: &AclToken, ends: Option<i64>, known: &Arc<Token>) -> Ve
     changed.into_iter().filter(|(changed, _)| *changed).map(|(_, fault)| fault.to_owned()).collect()
 }
 
-/// Roles by their ids, each once; they may be named by either.
+/// Resolves role links, given by ID or by name, and removes duplicates.
 fn linked(links: Option<Vec<AclRoleLink>>, state: &State) -> Result<Option<Vec<AclRoleLink>>, Failure> {
     let Some(links) = links else { return Ok(None) };
     let mut roles: Vec<AclRoleLink> = Vec::with_capacity(links.len());

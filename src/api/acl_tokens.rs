@@ -1,7 +1,7 @@
-//! Tokens: read, listed and removed. How they are written: [`super::acl_token_write`].
+//! Handlers that read, list and delete ACL tokens. Writes are in [`super::acl_token_write`].
 //!
-//! A secret is shown to whoever makes the token, to management that reads it, and to whoever shows it. Source: Nomad
-//! `nomad/acl_endpoint.go`.
+//! A token's secret is returned only to its creator, to a management token that reads it, and to a caller that presents
+//! it. Source: Nomad `nomad/acl_endpoint.go`.
 
 use std::sync::Arc;
 
@@ -25,13 +25,13 @@ use super::filter::Filter;
 use super::outcome::{Finish, Outcome};
 use super::{Ctx, Request, page};
 
-/// The error of a write that holds none.
+/// Error for a write that names no token.
 pub(super) const NONE_GIVEN: &str = "must specify as least one token";
 
 /// Characters of a UUID.
 const UUID_BYTES: usize = 36;
 
-/// A token as it is shown: its roles by the names they have now, without those that are gone.
+/// Returns a token as replies show it: roles have their current names, and deleted roles are omitted.
 pub(super) fn shown(token: &Token, state: &State) -> AclToken {
     AclToken { roles: shown_roles(&token.body, state), ..AclToken::clone(&token.body) }
 }
@@ -68,7 +68,7 @@ pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
     Ok(Outcome::Propose { command, finish: Finish::WriteMeta })
 }
 
-/// ACL.ListTokens: in the order they were made, or by accessor when only some are wanted.
+/// ACL.ListTokens. Sorted by creation, or by accessor if a prefix or only global tokens are requested.
 pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let (args, access) = begin::<AclTokenListRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     access.require_management()?;
@@ -91,7 +91,7 @@ pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     )
 }
 
-/// The tokens of a page, and where the next begins.
+/// Returns one page of tokens and the next page's token.
 fn page<'a>(
     state: &'a State,
     args: &'a AclTokenListRequest,
@@ -123,7 +123,7 @@ fn page<'a>(
     Ok((tokens, next.map_or_else(String::new, token_of)))
 }
 
-/// Where the page begins: at `<accessor>` or `<create index>.<accessor>`.
+/// Parses the start of a page from the next token: `<accessor>` or `<create index>.<accessor>`.
 fn begin_of(query: &QueryOptions, by_accessor: bool) -> Result<(u64, String), Failure> {
     let token = &query.next_token;
     if by_accessor || token.is_empty() {
@@ -173,7 +173,7 @@ pub(super) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     )
 }
 
-/// ACL.GetTokens: some, with their secrets, as replication wants them.
+/// ACL.GetTokens: the named tokens with their secrets, as replication needs them.
 pub(super) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     enabled(ctx)?;
     let args: AclTokenSetRequest = arguments(request)?;
@@ -192,8 +192,8 @@ pub(super) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer
     )
 }
 
-/// ACL.ResolveToken, which agents of the 1.1 line ask for their callers: the secret is what speaks for them. A token
-/// whose time is over is none.
+/// ACL.ResolveToken, which Nomad 1.1 agents call for their own callers. The secret itself is the credential. An expired
+/// token is reported as not found.
 pub(super) fn resolve(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     enabled(ctx)?;
     let args: ResolveAclTokenRequest = arguments(request)?;
@@ -203,7 +203,7 @@ pub(super) fn resolve(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer
     Ok(body(&SingleAclTokenResponse { token, meta: query_meta(ctx, index) }))
 }
 
-/// Whether a text is the beginning of a UUID, as the peers' index of UUIDs takes it.
+/// Checks that a text is a UUID prefix, as Nomad's UUID index does.
 fn check_prefix(prefix: &str) -> Result<(), Failure> {
     let fail = |why: String| Err(format!("acl token lookup failed: index error: {why}").into());
     if prefix.len() > UUID_BYTES {

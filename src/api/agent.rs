@@ -1,4 +1,4 @@
-//! Agent.Monitor, and streams about allocations, of which there are none.
+//! Handlers for the server process itself (log monitor, configuration, reload, drain) and stubs for allocation streams.
 //!
 //! Source: Nomad `nomad/client_agent_endpoint.go`.
 
@@ -16,7 +16,7 @@ use super::stream_error::{refuse, stream_error};
 use super::to_node::{NO_PATH, agent_node, call, may_ask_about, unknown_alloc};
 use super::{Ctx, Request, ServerEntry};
 
-/// Agent.Monitor: of a node, or of this server.
+/// Agent.Monitor: streams the log of a node or of this server.
 pub(super) fn monitor(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
     let no = |code: u16, text: &str| refuse(request.method, code, text);
     let args: MonitorRequest = match arguments(request) {
@@ -51,12 +51,12 @@ pub(super) fn monitor(request: &Request<'_>, state: &State, ctx: &Ctx) -> Stream
     })
 }
 
-/// Whether a monitor may go on.
+/// Whether the caller of an open monitor stream is still authorized.
 pub(super) fn still_listens(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
     arguments::<MonitorRequest>(request).is_ok_and(|args| may_listen(&args, request, state, ctx).is_ok())
 }
 
-/// `agent:read`, for the log of a server and of a node. The text otherwise.
+/// Requires `agent:read`, for the log of a server and of a node alike. The error is the refusal's text.
 fn may_listen(args: &MonitorRequest, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), &'static str> {
     match access(&args.query.auth_token, request, state, ctx) {
         Ok(access) if access.acl.agent_read() => Ok(()),
@@ -64,7 +64,7 @@ fn may_listen(args: &MonitorRequest, request: &Request<'_>, state: &State, ctx: 
     }
 }
 
-/// Holdfast.AgentSelf: the configuration in force, without secrets, and figures.
+/// Holdfast.AgentSelf: the effective configuration, without secrets, and statistics.
 pub(super) fn agent_self(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
@@ -88,7 +88,7 @@ pub(super) fn force_leave(request: &Request<'_>, state: &State, ctx: &Ctx) -> An
     Ok(Outcome::Reply(Reply::default()))
 }
 
-/// `agent:write`
+/// Requires `agent:write`.
 fn may_change(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Failure> {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
@@ -113,7 +113,7 @@ pub(super) fn no_relay(request: &Request<'_>, _: &State, _: &Ctx) -> Answer {
     Err(coded(400, format_args!("this is a server and no relay")))
 }
 
-/// Streams about an allocation.
+/// Refuses a stream about an allocation, since there are no allocations.
 pub(super) fn about_alloc(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
     match arguments::<AllocTarget>(request) {
         Ok(args) if may_ask_about(&args, request, state, ctx).is_err() => {
@@ -125,7 +125,7 @@ pub(super) fn about_alloc(request: &Request<'_>, state: &State, ctx: &Ctx) -> St
     }
 }
 
-/// The level for a word, in any case, as hclog takes them.
+/// Parses a log level case-insensitively, as hclog does.
 fn level(word: &str) -> Option<log::Level> {
     match word.trim().to_ascii_lowercase().as_str() {
         "" | "info" => Some(log::Level::Info),
@@ -137,8 +137,8 @@ fn level(word: &str) -> Option<log::Level> {
     }
 }
 
-/// Whether a monitor's ServerID names this server: its name with or without the region, its id, or `leader` while it
-/// leads. Code and text otherwise.
+/// Checks that a monitor's ServerID names this server: by name with or without the region, by ID, or as `leader` while
+/// it leads. The error is a status code and a text.
 fn is_this_server(wanted: &str, ctx: &Ctx) -> Result<(), (u16, String)> {
     let full = |name: &str| format!("{name}.{}", ctx.server.region);
     let own = wanted.is_empty()
@@ -157,7 +157,7 @@ fn is_this_server(wanted: &str, ctx: &Ctx) -> Result<(), (u16, String)> {
         "leader" => Some(ctx.leader_rpc_addr.to_string()),
         _ => ctx.servers.iter().find(named).map(|server| server.rpc_addr.clone()),
     };
-    // Whoever was asked first has passed the call on: it has come to the wrong server, and goes no further.
+    // The first server has already forwarded the call. It reached the wrong server and is not forwarded again.
     Err(match other {
         Some(addr) => (400, format!("this server is not {wanted}, which is reached at {addr}")),
         None => (400, format!("unknown Nomad server {wanted}")),

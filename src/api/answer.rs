@@ -1,4 +1,4 @@
-//! How every handler answers: bodies, errors, what a reply says about itself, and when a query waits.
+//! Helpers that all handlers use to answer: bodies, errors, query metadata and blocking queries.
 //!
 //! Source: Nomad `nomad/rpc.go`, `blockingRPC`; `nomad/structs/errors.go`.
 
@@ -13,10 +13,10 @@ use crate::wire::msgpack::{DecodeError, Decoder, Msg};
 use super::outcome::{Effect, Outcome, Park, Reply, ReplyResult};
 use super::{Ctx, Request};
 
-/// The text of whoever may not.
+/// Error text for a caller that lacks a permission.
 pub(super) const PERMISSION_DENIED: &str = "Permission denied";
 
-/// Why a handler gives no body.
+/// A handler's error.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Failure {
     /// The method's own error; the stream stays usable.
@@ -43,10 +43,10 @@ impl From<&str> for Failure {
     }
 }
 
-/// What a handler gives.
+/// A handler's result.
 pub(super) type Answer = Result<Outcome, Failure>;
 
-/// The outcome of an answer.
+/// Converts a handler's result to an outcome; an error becomes an error reply.
 pub(super) fn settle(answer: Answer) -> Outcome {
     let result = match answer {
         Ok(outcome) => return outcome,
@@ -56,7 +56,7 @@ pub(super) fn settle(answer: Answer) -> Outcome {
     Outcome::Reply(Reply { result, effects: Vec::new() })
 }
 
-/// Reads a request's arguments, in memory of the order of their size.
+/// Decodes a request's arguments, using memory proportional to their encoded size.
 pub(super) fn arguments<T: Msg>(request: &Request<'_>) -> Result<T, DecodeError> {
     T::decode(&mut Decoder::with_base(request.body, request.base).within_own_size())
 }
@@ -76,7 +76,7 @@ pub(super) fn body_with(value: &impl Msg, effects: Vec<Effect>) -> Outcome {
     Outcome::Reply(Reply { result: ReplyResult::Body(value.to_shared()), effects })
 }
 
-/// What a read reply says about itself (R1.83).
+/// Returns the query metadata for a read's reply (R1.83).
 pub(super) fn query_meta(ctx: &Ctx, index: u64) -> QueryMeta {
     QueryMeta {
         index,
@@ -86,13 +86,13 @@ pub(super) fn query_meta(ctx: &Ctx, index: u64) -> QueryMeta {
     }
 }
 
-/// Nanoseconds as Go's durations hold them.
+/// Converts a duration to nanoseconds as Go's `time.Duration` holds them, saturating.
 pub(super) fn nanos(duration: Duration) -> i64 {
     i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// Answers a query that may wait, or has it wait until its result is newer than what the caller has seen (R1.85 to
-/// R1.89). The index of the reply is never 0 (R1.84): who asks for more than 0 could not wait.
+/// Answers a blocking query, or parks it until its result is newer than the index that the caller has seen (R1.85 to
+/// R1.89). The reply's index is never 0 (R1.84), because a query with a minimum index of 0 does not block.
 pub(super) fn blocking(
     request: &Request<'_>,
     ctx: &Ctx,

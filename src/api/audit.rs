@@ -1,7 +1,7 @@
-//! What the audit log says of a call: who made it and what it is about (R8.15).
+//! Extracts the audit log's description of a call: the caller and the objects concerned (R8.15).
 //!
-//! Reads known fields of the body and nothing else. Items, SecretIDs, lock ids and tokens are never given out; where
-//! an error's text repeats one, it is taken out of it.
+//! Only known fields of the body are read. Items, SecretIDs, lock IDs and tokens are never returned, and the request's
+//! secrets are redacted from error texts.
 
 use crate::state::State;
 use crate::wire::msgpack::{Decoder, Kind, Result};
@@ -10,34 +10,34 @@ use super::auth::is_of_nodes;
 use super::identity::{Checked, Identity};
 use super::{Caller, Ctx};
 
-/// Objects that one line names; of more only the number is told.
+/// Maximum number of objects that one line names; any others are only counted.
 pub const MAX_OBJECTS: usize = 64;
-/// Bytes of one name; the rest is cut off.
+/// Maximum length of a name in bytes; longer names are truncated.
 const MAX_NAME_BYTES: usize = 256;
-/// Bytes of an error's text; the rest is cut off.
+/// Maximum length of an error text in bytes; longer texts are truncated.
 const MAX_ERROR_BYTES: usize = 512;
-/// Stands where a secret was.
+/// Placeholder for a redacted secret.
 const TAKEN_OUT: &str = "<secret>";
 
-/// Who made a call, and what it is about.
+/// The caller of a call and the objects that it concerns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
-    /// The accessor of the caller's token, `anonymous`, `acls-disabled`, or `unknown` for a token that is none.
+    /// The accessor of the caller's token, `anonymous`, `acls-disabled`, or `unknown` for an invalid token.
     pub accessor: String,
-    /// The node that the caller is, when it is one.
+    /// ID of the calling node, if the caller is a node.
     pub node_id: Option<String>,
     /// The namespace, where the method has one.
     pub namespace: String,
-    /// What is done to a variable (`Op`); empty elsewhere.
+    /// The operation on a variable (`Op`); empty for other methods.
     pub operation: String,
     /// Paths, ids and names.
     pub objects: Vec<String>,
-    /// Objects that are not among them.
+    /// Number of objects omitted from `objects`.
     pub more: usize,
     secrets: Vec<String>,
 }
 
-/// Why a call was refused to its caller, in a few fixed words for a metric; `None` for any other error.
+/// Maps an authorization error to one of a few fixed metric labels. Returns `None` for any other error.
 pub fn refusal(error: &str) -> Option<&'static str> {
     const TEXTS: [(&str, &str); 3] = [
         ("Permission denied", "permission denied"),
@@ -47,13 +47,13 @@ pub fn refusal(error: &str) -> Option<&'static str> {
     TEXTS.iter().find(|(text, _)| error.contains(text)).map(|(_, reason)| *reason)
 }
 
-/// Says who made a call and what it is about.
+/// Identifies the caller of a call and the objects that it concerns.
 ///
-/// Reads whatever of the body can be read: a body that is broken has a subject too.
+/// A malformed body is read as far as possible, so it has a subject too.
 pub fn subject(method: &str, body: &[u8], state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
     let mut subject = Subject::default();
     let mut token = String::new();
-    // What comes before the broken part counts.
+    // Fields before the malformed part are kept.
     let _ = read_top(&mut Decoder::new(body), method, &mut subject, &mut token);
     let (accessor, node_id) = who(method, &token, state, ctx, caller);
     let namespaced = ["Variables.", "Holdfast.Variables", "Holdfast.Lock"];
@@ -69,7 +69,7 @@ pub fn subject(method: &str, body: &[u8], state: &State, ctx: &Ctx, caller: &Cal
 }
 
 impl Subject {
-    /// An error's text for the log: short, and without what the request had to keep secret.
+    /// Returns an error text for the log, truncated and with the request's secrets redacted.
     pub fn without_secrets(&self, error: &str) -> String {
         let mut text = error.to_owned();
         for secret in self.secrets.iter().filter(|secret| !secret.is_empty()) {
@@ -97,7 +97,7 @@ fn cut(text: &str, most: usize) -> String {
 }
 
 fn who(method: &str, token: &str, state: &State, ctx: &Ctx, caller: &Caller) -> (String, Option<String>) {
-    // A connection speaks for its node in the node's own calls. In all others it carries the agent's users.
+    // A connection authenticates its node only in the node's own calls. All others come from the agent's users.
     let proven = caller.proven_node.as_ref().filter(|_| is_of_nodes(method)).map(|proven| proven.id.to_string());
     if !token.is_empty() {
         if let Some(held) = state.token_by_secret(token) {
@@ -133,7 +133,7 @@ fn read_top(d: &mut Decoder<'_>, method: &str, subject: &mut Subject, token: &mu
             }
             b"Op" => subject.operation = cut(text(d)?.unwrap_or_default(), MAX_NAME_BYTES),
             b"Address" if method == "Operator.TransferLeadershipToPeer" => subject.add(text(d)?.unwrap_or_default()),
-            // Of a session; others are texts.
+            // A session's ID is a number; all other IDs are strings.
             b"ID" if method.starts_with("Session.") => read_session_id(d, subject)?,
             b"Path" | b"NodeID" | b"AccessorID" | b"Name" | b"RoleName" | b"RoleID" | b"KeyID" | b"ID" => {
                 subject.add(text(d)?.unwrap_or_default());
@@ -164,7 +164,7 @@ fn read_top(d: &mut Decoder<'_>, method: &str, subject: &mut Subject, token: &mu
     Ok(())
 }
 
-/// The number of a session; anything else is passed over.
+/// Reads a session's numeric ID, and skips a value of any other type.
 fn read_session_id(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
     match d.kind()? {
         Kind::Int => subject.add(&d.u64()?.to_string()),
@@ -187,7 +187,7 @@ fn read_variable(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
     for _ in 0..d.map()?.unwrap_or(0) {
         match d.bytes()? {
             b"Path" => subject.add(text(d)?.unwrap_or_default()),
-            // The variable's own goes before the request's.
+            // The variable's namespace overrides the request's.
             b"Namespace" => {
                 let namespace = text(d)?.unwrap_or_default();
                 if !namespace.is_empty() {
@@ -211,7 +211,7 @@ fn read_variable(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
     Ok(())
 }
 
-/// A text that is the name itself, or a map with some names in it.
+/// Reads an object's name: either a string, or a map that has the name under one of `keys`.
 fn read_names(d: &mut Decoder<'_>, keys: &[&[u8]], subject: &mut Subject) -> Result<()> {
     if d.kind()? != Kind::Map {
         let name = text(d)?.unwrap_or_default().to_owned();
@@ -253,7 +253,7 @@ fn each(d: &mut Decoder<'_>, mut one: impl FnMut(&mut Decoder<'_>) -> Result<()>
     Ok(())
 }
 
-/// A text; anything else is passed over.
+/// Reads a string, and skips a value of any other type.
 fn text<'a>(d: &mut Decoder<'a>) -> Result<Option<&'a str>> {
     match d.kind()? {
         Kind::Str => d.str().map(Some),
@@ -456,7 +456,7 @@ mod tests {
         hidden(&format!("{:?}", route_fields(&body, 0)));
     }
 
-    /// A write in a session, as the wire has it.
+    /// Encodes a write with a session stamp.
     fn stamped(stamp: &WriteStamp, request: &VariablesApplyRequest) -> Vec<u8> {
         let mut e = Encoder::new();
         e.map(1 + VariablesApplyRequest::COUNT);
@@ -474,7 +474,7 @@ mod tests {
             prop_assert!(subject.objects.len() <= MAX_OBJECTS);
         }
 
-        /// A request that is cut off anywhere says what it got to say, and still no secret.
+        /// A request that is truncated anywhere yields the fields before the cut, and still no secret.
         #[test]
         fn a_broken_request_shows_no_secret(cut in 0usize..400) {
             let world = World::new();

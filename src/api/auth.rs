@@ -1,9 +1,8 @@
-//! Who is calling, as far as a node has to be told from others while ACLs are off.
+//! Node authentication, which applies even while ACLs are off.
 //!
-//! A node is proven by its SecretID (as token, or as argument where the method has one), by an identity that this
-//! region signed, or by a connection that showed either before. Agents of the 1.1 line send no token, so for them
-//! the connection is what counts; it is never enough to know a node's id. Source: Nomad
-//! `nomad/auth/auth.go`.
+//! A node authenticates with its SecretID (as the token, or as an argument where the method has one), with an identity
+//! that this region signed, or through a connection on which it presented either earlier. Nomad 1.1 agents send no
+//! token, so they rely on the connection. Knowing a node's ID is never enough. Source: Nomad `nomad/auth/auth.go`.
 
 use std::cell::OnceCell;
 use std::fmt;
@@ -17,59 +16,59 @@ use super::answer::{Failure, PERMISSION_DENIED};
 use super::identity::{Checked, Identity};
 use super::{Caller, Ctx, Request};
 
-/// A node that was proven on a connection: by its SecretID, or by something that only this node can show.
+/// A node that has authenticated on a connection, with its SecretID or another credential that only it has.
 ///
-/// **Invariant:** it is proven as long as the node has this SecretID. Whoever registers its id after a purge has
-/// another one.
+/// **Invariant:** the authentication is valid only while the node has this SecretID. A node that registers the same ID
+/// after a purge has a different one.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ProvenNode {
-    /// Its id.
+    /// The node's ID.
     pub id: Arc<str>,
-    /// Its SecretID.
+    /// The node's SecretID.
     pub secret_id: Arc<str>,
-    /// The region that it is registered in, where that is not this server's.
+    /// The node's region, if it differs from this server's.
     pub abroad: Option<Arc<str>>,
 }
 
 impl ProvenNode {
-    /// A node of this region.
+    /// Creates the record for a node of this region.
     pub fn of(node: &Node) -> ProvenNode {
         ProvenNode { id: Arc::clone(&node.id), secret_id: Arc::clone(&node.secret_id), abroad: None }
     }
 
-    /// Whether it is this node, as it is registered now.
+    /// Whether this record matches the current registration of `node`.
     pub fn is(&self, node: &Node) -> bool {
         self.abroad.is_none() && self.id == node.id && same_secret(&self.secret_id, &node.secret_id)
     }
 }
 
 impl fmt::Debug for ProvenNode {
-    /// Says who; never the secret.
+    /// Prints the node's ID, never its secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ProvenNode({})", self.id)
     }
 }
 
-/// Whether agents make calls of this method for their own node. By all others they pass on what their users ask for.
+/// Whether agents call this method on behalf of their own node. They call all other methods on behalf of their users.
 pub fn is_of_nodes(method: &str) -> bool {
     let methods = ["Node.EmitEvents", "Node.GetClientAllocs", "Node.Register", "Node.UpdateAlloc", "Node.UpdateStatus"];
     methods.contains(&method)
 }
 
-/// What speaks for a caller who says to be a node.
+/// The result of authenticating a caller that claims to be a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Proof {
-    /// It is that node.
+    /// The caller is that node.
     Proven,
-    /// Nothing was shown.
+    /// The caller presented no credential.
     Nothing,
-    /// An identity of that node which is over, or from keys that are not known here.
+    /// An identity of that node that has expired, or whose signing key is unknown here.
     Stale,
-    /// Something that is not this node's.
+    /// A credential that does not belong to that node.
     Wrong,
 }
 
-/// A token that a caller shows; read as an identity at most once.
+/// A token that a caller presented, parsed as a signed identity at most once.
 pub(super) struct Shown<'a> {
     pub(super) token: &'a str,
     identity: OnceCell<Option<Identity<'a>>>,
@@ -85,9 +84,9 @@ impl<'a> Shown<'a> {
     }
 }
 
-/// What speaks for a caller who says to be `node`.
+/// Authenticates a caller that claims to be `node`.
 ///
-/// The connection is looked at first: a heartbeat on a proven one costs no signature check.
+/// The connection is checked first, so a heartbeat on an authenticated connection needs no signature check.
 pub(super) fn prove(node: &Node, shown: &Shown<'_>, caller: &Caller, state: &State, ctx: &Ctx) -> Proof {
     let token = shown.token;
     if caller.proven_node.as_ref().is_some_and(|proven| proven.is(node)) {
@@ -111,8 +110,8 @@ pub(super) fn prove(node: &Node, shown: &Shown<'_>, caller: &Caller, state: &Sta
     }
 }
 
-/// Whether a token could belong to a node of this id that is not registered (any more): nothing, a UUID as SecretIDs
-/// are, or an identity of that node.
+/// Whether a token could belong to an unregistered or purged node with this ID: it is empty, a UUID (as SecretIDs are),
+/// or an identity of that node.
 pub(super) fn may_have_been(node_id: &str, token: &str, state: &State, ctx: &Ctx) -> bool {
     if token.is_empty() || is_uuid(token) {
         return true;
@@ -122,8 +121,8 @@ pub(super) fn may_have_been(node_id: &str, token: &str, state: &State, ctx: &Ctx
     })
 }
 
-/// Goes on if the connection's certificate lets it call what only nodes and servers may, and where names are not
-/// checked.
+/// Succeeds if the connection's certificate permits the methods reserved for nodes and servers, or if certificate names
+/// are not verified.
 ///
 /// # Errors
 /// `Permission denied` otherwise.
@@ -142,7 +141,7 @@ fn tls_name_allows(caller: &Caller, ctx: &Ctx) -> bool {
     caller.tls_names.as_deref().is_some_and(|names| names.iter().any(allowed))
 }
 
-/// Whether two secrets are the same, in a time that depends on their lengths only. An empty one is no secret.
+/// Compares two secrets in a time that depends only on their lengths. An empty secret matches nothing.
 pub(super) fn same_secret(shown: &str, stored: &str) -> bool {
     let (shown, stored) = (shown.as_bytes(), stored.as_bytes());
     if shown.len() != stored.len() || stored.is_empty() {

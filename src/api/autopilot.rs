@@ -1,4 +1,4 @@
-//! How servers are looked after, how they are, and the scheduler's configuration, which is kept for those who ask.
+//! Handlers for the autopilot configuration, server health, and the scheduler configuration (stored, but not acted on).
 //!
 //! Source: Nomad `nomad/operator_endpoint.go`, `nomad/autopilot.go`.
 
@@ -19,7 +19,7 @@ use super::outcome::{Finish, Outcome};
 use super::status::NOMAD_BUILD;
 use super::{Ctx, Request, ServerEntry, ServerStatus};
 
-/// How a scheduler can be told to place.
+/// Accepted names of the scheduler's placement algorithm.
 const ALGORITHMS: [&str; 3] = ["binpack", "spread", ""];
 
 /// Operator.AutopilotGetConfiguration.
@@ -52,8 +52,7 @@ pub(super) fn finish_set(result: &ApplyResult) -> Answer {
     Ok(body(&(*result == ApplyResult::Done)))
 }
 
-/// Operator.ServerHealth, of the members as the leader sees them. Another server, asked with AllowStale, tells what it
-/// knows.
+/// Operator.ServerHealth: the members' health as the leader sees it. With AllowStale, a follower reports its own view.
 pub(super) fn server_health(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
@@ -63,7 +62,7 @@ pub(super) fn server_health(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     let servers: Vec<ServerHealth> = members(ctx).map(|server| health(server, end, &config, ctx)).collect();
     let voters = servers.iter().filter(|server| server.voter);
     let (all, good) = (voters.clone().count(), voters.clone().filter(|server| server.healthy).count());
-    // What may fail before fewer than a majority is left; or nobody, where a database has the log.
+    // Servers that must stay healthy: a majority, or just one if the log is in a database.
     let needed = if ctx.raft.shares_log { 1 } else { all / 2 + 1 };
     let spare = good.saturating_sub(needed);
     Ok(body(&OperatorHealthReply {
@@ -75,14 +74,14 @@ pub(super) fn server_health(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     }))
 }
 
-/// What others are measured by. Where they are is known as of a while ago, so that the leader's log is taken as of
-/// then too, where that is known: its end of this moment would make everybody late while much is written.
+/// Returns the log index that members' progress is compared with. Their progress is slightly out of date, so the
+/// leader's index from the same moment is used if known: the current one would make every member lag under load.
 fn end_of_log(ctx: &Ctx) -> u64 {
     let then = ctx.servers.iter().find(|server| is_leader(server, ctx)).map_or(0, |leader| leader.matched);
     if then == 0 { ctx.raft.last_index } else { then }
 }
 
-/// A member, by what it said last and by what the leader knows of its log.
+/// Computes a member's health from its last report and from the leader's knowledge of its log.
 fn health(server: &ServerEntry, end: u64, config: &AutopilotConfig, ctx: &Ctx) -> ServerHealth {
     let is_itself = server.id == ctx.server.id;
     let leader = is_leader(server, ctx);
@@ -94,7 +93,7 @@ fn health(server: &ServerEntry, end: u64, config: &AutopilotConfig, ctx: &Ctx) -
     let (last_term, last_index) = if is_itself {
         (ctx.raft.last_term, ctx.raft.last_index)
     } else {
-        // Whoever acknowledged entries to this leader is of its term, although it has not said so yet.
+        // A member that acknowledged entries to this leader is in its term, even if it has not reported so yet.
         let is_current = ctx.is_leader && server.matched > 0;
         let last_term = if is_current { ctx.raft.last_term } else { server.last_term };
         (last_term, server.last_index.max(server.matched))
@@ -128,7 +127,7 @@ fn health(server: &ServerEntry, end: u64, config: &AutopilotConfig, ctx: &Ctx) -
     }
 }
 
-/// How a server is, as the gossip layer of the peers numbers it.
+/// Returns the number that Nomad's gossip layer (Serf) uses for a status.
 fn number(status: ServerStatus) -> i64 {
     match status {
         ServerStatus::Alive => 1,

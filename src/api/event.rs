@@ -1,4 +1,4 @@
-//! Event.Stream: which events a subscriber wants.
+//! Event.Stream: builds and authorizes a subscriber's event filter.
 //!
 //! Source: Nomad `nomad/event_endpoint.go`.
 
@@ -12,13 +12,13 @@ use super::outcome::{EventFilter, StreamOutcome, VariableRights};
 use super::stream_error::refuse;
 use super::{Ctx, Request};
 
-/// Topics and keys of one subscription, together.
+/// Maximum number of topics and keys in a subscription, combined.
 pub const MAX_TOPIC_KEYS: usize = 1024;
 
-/// How a stream ends that its caller may open again.
+/// Error text that ends a stream and tells the caller to subscribe again.
 pub const RESUBSCRIBE: &str = "subscription closed by server, client should resubscribe";
 
-/// Event.Stream. A topic that does not exist is no error: nothing of it ever happens.
+/// Event.Stream. An unknown topic is not an error; it just has no events.
 pub(super) fn stream(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
     let args: EventStreamRequest = match arguments(request) {
         Ok(args) => args,
@@ -45,8 +45,8 @@ pub(super) fn stream(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamO
     StreamOutcome::Events(filter)
 }
 
-/// What a caller may see of the variables that a subscription wants, `None` for all of it; no rights at all when one of
-/// its topics is not for that caller.
+/// Authorizes a subscription. Returns `None` if the caller may not read one of its topics. The inner value restricts
+/// the variables that the caller sees, and is `None` if no restriction is needed.
 fn rights(filter: &EventFilter, access: &Access) -> Option<Option<VariableRights>> {
     let acl = &access.acl;
     if acl.management {
@@ -57,7 +57,7 @@ fn rights(filter: &EventFilter, access: &Access) -> Option<Option<VariableRights
         TOPIC_NODE => acl.node_read(),
         TOPIC_VARIABLE => acl.has_variable_rules(namespace),
         "Operator" => acl.operator_read(),
-        // Nothing ever happens to these: there are none.
+        // These topics never have events, since holdfast has no such objects.
         "Allocation" | "CSIVolume" | "Deployment" | "Evaluation" | "HostVolume" | "Job" | "Service" => {
             acl.sees_namespace(namespace)
         }
@@ -70,8 +70,8 @@ fn rights(filter: &EventFilter, access: &Access) -> Option<Option<VariableRights
     Some(of_variables.then(|| VariableRights::of(access.acl.clone())))
 }
 
-/// Whether a subscription may go on: asked when tokens, policies or roles have changed, and when its token may have
-/// ended. Who lost a right, or whose rights on variables are not what they were, subscribes again.
+/// Authorizes an open subscription again. Called when tokens, policies or roles change, and when its token may have
+/// expired. A subscriber that lost a permission, or whose permissions on variables changed, must subscribe again.
 ///
 /// # Errors
 /// The text that the stream ends with.
@@ -83,7 +83,7 @@ pub fn still_allowed(filter: &EventFilter, state: &State, ctx: &Ctx) -> Result<(
     }
 }
 
-/// Whether a filter lets an event through. Asked once for each event: one that several keys name is sent once.
+/// Whether an event passes a filter. Called once per event, so an event that matches several keys is sent once.
 pub(super) fn wanted(filter: &EventFilter, event: &Event) -> bool {
     let namespace = &*event.namespace;
     if !namespace.is_empty() && filter.namespace != "*" && filter.namespace != namespace {

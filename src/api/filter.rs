@@ -1,9 +1,9 @@
-//! Filters of lists: the expression language of go-bexpr, evaluated over a row's msgpack form.
+//! List filters: the expression language of go-bexpr, evaluated over a row's msgpack encoding.
 //!
-//! `==`, `!=`, `in`, `not in`, `contains`, `not contains`, `is empty`, `is not empty`, `matches`, `not matches`, `and`,
-//! `or`, `not`, parentheses, selectors `A.B["c"]` and `"/A/B"`. No `any` or `all`: they are refused when the expression
-//! is read. Regular expressions are matched in time that grows with the text alone, as those of the peers are. Source:
-//! go-bexpr `grammar/grammar.peg`, `evaluate.go`.
+//! Supported are `==`, `!=`, `in`, `not in`, `contains`, `not contains`, `is empty`, `is not empty`, `matches`, `not
+//! matches`, `and`, `or`, `not`, parentheses, and selectors `A.B["c"]` and `"/A/B"`. The parser rejects `any` and
+//! `all`. Regular expressions match in time linear in the text, as Nomad's do. Source: go-bexpr `grammar/grammar.peg`,
+//! `evaluate.go`.
 
 use regex::bytes::{Regex, RegexBuilder};
 
@@ -20,7 +20,7 @@ pub(super) const MAX_FILTER_DEPTH: usize = 64;
 /// A regular expression that takes more memory than this once it is compiled is refused, bytes.
 const MAX_PATTERN_BYTES: usize = 256 * 1024;
 
-/// Fields of a node whose value may be left out by older agents: a selector may name them all the same.
+/// Fields of a node. A selector may name them even if an older agent omitted them.
 const NODE_FIELDS: &[&str] = &[
     "ID",
     "SecretID",
@@ -74,9 +74,9 @@ const MAPS: &[&str] = &[
     "Topologies",
 ];
 
-/// What is known of the rows of a list beyond what each of them holds.
+/// Schema of a list's rows, for what the encoded rows do not show.
 struct Shape {
-    /// Fields that a selector may name although a row has none: their zero.
+    /// Fields that a row may omit; a selector then finds their zero value.
     fields: &'static [&'static str],
     /// Fields that are maps in Go, where a key that is not there is no error.
     maps: &'static [&'static str],
@@ -99,39 +99,39 @@ pub(super) enum Expr {
     Or(Vec<Expr>),
     /// True when all of them are.
     And(Vec<Expr>),
-    /// The opposite.
+    /// Negation.
     Not(Box<Expr>),
     /// A comparison.
     Match {
-        /// What is looked at.
+        /// Path of the field to compare.
         selector: Vec<String>,
-        /// How.
+        /// The comparison operator.
         op: Op,
-        /// Whether the answer is turned round.
+        /// Whether the result is negated.
         negated: bool,
-        /// With what.
+        /// The literal to compare with.
         value: String,
     },
-    /// A text that a regular expression is found in.
+    /// A regular expression match.
     Matches {
-        /// What is looked at.
+        /// Path of the field to search.
         selector: Vec<String>,
-        /// Whether the answer is turned round.
+        /// Whether the result is negated.
         negated: bool,
-        /// What is looked for.
+        /// The regular expression to search for.
         pattern: Pattern,
     },
 }
 
-/// A regular expression; two with the same text are the same.
+/// A compiled regular expression, compared by its source text.
 #[derive(Clone, Debug)]
 pub(super) struct Pattern(Regex);
 
 impl Pattern {
-    /// Reads one.
+    /// Compiles a regular expression.
     ///
     /// # Errors
-    /// Text that is none, in one line, or one that is too large.
+    /// A one-line message if the expression is invalid or too large.
     pub(super) fn parse(text: &str) -> Result<Pattern, String> {
         let built = RegexBuilder::new(text).size_limit(MAX_PATTERN_BYTES).dfa_size_limit(MAX_PATTERN_BYTES).build();
         built.map(Pattern).map_err(|error| {
@@ -161,10 +161,10 @@ pub(super) enum Op {
 }
 
 impl Filter {
-    /// Reads an expression.
+    /// Parses an expression.
     ///
     /// # Errors
-    /// Where it is none, in one line.
+    /// A one-line message with the position of the syntax error.
     pub(super) fn parse(text: &str) -> Result<Filter, String> {
         parse(text).map(Filter)
     }
@@ -177,7 +177,7 @@ impl Filter {
         evaluate(&self.0, node, &NODE)
     }
 
-    /// Whether a row passes that holds all of its fields. `row` is its msgpack form.
+    /// Whether a row passes, for rows that omit no fields. `row` is its msgpack form.
     ///
     /// # Errors
     /// As [`Filter::matches`].
@@ -221,7 +221,7 @@ fn evaluate(expr: &Expr, node: &[u8], shape: &Shape) -> Result<bool, String> {
     }
 }
 
-/// What a selector leads to.
+/// The result of resolving a selector.
 #[derive(Clone, Copy)]
 enum Found<'a> {
     /// A value.
@@ -282,7 +282,7 @@ fn element<'a>(d: &mut Decoder<'a>, wanted: &str) -> Option<&'a [u8]> {
     None
 }
 
-/// The literal is read as the field's kind.
+/// Compares a field with a literal, which is parsed as the field's type.
 fn equal(found: Found<'_>, literal: &str) -> Result<bool, String> {
     let bytes = match found {
         Found::Absent => return Ok(false),
@@ -318,7 +318,7 @@ fn equal(found: Found<'_>, literal: &str) -> Result<bool, String> {
     }
 }
 
-/// A text that a regular expression is found in.
+/// Whether a regular expression matches anywhere in a string field.
 fn matched(found: Found<'_>, pattern: &Pattern) -> Result<bool, String> {
     let bytes = match found {
         Found::Absent => return Ok(false),
@@ -334,7 +334,7 @@ fn matched(found: Found<'_>, pattern: &Pattern) -> Result<bool, String> {
     }
 }
 
-/// A text within a text, an element of a list, a key of a map.
+/// Whether the literal is a substring of a string, an element of a list, or a key of a map.
 fn holds(found: Found<'_>, literal: &str) -> Result<bool, String> {
     let Found::Value(bytes) = found else { return Ok(false) };
     let mut d = Decoder::new(bytes);

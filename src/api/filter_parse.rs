@@ -4,10 +4,10 @@
 
 use super::filter::{Expr, MAX_FILTER_BYTES, MAX_FILTER_DEPTH, Op, Pattern};
 
-/// Reads an expression.
+/// Parses an expression.
 ///
 /// # Errors
-/// What is wrong, with the byte (from 1) and what was expected there.
+/// A message with the byte position (from 1) and the input that was expected there.
 pub(super) fn parse(text: &str) -> Result<Expr, String> {
     if text.len() > MAX_FILTER_BYTES {
         return Err(format!("expression is too long: {} bytes, {MAX_FILTER_BYTES} is the limit", text.len()));
@@ -29,9 +29,9 @@ struct Parser<'a> {
 
 /// One side of a comparison.
 struct Operand {
-    /// As a value.
+    /// The operand read as a literal.
     text: String,
-    /// As a selector, when it can be one.
+    /// The operand read as a selector, if it can be one.
     selector: Option<Vec<String>>,
 }
 
@@ -48,7 +48,7 @@ impl<'a> Parser<'a> {
         self.at = self.text.len() - self.rest().trim_start().len();
     }
 
-    /// Takes a sign if it is next.
+    /// Consumes the given punctuation if it comes next.
     fn sign(&mut self, sign: &str) -> bool {
         self.space();
         let is = self.rest().starts_with(sign);
@@ -56,7 +56,7 @@ impl<'a> Parser<'a> {
         is
     }
 
-    /// Takes a word if it is next and ends there.
+    /// Consumes the given keyword if it comes next as a whole word.
     fn word(&mut self, word: &str) -> bool {
         self.space();
         let Some(after) = self.rest().strip_prefix(word) else { return false };
@@ -197,7 +197,7 @@ impl<'a> Parser<'a> {
         Ok(name)
     }
 
-    /// A string: between backquotes as it is, between double quotes with the usual escapes.
+    /// Parses a string: verbatim between backquotes, or with the usual escapes between double quotes.
     fn string(&mut self) -> Result<String, String> {
         let rest = self.rest();
         let mut text = String::new();
@@ -228,7 +228,7 @@ fn is_name(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '_' | '/')
 }
 
-/// A part of a JSON pointer (RFC 6901).
+/// Unescapes one segment of a JSON pointer (RFC 6901).
 fn from_pointer(part: &str) -> String {
     part.replace("~1", "/").replace("~0", "~")
 }

@@ -1,6 +1,6 @@
-//! Node.UpdateStatus, the heartbeat: the one call whose cost counts, as every node makes it all the time.
+//! Node.UpdateStatus, the heartbeat. This is the hot path, since every node calls it continually.
 //!
-//! Decodes once, looks a node up once and writes nothing when nothing changed. Source: Nomad
+//! The handler decodes once, looks the node up once and writes nothing if nothing changed. Source: Nomad
 //! `nomad/node_endpoint.go`.
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::registering::Head;
 use super::version::{IDENTITY, at_least};
 use super::{Ctx, Request, node_pool};
 
-/// What makes an agent register again.
+/// Error text that makes an agent register again.
 pub(super) const NODE_NOT_FOUND: &str = "node not found";
 
 /// Node.UpdateStatus.
@@ -33,9 +33,9 @@ pub(super) fn update_status(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     let status = NodeStatus::from_word(&args.status).ok_or("invalid status for node")?;
     let token = args.write.auth_token.as_str();
     let Some(node) = state.node(&args.node_id) else {
-        // Nomad 2.x tells an agent whose node was removed `Permission denied`, and it stays away until it is
-        // restarted. A token that is no longer known proves nothing and the answer reveals nothing, so it hears what
-        // makes it register again, with its secret.
+        // Nomad 2.x answers `Permission denied` to an agent whose node was removed, and the agent stays away until it
+        // is restarted. An unknown token proves nothing and the answer reveals nothing, so send the error that makes
+        // the agent register again with its secret.
         let gone = may_have_been(&args.node_id, token, state, ctx);
         return Err(if gone { NODE_NOT_FOUND } else { PERMISSION_DENIED }.into());
     };
@@ -68,13 +68,13 @@ pub(super) fn update_status(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     Ok(Outcome::Propose { command, finish: Finish::NodeUpdateStatus { node_id: node.id.clone(), direct, sign } })
 }
 
-/// The reply, once it is applied.
+/// Builds the reply after the status change is applied.
 pub(super) fn finish(node_id: &str, direct: bool, sign: bool, index: Index, state: &State, ctx: &Ctx) -> Answer {
     let node = state.node(node_id).ok_or(NODE_NOT_FOUND)?;
     reply(node, direct, sign, index, state, ctx)
 }
 
-/// A caller that got here is proven.
+/// Builds the heartbeat reply. The caller must already be authenticated as `node`.
 fn reply(node: &Node, direct: bool, sign: bool, index: Index, state: &State, ctx: &Ctx) -> Answer {
     let mut effects = Vec::new();
     if direct {
@@ -93,10 +93,10 @@ fn reply(node: &Node, direct: bool, sign: bool, index: Index, state: &State, ctx
     Ok(body_with(&reply, effects))
 }
 
-/// Starts the node's timer anew: the TTL to tell it, nanoseconds.
+/// Restarts the node's heartbeat timer, and returns the TTL to send to it in nanoseconds.
 ///
 /// # Errors
-/// Nomad's text when leadership was lost meanwhile: timers are the leader's.
+/// Nomad's text if leadership was lost meanwhile, since only the leader runs the timers.
 pub(super) fn heard(node: &Node, effects: &mut Vec<Effect>, ctx: &Ctx) -> Result<i64, Failure> {
     if !ctx.is_leader {
         return Err(HEARTBEAT_NOT_RESET.into());
@@ -105,7 +105,7 @@ pub(super) fn heard(node: &Node, effects: &mut Vec<Effect>, ctx: &Ctx) -> Result
     Ok(nanos(ctx.heartbeat_ttl))
 }
 
-/// What every agent is told of the servers.
+/// Builds the common part of replies to agents: the leader and the list of servers.
 pub(super) fn servers_reply(node: &Node, state: &State, ctx: &Ctx) -> NodeUpdateResponse {
     let info = |addr: &str, datacenter: &str| NodeServerInfo {
         rpc_advertise_addr: addr.to_owned(),
@@ -126,27 +126,27 @@ pub(super) fn servers_reply(node: &Node, state: &State, ctx: &Ctx) -> NodeUpdate
     }
 }
 
-/// Whether agents of this version know identities.
+/// Whether agents of this version support signed identities.
 pub(super) fn knows_identities(version: &str) -> bool {
     at_least(version, IDENTITY)
 }
 
-/// Whether a node that is known to be who it is wants a new identity: it shows none, or one that is due or does not hold.
+/// Whether an authenticated node needs a new identity: it presents none, or one that is invalid or due for renewal.
 ///
-/// A node that goes on showing its secret has been given an identity once with this key and does not use it: it is
-/// not given another with every heartbeat, since signing costs ten times all the rest.
+/// A node that keeps presenting its secret after it was issued an identity under this key is not issued another on
+/// every heartbeat, since signing costs ten times as much as the rest of the call.
 fn wants_identity(node: &Node, shown: &Shown<'_>, state: &State, ctx: &Ctx) -> bool {
     let Some(signer) = signs(state, ctx) else { return false };
     let Some(identity) = shown.identity() else { return signer.key_id() != &*node.identity_signing_key_id };
     let its =
         if *identity.node_id() == *node.id { Some(node) } else { state.node(identity.node_id()).map(Arc::as_ref) };
-    // Where the connection has proven the node, nobody has looked at the signature. One that is good is remembered.
+    // On an authenticated connection the signature has not been checked yet. A valid one is cached.
     identity.is_due(its, state, Some(signer), ctx.wall)
         || !identity.describes(&node.node_pool, &node.node_class, &node.datacenter)
         || identity.check_for(its, state, Some(signer), ctx.wall) != Checked::Valid
 }
 
-/// Whether a node that registers with this token gets an identity: it shows none that is good.
+/// Whether a node that registers with this token is issued an identity, because it presents no usable one.
 pub(super) fn registers_for_identity(head: &Head, token: &str, state: &State, ctx: &Ctx) -> bool {
     let Some(signer) = signs(state, ctx) else { return false };
     let good = |identity: Identity<'_>| {
@@ -156,15 +156,15 @@ pub(super) fn registers_for_identity(head: &Head, token: &str, state: &State, ct
     knows_identities(&head.attributes.version) && !Identity::parse(token).is_some_and(good)
 }
 
-/// The pool that a node is to be in.
+/// Returns the pool that a registering node joins.
 pub(super) fn pool_of(head: &Head) -> &str {
     if head.node_pool.is_empty() { "default" } else { &head.node_pool }
 }
 
-/// A new identity, when one is wanted and there is a key.
+/// Signs a new identity if `wanted` is set and a signing key is available.
 pub(super) fn identity_for(node: &Node, wanted: bool, state: &State, ctx: &Ctx) -> Option<String> {
     let signer = wanted.then(|| signs(state, ctx)).flatten()?;
     let seconds = node_pool::identity_seconds(&node.node_pool, state);
-    // The node comes back with it.
+    // Cache the identity, since the node will present it.
     Some(signer.sign_and_remember(node, &ctx.server.region, ctx.wall, seconds, ctx.seed, state))
 }

@@ -1,7 +1,6 @@
-//! Signed node identities: JSON Web Tokens by Ed25519, made and checked.
+//! Issues and verifies signed node identities, which are JSON Web Tokens signed with Ed25519.
 //!
-//! Never reads a clock and never draws chance: both are handed in. Source: RFC 7515 (compact form),
-//! RFC 8037 (EdDSA).
+//! Time and randomness are passed in as arguments. Source: RFC 7515 (compact form), RFC 8037 (EdDSA).
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -21,26 +20,26 @@ use super::Ctx;
 use super::signing_key::SigningKey;
 use super::verified::{self, Mark, PublicKey};
 
-/// How long an identity holds, seconds (24 h, the default of a node pool).
+/// Lifetime of an identity in seconds (24 h, the default of a node pool).
 pub const IDENTITY_TTL_SECONDS: i64 = 86_400;
 
-/// A longer token is no identity, bytes.
+/// Maximum length of an identity token in bytes.
 pub const MAX_TOKEN_BYTES: usize = 4096;
 
-/// How long whoever checks identities may keep the list of keys, seconds.
+/// Time for which a verifier may cache the key set, in seconds.
 pub(super) const JWKS_MAX_AGE_SECONDS: i64 = 300;
 
-/// How far the clocks of two servers may be apart, seconds.
+/// Tolerated clock skew between servers, in seconds.
 const LEEWAY_SECONDS: i64 = 60;
 
-/// Whom tokens are for.
+/// The `aud` claim of all tokens.
 const AUDIENCE: &str = "nomadproject.io";
 
 /// The key that signs identities.
 pub struct Signer {
     key_id: String,
     key: SigningKey,
-    /// What each token begins with.
+    /// The encoded JWT header that every token begins with.
     header: String,
 }
 
@@ -52,10 +51,10 @@ impl std::fmt::Debug for Signer {
 }
 
 impl Signer {
-    /// A signer from a private key in PKCS#8 v2 form (as [`ring::signature::Ed25519KeyPair::generate_pkcs8`] makes it).
+    /// Creates a signer from a private key in PKCS#8 v2 form (see [`ring::signature::Ed25519KeyPair::generate_pkcs8`]).
     ///
     /// # Errors
-    /// Bytes that are no such key.
+    /// The bytes are not such a key.
     pub fn new(key_id: &str, pkcs8: &[u8]) -> Result<Signer, String> {
         let key = SigningKey::from_pkcs8(pkcs8)?;
         let header = Header { alg: "EdDSA".to_owned(), kid: key_id.to_owned(), typ: "JWT".to_owned() };
@@ -74,17 +73,17 @@ impl Signer {
         self.key.public_key()
     }
 
-    /// An identity for a node, from now on for [`IDENTITY_TTL_SECONDS`]. `seed` makes its id.
+    /// Signs an identity for a node, valid from `now` for [`IDENTITY_TTL_SECONDS`]. The token's ID derives from `seed`.
     pub fn sign(&self, node: &Node, region: &str, now: WallTime, seed: u64) -> String {
         self.sign_for(node, region, now, IDENTITY_TTL_SECONDS, seed)
     }
 
-    /// The same, for so many seconds.
+    /// Like [`Signer::sign`], with a lifetime of `lasts` seconds.
     pub fn sign_for(&self, node: &Node, region: &str, now: WallTime, lasts: i64, seed: u64) -> String {
         self.token(&Signer::claims(node, region, now, lasts, seed))
     }
 
-    /// The same for a node that will show it here: its signature is known.
+    /// Like [`Signer::sign_for`], and caches the token as verified, since the node will present it to this server.
     pub(super) fn sign_and_remember(
         &self,
         node: &Node,
@@ -120,7 +119,8 @@ impl Signer {
         }
     }
 
-    /// A token that admits a node of this pool, and of this name unless it is empty, for so long. `seed` makes its id.
+    /// Signs an introduction token, valid for `seconds`, that admits a node of this pool and, unless it is empty, of
+    /// this name. The token's ID derives from `seed`.
     pub(super) fn introduce(
         &self,
         node: &Newcomer<'_>,
@@ -158,8 +158,8 @@ impl Signer {
     }
 }
 
-/// The key that signs now. A fresh one signs once whoever checks identities had the time to fetch it: until then the one
-/// before it does, where this server has it.
+/// Returns the key to sign with. A new key is used only once verifiers have had time to fetch it; until then the
+/// previous key signs, if this server has it.
 pub(super) fn signs<'a>(state: &State, ctx: &'a Ctx) -> Option<&'a Signer> {
     let newest = ctx.signer.as_deref()?;
     let is_there = |older: &&Signer| state.signing_keys().iter().any(|key| key.key_id == older.key_id());
@@ -167,7 +167,7 @@ pub(super) fn signs<'a>(state: &State, ctx: &'a Ctx) -> Option<&'a Signer> {
     Some(if is_published(newest, state, ctx.wall) { newest } else { older.unwrap_or(newest) })
 }
 
-/// Whether a key was in the list of keys for so long that everybody has it who keeps the list as long as is allowed.
+/// Whether a key has been in the key set for longer than verifiers may cache the set.
 pub fn is_published(signer: &Signer, state: &State, now: WallTime) -> bool {
     let made = state.signing_keys().iter().find(|key| key.key_id == signer.key_id()).map(|key| key.create_time);
     made.is_some_and(|at| now.unix_nanos().saturating_sub(at) >= JWKS_MAX_AGE_SECONDS * 1_000_000_000)
@@ -191,7 +191,7 @@ struct Header {
     typ: String,
 }
 
-/// What a token says, in the order Nomad writes it.
+/// The claims of a node identity, in the order in which Nomad writes them.
 #[derive(Debug, Serialize, Deserialize)]
 struct Claims {
     aud: String,
@@ -208,8 +208,8 @@ struct Claims {
     #[serde(rename = "nomad_node_pool", default)]
     node_pool: String,
     sub: String,
-    /// The index at which the node was registered; 0 where it is not said. Whoever registers the id after a purge is
-    /// another node.
+    /// Index at which the node was registered, or 0 if absent. A node that registers the same ID after a purge is a
+    /// different node.
     #[serde(rename = "holdfast_registered", default)]
     registered: u64,
 }
@@ -221,10 +221,10 @@ pub(super) struct Newcomer<'a> {
     pub(super) pool: &'a str,
 }
 
-/// What the subject of a token begins with that admits a node.
+/// Prefix of an introduction token's subject.
 const INTRODUCTION: &str = "node-introduction:";
 
-/// What such a token says.
+/// The claims of an introduction token.
 #[derive(Debug, Serialize, Deserialize)]
 struct Introduction {
     aud: String,
@@ -239,7 +239,7 @@ struct Introduction {
     sub: String,
 }
 
-/// A token in its parts. Nothing it says is proven before its signature is looked at.
+/// A parsed token. Its claims are untrusted until the signature is verified.
 #[derive(Debug)]
 struct Token<'a, C> {
     header: Header,
@@ -249,7 +249,7 @@ struct Token<'a, C> {
 }
 
 impl<'a, C: DeserializeOwned> Token<'a, C> {
-    /// Reads a token. `None` for what is none, or none of this kind.
+    /// Parses a token. Returns `None` if it is malformed or its claims are not of type `C`.
     fn parse(token: &'a str) -> Option<Token<'a, C>> {
         if token.len() > MAX_TOKEN_BYTES {
             return None;
@@ -263,7 +263,7 @@ impl<'a, C: DeserializeOwned> Token<'a, C> {
 }
 
 impl<C> Token<'_, C> {
-    /// The key that is to have signed it; `None` for another kind of signature.
+    /// Returns the ID of the key that the header names, or `None` for an algorithm other than EdDSA.
     fn key_id(&self) -> Option<&str> {
         (self.header.alg == "EdDSA").then_some(self.header.kid.as_str())
     }
@@ -297,27 +297,27 @@ pub(super) fn admits(token: &str, node: &Newcomer<'_>, state: &State, signer: Op
             .is_some_and(|key| token.is_signed_by(key))
 }
 
-/// What a check found.
+/// The result of verifying an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Checked {
-    /// Signed by a key of this region, and in its time.
+    /// Signed by a key of this region, and not expired.
     Valid,
-    /// Signed by a key of this region, but over, or of an earlier registration of the id.
+    /// Signed by a key of this region, but expired or issued for an earlier registration of the node's ID.
     Expired,
-    /// By a key or a kind of key that this region does not know: nothing can be said.
+    /// Not verifiable, because this region does not know the key or the algorithm.
     UnknownKey,
-    /// Signed by nobody.
+    /// The signature is wrong, or the token is not a node identity or not yet valid.
     Forged,
 }
 
-/// What a node's identity says, as far as it counts. Nothing of it is proven before [`Identity::check`].
+/// The relevant claims of a node identity. They are untrusted until [`Identity::check`] succeeds.
 ///
-/// One for each node is kept in memory.
+/// One of these is cached per node.
 #[derive(Debug)]
 pub(super) struct Said {
-    /// `None` for another kind of signature than ours.
+    /// ID of the signing key; `None` for an algorithm other than EdDSA.
     key_id: Option<Box<str>>,
-    /// Whether it is a node's, and for this product.
+    /// Whether the subject is a node and the audience is the expected one.
     is_of_node: bool,
     exp: i64,
     iat: i64,
@@ -365,7 +365,7 @@ pub(super) struct Identity<'a> {
 }
 
 impl<'a> Identity<'a> {
-    /// Reads a token. `None` for what is none, or none of this kind.
+    /// Parses a token. Returns `None` if it is malformed or not a node identity.
     pub(super) fn parse(token: &'a str) -> Option<Identity<'a>> {
         if token.len() > MAX_TOKEN_BYTES || !token.contains('.') {
             return None;
@@ -378,17 +378,17 @@ impl<'a> Identity<'a> {
         Some(Identity { token, mark, said, signed_by: Cell::default() })
     }
 
-    /// The node it speaks of.
+    /// Returns the ID of the node that the identity names.
     pub(super) fn node_id(&self) -> &str {
         &self.said.node_id
     }
 
-    /// Whether the signature holds and it is in its time.
+    /// Verifies the signature and the validity period.
     pub(super) fn check(&self, state: &State, signer: Option<&Signer>, now: WallTime) -> Checked {
         self.check_for(state.node(self.node_id()).map(Arc::as_ref), state, signer, now)
     }
 
-    /// The same for a caller that has looked up the node with its id.
+    /// Like [`Identity::check`], for a caller that has already looked up the identity's node.
     pub(super) fn check_for(
         &self,
         node: Option<&Node>,
@@ -419,7 +419,7 @@ impl<'a> Identity<'a> {
         is_signed
     }
 
-    /// Nobody has to look at the signature again: this key has made it.
+    /// Caches that `key` signed this token, so that the signature is not verified again.
     pub(super) fn remember(&self, key: &[u8], state: &State) {
         if let Ok(key) = key.try_into() {
             self.signed_by.set(Some(key));
@@ -427,22 +427,22 @@ impl<'a> Identity<'a> {
         }
     }
 
-    /// Whether the node that it was signed for is gone, whoever has its id now.
+    /// Whether the registration that the identity was issued for is gone, even if its ID has been registered again.
     fn is_of_another(&self, node: Option<&Node>) -> bool {
         let registered = self.said.registered;
         registered != 0 && node.is_none_or(|node| node.create_index != registered)
     }
 
-    /// Whether it is to be replaced: less than a third of its time is left, or its key is not known here. Does not
-    /// look at the signature: it decides only whether somebody who is known already gets a new one.
-    /// `node` is the one with its id.
+    /// Whether the identity is due for renewal: less than a third of its lifetime is left, or its key is unknown here.
+    /// The signature is not checked, since this only decides whether an authenticated node gets a new identity. `node`
+    /// is the node with the identity's ID.
     pub(super) fn is_due(&self, node: Option<&Node>, state: &State, signer: Option<&Signer>, now: WallTime) -> bool {
         let left = self.said.exp.saturating_sub(now.unix_seconds());
         let whole = self.said.exp.saturating_sub(self.said.iat);
         left < whole / 3 || whole <= 0 || self.is_of_another(node) || self.said.key(state, signer).is_none()
     }
 
-    /// Whether it says of the node what is true: an agent whose pool, class or datacenter has changed needs another one.
+    /// Whether the claims still match the node. An agent whose pool, class or datacenter changed needs a new identity.
     pub(super) fn describes(&self, pool: &str, class: &str, datacenter: &str) -> bool {
         let Said { node_pool, node_class, node_datacenter, .. } = &*self.said;
         **node_pool == *pool && **node_class == *class && **node_datacenter == *datacenter
@@ -458,7 +458,7 @@ fn push_base64url(text: &mut String, bytes: &[u8]) {
     URL_SAFE_NO_PAD.encode_string(bytes, text);
 }
 
-/// The bytes of such a text; `None` for any other.
+/// Decodes unpadded URL-safe Base64. Returns `None` for any other text.
 pub(crate) fn from_base64url(text: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(text).ok()
 }

@@ -1,4 +1,4 @@
-//! Keyring.*: the keys that sign identities and seal variables: their public halves and their names, never a key.
+//! Keyring.*: manages the keys that sign identities and encrypt variables. Replies hold IDs and public keys only.
 //!
 //! Source: Nomad `nomad/keyring_endpoint.go`.
 
@@ -20,10 +20,10 @@ use super::answer::{Answer, arguments, blocking, body, body_with, coded};
 use super::outcome::{Effect, Finish, Outcome};
 use super::{Ctx, Request};
 
-/// What a key's age is compared with, nanoseconds (Nomad's default, 30 days). Keys are not replaced by themselves.
+/// The rotation threshold to report, in nanoseconds (Nomad's default, 30 days). Keys are never rotated automatically.
 const ROTATION_THRESHOLD_NANOS: i64 = 720 * 3600 * 1_000_000_000;
 
-/// What variables are sealed with.
+/// The cipher that encrypts variables.
 const ALGORITHM: &str = "aes256-gcm";
 
 /// Keyring.ListPublic, which everybody may read.
@@ -52,7 +52,7 @@ pub(super) fn list_public(request: &Request<'_>, state: &State, ctx: &Ctx) -> An
     )
 }
 
-/// Keyring.List. Newest first; the newest is the active one. Older ones that variables are still to be taken from are
+/// Keyring.List, newest first. The newest key is active. Older keys whose variables still await re-encryption are
 /// `rekeying`.
 pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: GenericRequest = arguments(request)?;
@@ -138,7 +138,7 @@ pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
     Ok(Outcome::Propose { command: Command::RootKeyDelete { key_id: args.key_id }, finish })
 }
 
-/// The reply; the key's file is laid aside.
+/// Builds the reply of Keyring.Delete, and has the key's file set aside.
 pub(super) fn finish_delete(key_id: &str, index: Index) -> Answer {
     let reply = GenericResponse { meta: WriteMeta { index: index.0 } };
     Ok(body_with(&reply, vec![Effect::ForgetKey(key_id.to_owned())]))

@@ -1,8 +1,8 @@
-//! The endpoints: pure functions from a request and a root of the state to an outcome. They never wait and never
-//! write; what they need done, the outcome asks for.
+//! The RPC handlers: pure functions from a request and the current state to an outcome. Handlers never block and never
+//! write; the outcome tells the server what to do.
 //!
-//! That is why a few handler threads are enough for any number of queries that wait, and why a handler is tested by a
-//! table of calls.
+//! A few handler threads can therefore serve any number of blocking queries, and a handler can be tested with a table
+//! of calls.
 
 mod absent;
 mod access;
@@ -78,27 +78,27 @@ use crate::wire::raft::DiskRoom;
 use self::answer::{body, settle};
 use self::outcome::{Finish, Outcome, Reply, Resolved};
 
-/// How a method is served.
+/// The access class of a method, which decides the server that answers it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Answered by whoever was asked, without a region or a leader (Status.Ping, Region.List).
+    /// Answered by the server that receives it, regardless of region and leader (Status.Ping, Region.List).
     Local,
-    /// As a read, with the server's own region when none is named (Status.Leader, Status.Peers).
+    /// Like a read, but defaults to the server's own region (Status.Leader, Status.Peers).
     LocalRegion,
-    /// By the leader, or by any server when AllowStale is set.
+    /// Answered by the leader, or by any server if AllowStale is set.
     Read,
-    /// By the leader.
+    /// Answered by the leader.
     Write,
-    /// By any server of the region, as a stale read always is (calls toward a node).
+    /// Answered by any server of the region, like a stale read (calls that are forwarded to a node).
     AnyServer,
 }
 
-/// Where a handler runs.
+/// The cost class of a handler, which decides the thread that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weight {
-    /// On the event loop: microseconds, whatever the state holds.
+    /// Runs on the event loop; takes microseconds, regardless of the size of the state.
     Light,
-    /// On the handler pool: it may read much.
+    /// Runs on the handler pool; may read much of the state.
     Heavy,
 }
 
@@ -107,25 +107,25 @@ pub enum Weight {
 pub struct Method {
     /// `Service.Method`.
     pub name: &'static str,
-    /// How it is served.
+    /// Decides the server that answers the method.
     pub access: Access,
-    /// Where it runs.
+    /// Decides the thread that runs the handler.
     pub weight: Weight,
     /// Whether its success starts or renews a heartbeat, so that [`Ctx::heartbeat_ttl`] is drawn for it.
     pub heartbeat: bool,
-    /// What runs.
+    /// The handler.
     pub run: fn(&Request<'_>, &State, &Ctx) -> Outcome,
 }
 
 impl Method {
-    /// Whether it is a write that is one entry, so that a place in a session makes it happen once. The others change
-    /// the cluster rather than the state, or are about sessions, or take more than an entry.
+    /// Whether the method is a write of a single log entry, which a session's sequence number makes exactly-once. The
+    /// other writes change the cluster rather than the state, manage sessions, or need more than a log entry.
     pub fn takes_stamp(&self) -> bool {
         const OTHERS: [&str; 4] = ["Keyring.Rotate", "Operator.Raft", "Operator.Transfer", "Session."];
         self.access == Access::Write && !OTHERS.iter().any(|prefix| self.name.starts_with(prefix))
     }
 
-    /// How it is served by a server with or without ACLs: without, what needs them is refused by whoever was asked.
+    /// Returns the effective access class. With ACLs off, methods that need them are refused by the receiving server.
     pub fn served(&self, acl_enabled: bool) -> Access {
         let refused = !acl_enabled
             && self.name.starts_with("ACL.")
@@ -145,15 +145,15 @@ pub(crate) fn method_names() -> impl Iterator<Item = &'static str> {
 pub struct StreamingMethod {
     /// `Service.Method`.
     pub name: &'static str,
-    /// Where it may be served.
+    /// Decides the server that answers the method.
     pub access: Access,
-    /// What runs once the argument is there.
+    /// The handler, which runs once the argument has arrived.
     pub run: fn(&Request<'_>, &State, &Ctx) -> outcome::StreamOutcome,
-    /// Whether its caller still has the right that `run` asked for: looked at again while the stream is open.
+    /// Whether the caller still has the permission that `run` required. Checked again while the stream is open.
     pub may_go_on: fn(&Request<'_>, &State, &Ctx) -> bool,
 }
 
-/// Why a name is no method; the text is net/rpc's own (R1.47).
+/// Error for an unknown method name, with the text that Go's net/rpc uses (R1.47).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownMethod(pub String);
 
@@ -199,7 +199,7 @@ pub fn run_streaming(
     (method.run)(&Request { method: method.name, body, base, caller, last_run: true }, state, ctx)
 }
 
-/// Goes on with a write once its proposal was applied, to make the reply. `state` holds the write.
+/// Builds the reply to a write after its proposal was applied. `state` includes the write.
 pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) -> Outcome {
     let index = resolved.index;
     if let ApplyResult::Refused(text) = &resolved.result {
@@ -245,38 +245,38 @@ pub struct Request<'a> {
     pub method: &'a str,
     /// The body: one msgpack value.
     pub body: &'a [u8],
-    /// Where the body began on its stream, for positions in decode errors.
+    /// Offset of the body in its stream, for positions in decode errors.
     pub base: u64,
-    /// Who sent it.
+    /// The connection that the request arrived on.
     pub caller: &'a Caller,
     /// True when a parked query is run for the last time: it must answer, not park.
     pub last_run: bool,
 }
 
-/// What is known of the connection that a request came by.
+/// Facts about the connection that a request arrived on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The other end.
+    /// The remote address.
     pub peer: SocketAddr,
     /// Names in the verified client certificate (common name and DNS names), when there is one.
     pub tls_names: Option<Arc<[String]>>,
-    /// The node that was proven on this connection.
+    /// The node that has authenticated on this connection.
     pub proven_node: Option<ProvenNode>,
 }
 
-/// How a server of the region is, as far as this one knows.
+/// The liveness of a server of this region, as this server sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ServerStatus {
-    /// It was heard a short while ago, or is this server.
+    /// The server was heard from recently, or is this server.
     #[default]
     Alive,
-    /// It was not heard for longer than the failure detector allows.
+    /// The server has been silent for longer than the failure detector allows.
     Failed,
-    /// It said that it stops, or was removed.
+    /// The server announced its shutdown, or was removed.
     Left,
 }
 
-/// A server of this region, as agents are told of it.
+/// A server of this region, as reported to agents and operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerEntry {
     /// Name without the region.
@@ -285,45 +285,45 @@ pub struct ServerEntry {
     pub id: String,
     /// `ip:port` that agents and servers dial.
     pub rpc_addr: String,
-    /// Its datacenter.
+    /// The server's datacenter.
     pub datacenter: String,
     /// Whether it has a vote.
     pub voter: bool,
     /// Whether it is in raft's configuration, with a vote or without.
     pub is_member: bool,
-    /// As raft names it.
+    /// The server's replica ID in raft.
     pub replica: u64,
-    /// `ip:port` of its HTTP listener; empty when not known.
+    /// `ip:port` of the server's HTTP listener; empty if unknown.
     pub http_addr: String,
-    /// Its build; empty when not known.
+    /// The server's build; empty if unknown.
     pub build: String,
-    /// How it is.
+    /// The server's liveness.
     pub status: ServerStatus,
-    /// How long ago it was heard; zero for this server, `None` when never.
+    /// Time since the server was last heard from; zero for this server, `None` if never.
     pub last_heard: Option<Duration>,
-    /// A silence up to this says nothing: it is heard no more often.
+    /// The longest silence that is normal, given how often the server is heard from.
     pub patience: Duration,
-    /// The last entry of its log, as it said last.
+    /// Last index of the server's log, as last reported.
     pub last_index: u64,
-    /// Its term, as it said last.
+    /// The server's term, as last reported.
     pub last_term: u64,
-    /// The last entry that is known to be on its disk; known to the leader only, 0 elsewhere.
+    /// Last index known to be on the server's disk. Only the leader knows it; 0 elsewhere.
     pub matched: u64,
-    /// Since when it is as healthy as it is now, as the leader saw it.
+    /// Time of the last change in the server's health, as seen by the leader.
     pub stable_since: Option<WallTime>,
-    /// The room on its disk, as it said last; `None` when not known.
+    /// Free space on the server's disk, as last reported; `None` if unknown.
     pub disk: Option<DiskRoom>,
-    /// In what it accepts more than others, so that it does not lead: a sentence that names it.
+    /// Set if the server accepts more than the others and so must not lead: a sentence that names it and says how.
     pub lax: Option<String>,
 }
 
 impl ServerEntry {
-    /// Why it is not to lead, if so: a sentence that names it.
+    /// Returns the reason why this server must not lead, if any, as a sentence that names the server.
     pub fn gives_way(&self) -> Option<String> {
         self.refuses_writes().or_else(|| self.lax.clone())
     }
 
-    /// Why it refuses writes and is not to lead, if so: a sentence that names it.
+    /// Returns the reason why this server refuses writes and must not lead, if any, as a sentence that names it.
     pub fn refuses_writes(&self) -> Option<String> {
         let DiskRoom { free_bytes, floor_bytes, .. } = self.disk.filter(|disk| disk.is_short)?;
         let name = &self.name;
@@ -331,12 +331,13 @@ impl ServerEntry {
     }
 }
 
-/// What handlers know beside the state. Read-only, the same for every request of a turn but for the last fields.
+/// A handler's read-only context beside the state. Except for the per-request fields, it is the same for all requests
+/// in one turn of the event loop.
 #[derive(Clone, Debug)]
 pub struct Ctx {
-    /// What does not change while the server runs.
+    /// Facts that are fixed while the server runs.
     pub server: Arc<ServerFacts>,
-    /// Who leads, `ip:port`; empty when unknown.
+    /// The leader's `ip:port`; empty if unknown.
     pub leader_rpc_addr: Arc<str>,
     /// Whether this server leads and is ready for consistent reads.
     pub is_leader: bool,
@@ -348,36 +349,38 @@ pub struct Ctx {
     pub last_contact: Duration,
     /// Whether a leader is known.
     pub known_leader: bool,
-    /// The calendar, read once for this request.
+    /// Wall-clock time, read once for this request.
     pub wall: WallTime,
-    /// What to tell an agent as its HeartbeatTTL, drawn for this request.
+    /// The HeartbeatTTL to send to an agent, drawn for this request.
     pub heartbeat_ttl: Duration,
-    /// Chance for ids made in this request.
+    /// Random seed for the IDs that this request generates.
     pub seed: u64,
-    /// The place of the write at hand in its session: its ids are made from it, so that they come out the same again.
+    /// Session ID and sequence number of the current write. Its generated IDs derive from them, so a retry gets the
+    /// same.
     pub stamp: Option<Arc<WriteStamp>>,
-    /// The id of the cluster, which is told to servers alone; empty until it is founded.
+    /// The cluster's ID, disclosed only to servers; empty until the cluster is bootstrapped.
     pub cluster_id: Arc<str>,
-    /// What servers show that are linked to this one, by their ids; empty for one whose build knows no passes.
+    /// Credentials of the servers linked to this one, by server ID; empty for a server whose build has no passes.
     pub passes: Arc<BTreeMap<String, SessionKey>>,
     /// Signs node identities, once there is a key.
     pub signer: Option<Arc<identity::Signer>>,
-    /// The key that signed before that one.
+    /// The previous signing key.
     pub older_signer: Option<Arc<identity::Signer>>,
-    /// Seals and opens the items of variables, once there is a key.
+    /// Encrypts and decrypts the items of variables, once there is a key.
     pub sealer: Option<Arc<seal::Sealer>>,
     /// The number in `acl-bootstrap-reset` of the data folder, when that file is there.
     pub acl_bootstrap_reset: Option<u64>,
-    /// Callers that wait for the lock of the variable at hand: set by the server for Holdfast.LockRead.
+    /// Number of callers waiting for the requested variable's lock. The server sets it for Holdfast.LockRead.
     pub lock_waiters: u64,
-    /// Figures for Holdfast.AgentSelf, JSON: set by the server for that method.
+    /// Statistics as JSON. The server sets them for Holdfast.AgentSelf.
     pub stats_json: Option<Arc<str>>,
-    /// Which connections lead to a node: set by the server for Status.HasNodeConn, when the node has one.
-    /// Seconds and nanoseconds since the Unix epoch of the newest.
+    /// Time at which the requested node's newest connection was established. The server sets it for Status.HasNodeConn
+    /// if the node is connected.
     pub node_conn_established: Option<WallTime>,
-    /// How long ago the node at hand was heard: set by the server for Holdfast.NodeHeard, if it was since this server leads.
+    /// Time since the requested node's last heartbeat. The server sets it for Holdfast.NodeHeard if it has received one
+    /// since it became leader.
     pub node_heard: Option<Duration>,
-    /// Who is connected: set by the server for Holdfast.Connections.
+    /// The open connections. The server sets them for Holdfast.Connections.
     pub connections: Option<Arc<ConnectionsResponse>>,
 }
 
@@ -411,26 +414,26 @@ impl Ctx {
     }
 }
 
-/// What a raft replica says of itself.
+/// The status of the local raft replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftFacts {
     /// The last term.
     pub last_term: u64,
     /// The last index in the log.
     pub last_index: u64,
-    /// Since when this server knows who leads.
+    /// Time since which this server has known the leader.
     pub stable_since: Option<WallTime>,
     /// The last index that is applied here, and so known to be committed.
     pub applied: u64,
     /// Members with a vote.
     pub voters: u64,
-    /// Members without one.
+    /// Members without a vote.
     pub learners: u64,
-    /// Nobody is counted: a database has the log.
+    /// Whether the log is in a shared database, so that no quorum of servers is needed.
     pub shares_log: bool,
 }
 
-/// What does not change while a server runs.
+/// Facts that are fixed while a server runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerFacts {
     /// Name without the region.
@@ -443,24 +446,24 @@ pub struct ServerFacts {
     pub datacenter: String,
     /// All known regions, sorted.
     pub regions: Vec<String>,
-    /// What this server is reached at, `ip:port`.
+    /// This server's advertised `ip:port`.
     pub rpc_addr: String,
-    /// Servers that the cluster was started with.
+    /// Number of servers that the cluster was bootstrapped with.
     pub bootstrap_expect: u64,
     /// Whether certificates' names are to be checked (TLS and `tls.verify_server_hostname`).
     pub verify_tls_names: bool,
-    /// Balancers and relays: they are believed in whose calls they pass on.
+    /// Networks of the load balancers and relays that are trusted to name the original caller.
     pub proxies: Arc<[Network]>,
     /// Whether callers need a token.
     pub acl_enabled: bool,
-    /// Names and values of one variable together, bytes.
+    /// Maximum size of a variable's item names and values, combined, in bytes.
     pub variables_max_bytes: usize,
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
-    /// What one of many may take.
+    /// Quotas per namespace and per client address.
     pub shares: shares::Shares,
-    /// For secrets that are made here.
+    /// Key material for the secrets that this server generates.
     pub entropy: secrets::Entropy,
-    /// The configuration in force, without secrets, as JSON; for Holdfast.AgentSelf.
+    /// The effective configuration as JSON, without secrets; for Holdfast.AgentSelf.
     pub config_json: Arc<str>,
 }

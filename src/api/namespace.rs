@@ -1,4 +1,4 @@
-//! Namespace.*: read and listed by who may see them, written and removed by management.
+//! Namespace.*: callers read and list the namespaces that they may see; writes need a management token.
 //!
 //! Source: Nomad `nomad/namespace_endpoint.go`, `nomad/structs/namespace.go`.
 
@@ -23,7 +23,7 @@ use super::{Ctx, Request, page};
 /// The namespace that is always there.
 const DEFAULT: &str = "default";
 
-/// How the state ends its refusal to remove a namespace that is not empty.
+/// Suffix of the state's error for deleting a namespace that is not empty.
 const HAS_VARIABLES: &str = "has variables associated with it";
 
 /// Namespace.ListNamespaces: those that the caller may see.
@@ -135,8 +135,8 @@ pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
     })
 }
 
-/// What the caller of Namespace.DeleteNamespaces hears of a refusal by the state: a variable was written meanwhile, or
-/// the namespace is not there.
+/// Converts the state's refusal of Namespace.DeleteNamespaces to the caller's error. Either a variable was written
+/// meanwhile, or the namespace does not exist.
 pub(super) fn refused(text: &str, ctx: &Ctx) -> String {
     if text.ends_with(HAS_VARIABLES) { errors(&[with_region(text, ctx)]) } else { text.to_owned() }
 }

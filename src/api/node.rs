@@ -1,4 +1,4 @@
-//! What everybody may read of nodes: one, or a list of them.
+//! Handlers that read and list nodes.
 //!
 //! Source: Nomad `nomad/node_endpoint.go`, `nomad/state/paginator`.
 
@@ -26,7 +26,7 @@ use super::{Ctx, Request, page};
 /// Length of a full id, bytes.
 const UUID_BYTES: usize = 36;
 
-/// Node.GetNode. A waiter on a node that is not there wakes when one is.
+/// Node.GetNode. A blocking query on a missing node wakes when the node registers.
 pub(super) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: NodeSpecificRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
@@ -48,7 +48,8 @@ pub(super) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answe
     })
 }
 
-/// Holdfast.NodeHeard: the leader knows when a node was last heard. It changes all the time, and nobody waits for it.
+/// Holdfast.NodeHeard: the time of a node's last heartbeat, known to the leader. It changes often, so this never
+/// blocks.
 pub(super) fn heard(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: NodeSpecificRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
@@ -72,7 +73,7 @@ pub(super) fn list_of_pool(request: &Request<'_>, state: &State, ctx: &Ctx) -> A
     list_some(request, state, ctx, &query, list, Some(&name))
 }
 
-/// Nodes of one pool, when it is named. All nodes are in the pool `all`.
+/// Lists the nodes, only those of `pool` if it is given. The pool `all` contains every node.
 fn list_some(
     request: &Request<'_>,
     state: &State,
@@ -94,7 +95,7 @@ fn list_some(
     })
 }
 
-/// The nodes of a page, and where the next begins; of one pool, when it is named.
+/// Returns one page of nodes and the next page's token, limited to `pool` if it is given.
 fn page<'a>(
     state: &'a State,
     query: &'a QueryOptions,
@@ -119,7 +120,7 @@ fn matching<'a>(state: &'a State, prefix: &'a str, from: &'a str) -> impl Iterat
     state.nodes_from(from).take_while(move |node| node.id.starts_with(prefix))
 }
 
-/// What a list shows of a node.
+/// Builds a node's list entry.
 fn item(node: &Arc<Node>, fields: &NodeItemFields) -> NodeListItem {
     let as_it_came = |key| node.field(key).map_or_else(Raw::default, |value| Raw(value.into()));
     let resource = |key| if fields.resources { as_it_came(key) } else { Raw::default() };

@@ -1,4 +1,4 @@
-//! What operators do to nodes: remove, drain, mark, evaluate.
+//! Operator actions on nodes: deregister, drain, set eligibility and evaluate.
 //!
 //! Source: Nomad `nomad/node_endpoint.go`.
 
@@ -41,13 +41,13 @@ pub(super) fn batch_deregister(request: &Request<'_>, state: &State, ctx: &Ctx) 
     remove(once.into_iter().collect(), state)
 }
 
-/// `node:write`
+/// Requires `node:write`.
 fn may_write(write: &WriteRequest, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Failure> {
     let access = access(&write.auth_token, request, state, ctx)?;
     access.require(access.acl.node_write())
 }
 
-/// All or none.
+/// Proposes to remove the nodes, or fails if any of them is unknown.
 fn remove(ids: Vec<String>, state: &State) -> Answer {
     let node_ids: Option<Vec<Arc<str>>> = ids.iter().map(|id| Some(state.node(id)?.id.clone())).collect();
     let node_ids = node_ids.ok_or(NODE_NOT_FOUND)?;
@@ -57,7 +57,7 @@ fn remove(ids: Vec<String>, state: &State) -> Answer {
     })
 }
 
-/// The reply of both: of the servers nothing is said, as in Nomad.
+/// Builds the reply of Node.Deregister and Node.BatchDeregister. As in Nomad, it has no server list.
 pub(super) fn finish_deregister(node_ids: &[Arc<str>], index: Index) -> Answer {
     let reply = NodeUpdateResponse {
         node_modify_index: index.0,
@@ -91,8 +91,8 @@ pub(super) fn update_drain(request: &Request<'_>, state: &State, ctx: &Ctx) -> A
     Ok(Outcome::Propose { command, finish: Finish::NodeUpdateDrain { node_id } })
 }
 
-/// The reply. A node with nothing to move is done at once, in a write of its own that nobody waits for: who watches
-/// the drain sees it begin and end, as with Nomad.
+/// Builds the reply of Node.UpdateDrain. With nothing to migrate, the drain completes at once in a separate write that
+/// nobody waits for, so watchers see it begin and end, as with Nomad.
 pub(super) fn finish_drain(node_id: &str, index: Index, result: &ApplyResult) -> Answer {
     let mut effects = Vec::new();
     if *result == ApplyResult::DrainStarted {

@@ -1,4 +1,4 @@
-//! What only nodes call beside their heartbeat: allocations, of which there are none, and events.
+//! Methods that agents call besides the heartbeat: allocation queries (always empty) and node events.
 //!
 //! Source: Nomad `nomad/node_endpoint.go`.
 
@@ -16,7 +16,7 @@ use super::auth::{Proof, ProvenNode, Shown, prove, require_tls_name, same_secret
 use super::outcome::{Effect, Finish, Outcome, Park};
 use super::{Ctx, Request};
 
-/// Node.GetClientAllocs: parked nearly always. Agents of the 1.1 line ask before they have registered, and are
+/// Node.GetClientAllocs, which is nearly always parked. Nomad 1.1 agents call it before they register, and are
 /// answered.
 pub(super) fn get_client_allocs(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: NodeSpecificRequest = arguments(request)?;
@@ -34,7 +34,7 @@ pub(super) fn get_client_allocs(request: &Request<'_>, state: &State, ctx: &Ctx)
         effects.push(Effect::ProveNode(ProvenNode::of(node)));
         effects.push(Effect::BindNode(node.id.clone()));
     }
-    // An agent that comes back asks with the index it had: it has proven itself although it is made to wait.
+    // A reconnecting agent asks with its old index and is parked; it is authenticated all the same.
     let outcome = blocking(request, ctx, &args.query, state.allocs_index(), keys, |meta| {
         Ok(body_with(&NodeClientAllocsResponse { meta, ..NodeClientAllocsResponse::default() }, effects.clone()))
     })?;
@@ -44,7 +44,7 @@ pub(super) fn get_client_allocs(request: &Request<'_>, state: &State, ctx: &Ctx)
     })
 }
 
-/// Whether a caller may ask for a node's allocations: by any proof, or by the argument SecretID.
+/// Authorizes a query for a node's allocations, by any node credential or by the argument SecretID.
 fn check_reader(
     node: &Node,
     args: &NodeSpecificRequest,
@@ -57,7 +57,7 @@ fn check_reader(
     }
     Err(match prove(node, &Shown::new(&args.query.auth_token), request.caller, state, ctx) {
         Proof::Proven => return Ok(()),
-        // Without a token, Nomad 1.1 spoke; its agents register again when they read the second text.
+        // Without a token, use Nomad 1.1's texts; its agents register again on the second one.
         Proof::Nothing if args.secret_id.is_empty() => "missing node secret ID for client status update",
         Proof::Nothing => "node secret ID does not match",
         Proof::Stale | Proof::Wrong => PERMISSION_DENIED,
@@ -101,7 +101,7 @@ pub(super) fn update_alloc(request: &Request<'_>, state: &State, ctx: &Ctx) -> A
     Err(super::to_node::unknown_alloc(&first.id).into())
 }
 
-/// Node.EmitEvents: of oneself only.
+/// Node.EmitEvents. A node may emit events only for itself.
 pub(super) fn emit_events(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: EmitNodeEventsRequest = arguments(request)?;
     require_tls_name(request, ctx)?;

@@ -1,4 +1,4 @@
-//! NodePool.*: two pools are there always, others because somebody wrote them or because a node names them.
+//! NodePool.*: two pools are built in; any other exists because it was written or because a node names it.
 //!
 //! Source: Nomad `nomad/node_pool_endpoint.go`, `nomad/structs/node_pool.go`.
 
@@ -29,10 +29,10 @@ use super::{Ctx, Request, page};
 const BUILT_IN: [(&str, &str); 2] =
     [("all", "Node pool with all nodes in the cluster."), ("default", "Default node pool.")];
 
-/// The index of what never changes.
+/// Create and modify index of pools that were never written.
 const FIRST: u64 = 1;
 
-/// A name is no longer, bytes.
+/// Maximum length of a pool's name in bytes.
 const MAX_NAME_BYTES: usize = 128;
 
 /// Nanoseconds in a second.
@@ -117,7 +117,7 @@ pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
     Ok(Outcome::Propose { command: Command::NodePoolUpsert { pools }, finish: Finish::WriteMeta })
 }
 
-/// NodePool.DeleteNodePools: all or none. A pool that nodes are in stays.
+/// NodePool.DeleteNodePools: all or none. A pool that has nodes cannot be deleted.
 pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: NodePoolDeleteRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
@@ -140,13 +140,13 @@ pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
     Ok(Outcome::Propose { command: Command::NodePoolDelete { names: args.names }, finish: Finish::WriteMeta })
 }
 
-/// How long an identity of a node in this pool holds, seconds.
+/// Returns the lifetime of node identities in this pool, in seconds.
 pub(super) fn identity_seconds(pool: &str, state: &State) -> i64 {
     let ttl = state.node_pool(pool).map_or(0, |pool| pool.node_identity_ttl / SECOND);
     if ttl > 0 { ttl } else { IDENTITY_TTL_SECONDS }
 }
 
-/// Why no node pool may have this name, if so.
+/// Returns the validation error for a pool name, if any.
 pub(super) fn name_fault(name: &str) -> Option<String> {
     let is_plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
     let is_name = (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_plain);
@@ -157,7 +157,7 @@ fn has_nodes(state: &State, pool: &str) -> bool {
     !pool.is_empty() && state.nodes_from("").any(|node| *node.node_pool == *pool)
 }
 
-/// Pools that nobody wrote come and go with the nodes that name them.
+/// Returns the index for pool queries. It includes the nodes' index, since implicit pools come and go with their nodes.
 fn index(state: &State) -> Index {
     state.nodes_index().max(state.node_pools_index()).max(Index(FIRST))
 }
@@ -166,7 +166,7 @@ fn keys() -> Vec<WatchKey> {
     vec![WatchKey::nodes(), WatchKey::node_pools()]
 }
 
-/// A pool that is there without anybody having written it.
+/// Builds a pool that exists without having been written.
 fn nobodys(name: &str, description: &str) -> NodePool {
     NodePool {
         create_index: FIRST,

@@ -1,4 +1,5 @@
-//! One-time tokens: who has a token gets a secret that a browser, say, exchanges once for it.
+//! One-time tokens: a token's holder obtains a secret that can be exchanged once for the token, for example by a
+//! browser.
 //!
 //! Source: Nomad `nomad/acl_endpoint.go`.
 
@@ -20,7 +21,7 @@ use super::outcome::{Finish, Outcome};
 use super::secrets::secret_uuid;
 use super::{Ctx, Request};
 
-/// How long one can be exchanged, nanoseconds.
+/// Lifetime of a one-time token in nanoseconds.
 const TTL: i64 = 10 * 60 * 1_000_000_000;
 
 /// ACL.UpsertOneTimeToken: for the caller's own token.
@@ -43,12 +44,12 @@ pub(super) fn finish_make(accessor_id: &str, index: Index, state: &State) -> Ans
     Ok(body(&OneTimeTokenUpsertResponse { one_time_token, meta: WriteMeta { index: index.0 } }))
 }
 
-/// ACL.ExchangeOneTimeToken: for whoever has its secret. It is used up by that.
+/// ACL.ExchangeOneTimeToken. The one-time secret is the only credential needed, and the exchange consumes it.
 pub(super) fn exchange(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     enabled(ctx)?;
     let args: OneTimeTokenExchangeRequest = arguments(request)?;
     let secret_id = args.one_time_secret_id;
-    // The state looks once more, and at the time.
+    // The state checks this again when it applies the command, and also checks the one-time token's expiry.
     let known = state.one_time_token_by_secret(&secret_id).and_then(|token| state.token(&token.accessor_id));
     let token = known.filter(|token| !token.is_expired(ctx.wall.unix_nanos())).ok_or(PERMISSION_DENIED)?;
     let finish = Finish::Exchanged(token.body.accessor_id.clone());
@@ -61,7 +62,7 @@ pub(super) fn finish_exchange(accessor_id: &str, index: Index, state: &State) ->
     Ok(body(&OneTimeTokenExchangeResponse { token: Some(token), meta: WriteMeta { index: index.0 } }))
 }
 
-/// ACL.ExpireOneTimeTokens: those whose time is over go. They go by themselves when another one is made.
+/// ACL.ExpireOneTimeTokens: deletes the expired ones. Creating a one-time token does so too.
 pub(super) fn expire(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let (_, access) = begin::<WriteOnly>(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;

@@ -1,4 +1,4 @@
-//! What operators ask: connections, raft's configuration, and changes of it.
+//! Operator handlers that list connections, and read and change the raft configuration.
 //!
 //! Source: Nomad `nomad/operator_endpoint.go`.
 
@@ -17,7 +17,7 @@ use super::answer::{Answer, arguments, body, coded};
 use super::outcome::{ClusterChange, Outcome, Reply, ReplyResult};
 use super::{Ctx, Request, ServerEntry, ServerStatus};
 
-/// Raft's protocol, as clients know it.
+/// The raft protocol version that is reported to clients.
 const RAFT_PROTOCOL: &str = "3";
 
 /// Holdfast.Connections (R1.3). The list is the server's own; it comes with the context.
@@ -41,7 +41,7 @@ pub(super) fn raft_configuration(request: &Request<'_>, state: &State, ctx: &Ctx
     }))
 }
 
-/// A member whose name never came here is shown as the peers show it.
+/// Describes a member. One whose name is unknown here is shown as Nomad shows it.
 fn raft_server(server: &ServerEntry, ctx: &Ctx) -> RaftServer {
     let is_known = !server.name.is_empty();
     RaftServer {
@@ -71,7 +71,7 @@ pub(super) fn raft_remove_peer(request: &Request<'_>, state: &State, ctx: &Ctx) 
     Ok(Outcome::Cluster { change: ClusterChange::RemovePeer { id: args.id }, reply: Box::new(reply) })
 }
 
-/// Holdfast.SecretRotate. Nothing of the secret is ever told here: it is shown on the machine of a member.
+/// Holdfast.SecretRotate. The reply never contains the secret, which can be read only on a member's host.
 pub(super) fn rotate_secret(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: WriteOnly = arguments(request)?;
     access(&args.write.auth_token, request, state, ctx)?.require_management()?;
@@ -79,8 +79,8 @@ pub(super) fn rotate_secret(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     Ok(Outcome::Cluster { change: ClusterChange::RotateSecret, reply: Box::new(reply) })
 }
 
-/// Whether those that stay can go on without it. A change of members is agreed on by the old and by the new majority,
-/// so that one which leaves no majority alive would stop everything until a dead server comes back.
+/// Checks that the remaining voters can continue without `peer`. A membership change needs both the old and the new
+/// majority, so one that leaves no live majority would block the cluster until a dead server returns.
 fn may_go(peer: &ServerEntry, ctx: &Ctx) -> Result<(), String> {
     if !peer.voter {
         return Ok(());
@@ -96,14 +96,14 @@ fn may_go(peer: &ServerEntry, ctx: &Ctx) -> Result<(), String> {
     Ok(())
 }
 
-/// Operator.RaftRemovePeerByAddress, which is gone.
+/// Operator.RaftRemovePeerByAddress. Always fails, since the method has been removed.
 pub(super) fn raft_remove_peer_by_address(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: WriteOnly = arguments(request)?;
     access(&args.write.auth_token, request, state, ctx)?.require_management()?;
     Err(coded(400, "Operator.RaftRemovePeerByAddress has been removed"))
 }
 
-/// Operator.TransferLeadershipToPeer. Whoever leads already has it.
+/// Operator.TransferLeadershipToPeer. A transfer to the current leader is a no-op.
 pub(super) fn transfer_leadership(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: RaftPeerRequest = arguments(request)?;
     access(&args.write.auth_token, request, state, ctx)?.require_management()?;
@@ -138,7 +138,7 @@ pub(super) fn transfer_leadership(request: &Request<'_>, state: &State, ctx: &Ct
     })
 }
 
-/// Said at once, rather than after an attempt that stops all writes until it has failed.
+/// Checks in advance that a server can lead, because a failing transfer blocks all writes while it lasts.
 fn may_lead(server: &ServerEntry) -> Result<(), String> {
     match server.status {
         _ if !server.voter => Err("it has no vote".to_owned()),

@@ -1,4 +1,4 @@
-//! What a handler asks for: an answer, a wait, a write, a call to a node, or a stream.
+//! The outcomes of a handler: a reply, a wait, a write, a call to a node, or a stream.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,65 +14,65 @@ use crate::wire::entry::var::VarOpKind;
 
 use super::ProvenNode;
 
-/// What a handler wants done with its request.
+/// The action that a handler asks the server to take for its request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     /// Answer.
     Reply(Reply),
-    /// Nothing newer than what the caller has seen: wait for one of these, then run again.
+    /// Park the query until a watched key changes, then run it again: nothing is newer than the caller's index.
     Park(Park),
-    /// Write, then go on with [`super::finish`].
+    /// Propose a write, then continue with [`super::finish`].
     Propose {
-        /// What to write.
+        /// The command to propose.
         command: Command,
-        /// How to go on.
+        /// The continuation that builds the reply.
         finish: Finish,
     },
-    /// Pass the request on to a node over the connection it dialled; its answer is the answer.
+    /// Forward the request to a node over the connection that it dialled, and return the node's reply.
     ToNode(ToNode),
-    /// Wait for one's turn at a lock, then run again from the start; at the end of the wait run for the last time.
+    /// Wait in a lock's queue, then run the handler again from the start. On timeout, run it one last time.
     Queue(Queue),
-    /// Have a new key made and put on disk, then go on with [`super::finish`] and its id in
-    /// [`super::Resolved::result`]'s place: the server proposes [`Command::SigningKeyAdd`] for it.
+    /// Generate a key and store it on disk, then continue with [`super::finish`], with the key's ID in place of
+    /// [`super::Resolved::result`]. The server proposes [`Command::SigningKeyAdd`] for the key.
     MakeKey {
-        /// How to go on.
+        /// The continuation that builds the reply.
         finish: Finish,
     },
-    /// Change who the cluster's servers are or who leads them, through raft's own configuration.
+    /// Change the cluster's membership or leader, through raft's own configuration.
     Cluster {
-        /// What to change.
+        /// The change to make.
         change: ClusterChange,
-        /// The answer once it was done.
+        /// The reply to send once the change is made.
         reply: Box<Reply>,
     },
 }
 
-/// A change of the cluster that is no write to the state. Ids are those of servers, UUIDs.
+/// A change to the cluster that is not a write to the state. IDs are server UUIDs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterChange {
-    /// A member is to be none any more.
+    /// Remove a member.
     RemovePeer {
-        /// Which.
+        /// ID of the server to remove.
         id: String,
     },
-    /// Another voter is to lead.
+    /// Transfer leadership to another voter.
     TransferLeadership {
-        /// Which; `None`: whoever is best off.
+        /// ID of the new leader; `None` selects the best candidate.
         to: Option<String>,
     },
-    /// Another secret is made that servers show to each other.
+    /// Generate a new secret with which the servers authenticate each other.
     RotateSecret,
 }
 
-/// A wait for one's turn at a variable's lock (R8.28). Turns are taken in the order of arrival at this server: the
-/// first in line runs when the lock is free, the others go on waiting.
+/// A wait for a variable's lock (R8.28). Callers are served in order of arrival at this server: the first runs when the
+/// lock is free, and the others keep waiting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Queue {
     /// The variable's namespace.
     pub namespace: Arc<str>,
-    /// Its path.
+    /// The variable's path.
     pub path: Arc<str>,
-    /// How long the caller will wait, from when it was first seen.
+    /// The caller's maximum wait, counted from the call's arrival.
     pub wait: Duration,
 }
 
@@ -81,7 +81,7 @@ pub struct Queue {
 pub struct Reply {
     /// The body, one msgpack value, or the text of an error.
     pub result: ReplyResult,
-    /// What is to happen beside it, in order, before the answer is sent.
+    /// Side effects to perform, in order, before the reply is sent.
     pub effects: Vec<Effect>,
 }
 
@@ -102,14 +102,15 @@ impl Default for ReplyResult {
     }
 }
 
-/// What the server does beside an answer.
+/// A side effect that the server performs along with a reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// The caller has proven to be this node (only when the request was not forwarded).
+    /// Marks the connection as authenticated for this node (only if the request was not forwarded).
     ProveNode(ProvenNode),
-    /// This connection leads to the node (only when the request was not forwarded).
+    /// Records that this connection leads to the node (only if the request was not forwarded).
     BindNode(Arc<str>),
-    /// The node was heard: its timer is set to the TTL it was told ([`super::Ctx::heartbeat_ttl`]) plus grace.
+    /// Sets the node's heartbeat timer to the TTL that it was sent ([`super::Ctx::heartbeat_ttl`]) plus the grace
+    /// period.
     ResetHeartbeat(Arc<str>),
     /// The node is gone: its timer is dropped.
     ClearHeartbeat(Arc<str>),
@@ -117,11 +118,11 @@ pub enum Effect {
     Propose(Command),
     /// Read the configuration again, as SIGHUP does.
     Reload,
-    /// Answer what is in hand and end, as SIGTERM asks.
+    /// Finish the calls in progress and shut down, as SIGTERM does.
     Drain,
-    /// Put all variables under the newest key, in the background.
+    /// Re-encrypt all variables with the newest key, in the background.
     Reseal,
-    /// This key was deleted: its file is laid aside.
+    /// Sets aside the file of this deleted key.
     ForgetKey(String),
 }
 
@@ -130,16 +131,16 @@ pub enum Effect {
 pub struct Park {
     /// Wake on any of these.
     pub keys: Vec<WatchKey>,
-    /// How long the caller will wait; zero or less for the default. Not clamped, no jitter.
+    /// The caller's maximum wait, or zero for the default. Not yet clamped or jittered.
     pub max_query_time: Duration,
-    /// What is to happen at once, when the caller is seen for the first time.
+    /// Side effects to perform at once, when the call is first parked.
     pub effects: Vec<Effect>,
 }
 
-/// How to go on after a write. Holds what the reply needs of the request, not the request.
+/// The continuation of a write: the parts of the request that are needed to build the reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Finish {
-    /// Nobody waits for it.
+    /// No caller waits for the write.
     Nothing,
     /// Node.Register.
     NodeRegister {
@@ -179,31 +180,31 @@ pub enum Finish {
     LockRenew {
         /// The variable's namespace.
         namespace: Arc<str>,
-        /// Its path.
+        /// The variable's path.
         path: Arc<str>,
-        /// The lock's id, which the caller showed.
+        /// The lock ID that the caller presented.
         lock_id: Hidden,
     },
     /// Holdfast.VariablesTxn.
     VarTxn(Box<[VarFinish]>),
-    /// ACL.Bootstrap and ACL.UpsertTokens: accessors of what was written.
+    /// ACL.Bootstrap and ACL.UpsertTokens: accessors of the written tokens.
     AclTokens(Vec<String>),
-    /// ACL.UpsertRoles: ids of what was written.
+    /// ACL.UpsertRoles: IDs of the written roles.
     AclRoles(Vec<String>),
     /// ACL.UpsertOneTimeToken: the accessor of the token that it stands for.
     OneTimeToken(String),
-    /// ACL.ExchangeOneTimeToken: the same.
+    /// ACL.ExchangeOneTimeToken: the accessor of the token to return.
     Exchanged(String),
     /// Namespace.DeleteNamespaces.
     NamespaceDelete,
-    /// Keyring.Rotate: whether everything is to be put under the new key.
+    /// Keyring.Rotate.
     KeyringRotate {
-        /// See there.
+        /// Whether to re-encrypt all variables with the new key.
         full: bool,
     },
     /// Keyring.Delete.
     KeyringDelete {
-        /// Which key.
+        /// ID of the deleted key.
         key_id: String,
     },
     /// Operator.AutopilotSetConfiguration: a bare boolean.
@@ -212,21 +213,21 @@ pub enum Finish {
     SchedulerSet,
     /// Session.Open.
     SessionOpen {
-        /// What its owner is to show.
+        /// The key with which the owner authenticates.
         key: SessionKey,
-        /// Nanoseconds.
+        /// The session's TTL in nanoseconds.
         ttl: i64,
     },
     /// Session.KeepAlive.
     SessionKept {
-        /// Which.
+        /// The session's ID.
         id: u64,
-        /// Nanoseconds.
+        /// The session's TTL in nanoseconds.
         ttl: i64,
     },
 }
 
-/// A secret that is carried along and never shown.
+/// A secret that `Debug` does not print.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Hidden(pub String);
 
@@ -236,10 +237,10 @@ impl fmt::Debug for Hidden {
     }
 }
 
-/// What the reply to a write of a variable needs of its request.
+/// The parts of a variable write's request that its reply needs.
 #[derive(Clone, PartialEq)]
 pub struct VarFinish {
-    /// What was asked for.
+    /// The requested operation.
     pub kind: VarOpKind,
     /// The namespace.
     pub namespace: Arc<str>,
@@ -249,17 +250,17 @@ pub struct VarFinish {
     pub input: Arc<[u8]>,
     /// The items as they were given, one msgpack map; empty for none.
     pub items: Arc<[u8]>,
-    /// Whether those of a variable that is there are kept instead.
+    /// Whether an existing variable keeps its items instead.
     pub keep_items: bool,
     /// Whether the caller may read the variable.
     pub may_read: bool,
     /// Whether the caller may see locks' ids.
     pub management: bool,
-    /// The lock id that the caller showed or was given.
+    /// The lock ID that the caller presented or was assigned.
     pub lock_id: String,
     /// The fence that was demanded; 0 for none.
     pub fence: u64,
-    /// Longer than zero: a lock-acquire waits for its turn rather than be refused.
+    /// Maximum time for which a lock-acquire queues; zero means that it is refused if the lock is held.
     pub wait: Duration,
 }
 
@@ -270,19 +271,19 @@ impl fmt::Debug for VarFinish {
     }
 }
 
-/// What became of a write.
+/// The result of an applied write.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Resolved {
-    /// The index of its entry.
+    /// Index of the write's log entry.
     pub index: Index,
-    /// What the state answered.
+    /// The result of applying the entry.
     pub result: ApplyResult,
 }
 
 /// A call for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ToNode {
-    /// Which node.
+    /// ID of the target node.
     pub node_id: Arc<str>,
     /// The method's name on the node.
     pub method: String,
@@ -292,7 +293,7 @@ pub struct ToNode {
     pub no_path: String,
 }
 
-/// What a streaming handler wants.
+/// The action that a streaming handler asks the server to take.
 #[derive(Clone, Debug, PartialEq)]
 pub enum StreamOutcome {
     /// Send one message with an error and close. The bytes are the whole message.
@@ -309,7 +310,7 @@ pub enum StreamOutcome {
     ToNode(ToNode),
 }
 
-/// Which events a subscriber wants.
+/// A subscriber's selection of events.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct EventFilter {
     /// Topic and keys; `*` stands for any of either.
@@ -318,9 +319,9 @@ pub struct EventFilter {
     pub namespace: String,
     /// Begin at this index; 0 with the oldest still held, below 0 with the next to come.
     pub index: i64,
-    /// The token that the subscription was allowed by; it is looked at again when tokens or policies change.
+    /// The token that authorized the subscription. It is checked again when tokens or policies change.
     pub auth_token: String,
-    /// Which variables the subscriber may list; `None`: all of them.
+    /// Limits events to the variables that the subscriber may list; `None` for no limit.
     pub variables: Option<VariableRights>,
 }
 
@@ -331,7 +332,7 @@ impl fmt::Debug for EventFilter {
     }
 }
 
-/// Rights on variables, as they were when somebody subscribed.
+/// A subscriber's permissions on variables at the time of subscribing.
 #[derive(Clone)]
 pub struct VariableRights(Acl);
 
@@ -346,7 +347,7 @@ impl VariableRights {
 }
 
 impl PartialEq for VariableRights {
-    /// The same policies with the same rules.
+    /// Compares the policies and their rules.
     fn eq(&self, other: &VariableRights) -> bool {
         self.0.management == other.0.management && self.0.policies == other.0.policies
     }
@@ -367,15 +368,15 @@ impl EventFilter {
     }
 }
 
-/// How log lines are wanted.
+/// Level and format of a log monitor stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MonitorOptions {
     /// The least severe level that is sent.
     pub level: log::Level,
-    /// Lines as JSON objects.
+    /// Whether lines are JSON objects.
     pub json: bool,
-    /// Lines as they are, not in frames.
+    /// Whether lines are sent without framing.
     pub plain: bool,
-    /// With file and line.
+    /// Whether lines include their source file and line.
     pub location: bool,
 }

@@ -1,14 +1,14 @@
-//! Lists in pages: order, filter, and where the next page begins.
+//! Pagination of lists: order, filter and next-page token.
 //!
-//! A page's token names the first row that is not on the page before, so that a row removed meanwhile does no harm.
-//! Source: Nomad `nomad/state/paginator`.
+//! The token names the first row of the next page, so it stays valid if a row is deleted meanwhile. Source: Nomad
+//! `nomad/state/paginator`.
 
 use crate::wire::body::query::QueryOptions;
 
 use super::answer::{Failure, coded};
 use super::filter::Filter;
 
-/// The filter that a list was asked for with.
+/// Parses the query's filter expression, if it has one.
 pub(super) fn filter(query: &QueryOptions) -> Result<Option<Filter>, Failure> {
     match query.filter.trim() {
         "" => Ok(None),
@@ -23,8 +23,8 @@ pub(super) fn unreadable(error: String) -> Failure {
     coded(400, format_args!("failed to read result page: {error}"))
 }
 
-/// Rows in the order that was asked for. Given are all of them upward, from the page's begin on; for a list downward
-/// from the very first, of which those that are `beyond` the page's begin are left out.
+/// Returns rows in the requested order. `rows` must be ascending, and start at the page's first row. For a reversed
+/// list it must start at the very first row, and rows that are `beyond` the page's start are skipped.
 pub(super) fn in_order<'a, T: 'a>(
     query: &'a QueryOptions,
     rows: impl Iterator<Item = T> + 'a,
@@ -38,7 +38,7 @@ pub(super) fn in_order<'a, T: 'a>(
     Box::new(all.into_iter().rev().skip_while(move |row| begins && beyond(row)))
 }
 
-/// The rows of a page, and the first that is not on it.
+/// Collects one page of wanted rows, and returns it with the first row of the next page.
 pub(super) fn page<T>(
     query: &QueryOptions,
     rows: impl Iterator<Item = T>,
@@ -58,7 +58,7 @@ pub(super) fn page<T>(
     Ok((page, None))
 }
 
-/// Rows on a page.
+/// Returns the maximum number of rows on a page.
 fn page_size(query: &QueryOptions) -> usize {
     usize::try_from(query.per_page).ok().filter(|n| *n > 0).unwrap_or(usize::MAX)
 }

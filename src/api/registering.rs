@@ -1,5 +1,5 @@
-//! The arguments of Node.Register as this server looks at them: an agent sends some sixty attributes with each
-//! registration, and only how many there are and one of them counts before the node is proposed.
+//! A cheap decoder for the arguments of Node.Register. An agent sends about sixty attributes with each registration,
+//! but only their count and the version matter before the node is proposed.
 
 use crate::wire::body::node::NodeEvent;
 use crate::wire::body::node_call::with_whole;
@@ -15,36 +15,36 @@ wire_structs! {
     pub struct Registering {
         /// The node.
         node: Arriving = "Node",
-        /// Not used by any peer seen.
+        /// Not sent by any agent observed.
         node_event: Option<NodeEvent> = "NodeEvent",
         /// Set between servers.
         create_node_pool: bool = "CreateNodePool",
         ..write: WriteRequest,
     }
-    /// What is checked of a node.
+    /// The fields of a node that registration validates.
     pub struct Head {
-        /// Who it is.
+        /// The node's ID.
         id: String = "ID",
-        /// What proves it.
+        /// The secret that authenticates the node.
         secret_id: String = "SecretID",
-        /// Its datacenter.
+        /// The node's datacenter.
         datacenter: String = "Datacenter",
-        /// Its name.
+        /// The node's name.
         name: String = "Name",
         /// `ip:port` of its HTTP API.
         http_addr: String = "HTTPAddr",
-        /// What it says of its machine.
+        /// A summary of the host's attributes.
         attributes: Attributes = "Attributes",
-        /// Its pool; empty means `default`.
+        /// The node's pool; empty means `default`.
         node_pool: String = "NodePool",
-        /// Its class.
+        /// The node's class.
         node_class: String = "NodeClass",
-        /// What it takes itself for.
+        /// The status that the node reports.
         status: String = "Status",
     }
 }
 
-/// The node: what is checked, and the whole as it came.
+/// A registering node: the fields to validate, and its complete encoding.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Arriving {
     /// `None` for nil.
@@ -62,16 +62,16 @@ impl Msg for Arriving {
     }
 }
 
-/// All of them were texts.
+/// A summary of a node's attributes, all of which were checked to be strings.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Attributes {
     pub(super) count: usize,
-    /// The agent's version, empty when it says none.
+    /// The agent's version; empty if it reports none.
     pub(super) version: String,
 }
 
 impl Msg for Attributes {
-    /// The version alone: nobody sends this on.
+    /// Encodes only the version, since this type is never forwarded.
     fn encode(&self, e: &mut Encoder) {
         e.map(1);
         e.str(VERSION);
@@ -80,7 +80,7 @@ impl Msg for Attributes {
 
     fn decode(d: &mut Decoder<'_>) -> Result<Self> {
         let mut attributes = Attributes { count: d.map()?.unwrap_or(0), version: String::new() };
-        // Whoever reads the node later makes a map of them: very many small ones would take many times their size.
+        // Later readers decode these into a map, where many tiny entries would take many times their encoded size.
         d.charge(attributes.count.saturating_mul(size_of::<(String, String)>()))?;
         for _ in 0..attributes.count {
             let (name, value) = (text(d)?, text(d)?);
@@ -92,7 +92,7 @@ impl Msg for Attributes {
     }
 }
 
-/// A text, counted as if it were copied.
+/// Reads a string, and charges it to the decoder's memory budget as if it were copied.
 fn text<'a>(d: &mut Decoder<'a>) -> Result<&'a [u8]> {
     let text = d.str_bytes()?;
     kept(d, text.len()).map(|()| text)
@@ -105,7 +105,7 @@ mod tests {
     use crate::wire::body::node_call::{NodeArgument, NodeHead, NodeRegisterRequest};
     use crate::wire::msgpack::owned;
 
-    /// Whoever has the whole request reads the same, and stumbles over the same.
+    /// The full request type decodes the same values and reports the same errors.
     #[test]
     fn it_says_what_the_whole_request_says() {
         let node = NodeHead {

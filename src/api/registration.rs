@@ -1,6 +1,6 @@
-//! Node.Register: an agent says who it is.
+//! Node.Register: adds or updates an agent's node.
 //!
-//! Keeps what others have: a node's id belongs to who holds its SecretID. Source: Nomad
+//! A node's ID belongs to the holder of its SecretID, and no other agent can take it over. Source: Nomad
 //! `nomad/node_endpoint.go`.
 
 use std::collections::BTreeMap;
@@ -22,10 +22,10 @@ use super::outcome::{Effect, Finish, Outcome, Reply, ReplyResult};
 use super::registering::{Head, Registering};
 use super::{Caller, Ctx, Request, node_pool};
 
-/// Message of the event on a node whose id another machine tried to register.
+/// Message of the event on a node whose ID another host tried to register.
 const CONFLICT: &str = "Node registration with another secret refused";
 
-/// The key of a node that the server sets when it signs an identity.
+/// The node field that the server sets when it signs an identity.
 const SIGNING_KEY: &str = "IdentitySigningKeyID";
 
 /// Node.Register.
@@ -51,7 +51,7 @@ pub(super) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answe
     Ok(Outcome::Propose { command: Command::NodeRegister { node }, finish })
 }
 
-/// The reply, once it is applied. A node that is down has no TTL: its next heartbeat revives it.
+/// Builds the reply after the registration is applied. A down node gets no TTL: its next heartbeat revives it.
 pub(super) fn finish(node_id: &str, direct: bool, sign: bool, index: Index, state: &State, ctx: &Ctx) -> Answer {
     let node = state.node(node_id).ok_or("node not found")?;
     let mut effects = Vec::with_capacity(3);
@@ -69,15 +69,15 @@ pub(super) fn finish(node_id: &str, direct: bool, sign: bool, index: Index, stat
     Ok(body_with(&reply, effects))
 }
 
-/// The arguments once more, with texts where a node's attributes and meta data have none: agents pass on there what the
-/// firmware of a machine says of itself. `None` when that does not help.
+/// Decodes the arguments again, after repairing invalid UTF-8 in the node's attributes and metadata, where agents pass
+/// on strings from the host's firmware. Returns `None` if decoding still fails.
 fn with_texts(body: &[u8]) -> Option<Registering> {
     let of_node = |node: &[u8]| changed(node, &["Attributes", "Meta"], &texts);
     let body = changed(body, &["Node"], &of_node).ok()?;
     Registering::decode(&mut Decoder::new(&body).within_own_size()).ok()
 }
 
-/// A map with some of its values changed.
+/// Copies an encoded map, applying `change` to the values of the `wanted` keys.
 fn changed(map: &[u8], wanted: &[&str], change: &dyn Fn(&[u8]) -> Decoded<Vec<u8>>) -> Decoded<Vec<u8>> {
     let (mut d, mut e) = (Decoder::new(map), Encoder::new());
     let count = d.map()?.ok_or_else(|| d.error("a map is wanted"))?;
@@ -91,7 +91,7 @@ fn changed(map: &[u8], wanted: &[&str], change: &dyn Fn(&[u8]) -> Decoded<Vec<u8
     Ok(e.out)
 }
 
-/// A map of names and texts, with a sign in the place of each byte that belongs to none.
+/// Copies an encoded map of strings, substituting U+FFFD for invalid UTF-8.
 fn texts(map: &[u8]) -> Decoded<Vec<u8>> {
     let (mut d, mut e) = (Decoder::new(map), Encoder::new());
     let Some(count) = d.map()? else { return Ok(map.to_vec()) };
@@ -103,11 +103,11 @@ fn texts(map: &[u8]) -> Decoded<Vec<u8>> {
     Ok(e.out)
 }
 
-/// Whether what is shown fits whoever wants to register: nothing, the secret that is to be registered, a token that
-/// admits it, or an identity of that node. An identity that is over, or of keys that are gone, is let through as nothing
-/// would be: the secret decides.
+/// Whether a token is acceptable for a registration: it is empty, the secret being registered, an introduction token
+/// for the node, or an identity of the node. An identity that has expired or whose key is gone counts as no token, and
+/// the secret decides.
 ///
-/// An agent remembers its secret and its identity on disk, and shows them also to servers that have lost its node.
+/// An agent keeps its secret and identity on disk, and presents them even to servers that have lost its node.
 fn may_register(token: &str, head: Option<&Head>, state: &State, ctx: &Ctx) -> bool {
     if token.is_empty() {
         return true;
@@ -120,7 +120,7 @@ fn may_register(token: &str, head: Option<&Head>, state: &State, ctx: &Ctx) -> b
     may_have_been(&head.id, token, state, ctx) || admits(token, &newcomer, state, ctx.signer.as_deref(), ctx.wall)
 }
 
-/// What must be there, in the order Nomad looks.
+/// Validates the required fields, in the order in which Nomad checks them.
 fn check(head: &Head) -> Result<(), Failure> {
     for (missing, what) in [
         (head.id.is_empty(), "ID"),
@@ -150,7 +150,7 @@ fn check(head: &Head) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The node with the key that signs its identity in place.
+/// Returns the encoded node with its identity signing key set to `key_id`.
 fn signed_by(node: &Raw, key_id: &str) -> Decoded<Raw> {
     let mut d = Decoder::new(&node.0);
     let mut count = d.map()?.unwrap_or(0);
@@ -173,8 +173,8 @@ fn signed_by(node: &Raw, key_id: &str) -> Decoded<Raw> {
     })))
 }
 
-/// Refuses a node whose id is held by another secret, and says by whom and what to do (R8.21). The holder gets an
-/// event with both addresses, one for each address that tries.
+/// Refuses a node whose ID is held by another secret; the error names the holder and the remedy (R8.21). The holder
+/// gets an event with both addresses, once per address that tries.
 fn conflict(head: &Head, stored: &Node, caller: &Caller, ctx: &Ctx) -> Outcome {
     let text = format!(
         "node secret ID does not match. Not registering node. Node ID {} is held by node {:?} at {}, registered at \

@@ -1,8 +1,8 @@
-//! A write of a session that was applied before: how its answer was to be made is kept with it, and is made again
-//! (R2.24).
+//! Replays the reply to a session's write that was already applied. The write's [`Finish`] is stored with its result,
+//! and the reply is built again from both (R2.24).
 //!
-//! Only what the request does not tell is kept. A write of variables is prepared again from the request, which brings
-//! its items along; ids that a server makes for it come out the same ([`super::secrets`]).
+//! Only data that the request does not contain is stored. A variable write is prepared again from the request, which
+//! carries the items; the IDs that the server generates for it come out the same ([`super::secrets`]).
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use super::outcome::{Finish, Hidden, Outcome, Resolved};
 use super::session::owned;
 use super::{Ctx, Method, Request, finish};
 
-/// Kinds of what is kept. Never given out twice.
+/// Stored tags of the [`Finish`] variants. A tag is never reused.
 mod kind {
     pub(super) const NOTHING: u64 = 0;
     pub(super) const NODE_REGISTER: u64 = 1;
@@ -39,7 +39,7 @@ mod kind {
     pub(super) const EXCHANGED: u64 = 16;
 }
 
-/// What is kept with a write of how its answer is made; empty when the request itself tells.
+/// Encodes a write's continuation for storage. The result is empty if the request suffices to rebuild it.
 pub fn kept(finish: &Finish) -> Arc<[u8]> {
     let mut e = Encoder::new();
     let mut head = |kind, len: usize| {
@@ -100,7 +100,7 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
     e.out.into()
 }
 
-/// Reads what [`kept`] wrote; `None` when the request tells.
+/// Decodes the output of [`kept`]. Returns `None` if the continuation must be rebuilt from the request.
 fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
     if bytes.is_empty() {
         return Ok(None);
@@ -140,15 +140,15 @@ fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
     }))
 }
 
-/// Where a write with this stamp stands, by what is known now.
+/// Looks up the status of a stamp's sequence number in the current state.
 ///
 /// # Errors
-/// The session is over, or is not the caller's.
+/// The session has expired, or does not belong to the caller.
 pub fn place(stamp: &WriteStamp, state: &State) -> Result<Place, &'static str> {
     owned(stamp.id, &stamp.key, state).map(|session| session.place(stamp.sequence, None))
 }
 
-/// The answer to a write that was applied before: the one that was, or would have been, given then.
+/// Rebuilds the reply that an already applied write received, or would have received.
 pub fn repeat(method: &Method, request: &Request<'_>, answered: &Answered, state: &State, ctx: &Ctx) -> Outcome {
     let resolved = Resolved { index: answered.index, result: answered.result.clone() };
     match read(&answered.finish) {
@@ -162,7 +162,7 @@ pub fn repeat(method: &Method, request: &Request<'_>, answered: &Answered, state
     }
 }
 
-/// It was done, and what was answered cannot be told.
+/// Returns the error for a write that was applied but whose reply cannot be rebuilt.
 fn lost(answered: &Answered) -> Outcome {
     settle(Err(format!("{OUTCOME_UNKNOWN}: applied at index {}, its answer is lost", answered.index).into()))
 }

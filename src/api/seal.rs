@@ -1,8 +1,8 @@
-//! Seals the items of variables, and opens them: AES-256-GCM under keys that are never in the log.
+//! Encrypts and decrypts the items of variables with AES-256-GCM, under keys that are never in the log.
 //!
-//! A key's bytes are derived (HKDF-SHA-256, RFC 5869) from a root key that stays on the servers' disks. The nonce is a
-//! MAC of what is sealed and of some chance, so that even chance that comes twice repeats a nonce for the same text at
-//! the same place only. The place (namespace and path) is authenticated: sealed items cannot be moved elsewhere.
+//! Each key is derived (HKDF-SHA-256, RFC 5869) from a root key that stays on the servers' disks. The nonce is a MAC of
+//! the plaintext, its location and a random seed, so even a repeated seed repeats a nonce only for the same plaintext
+//! at the same location. The location (namespace and path) is authenticated, so ciphertext cannot be moved elsewhere.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use crate::wire::entry::var::Sealed;
 use crate::wire::msgpack::SharedBytes;
 
-/// What the derived keys are for.
+/// The HKDF context string of the derived keys.
 const INFO: &[u8] = b"holdfast variables 1";
 
 /// Derived bytes: an AES key and a key for nonces.
@@ -38,10 +38,10 @@ impl KeyType for Derived {
 }
 
 impl SealingKey {
-    /// The key that belongs to a root key: its id, and its secret bytes.
+    /// Derives the encryption key from a root key's ID and secret.
     ///
     /// # Errors
-    /// A sentence, when the secret cannot be used.
+    /// A message, if the secret cannot be used.
     pub fn derive(id: &str, secret: &[u8]) -> Result<SealingKey, String> {
         let fail = |_| "a key cannot be derived from this secret".to_owned();
         let mut derived = [0; DERIVED_BYTES];
@@ -80,16 +80,16 @@ impl fmt::Debug for Sealer {
     }
 }
 
-/// Why items cannot be opened.
+/// The reason why items cannot be decrypted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OpenError {
     /// This server does not have the key with this id.
     NoKey(String),
-    /// They were not sealed with that key for this place, or were changed since.
+    /// The items were not encrypted with that key for this location, or have been modified.
     Damaged,
 }
 
-/// How [`OpenError::NoKey`] ends in words.
+/// Suffix of the error text of [`OpenError::NoKey`].
 pub(super) const NOT_IN_RING: &str = ", which is not in this key ring";
 
 impl fmt::Display for OpenError {
@@ -102,14 +102,14 @@ impl fmt::Display for OpenError {
 }
 
 impl Sealer {
-    /// A key ring in which new items are sealed with the key `active`. `None` when that one is not among the keys.
+    /// Creates a key ring that encrypts with the key `active`. Returns `None` if that key is not in `keys`.
     pub fn new(keys: Vec<SealingKey>, active: &str) -> Option<Sealer> {
         let keys: BTreeMap<Arc<str>, SealingKey> = keys.into_iter().map(|key| (Arc::clone(&key.id), key)).collect();
         let active = Arc::clone(keys.get_key_value(active)?.0);
         Some(Sealer { keys, active })
     }
 
-    /// The key that new items are sealed with.
+    /// Returns the ID of the key that encrypts new items.
     pub fn active_id(&self) -> &Arc<str> {
         &self.active
     }
@@ -119,10 +119,10 @@ impl Sealer {
         self.keys.contains_key(key_id)
     }
 
-    /// Seals `plain` for a place. `seed` is chance, which need not be good.
+    /// Encrypts `plain` for a namespace and path. `seed` should be random, but need not be of high quality.
     ///
     /// # Errors
-    /// Text of a length that no variable has (64 GiB).
+    /// The plaintext is longer than any variable can be (64 GiB).
     pub fn seal(&self, namespace: &str, path: &str, seed: u64, plain: &[u8]) -> Result<Sealed, OpenError> {
         let key = self.keys.get(&self.active).ok_or_else(|| OpenError::NoKey(self.active.to_string()))?;
         let place = place(namespace, path);
@@ -137,10 +137,10 @@ impl Sealer {
         Ok(Sealed { key_id: Arc::clone(&self.active), bytes: SharedBytes(bytes.into()) })
     }
 
-    /// Opens what was sealed for a place.
+    /// Decrypts the items of the variable at this namespace and path.
     ///
     /// # Errors
-    /// A key that is not here, or bytes that were not sealed for this place with it.
+    /// The key is missing, or the bytes were not encrypted with it for this location.
     pub fn open(&self, namespace: &str, path: &str, sealed: &Sealed) -> Result<Vec<u8>, OpenError> {
         let key = self.keys.get(&sealed.key_id).ok_or_else(|| OpenError::NoKey(sealed.key_id.to_string()))?;
         let (nonce, body) = sealed.bytes.0.split_first_chunk::<NONCE_LEN>().ok_or(OpenError::Damaged)?;
@@ -156,7 +156,7 @@ impl Sealer {
     }
 }
 
-/// What is authenticated beside the items.
+/// Returns the additional authenticated data for a variable's location.
 fn place(namespace: &str, path: &str) -> SmallVec<[u8; 128]> {
     let mut place = SmallVec::new();
     for part in [namespace.as_bytes(), b"\0", path.as_bytes()] {

@@ -14,12 +14,12 @@ use super::access::{Access, access};
 use super::answer::{Answer, PERMISSION_DENIED, arguments, blocking, body};
 use super::{Ctx, Request};
 
-/// Names of one context in a reply; more are left out, and it is said so.
+/// Maximum number of matches per context; a longer result is cut and flagged as truncated.
 const MATCHES_MAX: usize = 20;
 
 const CONTEXTS: [&str; 3] = ["namespaces", "nodes", "vars"];
 
-/// Search.PrefixSearch. Of all contexts those are searched that the caller may see.
+/// Search.PrefixSearch. Only the contexts that the caller may see are searched.
 pub(super) fn prefix(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: SearchRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
@@ -52,7 +52,7 @@ fn may_search(access: &Access, context: &str, namespace: &str) -> bool {
     match context {
         "nodes" => access.acl.node_read(),
         "vars" => namespace == "*" || access.acl.has_variable_rules(namespace),
-        // Each is looked at by itself.
+        // Namespaces are authorized one by one.
         _ => true,
     }
 }
@@ -73,7 +73,7 @@ fn watched(context: &str, namespace: &str, prefix: &str) -> WatchKey {
     }
 }
 
-/// What begins so, one more than are told at most.
+/// Returns the names with this prefix, at most [`MATCHES_MAX`] plus one so that truncation can be detected.
 fn search(context: &str, namespace: &str, prefix: &str, state: &State, access: &Access) -> Vec<String> {
     let most = MATCHES_MAX + 1;
     match context {

@@ -1,7 +1,7 @@
-//! Secrets that the server makes for callers: token secrets and lock ids.
+//! Generates secrets for callers: token secrets and lock IDs.
 //!
-//! Made by a MAC under a key from the system's source of randomness, since the generator that ids are drawn from can be
-//! foretold by whoever sees some of them.
+//! They are MACs under a key from the system's random source, because the generator for ordinary IDs can be predicted
+//! from a few of its outputs.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use ring::hmac;
 
 use super::Ctx;
 
-/// Bytes of randomness that a server begins with; never shown.
+/// Random key material that a server draws at startup; never printed.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Entropy(pub [u8; 32]);
 
@@ -19,8 +19,8 @@ impl fmt::Debug for Entropy {
     }
 }
 
-/// Bits that cannot be guessed: the `nth` of this request. A write of a session gets the same on whichever server it
-/// is run again; its key is as secret as what is made from it.
+/// Returns this request's `nth` unguessable value. A session's write gets the same value on any server that runs it
+/// again: the value then derives from the session's key, which is just as secret.
 pub(super) fn secret_bits(ctx: &Ctx, nth: u64) -> u128 {
     let (secret, seed) = match &ctx.stamp {
         Some(stamp) => (stamp.key.0.as_slice(), stamp.sequence),
@@ -34,7 +34,7 @@ pub(super) fn secret_bits(ctx: &Ctx, nth: u64) -> u128 {
     tag.as_ref().iter().take(16).fold(0u128, |bits, byte| bits << 8 | u128::from(*byte))
 }
 
-/// A UUID that cannot be guessed: the `nth` of this request.
+/// Returns this request's `nth` unguessable UUID.
 pub(super) fn secret_uuid(ctx: &Ctx, nth: u64) -> String {
     let mut bits = secret_bits(ctx, nth);
     // Version 4, variant 1 (RFC 9562 section 5.4).

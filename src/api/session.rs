@@ -1,7 +1,7 @@
-//! Sessions: opened, kept, closed, and asked about (R2.12, R2.22 to R2.29).
+//! Handlers that open, renew, close and query client sessions (R2.12, R2.22 to R2.29).
 //!
-//! Whoever shows a session's key is its owner; operators may close any. With ACLs on, a token opens one; a server opens
-//! one for itself by showing what the leader said to it on the link that it dialled as a server.
+//! The holder of a session's key owns it; operators may close any session. With ACLs on, opening one needs a token. A
+//! server opens its own by presenting the pass that the leader sent on the server-to-server link that it dialled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,11 +28,11 @@ use super::outcome::{Finish, Outcome};
 use super::secrets::secret_bits;
 use super::{Ctx, Request};
 
-/// The time without a sign of life that a session has when its owner does not say.
+/// The TTL of a session whose owner requests none.
 pub const DEFAULT_TTL: Duration = Duration::from_secs(60);
-/// The shortest, which an election and a few keep-alives fit into.
+/// The minimum TTL, long enough for an election and a few keep-alives.
 pub const MIN_TTL: Duration = Duration::from_secs(5);
-/// The longest.
+/// The maximum TTL.
 pub const MAX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Session.Open.
@@ -70,13 +70,13 @@ pub(super) fn open(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     Ok(Outcome::Propose { command: Command::SessionOpen(open), finish })
 }
 
-/// What stands for the owner of a session that needed no token.
+/// Returns the owner name for a session opened without ACLs: the caller's IP address.
 fn address_of(request: &Request<'_>) -> String {
     format!("address {}", request.caller.peer.ip().to_canonical())
 }
 
-/// Whether the request is that of a server which is linked to this one. One whose build knows no passes can only name
-/// its cluster; such a one is let in only while not all members know them.
+/// Whether the request comes from a server that is linked to this one. A server whose build has no passes can only
+/// present the cluster's ID, which is accepted only while some member lacks support for passes.
 fn is_server(args: &SessionOpenRequest, ctx: &Ctx) -> bool {
     match ctx.passes.get(&args.server_id) {
         Some(pass) if !pass.0.is_empty() => same_secret_bytes(&pass.0, &args.pass.0),
@@ -85,7 +85,7 @@ fn is_server(args: &SessionOpenRequest, ctx: &Ctx) -> bool {
     }
 }
 
-/// A key that cannot be guessed.
+/// Generates an unguessable session key.
 pub fn session_key(ctx: &Ctx) -> SessionKey {
     SessionKey(secret_bits(ctx, 0).to_be_bytes().into_iter().take(KEY_BYTES).collect())
 }
@@ -108,7 +108,7 @@ pub(super) fn finish_keep_alive(id: u64, ttl: i64, index: Index) -> Answer {
     Ok(body(&SessionReply { id, key: SessionKey::default(), ttl, meta: WriteMeta { index: index.0 } }))
 }
 
-/// Session.Close. Without the session's key it takes an operator.
+/// Session.Close. Without the session's key, the caller needs `operator:write`.
 pub(super) fn close(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: SessionRequest = arguments(request)?;
     if args.key.0.is_empty() {
@@ -145,7 +145,7 @@ pub(super) fn outcome(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer
     }
 }
 
-/// Why the state refused a write.
+/// Returns the reason why the state refused a write, or `None` if it was applied.
 fn refusal(result: &ApplyResult) -> Option<String> {
     match result {
         ApplyResult::Refused(text) => Some(text.clone()),
@@ -186,10 +186,10 @@ fn stub(session: &Session) -> SessionStub {
     }
 }
 
-/// The session, if whoever asks is its owner.
+/// Returns the session if `key` is its key.
 ///
 /// # Errors
-/// It is over, or not theirs.
+/// The session has expired, or the key is wrong.
 pub(super) fn owned<'a>(id: u64, key: &SessionKey, state: &'a State) -> Result<&'a Arc<Session>, &'static str> {
     let session = state.session(id).ok_or(SESSION_EXPIRED)?;
     if session.has_key(&key.0) { Ok(session) } else { Err(WRONG_SESSION_KEY) }

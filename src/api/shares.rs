@@ -1,4 +1,4 @@
-//! What one namespace or one client address may take of what all share.
+//! Quotas: limits on the shared resources that one namespace or one client address may use.
 
 use smallvec::SmallVec;
 
@@ -8,30 +8,30 @@ use crate::wire::entry::var::{VarOp, VarOpKind};
 
 use super::answer::{Failure, coded};
 
-/// The limits; 0 for none.
+/// The quotas; 0 means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shares {
-    /// Variables of one namespace.
+    /// Maximum number of variables in a namespace.
     pub variables: u64,
-    /// Their paths and items as they are stored, bytes.
+    /// Maximum stored size of a namespace's variable paths and items, in bytes.
     pub variable_bytes: u64,
-    /// Nodes that one client address registers anew within an hour.
+    /// Maximum number of new nodes that one client address may register per hour.
     pub new_nodes: u64,
 }
 
 impl Shares {
-    /// How much of its share a namespace has taken: 1 for all of it.
+    /// Returns the fraction of its quota that a namespace uses; 1 means all of it.
     pub fn taken(&self, used: Used) -> f64 {
         let part = |used: u64, most: u64| if most == 0 { 0.0 } else { used as f64 / most as f64 };
         part(used.variables, self.variables).max(part(used.bytes, self.variable_bytes))
     }
 
-    /// Goes on if these writes leave their namespaces within their shares, or make them no larger.
+    /// Succeeds if the writes keep each namespace within its quotas, or do not increase its usage.
     ///
     /// # Errors
-    /// Which namespace, which limit.
+    /// A message that names the namespace and the limit.
     pub(super) fn check(&self, ops: &[VarOp], state: &State) -> Result<(), Failure> {
-        // What fits beside all that is there need not look up what it replaces.
+        // A write that fits on top of the current usage need not look up the variable that it replaces.
         if let [op] = ops {
             let mut at_most = state.used_by(&op.namespace);
             at_most += written_by(op);
@@ -76,7 +76,7 @@ impl Shares {
     }
 }
 
-/// What a write brings.
+/// Returns the usage of the variable that a write stores.
 fn written_by(op: &VarOp) -> Used {
     let items = op.sealed.as_ref().map_or(0, |sealed| sealed.bytes.0.len());
     Used { variables: 1, bytes: (op.path.len() + items) as u64 }

@@ -1,7 +1,7 @@
-//! Operator.SnapshotSave and Operator.SnapshotRestore: the whole state, to a file and back (R1.95).
+//! Operator.SnapshotSave and Operator.SnapshotRestore: save the whole state to an archive, and restore it (R1.95).
 //!
-//! What is saved is packed here, from one root, so that it is of one moment. What comes back is taken by the server:
-//! the log carries it to every replica. Source: Nomad `nomad/operator_endpoint.go`.
+//! The archive is built here from a single version of the state, so it is consistent. The server receives an uploaded
+//! archive itself, and the log carries it to every replica. Source: Nomad `nomad/operator_endpoint.go`.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use super::outcome::StreamOutcome;
 use super::{Ctx, Request};
 use crate::state::acl::rules::OperatorCapability;
 
-/// What is put before the reason why nothing was restored.
+/// Prefix of the error text of a failed restore.
 pub const RESTORE_FAILED: &str = "failed to restore from snapshot: ";
 
 /// Operator.SnapshotSave.
@@ -43,19 +43,19 @@ fn pack(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>
     Ok([Arc::from(first.to_bytes())].into_iter().chain(packed.pieces).collect())
 }
 
-/// `snapshot-save`
+/// Requires the operator capability `snapshot-save`.
 fn may_save(auth_token: &str, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Failure> {
     let access = access(auth_token, request, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::SnapshotSave))
 }
 
-/// Whether an archive may go on to its reader.
+/// Whether the caller of a download in progress is still authorized.
 pub(super) fn still_saves(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
     let args = arguments::<GenericRequest>(request);
     args.is_ok_and(|args| may_save(&args.query.auth_token, request, state, ctx).is_ok())
 }
 
-/// What an archive of this state says of itself.
+/// Returns the metadata for an archive of this state.
 pub fn meta(state: &State, ctx: &Ctx) -> Meta {
     let servers = ctx.servers.iter().map(|server| Server {
         suffrage: u64::from(!server.voter),
@@ -72,7 +72,7 @@ pub fn meta(state: &State, ctx: &Ctx) -> Meta {
     }
 }
 
-/// Operator.SnapshotRestore: what follows is the server's.
+/// Operator.SnapshotRestore. Only validates the request; the server receives and restores the archive.
 pub(super) fn restore(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
     let allowed = || -> Result<(), Failure> {
         let args: WriteOnly = arguments(request)?;
@@ -85,17 +85,17 @@ pub(super) fn restore(request: &Request<'_>, state: &State, ctx: &Ctx) -> Stream
     }
 }
 
-/// A management token.
+/// Requires a management token.
 fn may_restore(args: &WriteOnly, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Failure> {
     access(&args.write.auth_token, request, state, ctx)?.require_management()
 }
 
-/// Whether an archive may go on coming in.
+/// Whether the caller of an upload in progress is still authorized.
 pub(super) fn still_restores(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
     arguments::<WriteOnly>(request).is_ok_and(|args| may_restore(&args, request, state, ctx).is_ok())
 }
 
-/// Whether this server is the one to ask.
+/// Checks that this server may answer: it is in the requested region, and leads unless `allow_stale` is set.
 fn is_here(region: &str, allow_stale: bool, ctx: &Ctx) -> Result<(), Failure> {
     if region.is_empty() {
         return Err(super::answer::coded(400, "missing target region"));
@@ -118,7 +118,7 @@ fn refuse(failure: &Failure) -> StreamOutcome {
     StreamOutcome::Refuse(response(code, text))
 }
 
-/// Code and text of an error; 403 and 500 where none is said.
+/// Splits an error into its status code and text. An uncoded error gets 403 if it is a denial, and 500 otherwise.
 fn split_code(text: &str) -> (u16, &str) {
     let coded = text.strip_prefix("RPC Error:: ").and_then(|rest| rest.split_once(','));
     match coded.and_then(|(code, rest)| Some((code.parse().ok()?, rest))) {
@@ -128,13 +128,13 @@ fn split_code(text: &str) -> (u16, &str) {
     }
 }
 
-/// The message that tells an error of these two methods.
+/// Encodes an error message for Operator.SnapshotSave or Operator.SnapshotRestore.
 pub fn response(code: u16, text: &str) -> Vec<u8> {
     SnapshotSaveResponse { error_code: i64::from(code), error_msg: text.to_owned(), ..SnapshotSaveResponse::default() }
         .to_bytes()
 }
 
-/// The message that tells of a restore: its index.
+/// Encodes the message that reports a successful restore and its index.
 pub fn restored(ctx: &Ctx, index: u64) -> Vec<u8> {
     SnapshotSaveResponse { meta: query_meta(ctx, index), ..SnapshotSaveResponse::default() }.to_bytes()
 }

@@ -1,4 +1,4 @@
-//! Status.* and Region.List: who is there, who leads. None waits, none writes.
+//! Status.*, Region.List and Holdfast.Servers: read-only queries about the cluster's members and leader.
 //!
 //! Source: Nomad `nomad/status_endpoint.go`, `nomad/regions_endpoint.go`.
 
@@ -23,7 +23,7 @@ use super::operator::members as members_of;
 use super::outcome::{Outcome, Park, Reply, ReplyResult};
 use super::{Ctx, Request, ServerEntry, ServerStatus};
 
-/// The release of Nomad whose behaviour is spoken; the `nomad` CLI shows it as a server's build.
+/// The Nomad release whose behaviour holdfast implements; the `nomad` CLI shows it as a server's build.
 pub const NOMAD_BUILD: &str = "2.0.5";
 
 /// Status.Ping.
@@ -106,7 +106,7 @@ fn member(server: &ServerEntry, ctx: &Ctx) -> Member {
     }
 }
 
-/// How a server is, in the words of the gossip layer that the peers have.
+/// Returns the name that Nomad's gossip layer (Serf) uses for a status.
 fn word(status: ServerStatus) -> &'static str {
     match status {
         ServerStatus::Alive => "alive",
@@ -139,8 +139,8 @@ pub(super) fn has_node_conn(request: &Request<'_>, _: &State, ctx: &Ctx) -> Answ
     }))
 }
 
-/// Holdfast.Servers: who serves and who leads, for those who choose among servers. Whoever shows what they know already
-/// is answered once there is something else, so that nobody has to ask in vain.
+/// Holdfast.Servers: the servers and the leader, for clients that choose among servers. A caller that presents the hash
+/// of the current list is parked until the list changes, so that nobody has to poll.
 pub(super) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> Answer {
     let args: ServersRequest = arguments(request)?;
     let rows = ctx.servers.iter().filter(|server| !server.rpc_addr.is_empty() && (server.is_member || server.voter));

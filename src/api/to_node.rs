@@ -1,4 +1,4 @@
-//! Calls that go on to a node over the connection it dialled.
+//! Calls that are forwarded to a node over the connection that it dialled.
 //!
 //! Source: Nomad `nomad/client_rpc.go`.
 
@@ -18,7 +18,7 @@ use super::{Ctx, Request};
 /// The error when no connection of any server leads to the node.
 pub const NO_PATH: &str = "No path to node";
 
-/// A call that runs on the node under the same name, or under `Allocations.` in place of `ClientAllocations.`.
+/// Forwards a call to a node under the same name, or with `Allocations.` in place of `ClientAllocations.`.
 pub(super) fn pass_on(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: NodeTarget = arguments(request)?;
     let access = access(&args.auth_token, request, state, ctx)?;
@@ -32,8 +32,8 @@ pub(super) fn pass_on(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer
     Ok(Outcome::ToNode(call(node, request, NO_PATH.to_owned())))
 }
 
-/// Agent.Host and Agent.Profile of a node: errors carry codes. They look into a machine, so that without ACLs nobody
-/// may (Nomad then wants `enable_debug`, which there is none of here).
+/// Forwards Agent.Host and Agent.Profile to a node; their errors carry status codes. They expose the host's internals,
+/// so they are denied without ACLs (Nomad then requires `enable_debug`, which holdfast does not have).
 pub(super) fn pass_on_coded(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: NodeTarget = arguments(request)?;
     let access = access(&args.auth_token, request, state, ctx)?;
@@ -46,21 +46,21 @@ pub(super) fn pass_on_coded(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     Ok(Outcome::ToNode(call(node, request, format!("RPC Error:: 404,{NO_PATH}"))))
 }
 
-/// The node of a method of Agent.*, whose errors carry codes.
+/// Looks up the target node of an Agent.* method, with errors that carry status codes.
 pub(super) fn agent_node<'a>(node_id: &str, state: &'a State) -> Result<&'a Arc<Node>, Failure> {
     let node = state.node(node_id).ok_or_else(|| coded(404, format_args!("Unknown node {node_id:?}")))?;
     supports_calls(node).map_err(|text| coded(400, text))?;
     Ok(node)
 }
 
-/// Calls about an allocation: there is none, which those are told who may see its namespace.
+/// Handles calls about an allocation. Callers that may see the namespace learn that it does not exist.
 pub(super) fn about_alloc(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: AllocTarget = arguments(request)?;
     may_ask_about(&args, request, state, ctx)?;
     Err(unknown_alloc(&args.alloc_id).into())
 }
 
-/// Whether a caller may hear of allocations at all: the namespace must be one that they may see.
+/// Authorizes a call about allocations: the caller must be able to see the namespace.
 pub(super) fn may_ask_about(
     args: &AllocTarget,
     request: &Request<'_>,
@@ -77,7 +77,7 @@ pub(super) fn unknown_alloc(id: &str) -> String {
     if id.is_empty() { "Missing allocation ID".to_owned() } else { format!("Unknown allocation {id:?}") }
 }
 
-/// What to send to a node.
+/// Builds the call to send to a node.
 pub(super) fn call(node: &Node, request: &Request<'_>, no_path: String) -> ToNode {
     let method = match request.method.strip_prefix("ClientAllocations.") {
         Some(name) => format!("Allocations.{name}"),
@@ -86,7 +86,7 @@ pub(super) fn call(node: &Node, request: &Request<'_>, no_path: String) -> ToNod
     ToNode { node_id: node.id.clone(), method, body: request.body.into(), no_path }
 }
 
-/// Whether a node's agent takes calls.
+/// Checks that a node's agent is recent enough to accept calls.
 fn supports_calls(node: &Node) -> Result<(), &'static str> {
     match version::compare(&node.version, version::CALLS) {
         None => Err("Unable to determine Nomad version"),

@@ -1,8 +1,8 @@
-//! Variables.Read and Variables.List, and how a variable looks in a reply.
+//! Variables.Read and Variables.List, and the encoding of a variable in a reply.
 //!
-//! Variables are written by hand: the items are put into a reply as they come out of the seal, one msgpack map, never
-//! decoded. A lock's id is a bearer secret, so what is shown of a lock depends on who asks.
-//! Source: Nomad `nomad/variables_endpoint.go`. Rules: R8.1, R8.10.
+//! Replies are encoded directly, so that the decrypted items are copied in as one msgpack map and never decoded. A
+//! lock's ID is a bearer secret, so the visible part of a lock depends on the caller. Source: Nomad
+//! `nomad/variables_endpoint.go`. Rules: R8.1, R8.10.
 
 use std::sync::Arc;
 
@@ -22,34 +22,34 @@ use super::outcome::{Outcome, Reply, ReplyResult};
 use super::seal::NOT_IN_RING;
 use super::{Ctx, Request, page};
 
-/// The error while no key of the key ring is here.
+/// Error text while this server has none of the key ring's keys.
 pub(super) const NO_KEY_RING: &str = "key ring is not ready";
 
 /// All namespaces.
 pub(super) const ALL_NAMESPACES: &str = "*";
 
-/// An empty map, for items that there are none of.
+/// An empty msgpack map, for a variable without items.
 pub(super) const NO_ITEMS: &[u8] = b"\x80";
 
 /// nil, for items that are not shown.
 pub(super) const NIL: &[u8] = b"\xc0";
 
-/// About what a variable takes in a reply beside its names and items, bytes.
+/// Approximate size of a variable in a reply, without its names and items, in bytes.
 const VAR_BYTES: usize = 160;
 
-/// What is shown of a lock.
+/// The part of a lock that a reply shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LockView {
-    /// Nothing, as if there were none.
+    /// The lock is omitted, as if the variable had none.
     Hidden,
-    /// All but its id.
+    /// The lock without its ID.
     WithoutId,
-    /// All.
+    /// The lock with its ID.
     Whole,
 }
 
 impl LockView {
-    /// In what is read.
+    /// Returns the view for reads: only management tokens see locks.
     pub(super) fn of_reads(acl: &Acl) -> LockView {
         if acl.management { LockView::Whole } else { LockView::Hidden }
     }
@@ -60,7 +60,7 @@ pub(super) fn namespace_or_default(namespace: &str) -> &str {
     if namespace.is_empty() { "default" } else { namespace }
 }
 
-/// Variables.Read. A waiter on a variable that is not there wakes when it is.
+/// Variables.Read. A blocking query on a missing variable wakes when the variable is created.
 pub(super) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: VariablesReadRequest = arguments(request)?;
     let (namespace, path) = (namespace_or_default(&args.query.namespace), args.path.as_str());
@@ -126,7 +126,7 @@ fn page_of<'a>(
     Ok((vars, next.map_or_else(String::new, |var| token_of(var))))
 }
 
-/// Keeps what lies in a namespace, or in any for `*`, under a prefix.
+/// Filters rows by namespace (`*` for any) and path prefix.
 fn within<'a>(
     rows: impl Iterator<Item = &'a Arc<Var>> + 'a,
     namespace: &'a str,
@@ -137,12 +137,12 @@ fn within<'a>(
         .filter(move |var| var.path.starts_with(prefix))
 }
 
-/// Where a variable stands in the order of lists.
+/// Returns a variable's sort key in lists.
 pub(super) fn place(var: &Var) -> (&str, &str) {
     (&var.namespace, &var.path)
 }
 
-/// The place that a page's token names. A path has no dots, a namespace may.
+/// Parses a page token into a sort key. A path has no dots, but a namespace may.
 pub(super) fn place_of(token: &str) -> (&str, &str) {
     token.rsplit_once('.').unwrap_or((token, ""))
 }
@@ -182,7 +182,7 @@ pub(super) fn push_var(e: &mut Encoder, var: &Var, lock: LockView, items: &[u8])
     e.raw(items);
 }
 
-/// The names are there as they are written, since lists hold very many of them.
+/// Writes the metadata fields. Their names are pre-encoded for speed, since long lists repeat them.
 fn push_fields(e: &mut Encoder, var: &Var, lock: LockView) {
     e.raw(b"\xa9Namespace");
     e.str(&var.namespace);
@@ -212,10 +212,10 @@ fn push_lock(e: &mut Encoder, lock: &VarLock, view: LockView) {
     e.i64(lock.delay);
 }
 
-/// A variable's items, one msgpack map.
+/// Decrypts a variable's items into one msgpack map.
 ///
 /// # Errors
-/// Without the key that they are sealed with.
+/// The key that encrypted them is missing, or they are damaged.
 pub(super) fn open(var: &Var, ctx: &Ctx) -> Result<Vec<u8>, Failure> {
     let Some(sealed) = &var.sealed else { return Ok(NO_ITEMS.to_vec()) };
     let sealer = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
@@ -227,7 +227,7 @@ pub fn lacks_a_key(error: &str) -> bool {
     error == NO_KEY_RING || error.ends_with(NOT_IN_RING)
 }
 
-/// An answer whose body was written by hand.
+/// Wraps an already encoded body in a reply.
 pub(super) fn reply(e: Encoder) -> Outcome {
     Outcome::Reply(Reply { result: ReplyResult::Body(Arc::from(e.out)), effects: Vec::new() })
 }

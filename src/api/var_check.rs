@@ -1,4 +1,4 @@
-//! What a write to a variable must look like: pure checks, with the texts that the peers' clients know.
+//! Validation of variable writes: pure checks, with the error texts that Nomad's clients expect.
 //!
 //! Source: Nomad `nomad/structs/variables.go`.
 
@@ -26,15 +26,15 @@ const MAX_NAMESPACE_BYTES: usize = 128;
 /// The longest label of a lock's owner, bytes.
 pub(super) const MAX_OWNER_BYTES: usize = 128;
 
-/// Of a wrong name, so much is repeated in the error, characters.
+/// Maximum number of characters of an invalid name that an error quotes.
 const MAX_SHOWN: usize = 200;
 
-/// What is wrong with a write, without its code. The lock's times may be 0 for the defaults.
+/// Validates a write. The error text has no status code. A lock's TTL and delay may be 0 to select the defaults.
 pub(super) fn check(kind: VarOpKind, var: &Variable, server: &ServerFacts) -> Result<(), String> {
     if var.namespace == ALL_NAMESPACES {
         return Err("can not target wildcard (\"*\")namespace".to_owned());
     }
-    // Other names than those of namespaces that are made are let through, as by the peers.
+    // As in Nomad, names that could not be created as namespaces are accepted.
     if var.namespace.len() > MAX_NAMESPACE_BYTES || var.namespace.contains(char::is_control) {
         return Err(format!("invalid namespace {}", shown(&var.namespace)));
     }
@@ -74,7 +74,7 @@ pub(super) fn check(kind: VarOpKind, var: &Variable, server: &ServerFacts) -> Re
     }
 }
 
-/// Size and path.
+/// Validates a variable's size and path.
 fn check_content(var: &Variable, server: &ServerFacts) -> Result<(), String> {
     let bytes: usize = var.items.iter().flatten().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > server.variables_max_bytes {
@@ -115,7 +115,7 @@ fn check_path(path: &str) -> Result<(), String> {
     }
 }
 
-/// In quotes, and not too much of it.
+/// Quotes a name for an error text, truncated to [`MAX_SHOWN`] characters.
 fn shown(name: &str) -> String {
     match name.char_indices().nth(MAX_SHOWN) {
         Some((end, _)) => format!("{:?}...", &name[..end]),
@@ -123,7 +123,7 @@ fn shown(name: &str) -> String {
     }
 }
 
-/// A lock's times; zero stands for the default.
+/// Validates a lock's TTL and delay; zero selects the default.
 fn check_lock(lock: &VariableLock, min_ttl: Duration) -> Result<(), String> {
     let mut wrong = Vec::new();
     if lock.ttl < 0 || lock.lock_delay < 0 {
@@ -149,7 +149,7 @@ fn least(time: Duration) -> String {
     }
 }
 
-/// Several errors in one text, as the peers' library writes them.
+/// Joins several errors into one text, in the format of Nomad's multierror library.
 pub(super) fn errors(texts: &[impl AsRef<str>]) -> String {
     let head = match texts.len() {
         1 => "1 error occurred:".to_owned(),

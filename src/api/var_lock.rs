@@ -1,8 +1,7 @@
-//! Locks: Variables.RenewLock, and this project's own methods that show who holds a lock and that break it.
+//! Lock handlers: Variables.RenewLock, and holdfast's own methods that list, read and break locks.
 //!
-//! A renewal is a write, so that a lock's deadline is the same on every server; it changes no index. What is shown of
-//! a lock never has its id, but for whoever named it. Source: Nomad
-//! `nomad/variables_endpoint.go`. Rules: R8.3, R8.10.
+//! A renewal is a write, so that a lock's deadline is the same on every server, but it changes no index. A lock's ID is
+//! returned only to a caller that presented it. Source: Nomad `nomad/variables_endpoint.go`. Rules: R8.3, R8.10.
 
 use std::sync::Arc;
 
@@ -29,7 +28,7 @@ use super::var::{ALL_NAMESPACES, LockView, namespace_or_default, place, place_of
 use super::var_check::errors;
 use super::{Ctx, Request, page};
 
-/// The texts of whoever lacks an argument.
+/// Error texts for missing arguments.
 const MISSING_PATH: &str = "missing path";
 const MISSING_LOCK_ID: &str = "missing lock ID";
 
@@ -53,8 +52,8 @@ pub(super) fn renew_lock(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ans
     Ok(Outcome::Propose { command: Command::LockRenew(LockName { namespace, path, lock_id: args.lock_id }), finish })
 }
 
-/// The reply. The lock was renewed; that it was given back or taken by somebody else since is told as if it had come
-/// first.
+/// Builds the reply of Variables.RenewLock. If the lock was released or taken over since the renewal, the reply reports
+/// that as if it had happened first.
 pub(super) fn finish_renew(namespace: &str, path: &str, lock_id: &Hidden, state: &State) -> Answer {
     let var = state.var(namespace, path).ok_or_else(|| coded(404, "variable doesn't exist"))?;
     let lock = var.lock.as_deref().ok_or_else(|| coded(409, "variable doesn't hold a lock"))?;
@@ -69,7 +68,7 @@ pub(super) fn finish_renew(namespace: &str, path: &str, lock_id: &Hidden, state:
     Ok(reply(e))
 }
 
-/// What is shown of a variable's lock; `None` when it never had one.
+/// Returns the public description of a variable's lock, or `None` if it never had one.
 fn stub(var: &Var) -> Option<LockStub> {
     let shown = LockStub {
         namespace: var.namespace.to_string(),
@@ -133,7 +132,7 @@ fn page_of(
     Ok((locks, next.map_or_else(String::new, |var| token_of(var))))
 }
 
-/// Holdfast.LockRead (R8.10). A waiter on a variable that is not there wakes when it is.
+/// Holdfast.LockRead (R8.10). A blocking query on a missing variable wakes when the variable is created.
 pub(super) fn lock_read(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: LockReadRequest = arguments(request)?;
     let namespace = namespace_or_default(&args.query.namespace);
@@ -151,7 +150,7 @@ pub(super) fn lock_read(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answ
     })
 }
 
-/// Holdfast.LockBreak (R8.10): whoever may remove the variable may end its lock.
+/// Holdfast.LockBreak (R8.10). Requires the permission to delete the variable.
 pub(super) fn lock_break(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: LockBreakRequest = arguments(request)?;
     let namespace = namespace_or_default(&args.write.namespace).to_owned();
@@ -163,8 +162,8 @@ pub(super) fn lock_break(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ans
     Ok(Outcome::Propose { command: Command::LockBreak { namespace, path: args.path }, finish: Finish::WriteMeta })
 }
 
-/// Holdfast.FencesForget: variables that were removed refuse older writers no longer, where an operator says that there
-/// are none. The way out where somebody wrote fences that no lock will reach.
+/// Holdfast.FencesForget: drops the fences of deleted variables, once an operator asserts that no older writers remain.
+/// This is the remedy when a fence was written that no lock will ever reach.
 pub(super) fn fences_forget(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     let args: FencesForgetRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;

@@ -1,7 +1,7 @@
-//! Variables.Apply, and Holdfast.VariablesTxn, which writes several variables or none.
+//! Variables.Apply, and Holdfast.VariablesTxn, which writes several variables atomically.
 //!
-//! Whatever is well formed is proposed, refused or not: the state alone decides, and a refusal takes an index, as with
-//! the peers. Source: Nomad `nomad/variables_endpoint.go`. Rules: R8.1, R8.25, R8.28, R8.29.
+//! Every well-formed write is proposed, even one that will be refused: only the state decides, and a refusal consumes
+//! an index, as in Nomad. Source: Nomad `nomad/variables_endpoint.go`. Rules: R8.1, R8.25, R8.28, R8.29.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,34 +27,34 @@ use super::{Ctx, Request};
 /// The longest wait for one's turn at a lock.
 const MAX_LOCK_WAIT: Duration = Duration::from_secs(300);
 
-/// Writes of one Holdfast.VariablesTxn.
+/// Maximum number of writes in a Holdfast.VariablesTxn.
 pub(super) const MAX_TXN_WRITES: usize = 64;
 
-/// The error when the state answers a write with something that is no answer to it.
+/// Error text for an apply result that does not match the write.
 const NO_ANSWER: &str = "the write was applied, but its result is not known";
 
-/// What became of a write.
+/// Result of a successful write.
 const OK: &str = "ok";
-/// Refused; what stands in the way is shown.
+/// Result of a refused write; the conflicting variable is returned.
 const CONFLICT: &str = "conflict";
-/// Refused; of what stands in the way the items are not shown.
+/// Result of a refused write; the conflicting variable is returned without its items.
 const REDACTED: &str = "conflict-redacted";
-/// It could have been done, but another write of the same call was refused.
+/// Result of a valid write that was not applied because another write of the same call was refused.
 const SKIPPED: &str = "skipped";
 
-/// A write as it was asked for.
+/// A variable write as the caller requested it.
 struct Asked {
-    /// The word.
+    /// The operation's name.
     op: String,
     var: Option<Variable>,
     fence: u64,
-    /// What to call the holder; empty for the caller's accessor.
+    /// Label of the lock's holder; empty selects the caller's accessor.
     owner: String,
-    /// How long a lock-acquire waits for its turn.
+    /// Maximum time for which a lock-acquire queues.
     wait: Duration,
     /// Whether a lock-acquire leaves the items as they are.
     keep_items: bool,
-    /// Its number within the request.
+    /// Position of the write within the request.
     nth: u64,
 }
 
@@ -83,7 +83,7 @@ pub(super) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     })
 }
 
-/// Checks a write, and makes what is proposed and what the reply will need.
+/// Validates a write, and builds the operation to propose and the continuation for its reply.
 fn prepare(asked: Asked, namespace: &str, access: &Access, ctx: &Ctx) -> Result<(VarOp, VarFinish), Failure> {
     let mut var = asked.var.ok_or("variable must not be nil")?;
     if var.namespace.is_empty() {
@@ -143,7 +143,7 @@ fn prepare(asked: Asked, namespace: &str, access: &Access, ctx: &Ctx) -> Result<
     Ok((op, finish))
 }
 
-/// What people call the holder.
+/// Returns the label of a lock's holder: the requested one, or the caller's accessor.
 fn owner(asked: String, access: &Access) -> Result<String, Failure> {
     if asked.is_empty() {
         return Ok(access.accessor());
@@ -154,8 +154,8 @@ fn owner(asked: String, access: &Access) -> Result<String, Failure> {
     Ok(asked)
 }
 
-/// Gives a lock what it was left to the server to choose. Where a lock is taken none is needed in the request; in
-/// other writes one without an id stands for no lock.
+/// Fills in the lock fields that the caller left to the server. A lock-acquire needs no lock in the request; in other
+/// writes, a lock without an ID means no lock.
 fn fill_lock(kind: VarOpKind, var: &mut Variable, new_id: impl FnOnce() -> String) {
     match kind {
         VarOpKind::LockAcquire => {
@@ -173,7 +173,8 @@ fn fill_lock(kind: VarOpKind, var: &mut Variable, new_id: impl FnOnce() -> Strin
     }
 }
 
-/// The turn to wait for: somebody else holds the lock. Whose fence is too low would wait for nothing.
+/// Returns the queue to wait in if another caller holds the lock. A caller whose fence is too low would wait in vain,
+/// and is not queued.
 fn turn(finish: &VarFinish, state: &State) -> Option<Queue> {
     if finish.wait.is_zero() {
         return None;
@@ -184,8 +185,9 @@ fn turn(finish: &VarFinish, state: &State) -> Option<Queue> {
     waits.then(|| queue(finish))
 }
 
-/// The turn to wait for once the state has refused a lock-acquire: somebody was faster. Without a fence nothing else
-/// can have stood in the way; else the fence may have, for ever, so the lock must be seen to be held.
+/// Returns the queue to wait in after the state refused a lock-acquire because another caller was faster. Without a
+/// fence, that is the only possible conflict. With one, the fence may block for ever, so the lock must be seen to be
+/// held.
 fn turn_after(finish: &VarFinish, outcome: &VarOutcome, state: &State) -> Option<Queue> {
     match outcome {
         VarOutcome::Conflict(None) if finish.wait.is_zero() => None,
@@ -232,8 +234,8 @@ pub(super) fn finish_apply(finish: &VarFinish, resolved: &Resolved, state: &Stat
         match written {
             Some(var) => {
                 let given = if finish.items.is_empty() { NO_ITEMS } else { &finish.items };
-                // What was kept is not what its writer brought: whoever may not read it does not see it so. The lock is
-                // held all the same when it cannot be opened here.
+                // Kept items did not come from this writer, so they are shown only with read permission. The lock is
+                // held even if they cannot be decrypted here.
                 let kept = finish.keep_items.then(|| finish.may_read.then(|| open(var, ctx).ok()).flatten());
                 let items = match &kept {
                     None => given,
@@ -253,7 +255,7 @@ pub(super) fn finish_apply(finish: &VarFinish, resolved: &Resolved, state: &Stat
     Ok(Outcome::Reply(Reply { result: ReplyResult::Body(body), effects: Vec::new() }))
 }
 
-/// What the state said of each write.
+/// Returns the state's result for each write.
 fn outcomes(resolved: &Resolved) -> Result<&[VarOutcome], Failure> {
     match &resolved.result {
         ApplyResult::Vars(outcomes) => Ok(outcomes),
@@ -261,13 +263,13 @@ fn outcomes(resolved: &Resolved) -> Result<&[VarOutcome], Failure> {
     }
 }
 
-/// Its writer sees the lock that it named.
+/// Returns the view of the lock in a write's reply: visible to its holder and to management tokens.
 fn output_lock(finish: &VarFinish, var: &Var) -> LockView {
     let holds = var.lock.as_deref().is_some_and(|held| is_holder(finish, held));
     if finish.management || holds { LockView::Whole } else { LockView::Hidden }
 }
 
-/// Says what became of a write, and what stood in its way.
+/// Returns a write's result name and, if it was refused, the encoded conflicting variable.
 fn conflict(outcome: &VarOutcome, finish: &VarFinish, ctx: &Ctx) -> (&'static str, Option<Vec<u8>>) {
     let lock = if finish.management { LockView::Whole } else { LockView::WithoutId };
     match outcome {
@@ -276,7 +278,7 @@ fn conflict(outcome: &VarOutcome, finish: &VarFinish, ctx: &Ctx) -> (&'static st
             let place = Var { namespace, path, ..Var::default() };
             (CONFLICT, Some(owned(|e| push_var(e, &place, lock, NIL))))
         }
-        // What cannot be opened here is not shown: that nothing was written is the answer all the same.
+        // Items that cannot be decrypted here are redacted; the reply is still a conflict.
         VarOutcome::Conflict(Some(var)) => match finish.may_read.then(|| open(var, ctx)) {
             Some(Ok(items)) => (CONFLICT, Some(owned(|e| push_var(e, var, lock, &items)))),
             _ => (REDACTED, Some(owned(|e| push_var(e, var, lock, NIL)))),
@@ -333,7 +335,7 @@ fn prepare_of_txn(asked: Asked, namespace: &str, access: &Access, ctx: &Ctx) -> 
     }
 }
 
-/// An error that says which write is meant, counted from 1. Whoever may not write one hears no more than that.
+/// Prefixes an error with the write's number, counted from 1. A permission error is left as it is, to disclose no more.
 fn numbered(nth: u64, failure: Failure) -> Failure {
     let Failure::Text(text) = failure else { return failure };
     if text == PERMISSION_DENIED {

@@ -1,8 +1,8 @@
-//! Identities whose signature was found good, remembered with what they say: to verify and to read one anew costs ten
-//! times as much as all the rest of a heartbeat.
+//! A cache of verified identities and their claims. Verifying and parsing an identity costs ten times as much as the
+//! rest of a heartbeat.
 //!
-//! Nothing has to be forgotten when a key goes or a node changes: whoever asks names the key, and judges what the
-//! identity says each time.
+//! Entries need no invalidation when a key is deleted or a node changes: every user of an entry checks the key and
+//! evaluates the claims again.
 
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
@@ -15,7 +15,7 @@ use super::identity::Said;
 /// An Ed25519 key.
 pub(super) type PublicKey = [u8; 32];
 
-/// Stands for a token: no other has the same. Numbers, which are compared without a call.
+/// A token's SHA-256 digest, used as the cache key. It is stored as integers, which compare without a function call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Mark(u128, u128);
 
@@ -27,10 +27,10 @@ impl Mark {
     }
 }
 
-/// What an identity says, and the key that has signed it.
+/// An identity's claims, and the key that signed it.
 type Good = (Arc<Said>, PublicKey);
 
-/// The older half is forgotten when the newer one is full.
+/// A cache with two generations. The older one is dropped when the newer one is full.
 #[derive(Debug)]
 struct Remembered<T> {
     newer: Lookup<Mark, T>,
@@ -53,7 +53,7 @@ impl<T: Clone> Remembered<T> {
         Some(found)
     }
 
-    /// There are twice as many as `half` at most.
+    /// Inserts an entry. The cache holds at most twice `half` entries.
     fn add(&mut self, mark: Mark, one: T, half: usize) {
         if self.newer.len() >= half {
             self.older = std::mem::take(&mut self.newer);
@@ -64,12 +64,12 @@ impl<T: Clone> Remembered<T> {
 
 static GOOD: LazyLock<Mutex<Remembered<Good>>> = LazyLock::new(|| Mutex::new(Remembered::new()));
 
-/// What is known of a token.
+/// Looks up a verified token.
 pub(super) fn recall(mark: &Mark) -> Option<Good> {
     GOOD.lock().unwrap_or_else(PoisonError::into_inner).get(mark)
 }
 
-/// Remembers a token that was found good, in a region of so many nodes: each of them has one, and some a second.
+/// Caches a verified token. The cache is sized for `nodes` nodes: each has one identity, and some have a second.
 pub(super) fn remember(mark: Mark, good: Good, nodes: usize) {
     GOOD.lock().unwrap_or_else(PoisonError::into_inner).add(mark, good, nodes + nodes / 4 + 1024);
 }

@@ -1,4 +1,4 @@
-//! Versions of agents, compared as go-version compares them: numbers first, a pre-release before its release.
+//! Compares agent versions as go-version does: by numbers first, with a pre-release before its release.
 
 use std::cmp::Ordering;
 
@@ -8,7 +8,7 @@ pub(super) const CALLS: &str = "0.8.0-rc1";
 /// The least version whose agents take a signed identity (Nomad `nomad/node_endpoint.go`).
 pub(super) const IDENTITY: &str = "1.11.0-beta.1";
 
-/// Longer ones are no versions, bytes.
+/// Maximum length of a version in bytes.
 const MAX_BYTES: usize = 64;
 
 /// A version, borrowed from its text.
@@ -18,7 +18,7 @@ struct Version<'a> {
     pre: &'a str,
 }
 
-/// How `version` stands to `other`; `None` when either is no version.
+/// Compares `version` with `other`. Returns `None` if either is not a version.
 pub(super) fn compare(version: &str, other: &str) -> Option<Ordering> {
     let (a, b) = (parse(version)?, parse(other)?);
     Some(a.numbers.cmp(&b.numbers).then_with(|| match (a.pre.is_empty(), b.pre.is_empty()) {

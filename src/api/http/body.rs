@@ -1,8 +1,8 @@
-//! JSON bodies of requests as msgpack, by the shape of what is expected. Never holds a tree of values: text goes in,
-//! msgpack comes out, of the order of its size.
+//! Transcodes JSON request bodies to msgpack, guided by the expected shape. No tree of values is built, so memory use
+//! is proportional to the size of the body.
 //!
-//! As Go's decoder reads them: keys without regard to case, unknown ones passed over, `null` for the zero of any kind,
-//! the last of equal keys counts, and what follows the value is not looked at. Source: Nomad `command/agent/http.go`.
+//! Decoding follows Go's decoder: keys are case-insensitive, unknown keys are skipped, `null` is the zero value of any
+//! type, the last duplicate key wins, and input after the value is ignored. Source: Nomad `command/agent/http.go`.
 
 use std::fmt;
 
@@ -12,39 +12,39 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg};
 
 use super::query::go_duration;
 
-/// Values of no fixed shape nest less deep than this.
+/// Nesting limit for values of no fixed shape.
 const MAX_ANY_DEPTH: usize = 32;
 
-/// What a value is expected to be.
+/// The expected type of a JSON value.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Shape {
     /// A string.
     Text,
-    /// A truth value.
+    /// A boolean.
     Bool,
     /// An integer from 0 to 2^64 - 1.
     Unsigned,
-    /// A duration: nanoseconds, or Go's words for them.
+    /// A duration, in nanoseconds or as a Go duration string.
     Duration,
-    /// The same where zero stands for a default: one that is written in words is meant, and is a nanosecond then. As a
-    /// number it is what programs send that set none.
+    /// A duration for which zero selects a default. A zero written as a string is deliberate and becomes one
+    /// nanosecond; the number 0 is what programs send when the field is unset.
     Delay,
-    /// A time in RFC 3339; Go's binary form comes out.
+    /// An RFC 3339 time, converted to Go's binary form.
     Time,
     /// Anything, kept as it is.
     Any,
     /// A list.
     List(&'static Shape),
-    /// An object whose keys are the caller's.
+    /// An object with arbitrary keys.
     Map(&'static Shape),
     /// An object of these fields.
     Struct(Fields),
     /// An object of these fields and no others, each of them once.
     Exact(Fields),
-    /// What a write is guarded by: it is there once and never null, and is named when it is wrong, since a guard that is
-    /// passed over lets the write through.
+    /// A write's precondition. It may not be repeated or null, and errors name it, because ignoring it would let the
+    /// write through.
     Guard(&'static Shape),
-    /// Anything; passed over.
+    /// Any value; ignored.
     Skipped,
 }
 
@@ -66,10 +66,10 @@ pub(super) fn decode<T: Msg>(fields: Fields, body: &[u8]) -> Result<T, String> {
     T::decode(&mut Decoder::new(&e.out).within_own_size()).map_err(|error| error.to_string())
 }
 
-/// Reads a text that holds one value and nothing else.
+/// Decodes a text that holds exactly one value.
 ///
 /// # Errors
-/// What is wrong, and where; never a value that stands there, which may be a secret.
+/// The problem and its position, but never the offending value, which may be a secret.
 pub(super) fn decode_whole<T: Msg>(shape: Shape, text: &[u8]) -> Result<T, String> {
     let mut e = Encoder::new();
     let mut json = serde_json::Deserializer::from_slice(unmarked(text));
@@ -78,25 +78,25 @@ pub(super) fn decode_whole<T: Msg>(shape: Shape, text: &[u8]) -> Result<T, Strin
     T::decode(&mut Decoder::new(&e.out).within_own_size()).map_err(|error| error.to_string())
 }
 
-/// A text without the mark that some editors put before it.
+/// Strips the byte order mark that some editors write.
 fn unmarked(text: &[u8]) -> &[u8] {
     text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
 }
 
-/// Reads one value of a shape and writes it.
+/// Transcodes one JSON value of the given shape into the encoder.
 struct Seed<'e> {
     shape: Shape,
-    /// The name of the guard that it is.
+    /// The field's name, if the value is a precondition ([`Shape::Guard`]).
     guard: Option<&'static str>,
     /// Errors show no values.
     quiet: bool,
-    /// Of values of no fixed shape.
+    /// Nesting depth within values of no fixed shape.
     depth: usize,
     e: &'e mut Encoder,
 }
 
 impl Seed<'_> {
-    /// The error of a value of another type.
+    /// Returns the error for a value of the wrong type.
     fn wrong<E: Error>(&self, found: Unexpected<'_>) -> E {
         let found = match found {
             Unexpected::Bool(_) if self.quiet => Unexpected::Other("truth value"),
@@ -274,13 +274,13 @@ fn unknown<E: Error>(fields: Fields, key: &str) -> E {
     E::custom(format_args!("{key:?} is not known here, but {}", known.join(", ")))
 }
 
-/// The field that a key means: its own name before one that differs in case.
+/// Finds the field for a key, preferring an exact match to a case-insensitive one.
 fn field(fields: Fields, key: &str) -> Option<(&'static str, Shape)> {
     let exact = fields.iter().find(|(name, _)| *name == key);
     exact.or_else(|| fields.iter().find(|(name, _)| name.eq_ignore_ascii_case(key))).copied()
 }
 
-/// Go's binary form of a time that RFC 3339 writes, in UTC.
+/// Converts an RFC 3339 time to Go's binary form, in UTC.
 pub(super) fn go_time_of(text: &str) -> Option<Vec<u8>> {
     let (date, rest) = text.split_at_checked(10)?;
     let (day_time, rest) = rest.strip_prefix(['T', 't'])?.split_at_checked(8)?;
@@ -336,7 +336,7 @@ pub(super) fn go_time_of(text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Numbers of so many digits each, with a separator between them and nothing else.
+/// Parses fixed-width decimal numbers joined by `separator`, and rejects anything else.
 fn numbers<const N: usize>(text: &str, separator: &str, digits: [usize; N]) -> Option<[i64; N]> {
     let mut values = [0; N];
     let mut parts = text.split(separator);

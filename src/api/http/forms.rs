@@ -1,4 +1,4 @@
-//! The shapes of JSON bodies by request, and arguments of calls that only this interface makes.
+//! Shapes of the JSON request bodies, and argument types for calls that only the HTTP API makes.
 //!
 //! Source: Nomad `api`, the package that its clients are written with.
 
@@ -12,12 +12,12 @@ use super::body::Fields;
 use super::body::Shape;
 use super::body::Shape::{Any, Bool, Delay, Duration, Exact, Guard, List, Map, Skipped, Struct, Text, Time, Unsigned};
 
-/// The index that something is to have for a write to go on.
+/// The index that an object must have for a check-and-set write to succeed.
 const CHECK_INDEX: Shape = Guard(&Unsigned);
 
 const LOCK: Fields = &[("ID", Guard(&Text)), ("TTL", Duration), ("LockDelay", Delay)];
 
-/// A variable, and what comes with the lock operations on one.
+/// A variable, including the fields of lock operations.
 pub(super) const VARIABLE: Fields = &[
     ("Namespace", Text),
     ("Path", Text),
@@ -27,7 +27,7 @@ pub(super) const VARIABLE: Fields = &[
     ("Items", Map(&Text)),
 ];
 
-/// A variable in one of several writes: as it was read, with what a write has no use for.
+/// A variable in a transaction. Read-only fields are accepted and ignored, so the result of a read can be sent back.
 const WRITTEN_VARIABLE: Fields = &[
     ("Namespace", Guard(&Text)),
     ("Path", Guard(&Text)),
@@ -39,11 +39,11 @@ const WRITTEN_VARIABLE: Fields = &[
     ("ModifyTime", Skipped),
 ];
 
-/// Several writes at once. No peer sends them, so that nothing has to be passed over.
+/// The operations of a transaction. Nomad's clients never send them, so unknown fields can be rejected.
 pub(super) const OPS: Shape =
     List(&Exact(&[("Op", Guard(&Text)), ("Var", Exact(WRITTEN_VARIABLE)), ("Fence", Guard(&Unsigned))]));
 
-/// The body that holds them.
+/// The body of a transaction.
 pub(super) const TXN: Shape = Exact(&[("Ops", OPS)]);
 
 /// A token.
@@ -82,13 +82,13 @@ pub(super) const ROLE: Fields = &[
     ("ModifyIndex", CHECK_INDEX),
 ];
 
-/// The secret that the first token is to have.
+/// The secret to give to the bootstrap token.
 pub(super) const BOOTSTRAP: Fields = &[("BootstrapSecret", Text)];
 
 /// A one-time token's secret.
 pub(super) const EXCHANGE: Fields = &[("OneTimeSecretID", Text)];
 
-/// Whom an introduction is for.
+/// A request for a node introduction token.
 pub(super) const INTRODUCTION: Fields = &[("TTL", Duration), ("NodeName", Text), ("NodePool", Text)];
 
 /// A namespace.
@@ -126,16 +126,16 @@ pub(super) const DRAIN: Fields = &[
     ("Meta", Map(&Text)),
 ];
 
-/// Whether a node takes work.
+/// A node's scheduling eligibility.
 pub(super) const ELIGIBILITY: Fields = &[("NodeID", Text), ("Eligibility", Text)];
 
-/// What is noted about a node.
+/// A node's metadata.
 pub(super) const NODE_META: Fields = &[("NodeID", Text), ("Meta", Map(&Text))];
 
-/// A node, and nothing else.
+/// A body that only names a node.
 pub(super) const NODE_ONLY: Fields = &[("NodeID", Text)];
 
-/// How servers are looked after.
+/// The autopilot configuration.
 pub(super) const AUTOPILOT: Fields = &[
     ("CleanupDeadServers", Bool),
     ("LastContactThreshold", Duration),
@@ -167,10 +167,10 @@ pub(super) const SCHEDULER: Fields = &[
     ("ModifyIndex", CHECK_INDEX),
 ];
 
-/// What a shell wants completed.
+/// A prefix search, used for shell completion.
 pub(super) const SEARCH: Fields = &[("Prefix", Text), ("Context", Text), ("Namespace", Text), ("Region", Text)];
 
-/// A session that is to be opened.
+/// A request to open a session.
 pub(super) const SESSION: Fields = &[("TTL", Duration), ("Name", Text)];
 
 wire_structs! {
@@ -183,14 +183,14 @@ wire_structs! {
         /// Kept in LastDrain.
         meta: BTreeMap<String, String> = "Meta",
     }
-    /// How a node is to be drained.
+    /// Parameters of a drain.
     pub struct DrainSpec {
-        /// Nanoseconds.
+        /// The drain's deadline, in nanoseconds.
         deadline: i64 = "Deadline",
         /// Leaves system jobs alone.
         ignore_system_jobs: bool = "IgnoreSystemJobs",
     }
-    /// Body of a lock's renewal: of the variable, only what is needed.
+    /// Body of a lock renewal: only the variable's fields that a renewal needs.
     pub struct RenewBody {
         /// The namespace; empty for the request's.
         namespace: String = "Namespace",
@@ -199,20 +199,20 @@ wire_structs! {
     }
     /// Body of a search.
     pub struct SearchBody {
-        /// What names begin with.
+        /// The prefix to search for.
         prefix: String = "Prefix",
-        /// What kind of names.
+        /// The kind of object to search.
         context: String = "Context",
-        /// Where.
+        /// The namespace to search.
         namespace: String = "Namespace",
-        /// Where.
+        /// The region to search.
         region: String = "Region",
     }
     /// Arguments of NodeMeta.Apply.
     pub struct NodeMetaApplyRequest {
-        /// Which node.
+        /// ID of the node.
         node_id: String = "NodeID",
-        /// What is to be noted; nil removes.
+        /// The metadata to set; a nil value removes its key.
         meta: BTreeMap<String, Option<String>> = "Meta",
         ..query: QueryOptions,
     }

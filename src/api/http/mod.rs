@@ -1,6 +1,6 @@
-//! The HTTP API: which call a request stands for, and how its answer looks. Pure: no socket, no state.
+//! The HTTP API: maps a request to an RPC call, and the call's result to a response. Uses no sockets and no state.
 //!
-//! A new path is a row of `paths`. Source: Nomad `command/agent/http.go`.
+//! To add a path, add a row in `paths`. Source: Nomad `command/agent/http.go`.
 
 mod body;
 mod forms;
@@ -41,51 +41,51 @@ pub use self::visitors::{Visitors, is_health_check};
 use super::outcome::ReplyResult;
 use super::{Method, StreamingMethod};
 
-/// What a request needs.
+/// The action that serves an HTTP request.
 #[derive(Debug)]
 pub enum Plan {
-    /// Nothing more: this is the answer.
+    /// Send this response; no call is needed.
     Reply(HttpReply),
-    /// A call; its result is shown by [`render`].
+    /// Make a call, and convert its result with [`render`].
     Call {
-        /// Which method.
+        /// The method to call.
         method: &'static Method,
-        /// Its body.
+        /// The encoded arguments.
         body: Vec<u8>,
-        /// What is to be added to it.
+        /// Session fields to add to the arguments.
         marks: Marks,
-        /// How its answer is shown.
+        /// Options for rendering the result.
         view: View,
     },
     /// A streaming call whose messages become the body.
     Stream {
-        /// Which method.
+        /// The method to call.
         method: &'static StreamingMethod,
-        /// Its argument.
+        /// The encoded argument.
         argument: Vec<u8>,
-        /// What its messages are turned into.
+        /// The format of the response body.
         body: StreamBody,
     },
     /// An upload, fed to a streaming call ([`HttpRequest::upload`]).
     Upload {
-        /// Which method.
+        /// The method to call.
         method: &'static StreamingMethod,
-        /// Its argument.
+        /// The encoded argument.
         argument: Vec<u8>,
     },
     /// The server's metrics.
     Metrics {
-        /// In Prometheus' text form.
+        /// Whether to use Prometheus' text format.
         prometheus: bool,
-        /// With line breaks.
+        /// Whether to pretty-print JSON.
         pretty: bool,
     },
 }
 
-/// What the messages of a streaming call become.
+/// The format in which a streaming call's messages become a response body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamBody {
-    /// Event.Stream: a document a line.
+    /// Event.Stream: one JSON document per line.
     Events,
     /// Agent.Monitor: payloads as they are, `text/plain`.
     MonitorPlain,
@@ -95,35 +95,35 @@ pub enum StreamBody {
     Snapshot,
 }
 
-/// How the answer of a call is shown.
+/// Options for rendering a call's result as an HTTP response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct View {
-    /// With line breaks.
+    /// Whether to pretty-print JSON.
     pub pretty: bool,
-    /// Send it packed: the request accepts gzip.
+    /// Whether to compress the response; set if the request accepts gzip.
     pub gzip: bool,
-    /// Whether the answer is for another origin's page too: the request has an Origin, on a path that permits it.
+    /// Whether to send CORS headers; set if the request has a permitted Origin and the path allows cross-origin access.
     pub cors: bool,
-    /// Seconds after which to ask again, should nobody lead (R8.7).
+    /// Value of Retry-After, in seconds, if there is no leader (R8.7).
     pub retry_after_seconds: u8,
-    /// What is taken of the reply's body, and which headers go with it.
+    /// The part of the reply to render, and the headers to send with it.
     pub kind: Show,
 }
 
-/// What planning knows of the server.
+/// Facts about the server and the connection that [`plan`] needs.
 #[derive(Clone, Debug)]
 pub struct HttpFacts {
     /// The server's own region.
     pub region: Arc<str>,
-    /// Whom the API answers.
+    /// The origins and host names that the API accepts.
     pub visitors: Arc<Visitors>,
     /// Whether the request came over a loopback address, without TLS.
     pub is_loopback: bool,
-    /// Whether there is a web page.
+    /// Whether the web UI is enabled.
     pub ui: bool,
 }
 
-/// Decides what a request needs. Never fails: what cannot be read is answered.
+/// Decides how to serve a request. Never fails: a malformed request yields an error response.
 pub fn plan(request: &HttpRequest, facts: &HttpFacts) -> Plan {
     let cors = match facts.visitors.admit(request, facts.is_loopback) {
         Ok(is_permitted) => is_permitted && permits_origins(&request.path),
@@ -184,13 +184,13 @@ fn planned(request: &HttpRequest, facts: &HttpFacts, cors: bool) -> Planned {
     marked((path.plan)(&Ask { request, facts, query, parts, view })?, request)
 }
 
-/// All paths, `:` and `*` for what may be anything.
+/// Returns all path patterns, with `:` and `*` as wildcards.
 #[cfg(test)]
 pub(crate) fn patterns() -> Vec<String> {
     paths::patterns()
 }
 
-/// A plan with what the headers about sessions say, or their refusal.
+/// Adds the request's session headers to a plan, or refuses the request if they are invalid.
 fn marked(plan: Plan, request: &HttpRequest) -> Planned {
     let wrong = |text: String| refusal(400, &text);
     let heads = SessionHeads::read(&request.headers).map_err(wrong)?;
@@ -206,12 +206,12 @@ fn marked(plan: Plan, request: &HttpRequest) -> Planned {
     }
 }
 
-/// The answer to a call.
+/// Renders a call's result as an HTTP response.
 pub fn render(view: &View, result: &ReplyResult) -> HttpReply {
     render_warned(view, result, "")
 }
 
-/// The answer to a call. `/v1/agent/health` tells the warning though a leader is known; empty for none.
+/// Like [`render`], with a `warning` (empty for none) that `/v1/agent/health` reports even if a leader is known.
 pub fn render_warned(view: &View, result: &ReplyResult, warning: &str) -> HttpReply {
     let mut reply = match result {
         ReplyResult::Body(body) => render::body(view, body, warning)
@@ -222,7 +222,7 @@ pub fn render_warned(view: &View, result: &ReplyResult, warning: &str) -> HttpRe
     reply
 }
 
-/// The answer to a streaming call whose first message is an error: the status is the code, where it is one.
+/// Renders the error that a streaming call sent as its first message. A code that is an HTTP status becomes the status.
 pub fn render_stream_error(code: i64, text: &str) -> HttpReply {
     match u16::try_from(code) {
         Ok(status) if (400..=599).contains(&status) && status != 500 => {
@@ -232,12 +232,12 @@ pub fn render_stream_error(code: i64, text: &str) -> HttpReply {
     }
 }
 
-/// The answer where the peer serves something and we do not.
+/// Returns the 501 response for a path that Nomad serves and holdfast does not.
 fn not_served(request: &HttpRequest) -> HttpReply {
     text_reply(501, &format!("not served by holdfast: {} {}", request.method, request.path))
 }
 
-/// Whether pages of other origins may read what is at a path.
+/// Whether a path allows cross-origin access.
 fn permits_origins(path: &str) -> bool {
     path == "/v1/vars" || path.starts_with("/v1/var/") || path.starts_with("/v1/client/")
 }
@@ -251,7 +251,7 @@ fn add_cors(cors: bool, reply: &mut HttpReply) {
 
 const ALLOW_ORIGIN: &str = "Access-Control-Allow-Origin";
 
-/// The answer to a browser that asks whether it may ask. A method that it may not use is not named.
+/// Answers a CORS preflight request, or returns `None` for any other request. A forbidden HTTP method is not listed.
 fn preflight(request: &HttpRequest, cors: bool) -> Option<HttpReply> {
     let method = request.header("access-control-request-method")?;
     if !cors || request.method != "OPTIONS" {
@@ -268,7 +268,7 @@ fn preflight(request: &HttpRequest, cors: bool) -> Option<HttpReply> {
     Some(reply)
 }
 
-/// Whether the answer may be packed: an Accept-Encoding lists gzip with a weight above 0 (RFC 9110 section 12.5.3).
+/// Whether the response may be compressed: Accept-Encoding lists gzip with a weight above 0 (RFC 9110 section 12.5.3).
 pub fn accepts_gzip(request: &HttpRequest) -> bool {
     request.header("accept-encoding").unwrap_or_default().split(',').any(|coding| {
         let (name, rest) = coding.split_once(';').unwrap_or((coding, ""));
@@ -277,8 +277,8 @@ pub fn accepts_gzip(request: &HttpRequest) -> bool {
     })
 }
 
-/// One or two seconds, by what was asked and by whom, so that not all come back at once (R8.7). FNV-1a; the token is
-/// left out of it.
+/// Returns 1 or 2, from a hash of the request and its sender, so that clients do not all retry at once (R8.7). The hash
+/// is FNV-1a and excludes the token.
 fn retry_after_seconds(request: &HttpRequest) -> u8 {
     let parts = [&request.path, &request.query].into_iter().map(String::as_bytes);
     let headers = request.headers.iter().filter(|(name, _)| matches!(name.as_str(), "host" | "user-agent"));

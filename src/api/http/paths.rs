@@ -1,8 +1,8 @@
-//! Which path is served by what: a row a path, in groups by the segment behind `/v1`.
+//! The route table: one row per path, grouped by the first segment after `/v1`.
 //!
-//! A pattern is what follows the group's segment: words, `:` for one segment, `*` for all the rest, empty too; the
-//! empty pattern is the group's segment alone. The first row that fits counts. Source: Nomad
-//! `command/agent/http.go`, `registerHandlers`.
+//! A pattern describes the path after the group's segment. It consists of literal segments, `:` for any one segment,
+//! and `*` for the rest, which may be empty. The empty pattern matches the group's segment alone. The first matching
+//! row wins. Source: Nomad `command/agent/http.go`, `registerHandlers`.
 
 use std::borrow::Cow;
 
@@ -18,24 +18,24 @@ use super::reply::{INVALID_METHOD, Refusal, refusal};
 use super::{HttpFacts, Marks, Plan, StreamBody, View, not_served};
 use super::{paths_acl, paths_agent, paths_nodes, paths_operator, paths_others, paths_vars};
 
-/// What a path makes of a request, or the answer that refuses it.
+/// A route's plan for a request, or the response that refuses it.
 pub(super) type Planned = Result<Plan, Refusal>;
 
-/// One row.
+/// A route.
 pub(super) struct Path {
-    /// See the module.
+    /// The path pattern; the module documentation gives the syntax.
     pub(super) pattern: &'static str,
-    /// What it makes of a request.
+    /// Builds the plan for a matching request.
     pub(super) plan: fn(&Ask<'_>) -> Planned,
 }
 
-/// The rows of one segment behind `/v1`.
+/// The routes under one segment after `/v1`.
 struct Group {
     segment: &'static str,
     paths: &'static [Path],
 }
 
-/// All rows; what is asked most stands first.
+/// All route groups, the most frequently requested first.
 static GROUPS: &[Group] = &[
     Group { segment: "var", paths: paths_vars::VAR },
     Group { segment: "vars", paths: paths_vars::VARS },
@@ -63,7 +63,7 @@ static GROUPS: &[Group] = &[
     Group { segment: "scaling", paths: paths_others::SCALING },
 ];
 
-/// Segments behind `/v1` of which the peer serves something and we nothing.
+/// Segments after `/v1` that Nomad serves and holdfast does not.
 const PEERS_ONLY: &[&str] = &[
     "allocation",
     "deployment",
@@ -95,13 +95,13 @@ pub(super) fn patterns() -> Vec<String> {
     groups.chain(paths_others::ROOT.iter().map(|path| format!("/{}", path.pattern))).collect()
 }
 
-/// What there is at a path.
+/// The result of a route lookup.
 pub(super) enum Found<'p> {
-    /// A row, and the parts that its `:` and `*` stand for, still percent-encoded.
+    /// The matching route, and the values of its `:` and `*`, still percent-encoded.
     Here(&'static Path, Vec<&'p str>),
-    /// Something that the peer serves and we do not.
+    /// A path that Nomad serves and holdfast does not.
     NotServed,
-    /// Nothing.
+    /// An unknown path.
     Nothing,
 }
 
@@ -135,7 +135,7 @@ fn row<'p>(rows: &'static [Path], rest: Option<&'p str>) -> Option<(&'static Pat
     rows.iter().find_map(|row| Some((row, fits(row.pattern, rest)?)))
 }
 
-/// The parts that a pattern's `:` and `*` stand for; `None` when it does not fit.
+/// Matches a path against a pattern. Returns the values of its `:` and `*`, or `None` if it does not match.
 fn fits<'p>(pattern: &str, rest: Option<&'p str>) -> Option<Vec<&'p str>> {
     let Some(mut rest) = rest else { return pattern.is_empty().then(Vec::new) };
     if pattern.is_empty() {
@@ -160,8 +160,8 @@ fn fits<'p>(pattern: &str, rest: Option<&'p str>) -> Option<Vec<&'p str>> {
     Some(parts)
 }
 
-/// A path without empty segments, `.` and `..`; `None` when it is so already. Escapes are not looked into: what they
-/// hide is part of a name.
+/// Removes empty segments, `.` and `..` from a path. Returns `None` if there are none. Percent escapes are not decoded:
+/// an escaped character is part of a name.
 pub(super) fn cleaned(path: &str) -> Option<String> {
     if !path.starts_with('/') || !needs_cleaning(path) {
         return None;
@@ -191,27 +191,27 @@ fn needs_cleaning(path: &str) -> bool {
     path.contains("//") || path.split('/').any(|segment| matches!(segment, "." | ".."))
 }
 
-/// A request, as a row sees it.
+/// A parsed request, as passed to a route.
 pub(super) struct Ask<'a> {
     /// The request.
     pub(super) request: &'a HttpRequest,
-    /// What is known of the server.
+    /// Facts about the server.
     pub(super) facts: &'a HttpFacts,
-    /// Its parameters.
+    /// The query parameters.
     pub(super) query: Query<'a>,
-    /// What the pattern's `:` and `*` stand for.
+    /// The decoded values of the pattern's `:` and `*`.
     pub(super) parts: Vec<Cow<'a, str>>,
-    /// How its answer is shown, but for its kind.
+    /// Rendering options; the route sets `kind`.
     pub(super) view: View,
 }
 
 impl Ask<'_> {
-    /// `GET` and its like.
+    /// Returns the HTTP method, such as `GET`.
     pub(super) fn method(&self) -> &str {
         &self.request.method
     }
 
-    /// What the nth `:` or `*` stands for.
+    /// Returns the value of the pattern's nth `:` or `*`.
     pub(super) fn part(&self, nth: usize) -> &str {
         self.parts.get(nth).map_or("", |part| part)
     }
@@ -221,7 +221,7 @@ impl Ask<'_> {
         if self.method() == "GET" { Ok(()) } else { Err(refusal(405, INVALID_METHOD)) }
     }
 
-    /// Refuses writes to what the peer lets be written and we do not, and other methods.
+    /// Refuses any method but GET, for a resource that is writable in Nomad only: writes get 501, other methods 405.
     pub(super) fn only_read_here(&self) -> Result<(), Refusal> {
         match self.method() {
             "PUT" | "POST" | "DELETE" => Err(not_served(self.request).into()),
@@ -234,46 +234,46 @@ impl Ask<'_> {
         if matches!(self.method(), "PUT" | "POST") { Ok(()) } else { Err(refusal(405, INVALID_METHOD)) }
     }
 
-    /// What a read takes.
+    /// Returns the query options for a read.
     pub(super) fn read(&self) -> Result<QueryOptions, Refusal> {
         self.query.read_options(self.request, &self.facts.region)
     }
 
-    /// What a read takes that never waits.
+    /// Returns the query options for a read that never blocks.
     pub(super) fn unwaiting(&self) -> Result<QueryOptions, Refusal> {
         self.query.unwaiting_options(self.request, &self.facts.region)
     }
 
-    /// What a read takes that this server answers itself, whatever region is named.
+    /// Returns the query options for a read that this server answers itself, whichever region the request names.
     pub(super) fn local(&self) -> Result<QueryOptions, Refusal> {
         let mut options = self.read()?;
         options.region = self.facts.region.as_ref().to_owned();
         Ok(options)
     }
 
-    /// What a write takes.
+    /// Returns the options for a write.
     pub(super) fn write(&self) -> WriteRequest {
         self.query.write_request(self.request, &self.facts.region)
     }
 
-    /// The body.
+    /// Decodes the JSON body.
     pub(super) fn body<T: Msg>(&self, fields: Fields) -> Result<T, Refusal> {
         self.body_or("", fields)
     }
 
-    /// The same; the answer to a bad one begins with `what`.
+    /// Decodes the JSON body, and prefixes any error text with `what`.
     pub(super) fn body_or<T: Msg>(&self, what: &str, fields: Fields) -> Result<T, Refusal> {
         body::decode(fields, &self.request.body).map_err(|error| refusal(400, &format!("{what}{error}")))
     }
 
-    /// A call.
+    /// Plans a call of the named method.
     pub(super) fn call(&self, name: &str, arguments: &impl Msg, kind: Show) -> Planned {
         let method = api::method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
         let (body, marks) = (arguments.to_bytes(), Marks::default());
         Ok(Plan::Call { method, body, marks, view: View { kind, ..self.view } })
     }
 
-    /// A streaming call.
+    /// Plans a call of the named streaming method.
     pub(super) fn stream(&self, name: &str, argument: &impl Msg, body: StreamBody) -> Planned {
         let method = api::streaming_method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
         Ok(Plan::Stream { method, argument: argument.to_bytes(), body })

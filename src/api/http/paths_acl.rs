@@ -1,4 +1,4 @@
-//! `/v1/acl`, `/v1/namespaces` and `/v1/namespace`.
+//! Routes for `/v1/acl`, `/v1/namespaces` and `/v1/namespace`.
 //!
 //! Source: Nomad `command/agent/acl_endpoint.go`, `namespace_endpoint.go`.
 
@@ -61,7 +61,7 @@ fn policies(ask: &Ask<'_>) -> Planned {
     ask.call("ACL.ListPolicies", &GenericRequest { query: ask.read()? }, Show::List("Policies"))
 }
 
-/// Whoever is no manager is shown the policies it has, and no others.
+/// Lists the caller's policies: ACL.ListPolicies already limits its result to them, except for management tokens.
 fn own_policies(ask: &Ask<'_>) -> Planned {
     policies(ask)
 }

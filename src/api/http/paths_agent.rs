@@ -1,4 +1,4 @@
-//! `/v1/status`, `/v1/regions`, `/v1/agent`, `/v1/metrics` and `/v1/event`.
+//! Routes for `/v1/status`, `/v1/regions`, `/v1/agent`, `/v1/metrics` and `/v1/event`.
 //!
 //! Source: Nomad `command/agent/agent_endpoint.go`, `status_endpoint.go`, `region_endpoint.go`, `event_endpoint.go`.
 
@@ -45,7 +45,7 @@ pub(super) static AGENT: &[Path] = &[
     },
 ];
 
-/// Workers place jobs, and there are none of either.
+/// Answers with the fixed JSON `none`, since holdfast has no scheduler workers.
 fn no_workers(ask: &Ask<'_>, none: &str) -> Planned {
     ask.only_read_here()?;
     Ok(Plan::Reply(json_reply(200, none.to_owned(), ask.view.pretty)))
@@ -98,7 +98,7 @@ fn agent_self(ask: &Ask<'_>) -> Planned {
     ask.call("Holdfast.AgentSelf", &GenericRequest { query: ask.local()? }, Show::AgentSelf)
 }
 
-/// Only agents that are clients keep such a list.
+/// Refuses `/v1/agent/servers`: only client agents keep a server list.
 fn servers(ask: &Ask<'_>) -> Planned {
     match ask.method() {
         "GET" | "PUT" | "POST" => Err(refusal(501, INVALID_METHOD)),
@@ -128,7 +128,7 @@ fn reload(ask: &Ask<'_>) -> Planned {
     ask.call("Holdfast.Reload", &GenericRequest { query: ask.local()? }, Show::Empty(Heads::None))
 }
 
-/// What a node says of its host.
+/// Requests a node's host information.
 fn host(ask: &Ask<'_>) -> Planned {
     ask.get_only()?;
     let arguments =

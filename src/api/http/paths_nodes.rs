@@ -1,4 +1,4 @@
-//! `/v1/nodes`, `/v1/node/` and `/v1/client/`: the registry, and calls that go on to a node.
+//! Routes for `/v1/nodes`, `/v1/node/` and `/v1/client/`: the registry, and calls that are forwarded to a node.
 //!
 //! Source: Nomad `command/agent/node_endpoint.go`.
 
@@ -124,7 +124,7 @@ fn evaluate(ask: &Ask<'_>) -> Planned {
     ask.call("Node.Evaluate", &arguments, Show::Whole(Heads::Write))
 }
 
-/// The node of a call that goes on to one.
+/// Returns the target node's ID from the `node_id` parameter, or else from the body.
 fn wanted_node(ask: &Ask<'_>, in_body: &str) -> Result<String, Refusal> {
     match ask.query.filled("node_id").unwrap_or(in_body) {
         "" => Err(refusal(400, "No local Node and node_id not provided")),

@@ -1,6 +1,6 @@
-//! `/v1/operator` and `/v1/system`.
+//! Routes for `/v1/operator` and `/v1/system`.
 //!
-//! Source: Nomad `command/agent/operator_endpoint.go` for the words of errors.
+//! Source of the error texts: Nomad `command/agent/operator_endpoint.go`.
 
 use std::net::SocketAddr;
 
@@ -131,7 +131,7 @@ fn health(ask: &Ask<'_>) -> Planned {
     if ask.method() != "GET" {
         return Err(refusal(404, INVALID_METHOD));
     }
-    // The leader alone knows; whoever asks for a stale answer gets its word too.
+    // Only the leader knows, so it answers even a stale query.
     let query = QueryOptions { allow_stale: false, ..ask.read()? };
     ask.call("Operator.ServerHealth", &GenericRequest { query }, Show::ServerHealth)
 }
@@ -168,7 +168,7 @@ fn snapshot(ask: &Ask<'_>) -> Planned {
     }
 }
 
-/// There is none to show, and none to take.
+/// Answers 204, since there is no licence to read or install.
 fn license(ask: &Ask<'_>) -> Planned {
     ask.only_read_here()?;
     Ok(Plan::Reply(empty_reply(204)))
@@ -195,7 +195,7 @@ fn rotate(ask: &Ask<'_>) -> Planned {
     ask.call("Keyring.Rotate", &arguments, Show::Whole(Heads::Write))
 }
 
-/// A parameter that means yes when it is there, unless its value says no.
+/// Reads a boolean parameter that is true if present, unless its value says otherwise.
 fn asked_for(ask: &Ask<'_>, name: &str) -> Result<bool, Refusal> {
     let given = ask.query.bool(name).map_err(|error| refusal(400, &format!("invalid {name}: {error}")))?;
     Ok(given.unwrap_or(ask.query.has(name)))

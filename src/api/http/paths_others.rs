@@ -1,4 +1,4 @@
-//! `/v1/search`, lists of what there is none of, our own `/v1/holdfast`, and what lies outside `/v1`.
+//! Routes for `/v1/search`, the always-empty lists, holdfast's own `/v1/holdfast`, and paths outside `/v1`.
 //!
 //! Source: Nomad `command/agent/http.go`, `search_endpoint.go`.
 
@@ -15,33 +15,33 @@ use super::{Plan, not_served, paths_agent, paths_nodes, paths_sessions, paths_va
 /// Below `/v1/search`.
 pub(super) static SEARCH: &[Path] = &[Path { pattern: "", plan: search }];
 
-/// Below `/v1/jobs`: there are none, and tools that ask are told so.
+/// Below `/v1/jobs`: an empty list.
 pub(super) static JOBS: &[Path] = &[Path { pattern: "", plan: |ask| none_of_them(ask, "Job.List", "Jobs") }];
 
-/// The same below `/v1/allocations`.
+/// Below `/v1/allocations`: an empty list.
 pub(super) static ALLOCATIONS: &[Path] =
     &[Path { pattern: "", plan: |ask| none_of_them(ask, "Alloc.List", "Allocations") }];
 
-/// The same below `/v1/evaluations`.
+/// Below `/v1/evaluations`: an empty list.
 pub(super) static EVALUATIONS: &[Path] =
     &[Path { pattern: "", plan: |ask| none_of_them(ask, "Eval.List", "Evaluations") }];
 
-/// The same below `/v1/deployments`.
+/// Below `/v1/deployments`: an empty list.
 pub(super) static DEPLOYMENTS: &[Path] =
     &[Path { pattern: "", plan: |ask| none_of_them(ask, "Deployment.List", "Deployments") }];
 
-/// The same below `/v1/services`.
+/// Below `/v1/services`: an empty list.
 pub(super) static SERVICES: &[Path] =
     &[Path { pattern: "", plan: |ask| none_of_them(ask, "ServiceRegistration.List", "Services") }];
 
-/// The same below `/v1/volumes`.
+/// Below `/v1/volumes`: an empty list.
 pub(super) static VOLUMES: &[Path] = &[Path { pattern: "", plan: volumes }];
 
-/// The same below `/v1/plugins`.
+/// Below `/v1/plugins`: an empty list.
 pub(super) static PLUGINS: &[Path] =
     &[Path { pattern: "", plan: |ask| none_of_them(ask, "CSIPlugin.List", "Plugins") }];
 
-/// The same below `/v1/scaling`.
+/// Below `/v1/scaling`: an empty list.
 pub(super) static SCALING: &[Path] =
     &[Path { pattern: "policies", plan: |ask| none_of_them(ask, "Scaling.ListPolicies", "Policies") }];
 
@@ -77,7 +77,7 @@ fn search(ask: &Ask<'_>) -> Planned {
     ask.put_only()?;
     let body: SearchBody = ask.body(forms::SEARCH)?;
     let mut query = ask.read()?;
-    // What stands in the address counts before what stands in the body.
+    // Query parameters override the body.
     for (name, given, field) in [
         ("prefix", body.prefix, &mut query.prefix),
         ("namespace", body.namespace, &mut query.namespace),
@@ -112,7 +112,7 @@ fn jwks(ask: &Ask<'_>) -> Planned {
     ask.call("Keyring.ListPublic", &GenericRequest { query: ask.read()? }, Show::Jwks)
 }
 
-/// Whoever can answer lives.
+/// Answers the liveness probe, which always succeeds.
 fn alive(ask: &Ask<'_>) -> Planned {
     match ask.method() {
         "GET" | "HEAD" => Ok(Plan::Reply(text_reply(200, "ok"))),
@@ -120,12 +120,12 @@ fn alive(ask: &Ask<'_>) -> Planned {
     }
 }
 
-/// Where browsers arrive.
+/// Serves the landing page at `/`.
 fn door(ask: &Ask<'_>) -> Planned {
     if !matches!(ask.method(), "GET" | "HEAD") {
         return Err(refusal(405, INVALID_METHOD));
     }
-    // Where `nomad ui` sends people: on to the page, with the one-time token.
+    // `nomad ui` opens this URL: redirect to the web UI, with the one-time token.
     if ask.facts.ui && ask.query.get("ott").is_some() {
         return Ok(Plan::Reply(moved(&format!("/ui/?{}", ask.request.query))));
     }

@@ -1,5 +1,5 @@
-//! `/v1/holdfast/session` and `/v1/holdfast/sessions`. The key of a session is shown in a header and nowhere else, since
-//! addresses end up in logs.
+//! Routes for `/v1/holdfast/session` and `/v1/holdfast/sessions`. A session's key is accepted only in a header, since
+//! URLs end up in logs.
 //!
 //! Rules: R2.12, R2.22 to R2.28.
 
@@ -13,7 +13,7 @@ use super::render::{Heads, Show};
 use super::reply::{INVALID_METHOD, Refusal, refusal};
 use super::session_heads::{Owner, SESSION, SessionHeads};
 
-/// PUT `/v1/holdfast/session`: all that is in its body may be left out, and the body too.
+/// PUT `/v1/holdfast/session`. The body and all its fields are optional.
 pub(super) fn open(ask: &Ask<'_>) -> Planned {
     ask.put_only()?;
     let body = if ask.request.body.is_empty() { SessionOpenRequest::default() } else { ask.body(forms::SESSION)? };
@@ -31,7 +31,7 @@ pub(super) fn one(ask: &Ask<'_>) -> Planned {
     ask.call(name, &SessionRequest { id, key, write: ask.write() }, kind)
 }
 
-/// DELETE `/v1/holdfast/sessions/:id`: an operator closes a session, whose key is its owner's alone.
+/// DELETE `/v1/holdfast/sessions/:id`: an operator closes a session without its key, which only the owner has.
 pub(super) fn close_any(ask: &Ask<'_>) -> Planned {
     if ask.method() != "DELETE" {
         return Err(refusal(405, INVALID_METHOD));
@@ -56,7 +56,7 @@ pub(super) fn list(ask: &Ask<'_>) -> Planned {
     ask.call("Session.List", &GenericRequest { query: ask.read()? }, Show::List("Sessions"))
 }
 
-/// The session that the path names, with the key that the header shows for it.
+/// Returns the session that the path names, with its key from the header.
 fn owner(ask: &Ask<'_>) -> Result<Owner, Refusal> {
     let id = number(ask.part(0), "session id")?;
     let heads = SessionHeads::read(&ask.request.headers).map_err(|text| refusal(400, &text))?;

@@ -1,4 +1,4 @@
-//! `/v1/vars` and `/v1/var/`: variables, their locks, and our extensions to them.
+//! Routes for `/v1/vars` and `/v1/var/`: variables, their locks, and holdfast's extensions to them.
 //!
 //! Source: Nomad `command/agent/variable_endpoint.go`. Rules: R8.1 (`fence`), R8.10, R8.28 (`wait`, `owner`), R8.29.
 
@@ -37,7 +37,7 @@ fn one(ask: &Ask<'_>) -> Planned {
         }
         "PUT" | "POST" => put(ask, path),
         "DELETE" => delete(ask, path),
-        // Not 405, as everywhere else.
+        // 400 here, unlike the 405 of the other paths.
         _ => Err(refusal(400, INVALID_METHOD)),
     }
 }

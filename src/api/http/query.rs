@@ -1,7 +1,7 @@
-//! The parameters of a request, and what every read and write takes of them. Never fails otherwise than with the
-//! answer that says what is wrong.
+//! Parses a request's query parameters into the options that all reads and writes share. Errors describe the problem to
+//! the client.
 //!
-//! Source: Nomad `command/agent/http.go`. Words of errors are those of Go's strconv, which clients print.
+//! Source: Nomad `command/agent/http.go`. Error texts are those of Go's strconv, which clients print.
 
 use std::borrow::Cow;
 
@@ -11,16 +11,16 @@ use crate::wire::http::HttpRequest;
 
 use super::reply::{Refusal, refusal};
 
-/// Parameters of one request.
+/// Maximum number of parameters in a request.
 pub(super) const MAX_PARAMETERS: usize = 1024;
 
-/// Numbers that writes can be guarded by, and how the paths begin that take them.
+/// Precondition parameters of writes, each with the path prefixes that accept it.
 const GUARDS: &[(&str, &[&str])] = &[
     ("cas", &["/v1/var/", "/v1/operator/autopilot/configuration", "/v1/operator/scheduler/configuration"]),
     ("fence", &["/v1/var/"]),
 ];
 
-/// What says whether a write is made, where, and what it leaves alone.
+/// Parameters that decide whether a write happens, where, and which data it preserves.
 const WRITE_PARAMETERS: &[&str] =
     &["cas", "fence", "lock-acquire", "lock-renew", "lock-release", "keep-items", "namespace", "region"];
 
@@ -28,7 +28,7 @@ const WRITE_PARAMETERS: &[&str] =
 pub(super) struct Query<'a>(Vec<(Cow<'a, str>, Cow<'a, str>)>);
 
 impl<'a> Query<'a> {
-    /// Reads what follows `?`.
+    /// Parses the query string, without the `?`.
     pub(super) fn parse(text: &'a str) -> Result<Query<'a>, Refusal> {
         let mut pairs = Vec::new();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
@@ -54,7 +54,7 @@ impl<'a> Query<'a> {
         self.get(name).filter(|value| !value.is_empty())
     }
 
-    /// The same as a text of its own; empty when it is not there.
+    /// Returns the first value as an owned string, which is empty if the parameter is absent.
     pub(super) fn text(&self, name: &str) -> String {
         self.get(name).unwrap_or_default().to_owned()
     }
@@ -69,28 +69,27 @@ impl<'a> Query<'a> {
         self.0.iter().filter(move |(held, _)| held == name).map(|(_, value)| &**value)
     }
 
-    /// Present and not `0`: how `pretty` is asked for.
+    /// Whether a parameter is present and not `0`, the convention for `pretty`.
     pub(super) fn flag(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| value != "0")
     }
 
-    /// A truth value; `None` when it is left out or empty.
+    /// Parses a boolean parameter. Returns `None` if it is absent or empty.
     ///
     /// # Errors
-    /// Go's words.
+    /// The error text of Go's `strconv.ParseBool`.
     pub(super) fn bool(&self, name: &str) -> Result<Option<bool>, String> {
         self.filled(name).map(parse_bool).transpose()
     }
 
-    /// The number that a write is guarded by; `None` only when it is left out. The answer to another text begins with
-    /// `what`.
+    /// Parses a write's numeric precondition. Returns `None` only if it is absent. An error text begins with `what`.
     pub(super) fn guard(&self, name: &str, what: &str) -> Result<Option<u64>, Refusal> {
         let read = |text: &str| parse_uint(text).map_err(|error| refusal(400, &format!("{what}: {error}")));
         self.get(name).map(read).transpose()
     }
 
-    /// Refuses a write whose guard or place would be passed over: one that is there twice, in another letter case, or
-    /// where this path takes none.
+    /// Refuses a write whose precondition or target would be ignored: a parameter that is repeated, is in the wrong
+    /// letter case, or is not supported on this path.
     pub(super) fn check_write(&self, path: &str) -> Result<(), Refusal> {
         let wrong = |text: String| Err(refusal(400, &text));
         for (held, _) in &self.0 {
@@ -125,7 +124,7 @@ impl<'a> Query<'a> {
         self.filled("wait").map_or(Ok(0), read)
     }
 
-    /// What a read takes.
+    /// Returns the query options for a read.
     pub(super) fn read_options(&self, request: &HttpRequest, own_region: &str) -> Result<QueryOptions, Refusal> {
         let mut options = self.unwaiting_options(request, own_region)?;
         options.max_query_time = self.wait()?;
@@ -136,7 +135,7 @@ impl<'a> Query<'a> {
         Ok(options)
     }
 
-    /// What a read takes that never waits: `index` and `wait` are not looked at.
+    /// Returns the query options for a read that never blocks; `index` and `wait` are ignored.
     pub(super) fn unwaiting_options(&self, request: &HttpRequest, own_region: &str) -> Result<QueryOptions, Refusal> {
         let allow_stale = match self.get("stale") {
             None => false,
@@ -164,7 +163,7 @@ impl<'a> Query<'a> {
         })
     }
 
-    /// What a write takes.
+    /// Returns the options for a write.
     pub(super) fn write_request(&self, request: &HttpRequest, own_region: &str) -> WriteRequest {
         WriteRequest {
             region: self.filled("region").unwrap_or(own_region).to_owned(),
@@ -176,10 +175,10 @@ impl<'a> Query<'a> {
     }
 }
 
-/// What a request that names no namespace means.
+/// The namespace of a request that names none.
 const DEFAULT_NAMESPACE: &str = "default";
 
-/// The secret of whoever asks: `X-Nomad-Token`, else the bearer token of `Authorization`; empty for none.
+/// Returns the caller's token: `X-Nomad-Token`, else the bearer token of `Authorization`, else an empty string.
 pub(super) fn token(request: &HttpRequest) -> &str {
     if let Some(token) = request.header("x-nomad-token").filter(|value| !value.is_empty()) {
         return token.trim();
@@ -192,8 +191,8 @@ pub(super) fn token(request: &HttpRequest) -> &str {
     }
 }
 
-/// `%41` to what it stands for, and `+` to a space where `plus` says so (queries do, paths do not); `None` for a
-/// broken escape or text that is not UTF-8.
+/// Decodes percent escapes, and `+` to a space if `plus` is set (for queries, not for paths). Returns `None` for an
+/// invalid escape or a result that is not UTF-8.
 pub(super) fn percent_decode(text: &str, plus: bool) -> Option<Cow<'_, str>> {
     if !text.bytes().any(|byte| byte == b'%' || (plus && byte == b'+')) {
         return Some(Cow::Borrowed(text));
@@ -213,10 +212,10 @@ pub(super) fn percent_decode(text: &str, plus: bool) -> Option<Cow<'_, str>> {
     String::from_utf8(bytes).ok().map(Cow::Owned)
 }
 
-/// An unsigned number in decimal digits.
+/// Parses an unsigned decimal number.
 ///
 /// # Errors
-/// The words of Go's `strconv.ParseUint`.
+/// The error text of Go's `strconv.ParseUint`.
 pub(super) fn parse_uint(text: &str) -> Result<u64, String> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!("strconv.ParseUint: parsing {text:?}: invalid syntax"));
@@ -224,10 +223,10 @@ pub(super) fn parse_uint(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("strconv.ParseUint: parsing {text:?}: value out of range"))
 }
 
-/// A signed number in decimal digits.
+/// Parses a signed decimal number.
 ///
 /// # Errors
-/// The words of Go's `strconv.Atoi`.
+/// The error text of Go's `strconv.Atoi`.
 pub(super) fn parse_int(text: &str) -> Result<i64, String> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -236,10 +235,10 @@ pub(super) fn parse_int(text: &str) -> Result<i64, String> {
     text.parse().map_err(|_| format!("strconv.Atoi: parsing {text:?}: value out of range"))
 }
 
-/// A truth value in any of the words that Go takes for one.
+/// Parses a boolean in any spelling that Go accepts.
 ///
 /// # Errors
-/// The words of Go's `strconv.ParseBool`.
+/// The error text of Go's `strconv.ParseBool`.
 pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -248,7 +247,7 @@ pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
     }
 }
 
-/// A duration in Go's words, with a sign or without; nanoseconds.
+/// Parses a Go duration string, with an optional sign, into nanoseconds.
 pub(super) fn go_duration(text: &str) -> Option<i64> {
     let (negative, rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),

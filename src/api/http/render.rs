@@ -1,8 +1,7 @@
-//! What a call answered, as the body and the headers of an HTTP answer. Never trusts a reply to be well formed: it may
-//! come from another server.
+//! Renders a call's reply as the body and headers of an HTTP response. A reply may come from another server, so it is
+//! never assumed to be well formed.
 //!
-//! Text is written straight from msgpack, without a tree of values between. Source: Nomad
-//! `command/agent/http.go`.
+//! JSON is written directly from msgpack, without an intermediate tree. Source: Nomad `command/agent/http.go`.
 
 use crate::wire::body::query::QueryMeta;
 use crate::wire::http::HttpReply;
@@ -14,43 +13,43 @@ use super::reply::{
 };
 use super::{View, render_acl, render_agent, render_session, render_var};
 
-/// Which headers an answer has.
+/// The metadata headers of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heads {
     /// No index.
     None,
-    /// Those of a read.
+    /// The query metadata of a read.
     Read,
     /// The index of the write.
     Write,
 }
 
-/// What is shown of a reply.
+/// The way a reply is rendered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Show {
-    /// All of it.
+    /// The whole reply.
     Whole(Heads),
-    /// Nothing but the headers.
+    /// Headers only, with an empty body.
     Empty(Heads),
-    /// `true`, whatever it says.
+    /// The constant `true`, regardless of the reply.
     True,
     /// An object of these fields.
     Only(&'static [&'static str]),
-    /// The same, of a call that went on to a node.
+    /// An object of these fields, for a call that was forwarded to a node.
     OfNode(&'static [&'static str]),
-    /// Nothing, of a call that went on to a node.
+    /// An empty body, for a call that was forwarded to a node.
     OfNodeEmpty,
     /// The list in this field of a read, never null.
     List(&'static str),
     /// The object in this field of a read; nil is a 404 with this text.
     Item(&'static str, &'static str),
-    /// The first of the list in this field of a write.
+    /// The first element of the list in this field of a write's reply.
     First(&'static str),
-    /// The whole is a list of strings, never null.
+    /// The whole reply as a list of strings, never null.
     Strings,
-    /// Status.Leader as `/v1/agent/health` shows it, with or without a line for the role that is not here.
+    /// Status.Leader as `/v1/agent/health` shows it, optionally with an entry for the absent client role.
     Health {
-        /// That role was asked for too.
+        /// Whether the request also asked about the client role.
         client: bool,
     },
     /// Status.Leader as `/readyz` shows it.
@@ -75,7 +74,7 @@ pub enum Show {
     Variable,
     /// Variables.Apply of items or, with `lock`, of a lock.
     VariableWritten {
-        /// See there.
+        /// Whether the write was a lock operation.
         lock: bool,
     },
     /// Variables.Apply of a delete.
@@ -98,17 +97,17 @@ pub enum Show {
     SessionOutcome,
 }
 
-/// How locks and sessions look: with their durations in words.
+/// JSON style of locks and sessions: durations are Go duration strings.
 pub(super) const IN_WORDS: JsonStyle = JsonStyle { durations: &["TTL", "LockDelay"], ..JsonStyle::PUBLIC };
 
-/// How a list of nodes looks: without what was not asked for.
+/// JSON style of node lists: fields that were not requested are omitted.
 const NODES: JsonStyle =
     JsonStyle { omitted: &["Attributes", "NodeResources", "ReservedResources"], ..JsonStyle::PUBLIC };
 
-/// The answer to a call that succeeded. `warning`: see [`super::render_warned`].
+/// Renders the reply of a successful call. For `warning`, see [`super::render_warned`].
 ///
 /// # Errors
-/// A reply that is not what the method answers.
+/// The reply does not have the method's reply type.
 pub(super) fn body(view: &View, body: &[u8], warning: &str) -> Result<HttpReply> {
     let pretty = view.pretty;
     match view.kind {
@@ -164,7 +163,7 @@ pub(super) fn error(view: &View, text: &str) -> HttpReply {
         Show::Health { client } => render_agent::health(Err(text), client, view.pretty),
         Show::Ready => text_reply(503, text),
         Show::HostStats | Show::OfNode(_) | Show::OfNodeEmpty if is_unreachable(text) => text_reply(404, text),
-        // A token that nobody has, and a text that cannot be one: refused like any other, in the same words.
+        // An unknown token and a malformed one get the same response as any other denied token.
         Show::Caller if text.ends_with("ACL token not found") || text.contains("parse signed token") => {
             text_reply(403, "Permission denied")
         }
@@ -184,12 +183,12 @@ fn is_unreachable(text: &str) -> bool {
 /// The encoding of nil.
 pub(super) const NIL: &[u8] = &[0xc0];
 
-/// Whether bytes are nothing: left out, or nil.
+/// Whether a value is absent or nil.
 pub(super) fn is_nil(value: Option<&[u8]>) -> bool {
     value.is_none_or(|value| value == NIL)
 }
 
-/// The values of these fields of a reply as they came, and its meta, in one pass.
+/// Extracts the raw values of the named fields and the query metadata from a reply, in one pass.
 pub(super) fn split<'a, const N: usize>(
     body: &'a [u8],
     names: [&str; N],
@@ -285,7 +284,7 @@ fn strings(body: &[u8], pretty: bool) -> Result<HttpReply> {
     Ok(json_reply(200, json, pretty))
 }
 
-/// What Status.Leader answered: whether there is one, or why not.
+/// Decodes the reply of Status.Leader. The inner result is an error if there is no leader.
 fn leader_known(body: &[u8]) -> Result<std::result::Result<(), &'static str>> {
     let leader = String::from_bytes(body)?;
     Ok(if leader.is_empty() { Err("no leader") } else { Ok(()) })

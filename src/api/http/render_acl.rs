@@ -1,4 +1,4 @@
-//! Tokens as JSON. Their secrets are shown: whoever gets one here made it, or may see it.
+//! Renders ACL tokens as JSON. Secrets are included: the caller either created the token or may read it.
 //!
 //! Source: Nomad `command/agent/acl_endpoint.go`.
 
@@ -55,7 +55,7 @@ pub(super) fn exchanged(body: &[u8], pretty: bool) -> Result<HttpReply> {
     Ok(reply)
 }
 
-/// A token: the duration first, as its own encoder in the peer has it.
+/// Encodes a token with `ExpirationTTL` first, as Nomad's custom encoder does.
 fn json(token: &AclToken) -> Result<String> {
     let mut out = String::from("{\"ExpirationTTL\":\"");
     if token.expiration_ttl != 0 {

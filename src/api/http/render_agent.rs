@@ -1,4 +1,4 @@
-//! Replies about servers and nodes whose JSON is not what msgpack says field by field.
+//! Renders the replies about servers and nodes whose JSON is not a field-by-field copy of their msgpack.
 //!
 //! Source: Nomad `command/agent/agent_endpoint.go`, `node_endpoint.go`, `operator_endpoint.go`.
 
@@ -17,7 +17,7 @@ use super::super::identity::JWKS_MAX_AGE_SECONDS;
 use super::render::{NIL, is_nil, json_of, split};
 use super::reply::{json_reply, read_headers, text_reply};
 
-/// A JSON string of its own.
+/// Returns `text` as a JSON string literal.
 fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     push_json_string(text, &mut out);
@@ -30,8 +30,8 @@ fn duration(nanos: i64) -> String {
     out
 }
 
-/// `/v1/agent/health`; while a leader is known, with what is to be told beside that. What is wrong is told as text, with
-/// the same JSON in it.
+/// Renders `/v1/agent/health`. `leader` holds the message to show, as `Ok` if a leader is known. A failure is sent as
+/// plain text that contains the same JSON.
 pub(super) fn health(leader: std::result::Result<&str, &str>, client: bool, pretty: bool) -> HttpReply {
     match leader {
         Ok(message) if !client => {
@@ -101,7 +101,7 @@ pub(super) fn agent_self(body: &[u8], pretty: bool) -> Result<HttpReply> {
     Ok(json_reply(200, whole.to_string(), pretty))
 }
 
-/// What the configuration says of the server as a member of its cluster.
+/// Builds the server's own member entry from its configuration.
 fn member_of(config: &Map<String, Value>) -> Value {
     let text = |names: [&str; 2]| names.iter().find_map(|name| config.get(*name)?.as_str()).unwrap_or_default();
     let (name, region) = (text(["NodeName", "name"]), text(["Region", "region"]));
@@ -161,7 +161,7 @@ pub(super) fn node(body: &[u8], pretty: bool) -> Result<HttpReply> {
     Ok(reply)
 }
 
-/// A node's map with a `Drain` that says what its DrainStrategy says.
+/// Adds the field `Drain` to an encoded node: true if it has a DrainStrategy.
 fn with_drain(node: &[u8]) -> Result<Vec<u8>> {
     let mut d = Decoder::new(node);
     let (mut rest, mut count, mut drains) = (Encoder::new(), 1, false);
@@ -184,7 +184,7 @@ fn with_drain(node: &[u8]) -> Result<Vec<u8>> {
     Ok(whole.out)
 }
 
-/// Operator.AutopilotGetConfiguration: durations in words, which come first.
+/// Operator.AutopilotGetConfiguration: the durations come first, as Go duration strings.
 pub(super) fn autopilot(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let config = AutopilotConfig::from_bytes(body)?;
     let json = format!(
@@ -205,7 +205,7 @@ pub(super) fn autopilot(body: &[u8], pretty: bool) -> Result<HttpReply> {
     Ok(json_reply(200, json, pretty))
 }
 
-/// Operator.ServerHealth: 429 when not all is well.
+/// Operator.ServerHealth: 429 if the cluster is unhealthy.
 pub(super) fn server_health(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let health = OperatorHealthReply::from_bytes(body)?;
     let servers: Vec<String> = health.servers.iter().map(one_server).collect();

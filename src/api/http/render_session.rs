@@ -1,4 +1,4 @@
-//! How sessions look.
+//! Renders the replies of session methods as JSON.
 
 use crate::wire::body::session::{SessionOutcomeReply, SessionReply};
 use crate::wire::http::HttpReply;
@@ -7,7 +7,7 @@ use crate::wire::msgpack::{Encoder, Msg, Result};
 use super::render::{IN_WORDS, json_of};
 use super::reply::{json_reply, read_headers, write_headers};
 
-/// Session.Open and Session.KeepAlive: the key is there where it was given out.
+/// Session.Open and Session.KeepAlive. The key is included only if the reply carries one.
 pub(super) fn session(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let session = SessionReply::from_bytes(body)?;
     let key = session.key.to_hex();

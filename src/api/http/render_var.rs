@@ -1,5 +1,5 @@
-//! Variables and their locks as JSON. Written by hand, since they are read most and their values are their owners':
-//! nothing in them is taken for a time or a secret.
+//! Renders variables and their locks as JSON. The encoder is specialized because variables are read most often and hold
+//! user data, none of which may be mistaken for a time or a secret.
 //!
 //! Source: Nomad `command/agent/variable_endpoint.go`.
 
@@ -10,7 +10,7 @@ use crate::wire::msgpack::{Decoder, Result};
 use super::render::{NIL, is_nil, split};
 use super::reply::{empty_reply, json_reply, read_headers, text_reply, write_headers};
 
-/// A variable in a reply, its texts where they lie.
+/// A variable that borrows its strings from the encoded reply.
 #[derive(Default)]
 struct Variable<'a> {
     namespace: &'a [u8],
@@ -20,7 +20,7 @@ struct Variable<'a> {
     create_time: i64,
     modify_index: u64,
     modify_time: i64,
-    /// A map as it came.
+    /// The items, as an undecoded msgpack map.
     items: Option<&'a [u8]>,
     fence: u64,
 }
@@ -53,8 +53,8 @@ impl<'a> Variable<'a> {
         Ok(var)
     }
 
-    /// Appends it, fields in the order of their names. Items and Lock are left out when there are none, the fence
-    /// (an extension, R8.1) when it is 0.
+    /// Appends the variable as JSON, with fields sorted by name. Items and Lock are omitted if absent, and the fence
+    /// (an extension, R8.1) if it is 0.
     fn push(&self, out: &mut String) -> Result<()> {
         number(out, "{\"CreateIndex\":", self.create_index);
         time(out, ",\"CreateTime\":", self.create_time);
@@ -101,7 +101,7 @@ impl<'a> Lock<'a> {
     }
 }
 
-/// Appends a name and a number. By hand: lists hold four of them an item.
+/// Appends a name and a number. Avoids `fmt` for speed: a list has four numbers per item.
 fn number(out: &mut String, name: &str, value: u64) {
     out.push_str(name);
     let (mut digits, mut at, mut rest) = ([b'0'; 20], 20, value);
@@ -127,14 +127,14 @@ fn time(out: &mut String, name: &str, nanos: i64) {
     }
 }
 
-/// None at all is the empty text, as the peer writes it.
+/// Appends a duration; zero is the empty string, as in Nomad.
 fn push_duration(nanos: i64, out: &mut String) {
     if nanos != 0 {
         push_go_duration(nanos, out);
     }
 }
 
-/// Go's strings need not be UTF-8; what is not is replaced, as its encoder does.
+/// Appends a JSON string. Go's strings need not be UTF-8, so invalid bytes are replaced, as Go's encoder does.
 fn push_text(bytes: &[u8], out: &mut String) {
     push_json_string(&String::from_utf8_lossy(bytes), out);
 }
@@ -154,7 +154,7 @@ fn push_items(items: &[u8], out: &mut String) -> Result<()> {
     Ok(())
 }
 
-/// Room for the JSON of so many bytes of msgpack: names are as long, numbers longer.
+/// Allocates a buffer for the JSON form of a msgpack value: names keep their length, numbers grow.
 fn text_for(value: &[u8]) -> String {
     String::with_capacity(value.len() + value.len() / 2 + 64)
 }
@@ -221,7 +221,7 @@ pub(super) fn deleted(body: &[u8], pretty: bool) -> Result<HttpReply> {
     Ok(HttpReply { status: 204, headers: write_headers(meta.index), body: Vec::new() })
 }
 
-/// What stood in the way, and its index, with which the write can be tried again.
+/// Renders a 409 with the conflicting variable and, if `with_index` is set, the index with which to retry.
 fn conflicted(conflict: &[u8], with_index: bool, pretty: bool) -> Result<HttpReply> {
     let var = Variable::decode(&mut Decoder::new(conflict))?;
     let mut out = text_for(conflict);

@@ -1,4 +1,4 @@
-//! Answers of the common kinds: plain text, JSON, an error by its text.
+//! Constructors for common HTTP responses: plain text, JSON, and errors classified by their text.
 //!
 //! Source: Nomad `command/agent/http.go`.
 
@@ -7,18 +7,18 @@ use crate::wire::class::{Class, WRONG_SESSION_KEY, without_prefixes};
 use crate::wire::http::HttpReply;
 use crate::wire::json::{push_json_string, push_pretty};
 
-/// The type of errors, and of what is said to people.
+/// Content type of errors and other messages for people.
 pub(super) const TEXT: &str = "text/plain; charset=utf-8";
-/// The type of everything else.
+/// Content type of all other responses.
 pub(super) const JSON: &str = "application/json";
 
-/// What a wrong method is answered.
+/// Error text for an unsupported HTTP method.
 pub(super) const INVALID_METHOD: &str = "Invalid method";
 
 /// An answer that ends a request early.
 pub(super) type Refusal = Box<HttpReply>;
 
-/// An answer in plain text, on its way out.
+/// Returns a plain-text response that ends the request early.
 pub(super) fn refusal(status: u16, text: &str) -> Refusal {
     Box::new(text_reply(status, text))
 }
@@ -45,7 +45,7 @@ pub(super) fn json_reply(status: u16, json: String, pretty: bool) -> HttpReply {
     HttpReply { status, headers: vec![("Content-Type", JSON.to_owned())], body: body.into_bytes() }
 }
 
-/// The answer to an error of a call, by its text.
+/// Maps a call's error text to an HTTP response.
 pub(super) fn error_reply(text: &str) -> HttpReply {
     if let Some((status, rest)) = coded(text) {
         return text_reply(status, rest);
@@ -58,7 +58,7 @@ pub(super) fn error_reply(text: &str) -> HttpReply {
     let (status, code) = match Class::of_text(text) {
         // R2.12: neither failure nor success, so that neither is assumed.
         Class::OutcomeUnknown | Class::LeadershipLost => (504, "outcome_unknown"),
-        // R2.28: it was there, and will not be again.
+        // R2.28: the session existed and is gone for good.
         Class::SessionExpired => (410, "session_expired"),
         _ => return text_reply(500, text),
     };
@@ -68,7 +68,7 @@ pub(super) fn error_reply(text: &str) -> HttpReply {
     json_reply(status, body, false)
 }
 
-/// Ends of texts that have a status of their own, whatever a hop put before them.
+/// Error suffixes that have their own status, regardless of any prefix that forwarding added.
 const SUFFIXES: &[(&str, u16)] = &[
     ("Permission denied", 403),
     ("ACL token not found", 403),
@@ -77,19 +77,19 @@ const SUFFIXES: &[(&str, u16)] = &[
     ("Filter expression cannot be used with other filter parameters", 400),
 ];
 
-/// The status that a text carries (`RPC Error:: 404,...`), and the text behind it.
+/// Splits a coded error (`RPC Error:: 404,...`) into its status and text.
 pub(super) fn coded(text: &str) -> Option<(u16, &str)> {
     let (code, rest) = text.strip_prefix("RPC Error:: ")?.split_once(',')?;
     let status = code.parse().ok().filter(|status| (400..=599).contains(status))?;
     Some((status, rest))
 }
 
-/// Whether an error says that nobody leads, so that asking again shortly is of use (R8.7).
+/// Whether an error means that there is no leader, so that a retry may soon succeed (R8.7).
 pub(super) fn is_leaderless(text: &str) -> bool {
     Class::of_text(text) == Class::NotLeader
 }
 
-/// What every read says about itself.
+/// Returns the metadata headers of a read's response.
 pub(super) fn read_headers(meta: &QueryMeta) -> Vec<(&'static str, String)> {
     let mut headers = vec![
         ("X-Nomad-Index", meta.index.to_string()),
@@ -102,7 +102,7 @@ pub(super) fn read_headers(meta: &QueryMeta) -> Vec<(&'static str, String)> {
     headers
 }
 
-/// What every write says about itself.
+/// Returns the metadata headers of a write's response.
 pub(super) fn write_headers(index: u64) -> Vec<(&'static str, String)> {
     vec![("X-Nomad-Index", index.to_string())]
 }

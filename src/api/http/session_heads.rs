@@ -1,5 +1,5 @@
-//! The headers that give a request its place in a session. Read strictly: a write whose number was lost on the way
-//! could be made twice, and nobody would know.
+//! The headers that carry a request's session ID and sequence number. Parsing is strict: a write whose sequence number
+//! was silently dropped could be applied twice without anybody noticing.
 //!
 //! Rules: R2.23, R2.25, R2.30.
 
@@ -10,32 +10,32 @@ use super::query::parse_uint;
 
 /// The session and its key, `ID:KEY`, the key in hexadecimal digits.
 pub const SESSION: &str = "X-Holdfast-Session";
-/// The number of the write.
+/// The write's sequence number.
 pub const SEQUENCE: &str = "X-Holdfast-Sequence";
-/// The lowest number that may be asked for again; the write's own when it is left out.
+/// The lowest sequence number that the client may still retry; defaults to the write's own.
 pub const ACKNOWLEDGED_BELOW: &str = "X-Holdfast-Acknowledged-Below";
-/// The index up to which a read is to see all.
+/// The minimum index that a read must reflect.
 pub const SEEN: &str = "X-Holdfast-Seen";
 
-/// What goes into the body of a call beside its arguments.
+/// Session fields that are added to a call's arguments.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Marks {
-    /// The place of a write in a session.
+    /// The write's session ID and sequence number.
     pub stamp: Option<WriteStamp>,
-    /// The index up to which a read is to see all.
+    /// The minimum index that a read must reflect.
     pub seen: Option<u64>,
 }
 
-/// Which session, and what its owner shows for it.
+/// A session's ID and the key that proves ownership.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Owner {
-    /// Its id.
+    /// The session's ID.
     pub(super) id: u64,
-    /// Its key.
+    /// The session's key.
     pub(super) key: SessionKey,
 }
 
-/// What the headers of one request say.
+/// The parsed session headers of a request.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct SessionHeads {
     /// [`SESSION`].
@@ -46,10 +46,10 @@ pub(super) struct SessionHeads {
 }
 
 impl SessionHeads {
-    /// Reads them. What an error says never holds a value: it may be a key in the wrong place.
+    /// Parses the session headers. Errors never quote a value, which might be a key in the wrong header.
     ///
     /// # Errors
-    /// Which header is wrong, and what it has to be.
+    /// The name of the invalid header and its expected form.
     pub(super) fn read(headers: &[(String, String)]) -> Result<SessionHeads, String> {
         Ok(SessionHeads {
             owner: one(headers, SESSION, "ID:KEY, a number and 32 hexadecimal digits", owner)?,
@@ -59,10 +59,10 @@ impl SessionHeads {
         })
     }
 
-    /// What they mean for a call.
+    /// Converts the headers to the session fields for a call of `method`.
     ///
     /// # Errors
-    /// One of them is missing, or the method does not take it.
+    /// A required header is missing, or the method does not accept one that is present.
     pub(super) fn marks(self, method: &Method) -> Result<Marks, String> {
         let seen = match method.access {
             Access::Read | Access::LocalRegion => self.seen,
@@ -93,10 +93,10 @@ impl SessionHeads {
         Ok(Marks { stamp, seen })
     }
 
-    /// Refuses all of them for what takes none.
+    /// Checks that no session header is present, for a method that accepts none.
     ///
     /// # Errors
-    /// The first that is there.
+    /// A message that names the first header found.
     pub(super) fn refuse_all(&self, name: &str) -> Result<(), String> {
         self.refuse_stamp(name, false)?;
         if self.seen.is_some() { Err(not_taken(SEEN, name)) } else { Ok(()) }
@@ -120,7 +120,7 @@ fn not_taken(header: &str, name: &str) -> String {
     format!("{header} is not taken by {name}")
 }
 
-/// The value of a header that may be there once.
+/// Parses a header that may appear at most once.
 fn one<T>(
     headers: &[(String, String)],
     name: &str,

@@ -1,16 +1,16 @@
-//! Several writes as JSON: the body of PUT `/v1/holdfast/txn`, and the file of `holdfast var txn`.
+//! Parses a transaction from JSON: the body of PUT `/v1/holdfast/txn`, and the file of `holdfast var txn`.
 //!
-//! One reader for both. It passes nothing over: what was meant as a guard, and is none, would let a write through.
+//! Both use the same parser. It rejects unknown fields, because a misspelled precondition would let a write through.
 
 use crate::wire::body::var::{TxnOp, TxnRequest};
 
 use super::body::decode_whole;
 use super::forms;
 
-/// Reads a list of writes, also one in the body of a request.
+/// Parses a list of writes, either bare or wrapped as in a request body.
 ///
 /// # Errors
-/// What is wrong, and where; never a value that stands there.
+/// The problem and its position, but never the offending value.
 pub fn read_ops(text: &[u8]) -> Result<Vec<TxnOp>, String> {
     if text.trim_ascii_start().starts_with(b"{") && text.windows(5).any(|name| name == b"\"Ops\"") {
         return read_body(text);
@@ -19,7 +19,7 @@ pub fn read_ops(text: &[u8]) -> Result<Vec<TxnOp>, String> {
     checked(ops)
 }
 
-/// Reads the body that holds one.
+/// Parses a request body that wraps a list of writes.
 ///
 /// # Errors
 /// As [`read_ops`].

@@ -1,4 +1,4 @@
-//! The web page: its files are part of the program, and nothing in them comes from elsewhere.
+//! Serves the web UI. Its files are embedded in the binary and load nothing from other sites.
 
 use crate::wire::http::HttpReply;
 
@@ -6,7 +6,7 @@ use super::Plan;
 use super::paths::{Ask, Planned};
 use super::reply::{INVALID_METHOD, refusal};
 
-/// What the page may do in a browser: load its own files and ask its own server.
+/// The UI's Content-Security-Policy: it may load its own files and call its own server.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
@@ -22,7 +22,7 @@ macro_rules! files {
     };
 }
 
-/// All of them. The first one is the page; every address below `/ui/` that names no file is a view of it.
+/// All files. The first is the page itself, which is served for every path below `/ui/` that names no file.
 static FILES: &[File] = files! {
     "index.html" "access.js" "api.js" "check.js" "conflict.js" "dom.js" "editor.js" "events.js" "icon.svg" "list.js"
     "locks.js" "main.js" "metrics.js" "node.js" "nodes.js" "overview.js" "plot.js" "problems.js" "rights.js"

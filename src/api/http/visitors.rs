@@ -1,22 +1,22 @@
-//! Which web pages may use the API, and by which names it is called over a loopback address.
+//! The origin policy: the web pages that may use the API, and the host names that it accepts over loopback.
 //!
-//! With ACLs a page needs a token, and may come from anywhere. Without them the browser of whoever works on the machine
-//! would let every page in: so pages of other origins get no permission, and a name that an attacker has made to lead
-//! here (DNS rebinding) is not answered to. Programs that are no browsers send no Origin, and call the server by its
-//! name. Source: Fetch standard, section 3.2; RFC 6454.
+//! With ACLs a page needs a token, and may come from any origin. Without them, the browser of any user on the host
+//! would give every page access. So other origins get no CORS permission, and a name that an attacker has pointed at
+//! this host (DNS rebinding) is refused. Programs other than browsers send no Origin, and use the server's real name.
+//! Source: Fetch standard, section 3.2; RFC 6454.
 
 use crate::base::host::{Host, Origin, Trusted};
 use crate::wire::http::HttpRequest;
 
 use super::reply::{Refusal, refusal};
 
-/// What every machine calls itself, by the hosts files of the common systems.
+/// Names for the local host in the hosts files of common systems.
 const LOOPBACK_NAMES: [&str; 4] = ["localhost", "localhost.localdomain", "ip6-localhost", "ip6-loopback"];
 
-/// Whom the API answers.
+/// The origins and host names that the API accepts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Visitors {
-    /// Callers need a token: nothing else is asked of them.
+    /// Whether callers need a token, in which case origins and host names are not checked.
     pub acl_enabled: bool,
     /// Names and addresses of the server.
     pub names: Vec<Host>,
@@ -25,10 +25,10 @@ pub struct Visitors {
 }
 
 impl Visitors {
-    /// Whether the page that a request comes from is permitted to read the answer; false for none.
+    /// Checks a request's Host and Origin. Returns whether its origin may read the response; false if it has no Origin.
     ///
     /// # Errors
-    /// The answer to a request that is not let in.
+    /// The response for a rejected request.
     pub(super) fn admit(&self, request: &HttpRequest, is_loopback: bool) -> Result<bool, Refusal> {
         let origin = request.header("origin");
         if self.acl_enabled {
@@ -49,7 +49,7 @@ impl Visitors {
             return Ok(true);
         }
         let is_own = page.zip(called).is_some_and(|(page, (host, port))| page.is_at(&host, port));
-        // A browser sends simple requests without asking, and keeps only the answer from the page.
+        // A browser sends simple requests without a preflight, and only hides the response from the page.
         if is_own || matches!(&*request.method, "GET" | "HEAD") {
             return Ok(false);
         }
@@ -57,7 +57,7 @@ impl Visitors {
         Err(refusal(403, text))
     }
 
-    /// Whether the server is called so on its own machine.
+    /// Whether `host` is a valid name for this server on its own host.
     fn is_called(&self, host: &Host) -> bool {
         let is_local = match host {
             Host::Name(name) => LOOPBACK_NAMES.contains(&&**name),
@@ -68,7 +68,7 @@ impl Visitors {
     }
 }
 
-/// Whether a request only asks how the server is: what a client may ask whose places are all taken.
+/// Whether a request is a health check, which is served even to a client that has reached its connection limit.
 pub fn is_health_check(request: &HttpRequest) -> bool {
     let paths = ["/v1/agent/health", "/v1/status/leader", "/livez", "/readyz"];
     let reads = request.method == "GET" || (request.method == "HEAD" && !request.path.starts_with("/v1/"));

@@ -1,4 +1,4 @@
-//! A world with ACLs on, and callers of every kind in it.
+//! Test fixture with ACLs on and callers of every kind.
 
 use super::*;
 use crate::wire::body::acl::{AclPolicy, AclRole, AclRoleLink, AclToken};

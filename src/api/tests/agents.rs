@@ -1,4 +1,4 @@
-//! Registration, heartbeats and what else only nodes call: who is let through, and what they hear.
+//! Tests of registration, heartbeats and the other methods that only nodes call: authentication and replies.
 
 use super::super::methods::METHODS;
 use super::*;

@@ -1,4 +1,4 @@
-//! Three servers and what operators are told of them and may do to them.
+//! Tests of the operator's view of a three-server cluster, and of changes to it.
 
 use super::*;
 use crate::api::outcome::{ClusterChange, Reply};
@@ -46,7 +46,7 @@ fn change(world: &mut World, nth: usize, how: impl FnOnce(&mut ServerEntry)) {
     world.ctx.servers = servers.into();
 }
 
-/// Somebody who is known and no member.
+/// A server that is known but is not a member.
 fn with_stranger() -> World {
     let mut world = three();
     let stranger = ServerEntry { name: "new".to_owned(), id: "new".to_owned(), ..ServerEntry::default() };

@@ -1,4 +1,4 @@
-//! Filters: what passes, what is refused, and that no text makes the reader or the evaluation panic.
+//! Tests of filter expressions: matches, errors, and that no input makes the parser or the evaluation panic.
 
 use proptest::prelude::*;
 

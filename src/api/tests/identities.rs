@@ -1,4 +1,4 @@
-//! Signed identities: made, checked, renewed.
+//! Tests of issuing, verifying and renewing signed identities.
 
 use ring::signature::{Ed25519KeyPair, KeyPair};
 

@@ -1,4 +1,4 @@
-//! Locks: who gets one, who waits for one, what is shown of one and to whom.
+//! Tests of locks: acquisition, queueing, and the fields that each caller may see.
 
 use super::super::outcome::{Finish, Hidden, Outcome, Queue};
 use super::variables::{ID, OTHER_ID, applied, apply, changed, finish_as, get, items, lock, set, world, write};
@@ -198,7 +198,7 @@ fn whoever_waits_gets_in_line() {
     assert_eq!(applied(&mut world, &waiting(SECOND)).result, "ok");
 }
 
-/// Somebody was faster between the look at the state and the write.
+/// Another caller takes the lock between the handler's read of the state and its write.
 #[test]
 fn whoever_came_second_waits() {
     let overtaken = |fence: u64, wait_time: i64, holder: Option<VariablesApplyRequest>| {

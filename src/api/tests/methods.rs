@@ -1,4 +1,4 @@
-//! The table, and that no bytes make a handler panic.
+//! Tests of the method table, and that no input makes a handler panic.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,4 @@
-//! A server's state, its facts and one connection, driven as the server drives handlers: without a clock or a socket.
+//! Test harness: a state, a context and one connection, which run handlers as the server does, without clock or socket.
 
 #![allow(clippy::unwrap_used)]
 
@@ -43,10 +43,10 @@ pub(super) const OTHER_SECRET: &str = "6ec7e700-0001-0002-0003-00000000abcd";
 /// 2026-11-21T11:41:40Z.
 pub(super) const NOW: i64 = 1_795_261_300_000_000_000;
 
-/// What a call came to.
+/// The result of a call.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Came {
-    /// What a server would go on with.
+    /// An outcome that the server would have to act on.
     Other(Outcome),
     Body(Vec<u8>),
     Error(String),

@@ -90,7 +90,7 @@ fn namespaces_are_made_read_and_removed() {
     assert_eq!(delete(&["apps"]).0.error(), "namespace not found");
 }
 
-/// What stands in the way is named with its region, also when it was written just before.
+/// The error names the non-empty namespace and its region, even if the variable was written just before the delete.
 #[test]
 fn a_namespace_with_variables_stays() {
     let mut world = World::new();

@@ -1,4 +1,4 @@
-//! Reading nodes, and what operators do to them.
+//! Tests of node reads and of operator actions on nodes.
 
 use super::*;
 use crate::state::watch::WatchKey;

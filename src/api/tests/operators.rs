@@ -1,4 +1,4 @@
-//! What operators ask and set, in the peers' words.
+//! Tests of the operator methods, with Nomad's error texts.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! The methods about policies and roles.
+//! Tests of the methods for policies and roles.
 
 use super::acl_world::*;
 use super::*;

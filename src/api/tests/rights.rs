@@ -1,4 +1,4 @@
-//! Who may call what: every method of the table, for every kind of caller. The rights are those of `rights`.
+//! Checks every method, for every kind of caller, against the permission that its row declares.
 
 use super::super::access::{Identity, identify};
 use super::super::methods::{METHODS, STREAMING};
@@ -8,10 +8,10 @@ use crate::wire::body::acl::WhoAmIResponse;
 use crate::wire::body::node_call::{NodeClientAllocsResponse, NodeUpdateResponse};
 use crate::wire::body::node_pool::NodePoolListResponse;
 
-/// What a method wants.
+/// The credential that a method requires.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Wants {
-    /// Nothing: it tells what everybody may know, or nothing is behind it.
+    /// No credential: the method returns public information, or is not implemented.
     Nothing,
     /// A proof that the caller is a node, in its own way.
     Proof,
@@ -25,7 +25,7 @@ enum Wants {
     Management,
 }
 
-/// What the method's row says. A method without a row fails the test.
+/// Returns the requirement that the method's row declares.
 fn wants(name: &str) -> Wants {
     let right = super::super::rights::of(name).right;
     match right {
@@ -221,7 +221,7 @@ fn streams_are_refused_without_a_right() {
     }
 }
 
-/// Nothing is told of jobs and pools but to those who might see some.
+/// Only callers that could see jobs and pools are told that there are none.
 #[test]
 fn lists_of_nothing_ask_for_what_the_peer_asks_for() {
     let mut world = planted();
@@ -260,7 +260,7 @@ fn lists_of_nothing_ask_for_what_the_peer_asks_for() {
     }
 }
 
-/// They look into a machine, and nobody is told apart.
+/// Methods that expose a host's internals are denied while callers cannot be told apart.
 #[test]
 fn a_nodes_host_is_shown_by_tokens_alone() {
     let mut world = World::with_node();

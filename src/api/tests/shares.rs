@@ -1,4 +1,4 @@
-//! What one namespace may take of what all share, and the way out where fences went too high.
+//! Tests of namespace quotas, and of recovery from fences that were set too high.
 
 use super::variables::{applied, apply, changed, items, world, write};
 use super::*;

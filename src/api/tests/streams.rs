@@ -1,4 +1,4 @@
-//! Streaming methods: what is opened and what is refused, and which events a filter lets through.
+//! Tests of opening and refusing streaming calls, and of event filters.
 
 use super::super::outcome::{EventFilter, MonitorOptions, StreamOutcome};
 use super::*;

@@ -1,4 +1,4 @@
-//! Subscriptions to events with ACLs on: which are opened, what they let through, and when they end.
+//! Tests of event subscriptions with ACLs on: authorization, filtering and termination.
 
 use super::super::event::{RESUBSCRIBE, still_allowed};
 use super::super::outcome::{EventFilter, StreamOutcome};

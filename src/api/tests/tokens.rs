@@ -1,4 +1,4 @@
-//! ACL.Bootstrap and the methods about tokens: what is written, what is refused, what is shown.
+//! Tests of ACL.Bootstrap and the token methods.
 
 use super::acl_world::*;
 use super::*;

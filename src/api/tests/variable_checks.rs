@@ -1,4 +1,4 @@
-//! What is refused of writes to variables, in which words, and where the limits are.
+//! Tests of the validation of variable writes: error texts and limits.
 
 use super::variables::{ID, applied, apply, changed, get, items, lock, world, write};
 use super::*;

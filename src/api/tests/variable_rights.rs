@@ -1,4 +1,4 @@
-//! What a token may do to variables and locks while ACLs are on, and what it may see of them.
+//! Tests of a token's permissions on variables and locks while ACLs are on.
 
 use super::variable_lists::paths;
 use super::variables::{ID, OTHER_ID, applied, apply, changed, lock, world, write};

@@ -1,5 +1,5 @@
-//! Conversations about variables that were recorded from real servers, asked again here: every value is the same,
-//! indexes too, but for times and for ids of locks, which are made anew.
+//! Replays variable conversations recorded from real servers. Every value must match, including indexes, except for
+//! times and lock IDs, which are generated.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +70,7 @@ fn index_of(body: &[u8]) -> u64 {
 crate::wire_structs! {
     /// Of any reply.
     pub struct GenericIndex {
-        /// Its index.
+        /// The reply's index.
         index: u64 = "Index",
     }
 }
@@ -82,8 +82,8 @@ fn up_to(world: &mut World, index: u64) {
     }
 }
 
-/// Where holdfast does otherwise: a write under a lock leaves the lock's times as they are, so that its holder keeps
-/// the time it was promised. The peers put the defaults of the request in their place.
+/// A deliberate difference from Nomad: a write under a lock leaves the lock's TTL and delay unchanged, so that its
+/// holder keeps the time it was promised. Nomad replaces them with the request's defaults.
 const KEPT: (&str, &str) = ("set", "/Output/Lock/LockDelay");
 
 fn replay(vector: &str, in_order: bool) -> usize {

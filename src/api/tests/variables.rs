@@ -1,4 +1,4 @@
-//! Variables: what is written and read, and what each caller may see of it.
+//! Tests of variable reads and writes, and of the fields that each caller may see.
 
 use proptest::prelude::*;
 
@@ -52,7 +52,7 @@ pub(super) fn write(op: &str, path: &str) -> VariablesApplyRequest {
     }
 }
 
-/// The same with another variable.
+/// Returns the request with `change` applied to its variable.
 pub(super) fn changed(mut request: VariablesApplyRequest, change: impl FnOnce(&mut Variable)) -> VariablesApplyRequest {
     change(request.var.as_mut().unwrap());
     request
@@ -186,7 +186,7 @@ fn without_keys_nothing_is_written_or_read_and_the_rest_works() {
     assert!(matches!(get(&mut world, "p", 0), Came::Body(_)));
 }
 
-/// Who may not read sees metadata; nobody but management sees a lock's id in a conflict.
+/// A caller without read permission sees only metadata, and only management sees a lock's ID in a conflict.
 #[test]
 fn conflicts_show_what_the_caller_may_see() {
     let mut world = world();

@@ -1,5 +1,5 @@
-//! Conversations recorded from real servers, asked again here: the same keys in the same order, and the same values
-//! where they do not depend on the server.
+//! Replays conversations recorded from real servers. Replies must have the same keys in the same order, and the same
+//! values where those do not depend on the server.
 
 use serde_json::Value;
 

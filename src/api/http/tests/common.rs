@@ -1,4 +1,4 @@
-//! What holds for every path: parameters, bodies, errors, redirects, other origins.
+//! Tests of behaviour common to all paths: parameters, bodies, errors, redirects and CORS.
 
 use super::super::body::{decode, go_time_of};
 use super::super::forms;

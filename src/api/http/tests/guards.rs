@@ -1,4 +1,4 @@
-//! A write whose guard cannot be read is not made, and the guard is named.
+//! Tests that a write with an unreadable precondition is refused, with an error that names the precondition.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Requests and what they stand for, replies and how they look.
+//! Tests of the mapping from HTTP requests to calls, and from replies to responses.
 
 #![allow(clippy::unwrap_used)]
 
@@ -130,12 +130,12 @@ pub(super) fn view_of(line: &str, body: &str) -> View {
     }
 }
 
-/// How the answer to a request looks when the method answers this.
+/// Renders the response to a request whose method returns this reply.
 pub(super) fn answered(line: &str, body: &str, result: &impl Msg) -> Shown {
     shown(render(&view_of(line, body), &ReplyResult::Body(Arc::from(result.to_bytes()))))
 }
 
-/// How the answer to a request looks when the method fails.
+/// Renders the response to a request whose method fails.
 pub(super) fn failed(line: &str, body: &str, text: &str) -> Shown {
     shown(render(&view_of(line, body), &ReplyResult::Error(text.to_owned())))
 }
@@ -170,7 +170,7 @@ pub(super) fn meta() -> crate::wire::body::query::QueryMeta {
 
 const ALL_CALLS: &[&[Row]] = &[acl::CALLS, agent::CALLS, nodes::CALLS, operator::CALLS, sessions::CALLS, vars::CALLS];
 
-/// What only other servers, nodes and clients of the RPC port call, or what is not served over HTTP.
+/// Methods without an HTTP route: those that only servers, nodes and RPC clients call, and those that are not served.
 const NOT_OVER_HTTP: &[&str] = &[
     "ACL.DeleteAuthMethods",
     "ACL.DeleteBindingRules",
@@ -232,7 +232,7 @@ fn every_method_that_http_has_a_path_for_is_called_by_some_request() {
     assert!(odd.is_empty(), "{odd:?}");
 }
 
-/// Whatever a reply holds, it is shown or refused: it may come from another server.
+/// Any reply is either rendered or refused, without a panic: it may come from another server.
 fn every_view() -> Vec<View> {
     let rows = ALL_CALLS.iter().copied().flatten();
     let plans = rows.map(|(line, body, _, _)| plan_of(line, body));

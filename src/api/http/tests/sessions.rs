@@ -254,7 +254,7 @@ proptest! {
         prop_assert_eq!(heads.marks(write), Ok(Marks { stamp: Some(stamp), seen: None }));
     }
 
-    /// Whatever stands in the headers, a write has the place that they give it, or is refused.
+    /// For any header values, a write either gets the session ID and sequence number that they state, or is refused.
     #[test]
     fn no_header_harms_and_none_is_lost(
         values in prop::collection::vec((0usize..4, prop_oneof!["[0-9]{0,21}", "[0-9]{1,3}:[0-9a-fA-F]{30,34}", ".{0,40}"]), 0..5),

@@ -1,4 +1,4 @@
-//! Web pages and the names by which the server is called, without ACLs and with them.
+//! Tests of the origin policy and of host name checks, with and without ACLs.
 
 use super::*;
 use crate::base::host::{Host, Trusted};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::signature::{ED25519, UnparsedPublicKey};
+use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,6 @@ use crate::state::State;
 use crate::state::node::Node;
 
 use super::Ctx;
-use super::signing_key::SigningKey;
 use super::verified::{self, Mark, PublicKey};
 
 /// Lifetime of an identity in seconds (24 h, the default of a node pool).
@@ -38,7 +37,7 @@ const AUDIENCE: &str = "nomadproject.io";
 /// The key that signs identities.
 pub struct Signer {
     key_id: String,
-    key: SigningKey,
+    key: Ed25519KeyPair,
     /// The encoded JWT header that every token begins with.
     header: String,
 }
@@ -56,7 +55,7 @@ impl Signer {
     /// # Errors
     /// The bytes are not such a key.
     pub fn new(key_id: &str, pkcs8: &[u8]) -> Result<Signer, String> {
-        let key = SigningKey::from_pkcs8(pkcs8)?;
+        let key = Ed25519KeyPair::from_pkcs8(pkcs8).map_err(|e| format!("not an Ed25519 key in PKCS#8 v2: {e}"))?;
         let header = Header { alg: "EdDSA".to_owned(), kid: key_id.to_owned(), typ: "JWT".to_owned() };
         let mut text = String::new();
         push_base64url(&mut text, &json(&header));
@@ -70,7 +69,7 @@ impl Signer {
 
     /// The raw public key, 32 bytes.
     pub fn public_key(&self) -> &[u8] {
-        self.key.public_key()
+        self.key.public_key().as_ref()
     }
 
     /// Signs an identity for a node, valid from `now` for [`IDENTITY_TTL_SECONDS`]. The token's ID derives from `seed`.
@@ -153,7 +152,7 @@ impl Signer {
         push_base64url(&mut token, &claims);
         let signature = self.key.sign(token.as_bytes());
         token.push('.');
-        push_base64url(&mut token, &signature);
+        push_base64url(&mut token, signature.as_ref());
         token
     }
 }

@@ -43,7 +43,6 @@ mod search;
 pub mod secrets;
 pub mod session;
 pub mod shares;
-mod signing_key;
 pub mod snapshot;
 pub mod status;
 mod stream_error;

@@ -5,12 +5,14 @@
 
 use std::sync::Arc;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
 use crate::state::{State, peer_rows, snapshot};
 use crate::wire::archive::{self, Configuration, Meta, Server};
 use crate::wire::body::operator::{SnapshotSaveResponse, WriteOnly};
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::NO_LEADER;
-use crate::wire::json;
 use crate::wire::msgpack::Msg;
 
 use super::access::access;
@@ -36,8 +38,7 @@ fn pack(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>
     may_save(&args.query.auth_token, request, state, ctx)?;
     let packed = archive::write_with(meta(state, ctx), || snapshot::write(state), || peer_rows::write(state));
     let packed = packed.map_err(|error| error.to_string())?;
-    let mut snapshot_checksum = "sha-256=".to_owned();
-    json::push_base64(&packed.sha256, &mut snapshot_checksum);
+    let snapshot_checksum = format!("sha-256={}", STANDARD.encode(packed.sha256));
     let meta = query_meta(ctx, state.index().0);
     let first = SnapshotSaveResponse { snapshot_checksum, meta, ..SnapshotSaveResponse::default() };
     Ok([Arc::from(first.to_bytes())].into_iter().chain(packed.pieces).collect())

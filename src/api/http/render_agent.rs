@@ -10,10 +10,10 @@ use crate::wire::body::keyring::{ListPublicResponse, PublicKey};
 use crate::wire::body::operator::{AgentSelfResponse, AutopilotConfig, OperatorHealthReply, ServerHealth};
 use crate::wire::body::status::{Member, ServerMembersResponse};
 use crate::wire::http::HttpReply;
-use crate::wire::json::{JsonStyle, go_time_text, push_base64, push_go_duration, push_json_string};
+use crate::wire::json::{JsonStyle, go_time_text, push_go_duration, push_json_string};
 use crate::wire::msgpack::{Bytes, Decoder, Encoder, Msg, Result};
 
-use super::super::identity::JWKS_MAX_AGE_SECONDS;
+use super::super::identity::{JWKS_MAX_AGE_SECONDS, base64url};
 use super::render::{NIL, is_nil, json_of, split};
 use super::reply::{json_reply, read_headers, text_reply};
 
@@ -138,10 +138,7 @@ pub(super) fn jwks(body: &[u8], pretty: bool) -> Result<HttpReply> {
 }
 
 fn jwk(key: &PublicKey) -> String {
-    // base64url without padding (RFC 4648 section 5).
-    let mut x = String::new();
-    push_base64(&key.public_key.0, &mut x);
-    let x = x.replace('+', "-").replace('/', "_").replace('=', "");
+    let x = base64url(&key.public_key.0);
     format!(
         "{{\"use\":{},\"kty\":\"OKP\",\"kid\":{},\"crv\":\"Ed25519\",\"alg\":{},\"x\":\"{x}\"}}",
         quoted(&key.usage),

@@ -18,84 +18,102 @@ use super::outcome::{Finish, Hidden, Outcome, Resolved};
 use super::session::owned;
 use super::{Ctx, Method, Request, finish};
 
-/// Stored tags of the [`Finish`] variants. A tag is never reused.
-mod kind {
-    pub(super) const NOTHING: u64 = 0;
-    pub(super) const NODE_REGISTER: u64 = 1;
-    pub(super) const NODE_UPDATE_STATUS: u64 = 2;
-    pub(super) const NODE_DEREGISTER: u64 = 3;
-    pub(super) const NODE_UPDATE_DRAIN: u64 = 4;
-    pub(super) const NODE_UPDATE_ELIGIBILITY: u64 = 5;
-    pub(super) const WRITE_META: u64 = 6;
-    pub(super) const LOCK_RENEW: u64 = 7;
-    pub(super) const ACL_TOKENS: u64 = 8;
-    pub(super) const ACL_ROLES: u64 = 9;
-    pub(super) const NAMESPACE_DELETE: u64 = 10;
-    pub(super) const KEYRING_ROTATE: u64 = 11;
-    pub(super) const KEYRING_DELETE: u64 = 12;
-    pub(super) const AUTOPILOT_SET: u64 = 13;
-    pub(super) const SCHEDULER_SET: u64 = 14;
-    pub(super) const ONE_TIME_TOKEN: u64 = 15;
-    pub(super) const EXCHANGED: u64 = 16;
+/// Defines [`Kind`] and its decoder from one list, so that [`read`] has to handle every tag that [`kept`] can write.
+macro_rules! kinds {
+    ($($name:ident = $tag:literal,)*) => {
+        /// Stored tags of the [`Finish`] variants. A tag is never reused.
+        enum Kind {
+            $($name = $tag,)*
+        }
+
+        impl Kind {
+            fn from_tag(tag: u64) -> Option<Kind> {
+                match tag {
+                    $($tag => Some(Kind::$name),)*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    Nothing = 0,
+    NodeRegister = 1,
+    NodeUpdateStatus = 2,
+    NodeDeregister = 3,
+    NodeUpdateDrain = 4,
+    NodeUpdateEligibility = 5,
+    WriteMeta = 6,
+    LockRenew = 7,
+    AclTokens = 8,
+    AclRoles = 9,
+    NamespaceDelete = 10,
+    KeyringRotate = 11,
+    KeyringDelete = 12,
+    AutopilotSet = 13,
+    SchedulerSet = 14,
+    OneTimeToken = 15,
+    Exchanged = 16,
 }
 
 /// Encodes a write's continuation for storage. The result is empty if the request suffices to rebuild it.
 pub fn kept(finish: &Finish) -> Arc<[u8]> {
     let mut e = Encoder::new();
-    let mut head = |kind, len: usize| {
+    let mut head = |kind: Kind, len: usize| {
         e.array(1 + len);
-        e.u64(kind);
+        e.u64(kind as u64);
     };
     match finish {
         Finish::VarApply(_) | Finish::VarTxn(_) | Finish::SessionOpen { .. } | Finish::SessionKept { .. } => {}
-        Finish::Nothing => head(kind::NOTHING, 0),
+        Finish::Nothing => head(Kind::Nothing, 0),
         Finish::NodeRegister { node_id, direct, sign } | Finish::NodeUpdateStatus { node_id, direct, sign } => {
             let is_register = matches!(finish, Finish::NodeRegister { .. });
-            head(if is_register { kind::NODE_REGISTER } else { kind::NODE_UPDATE_STATUS }, 3);
+            head(if is_register { Kind::NodeRegister } else { Kind::NodeUpdateStatus }, 3);
             e.str(node_id);
             e.bool(*direct);
             e.bool(*sign);
         }
         Finish::NodeDeregister { node_ids } => {
-            head(kind::NODE_DEREGISTER, 1);
+            head(Kind::NodeDeregister, 1);
             node_ids.encode(&mut e);
         }
         Finish::NodeUpdateDrain { node_id } => {
-            head(kind::NODE_UPDATE_DRAIN, 1);
+            head(Kind::NodeUpdateDrain, 1);
             e.str(node_id);
         }
-        Finish::NodeUpdateEligibility => head(kind::NODE_UPDATE_ELIGIBILITY, 0),
-        Finish::WriteMeta => head(kind::WRITE_META, 0),
+        Finish::NodeUpdateEligibility => head(Kind::NodeUpdateEligibility, 0),
+        Finish::WriteMeta => head(Kind::WriteMeta, 0),
         Finish::LockRenew { namespace, path, lock_id } => {
-            head(kind::LOCK_RENEW, 3);
+            head(Kind::LockRenew, 3);
             e.str(namespace);
             e.str(path);
             e.str(&lock_id.0);
         }
         Finish::AclTokens(ids) => {
-            head(kind::ACL_TOKENS, 1);
+            head(Kind::AclTokens, 1);
             ids.encode(&mut e);
         }
         Finish::AclRoles(ids) => {
-            head(kind::ACL_ROLES, 1);
+            head(Kind::AclRoles, 1);
             ids.encode(&mut e);
         }
         Finish::OneTimeToken(id) | Finish::Exchanged(id) => {
             let is_exchange = matches!(finish, Finish::Exchanged(_));
-            head(if is_exchange { kind::EXCHANGED } else { kind::ONE_TIME_TOKEN }, 1);
+            head(if is_exchange { Kind::Exchanged } else { Kind::OneTimeToken }, 1);
             e.str(id);
         }
-        Finish::NamespaceDelete => head(kind::NAMESPACE_DELETE, 0),
+        Finish::NamespaceDelete => head(Kind::NamespaceDelete, 0),
         Finish::KeyringRotate { full } => {
-            head(kind::KEYRING_ROTATE, 1);
+            head(Kind::KeyringRotate, 1);
             e.bool(*full);
         }
         Finish::KeyringDelete { key_id } => {
-            head(kind::KEYRING_DELETE, 1);
+            head(Kind::KeyringDelete, 1);
             e.str(key_id);
         }
-        Finish::AutopilotSet => head(kind::AUTOPILOT_SET, 0),
-        Finish::SchedulerSet => head(kind::SCHEDULER_SET, 0),
+        Finish::AutopilotSet => head(Kind::AutopilotSet, 0),
+        Finish::SchedulerSet => head(Kind::SchedulerSet, 0),
     }
     e.out.into()
 }
@@ -111,32 +129,31 @@ fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
     if d.array()?.unwrap_or(0) == 0 {
         return Err(lacking);
     }
-    Ok(Some(match d.u64()? {
-        kind::NOTHING => Finish::Nothing,
-        kind::NODE_REGISTER => {
+    Ok(Some(match Kind::from_tag(d.u64()?).ok_or(lacking)? {
+        Kind::Nothing => Finish::Nothing,
+        Kind::NodeRegister => {
             Finish::NodeRegister { node_id: Msg::decode(d)?, direct: Msg::decode(d)?, sign: Msg::decode(d)? }
         }
-        kind::NODE_UPDATE_STATUS => {
+        Kind::NodeUpdateStatus => {
             Finish::NodeUpdateStatus { node_id: Msg::decode(d)?, direct: Msg::decode(d)?, sign: Msg::decode(d)? }
         }
-        kind::NODE_DEREGISTER => Finish::NodeDeregister { node_ids: Msg::decode(d)? },
-        kind::NODE_UPDATE_DRAIN => Finish::NodeUpdateDrain { node_id: Msg::decode(d)? },
-        kind::NODE_UPDATE_ELIGIBILITY => Finish::NodeUpdateEligibility,
-        kind::WRITE_META => Finish::WriteMeta,
-        kind::LOCK_RENEW => {
+        Kind::NodeDeregister => Finish::NodeDeregister { node_ids: Msg::decode(d)? },
+        Kind::NodeUpdateDrain => Finish::NodeUpdateDrain { node_id: Msg::decode(d)? },
+        Kind::NodeUpdateEligibility => Finish::NodeUpdateEligibility,
+        Kind::WriteMeta => Finish::WriteMeta,
+        Kind::LockRenew => {
             let (namespace, path) = (Msg::decode(d)?, Msg::decode(d)?);
             Finish::LockRenew { namespace, path, lock_id: Hidden(Msg::decode(d)?) }
         }
-        kind::ACL_TOKENS => Finish::AclTokens(Msg::decode(d)?),
-        kind::ACL_ROLES => Finish::AclRoles(Msg::decode(d)?),
-        kind::ONE_TIME_TOKEN => Finish::OneTimeToken(Msg::decode(d)?),
-        kind::EXCHANGED => Finish::Exchanged(Msg::decode(d)?),
-        kind::NAMESPACE_DELETE => Finish::NamespaceDelete,
-        kind::KEYRING_ROTATE => Finish::KeyringRotate { full: Msg::decode(d)? },
-        kind::KEYRING_DELETE => Finish::KeyringDelete { key_id: Msg::decode(d)? },
-        kind::AUTOPILOT_SET => Finish::AutopilotSet,
-        kind::SCHEDULER_SET => Finish::SchedulerSet,
-        _ => return Err(lacking),
+        Kind::AclTokens => Finish::AclTokens(Msg::decode(d)?),
+        Kind::AclRoles => Finish::AclRoles(Msg::decode(d)?),
+        Kind::OneTimeToken => Finish::OneTimeToken(Msg::decode(d)?),
+        Kind::Exchanged => Finish::Exchanged(Msg::decode(d)?),
+        Kind::NamespaceDelete => Finish::NamespaceDelete,
+        Kind::KeyringRotate => Finish::KeyringRotate { full: Msg::decode(d)? },
+        Kind::KeyringDelete => Finish::KeyringDelete { key_id: Msg::decode(d)? },
+        Kind::AutopilotSet => Finish::AutopilotSet,
+        Kind::SchedulerSet => Finish::SchedulerSet,
     }))
 }
 

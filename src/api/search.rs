@@ -17,7 +17,17 @@ use super::{Ctx, Request};
 /// Maximum number of matches per context; a longer result is cut and flagged as truncated.
 const MATCHES_MAX: usize = 20;
 
-const CONTEXTS: [&str; 3] = ["namespaces", "nodes", "vars"];
+/// A kind of object that can be searched.
+#[derive(Clone, Copy)]
+enum Context {
+    Namespaces,
+    Nodes,
+    Vars,
+}
+
+/// All contexts, with their names on the wire.
+const CONTEXTS: [(&str, Context); 3] =
+    [("namespaces", Context::Namespaces), ("nodes", Context::Nodes), ("vars", Context::Vars)];
 
 /// Search.PrefixSearch. Only the contexts that the caller may see are searched.
 pub(super) fn prefix(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
@@ -28,73 +38,73 @@ pub(super) fn prefix(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
         other => other,
     };
     let all = matches!(args.context.as_str(), "" | "all");
-    let wanted: Vec<&str> = CONTEXTS.into_iter().filter(|name| all || *name == args.context).collect();
-    let may: Vec<&str> = wanted.iter().copied().filter(|context| may_search(&access, context, namespace)).collect();
+    let wanted: Vec<_> = CONTEXTS.into_iter().filter(|(name, _)| all || *name == args.context).collect();
+    let may: Vec<_> = wanted.iter().copied().filter(|&(_, context)| may_search(&access, context, namespace)).collect();
     if may.is_empty() && !wanted.is_empty() {
         return Err(PERMISSION_DENIED.into());
     }
     let prefix = &args.query.prefix;
-    let index = may.iter().map(|context| table_index(state, context)).max().unwrap_or(Index(0));
-    let keys = || may.iter().map(|context| watched(context, namespace, prefix)).collect();
+    let index = may.iter().map(|&(_, context)| table_index(state, context)).max().unwrap_or(Index(0));
+    let keys = || may.iter().map(|&(_, context)| watched(context, namespace, prefix)).collect();
     blocking(request, ctx, &args.query, index, keys, |meta| {
         let (mut matches, mut truncations) = (BTreeMap::new(), BTreeMap::new());
-        for context in &may {
+        for &(name, context) in &may {
             let mut found = search(context, namespace, prefix, state, &access);
-            truncations.insert((*context).to_owned(), found.len() > MATCHES_MAX);
+            truncations.insert(name.to_owned(), found.len() > MATCHES_MAX);
             found.truncate(MATCHES_MAX);
-            matches.insert((*context).to_owned(), found);
+            matches.insert(name.to_owned(), found);
         }
         Ok(body(&SearchResponse { matches, truncations, meta }))
     })
 }
 
-fn may_search(access: &Access, context: &str, namespace: &str) -> bool {
+fn may_search(access: &Access, context: Context, namespace: &str) -> bool {
     match context {
-        "nodes" => access.acl.node_read(),
-        "vars" => namespace == "*" || access.acl.has_variable_rules(namespace),
+        Context::Nodes => access.acl.node_read(),
+        Context::Vars => namespace == "*" || access.acl.has_variable_rules(namespace),
         // Namespaces are authorized one by one.
-        _ => true,
+        Context::Namespaces => true,
     }
 }
 
-fn table_index(state: &State, context: &str) -> Index {
+fn table_index(state: &State, context: Context) -> Index {
     match context {
-        "nodes" => state.nodes_index(),
-        "vars" => state.vars_index(),
-        _ => state.namespaces_index(),
+        Context::Nodes => state.nodes_index(),
+        Context::Vars => state.vars_index(),
+        Context::Namespaces => state.namespaces_index(),
     }
 }
 
-fn watched(context: &str, namespace: &str, prefix: &str) -> WatchKey {
+fn watched(context: Context, namespace: &str, prefix: &str) -> WatchKey {
     match context {
-        "nodes" => WatchKey::nodes(),
-        "vars" => WatchKey::vars_under(namespace, prefix),
-        _ => WatchKey::namespaces(),
+        Context::Nodes => WatchKey::nodes(),
+        Context::Vars => WatchKey::vars_under(namespace, prefix),
+        Context::Namespaces => WatchKey::namespaces(),
     }
 }
 
 /// Returns the names with this prefix, at most [`MATCHES_MAX`] plus one so that truncation can be detected.
-fn search(context: &str, namespace: &str, prefix: &str, state: &State, access: &Access) -> Vec<String> {
+fn search(context: Context, namespace: &str, prefix: &str, state: &State, access: &Access) -> Vec<String> {
     let most = MATCHES_MAX + 1;
     match context {
-        "nodes" => {
+        Context::Nodes => {
             let nodes = state.nodes_from(prefix).take_while(|node| node.id.starts_with(prefix));
             nodes.take(most).map(|node| node.id.to_string()).collect()
         }
-        "vars" if namespace == "*" => {
+        Context::Vars if namespace == "*" => {
             let seen = |var: &&std::sync::Arc<crate::state::var::Var>| {
                 var.path.starts_with(prefix)
                     && access.acl.allows_variable(&var.namespace, &var.path, VarCapability::List)
             };
             state.vars_from("", "").filter(seen).take(most).map(|var| var.path.to_string()).collect()
         }
-        "vars" => {
+        Context::Vars => {
             let vars = state.vars_from(namespace, prefix);
             let there = vars.take_while(|var| *var.namespace == *namespace && var.path.starts_with(prefix));
             let seen = there.filter(|var| access.acl.allows_variable(namespace, &var.path, VarCapability::List));
             seen.take(most).map(|var| var.path.to_string()).collect()
         }
-        _ => {
+        Context::Namespaces => {
             let there = state.namespaces_from(prefix).take_while(|namespace| namespace.name.starts_with(prefix));
             let seen = there.filter(|namespace| access.acl.sees_namespace(&namespace.name));
             seen.take(most).map(|namespace| namespace.name.clone()).collect()

@@ -8,7 +8,7 @@ use crate::wire::msgpack::{Decoder, Kind, Result};
 
 use super::auth::is_of_nodes;
 use super::identity::{Checked, Identity};
-use super::{Caller, Ctx};
+use super::{Caller, Ctx, methods};
 
 /// Maximum number of objects that one line names; any others are only counted.
 pub const MAX_OBJECTS: usize = 64;
@@ -18,6 +18,113 @@ const MAX_NAME_BYTES: usize = 256;
 const MAX_ERROR_BYTES: usize = 512;
 /// Placeholder for a redacted secret.
 const TAKEN_OUT: &str = "<secret>";
+
+/// The part of a method's row that tells the audit log how to read its requests.
+#[derive(Clone, Copy)]
+pub(super) struct Audit {
+    /// The method's own fields. They are read in addition to [`COMMON_FIELDS`], and take precedence.
+    fields: &'static [Field],
+    /// Whether the method acts in a namespace, so that a request without one is logged as `default`.
+    namespaced: bool,
+}
+
+/// For a method whose objects and secrets are all in [`COMMON_FIELDS`], or that has none.
+pub(super) const COMMON: Audit = Audit::with(&[]);
+/// Like [`COMMON`], for a method that acts in a namespace.
+pub(super) const NAMESPACED: Audit = Audit { namespaced: true, ..COMMON };
+/// For a method about a session, whose ID is a number rather than a string.
+pub(super) const SESSION: Audit = Audit::with(&[Field::Number("ID")]);
+
+impl Audit {
+    /// For a method with these fields in addition to the common ones.
+    pub(super) const fn with(fields: &'static [Field]) -> Audit {
+        Audit { fields, namespaced: false }
+    }
+
+    /// Looks up a method. One that this build does not know, but forwards as a relay, is read like its family.
+    fn of(method: &str) -> Audit {
+        let namespaced = ["Variables.", "Holdfast.Variables", "Holdfast.Lock"];
+        match methods::row(method) {
+            Some(row) => row.audit,
+            None if method.starts_with("Session.") => SESSION,
+            None if namespaced.iter().any(|prefix| method.starts_with(prefix)) => NAMESPACED,
+            None => COMMON,
+        }
+    }
+}
+
+/// A top-level field of a request: its key, and the way the audit log reads its value.
+#[derive(Clone, Copy)]
+pub(super) enum Field {
+    /// A string that names an object.
+    Name(&'static str),
+    /// A number that names an object.
+    Number(&'static str),
+    /// A string that must be redacted from error texts.
+    Secret(&'static str),
+    /// An object: either its name, or a map in which the first of these keys with a value names it.
+    Object(&'static str, &'static [&'static str]),
+    /// A list of objects, each read like [`Field::Object`].
+    Objects(&'static str, &'static [&'static str]),
+    /// A map whose keys name objects.
+    MapKeys(&'static str),
+}
+
+/// The fields that are read in every request, besides the token, the namespace and a variable's fields.
+const COMMON_FIELDS: &[Field] = &[
+    Field::Name("Path"),
+    Field::Name("NodeID"),
+    Field::Name("AccessorID"),
+    Field::Name("Name"),
+    Field::Name("RoleName"),
+    Field::Name("RoleID"),
+    Field::Name("KeyID"),
+    Field::Name("ID"),
+    Field::Secret("LockID"),
+    Field::Secret("BootstrapSecret"),
+    Field::Secret("SecretID"),
+    Field::Secret("OneTimeSecretID"),
+    Field::Object("Node", &["ID"]),
+    Field::Objects("Tokens", &["AccessorID", "Name"]),
+    Field::Objects("Policies", &["Name"]),
+    Field::Objects("Roles", &["ID", "Name"]),
+    Field::Objects("ACLRoles", &["ID", "Name"]),
+    Field::Objects("Namespaces", &["Name"]),
+    Field::Objects("NodePools", &["Name"]),
+    Field::Objects("NodeIDs", &[]),
+    Field::Objects("Names", &[]),
+    Field::Objects("AccessorIDs", &[]),
+    Field::Objects("AccessorIDS", &[]),
+    Field::Objects("ACLRoleIDs", &[]),
+    Field::Objects("PolicyNames", &[]),
+];
+
+impl Field {
+    fn key(self) -> &'static str {
+        match self {
+            Field::Name(key) | Field::Number(key) | Field::Secret(key) | Field::MapKeys(key) => key,
+            Field::Object(key, _) | Field::Objects(key, _) => key,
+        }
+    }
+
+    /// Reads the field's value into `subject`.
+    fn read(self, d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
+        match self {
+            Field::Name(_) => subject.add(text(d)?.unwrap_or_default()),
+            Field::Number(_) => read_number(d, subject)?,
+            Field::Secret(_) => subject.secrets.push(text(d)?.unwrap_or_default().to_owned()),
+            Field::Object(_, keys) => read_names(d, keys, subject)?,
+            Field::Objects(_, keys) => each(d, |d| read_names(d, keys, subject))?,
+            Field::MapKeys(_) => {
+                for _ in 0..d.map()?.unwrap_or(0) {
+                    subject.add(d.str()?);
+                    d.skip()?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
 
 /// The caller of a call and the objects that it concerns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,13 +158,13 @@ pub fn refusal(error: &str) -> Option<&'static str> {
 ///
 /// A malformed body is read as far as possible, so it has a subject too.
 pub fn subject(method: &str, body: &[u8], state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
+    let audit = Audit::of(method);
     let mut subject = Subject::default();
     let mut token = String::new();
     // Fields before the malformed part are kept.
-    let _ = read_top(&mut Decoder::new(body), method, &mut subject, &mut token);
+    let _ = read_top(&mut Decoder::new(body), audit.fields, &mut subject, &mut token);
     let (accessor, node_id) = who(method, &token, state, ctx, caller);
-    let namespaced = ["Variables.", "Holdfast.Variables", "Holdfast.Lock"];
-    if subject.namespace.is_empty() && namespaced.iter().any(|prefix| method.starts_with(prefix)) {
+    if subject.namespace.is_empty() && audit.namespaced {
         subject.namespace = "default".to_owned();
     }
     subject.accessor = accessor;
@@ -121,7 +228,7 @@ fn who(method: &str, token: &str, state: &State, ctx: &Ctx, caller: &Caller) -> 
     (accessor.to_owned(), proven)
 }
 
-fn read_top(d: &mut Decoder<'_>, method: &str, subject: &mut Subject, token: &mut String) -> Result<()> {
+fn read_top(d: &mut Decoder<'_>, fields: &[Field], subject: &mut Subject, token: &mut String) -> Result<()> {
     for _ in 0..d.map()?.unwrap_or(0) {
         match d.bytes()? {
             b"AuthToken" => *token = text(d)?.unwrap_or_default().to_owned(),
@@ -132,40 +239,19 @@ fn read_top(d: &mut Decoder<'_>, method: &str, subject: &mut Subject, token: &mu
                 }
             }
             b"Op" => subject.operation = cut(text(d)?.unwrap_or_default(), MAX_NAME_BYTES),
-            b"Address" if method == "Operator.TransferLeadershipToPeer" => subject.add(text(d)?.unwrap_or_default()),
-            // A session's ID is a number; all other IDs are strings.
-            b"ID" if method.starts_with("Session.") => read_session_id(d, subject)?,
-            b"Path" | b"NodeID" | b"AccessorID" | b"Name" | b"RoleName" | b"RoleID" | b"KeyID" | b"ID" => {
-                subject.add(text(d)?.unwrap_or_default());
-            }
-            b"LockID" | b"BootstrapSecret" | b"SecretID" | b"OneTimeSecretID" => {
-                let secret = text(d)?.unwrap_or_default().to_owned();
-                subject.secrets.push(secret);
-            }
             b"Var" => read_variable(d, subject)?,
             b"Ops" => each(d, |d| read_op(d, subject))?,
-            b"Node" => read_names(d, &[b"ID"], subject)?,
-            b"Tokens" => each(d, |d| read_names(d, &[b"AccessorID", b"Name"], subject))?,
-            b"Policies" => each(d, |d| read_names(d, &[b"Name"], subject))?,
-            b"Roles" | b"ACLRoles" => each(d, |d| read_names(d, &[b"ID", b"Name"], subject))?,
-            b"Namespaces" | b"NodePools" => each(d, |d| read_names(d, &[b"Name"], subject))?,
-            b"NodeIDs" | b"Names" | b"AccessorIDs" | b"AccessorIDS" | b"ACLRoleIDs" | b"PolicyNames" => {
-                each(d, |d| read_names(d, &[], subject))?;
-            }
-            b"NodeEvents" if method == "Node.EmitEvents" => {
-                for _ in 0..d.map()?.unwrap_or(0) {
-                    subject.add(d.str()?);
-                    d.skip()?;
-                }
-            }
-            _ => d.skip()?,
+            key => match fields.iter().chain(COMMON_FIELDS).find(|field| field.key().as_bytes() == key) {
+                Some(field) => field.read(d, subject)?,
+                None => d.skip()?,
+            },
         }
     }
     Ok(())
 }
 
-/// Reads a session's numeric ID, and skips a value of any other type.
-fn read_session_id(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
+/// Reads a numeric ID, and skips a value of any other type.
+fn read_number(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
     match d.kind()? {
         Kind::Int => subject.add(&d.u64()?.to_string()),
         _ => d.skip()?,
@@ -212,7 +298,7 @@ fn read_variable(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
 }
 
 /// Reads an object's name: either a string, or a map that has the name under one of `keys`.
-fn read_names(d: &mut Decoder<'_>, keys: &[&[u8]], subject: &mut Subject) -> Result<()> {
+fn read_names(d: &mut Decoder<'_>, keys: &[&str], subject: &mut Subject) -> Result<()> {
     if d.kind()? != Kind::Map {
         let name = text(d)?.unwrap_or_default().to_owned();
         subject.add(&name);
@@ -227,7 +313,7 @@ fn read_names(d: &mut Decoder<'_>, keys: &[&[u8]], subject: &mut Subject) -> Res
             subject.secrets.push(secret);
             continue;
         }
-        match keys.iter().position(|wanted| *wanted == key) {
+        match keys.iter().position(|wanted| wanted.as_bytes() == key) {
             Some(rank) => {
                 let name = text(d)?.unwrap_or_default();
                 if !name.is_empty() && best.as_ref().is_none_or(|(held, _)| rank < *held) {

@@ -14,7 +14,7 @@ use crate::state::node::Node;
 
 use super::answer::{Failure, PERMISSION_DENIED};
 use super::identity::{Checked, Identity};
-use super::{Caller, Ctx, Request};
+use super::{Caller, Ctx, Request, methods};
 
 /// A node that has authenticated on a connection, with its SecretID or another credential that only it has.
 ///
@@ -51,8 +51,7 @@ impl fmt::Debug for ProvenNode {
 
 /// Whether agents call this method on behalf of their own node. They call all other methods on behalf of their users.
 pub fn is_of_nodes(method: &str) -> bool {
-    let methods = ["Node.EmitEvents", "Node.GetClientAllocs", "Node.Register", "Node.UpdateAlloc", "Node.UpdateStatus"];
-    methods.contains(&method)
+    methods::row(method).is_some_and(|row| row.of_node)
 }
 
 /// The result of authenticating a caller that claims to be a node.

@@ -1,195 +1,270 @@
-//! The method table: every name that can be called, how it is served and what runs.
+//! The server's method table: the handler, permission and audit fields of every method.
 //!
-//! **Invariant:** both tables are sorted by name, as they are searched by halves.
+//! To add a method, add a row here and one in [`crate::wire::methods`], which has the facts that the client needs too.
+//! A row that is missing from either table, incomplete or out of order fails to compile. Handlers check permissions
+//! themselves; tests hold them, and holdfast-rights(7), to the permission in their row.
 
-use super::Access::{AnyServer, Local, LocalRegion, Read, Write};
+use super::Access::{AnyServer, Read, Write};
 use super::Weight::{Heavy, Light};
 use super::answer::settle;
-use super::outcome::StreamOutcome;
+use super::audit::Field::{MapKeys, Name};
+use super::audit::{Audit, COMMON, NAMESPACED, SESSION};
 use super::{
-    Access, Ctx, Method, Request, StreamingMethod, UnknownMethod, Weight, absent, acl, acl_policies, acl_roles,
-    acl_token_write, acl_tokens, agent, autopilot, event, heartbeat, keyring, namespace, node, node_admin, node_client,
-    node_pool, one_time, operator, registration, search, session, snapshot, status, to_node, var, var_lock, var_write,
+    Ctx, Method, Request, StreamingMethod, UnknownMethod, absent, acl, acl_policies, acl_roles, acl_token_write,
+    acl_tokens, agent, autopilot, event, heartbeat, keyring, namespace, node, node_admin, node_client, node_pool,
+    one_time, operator, registration, search, session, snapshot, status, to_node, var, var_lock, var_write,
 };
 use crate::state::State;
+use crate::wire::methods as protocol;
 
-/// One row for each method: name, access, weight, whether it is a heartbeat, handler.
-macro_rules! methods {
-    ($($name:literal $access:ident $weight:ident $($heartbeat:ident)? => $run:expr;)*) => {
-        &[$(Method {
-            name: $name,
-            access: { const ACCESS: Access = $access; ACCESS },
-            weight: { const WEIGHT: Weight = $weight; WEIGHT },
-            heartbeat: methods!(@ $($heartbeat)?),
-            run: |request, state, ctx| settle($run(request, state, ctx)),
-        },)*]
-    };
-    (@ heartbeat) => { true };
-    (@) => { false };
+/// The facts about a method that the server needs beside its [`Method`] or [`StreamingMethod`].
+#[cfg_attr(not(test), allow(dead_code))] // Only tests read the permissions.
+pub(crate) struct Row {
+    /// `Service.Method`.
+    pub(crate) name: &'static str,
+    /// The required permission, in the notation of holdfast-rights(7).
+    pub(crate) permission: &'static str,
+    /// The permission that Nomad requires if it differs, and empty otherwise.
+    pub(crate) nomad: &'static str,
+    /// The request's fields that the audit log records.
+    pub(super) audit: Audit,
+    /// Flag for [`Method::heartbeat`].
+    heartbeat: bool,
+    /// Flag for a method that agents call on behalf of their own node rather than their users.
+    pub(super) of_node: bool,
+    /// Flag for an `ACL.` method that keeps its access class while ACLs are off; see [`Method::served`].
+    pub(super) without_acls: bool,
 }
 
-/// All methods.
-pub(super) static METHODS: &[Method] = methods! {
-    "ACL.Bootstrap" Write Light => acl::bootstrap;
-    "ACL.CreateClientIntroductionToken" Read Light => acl::introduce;
-    "ACL.DeleteAuthMethods" Local Light => acl::not_served;
-    "ACL.DeleteBindingRules" Local Light => acl::not_served;
-    "ACL.DeletePolicies" Write Light => acl_policies::delete;
-    "ACL.DeleteRolesByID" Write Light => acl_roles::delete;
-    "ACL.DeleteTokens" Write Light => acl_tokens::delete;
-    "ACL.ExchangeOneTimeToken" Write Light => one_time::exchange;
-    "ACL.ExpireOneTimeTokens" Write Light => one_time::expire;
-    "ACL.GetAuthMethod" Local Light => acl::not_served;
-    "ACL.GetAuthMethods" Local Light => acl::not_served;
-    "ACL.GetBindingRule" Local Light => acl::not_served;
-    "ACL.GetBindingRules" Local Light => acl::not_served;
-    "ACL.GetClaimPolicies" Read Light => acl::claim_policies;
-    "ACL.GetPolicies" Read Light => acl_policies::get_set;
-    "ACL.GetPolicy" Read Light => acl_policies::get;
-    "ACL.GetRoleByID" Read Light => acl_roles::get_by_id;
-    "ACL.GetRoleByName" Read Light => acl_roles::get_by_name;
-    "ACL.GetRolesByID" Read Light => acl_roles::get_set;
-    "ACL.GetToken" Read Light => acl_tokens::get;
-    "ACL.GetTokens" Read Light => acl_tokens::get_set;
-    "ACL.ListAuthMethods" Read Light => acl::list_auth_methods;
-    "ACL.ListBindingRules" Read Light => acl::list_binding_rules;
-    "ACL.ListPolicies" Read Heavy => acl_policies::list;
-    "ACL.ListRoles" Read Heavy => acl_roles::list;
-    "ACL.ListTokens" Read Heavy => acl_tokens::list;
-    "ACL.Login" Local Light => acl::not_served;
-    "ACL.OIDCAuthURL" Local Light => acl::not_served;
-    "ACL.OIDCCompleteAuth" Local Light => acl::not_served;
-    "ACL.ResolveToken" Read Light => acl_tokens::resolve;
-    "ACL.UpsertAuthMethods" Local Light => acl::not_served;
-    "ACL.UpsertBindingRules" Local Light => acl::not_served;
-    "ACL.UpsertOneTimeToken" Write Light => one_time::make;
-    "ACL.UpsertPolicies" Write Heavy => acl_policies::upsert;
-    "ACL.UpsertRoles" Write Light => acl_roles::upsert;
-    "ACL.UpsertTokens" Write Light => acl_token_write::upsert;
-    "ACL.WhoAmI" Read Light => acl::who_am_i;
-    "Agent.Host" AnyServer Light => to_node::pass_on_coded;
-    "Agent.Profile" AnyServer Light => to_node::pass_on_coded;
-    "Alloc.List" Read Light => absent::list;
-    "CSIPlugin.List" Read Light => absent::list;
-    "CSIVolume.List" Read Light => absent::list;
-    "ClientAllocations.Checks" AnyServer Light => to_node::about_alloc;
-    "ClientAllocations.GarbageCollect" AnyServer Light => to_node::about_alloc;
-    "ClientAllocations.GarbageCollectAll" AnyServer Light => to_node::pass_on;
-    "ClientAllocations.GetPauseState" AnyServer Light => to_node::about_alloc;
-    "ClientAllocations.Restart" AnyServer Light => to_node::about_alloc;
-    "ClientAllocations.SetPauseState" AnyServer Light => to_node::about_alloc;
-    "ClientAllocations.Signal" AnyServer Light => to_node::about_alloc;
-    "ClientAllocations.Stats" AnyServer Light => to_node::about_alloc;
-    "ClientStats.Stats" AnyServer Light => to_node::pass_on;
-    "Deployment.List" Read Light => absent::list;
-    "Eval.List" Read Light => absent::list;
-    "FileSystem.List" AnyServer Light => to_node::about_alloc;
-    "FileSystem.Stat" AnyServer Light => to_node::about_alloc;
-    "Holdfast.AgentSelf" Local Light => agent::agent_self;
-    "Holdfast.Connections" Local Light => operator::connections;
-    "Holdfast.Drain" Local Light => agent::drain;
-    "Holdfast.FencesForget" Write Light => var_lock::fences_forget;
-    "Holdfast.ForceLeave" Local Light => agent::force_leave;
-    "Holdfast.Join" Local Light => agent::join;
-    "Holdfast.LockBreak" Write Light => var_lock::lock_break;
-    "Holdfast.LockList" Read Heavy => var_lock::lock_list;
-    "Holdfast.LockRead" Read Light => var_lock::lock_read;
-    "Holdfast.NodeHeard" Read Light => node::heard;
-    "Holdfast.Relay" Local Light => agent::no_relay;
-    "Holdfast.RelayMove" Local Light => agent::no_relay;
-    "Holdfast.Reload" Local Light => agent::reload;
-    "Holdfast.SecretRotate" Write Light => operator::rotate_secret;
-    "Holdfast.Servers" Local Light => status::servers;
-    "Holdfast.VariablesTxn" Write Light => var_write::txn;
-    "HostVolume.List" Read Light => absent::list;
-    "Job.List" Read Light => absent::list;
-    "Keyring.Delete" Write Light => keyring::delete;
-    "Keyring.List" Read Light => keyring::list;
-    "Keyring.ListPublic" Read Light => keyring::list_public;
-    "Keyring.Rotate" Write Light => keyring::rotate;
-    "Namespace.DeleteNamespaces" Write Light => namespace::delete;
-    "Namespace.GetNamespace" Read Light => namespace::get;
-    "Namespace.GetNamespaces" Read Light => namespace::get_set;
-    "Namespace.ListNamespaces" Read Heavy => namespace::list;
-    "Namespace.UpsertNamespaces" Write Light => namespace::upsert;
-    "Node.BatchDeregister" Write Heavy => node_admin::batch_deregister;
-    "Node.Deregister" Write Light => node_admin::deregister;
-    "Node.EmitEvents" Write Light => node_client::emit_events;
-    "Node.Evaluate" Write Light => node_admin::evaluate;
-    "Node.GetAllocs" Read Light => node_client::get_allocs;
-    "Node.GetClientAllocs" Read Light => node_client::get_client_allocs;
-    "Node.GetNode" Read Light => node::get_node;
-    "Node.List" Read Heavy => node::list;
-    "Node.Register" Write Light heartbeat => registration::register;
-    "Node.UpdateAlloc" Write Light => node_client::update_alloc;
-    "Node.UpdateDrain" Write Light => node_admin::update_drain;
-    "Node.UpdateEligibility" Write Light => node_admin::update_eligibility;
-    "Node.UpdateStatus" Write Light heartbeat => heartbeat::update_status;
-    "NodeIdentity.Get" AnyServer Light => to_node::pass_on;
-    "NodeIdentity.Renew" AnyServer Light => to_node::pass_on;
-    "NodeMeta.Apply" AnyServer Light => to_node::pass_on;
-    "NodeMeta.Read" AnyServer Light => to_node::pass_on;
-    "NodePool.DeleteNodePools" Write Heavy => node_pool::delete;
-    "NodePool.GetNodePool" Read Heavy => node_pool::get;
-    "NodePool.List" Read Heavy => node_pool::list;
-    "NodePool.ListJobs" Read Light => node_pool::jobs;
-    "NodePool.ListNodes" Read Heavy => node::list_of_pool;
-    "NodePool.UpsertNodePools" Write Light => node_pool::upsert;
-    "Operator.AutopilotGetConfiguration" Read Light => autopilot::configuration;
-    "Operator.AutopilotSetConfiguration" Write Light => autopilot::set_configuration;
-    "Operator.RaftGetConfiguration" Read Light => operator::raft_configuration;
-    "Operator.RaftRemovePeerByAddress" Write Light => operator::raft_remove_peer_by_address;
-    "Operator.RaftRemovePeerByID" Write Light => operator::raft_remove_peer;
-    "Operator.SchedulerGetConfiguration" Read Light => autopilot::scheduler_configuration;
-    "Operator.SchedulerSetConfiguration" Write Light => autopilot::set_scheduler_configuration;
-    "Operator.ServerHealth" Read Light => autopilot::server_health;
-    "Operator.TransferLeadershipToPeer" Write Light => operator::transfer_leadership;
-    "Region.List" Local Light => status::regions;
-    "Scaling.ListPolicies" Read Light => absent::list;
-    "Search.PrefixSearch" Read Heavy => search::prefix;
-    "ServiceRegistration.List" Read Light => absent::list;
-    "Session.Close" Write Light => session::close;
-    "Session.KeepAlive" Write Light => session::keep_alive;
-    "Session.List" Read Heavy => session::list;
-    "Session.Open" Write Light => session::open;
-    "Session.Outcome" Read Light => session::outcome;
-    "Status.HasNodeConn" Local Light => status::has_node_conn;
-    "Status.Leader" LocalRegion Light => status::leader;
-    "Status.Members" Local Light => status::members;
-    "Status.Peers" LocalRegion Light => status::peers;
-    "Status.Ping" Local Light => status::ping;
-    "Status.RaftStats" Local Light => status::raft_stats;
-    "System.GarbageCollect" Write Light => absent::collect_garbage;
-    "Variables.Apply" Write Light => var_write::apply;
-    "Variables.List" Read Heavy => var::list;
-    "Variables.Read" Read Light => var::read;
-    "Variables.RenewLock" Write Light => var_lock::renew_lock;
+impl Row {
+    /// Creates a row with no flag set.
+    const fn new(name: &'static str, permission: &'static str, nomad: &'static str, audit: Audit) -> Row {
+        Row { name, permission, nomad, audit, heartbeat: false, of_node: false, without_acls: false }
+    }
+}
+
+/// Defines [`METHODS`] and [`ROWS`]. The flags, which are the booleans of [`Row`], and Nomad's permission are optional:
+///
+/// ```text
+/// "Service.Method" weight flags => handler, "permission" (nomad "permission"), audit;
+/// ```
+macro_rules! methods {
+    ($($name:literal $weight:ident $($flag:ident)* => $run:expr, $permission:literal $((nomad $nomad:literal))?,
+        $audit:expr;)*) => {
+        /// All methods, sorted by name.
+        pub(super) static METHODS: &[Method] = &[$(Method {
+            name: $name,
+            access: protocol::find($name).expect(concat!($name, " has no row in src/wire/methods.rs")).access,
+            weight: $weight,
+            heartbeat: Row { $($flag: true,)* ..Row::new($name, "", "", COMMON) }.heartbeat,
+            run: |request, state, ctx| settle($run(request, state, ctx)),
+        },)*];
+
+        /// The rows of [`METHODS`], in the same order.
+        static ROWS: &[Row] =
+            &[$(Row { $($flag: true,)* ..Row::new($name, $permission, concat!($($nomad)?), $audit) },)*];
+    };
+}
+
+methods! {
+    "ACL.Bootstrap" Light => acl::bootstrap, "none", COMMON;
+    "ACL.CreateClientIntroductionToken" Light => acl::introduce, "node:write", COMMON;
+    "ACL.DeleteAuthMethods" Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    "ACL.DeleteBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    "ACL.DeletePolicies" Light => acl_policies::delete, "management", COMMON;
+    "ACL.DeleteRolesByID" Light => acl_roles::delete, "management", COMMON;
+    "ACL.DeleteTokens" Light => acl_tokens::delete, "management", COMMON;
+    "ACL.ExchangeOneTimeToken" Light => one_time::exchange, "none", COMMON;
+    "ACL.ExpireOneTimeTokens" Light => one_time::expire, "management", COMMON;
+    "ACL.GetAuthMethod" Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    "ACL.GetAuthMethods" Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    "ACL.GetBindingRule" Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    "ACL.GetBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    "ACL.GetClaimPolicies" Light without_acls => acl::claim_policies, "nobody" (nomad "identity of a workload"), COMMON;
+    "ACL.GetPolicies" Light => acl_policies::get_set, "own, or management", COMMON;
+    "ACL.GetPolicy" Light => acl_policies::get, "own, or management", COMMON;
+    "ACL.GetRoleByID" Light => acl_roles::get_by_id, "own, or management", COMMON;
+    "ACL.GetRoleByName" Light => acl_roles::get_by_name, "own, or management", COMMON;
+    "ACL.GetRolesByID" Light => acl_roles::get_set, "own, or management", COMMON;
+    "ACL.GetToken" Light => acl_tokens::get, "own, or management", COMMON;
+    "ACL.GetTokens" Light => acl_tokens::get_set, "management", COMMON;
+    "ACL.ListAuthMethods" Light => acl::list_auth_methods, "filtered" (nomad "none"), COMMON;
+    "ACL.ListBindingRules" Light => acl::list_binding_rules, "management", COMMON;
+    "ACL.ListPolicies" Heavy => acl_policies::list, "filtered", COMMON;
+    "ACL.ListRoles" Heavy => acl_roles::list, "filtered", COMMON;
+    "ACL.ListTokens" Heavy => acl_tokens::list, "management", COMMON;
+    "ACL.Login" Light => acl::not_served, "not served" (nomad "none"), COMMON;
+    "ACL.OIDCAuthURL" Light => acl::not_served, "not served" (nomad "none"), COMMON;
+    "ACL.OIDCCompleteAuth" Light => acl::not_served, "not served" (nomad "none"), COMMON;
+    "ACL.ResolveToken" Light => acl_tokens::resolve, "none", COMMON;
+    "ACL.UpsertAuthMethods" Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    "ACL.UpsertBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
+    "ACL.UpsertOneTimeToken" Light => one_time::make, "a token", COMMON;
+    "ACL.UpsertPolicies" Heavy => acl_policies::upsert, "management", COMMON;
+    "ACL.UpsertRoles" Light => acl_roles::upsert, "management", COMMON;
+    "ACL.UpsertTokens" Light => acl_token_write::upsert, "management", COMMON;
+    "ACL.WhoAmI" Light without_acls => acl::who_am_i, "filtered", COMMON;
+    "Agent.Host" Light => to_node::pass_on_coded, "agent:read", COMMON;
+    "Agent.Profile" Light => to_node::pass_on_coded, "agent:write", COMMON;
+    "Alloc.List" Light => absent::list, "namespace:read-job", COMMON;
+    "CSIPlugin.List" Light => absent::list, "filtered" (nomad "plugin:list"), COMMON;
+    "CSIVolume.List" Light => absent::list, "filtered" (nomad "namespace:csi-list-volume"), COMMON;
+    "ClientAllocations.Checks" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
+    "ClientAllocations.GarbageCollect" Light => to_node::about_alloc,
+        "namespace" (nomad "namespace:submit-job"), COMMON;
+    "ClientAllocations.GarbageCollectAll" Light => to_node::pass_on, "node:write", COMMON;
+    "ClientAllocations.GetPauseState" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
+    "ClientAllocations.Restart" Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), COMMON;
+    "ClientAllocations.SetPauseState" Light => to_node::about_alloc, "namespace" (nomad "namespace:submit-job"), COMMON;
+    "ClientAllocations.Signal" Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), COMMON;
+    "ClientAllocations.Stats" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
+    "ClientStats.Stats" Light => to_node::pass_on, "node:read", COMMON;
+    "Deployment.List" Light => absent::list, "namespace:read-job", COMMON;
+    "Eval.List" Light => absent::list, "namespace:read-job", COMMON;
+    "FileSystem.List" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
+    "FileSystem.Stat" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
+    "Holdfast.AgentSelf" Light => agent::agent_self, "agent:read", COMMON;
+    "Holdfast.Connections" Light => operator::connections, "operator:read" (nomad "no such call"), COMMON;
+    "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), COMMON;
+    "Holdfast.FencesForget" Light => var_lock::fences_forget, "operator:write" (nomad "no such call"), COMMON;
+    "Holdfast.ForceLeave" Light => agent::force_leave, "agent:write", COMMON;
+    "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), COMMON;
+    "Holdfast.LockBreak" Light => var_lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
+    "Holdfast.LockList" Heavy => var_lock::lock_list, "filtered" (nomad "no such call"), NAMESPACED;
+    "Holdfast.LockRead" Light => var_lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;
+    "Holdfast.NodeHeard" Light => node::heard, "node:read" (nomad "no such call"), COMMON;
+    "Holdfast.Relay" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
+    "Holdfast.RelayMove" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
+    "Holdfast.Reload" Light => agent::reload, "agent:write", COMMON;
+    "Holdfast.SecretRotate" Light => operator::rotate_secret, "management" (nomad "no such call"), COMMON;
+    "Holdfast.Servers" Light => status::servers, "none" (nomad "no such call"), COMMON;
+    "Holdfast.VariablesTxn" Light => var_write::txn, "variables:write" (nomad "no such call"), NAMESPACED;
+    "HostVolume.List" Light => absent::list, "filtered" (nomad "namespace:host-volume-read"), COMMON;
+    "Job.List" Light => absent::list, "namespace:list-jobs", COMMON;
+    "Keyring.Delete" Light => keyring::delete, "operator:keyring-delete", COMMON;
+    "Keyring.List" Light => keyring::list, "operator:keyring-read", COMMON;
+    "Keyring.ListPublic" Light => keyring::list_public, "none", COMMON;
+    "Keyring.Rotate" Light => keyring::rotate, "operator:keyring-rotate", COMMON;
+    "Namespace.DeleteNamespaces" Light => namespace::delete, "management", COMMON;
+    "Namespace.GetNamespace" Light => namespace::get, "namespace", COMMON;
+    "Namespace.GetNamespaces" Light => namespace::get_set, "management", COMMON;
+    "Namespace.ListNamespaces" Heavy => namespace::list, "filtered", COMMON;
+    "Namespace.UpsertNamespaces" Light => namespace::upsert, "management", COMMON;
+    "Node.BatchDeregister" Heavy => node_admin::batch_deregister, "node:write", COMMON;
+    "Node.Deregister" Light => node_admin::deregister, "node:write", COMMON;
+    "Node.EmitEvents" Light of_node => node_client::emit_events, "own secret", Audit::with(&[MapKeys("NodeEvents")]);
+    "Node.Evaluate" Light => node_admin::evaluate, "node:write", COMMON;
+    "Node.GetAllocs" Light => node_client::get_allocs, "node:read", COMMON;
+    "Node.GetClientAllocs" Light of_node => node_client::get_client_allocs, "own secret", COMMON;
+    "Node.GetNode" Light => node::get_node, "node:read, or own pool", COMMON;
+    "Node.List" Heavy => node::list, "node:read", COMMON;
+    "Node.Register" Light heartbeat of_node => registration::register, "own secret", COMMON;
+    "Node.UpdateAlloc" Light of_node => node_client::update_alloc, "own secret", COMMON;
+    "Node.UpdateDrain" Light => node_admin::update_drain, "node:write, or own", COMMON;
+    "Node.UpdateEligibility" Light => node_admin::update_eligibility, "node:write", COMMON;
+    "Node.UpdateStatus" Light heartbeat of_node => heartbeat::update_status, "own secret", COMMON;
+    "NodeIdentity.Get" Light => to_node::pass_on, "node:read", COMMON;
+    "NodeIdentity.Renew" Light => to_node::pass_on, "node:write", COMMON;
+    "NodeMeta.Apply" Light => to_node::pass_on, "node:write", COMMON;
+    "NodeMeta.Read" Light => to_node::pass_on, "node:read", COMMON;
+    "NodePool.DeleteNodePools" Heavy => node_pool::delete, "node_pool:delete", COMMON;
+    "NodePool.GetNodePool" Heavy => node_pool::get, "node_pool:read", COMMON;
+    "NodePool.List" Heavy => node_pool::list, "filtered", COMMON;
+    "NodePool.ListJobs" Light => node_pool::jobs, "node_pool:read, and namespace:list-jobs", COMMON;
+    "NodePool.ListNodes" Heavy => node::list_of_pool, "node_pool:read, and node:read", COMMON;
+    "NodePool.UpsertNodePools" Light => node_pool::upsert, "node_pool:write", COMMON;
+    "Operator.AutopilotGetConfiguration" Light => autopilot::configuration, "operator:read", COMMON;
+    "Operator.AutopilotSetConfiguration" Light => autopilot::set_configuration, "operator:write", COMMON;
+    "Operator.RaftGetConfiguration" Light => operator::raft_configuration, "management", COMMON;
+    "Operator.RaftRemovePeerByAddress" Light => operator::raft_remove_peer_by_address, "management", COMMON;
+    "Operator.RaftRemovePeerByID" Light => operator::raft_remove_peer, "management", COMMON;
+    "Operator.SchedulerGetConfiguration" Light => autopilot::scheduler_configuration, "operator:read", COMMON;
+    "Operator.SchedulerSetConfiguration" Light => autopilot::set_scheduler_configuration, "operator:write", COMMON;
+    "Operator.ServerHealth" Light => autopilot::server_health, "operator:read", COMMON;
+    "Operator.TransferLeadershipToPeer" Light => operator::transfer_leadership,
+        "management", Audit::with(&[Name("Address")]);
+    "Region.List" Light => status::regions, "none", COMMON;
+    "Scaling.ListPolicies" Light => absent::list,
+        "namespace:read-job" (nomad "namespace:list-scaling-policies"), COMMON;
+    "Search.PrefixSearch" Heavy => search::prefix, "filtered", COMMON;
+    "ServiceRegistration.List" Light => absent::list, "namespace:read-job", COMMON;
+    "Session.Close" Light => session::close, "own session" (nomad "no such call"), SESSION;
+    "Session.KeepAlive" Light => session::keep_alive, "own session" (nomad "no such call"), SESSION;
+    "Session.List" Heavy => session::list, "operator:read" (nomad "no such call"), SESSION;
+    "Session.Open" Light => session::open, "a token" (nomad "no such call"), SESSION;
+    "Session.Outcome" Light => session::outcome, "own session" (nomad "no such call"), SESSION;
+    "Status.HasNodeConn" Light => status::has_node_conn, "none", COMMON;
+    "Status.Leader" Light => status::leader, "none", COMMON;
+    "Status.Members" Light => status::members, "node:read", COMMON;
+    "Status.Peers" Light => status::peers, "none", COMMON;
+    "Status.Ping" Light => status::ping, "none", COMMON;
+    "Status.RaftStats" Light => status::raft_stats, "none", COMMON;
+    "System.GarbageCollect" Light => absent::collect_garbage, "management", COMMON;
+    "Variables.Apply" Light => var_write::apply, "variables:write", NAMESPACED;
+    "Variables.List" Heavy => var::list, "filtered", NAMESPACED;
+    "Variables.Read" Light => var::read, "variables:read", NAMESPACED;
+    "Variables.RenewLock" Light => var_lock::renew_lock, "variables:write", NAMESPACED;
+}
+
+/// Defines [`STREAMING`] and [`STREAMING_ROWS`]. Nomad's permission is optional:
+///
+/// ```text
+/// "Service.Method" access => handler, may_go_on, "permission" (nomad "permission"), audit;
+/// ```
+macro_rules! streaming_methods {
+    ($($name:literal $access:ident => $run:expr, $may_go_on:expr, $permission:literal $((nomad $nomad:literal))?,
+        $audit:expr;)*) => {
+        /// All streaming methods, sorted by name.
+        pub(super) static STREAMING: &[StreamingMethod] =
+            &[$(StreamingMethod { name: $name, access: $access, run: $run, may_go_on: $may_go_on },)*];
+
+        /// The rows of [`STREAMING`], in the same order.
+        static STREAMING_ROWS: &[Row] = &[$(Row::new($name, $permission, concat!($($nomad)?), $audit),)*];
+    };
+}
+
+streaming_methods! {
+    "Agent.Monitor" AnyServer => agent::monitor, agent::still_listens, "agent:read", COMMON;
+    "Allocations.Exec" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:alloc-exec"), COMMON;
+    // An open subscription is authorized by `event::still_allowed` instead.
+    "Event.Stream" AnyServer => event::stream, |_, _, _| true, "node:read and others", COMMON;
+    "FileSystem.Logs" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-logs"), COMMON;
+    "FileSystem.Stream" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:read-fs"), COMMON;
+    "Operator.SnapshotRestore" Write => snapshot::restore, snapshot::still_restores, "management", COMMON;
+    "Operator.SnapshotSave" Read => snapshot::save, snapshot::still_saves, "operator:snapshot-save", COMMON;
+}
+
+// Every row of `METHODS` has found its protocol row. If the rows are distinct and as many, none is left over.
+const _: () = {
+    assert!(is_sorted(ROWS) && is_sorted(STREAMING_ROWS), "methods must be sorted by name");
+    assert!(ROWS.len() == protocol::METHODS.len(), "a method of src/wire/methods.rs has no row here");
 };
 
-/// All streaming methods.
-pub(super) static STREAMING: &[StreamingMethod] = &[
-    streaming("Agent.Monitor", AnyServer, agent::monitor, agent::still_listens),
-    streaming("Allocations.Exec", AnyServer, agent::about_alloc, never_open),
-    // What a subscription may see is looked at by `event::still_allowed`.
-    streaming("Event.Stream", AnyServer, event::stream, |_, _, _| true),
-    streaming("FileSystem.Logs", AnyServer, agent::about_alloc, never_open),
-    streaming("FileSystem.Stream", AnyServer, agent::about_alloc, never_open),
-    streaming("Operator.SnapshotRestore", Write, snapshot::restore, snapshot::still_restores),
-    streaming("Operator.SnapshotSave", Read, snapshot::save, snapshot::still_saves),
-];
-
-const fn streaming(
-    name: &'static str,
-    access: Access,
-    run: fn(&Request<'_>, &State, &Ctx) -> StreamOutcome,
-    may_go_on: fn(&Request<'_>, &State, &Ctx) -> bool,
-) -> StreamingMethod {
-    StreamingMethod { name, access, run, may_go_on }
+/// Whether the names are strictly ascending, as binary search needs them.
+const fn is_sorted(rows: &[Row]) -> bool {
+    let mut at = 1;
+    while at < rows.len() && protocol::compare(rows[at - 1].name, rows[at].name).is_lt() {
+        at += 1;
+    }
+    at >= rows.len()
 }
 
-/// Of streams that are always refused.
+/// The `may_go_on` of streams that are always refused.
 fn never_open(_: &Request<'_>, _: &State, _: &Ctx) -> bool {
     false
+}
+
+/// Finds the row of a method or a streaming method.
+pub(super) fn row(name: &str) -> Option<&'static Row> {
+    [ROWS, STREAMING_ROWS].into_iter().find_map(|rows| rows.get(rows.binary_search_by(|row| row.name.cmp(name)).ok()?))
+}
+
+/// Returns the rows of all methods and streaming methods, sorted by name.
+#[cfg(test)]
+pub(crate) fn rows() -> Vec<&'static Row> {
+    let mut rows: Vec<&Row> = ROWS.iter().chain(STREAMING_ROWS).collect();
+    rows.sort_by_key(|row| row.name);
+    rows
 }
 
 /// See [`super::method`].

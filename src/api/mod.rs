@@ -23,7 +23,7 @@ mod heartbeat;
 pub mod http;
 pub mod identity;
 pub mod keyring;
-mod methods;
+pub(crate) mod methods;
 mod namespace;
 pub mod node;
 mod node_admin;
@@ -36,8 +36,6 @@ mod page;
 mod registering;
 mod registration;
 pub mod repeat;
-#[cfg(test)]
-pub(crate) mod rights;
 pub mod seal;
 mod search;
 pub mod secrets;
@@ -60,6 +58,7 @@ pub use self::auth::ProvenNode;
 pub use self::session::session_key;
 pub use self::stream_error::stream_error;
 pub use self::var::lacks_a_key;
+pub use crate::wire::methods::Access;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -76,21 +75,6 @@ use crate::wire::raft::DiskRoom;
 
 use self::answer::{body, settle};
 use self::outcome::{Finish, Outcome, Reply, Resolved};
-
-/// The access class of a method, which decides the server that answers it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
-    /// Answered by the server that receives it, regardless of region and leader (Status.Ping, Region.List).
-    Local,
-    /// Like a read, but defaults to the server's own region (Status.Leader, Status.Peers).
-    LocalRegion,
-    /// Answered by the leader, or by any server if AllowStale is set.
-    Read,
-    /// Answered by the leader.
-    Write,
-    /// Answered by any server of the region, like a stale read (calls that are forwarded to a node).
-    AnyServer,
-}
 
 /// The cost class of a handler, which decides the thread that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,15 +104,14 @@ impl Method {
     /// Whether the method is a write of a single log entry, which a session's sequence number makes exactly-once. The
     /// other writes change the cluster rather than the state, manage sessions, or need more than a log entry.
     pub fn takes_stamp(&self) -> bool {
-        const OTHERS: [&str; 4] = ["Keyring.Rotate", "Operator.Raft", "Operator.Transfer", "Session."];
-        self.access == Access::Write && !OTHERS.iter().any(|prefix| self.name.starts_with(prefix))
+        self.access == Access::Write && crate::wire::methods::takes_stamp(self.name)
     }
 
     /// Returns the effective access class. With ACLs off, methods that need them are refused by the receiving server.
     pub fn served(&self, acl_enabled: bool) -> Access {
         let refused = !acl_enabled
             && self.name.starts_with("ACL.")
-            && !matches!(self.name, "ACL.WhoAmI" | "ACL.GetClaimPolicies");
+            && !methods::row(self.name).is_some_and(|row| row.without_acls);
         if refused { Access::Local } else { self.access }
     }
 }

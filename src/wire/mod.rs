@@ -14,6 +14,7 @@ pub(crate) mod hcl;
 #[cfg(feature = "server")]
 pub mod http;
 pub mod json;
+pub(crate) mod methods;
 pub mod msgpack;
 pub mod patch;
 pub mod pem;

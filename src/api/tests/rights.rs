@@ -1,7 +1,7 @@
 //! Checks every method, for every kind of caller, against the permission that its row declares.
 
 use super::super::access::{Identity, identify};
-use super::super::methods::{METHODS, STREAMING};
+use super::super::methods::{self, METHODS, STREAMING};
 use super::acl_world::*;
 use super::*;
 use crate::wire::body::acl::WhoAmIResponse;
@@ -27,7 +27,7 @@ enum Wants {
 
 /// Returns the requirement that the method's row declares.
 fn wants(name: &str) -> Wants {
-    let right = super::super::rights::of(name).right;
+    let right = methods::row(name).unwrap().permission;
     match right {
         "none" | "not served" | "nobody" => Wants::Nothing,
         "a token" => Wants::Token,
@@ -46,8 +46,8 @@ fn wants(name: &str) -> Wants {
 #[test]
 fn every_row_is_of_a_method() {
     let known: Vec<_> = METHODS.iter().map(|m| m.name).chain(STREAMING.iter().map(|m| m.name)).collect();
-    for row in super::super::rights::ROWS {
-        assert!(known.contains(&row.method), "{}", row.method);
+    for row in methods::rows() {
+        assert!(known.contains(&row.name), "{}", row.name);
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use super::*;
-use crate::api::{http, rights};
+use crate::api::{http, methods};
 use crate::server::rig::{node_id, registration};
 use crate::wire::body::acl::{AclPolicy, AclToken};
 use crate::wire::http::HttpRequest;
@@ -188,21 +188,21 @@ fn methods() -> String {
         conn
     });
     let mut table = String::new();
-    for row in rights::ROWS {
-        let _ = write!(table, "{:<36}{:<23}", row.method, row.right);
+    for row in methods::rows() {
+        let _ = write!(table, "{:<36}{:<23}", row.name, row.permission);
         for (column, token) in ["", NARROW, ""].into_iter().enumerate() {
-            let body = arguments(row.method, token);
+            let body = arguments(row.name, token);
             let verdicts: Vec<Option<String>> = (0..3)
                 .map(|place| {
                     let n = places[place];
-                    if crate::api::streaming_method(row.method).is_ok() {
-                        return refusal(world.open(n, row.method, &body));
+                    if crate::api::streaming_method(row.name).is_ok() {
+                        return refusal(world.open(n, row.name, &body));
                     }
                     let conn = if column == 2 { nodes[place] } else { world.connect(n, 1) };
-                    refusal(world.call(n, conn, row.method, &body))
+                    refusal(world.call(n, conn, row.name, &body))
                 })
                 .collect();
-            assert_eq!(verdicts[0], verdicts[1], "{} differs at a follower: column {column}", row.method);
+            assert_eq!(verdicts[0], verdicts[1], "{} differs at a follower: column {column}", row.name);
             let signs: String = verdicts.iter().map(|verdict| if verdict.is_none() { '+' } else { '-' }).collect();
             let _ = write!(table, " {signs}");
         }
@@ -274,8 +274,8 @@ fn the_page_names_the_calls_of_every_path() {
 
 #[test]
 fn the_page_names_what_nomad_asks_for() {
-    let rows = rights::ROWS.iter().filter(|row| !row.peer.is_empty());
-    let table: String = rows.map(|row| format!("{:<36}{}\n", row.method, row.peer)).collect();
+    let rows = methods::rows().into_iter().filter(|row| !row.nomad.is_empty());
+    let table: String = rows.map(|row| format!("{:<36}{}\n", row.name, row.nomad)).collect();
     check("NOMAD", &table);
 }
 

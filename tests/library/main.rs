@@ -10,5 +10,6 @@ mod conn_vectors;
 mod docs;
 mod fuzz;
 mod layout;
+mod released_log;
 mod rules;
 mod vectors;

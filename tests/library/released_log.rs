@@ -1,0 +1,89 @@
+//! Replays a log that a release wrote. Every entry must decode to the same command and have the same effect as in that
+//! release, or servers of different builds would diverge.
+//!
+//! A failure here is a fault in the source, not in the fixture. `tests/released/log/write_log.rs` records a release.
+
+#[path = "../released/log/write_log.rs"]
+mod write_log;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use holdfast::state::{State, snapshot};
+use holdfast::wire::entry::{Command, Entry};
+
+use self::write_log::{apply, snapshot_bytes};
+
+/// The recorded releases: the commit, and the tag of its newest command.
+const RELEASES: &[(&str, u64)] = &[("9a46b5d", 44)];
+
+fn fixture(release: &str, name: &str) -> Vec<u8> {
+    fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/log").join(release).join(name)).unwrap()
+}
+
+fn lines(release: &str, name: &str) -> Vec<String> {
+    String::from_utf8(fixture(release, name)).unwrap().lines().map(str::to_owned).collect()
+}
+
+fn stored_bytes(release: &str) -> Vec<Vec<u8>> {
+    let byte = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).unwrap(), 16).unwrap();
+    lines(release, "entries.hex").iter().map(|line| line.as_bytes().chunks(2).map(byte).collect()).collect()
+}
+
+fn stored_entries(release: &str) -> Vec<Entry> {
+    stored_bytes(release).iter().map(|bytes| Entry::decode(bytes).unwrap()).collect()
+}
+
+#[test]
+fn released_entries_keep_their_meaning_and_their_bytes() {
+    let written = write_log::entries();
+    for (release, _) in RELEASES {
+        for (nth, bytes) in stored_bytes(release).iter().enumerate() {
+            let entry = Entry::decode(bytes).unwrap();
+            assert_eq!(entry, written[nth], "{release}, entry {}", nth + 1);
+            assert_eq!(entry.encode(), *bytes, "{release}, entry {}", nth + 1);
+        }
+    }
+}
+
+#[test]
+fn every_released_command_takes_effect_in_the_log() {
+    for (release, newest_command) in RELEASES {
+        let (mut state, mut effective) = (State::new(), BTreeSet::new());
+        for entry in stored_entries(release) {
+            let before = state.table_digests();
+            let (result, _) = apply(&mut state, &entry);
+            // An entry in a session changes the sessions table whatever its command does.
+            let changed = entry.session.is_none() && state.table_digests() != before;
+            if !result.is_refusal() && (changed || matches!(entry.command, Command::Noop | Command::DigestMark)) {
+                effective.insert(entry.command.tag());
+            }
+        }
+        assert_eq!(effective, (0..=*newest_command).collect(), "{release}");
+    }
+}
+
+#[test]
+fn replaying_a_released_log_gives_the_same_results_and_state() {
+    for (release, _) in RELEASES {
+        let (entries, results) = (stored_entries(release), lines(release, "results.txt"));
+        assert_eq!(entries.len(), results.len(), "{release}");
+        let mut state = State::new();
+        for (entry, expected) in entries.iter().zip(&results) {
+            // A server that restarts from a snapshot at this point must get the same result.
+            let mut restarted = snapshot::read(&snapshot_bytes(&state)).unwrap();
+            assert_eq!(apply(&mut state, entry).1, *expected, "{release}: {entry:?}");
+            assert_eq!(apply(&mut restarted, entry).1, *expected, "{release}, after a restart: {entry:?}");
+        }
+        assert_eq!(snapshot_bytes(&state), fixture(release, "snapshot.bin"), "{release}");
+    }
+}
+
+#[test]
+fn a_released_snapshot_is_read_and_written_unchanged() {
+    for (release, _) in RELEASES {
+        let bytes = fixture(release, "snapshot.bin");
+        assert_eq!(snapshot_bytes(&snapshot::read(&bytes).unwrap()), bytes, "{release}");
+    }
+}

@@ -1,0 +1,471 @@
+//! Writes a log with every command, and records the effect of each entry, for `tests/library/released_log.rs`.
+//!
+//! To record a release, copy this file into `examples/` of a checkout of that release and run there:
+//!
+//! ```text
+//! cargo run --example write_log -- REPOSITORY/tests/released/log/COMMIT
+//! ```
+//!
+//! Never record a release again with a later build. Add new commands at the end of [`entries`], so that the logs of
+//! earlier releases remain prefixes of it.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::{env, fs, io};
+
+use holdfast::base::id::{Index, Term};
+use holdfast::state::var::VarOutcome;
+use holdfast::state::{ApplyResult, State, peer_rows, snapshot};
+use holdfast::wire::body::acl::{AclPolicy, AclPolicyLink, AclRole, AclRoleLink, AclToken, OneTimeToken};
+use holdfast::wire::body::namespace::Namespace;
+use holdfast::wire::body::node::{DrainStrategy, NodeEvent, go_time};
+use holdfast::wire::body::node_pool::NodePool;
+use holdfast::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
+use holdfast::wire::body::session::SessionKey;
+use holdfast::wire::entry::key::RootKey;
+use holdfast::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
+use holdfast::wire::entry::server::ServerRecord;
+use holdfast::wire::entry::session::{SessionOpen, SessionStamp};
+use holdfast::wire::entry::var::{LockName, Resealed, Sealed, VarApply, VarOp, VarOpKind};
+use holdfast::wire::entry::{Command, Entry};
+use holdfast::wire::msgpack::{Bytes, Encoder, Msg, Raw, SharedBytes};
+use ring::digest::{SHA256, digest};
+
+const SECOND: i64 = 1_000_000_000;
+/// Time before the first entry, in nanoseconds since the Unix epoch.
+const START: i64 = 1_795_262_155_123_456_789;
+
+#[allow(dead_code, reason = "the test includes this file as a module")]
+fn main() -> io::Result<()> {
+    let folder = PathBuf::from(env::args_os().nth(1).ok_or_else(|| io::Error::other("usage: write_log FOLDER"))?);
+    let (mut state, mut log, mut results) = (State::new(), String::new(), String::new());
+    for entry in entries() {
+        log += &(hex(&entry.encode()) + "\n");
+        results += &(apply(&mut state, &entry).1 + "\n");
+    }
+    fs::create_dir_all(&folder)?;
+    fs::write(folder.join("entries.hex"), log)?;
+    fs::write(folder.join("results.txt"), results)?;
+    fs::write(folder.join("snapshot.bin"), snapshot_bytes(&state))
+}
+
+/// Applies `entry` at the next index. Returns its result, and a line that describes its effect and the new state.
+pub fn apply(state: &mut State, entry: &Entry) -> (ApplyResult, String) {
+    let applied = state.apply(Index(state.index().0 + 1), Term(1), entry);
+    let events = applied.events.iter().map(|event| {
+        format!("{} {} {} {} {}\n", event.topic, event.kind, event.namespace, event.key, event.payload.json())
+    });
+    let keys: Vec<u64> = applied.touched.keys.iter().map(|key| key.0).collect();
+    let touched = format!("{keys:?} {:?} {}", applied.touched.vars, applied.touched.everything);
+    let line = format!(
+        "{} tag={} snapshot={} tables={} nomad={} events={} touched={} rows={} needs={} {}",
+        state.index().0,
+        entry.command.tag(),
+        short_hash(&snapshot_bytes(state)),
+        short_hash(&state.table_digests()),
+        short_hash(&peer_rows::write(state).flatten().collect::<Vec<u8>>()),
+        short_hash(events.collect::<String>().as_bytes()),
+        short_hash(touched.as_bytes()),
+        state.row_count(),
+        state.newest_command(),
+        describe(&applied.result),
+    );
+    (applied.result, line)
+}
+
+/// Describes a result without the `Debug` output of any struct, which changes when the struct gains a field.
+fn describe(result: &ApplyResult) -> String {
+    let outcome = |outcome: &VarOutcome| {
+        let (mut text, var) = match outcome {
+            VarOutcome::Ok(var) => ("Ok".to_owned(), var),
+            VarOutcome::Conflict(var) => ("Conflict".to_owned(), var),
+            other => return format!("{other:?}"),
+        };
+        var.iter().for_each(|var| var.write_json(&mut text));
+        text
+    };
+    match result {
+        ApplyResult::Vars(outcomes) => format!("Vars({})", outcomes.iter().map(outcome).collect::<Vec<_>>().join(", ")),
+        ApplyResult::Repeated(first) => {
+            format!("Repeated({}, {}, {:?}, {})", first.index.0, first.tag, first.finish, describe(&first.result))
+        }
+        other => format!("{other:?}"),
+    }
+}
+
+/// Returns the snapshot of `state`.
+pub fn snapshot_bytes(state: &State) -> Vec<u8> {
+    snapshot::write(state).flatten().collect()
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn short_hash(bytes: &[u8]) -> String {
+    hex(&digest(&SHA256, bytes).as_ref()[..6])
+}
+
+/// Returns the log. Its first entry has index 1.
+pub fn entries() -> Vec<Entry> {
+    let mut log = Log::default();
+    log.push(Command::Noop);
+    fill_every_table(&mut log, "a");
+    nodes(&mut log);
+    variables(&mut log);
+    locks(&mut log);
+    acl(&mut log);
+    operator(&mut log);
+    sessions(&mut log);
+    restores(&mut log);
+    // Leave rows in every section of the final snapshot, that of an unfinished restore included.
+    fill_every_table(&mut log, "z");
+    log.push(Command::RestoreBegin(RestoreBegin { id: 9, total_bytes: 100 }));
+    log.push(Command::RestoreChunk(RestoreChunk { id: 9, offset: 0, bytes: Bytes(vec![7; 10]) }));
+    log.push(Command::DigestMark);
+    log.entries
+}
+
+/// A log under construction, with one entry per second, and the state that it leads to.
+#[derive(Default)]
+struct Log {
+    entries: Vec<Entry>,
+    state: State,
+    elapsed_seconds: i64,
+    skipped_indexes: u64,
+}
+
+impl Log {
+    /// Appends a command and returns its index.
+    fn push(&mut self, command: Command) -> u64 {
+        self.push_in(None, command)
+    }
+
+    fn push_in(&mut self, session: Option<SessionStamp>, command: Command) -> u64 {
+        self.elapsed_seconds += 1;
+        let entry = Entry { time_unix_nanos: self.time_in(0), session, command };
+        let index = self.skipped_indexes + self.entries.len() as u64 + 1;
+        self.state.apply(Index(index), Term(1), &entry);
+        self.entries.push(entry);
+        index
+    }
+
+    fn write(&mut self, ops: impl Into<Vec<VarOp>>) -> u64 {
+        self.push(Command::VarApply(VarApply { ops: ops.into() }))
+    }
+
+    /// Returns the time `seconds` after the last entry.
+    fn time_in(&self, seconds: i64) -> i64 {
+        START + (self.elapsed_seconds + seconds) * SECOND
+    }
+}
+
+/// Adds at least one row, named after `name`, to every table.
+fn fill_every_table(log: &mut Log, name: &str) {
+    let key_id = format!("key-{name}");
+    log.push(Command::SigningKeyAdd { key_id: key_id.clone(), public_key: vec![0xf1; 32], create_time: START });
+    log.push(register(name));
+    log.push(upsert_namespace(name));
+    log.push(upsert_pool(name));
+    log.write([VarOp { sealed: Some(sealed(&key_id)), ..op(VarOpKind::Set, name) }]);
+    log.write([acquire(&format!("{name}/lock"), "holder")]);
+    log.write([VarOp { fence: 5_000, ..op(VarOpKind::Delete, &format!("{name}/deleted")) }]);
+    let root = AclToken { kind: "management".into(), policies: None, roles: None, ..token(&format!("root-{name}")) };
+    log.push(Command::AclBootstrap { token: Box::new(root), reset_index: log.state.acl_bootstrap_index().0 });
+    log.push(upsert_policy(name));
+    log.push(upsert_role(name, name));
+    log.push(Command::AclUpsertTokens { tokens: vec![token(name)] });
+    log.push(one_time_token(name, log.time_in(3_600)));
+    let config = AutopilotConfig { min_quorum: 3, max_trailing_logs: 99, ..AutopilotConfig::default() };
+    log.push(Command::AutopilotSet { config, cas: false });
+    let config = SchedulerConfiguration { scheduler_algorithm: "spread".into(), ..SchedulerConfiguration::default() };
+    log.push(Command::SchedulerSet { config, cas: false });
+    log.push(upsert_server(name));
+    let session = log.push(open_session(3_600, ""));
+    log.push_in(stamp(session, 1, 1), upsert_namespace(name));
+}
+
+fn nodes(log: &mut Log) {
+    let event = |message: &str| NodeEvent {
+        message: message.into(),
+        subsystem: "Driver".into(),
+        details: Some(pairs(&[("driver", "exec")])),
+        ..NodeEvent::default()
+    };
+    let status = |status: &str, updated_at, expected_modify_index| Command::NodeUpdateStatus {
+        node_id: "b".into(),
+        status: status.into(),
+        event: (status == "down").then(|| event("Node heartbeat missed")),
+        updated_at,
+        identity_signing_key_id: "key-a".into(),
+        expected_modify_index,
+    };
+    let drain = |strategy, mark_eligible| Command::NodeUpdateDrain {
+        node_id: "b".into(),
+        strategy,
+        mark_eligible,
+        meta: pairs(&[("reason", "kernel")]),
+        accessor_id: "token:a".into(),
+    };
+    let strategy = DrainStrategy { deadline: 60 * SECOND, ignore_system_jobs: true, ..DrainStrategy::default() };
+    log.push(register("b"));
+    log.push(Command::NodeRegister { node: Raw([0xc1].into()) });
+    let ready = log.push(status("ready", 1_795_262_000, None));
+    log.push(status("down", 0, Some(ready - 1)));
+    log.push(status("down", 0, Some(ready)));
+    log.push(register("b"));
+    log.push(drain(Some(strategy.clone()), false));
+    log.push(drain(None, true));
+    log.push(drain(Some(strategy), false));
+    log.push(Command::NodeDrainComplete { node_id: "b".into() });
+    log.push(Command::NodeUpdateEligibility { node_id: "b".into(), eligibility: "eligible".into() });
+    log.push(Command::NodeEmitEvents { events: [("b".to_owned(), vec![event("one"), event("two")])].into() });
+    log.push(Command::NodeDeregister { node_ids: names(&["b", "unknown"]) });
+    log.push(Command::NodeDeregister { node_ids: names(&["b"]) });
+}
+
+fn variables(log: &mut Log) {
+    let written = log.write([op(VarOpKind::Set, "x"), op(VarOpKind::Cas, "y")]);
+    log.write([op(VarOpKind::Set, "y"), VarOp { check_index: written - 1, ..op(VarOpKind::Cas, "x") }]);
+    log.write([VarOp { check_index: written, ..op(VarOpKind::DeleteCas, "y") }]);
+    let fenced = log.write([VarOp { check_index: written, fence: 700, ..op(VarOpKind::Cas, "x") }]);
+    log.push(Command::RootKeyAdd(RootKey {
+        key_id: "key-b".into(),
+        public_key: Bytes(vec![0xf2; 32]),
+        create_time: START + 1,
+        rekey: true,
+    }));
+    let item =
+        Resealed { namespace: "default".into(), path: "x".into(), modify_index: fenced, sealed: sealed("key-b") };
+    log.push(Command::VarReseal { items: vec![item] });
+    log.write([op(VarOpKind::Delete, "x")]);
+    log.write([VarOp { fence: 699, ..op(VarOpKind::Set, "x") }]);
+    log.push(Command::FencesForget { namespace: "default".into() });
+    log.write([VarOp { fence: 699, ..op(VarOpKind::Set, "x") }]);
+}
+
+fn locks(log: &mut Log) {
+    let lock = |id: &str| LockName { namespace: "default".into(), path: "x".into(), lock_id: id.into() };
+    log.write([VarOp { keep_items: true, sealed: None, ..acquire("x", "first") }]);
+    log.write([acquire("x", "second")]);
+    log.push(Command::LockRenew(lock("first")));
+    log.push(Command::LockRenew(lock("second")));
+    log.push(Command::LocksGrace { grace: 30 * SECOND });
+    log.push(Command::LocksExpire { locks: vec![lock("first")] });
+    log.elapsed_seconds += 60;
+    log.push(Command::LocksExpire { locks: vec![lock("first")] });
+    let release = VarOp { lock_id: "second".into(), ..op(VarOpKind::LockRelease, "x") };
+    log.write([acquire("x", "second")]);
+    log.write([release.clone()]);
+    log.write([release]);
+    log.write([acquire("x", "third")]);
+    log.push(Command::LockBreak { namespace: "default".into(), path: "x".into() });
+}
+
+fn acl(log: &mut Log) {
+    log.push(Command::AclBootstrap { token: Box::new(token("again")), reset_index: 0 });
+    log.push(upsert_policy("b"));
+    log.push(upsert_role("b", "a"));
+    log.push(upsert_role("b", "b"));
+    let expiring = AclToken { expiration_time: Some(go_time(log.time_in(9))), expiration_ttl: SECOND, ..token("c") };
+    log.push(Command::AclUpsertTokens { tokens: vec![token("b"), expiring] });
+    log.push(one_time_token("b", log.time_in(9)));
+    log.push(Command::OneTimeTokenTake { secret_id: "once-b".into() });
+    log.push(Command::OneTimeTokenTake { secret_id: "once-b".into() });
+    log.push(one_time_token("b", log.time_in(9)));
+    log.elapsed_seconds += 60;
+    log.push(Command::OneTimeTokensExpire);
+    log.push(Command::AclExpireTokens { accessor_ids: names(&["b", "c"]) });
+    log.push(Command::AclDeleteTokens { accessor_ids: names(&["b"]) });
+    log.push(Command::AclDeleteRoles { ids: names(&["b"]) });
+    log.push(Command::AclDeletePolicies { names: names(&["b"]) });
+}
+
+fn operator(log: &mut Log) {
+    log.push(upsert_namespace("b"));
+    log.push(Command::NamespaceDelete { names: names(&["b", "default"]) });
+    log.push(Command::NamespaceDelete { names: names(&["b"]) });
+    log.push(upsert_pool("b"));
+    log.push(Command::NodePoolDelete { names: names(&["b", "unknown"]) });
+    log.push(Command::NodePoolDelete { names: names(&["b"]) });
+    log.push(upsert_server("b"));
+    log.push(Command::ServerRemove { id: "b".into() });
+    log.push(Command::SigningKeyAdd { key_id: "key-c".into(), public_key: vec![0xf3; 32], create_time: START + 2 });
+    // In use, active, and unused.
+    for key_id in ["key-a", "key-c", "key-b"] {
+        log.push(Command::RootKeyDelete { key_id: key_id.into() });
+    }
+    // The second check-and-set of each pair finds the first one's index.
+    let autopilot = AutopilotConfig { min_quorum: 5, ..(*log.state.autopilot_config()).clone() };
+    let scheduler = SchedulerConfiguration { pause_eval_broker: true, ..(*log.state.scheduler_config()).clone() };
+    for _ in 0..2 {
+        log.push(Command::AutopilotSet { config: autopilot.clone(), cas: true });
+        log.push(Command::SchedulerSet { config: scheduler.clone(), cas: true });
+    }
+}
+
+fn sessions(log: &mut Log) {
+    let set = || Command::VarApply(VarApply { ops: vec![op(VarOpKind::Set, "in-session")] });
+    let (id, own) = (log.push(open_session(600, "")), log.push(open_session(30, "a")));
+    log.push_in(stamp(id, 1, 1), set());
+    log.push_in(stamp(id, 1, 1), set());
+    log.push_in(stamp(id, 1, 1), Command::Noop);
+    let waiting = stamp(id, 2, 2).map(|stamp| SessionStamp { finish: [1, 2].into(), forgets_refusal: true, ..stamp });
+    log.push_in(waiting.clone(), Command::NodePoolDelete { names: names(&["late"]) });
+    log.push(upsert_pool("late"));
+    for _ in 0..2 {
+        log.push_in(waiting.clone(), Command::NodePoolDelete { names: names(&["late"]) });
+    }
+    log.push_in(stamp(id, 1, 1), set());
+    log.push(Command::SessionKeepAlive { id });
+    log.elapsed_seconds += 60;
+    log.push(Command::SessionsExpire { ids: vec![id, own] });
+    log.push(Command::SessionClose { id });
+    log.push_in(stamp(id, 3, 3), set());
+}
+
+/// Restores two snapshots of another cluster: one that has only a session, and one with every table, whose indexes are
+/// above those of this log.
+fn restores(log: &mut Log) {
+    let mut other = Log::default();
+    other.push(open_session(3_600, ""));
+    let almost_empty = snapshot_bytes(&other.state);
+    other.skipped_indexes = 1_000;
+    fill_every_table(&mut other, "saved");
+    other.push(Command::RestoreBegin(RestoreBegin { id: 8, total_bytes: 1 }));
+    for (id, bytes) in [(1, almost_empty), (2, snapshot_bytes(&other.state))] {
+        log.push(Command::RestoreBegin(RestoreBegin { id, total_bytes: bytes.len() as u64 }));
+        for (nth, chunk) in bytes.chunks(1_000).enumerate() {
+            log.push(Command::RestoreChunk(RestoreChunk {
+                id,
+                offset: nth as u64 * 1_000,
+                bytes: Bytes(chunk.into()),
+            }));
+        }
+        let sha256 = Bytes(digest(&SHA256, &bytes).as_ref().into());
+        log.push(Command::RestoreEnd(RestoreEnd { id: id + 10, sha256: sha256.clone() }));
+        log.push(Command::RestoreEnd(RestoreEnd { id, sha256 }));
+    }
+}
+
+fn names(names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| (*name).to_owned()).collect()
+}
+
+fn pairs(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
+
+/// Returns `value` as a decoder returns it, with an explicit nil in every `Raw` field that was left empty.
+fn decoded<T: Msg>(value: T) -> T {
+    T::from_bytes(&value.to_bytes()).expect("a value decodes from its own encoding")
+}
+
+fn register(id: &str) -> Command {
+    let (secret, name) = (format!("secret-{id}"), format!("host-{id}"));
+    let texts = [
+        ("ID", id),
+        ("SecretID", &secret),
+        ("Name", &name),
+        ("Datacenter", "dc1"),
+        ("NodePool", "gpu"),
+        ("NodeClass", "large"),
+        ("HTTPAddr", "192.0.2.1:4646"),
+        ("Status", "initializing"),
+        ("UnknownField", "kept"),
+    ];
+    let mut e = Encoder::new();
+    e.map(texts.len() + 1);
+    texts.iter().flat_map(|(key, value)| [key, value]).for_each(|text| e.str(text));
+    e.str("Attributes");
+    pairs(&[("nomad.version", "2.0.5"), ("unique.hostname", &name)]).encode(&mut e);
+    Command::NodeRegister { node: Raw(e.out.into()) }
+}
+
+fn sealed(key_id: &str) -> Sealed {
+    Sealed { key_id: key_id.into(), bytes: SharedBytes([&[0xff, 0], key_id.as_bytes()].concat().into()) }
+}
+
+fn op(kind: VarOpKind, path: &str) -> VarOp {
+    let has_items = matches!(kind, VarOpKind::Set | VarOpKind::Cas | VarOpKind::LockAcquire);
+    let sealed = has_items.then(|| sealed("key-a"));
+    VarOp { kind, namespace: "default".into(), path: path.into(), sealed, ..VarOp::default() }
+}
+
+fn acquire(path: &str, lock_id: &str) -> VarOp {
+    let (lock_id, owner) = (lock_id.to_owned(), format!("owner-{lock_id}"));
+    VarOp { lock_id, owner, ttl: 15 * SECOND, lock_delay: 5 * SECOND, ..op(VarOpKind::LockAcquire, path) }
+}
+
+fn token(accessor_id: &str) -> AclToken {
+    decoded(AclToken {
+        accessor_id: accessor_id.into(),
+        secret_id: format!("secret-{accessor_id}"),
+        name: format!("token-{accessor_id}"),
+        kind: "client".into(),
+        policies: Some(names(&["a"])),
+        roles: Some(vec![AclRoleLink { id: "a".into(), name: "role-a".into() }]),
+        global: true,
+        create_time: go_time(START),
+        ..AclToken::default()
+    })
+}
+
+fn one_time_token(accessor_id: &str, expires_at: i64) -> Command {
+    let token = OneTimeToken {
+        one_time_secret_id: format!("once-{accessor_id}"),
+        accessor_id: accessor_id.into(),
+        expires_at: go_time(expires_at),
+        ..OneTimeToken::default()
+    };
+    Command::OneTimeTokenUpsert { token }
+}
+
+fn upsert_policy(name: &str) -> Command {
+    let rules = r#"namespace "default" { policy = "read" }"#.to_owned();
+    let policy = AclPolicy { name: name.into(), description: "A policy".into(), rules, ..AclPolicy::default() };
+    Command::AclUpsertPolicies { policies: vec![decoded(policy)] }
+}
+
+fn upsert_role(id: &str, name: &str) -> Command {
+    let policies = Some(vec![AclPolicyLink { name: "a".into() }]);
+    let role = AclRole { id: id.into(), name: format!("role-{name}"), policies, ..AclRole::default() };
+    Command::AclUpsertRoles { roles: vec![decoded(role)] }
+}
+
+fn upsert_namespace(name: &str) -> Command {
+    let namespace = Namespace { name: name.into(), meta: Some(pairs(&[("team", "ops")])), ..Namespace::default() };
+    Command::NamespaceUpsert { namespaces: vec![decoded(namespace)] }
+}
+
+fn upsert_pool(name: &str) -> Command {
+    let pool = NodePool { name: name.into(), node_identity_ttl: 3_600 * SECOND, ..NodePool::default() };
+    Command::NodePoolUpsert { pools: vec![decoded(pool)] }
+}
+
+fn upsert_server(id: &str) -> Command {
+    Command::ServerUpsert(ServerRecord {
+        id: id.into(),
+        replica: 77,
+        name: format!("server-{id}"),
+        datacenter: "dc1".into(),
+        rpc_addr: "192.0.2.2:4647".into(),
+        http_addr: "192.0.2.2:4646".into(),
+        build: "1.0.0".into(),
+        ..ServerRecord::default()
+    })
+}
+
+fn open_session(ttl_seconds: i64, server_id: &str) -> Command {
+    Command::SessionOpen(SessionOpen {
+        key: SessionKey(vec![0xab; 16]),
+        ttl: ttl_seconds * SECOND,
+        name: "worker".into(),
+        server_id: server_id.into(),
+        accessor_id: "a".into(),
+    })
+}
+
+fn stamp(session: u64, sequence: u64, acknowledged_below: u64) -> Option<SessionStamp> {
+    Some(SessionStamp { session, sequence, acknowledged_below, ..SessionStamp::default() })
+}

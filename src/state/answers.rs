@@ -1,7 +1,7 @@
-//! What was answered to a write of a session, as it is kept until its owner acknowledges it.
+//! Results of writes in a session, stored until the session's owner acknowledges them.
 //!
-//! Kept as bytes: most are never read again. Items over a small size are left out: whoever asks again hears that the
-//! write was done, or refused, all the same (R2.26).
+//! Results are stored encoded, because most are never read again. Large variable items are omitted: a retry still
+//! learns whether the write succeeded or was refused (R2.26).
 
 use std::sync::Arc;
 
@@ -14,23 +14,23 @@ use crate::wire::entry::Command;
 use crate::wire::entry::var::Sealed;
 use crate::wire::msgpack::{Decoder, Encoder, Result as Decoded};
 
-/// Sealed items of more bytes are not kept.
+/// Maximum size of encrypted items that are stored with a result.
 const KEPT_ITEMS_BYTES: usize = 1024;
 
-/// A write that was applied, and what the state said of it.
+/// The stored result of an applied write.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answered {
-    /// The index of its entry.
+    /// Index of the write's entry.
     pub index: Index,
-    /// The tag of its command.
+    /// Tag of the write's command.
     pub tag: u64,
-    /// What the state said.
+    /// Result of applying the entry.
     pub result: ApplyResult,
-    /// How the answer is made from it ([`crate::wire::entry::session::SessionStamp::finish`]).
+    /// Instructions for building the reply ([`crate::wire::entry::session::SessionStamp::finish`]).
     pub finish: Arc<[u8]>,
 }
 
-/// Kinds of results. Never given out twice.
+/// Tags of results. Never reuse one.
 mod kind {
     pub(super) const DONE: u64 = 0;
     pub(super) const DRAIN_STARTED: u64 = 1;
@@ -39,7 +39,7 @@ mod kind {
     pub(super) const NO_MATCH: u64 = 4;
 }
 
-/// Kinds of outcomes of a variable's write. Never given out twice.
+/// Tags of the outcomes of variable writes. Never reuse one.
 mod var_kind {
     pub(super) const OK: u64 = 0;
     pub(super) const CONFLICT: u64 = 1;
@@ -48,7 +48,7 @@ mod var_kind {
 }
 
 impl Answered {
-    /// The bytes to keep.
+    /// Encodes a result for storage.
     pub(super) fn encode(index: Index, command: &Command, result: &ApplyResult, finish: &[u8]) -> Vec<u8> {
         let mut e = Encoder { out: Vec::with_capacity(64 + finish.len()) };
         e.array(4);
@@ -59,10 +59,10 @@ impl Answered {
         e.out
     }
 
-    /// Reads them.
+    /// Decodes the output of [`Answered::encode`].
     ///
     /// # Errors
-    /// Anything else.
+    /// Fails on any other bytes.
     pub(super) fn decode(bytes: &[u8]) -> Decoded<Answered> {
         let mut d = Decoder::new(bytes);
         fields(&mut d, 4, |d| {
@@ -88,7 +88,7 @@ fn encode_result(e: &mut Encoder, command: &Command, result: &ApplyResult) {
             kind(kind::VARS);
             return encode_outcomes(e, command, outcomes);
         }
-        // What is kept is the first answer, whose result this never is.
+        // Only the first result of a write is stored, and that is never `Repeated`.
         ApplyResult::Repeated(answered) => return encode_result(e, command, &answered.result),
     }
     e.nil();
@@ -128,7 +128,7 @@ fn decode_result(d: &mut Decoder<'_>) -> Decoded<ApplyResult> {
 fn encode_outcome(e: &mut Encoder, outcome: &VarOutcome, keeps_items: bool) {
     let (kind, var) = match outcome {
         VarOutcome::Ok(var) => (var_kind::OK, var.as_deref()),
-        // One whose items cannot be kept is shown as the peers' empty conflict.
+        // A conflict whose items are too large to store becomes Nomad's empty conflict.
         VarOutcome::Conflict(var) => {
             (var_kind::CONFLICT, var.as_deref().filter(|var| var.sealed.as_ref().is_none_or(is_small)))
         }
@@ -147,7 +147,7 @@ fn encode_outcome(e: &mut Encoder, outcome: &VarOutcome, keeps_items: bool) {
     e.u64(kind);
     match var {
         None => e.nil(),
-        // The request that comes again brings what it wrote.
+        // A retry carries the items that it wrote, so they need not be stored.
         Some(var) if kind == var_kind::OK && !(keeps_items && var.sealed.as_ref().is_none_or(is_small)) => {
             encode_var(&Var { sealed: None, ..var.clone() }, e);
         }

@@ -1,4 +1,4 @@
-//! What happened, as event streams tell it. Made while an entry is applied; kept by the server in a bounded buffer.
+//! Events for event streams. Applying an entry produces them, and the server keeps them in a bounded buffer.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::state::acl::{Policy, Token};
 use crate::state::node::Node;
 use crate::state::var::Var;
 
-/// The topic of everything that happens to nodes.
+/// The topic of node events.
 pub const TOPIC_NODE: &str = "Node";
 /// A node was registered, again or for the first time.
 pub const NODE_REGISTRATION: &str = "NodeRegistration";
@@ -18,10 +18,10 @@ pub const NODE_DEREGISTRATION: &str = "NodeDeregistration";
 pub const NODE_ELIGIBILITY: &str = "NodeEligibility";
 /// A drain was set, changed, ended or completed.
 pub const NODE_DRAIN: &str = "NodeDrain";
-/// A node's status changed, or its agent told of something.
+/// A node's status changed, or its agent reported an event.
 pub const NODE_STREAM_EVENT: &str = "NodeStreamEvent";
 
-/// The topic of everything that happens to variables and their locks.
+/// The topic of variable and lock events.
 pub const TOPIC_VARIABLE: &str = "Variable";
 /// A variable was written, removed, locked or unlocked.
 pub const VARIABLE_UPDATED: &str = "VariableUpdated";
@@ -38,33 +38,34 @@ pub const ACL_POLICY_UPSERTED: &str = "ACLPolicyUpserted";
 /// A policy was removed.
 pub const ACL_POLICY_DELETED: &str = "ACLPolicyDeleted";
 
-/// What an entry makes happen: mostly one thing, which takes no memory of its own then.
+/// The events of one entry. There is usually one, which needs no allocation.
 pub type Events = SmallVec<[Event; 1]>;
 
 /// One event of one entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// `Node` and its like.
+    /// The topic, such as `Node`.
     pub topic: &'static str,
-    /// `NodeRegistration` and its like.
+    /// The event type, such as `NodeRegistration`.
     pub kind: &'static str,
-    /// The id of the thing.
+    /// ID of the affected object.
     pub key: Arc<str>,
     /// Other keys that a filter may name.
     pub filter_keys: Vec<Arc<str>>,
-    /// Empty for things outside namespaces.
+    /// The object's namespace; empty if it has none.
     pub namespace: Arc<str>,
-    /// The thing itself.
+    /// The affected object.
     pub payload: Payload,
 }
 
-/// What an event tells of. Its JSON is made when somebody reads it: most events are never read, and the text costs more
-/// than applying the entry.
+/// The object that an event is about. It is rendered as JSON only on demand: most events are never read, and rendering
+/// costs more than applying the entry.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Payload {
-    /// A node as it was then.
+    /// A node at the time of the event.
     Node(Arc<Node>),
-    /// A variable as it was then (before it, when it was removed), and whether it was removed. Never its items.
+    /// A variable at the time of the event (before it, for a deletion), and whether it was deleted. Its items are never
+    /// shown.
     Variable(Arc<Var>, bool),
     /// A token, shown without its secret.
     Token(Arc<Token>),
@@ -73,7 +74,7 @@ pub enum Payload {
 }
 
 impl Payload {
-    /// As JSON, without secrets: `{"Node":{...}}`.
+    /// Renders the payload as JSON, without secrets: `{"Node":{...}}`.
     pub fn json(&self) -> String {
         // About what the payload of a small node takes.
         let mut json = String::with_capacity(4096);
@@ -100,7 +101,7 @@ impl Payload {
         json
     }
 
-    /// Bytes that it keeps from being freed, about.
+    /// Estimates the bytes of memory that the payload keeps alive.
     pub fn held_bytes(&self) -> usize {
         match self {
             Payload::Node(node) => 1024 + node.rest.len(),
@@ -113,7 +114,7 @@ impl Payload {
 }
 
 impl Event {
-    /// Something that happened to a node, with the node as it is after it (before it, when it was removed).
+    /// Creates a node event. `node` is the node after the change, or before it for a removal.
     pub fn of_node(kind: &'static str, node: &Arc<Node>) -> Event {
         Event {
             topic: TOPIC_NODE,
@@ -124,7 +125,7 @@ impl Event {
             payload: Payload::Node(Arc::clone(node)),
         }
     }
-    /// Something that happened to a token, with the token as it is after it (before it, when it was removed).
+    /// Creates a token event. `token` is the token after the change, or before it for a removal.
     pub fn of_token(kind: &'static str, token: &Arc<Token>) -> Event {
         Event {
             topic: TOPIC_ACL_TOKEN,
@@ -136,7 +137,7 @@ impl Event {
         }
     }
 
-    /// Something that happened to a policy, with the policy as it is after it (before it, when it was removed).
+    /// Creates a policy event. `policy` is the policy after the change, or before it for a removal.
     pub fn of_policy(kind: &'static str, policy: &Arc<Policy>) -> Event {
         Event {
             topic: TOPIC_ACL_POLICY,

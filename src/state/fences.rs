@@ -1,19 +1,19 @@
-//! Fences of variables that were removed: so that a fence never falls, also when a path is written again (R8.1).
+//! Fences of deleted variables, kept so that a path's fence never decreases when the path is written again (R8.1).
 //!
-//! Never knows a variable that is there: its fence is in its row. So many are kept that whoever writes under an old lock
-//! is refused for a long time. Where there are too many, the namespace that has most of them forgets its lowest, which
-//! becomes its floor: the fence of all its paths that have none. Other namespaces notice nothing.
+//! The fence of an existing variable is in its row, never here. Enough fences are kept to refuse writers with an old
+//! lock for a long time. Over the limit, the namespace with the most fences drops its lowest, which becomes its floor:
+//! the fence of all its paths that have none. Other namespaces are unaffected.
 //!
-//! **Invariant:** a fence that is kept is above the floors of its namespace and of all.
+//! **Invariant:** every stored fence is above both its namespace's floor and the global floor.
 
 use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-/// Fences kept at most.
+/// Maximum number of stored fences.
 pub(super) const MAX_FENCES: usize = 65_536;
-/// Namespaces that are known here at most. One more, and the floor of one that has nothing else counts for all.
+/// Maximum number of tracked namespaces. Beyond it, a namespace that has only a floor is merged into the global floor.
 pub(super) const MAX_NAMESPACES: usize = 4_096;
 
 /// Fences by the keys of variables.
@@ -21,9 +21,10 @@ pub(super) const MAX_NAMESPACES: usize = 4_096;
 pub(super) struct Fences {
     by_key: OrdMap<Arc<str>, u64>,
     by_namespace: OrdMap<Arc<str>, OfNamespace>,
-    /// The same namespaces by how many fences each has.
+    /// The namespaces of `by_namespace`, ordered by their number of fences.
     by_count: OrdSet<(usize, Arc<str>)>,
-    /// What every path has at least: from namespaces beyond the limit, and from snapshots that know no other.
+    /// The global floor, a lower bound for every path. It comes from namespaces beyond the limit, and from snapshots
+    /// without per-namespace floors.
     floor: u64,
 }
 
@@ -33,23 +34,23 @@ struct OfNamespace {
     floor: u64,
 }
 
-/// The namespace of a variable's key.
+/// Returns the namespace part of a variable's key.
 fn namespace_of(key: &str) -> &str {
     key.split('\0').next().unwrap_or(key)
 }
 
 impl Fences {
-    /// The fence of a variable that is not there.
+    /// Returns the fence of a path that has no variable.
     pub(super) fn of(&self, key: &str) -> u64 {
         self.by_key.get(key).copied().unwrap_or_else(|| self.floor_of(namespace_of(key)))
     }
 
-    /// What every path of a namespace without a row has at least.
+    /// Returns the lowest fence that a path without a variable can have in this namespace.
     pub(super) fn floor_of(&self, namespace: &str) -> u64 {
         self.by_namespace.get(namespace).map_or(0, |of| of.floor).max(self.floor)
     }
 
-    /// Keeps the fence of a variable that is not there any more.
+    /// Records the fence of a deleted variable.
     pub(super) fn keep(&mut self, key: Arc<str>, fence: u64) {
         if fence <= self.of(&key) {
             return;
@@ -64,7 +65,7 @@ impl Fences {
         }
     }
 
-    /// Forgets a fence: the variable is there again and has it in its row.
+    /// Removes a fence because the variable exists again and has the fence in its row.
     pub(super) fn forget(&mut self, key: &str) {
         // A map that others share is copied even where nothing is removed.
         if !self.by_key.contains_key(key) {
@@ -75,8 +76,8 @@ impl Fences {
         }
     }
 
-    /// Forgets all fences of a namespace and its floor: an operator says that nobody writes there under an old lock any
-    /// more. `*` stands for the floor of all.
+    /// Removes a namespace's fences and floor, after an operator has declared that no holder of an old lock writes
+    /// there any more. `*` resets the global floor.
     pub(super) fn forget_all_of(&mut self, namespace: &str) {
         if namespace == "*" {
             self.floor = 0;
@@ -88,19 +89,19 @@ impl Fences {
         }
     }
 
-    /// What every path without a row has at least.
+    /// Returns the global floor.
     pub(super) fn floor(&self) -> u64 {
         self.floor
     }
 
-    /// Raises the floor of all.
+    /// Raises the global floor.
     pub(super) fn raise_floor(&mut self, floor: u64) {
         self.floor = self.floor.max(floor);
         let names: Vec<Arc<str>> = self.by_namespace.keys().cloned().collect();
         names.iter().for_each(|name| self.raise_floor_of(name, 0));
     }
 
-    /// Raises the floor of a namespace, and drops what it and the floor of all say too.
+    /// Raises a namespace's floor, and drops the fences that it or the global floor makes redundant.
     pub(super) fn raise_floor_of(&mut self, namespace: &str, floor: u64) {
         let of_all = self.floor;
         let mut needless = Vec::new();
@@ -138,12 +139,12 @@ impl Fences {
         }
     }
 
-    /// How many are kept.
+    /// Returns the number of stored fences.
     pub(super) fn len(&self) -> usize {
         self.by_key.len()
     }
 
-    /// Floors of namespaces and fences, in the order of keys. The key of a floor has no path.
+    /// Returns the namespace floors and the fences in key order. A floor's key has an empty path.
     pub(super) fn all(&self) -> impl Iterator<Item = (Arc<str>, u64)> {
         self.by_namespace.iter().flat_map(|(name, of)| {
             let (from, to) = (format!("{name}\0"), format!("{name}\u{1}"));
@@ -156,13 +157,13 @@ impl Fences {
         })
     }
 
-    /// The key that comes last, that of a floor among them.
+    /// Returns the highest key, counting those of floors.
     pub(super) fn last_key(&self) -> Option<Arc<str>> {
         let floor = self.by_namespace.get_max().map(|(name, _)| Arc::from(format!("{name}\0")));
         self.by_key.get_max().map(|(key, _)| Arc::clone(key)).max(floor)
     }
 
-    /// Panics unless all maps say the same, and no more than is needed.
+    /// Panics unless the maps are consistent and hold nothing redundant.
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
         assert!(self.len() <= MAX_FENCES && self.by_namespace.len() <= MAX_NAMESPACES + 1);

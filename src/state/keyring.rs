@@ -1,8 +1,7 @@
-//! The key ring as it is replicated: the public halves of the keys that sign node identities, and the ids of those that
-//! seal variables, which are the same.
+//! The replicated part of the keyring: the public halves of the keys that sign node identities. The same key IDs name
+//! the keys that encrypt variables.
 //!
-//! Never holds a private key: those are on the servers' disks. Source: Nomad
-//! `nomad/keyring_endpoint.go`.
+//! Private keys are only on the servers' disks. Source: Nomad `nomad/keyring_endpoint.go`.
 
 use std::sync::Arc;
 
@@ -13,9 +12,9 @@ use crate::state::{Applied, ApplyResult};
 /// Bytes of a raw Ed25519 public key.
 const PUBLIC_KEY_BYTES: usize = 32;
 
-/// Why the newest key stays.
+/// Error text for an attempt to delete the newest key.
 pub const ACTIVE_KEY: &str = "active root key cannot be deleted - call rotate first";
-/// Why a key stays that variables are under.
+/// Error text for an attempt to delete a key that still encrypts variables.
 pub const KEY_IN_USE: &str = "root key in use, cannot delete";
 
 /// A public key.
@@ -27,11 +26,11 @@ pub struct SigningKey {
     pub public_key: Vec<u8>,
     /// Nanoseconds since the Unix epoch.
     pub create_time: i64,
-    /// When it was added.
+    /// Index of the entry that added the key.
     pub create_index: u64,
-    /// When it was added, or became old.
+    /// Index of the entry that added or superseded the key.
     pub modify_index: u64,
-    /// All variables are to be put under it.
+    /// Whether all variables must be re-encrypted under this key.
     pub rekey: bool,
 }
 
@@ -62,7 +61,7 @@ impl SigningKeys {
         SigningKeys { keys: keys.into_iter().map(Arc::new).collect(), index }
     }
 
-    /// Adds a key. One that is known stays as it is: whoever added it did not hear so, and asked again.
+    /// Adds a key. Adding a known key changes nothing: it is a retry after a lost reply.
     pub(super) fn add(&mut self, index: Index, key: SigningKey) -> Applied {
         if key.key_id.is_empty() || key.public_key.len() != PUBLIC_KEY_BYTES {
             let why = format!("a signing key has an id and {PUBLIC_KEY_BYTES} bytes");
@@ -79,7 +78,7 @@ impl SigningKeys {
         self.changed(index, keys)
     }
 
-    /// Forgets a key, unless it is the newest, or in use. One that is not known is gone already.
+    /// Removes a key, unless it is the newest or in use. Removing an unknown key succeeds.
     pub(super) fn delete(&mut self, index: Index, key_id: &str, is_used: bool) -> Applied {
         let refused = |why: &str| Applied { result: ApplyResult::Refused(why.to_owned()), ..Applied::default() };
         let Some(at) = self.keys.iter().position(|key| key.key_id == key_id) else { return Applied::default() };
@@ -100,13 +99,14 @@ impl SigningKeys {
         Applied { touched: [WatchKey::signing_keys()].into(), ..Applied::default() }
     }
 
-    /// Puts the keys that are here behind those of a snapshot: all stay known, and the newest here is the newest.
+    /// Appends the current keys, `here`, to those of a restored snapshot. No key is lost, and the active key stays
+    /// active.
     pub(super) fn join(&mut self, here: &SigningKeys) {
         let is_here = |key: &Arc<SigningKey>| here.keys.iter().any(|other| other.key_id == key.key_id);
         self.keys = self.keys.iter().filter(|key| !is_here(key)).chain(&*here.keys).cloned().collect();
     }
 
-    /// Makes every index above `most` that one, and the table's own too.
+    /// Caps every key's indexes at `most` and sets the table's index to it.
     pub(super) fn lower_indexes(&mut self, most: Index) {
         let lowered = |key: &Arc<SigningKey>| {
             let mut key = SigningKey::clone(key);

@@ -1,7 +1,6 @@
-//! Locks by the time at which they are to be ended, and what the commands about them do.
+//! Lock commands, and an index of the held locks by the time at which they are due for release.
 //!
-//! A lock is in the row of its variable; here is only when it is due. Source: Nomad
-//! `nomad/variables_endpoint.go`. Rules: R8.3, R8.10.
+//! The lock itself is in its variable's row. Source: Nomad `nomad/variables_endpoint.go`. Rules: R8.3, R8.10.
 
 use std::sync::Arc;
 
@@ -14,12 +13,12 @@ use crate::state::var::{Var, VarLock};
 use crate::state::vars::{Vars, key_of};
 use crate::wire::entry::var::{LockName, Resealed};
 
-/// What a release of a lock is told when there is no variable.
+/// Error text for releasing the lock of a variable that does not exist.
 pub(super) const NO_VARIABLE: &str = "variable doesn't exist";
-/// What a release of a lock is told when there is none.
+/// Error text for releasing the lock of a variable that is not locked.
 pub(super) const NO_LOCK: &str = "variable doesn't hold a lock";
 
-/// Which locks are held, and when each is due: its deadline and its delay.
+/// The held locks and the time at which each is due: its deadline plus its delay.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Locks {
     by_key: OrdMap<Arc<str>, i64>,
@@ -27,7 +26,7 @@ pub(super) struct Locks {
 }
 
 impl Locks {
-    /// Notes when the lock of a variable is due.
+    /// Records when the lock of a variable is due.
     pub(super) fn put(&mut self, key: Arc<str>, due: i64) {
         if let Some(before) = self.by_key.insert(Arc::clone(&key), due) {
             if before == due {
@@ -38,29 +37,29 @@ impl Locks {
         self.by_due.insert((due, key));
     }
 
-    /// Forgets the lock of a variable.
+    /// Removes the lock of a variable from the index.
     pub(super) fn remove(&mut self, key: &str) {
         if let Some((key, due)) = self.by_key.remove_with_key(key) {
             self.by_due.remove(&(due, key));
         }
     }
 
-    /// Keys of variables that are locked, in their order.
+    /// Returns the keys of the locked variables, in order.
     pub(super) fn keys(&self) -> impl Iterator<Item = &Arc<str>> {
         self.by_key.keys()
     }
 
-    /// How many there are.
+    /// Returns the number of held locks.
     pub(super) fn len(&self) -> usize {
         self.by_key.len()
     }
 
-    /// When the first is due.
+    /// Returns the earliest time at which a lock is due.
     pub(super) fn next_due(&self) -> Option<i64> {
         self.by_due.get_min().map(|(due, _)| *due)
     }
 
-    /// Keys of those that are due at this time, the first ones first.
+    /// Returns the keys of the locks that are due at `unix_nanos`, earliest first.
     pub(super) fn due(&self, unix_nanos: i64) -> impl Iterator<Item = &Arc<str>> {
         self.by_due.iter().take_while(move |(due, _)| *due <= unix_nanos).map(|(_, key)| key)
     }
@@ -76,19 +75,19 @@ impl Locks {
 }
 
 impl VarLock {
-    /// When it is to be ended, nanoseconds since the Unix epoch.
+    /// Returns the time at which the lock is due for release, in nanoseconds since the Unix epoch.
     pub(super) fn due(&self) -> i64 {
         self.deadline.saturating_add(self.delay.max(0))
     }
 }
 
 impl Var {
-    /// Whether it is locked with this id.
+    /// Returns whether the variable is locked with this lock ID.
     pub(super) fn is_locked_by(&self, lock_id: &str) -> bool {
         self.lock.as_ref().is_some_and(|lock| same_secret(lock_id, &lock.id))
     }
 
-    /// Names its lock.
+    /// Returns the name of the variable's lock, if it is locked.
     pub(super) fn lock_name(&self) -> Option<LockName> {
         let lock_id = self.lock.as_ref()?.id.to_string();
         Some(LockName { namespace: Arc::clone(&self.namespace), path: Arc::clone(&self.path), lock_id })
@@ -96,7 +95,7 @@ impl Var {
 }
 
 impl Vars {
-    /// Notes the lock that the row of this key now holds, or that it holds none.
+    /// Updates the lock index for the row with this key, which holds `lock`.
     pub(super) fn note_lock(&mut self, key: &str, lock: Option<&VarLock>) {
         match (lock, self.table.key(key)) {
             (Some(lock), Some(key)) => self.locks.put(Arc::clone(key), lock.due()),
@@ -104,7 +103,7 @@ impl Vars {
         }
     }
 
-    /// Takes the lock off a variable, whoever holds it. Its items and its ModifyTime stay (seen with 2.0.5).
+    /// Releases a variable's lock regardless of its holder. The items and ModifyTime do not change (as in Nomad 2.0.5).
     pub(super) fn unlock(&mut self, at: At, key: &str, var: &Var, fence: u64, applied: &mut Applied) -> Arc<Var> {
         let row = Arc::new(Var { lock: None, fence, modify_index: at.index.0, ..var.clone() });
         self.note_lock(key, None);
@@ -112,9 +111,9 @@ impl Vars {
         row
     }
 
-    /// Variables.RenewLock. Why it is refused, as peers read it; else nothing.
+    /// Applies Variables.RenewLock. Returns Nomad's error text if the renewal is refused.
     ///
-    /// After its deadline a lock is not renewed, though it is held until its delay is over.
+    /// A lock cannot be renewed after its deadline, although it stays held until its delay has passed.
     pub(super) fn renew(&mut self, at: At, name: &LockName) -> Option<&'static str> {
         let key = key_of(&name.namespace, &name.path);
         let Some(var) = self.table.row(&key) else { return Some("RPC Error:: 404,variable doesn't exist") };
@@ -128,7 +127,7 @@ impl Vars {
         None
     }
 
-    /// Ends locks whose time is over. One that was renewed, given back or taken by another since is left alone.
+    /// Releases the locks that are due. Skips any that has since been renewed, released or acquired by another holder.
     pub(super) fn expire(&mut self, at: At, names: &[LockName], applied: &mut Applied) {
         for name in names {
             let key = key_of(&name.namespace, &name.path);
@@ -140,8 +139,8 @@ impl Vars {
         }
     }
 
-    /// A new leader's grace: whoever holds a lock gets this time to find it. Once for each lock until it is renewed,
-    /// so that leaders that follow each other quickly cannot keep a dead holder's lock (R8.3).
+    /// Gives every lock holder at least `grace` nanoseconds to find the new leader. A lock is extended only once
+    /// between renewals, so that rapid leader changes cannot keep a dead holder's lock alive (R8.3).
     pub(super) fn grace(&mut self, at: At, grace: i64) {
         let least = at.time_unix_nanos.saturating_add(grace);
         let keys: Vec<Arc<str>> = self.locks.keys().cloned().collect();
@@ -154,7 +153,7 @@ impl Vars {
         }
     }
 
-    /// Ends a lock at once, whoever holds it (R8.10). Why it is refused; else nothing.
+    /// Releases a lock immediately, regardless of its holder (R8.10). Returns the error text if that is refused.
     pub(super) fn break_lock(
         &mut self,
         at: At,
@@ -171,7 +170,7 @@ impl Vars {
         None
     }
 
-    /// Puts items under another key, unless the variable was written since. Nobody sees a change.
+    /// Replaces a variable's items with re-encrypted ones, unless it has been written since. Clients see no change.
     pub(super) fn reseal(&mut self, item: &Resealed) {
         let key = key_of(&item.namespace, &item.path);
         let Some(var) = self.table.row(&key).filter(|var| var.modify_index == item.modify_index) else { return };
@@ -180,7 +179,7 @@ impl Vars {
         self.replace_unseen(&key, Arc::new(Var { sealed, ..without_items(&var) }));
     }
 
-    /// Changes the time of a lock, which is no change of its variable.
+    /// Updates a lock's deadline, which does not count as a change to its variable.
     fn set_lock(&mut self, key: &str, lock: VarLock) {
         self.note_lock(key, Some(&lock));
         if let Some(row) = self.table.row_mut(key) {
@@ -189,7 +188,7 @@ impl Vars {
     }
 }
 
-/// A copy of everything but the items, which may be many bytes.
+/// Clones a variable without its items, which may be large.
 pub(super) fn without_items(var: &Var) -> Var {
     Var {
         namespace: Arc::clone(&var.namespace),

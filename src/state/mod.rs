@@ -1,9 +1,9 @@
-//! What is replicated: an immutable root over persistent maps, and the one function that changes it.
+//! The replicated state: tables in persistent maps, and [`State::apply`], the only function that changes them.
 //!
-//! In a server only the consensus thread calls that function. All others read a root, which never changes.
+//! In a server, only the consensus thread applies entries. Other threads read immutable clones of the state.
 //!
-//! Knows no clock: all time comes from the entries. The same entries give the same state, and the same bytes in a
-//! snapshot, on every server.
+//! The state has no clock: all time comes from the entries. The same entries produce the same state, and the same
+//! snapshot bytes, on every server.
 
 pub mod acl;
 pub mod answers;
@@ -58,7 +58,7 @@ use self::var::VarOutcome;
 use self::vars::Vars;
 use self::watch::Touched;
 
-/// The root of the state. A clone is a snapshot, at no cost.
+/// The replicated state at one log index. Cloning is cheap, and a clone is unaffected by later entries.
 #[derive(Clone, Default)]
 pub struct State {
     index: Index,
@@ -74,39 +74,39 @@ pub struct State {
     sessions: Sessions,
 }
 
-/// What an entry did.
+/// The effects of applying an entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Applied {
-    /// For whoever proposed it.
+    /// Result for the proposer.
     pub result: ApplyResult,
-    /// What changed, for parked queries.
+    /// The data that changed, for waking parked queries.
     pub touched: Touched,
-    /// What happened, for event streams. All of one entry carry its index.
+    /// Events for event streams. All carry the entry's index.
     pub events: Events,
 }
 
-/// What the state answers to the proposer of an entry. A refusal used up an index and changed nothing.
+/// Result of an entry, for its proposer. A refused entry uses up an index and changes nothing.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum ApplyResult {
     /// Done, at the entry's index.
     #[default]
     Done,
-    /// A drain was set on a node that has nothing to move: its completion is to be proposed.
+    /// A drain was set on a node that has nothing to move. The leader must propose its completion.
     DrainStarted,
     /// Refused, with the text that the caller sees (`node not found`).
     Refused(String),
-    /// One for each write of a [`Command::VarApply`].
+    /// One outcome for each write of a [`Command::VarApply`].
     Vars(SmallVec<[VarOutcome; 1]>),
-    /// A check-and-set of a configuration found another one.
+    /// A check-and-set of a configuration failed because the ModifyIndex differed.
     NoMatch,
-    /// The write was applied before, at another index; now nothing was (R2.24).
+    /// The write was already applied at an earlier index and was not applied again (R2.24).
     Repeated(Arc<Answered>),
-    /// The write has no place in its session, and why: nothing was applied.
+    /// The session rejected the write, for the given reason. Nothing was applied.
     OutOfPlace(String),
 }
 
 impl ApplyResult {
-    /// Whether nothing changed.
+    /// Returns whether the write was refused and therefore changed nothing.
     pub fn is_refusal(&self) -> bool {
         match self {
             ApplyResult::Done | ApplyResult::DrainStarted => false,
@@ -118,33 +118,34 @@ impl ApplyResult {
 }
 
 impl PartialEq for State {
-    /// The same bytes in a snapshot. Reads both whole.
+    /// Compares the snapshot bytes, which reads both states in full.
     fn eq(&self, other: &State) -> bool {
         self.index == other.index && self.digest() == other.digest()
     }
 }
 
 impl std::fmt::Debug for State {
-    /// Says how far it is; never what it holds.
+    /// Shows only the index, never the contents.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "State(index {})", self.index())
     }
 }
 
 impl State {
-    /// The state before any entry.
+    /// Returns the state before the first entry.
     pub fn new() -> State {
         State::default()
     }
 
     /// Applies one entry. Indexes rise by one from entry to entry.
     ///
-    /// Never fails: an entry that cannot be applied is refused in its result, alike on every replica. The term
-    /// changes nothing in the state.
+    /// Never fails: an entry that cannot be applied is refused in its result, identically on every replica. The term
+    /// does not affect the state.
     pub fn apply(&mut self, index: Index, _term: Term, entry: &Entry) -> Applied {
         debug_assert!(index > self.index, "entry {index} came after {}", self.index);
         self.index = self.index.max(index);
-        // The leader never stamps an entry before the one in front of it; if one did, time would stand still.
+        // The leader never gives an entry an earlier time than the previous one. If it did, the clock would not go
+        // back.
         self.time_unix_nanos = self.time_unix_nanos.max(entry.time_unix_nanos);
         let at = At { index: self.index, time_unix_nanos: self.time_unix_nanos };
         let Some(stamp) = &entry.session else { return self.apply_command(at, &entry.command) };
@@ -255,47 +256,47 @@ impl State {
         }
     }
 
-    /// The index of the last entry applied.
+    /// Returns the index of the last applied entry.
     pub fn index(&self) -> Index {
         self.index
     }
 
-    /// The time of the last entry applied, nanoseconds since the Unix epoch.
+    /// Returns the time of the last applied entry, in nanoseconds since the Unix epoch.
     pub fn time_unix_nanos(&self) -> i64 {
         self.time_unix_nanos
     }
 
-    /// The node with this id.
+    /// Returns the node with this ID.
     pub fn node(&self, id: &str) -> Option<&Arc<Node>> {
         self.nodes.table().row(id)
     }
 
-    /// The node whose SecretID this is. Found by a hash, so the time taken tells nothing of other secrets. When
-    /// several nodes share it, the one with the first id.
+    /// Returns the node with this SecretID; if several share it, the one with the lowest ID. The lookup is by hash, so
+    /// its timing reveals nothing about other secrets.
     pub fn node_by_secret(&self, secret_id: &str) -> Option<&Arc<Node>> {
         self.nodes.by_secret(secret_id)
     }
 
-    /// Nodes in the order of their ids, from the first id at or after `from`.
+    /// Returns the nodes in ID order, starting at the first ID at or after `from`.
     pub fn nodes_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<Node>> + use<'a> {
         self.nodes.table().rows_from(from)
     }
 
-    /// How many nodes there are.
+    /// Returns the number of nodes.
     pub fn node_count(&self) -> usize {
         self.nodes.table().len()
     }
 
-    /// About how many bytes a snapshot of it has, from what is counted anyway.
+    /// Estimates the size of a snapshot in bytes, from counters that are maintained anyway.
     pub fn bytes_about(&self) -> u64 {
-        /// What a row takes beside its content, and a node with its attributes.
+        /// Estimated overhead of a row, and size of a node with its attributes.
         const ROW_BYTES: u64 = 128;
         const NODE_BYTES: u64 = 4096;
         let variables: u64 = self.used().map(|(_, used)| used.bytes).sum();
         variables + self.row_count() as u64 * ROW_BYTES + self.node_count() as u64 * NODE_BYTES
     }
 
-    /// How many rows there are in the tables that clients can list.
+    /// Returns the number of rows in the tables that clients can list.
     pub fn row_count(&self) -> usize {
         [
             self.node_count(),
@@ -309,27 +310,27 @@ impl State {
         .sum()
     }
 
-    /// The index of the last change of the nodes table; 0 when it was never written.
+    /// Returns the index of the last change to the nodes table, or 0 if it was never written.
     pub fn nodes_index(&self) -> Index {
         self.nodes.table().index()
     }
 
-    /// The index of the last change of the allocations table: none is ever written, so 0.
+    /// Returns the index of the allocations table, which is always 0 because it is never written.
     pub fn allocs_index(&self) -> Index {
         Index(0)
     }
 
-    /// The public signing keys, newest last.
+    /// Returns the public signing keys, newest last.
     pub fn signing_keys(&self) -> &[Arc<SigningKey>] {
         self.signing_keys.all()
     }
 
-    /// The index of the last change of the signing keys; 0 when there is none.
+    /// Returns the index of the last change to the signing keys, or 0 if there was none.
     pub fn signing_keys_index(&self) -> Index {
         self.signing_keys.index()
     }
 
-    /// SHA-256 over the bytes of a snapshot: two replicas with the same are the same. Reads the whole state.
+    /// Returns the SHA-256 of the snapshot bytes; replicas with equal digests are identical. Reads the whole state.
     pub fn digest(&self) -> [u8; 32] {
         let mut context = digest::Context::new(&digest::SHA256);
         for chunk in snapshot::write(self) {

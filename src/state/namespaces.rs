@@ -1,4 +1,4 @@
-//! The table of namespaces. `default` is there from the start and cannot be removed.
+//! The namespaces table. The namespace `default` exists from the start and cannot be deleted.
 //!
 //! Source: Nomad `nomad/namespace_endpoint.go`.
 
@@ -16,7 +16,7 @@ use crate::wire::body::namespace::Namespace;
 use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
-/// The namespace that is always there.
+/// Name of the namespace that always exists.
 const DEFAULT: &str = "default";
 
 /// The namespaces.
@@ -42,7 +42,7 @@ impl Default for Namespaces {
 }
 
 impl Namespaces {
-    /// How many there are.
+    /// Returns the number of namespaces.
     pub(super) fn len(&self) -> usize {
         self.table.len()
     }
@@ -56,7 +56,7 @@ impl Namespaces {
         self.table.put(index, namespace.name.as_str().into(), Arc::new(namespace));
     }
 
-    /// Makes every index above `most` that one, and the table's own too.
+    /// Caps every row's indexes at `most` and sets the table's index to it.
     pub(super) fn lower_indexes(&mut self, most: Index) {
         self.table.lower(most, |namespace| {
             let mut namespace = namespace.clone();
@@ -76,7 +76,8 @@ impl Namespaces {
     }
 }
 
-/// The namespaces in a snapshot. `default` is there before any row is read, for those of older builds.
+/// Snapshot section of the namespaces. `default` exists before any row is read, because snapshots of older builds lack
+/// it.
 pub(super) const SECTION: Section = Section {
     tag: tag::NAMESPACES,
     index: State::namespaces_index,
@@ -107,7 +108,7 @@ impl State {
         }
     }
 
-    /// All of the namespaces, or none.
+    /// Deletes all of the namespaces, or none.
     fn delete_namespaces(&mut self, at: At, names: &[String]) -> Applied {
         let names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         for name in &names {
@@ -128,17 +129,17 @@ impl State {
         if names.is_empty() { Applied::default() } else { changed() }
     }
 
-    /// The namespace of this name.
+    /// Returns the namespace with this name.
     pub fn namespace(&self, name: &str) -> Option<&Arc<Namespace>> {
         self.namespaces.table.row(name)
     }
 
-    /// Namespaces in the order of their names, from the first at or after `from`.
+    /// Returns the namespaces in name order, starting at the first name at or after `from`.
     pub fn namespaces_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<Namespace>> + use<'a> {
         self.namespaces.table.rows_from(from)
     }
 
-    /// The index of the last change of the namespaces; 1 at the start.
+    /// Returns the index of the last change to the namespaces, initially 1.
     pub fn namespaces_index(&self) -> Index {
         self.namespaces.table.index()
     }

@@ -8,23 +8,23 @@ use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent};
 use crate::wire::json::to_json;
 use crate::wire::msgpack::{Decoder, Encoder, Msg};
 
-/// Events kept of a node; the oldest go.
+/// Maximum number of events kept per node. The oldest are dropped.
 pub const MAX_EVENTS: usize = 10;
 
-/// Whether a node's agent is heard from.
+/// Liveness of a node's agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NodeStatus {
     /// Registered, without a heartbeat since.
     #[default]
     Initializing,
-    /// Heartbeats come.
+    /// Heartbeats arrive in time.
     Ready,
-    /// None came in time.
+    /// A heartbeat was missed.
     Down,
 }
 
 impl NodeStatus {
-    /// The word on the wire.
+    /// Returns the status as it is written on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             NodeStatus::Initializing => "initializing",
@@ -33,7 +33,7 @@ impl NodeStatus {
         }
     }
 
-    /// The status for a word.
+    /// Parses a status as it is written on the wire.
     pub fn from_word(word: &str) -> Option<NodeStatus> {
         [NodeStatus::Initializing, NodeStatus::Ready, NodeStatus::Down].into_iter().find(|s| s.as_str() == word)
     }
@@ -42,60 +42,60 @@ impl NodeStatus {
 /// A registered node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Node {
-    /// Who it is.
+    /// The node's ID.
     pub id: Arc<str>,
-    /// What proves it. Never leaves the server.
+    /// Secret that authenticates the node. Never leaves the server.
     pub secret_id: Arc<str>,
-    /// Its name.
+    /// The node's name.
     pub name: Arc<str>,
-    /// Its datacenter.
+    /// The node's datacenter.
     pub datacenter: Arc<str>,
-    /// Its pool.
+    /// Name of the node's pool.
     pub node_pool: Arc<str>,
-    /// Its class.
+    /// The node's class.
     pub node_class: Arc<str>,
-    /// Hash of what schedulers compare.
+    /// Hash of the fields that schedulers compare.
     pub computed_class: Arc<str>,
-    /// `ip:port` of its HTTP API.
+    /// `ip:port` of the node's HTTP API.
     pub http_addr: Arc<str>,
-    /// Its attribute `nomad.version`; empty when it has none.
+    /// The attribute `nomad.version`; empty if the node has none.
     pub version: Arc<str>,
-    /// Whether it is heard from.
+    /// Liveness of the node's agent.
     pub status: NodeStatus,
-    /// Why.
+    /// Human-readable explanation of the status.
     pub status_description: Arc<str>,
-    /// Seconds since the Unix epoch.
+    /// Time of the last status update, in seconds since the Unix epoch.
     pub status_updated_at: i64,
     /// Whether work may be placed on it.
     pub eligible: bool,
-    /// Set while it is drained.
+    /// Strategy of the drain in progress, if any.
     pub drain: Option<DrainStrategy>,
-    /// The last drain, over or not.
+    /// The most recent drain, finished or not.
     pub last_drain: Option<LastDrain>,
-    /// The last [`MAX_EVENTS`], oldest first.
+    /// The last [`MAX_EVENTS`] events, oldest first.
     pub events: Vec<NodeEvent>,
     /// Index of the last missed heartbeat; 0 once it is ready again.
     pub last_missed_heartbeat_index: u64,
     /// Index of the last update of its allocations.
     pub last_alloc_update_index: u64,
-    /// The key that signed its identity.
+    /// ID of the key that signed the node's identity.
     pub identity_signing_key_id: Arc<str>,
-    /// When it was first registered.
+    /// Index of the node's first registration.
     pub create_index: u64,
-    /// When it last changed.
+    /// Index of the node's last change.
     pub modify_index: u64,
-    /// Every other key that came, with its value: msgpack, key and value in turn, without a head.
+    /// All other fields that the agent sent, as alternating msgpack keys and values without a map header.
     pub rest: Arc<[u8]>,
-    /// Pairs in `rest`.
+    /// Number of pairs in `rest`.
     pub rest_len: usize,
 }
 
-/// Where a field of a node comes from.
+/// Storage location of a node's field.
 #[derive(Clone, Copy)]
 enum Source {
-    /// A column of [`Node`], which writes itself.
+    /// A column of [`Node`], with the function that encodes it.
     Column(fn(&Node, &mut Encoder)),
-    /// `rest`, when it came.
+    /// In `rest`, if the agent sent it.
     Rest,
 }
 
@@ -139,7 +139,7 @@ const DECLARED: [(&str, Source); 34] = [
     ("ModifyIndex", Column(|n, e| e.u64(n.modify_index))),
 ];
 
-/// Fields that are columns.
+/// Number of declared fields that are columns.
 const COLUMNS: usize = {
     let (mut count, mut nth) = (0, 0);
     while nth < DECLARED.len() {
@@ -149,11 +149,12 @@ const COLUMNS: usize = {
     count
 };
 
-/// A field of agents of 1.1 and of every JSON form: whether the node is drained. Follows from the strategy.
+/// Key of the flag that says whether a node is draining, derived from its strategy. Nomad 1.1 agents and all JSON forms
+/// have it.
 const DRAIN: &str = "Drain";
 
-/// Where a key of `rest` stands among the others: declared ones first, in order, then the unknown ones by name.
-/// `None` for a key that the server owns, which is never in `rest`.
+/// Returns the sort key of a field in `rest`: declared fields first, in order, then unknown ones by name. Returns
+/// `None` for a field that the server owns, which is never in `rest`.
 pub(super) fn rest_place(key: &str) -> Option<(usize, &str)> {
     match DECLARED.iter().enumerate().find(|(_, (name, _))| *name == key) {
         Some((_, (_, Column(_)))) => None,
@@ -163,15 +164,15 @@ pub(super) fn rest_place(key: &str) -> Option<(usize, &str)> {
 }
 
 impl Node {
-    /// The raw value of a key of `rest`.
+    /// Returns the raw value of a field in `rest`.
     pub fn field(&self, key: &str) -> Option<&[u8]> {
         self.rest_pairs().find(|(name, _)| *name == key).map(|(_, value)| value)
     }
 
-    /// Keys and raw values of `rest`, declared ones first.
+    /// Returns the keys and raw values of `rest`, declared ones first.
     fn rest_pairs(&self) -> impl Iterator<Item = (&str, &[u8])> {
         let mut d = Decoder::new(&self.rest);
-        // What is kept was checked when it was registered or restored, so this ends where the bytes end.
+        // `rest` was validated on registration or restore, so decoding fails only at its end.
         std::iter::from_fn(move || Some((d.str().ok()?, d.raw().ok()?)))
     }
 
@@ -187,7 +188,8 @@ impl Node {
         self.encode_map(&mut e, self.field(DRAIN).is_none());
         let start = out.len();
         if to_json(&e.out, out).is_err() {
-            // Registration lets in nothing that JSON cannot say; a snapshot of another build might hold it.
+            // Registration accepts only values that have a JSON form, but a snapshot of another build might hold
+            // others.
             out.truncate(start);
             out.push_str("null");
         }
@@ -220,7 +222,7 @@ impl Node {
         }
     }
 
-    /// `eligible` or `ineligible`.
+    /// Returns `eligible` or `ineligible`.
     pub fn eligibility(&self) -> &'static str {
         if self.eligible { "eligible" } else { "ineligible" }
     }

@@ -1,6 +1,7 @@
-//! The table of node pools that somebody wrote. Others are there while a node names them, and two always.
+//! The table of explicitly created node pools.
 //!
-//! Source: Nomad `nomad/state/state_store_node_pools.go`.
+//! Other pools are not stored: the two built-in ones always exist, and the rest exist while a node names them. Source:
+//! Nomad `nomad/state/state_store_node_pools.go`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,14 +17,14 @@ use crate::wire::body::node_pool::NodePool;
 use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
-/// The node pools that somebody wrote.
+/// The explicitly created node pools.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodePools {
     table: Table<NodePool>,
 }
 
 impl NodePools {
-    /// How many there are.
+    /// Returns the number of pools.
     pub(super) fn len(&self) -> usize {
         self.table.len()
     }
@@ -55,7 +56,7 @@ impl NodePools {
         if asked.is_empty() { Applied::default() } else { changed() }
     }
 
-    /// All of the pools, or none.
+    /// Deletes all of the pools, or none.
     fn delete(&mut self, at: At, names: &[String]) -> Applied {
         let names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         if let Some(missing) = names.iter().find(|name| self.table.row(name).is_none()) {
@@ -69,7 +70,7 @@ impl NodePools {
     }
 }
 
-/// The node pools in a snapshot.
+/// Snapshot section of the node pools.
 pub(super) const SECTION: Section = Section {
     tag: tag::NODE_POOLS,
     index: State::node_pools_index,
@@ -100,17 +101,17 @@ impl State {
         }
     }
 
-    /// The pool of this name, if somebody wrote it.
+    /// Returns the pool with this name, if it was explicitly created.
     pub fn node_pool(&self, name: &str) -> Option<&Arc<NodePool>> {
         self.node_pools.table.row(name)
     }
 
-    /// The pools that somebody wrote, in the order of their names.
+    /// Returns the explicitly created pools in name order.
     pub fn node_pools(&self) -> impl DoubleEndedIterator<Item = &Arc<NodePool>> {
         self.node_pools.table.rows()
     }
 
-    /// The index of the last change of the pools that somebody wrote; 0 when there never was one.
+    /// Returns the index of the last change to the explicitly created pools, or 0 if there was none.
     pub fn node_pools_index(&self) -> Index {
         self.node_pools.table.index()
     }

@@ -1,9 +1,8 @@
-//! The table of nodes and what each command does to it.
+//! The nodes table and the commands that change it.
 //!
-//! Nothing here waits or asks: a command is applied or refused as a whole, alike on every replica. Source: Nomad
-//! `nomad/node_endpoint.go`.
+//! A command is applied or refused as a whole, identically on every replica. Source: Nomad `nomad/node_endpoint.go`.
 //!
-//! **Invariant:** the secrets lead to exactly the nodes that are in the table.
+//! **Invariant:** the secret index has exactly the nodes that are in the table.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -26,7 +25,7 @@ const NOT_FOUND: &str = "node not found";
 const CLUSTER: &str = "Cluster";
 const DRAIN: &str = "Drain";
 
-/// When an entry is applied: its index, and the leader's time in it.
+/// Index and leader's time of the entry that is being applied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct At {
     pub(super) index: Index,
@@ -50,7 +49,7 @@ impl At {
     }
 }
 
-/// What a status update asks for, beside the node.
+/// Parameters of a status update.
 pub(super) struct StatusUpdate<'a> {
     pub(super) status: &'a str,
     pub(super) event: Option<&'a NodeEvent>,
@@ -60,7 +59,7 @@ pub(super) struct StatusUpdate<'a> {
     pub(super) expected_modify_index: Option<u64>,
 }
 
-/// What a drain update asks for, beside the node.
+/// Parameters of a drain update.
 pub(super) struct DrainUpdate<'a> {
     pub(super) strategy: Option<&'a DrainStrategy>,
     pub(super) mark_eligible: bool,
@@ -68,7 +67,7 @@ pub(super) struct DrainUpdate<'a> {
     pub(super) accessor_id: &'a str,
 }
 
-/// The nodes, and which secret is whose.
+/// The nodes, with an index by secret.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Nodes {
     table: Table<Node>,
@@ -85,19 +84,19 @@ impl Nodes {
         candidates.filter_map(|id| self.table.row(id)).find(|node| same_secret(&node.secret_id, secret_id))
     }
 
-    /// Puts back a node that a snapshot holds.
+    /// Inserts a node read from a snapshot.
     pub(super) fn restore(&mut self, node: Node) {
         self.secrets.add(&node.secret_id, &node.id);
         // A node's own index may be below that of the table, which is restored apart.
         self.table.put(Index(node.modify_index), Arc::clone(&node.id), Arc::new(node));
     }
 
-    /// Puts back the table's index.
+    /// Sets the table's index from a snapshot.
     pub(super) fn restore_index(&mut self, index: Index) {
         self.table.touch(index);
     }
 
-    /// Makes every index above `most` that one, and the table's own too.
+    /// Caps every node's indexes at `most` and sets the table's index to it.
     pub(super) fn lower_indexes(&mut self, most: Index) {
         let most_of = |node: &Node| {
             let own = [node.modify_index, node.last_missed_heartbeat_index, node.last_alloc_update_index];
@@ -124,7 +123,7 @@ impl Nodes {
         });
     }
 
-    /// Node.Register: a new node, or new words of a known one.
+    /// Applies Node.Register: adds a node or updates a known one.
     pub(super) fn register(&mut self, at: At, node: &[u8]) -> Applied {
         let said = match Registration::read(node) {
             Ok(said) => said,
@@ -147,7 +146,7 @@ impl Nodes {
         self.put(at, node, events::NODE_REGISTRATION)
     }
 
-    /// Node.UpdateStatus: a heartbeat that changes something, or one that was missed.
+    /// Applies Node.UpdateStatus, for a heartbeat that changes something or for a missed one.
     pub(super) fn update_status(&mut self, at: At, id: &str, update: &StatusUpdate<'_>) -> Applied {
         let Some(stored) = self.table.row(id) else { return refused(NOT_FOUND) };
         let Some(status) = NodeStatus::from_word(update.status) else { return refused("invalid status for node") };
@@ -174,7 +173,7 @@ impl Nodes {
         self.write(at, node, events::NODE_STREAM_EVENT)
     }
 
-    /// Node.Deregister and Node.BatchDeregister: all of the nodes, or none.
+    /// Applies Node.Deregister and Node.BatchDeregister: removes all of the nodes, or none.
     pub(super) fn deregister(&mut self, at: At, ids: &[String]) -> Applied {
         let ids: BTreeSet<&str> = ids.iter().map(String::as_str).collect();
         if ids.is_empty() {
@@ -194,7 +193,7 @@ impl Nodes {
         applied
     }
 
-    /// Node.UpdateDrain: a strategy is set, changed or removed.
+    /// Applies Node.UpdateDrain: sets, changes or removes a drain strategy.
     pub(super) fn update_drain(&mut self, at: At, id: &str, update: &DrainUpdate<'_>) -> Applied {
         let Some(stored) = self.table.row(id) else { return refused(NOT_FOUND) };
         let mut node = Node::clone(stored);
@@ -235,7 +234,7 @@ impl Nodes {
         self.write(at, node, events::NODE_DRAIN)
     }
 
-    /// Node.UpdateEligibility. A node that is already so stays as it is.
+    /// Applies Node.UpdateEligibility. Changes nothing if the node already has that eligibility.
     pub(super) fn update_eligibility(&mut self, at: At, id: &str, eligibility: &str) -> Applied {
         let eligible = match eligibility {
             "eligible" => true,
@@ -261,8 +260,8 @@ impl Nodes {
         self.write(at, node, events::NODE_ELIGIBILITY)
     }
 
-    /// Node.EmitEvents: all of the events, or none. The nodes themselves count as unchanged, so that whoever waits
-    /// for one of them is not answered.
+    /// Applies Node.EmitEvents: appends all of the events, or none. The nodes keep their ModifyIndex, so queries that
+    /// watch a single node are not woken.
     pub(super) fn emit_events(&mut self, at: At, emitted: &BTreeMap<String, Vec<NodeEvent>>) -> Applied {
         if emitted.is_empty() {
             return refused("no node events given");
@@ -322,7 +321,7 @@ fn refused(why: impl Into<String>) -> Applied {
     Applied { result: ApplyResult::Refused(why.into()), ..Applied::default() }
 }
 
-/// What a node cannot be kept without.
+/// Returns the name of the first required field that is empty.
 fn lacking(said: &Registration<'_>) -> Option<&'static str> {
     let needed = [
         (said.id, "node ID"),
@@ -333,7 +332,7 @@ fn lacking(said: &Registration<'_>) -> Option<&'static str> {
     needed.into_iter().find(|(value, _)| value.is_empty()).map(|(_, name)| name)
 }
 
-/// A node that was not there before.
+/// Builds the row of a node that registers for the first time.
 fn new_node(at: At, said: &Registration<'_>) -> Node {
     let (rest, rest_len) = said.rest();
     // Whole seconds and index 0: as Nomad writes its first event.
@@ -366,7 +365,7 @@ fn new_node(at: At, said: &Registration<'_>) -> Node {
     }
 }
 
-/// A node that registers again: what it says of itself is new, what the server owns stays.
+/// Builds the row of a node that registers again: the agent's fields are replaced, and the server's are kept.
 fn known_node(at: At, said: &Registration<'_>, stored: &Node) -> Node {
     let mut node = Node {
         id: Arc::clone(&stored.id),
@@ -404,7 +403,7 @@ fn push_event(node: &mut Node, at: At, mut event: NodeEvent) {
     node.events.drain(..surplus);
 }
 
-/// The strategy with its times: it begins now, or when the drain that it changes began.
+/// Fills in a strategy's times. It starts at this entry, unless it changes a drain in progress.
 fn timed_strategy(asked: &DrainStrategy, at: At, running: Option<&DrainStrategy>) -> DrainStrategy {
     let force_deadline = match asked.deadline {
         1.. => go_time(at.time_unix_nanos.saturating_add(asked.deadline)),

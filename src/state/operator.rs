@@ -1,7 +1,7 @@
-//! What operators set, and a snapshot that comes back through the log.
+//! Operator configurations, and snapshot restores through the log.
 //!
-//! A restore is gathered chunk by chunk, on every replica alike, and takes the state's place at its end or not at all.
-//! Source: Nomad `nomad/operator_endpoint.go`. Rule: R1.95.
+//! Every replica collects a restore chunk by chunk. At the end entry, the snapshot replaces the state entirely or not
+//! at all. Source: Nomad `nomad/operator_endpoint.go`. Rule: R1.95.
 //!
 //! **Invariant:** a restored state has no index above that of the entry that ended the restore.
 
@@ -21,10 +21,10 @@ use crate::wire::entry::Command;
 use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
-/// What configurations that nobody set have as their indexes: those who compare take 0 for none.
+/// Indexes of a configuration that was never set. Not 0, which check-and-set callers take for "none".
 const DEFAULT_INDEX: u64 = 1;
 
-/// The operator's configurations, and a restore that is under way.
+/// The operator configurations, and any restore in progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Operator {
     autopilot: Option<Arc<AutopilotConfig>>,
@@ -33,7 +33,7 @@ pub(super) struct Operator {
     restore: Option<Staged>,
 }
 
-/// The part of a snapshot that has come so far. A clone shares the bytes.
+/// The part of a snapshot received so far. A clone shares the bytes.
 #[derive(Clone)]
 struct Staged {
     id: u64,
@@ -43,7 +43,7 @@ struct Staged {
 }
 
 impl std::fmt::Debug for Staged {
-    /// Says how far it is; never what it holds.
+    /// Shows only the progress, never the contents.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Staged({} of {} bytes)", self.received_bytes, self.total_bytes)
     }
@@ -89,7 +89,7 @@ impl State {
         Applied { touched: [WatchKey::operator()].into(), ..Applied::default() }
     }
 
-    /// How servers are looked after; the defaults until somebody set it.
+    /// Returns the autopilot configuration, or the defaults if it was never set.
     pub fn autopilot_config(&self) -> Arc<AutopilotConfig> {
         let default = || {
             Arc::new(AutopilotConfig {
@@ -105,7 +105,7 @@ impl State {
         self.operator.autopilot.clone().unwrap_or_else(default)
     }
 
-    /// The scheduler's configuration; the defaults until somebody set it.
+    /// Returns the scheduler configuration, or the defaults if it was never set.
     pub fn scheduler_config(&self) -> Arc<SchedulerConfiguration> {
         let default = || {
             let mut config = SchedulerConfiguration {
@@ -120,14 +120,12 @@ impl State {
         self.operator.scheduler.clone().unwrap_or_else(default)
     }
 
-    /// Names the restore that is under way, if one is.
+    /// Returns the ID of the restore in progress, if any.
     pub fn restore_under_way(&self) -> Option<u64> {
         self.operator.restore.as_ref().map(|staged| staged.id)
     }
 
-    /// Takes the place of the whole state, if all bytes are there and are a state.
-    ///
-    /// Its keys are joined with those that are here, so that what this server seals and signs with stays the newest.
+    /// Replaces the whole state with the staged snapshot, if that is complete and valid.
     fn end_restore(&mut self, at: At, end: &RestoreEnd) -> Applied {
         let bytes = match self.operator.staged(end) {
             Ok(bytes) => bytes,
@@ -187,7 +185,7 @@ impl Operator {
         Applied::default()
     }
 
-    /// All bytes of the restore that ends here, which is over whatever comes of it.
+    /// Ends the restore, whether or not it is valid, and returns its verified bytes.
     fn staged(&mut self, end: &RestoreEnd) -> Result<Vec<u8>, String> {
         let staged = self.restore.take_if(|staged| staged.id == end.id).ok_or(NOT_UNDER_WAY)?;
         if staged.received_bytes != staged.total_bytes {
@@ -225,15 +223,15 @@ fn no_match() -> Applied {
     Applied { result: ApplyResult::NoMatch, ..Applied::default() }
 }
 
-// In snapshots.
+// Snapshot sections.
 
-/// Kinds of rows. Never given out twice.
+/// Tags of rows. Never reuse one.
 const ROW_AUTOPILOT: u64 = 1;
 const ROW_SCHEDULER: u64 = 2;
 const ROW_RESTORE: u64 = 3;
 const ROW_CHUNK: u64 = 4;
 
-/// A row: its kind and a value.
+/// Encodes a row as its tag and a value.
 fn row(kind: u64, body: &impl Msg) -> Vec<u8> {
     let mut e = Encoder::new();
     e.array(2);
@@ -242,7 +240,7 @@ fn row(kind: u64, body: &impl Msg) -> Vec<u8> {
     e.out
 }
 
-/// The configurations that were set.
+/// Snapshot section of the configurations that were set.
 pub(super) const CONFIGURATIONS: Section = Section {
     tag: tag::OPERATOR,
     index: |state| state.operator.index,
@@ -251,7 +249,7 @@ pub(super) const CONFIGURATIONS: Section = Section {
     restore_index: |state, index| state.operator.index = index,
 };
 
-/// A restore that is under way: what it is, and its chunks.
+/// Snapshot section of a restore in progress: its ID and size, then its chunks.
 pub(super) const RESTORE: Section = Section {
     tag: tag::RESTORE,
     index: |_| Index(0),

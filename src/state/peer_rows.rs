@@ -1,7 +1,7 @@
-//! The state once more, as rows that Nomad's tools read: `nomad operator snapshot state` shows them. No secret of a node or
-//! of a token and no item of a variable is in them; a restore reads none of it.
+//! Exports the state as rows in Nomad's snapshot format, which `nomad operator snapshot state` shows.
 //!
-//! Source: Nomad `nomad/fsm.go`, `nomad/state/schema.go`.
+//! The rows contain no node or token secrets and no variable items. A restore ignores them. Source: Nomad
+//! `nomad/fsm.go`, `nomad/state/schema.go`.
 
 use crate::state::State;
 use crate::state::keyring::SigningKey;
@@ -23,7 +23,7 @@ mod kind {
     pub(super) const NAMESPACE: u8 = 64;
 }
 
-/// All rows, always in the same order.
+/// Returns all rows, always in the same order.
 pub fn write(state: &State) -> impl Iterator<Item = Vec<u8>> + '_ {
     let namespaces = state.namespaces_from("").map(|one| row(kind::NAMESPACE, |e| one.encode(e)));
     let pools = state.node_pools().map(|pool| row(kind::NODE_POOL, |e| pool.encode(e)));
@@ -47,12 +47,12 @@ fn row(kind: u8, write: impl FnOnce(&mut Encoder)) -> Vec<u8> {
     e.out
 }
 
-/// The whole node, with its id in the place of its secret.
+/// Encodes a node for Nomad's tools, with its ID in place of its secret.
 fn encode_node(node: &Node, e: &mut Encoder) {
     let mut whole = Encoder::new();
     node.encode(&mut whole);
     let mut d = Decoder::new(&whole.out);
-    // What was written just now can be read.
+    // The bytes were just encoded, so decoding cannot fail.
     let fields = d.map().ok().flatten().unwrap_or(0);
     e.map(fields);
     for _ in 0..fields {
@@ -76,7 +76,7 @@ fn encode_key(key: &SigningKey, newest: &str, e: &mut Encoder) {
     .encode(e);
 }
 
-/// Without its items, and without its lock, whose id is a secret.
+/// Encodes a variable for Nomad's tools, without its items and without its lock, whose ID is a secret.
 fn encode_variable(var: &Var, newest: &str, e: &mut Encoder) {
     e.map(7);
     e.str("Namespace");

@@ -1,7 +1,7 @@
-//! A node as its agent sent it, taken apart: what the server owns or compares, and the rest as it came.
+//! Parses a node as its agent sent it into the fields that the server owns or compares, and the untouched rest.
 //!
-//! Refuses what no agent sends: no map, ids that are no text, nesting without end. Source: Nomad
-//! `nomad/structs/structs.go`.
+//! Rejects input that no agent sends: anything but a map, IDs that are not strings, and excessive nesting. Source:
+//! Nomad `nomad/structs/structs.go`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,16 +11,16 @@ use smallvec::{SmallVec, smallvec};
 use crate::state::node;
 use crate::wire::msgpack::{Decoder, Kind, Result, shared};
 
-/// Maps and lists within each other in one field of a node. Agents send eight at most.
+/// Maximum nesting depth of maps and lists in one field of a node. Agents send eight levels at most.
 const MAX_FIELD_DEPTH: usize = 64;
 
-/// Few nodes have more attributes.
+/// Maximum capacity reserved for attributes in advance. Few nodes have more.
 const USUAL_TEXTS: usize = 128;
 
 /// Names with their values, all UTF-8.
 type Texts<'a> = Vec<(&'a [u8], &'a [u8])>;
 
-/// What a Node.Register says of its node.
+/// The node in a Node.Register request.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Registration<'a> {
     pub(super) id: &'a str,
@@ -40,11 +40,11 @@ pub(super) struct Registration<'a> {
 }
 
 impl<'a> Registration<'a> {
-    /// Reads the node. Of a key that comes twice, the last counts.
+    /// Parses a node. If a key is repeated, the last value wins.
     ///
     /// # Errors
-    /// Bytes that are no map from texts, a known field of another kind, nesting deeper than [`MAX_FIELD_DEPTH`], a
-    /// value without a JSON form, or bytes after the map.
+    /// Fails on anything but a map with string keys, a known field of the wrong type, nesting deeper than
+    /// [`MAX_FIELD_DEPTH`], a value without a JSON form, or bytes after the map.
     pub(super) fn read(node: &'a [u8]) -> Result<Registration<'a>> {
         let mut d = Decoder::new(node);
         let len = d.map()?.ok_or_else(|| d.error("a node is a map"))?;
@@ -84,14 +84,14 @@ impl<'a> Registration<'a> {
             "Meta" => texts(d).map(|texts| self.meta = texts),
             _ => check_value(d),
         })?;
-        // What an agent thinks of the server's own keys does not count.
+        // Ignore the agent's values for fields that the server owns.
         if let Some(place) = node::rest_place(key) {
             self.rest.insert(place, value);
         }
         Ok(())
     }
 
-    /// Every key that the server does not own, with its value, and how many there are.
+    /// Returns the encoded fields that the server does not own, and their number.
     pub(super) fn rest(&self) -> (Arc<[u8]>, usize) {
         let rest = shared(|e| {
             for ((_, key), value) in &self.rest {
@@ -102,19 +102,19 @@ impl<'a> Registration<'a> {
         (rest, self.rest.len())
     }
 
-    /// The agent's version, empty when it says none.
+    /// Returns the agent's version, or an empty string if it sent none.
     pub(super) fn version(&self) -> &'a str {
         let found = self.attributes.iter().find(|(name, _)| *name == b"nomad.version");
         found.and_then(|(_, version)| str::from_utf8(version).ok()).unwrap_or_default()
     }
 
-    /// Whether the agent is of the 1.1 line or older, which sets its status as it registers.
+    /// Returns whether the agent is Nomad 1.1 or older, which sets its status when it registers.
     pub(super) fn registers_its_status(&self) -> bool {
         let mut parts = self.version().split('.').map(str::parse::<u32>);
         matches!((parts.next(), parts.next()), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) < (1, 2))
     }
 
-    /// A hash of what schedulers compare: nodes that differ only in their `unique.` keys have the same.
+    /// Hashes the fields that schedulers compare. Nodes that differ only in `unique.` keys get the same hash.
     pub(super) fn computed_class(&self) -> Arc<str> {
         let mut hash = Fnv::default();
         hash.text(self.datacenter.as_bytes());
@@ -131,7 +131,7 @@ impl<'a> Registration<'a> {
     }
 }
 
-/// The map of texts that comes next, by name. Of a name that comes twice, the last counts.
+/// Reads a map of strings and sorts it by name. If a name is repeated, the last value wins.
 fn texts<'a>(d: &mut Decoder<'a>) -> Result<Texts<'a>> {
     let mut again = d.clone();
     let mut pairs = Vec::new();
@@ -142,7 +142,7 @@ fn texts<'a>(d: &mut Decoder<'a>) -> Result<Texts<'a>> {
         }
         Ok(())
     });
-    // Texts pass the check of all values, but for a name that is nil and reads as empty.
+    // A map of strings always passes `check_value`, unless a name is nil, which reads as empty.
     if read.is_err() || pairs.iter().any(|(name, _)| name.is_empty()) {
         check_value(&mut again)?;
     }
@@ -153,9 +153,10 @@ fn texts<'a>(d: &mut Decoder<'a>) -> Result<Texts<'a>> {
     Ok(pairs)
 }
 
-/// Passes one value, without recursion. Checks whether it nests too deeply, and whether JSON has a form for it.
+/// Skips one value without recursion, checking that it has a JSON form and does not nest too deeply.
 fn check_value(d: &mut Decoder<'_>) -> Result<()> {
-    // What is still to come of each open map or list, and whether it is a map: there every other value is a key.
+    // For each open map or list: the number of values left, and whether it is a map, in which every other value is a
+    // key.
     let mut open: SmallVec<[(usize, bool); 8]> = smallvec![(1, false)];
     while let Some((left, is_map)) = open.last_mut() {
         let Some(fewer) = left.checked_sub(1) else {
@@ -202,7 +203,7 @@ impl Fnv {
         }
     }
 
-    /// With its length in front, so that two texts are never taken for one.
+    /// Hashes a string with a length prefix, so that adjacent strings cannot run together.
     fn text(&mut self, text: &[u8]) {
         self.number(text.len() as u64);
         text.iter().for_each(|byte| self.byte(*byte));

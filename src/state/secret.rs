@@ -1,28 +1,28 @@
-//! Whose a SecretID is, a node's or a token's, found without comparing secrets byte by byte.
+//! Finds the node or token that has a SecretID, without a timing side channel.
 //!
-//! The map's key is a hash of the secret, so that the time a lookup takes tells nothing about how much of a guess
-//! was right. Never holds the secrets themselves.
+//! The index is keyed by a hash of the secret, so the duration of a lookup does not reveal how much of a guess was
+//! right. It never holds the secrets themselves.
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
 use ring::digest;
 
-/// Ids (of nodes, or accessors of tokens) by the hash of their secret.
+/// Node IDs or token accessors by the hash of their secret.
 ///
-/// Cloned machines may share a secret under two ids: both are kept, in the order of the ids, and the first is found.
+/// Cloned hosts may share a secret under two IDs. Both are kept, sorted by ID, and a lookup finds the first.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SecretIndex {
     ids: OrdMap<u128, Arc<[Arc<str>]>>,
 }
 
 impl SecretIndex {
-    /// The ids of those that may have this secret: the caller compares it once more, with [`same_secret`].
+    /// Returns the IDs that may have this secret. The caller must confirm the match with [`same_secret`].
     pub(super) fn candidates(&self, secret: &str) -> &[Arc<str>] {
         self.ids.get(&key_of(secret)).map_or(&[], |ids| ids)
     }
 
-    /// Notes that this id has this secret.
+    /// Records that `id` has this secret.
     pub(super) fn add(&mut self, secret: &str, id: &Arc<str>) {
         let key = key_of(secret);
         let mut ids = self.ids.get(&key).map_or_else(Vec::new, |ids| ids.to_vec());
@@ -32,7 +32,7 @@ impl SecretIndex {
         }
     }
 
-    /// Forgets that this id has this secret.
+    /// Removes the record that `id` has this secret.
     pub(super) fn remove(&mut self, secret: &str, id: &str) {
         let key = key_of(secret);
         let Some(ids) = self.ids.get(&key) else { return };
@@ -44,25 +44,25 @@ impl SecretIndex {
         }
     }
 
-    /// How many pairs of secret and id there are.
+    /// Returns the number of pairs of secret and ID.
     #[cfg(test)]
     pub(super) fn pairs(&self) -> usize {
         self.ids.values().map(|ids| ids.len()).sum()
     }
 }
 
-/// The first half of SHA-256, the same on every replica.
+/// Returns the first half of the secret's SHA-256, which is the same on every replica.
 fn key_of(secret: &str) -> u128 {
     let hash = digest::digest(&digest::SHA256, secret.as_bytes());
     hash.as_ref().iter().take(16).fold(0, |key, byte| key << 8 | u128::from(*byte))
 }
 
-/// Whether two secrets are the same, in a time that depends on their lengths alone.
+/// Compares two secrets in a time that depends only on their lengths.
 pub(super) fn same_secret(a: &str, b: &str) -> bool {
     same_secret_bytes(a.as_bytes(), b.as_bytes())
 }
 
-/// The same for secrets that are no text.
+/// Compares two binary secrets in a time that depends only on their lengths.
 pub fn same_secret_bytes(a: &[u8], b: &[u8]) -> bool {
     let differing = a.iter().zip(b).fold(0, |all, (a, b)| std::hint::black_box(all | (a ^ b)));
     a.len() == b.len() && differing == 0

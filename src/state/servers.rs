@@ -1,5 +1,5 @@
-//! The table of the cluster's servers: who they are and where they are reached. Raft's own configuration says who has
-//! a vote.
+//! The table of the cluster's servers, with their identities and addresses. Raft's own configuration says which of them
+//! vote.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ impl Servers {
         if self.table.remove(at.index, id).is_some() { changed() } else { Applied::default() }
     }
 
-    /// Makes every index above `most` that one, and the table's own too.
+    /// Caps every row's indexes at `most` and sets the table's index to it.
     pub(super) fn lower_indexes(&mut self, most: Index) {
         self.table.lower(most, |record| {
             let mut record = record.clone();
@@ -41,7 +41,7 @@ impl Servers {
     }
 }
 
-/// The servers in a snapshot.
+/// Snapshot section of the servers.
 pub(super) const SECTION: Section = Section {
     tag: tag::SERVERS,
     index: State::servers_index,
@@ -73,17 +73,17 @@ impl State {
         }
     }
 
-    /// The servers in the order of their ids. A server that was always alone is not among them.
+    /// Returns the servers in ID order. A server that has always run alone is not listed.
     pub fn servers(&self) -> impl Iterator<Item = &Arc<ServerRecord>> {
         self.servers.table.rows()
     }
 
-    /// The server with this id.
+    /// Returns the server with this ID.
     pub fn server(&self, id: &str) -> Option<&Arc<ServerRecord>> {
         self.servers.table.row(id)
     }
 
-    /// The index of the last change of the servers; 0 when it was never written.
+    /// Returns the index of the last change to the servers, or 0 if there was none.
     pub fn servers_index(&self) -> Index {
         self.servers.table.index()
     }

@@ -1,4 +1,4 @@
-//! Sessions and the answers that are kept for them, as rows of a snapshot.
+//! Snapshot section of the client sessions and their stored results.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::state::snapshot::{encode, fields};
 use crate::wire::entry::session::SessionOpen;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
-/// Values of a row.
+/// Number of fields in a row.
 const FIELDS: usize = 6;
 
 /// The sessions in the order of their ids.

@@ -1,10 +1,10 @@
-//! Sessions: who writes exactly once, and what was answered (Raft dissertation, 6.3; rules R2.22 to R2.29).
+//! Client sessions for exactly-once writes (Raft dissertation, 6.3; rules R2.22 to R2.29).
 //!
-//! A write in a session is applied at most once: whoever sends it again is answered what was answered before. A session
-//! ends by an entry alone, so that it ends at the same place on every replica.
+//! A write in a session is applied at most once, and a retry gets the stored result. Only a log entry ends a session,
+//! so it ends at the same index on every replica.
 //!
-//! **Invariants:** a session has no answer below what its owner has acknowledged; sizes are those of the answers that
-//! are kept; every session is once in the index of times, at a time no later than its deadline; owners are counted.
+//! **Invariants:** a session stores no result that its owner has acknowledged; the byte counts match the stored
+//! results; every session is in the time index once, no later than its deadline; the counts by owner are exact.
 
 use std::sync::Arc;
 
@@ -19,21 +19,21 @@ use crate::wire::class::{SESSION_EXPIRED, SESSION_FULL};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::{SessionOpen, SessionStamp};
 
-/// Sessions of clients at once.
+/// Maximum number of open client sessions.
 pub const MAX_SESSIONS: usize = 16_384;
-/// Sessions that one owner has at once: a token, a node, or an address where nobody needs a token.
+/// Maximum number of open sessions per owner: a token, a node or, where no token is needed, an address.
 pub const MAX_SESSIONS_OF_ONE: usize = MAX_SESSIONS / 4;
-/// Sessions that one server has for itself; one more ends the oldest.
+/// Maximum number of sessions that a server opens for its own use. Opening another closes the oldest.
 pub const MAX_SERVER_SESSIONS: usize = 8;
-/// Answers that are kept of one session.
+/// Maximum number of stored results per session.
 pub const MAX_ANSWERS: usize = 4_096;
-/// Bytes of the answers that are kept of one session.
+/// Maximum bytes of stored results per session.
 pub const MAX_ANSWER_BYTES: usize = 1024 * 1024;
-/// Bytes of the answers that are kept of all sessions together; beyond it, a session keeps [`MIN_ANSWER_BYTES`].
+/// Maximum bytes of stored results in all sessions. Beyond it, each session is limited to [`MIN_ANSWER_BYTES`].
 pub const MAX_ALL_ANSWER_BYTES: usize = 256 * 1024 * 1024;
-/// Bytes of answers that every session may keep, whatever others do.
+/// Bytes of results that every session may store, regardless of the others.
 pub const MIN_ANSWER_BYTES: usize = 16 * 1024;
-/// What an answer takes beside its own bytes.
+/// Bytes charged for each stored result in addition to its own.
 const ANSWER_OVERHEAD_BYTES: usize = 64;
 
 /// A session.
@@ -41,28 +41,28 @@ const ANSWER_OVERHEAD_BYTES: usize = 64;
 pub struct Session {
     /// The index of the entry that opened it.
     pub id: u64,
-    /// How it began.
+    /// Parameters with which the session was opened.
     pub open: Arc<SessionOpen>,
-    /// Nanoseconds since the Unix epoch, of the entry that opened it.
+    /// Time of the entry that opened the session, in nanoseconds since the Unix epoch.
     pub opened: i64,
-    /// Nanoseconds since the Unix epoch, of the last sign of life.
+    /// Time of the last activity, in nanoseconds since the Unix epoch.
     pub active: i64,
-    /// Every write below this number was answered, and will not be asked for again.
+    /// The client has received the reply to every write below this sequence number and will not retry them.
     pub acknowledged_below: u64,
     pub(super) answers: OrdMap<u64, Arc<[u8]>>,
     pub(super) answer_bytes: usize,
-    /// Its time in the index of times.
+    /// The time under which the session is listed in the time index.
     noted: i64,
 }
 
-/// What a session says to a write.
+/// Status of a sequence number in a session.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Place {
-    /// It was not answered before.
+    /// The write has not been applied.
     Free,
-    /// It was applied before.
+    /// The write has been applied, with this result.
     Answered(Arc<Answered>),
-    /// Never to be applied, and why.
+    /// The write must not be applied, for the given reason.
     Refused(String),
 }
 
@@ -70,17 +70,17 @@ pub enum Place {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sessions {
     by_id: OrdMap<u64, Arc<Session>>,
-    /// When to look at each: at its deadline, or before it when there were signs of life since.
+    /// Time at which to check each session for expiry: its deadline, or earlier if it has since been active.
     by_time: OrdSet<(i64, u64)>,
     of_clients: usize,
-    /// Sessions of clients by who opened them.
+    /// Number of client sessions by owner.
     by_owner: OrdMap<String, usize>,
     answer_bytes: usize,
     index: Index,
 }
 
 impl Session {
-    /// One from a snapshot; `times` are those of its opening and of its last sign of life.
+    /// Builds a session from a snapshot row. `times` are those of its opening and of its last activity.
     pub(super) fn restored(
         id: u64,
         open: Arc<SessionOpen>,
@@ -93,27 +93,27 @@ impl Session {
         Session { id, open, opened, active, acknowledged_below, answers, answer_bytes, noted: 0 }
     }
 
-    /// When its time is over, nanoseconds since the Unix epoch.
+    /// Returns the time at which the session expires, in nanoseconds since the Unix epoch.
     pub fn deadline(&self) -> i64 {
         self.active.saturating_add(self.open.ttl)
     }
 
-    /// Whether this is the key that its owner was given. Takes the same time for every wrong one.
+    /// Returns whether `key` is the session's key, comparing in constant time.
     pub fn has_key(&self, key: &[u8]) -> bool {
         same_secret_bytes(key, &self.open.key.0)
     }
 
-    /// How many answers are kept, and their bytes.
+    /// Returns the number of stored results and their size in bytes.
     pub fn kept(&self) -> (usize, usize) {
         (self.answers.len(), self.answer_bytes)
     }
 
-    /// What became of a write; `None` when it was never applied.
+    /// Returns the stored result of a write, or `None` if there is none.
     pub fn answer(&self, sequence: u64) -> Option<Answered> {
         self.answers.get(&sequence).and_then(|bytes| Answered::decode(bytes).ok())
     }
 
-    /// Where a write with this number stands. `tag` is that of its command, when it is known.
+    /// Returns the status of a sequence number. `tag` is the tag of the write's command, if known.
     pub fn place(&self, sequence: u64, tag: Option<u64>) -> Place {
         let id = self.id;
         if sequence == 0 {
@@ -146,7 +146,7 @@ fn size_of(answer: &[u8]) -> usize {
 }
 
 impl Sessions {
-    /// What a write in a session meets; a sign of life of the session, whatever it is.
+    /// Decides whether a write may be applied. Counts as activity of the session in any case.
     pub(super) fn admit(&mut self, at: At, stamp: &SessionStamp, tag: u64) -> Place {
         let Some(session) = self.by_id.get_mut(&stamp.session) else {
             return Place::Refused(SESSION_EXPIRED.to_owned());
@@ -154,7 +154,7 @@ impl Sessions {
         let session = Arc::make_mut(session);
         let before = session.answer_bytes;
         session.active = session.active.max(at.time_unix_nanos);
-        // What is asked for now cannot have been answered.
+        // A write cannot acknowledge its own result.
         session.forget_below(stamp.acknowledged_below.min(stamp.sequence));
         self.answer_bytes -= before - session.answer_bytes;
         match session.place(stamp.sequence, Some(tag)) {
@@ -169,7 +169,7 @@ impl Sessions {
         }
     }
 
-    /// Keeps the answer to a write that was just applied.
+    /// Stores the result of a write that was just applied.
     pub(super) fn keep(&mut self, at: At, stamp: &SessionStamp, command: &Command, result: &ApplyResult) {
         if stamp.forgets_refusal && result.is_refusal() {
             return;
@@ -250,7 +250,7 @@ impl Sessions {
         Applied::default()
     }
 
-    /// Ends those whose time is over at the entry's time; the others are looked at again at theirs.
+    /// Closes the sessions that have expired at the entry's time, and reschedules the others for their deadlines.
     fn expire(&mut self, at: At, ids: &[u64]) -> Applied {
         for id in ids {
             let Some(session) = self.by_id.get_mut(id) else { continue };
@@ -266,8 +266,8 @@ impl Sessions {
         Applied::default()
     }
 
-    /// After a restore: sessions of those who are connected now go on, whatever was saved. An id that this log has
-    /// still to give out cannot stay.
+    /// Adds the `current` sessions to those of a restored snapshot, so that connected clients can continue. Drops saved
+    /// sessions whose IDs this log has yet to assign.
     pub(super) fn join(&mut self, current: &Sessions, most: Index) {
         let beyond: Vec<u64> = self.by_id.keys().copied().filter(|id| *id >= most.0).collect();
         beyond.into_iter().for_each(|id| self.remove(most, id));
@@ -282,7 +282,7 @@ impl Sessions {
         self.index = index;
     }
 
-    /// Puts back a session from a snapshot; false when it comes out of order.
+    /// Inserts a session read from a snapshot. Returns `false` if it is out of order.
     pub(super) fn restore(&mut self, session: Session) -> bool {
         let is_next = self.by_id.get_max().is_none_or(|(last, _)| *last < session.id);
         self.put(Arc::new(session));
@@ -290,7 +290,7 @@ impl Sessions {
     }
 }
 
-/// Whether one more answer may be kept.
+/// Returns whether a session that stores `own` of `all` bytes may store another result.
 fn has_room(own: usize, all: usize) -> bool {
     own < MAX_ANSWER_BYTES && (all < MAX_ALL_ANSWER_BYTES || own < MIN_ANSWER_BYTES)
 }
@@ -311,47 +311,48 @@ impl State {
         }
     }
 
-    /// The session with this id.
+    /// Returns the session with this ID.
     pub fn session(&self, id: u64) -> Option<&Arc<Session>> {
         self.sessions.by_id.get(&id)
     }
 
-    /// The sessions in the order in which they were opened.
+    /// Returns the sessions in the order in which they were opened.
     pub fn sessions(&self) -> impl ExactSizeIterator<Item = &Arc<Session>> {
         self.sessions.by_id.values()
     }
 
-    /// How many there are.
+    /// Returns the number of sessions.
     pub fn session_count(&self) -> usize {
         self.sessions.by_id.len()
     }
 
-    /// How many a client's token, node or address has open.
+    /// Returns the number of open sessions of a token, node or address.
     pub fn sessions_of(&self, owner: &str) -> usize {
         self.sessions.by_owner.get(owner).copied().unwrap_or(0)
     }
 
-    /// Who opened those of clients, each once, sorted; those whose owner is not known are left out.
+    /// Returns the distinct owners of client sessions, sorted. Omits unknown owners.
     pub fn session_owners(&self) -> impl Iterator<Item = &str> {
         self.sessions.by_owner.keys().map(String::as_str).filter(|owner| !owner.is_empty())
     }
 
-    /// Bytes of all answers that are kept for them.
+    /// Returns the size of all stored results in bytes.
     pub fn session_answer_bytes(&self) -> usize {
         self.sessions.answer_bytes
     }
 
-    /// The index of the last session that was opened or ended; 0 when there never was one.
+    /// Returns the index at which a session was last opened or closed, or 0 if there never was one.
     pub fn sessions_index(&self) -> Index {
         self.sessions.index
     }
 
-    /// When to look at sessions next, nanoseconds since the Unix epoch.
+    /// Returns the time of the next expiry check, in nanoseconds since the Unix epoch.
     pub fn next_session_look(&self) -> Option<i64> {
         self.sessions.by_time.get_min().map(|(time, _)| *time)
     }
 
-    /// Sessions to be looked at by this time, the first ones first: some may have given a sign of life since.
+    /// Returns up to `most` sessions that are due for an expiry check at `unix_nanos`, earliest first. Some may have
+    /// been active since.
     pub fn sessions_to_look_at(&self, unix_nanos: i64, most: usize) -> Vec<Arc<Session>> {
         let due = self.sessions.by_time.iter().take_while(|(time, _)| *time <= unix_nanos);
         due.take(most).filter_map(|(_, id)| self.sessions.by_id.get(id).cloned()).collect()

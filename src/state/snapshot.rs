@@ -1,9 +1,9 @@
-//! The root to bytes, in chunks, each with its checksum. [`read`] makes the root of them again.
+//! Serializes the state as checksummed chunks. [`read`] does the reverse.
 //!
-//! A chunk: magic, version, kind, number, length of the payload, CRC-32C of these, payload, CRC-32C of it; numbers
-//! big-endian. The payloads of all data chunks together are msgpack values: the head of the state, the nodes in the
-//! order of their ids, the signing keys in theirs, and the sections that the head names. A last chunk says how much came
-//! before it.
+//! A chunk consists of magic, version, kind, number, payload length, the CRC-32C of those, the payload, and its
+//! CRC-32C. Numbers are big-endian. The concatenated payloads of the data chunks are msgpack values: the state's
+//! header, the nodes in ID order, the signing keys, and the sections that the header lists. A final chunk gives the
+//! number of chunks and payload bytes before it.
 
 use crate::base::crc32c::crc32c;
 use crate::base::id::Index;
@@ -15,20 +15,20 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
 pub use super::snapshot_read::{SnapshotError, StateReader, read};
 
-/// Bytes of a chunk's content at most; every chunk but the last two has as many.
+/// Maximum payload of a chunk in bytes. All chunks but the last two are full.
 pub const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Version of the format.
 pub const SNAPSHOT_VERSION: u16 = 1;
 
 pub(super) const MAGIC: [u8; 4] = *b"HFSN";
-/// Bytes in front of a payload: 4 magic, 2 version, 2 kind, 4 number, 4 length, 4 checksum.
+/// Size of a chunk header: 4 bytes magic, 2 version, 2 kind, 4 number, 4 length, 4 checksum.
 pub(super) const HEAD_BYTES: usize = 20;
 /// Bytes of a checksum.
 pub(super) const SUM_BYTES: usize = 4;
 pub(super) const KIND_DATA: u16 = 1;
 pub(super) const KIND_END: u16 = 2;
-/// Values of the head when there were no sections; such a head is still read.
+/// Number of fields in a state header from before there were sections. Such headers are still accepted.
 pub(super) const FIRST_FIELDS: usize = 6;
 
 /// Writes the state as chunks. The same state gives the same bytes.
@@ -131,7 +131,7 @@ fn encode_head(state: &State, e: &mut Encoder) {
     }
 }
 
-/// What the head says of a section.
+/// A section's entry in the state header.
 pub(super) struct SectionHead {
     pub(super) tag: u64,
     pub(super) index: Index,

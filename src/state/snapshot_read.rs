@@ -1,6 +1,6 @@
-//! A snapshot's bytes to a state again, as they come: no more of them is in memory than one chunk and one row.
+//! Incremental snapshot reader, which buffers at most one chunk and one row.
 //!
-//! The counterpart of [`snapshot`](super::snapshot). Never reads past a length whose checksum was wrong.
+//! The counterpart of [`snapshot`](super::snapshot). Never uses a length whose checksum is wrong.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,26 +16,26 @@ use crate::state::snapshot::{
 };
 use crate::wire::msgpack::{DecodeError, Decoder, Msg, Result as Decoded, Scan, Scanner};
 
-/// Sections that a head may name.
+/// Maximum number of sections in a state header.
 const MAX_SECTIONS: usize = 64;
 
-/// Why a snapshot was not read.
+/// An error reading a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SnapshotError {
-    /// A chunk is damaged; its number and the byte offset in the whole.
+    /// A chunk is damaged.
     Damaged {
-        /// Counted from 0.
+        /// Number of the chunk, counted from 0.
         chunk: usize,
-        /// Bytes from the beginning.
+        /// Byte offset from the start of the snapshot.
         offset: u64,
-        /// What is wrong.
+        /// Description of the damage.
         what: String,
     },
     /// A version that this build does not know.
     Version(u64),
-    /// It holds a section that this build does not know, by its tag: reading it would lose what is in it.
+    /// The snapshot has a section with this tag, which this build does not know. Reading it would lose data.
     Section(u64),
-    /// It ends early.
+    /// The snapshot ends before its final chunk.
     Truncated,
 }
 
@@ -58,31 +58,31 @@ impl std::fmt::Display for SnapshotError {
 
 impl std::error::Error for SnapshotError {}
 
-/// Reads what [`write()`](super::snapshot::write) wrote, all its chunks one after another.
+/// Reads a complete snapshot: the concatenated chunks of [`write()`](super::snapshot::write).
 ///
 /// # Errors
-/// Anything but exactly that.
+/// Fails if the bytes are damaged, truncated, followed by others, or from a later build.
 pub fn read(bytes: &[u8]) -> Result<State, SnapshotError> {
     let mut reader = StateReader::new();
     reader.take(bytes)?;
     reader.finish()
 }
 
-/// Makes a state of a snapshot that comes in pieces of any size.
+/// Builds a state from a snapshot that arrives in pieces of any size.
 #[derive(Default)]
 pub struct StateReader {
-    /// The beginning of a chunk that is not whole.
+    /// Buffered start of an incomplete chunk.
     partial: Vec<u8>,
-    /// Chunks that were read, and where the next one begins.
+    /// Number of chunks read, and the offset of the next one.
     number: u32,
     offset: u64,
-    /// Content of all chunks so far, and how much of it is in the state.
+    /// Payload bytes received so far, and how many of them have been decoded.
     content_bytes: u64,
     decoded_bytes: u64,
-    /// The rest: the beginning of a row, and where it ends.
+    /// Buffered start of an incomplete row, and the scanner that looks for its end.
     row: Vec<u8>,
     scanner: Scanner,
-    /// Tables whose rows are not all here, in their order. `None` before the head.
+    /// Tables that are not yet complete, in order. `None` until the state header has been read.
     coming: Option<VecDeque<Coming>>,
     last_node: Option<Arc<str>>,
     keys: Vec<SigningKey>,
@@ -90,7 +90,7 @@ pub struct StateReader {
     has_ended: bool,
 }
 
-/// A table, the rows that are still to come, and its index.
+/// A table that is being read, with the number of rows still expected and its index.
 struct Coming {
     table: Table,
     rows: u64,
@@ -104,18 +104,18 @@ enum Table {
 }
 
 impl StateReader {
-    /// For a snapshot from its first byte on.
+    /// Creates a reader at the start of a snapshot.
     pub fn new() -> StateReader {
         StateReader::default()
     }
 
-    /// Takes the next bytes.
+    /// Consumes the next bytes of the snapshot.
     ///
     /// # Errors
-    /// They are damaged, or of a later build. Nothing more is to be taken then.
+    /// Fails if they are damaged or from a later build. The reader must not be used after an error.
     pub fn take(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
         while !bytes.is_empty() {
-            // A chunk that is there whole is read where it lies.
+            // A complete chunk is read in place, without copying.
             if self.partial.is_empty()
                 && let Some(len) = self.read_chunk(bytes)?
             {
@@ -135,10 +135,10 @@ impl StateReader {
         Ok(())
     }
 
-    /// The state, once all bytes were taken.
+    /// Returns the state after all bytes have been consumed.
     ///
     /// # Errors
-    /// Some are missing.
+    /// Fails if the snapshot is incomplete.
     pub fn finish(self) -> Result<State, SnapshotError> {
         if !self.has_ended {
             return Err(SnapshotError::Truncated);
@@ -154,7 +154,7 @@ impl StateReader {
         SnapshotError::Damaged { chunk: self.number as usize, offset: self.offset, what: what.to_owned() }
     }
 
-    /// Content from this place on, counted without what is around it in chunks, makes no sense.
+    /// Returns the error for invalid content at `place`, an offset that counts only payload bytes.
     fn wrong_content(&self, place: u64, what: &str) -> SnapshotError {
         // Every data chunk but the last is full.
         let (chunk, within) = (place / CHUNK_BYTES as u64, place % CHUNK_BYTES as u64);
@@ -162,13 +162,13 @@ impl StateReader {
         SnapshotError::Damaged { chunk: usize::try_from(chunk).unwrap_or(usize::MAX), offset, what: what.to_owned() }
     }
 
-    /// The head that these bytes begin with, if it is whole.
+    /// Parses the chunk header at the start of `bytes`. Returns `None` if it is incomplete.
     fn head(&self, bytes: &[u8]) -> Result<Option<Head>, SnapshotError> {
         let head = bytes.first_chunk().map(|head| Head::read(head, self.number)).transpose();
         head.map_err(|fault| fault.at(&|what| self.damaged(what)))
     }
 
-    /// Reads the chunk that `bytes` begins with, if it is whole: how long it is.
+    /// Reads the chunk at the start of `bytes` and returns its length, or `None` if it is incomplete.
     fn read_chunk(&mut self, bytes: &[u8]) -> Result<Option<usize>, SnapshotError> {
         if self.has_ended {
             let (chunk, what) = (self.number as usize - 1, "bytes after the last chunk".to_owned());
@@ -196,7 +196,7 @@ impl StateReader {
         Ok(Some(len))
     }
 
-    /// Reads all rows that are whole now.
+    /// Appends payload bytes and reads all rows that they complete.
     fn read_content(&mut self, more: &[u8]) -> Result<(), SnapshotError> {
         let mut held = std::mem::take(&mut self.row);
         if held.is_empty() {
@@ -211,7 +211,7 @@ impl StateReader {
         Ok(())
     }
 
-    /// How many of these bytes were whole rows.
+    /// Reads the complete rows in `bytes` and returns the number of bytes consumed.
     fn read_rows(&mut self, bytes: &[u8]) -> Result<usize, SnapshotError> {
         let mut used = 0;
         loop {
@@ -273,7 +273,7 @@ impl StateReader {
         Ok(())
     }
 
-    /// Ends each table whose last row is here.
+    /// Finishes each table whose last row has been read.
     fn end_tables(&mut self) {
         let Some(coming) = &mut self.coming else { return };
         while let Some(Coming { table, index, .. }) = coming.pop_front_if(|coming| coming.rows == 0) {
@@ -288,7 +288,7 @@ impl StateReader {
     }
 }
 
-/// What is wrong with a head.
+/// A defect in a chunk header.
 enum HeadFault {
     Version(u16),
     Other(&'static str),
@@ -303,14 +303,14 @@ impl HeadFault {
     }
 }
 
-/// The head of a chunk, checked.
+/// A validated chunk header.
 struct Head {
     kind: u16,
     len: usize,
 }
 
 impl Head {
-    /// Reads the head of the chunk with this number. Every later version keeps this layout.
+    /// Parses the header of the chunk with this number. Every later version keeps this layout.
     fn read(head: &[u8; HEAD_BYTES], number: u32) -> Result<Head, HeadFault> {
         let [m0, m1, m2, m3, v0, v1, k0, k1, n0, n1, n2, n3, l0, l1, l2, l3, sum @ ..] = head;
         if [*m0, *m1, *m2, *m3] != MAGIC {
@@ -333,7 +333,7 @@ impl Head {
         Ok(Head { kind: u16::from_be_bytes([*k0, *k1]), len })
     }
 
-    /// Bytes of the whole chunk.
+    /// Returns the size of the whole chunk in bytes.
     fn chunk_len(&self) -> usize {
         HEAD_BYTES + self.len + SUM_BYTES
     }
@@ -344,7 +344,7 @@ fn decode_end(payload: &[u8]) -> Decoded<(u64, u64)> {
     fields(&mut d, 2, |d| Ok((d.u64()?, d.u64()?)))
 }
 
-/// What comes first in a state: how much of what follows.
+/// The first record of a snapshot, with the index and row count of each table that follows.
 struct StateHead {
     index: Index,
     time_unix_nanos: i64,
@@ -430,7 +430,7 @@ fn decode_status(d: &mut Decoder<'_>) -> Decoded<NodeStatus> {
     NodeStatus::from_word(d.str()?).ok_or(at)
 }
 
-/// How many pairs of text and value these bytes are.
+/// Counts the pairs of string and value in `bytes`.
 fn count_pairs(bytes: &[u8]) -> Decoded<usize> {
     let mut d = Decoder::new(bytes);
     let mut pairs = 0;

@@ -1,8 +1,8 @@
-//! A persistent map that knows the index of its last change.
+//! An ordered persistent map with string keys that tracks the index of its last change.
 //!
-//! Rows are kept by their key, a text. A clone shares everything with what it was cloned from and costs nothing.
+//! A clone is cheap and shares its rows with the original.
 //!
-//! **Invariant:** the index never falls, but when a snapshot takes the place of the whole state.
+//! **Invariant:** the index never decreases, except when a restored snapshot replaces the whole state.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use imbl::OrdMap;
 
 use crate::base::id::Index;
 
-/// A key, in the order of its text. Most comparisons of ids end at the head, without fetching the text from memory.
+/// A key, ordered by its text. Most comparisons of IDs are decided by `head`, without loading the text from memory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     head: u64,
     text: Arc<str>,
 }
 
-/// A key that is looked for.
+/// A borrowed key, for lookups.
 struct Wanted<'a> {
     head: u64,
     text: &'a str,
@@ -44,13 +44,13 @@ impl Comparable<Key> for Wanted<'_> {
     }
 }
 
-/// The first eight bytes, filled up with zeros.
+/// Returns the first eight bytes, padded with zeros.
 fn head_of(text: &str) -> u64 {
     let filled = || std::array::from_fn(|at| text.as_bytes().get(at).copied().unwrap_or(0));
     u64::from_be_bytes(text.as_bytes().first_chunk().copied().unwrap_or_else(filled))
 }
 
-/// Rows by key, and the index of the last change of any.
+/// Rows by key, and the index of the last change to any of them.
 #[derive(Clone, Debug)]
 pub struct Table<T> {
     rows: OrdMap<Key, Arc<T>>,
@@ -64,22 +64,22 @@ impl<T> Default for Table<T> {
 }
 
 impl<T> Table<T> {
-    /// The row of a key.
+    /// Returns the row with this key.
     pub fn row(&self, key: &str) -> Option<&Arc<T>> {
         self.rows.get(&Wanted::new(key))
     }
 
-    /// The last row, with its key.
+    /// Returns the last row and its key.
     pub(super) fn last(&self) -> Option<(&Arc<str>, &Arc<T>)> {
         self.rows.get_max().map(|(key, row)| (&key.text, row))
     }
 
-    /// A key as it is kept here, to be shared.
+    /// Returns the table's own copy of a key, so that the caller can share it.
     pub(super) fn key(&self, key: &str) -> Option<&Arc<str>> {
         self.rows.get_key_value(&Wanted::new(key)).map(|(key, _)| &key.text)
     }
 
-    /// The row of a key, to be changed. Whoever changes it calls [`Table::touch`] too, if it counts as a change.
+    /// Returns a row for modification. The caller must call [`Table::touch`] if the modification counts as a change.
     pub(super) fn row_mut(&mut self, key: &str) -> Option<&mut Arc<T>> {
         self.rows.get_mut(&Wanted::new(key))
     }
@@ -90,25 +90,25 @@ impl<T> Table<T> {
         self.touch(index);
     }
 
-    /// Removes a row, if it is there, and hands it back.
+    /// Removes and returns a row, if it exists.
     pub fn remove(&mut self, index: Index, key: &str) -> Option<Arc<T>> {
         let removed = self.rows.remove(&Wanted::new(key))?;
         self.touch(index);
         Some(removed)
     }
 
-    /// Notes a change at `index`.
+    /// Records a change at `index`.
     pub fn touch(&mut self, index: Index) {
         self.index = self.index.max(index);
     }
 
-    /// The index of the last change; 0 when it was never written.
+    /// Returns the index of the last change, or 0 if the table was never written.
     pub fn index(&self) -> Index {
         self.index
     }
 
-    /// Makes of each row what `lowered` makes of it, if it makes something of it, and sets the table's own index: the
-    /// one change that may let it fall, when a snapshot takes the place of the state.
+    /// Replaces each row for which `lowered` returns a new one, and sets the table's index to `most`. Only restores use
+    /// this: it is the one operation that can decrease the index.
     pub(super) fn lower(&mut self, most: Index, lowered: impl Fn(&T) -> Option<T>) {
         let changed: Vec<(Key, Arc<T>)> =
             self.rows.iter().filter_map(|(key, row)| Some((key.clone(), Arc::new(lowered(row)?)))).collect();
@@ -116,28 +116,28 @@ impl<T> Table<T> {
         self.index = most;
     }
 
-    /// How many rows there are.
+    /// Returns the number of rows.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// True when there is no row.
+    /// Returns whether the table has no rows.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// All rows in the order of their keys; knows how many they are.
+    /// Returns all rows in key order.
     pub(super) fn rows(&self) -> impl ExactSizeIterator<Item = &Arc<T>> + DoubleEndedIterator {
         self.rows.values()
     }
 
-    /// Rows in the order of their keys, from the first key at or after `from`.
+    /// Returns the rows in key order, starting at the first key at or after `from`.
     pub fn rows_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<T>> + use<'a, T> {
         self.rows.range(Wanted::new(from)..).map(|(_, row)| row)
     }
 }
 
-/// Brings the indexes of a row down to `most`. Whether one was above it.
+/// Caps a row's indexes at `most`. Returns whether either was above it.
 pub(super) fn lowered(most: Index, create: &mut u64, modify: &mut u64) -> bool {
     let was_above = *create > most.0 || *modify > most.0;
     (*create, *modify) = ((*create).min(most.0), (*modify).min(most.0));

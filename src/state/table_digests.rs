@@ -1,11 +1,11 @@
-//! Digests of the tables, for servers that compare themselves: where two differ, the table is known by name.
+//! Per-table digests, with which servers compare their states and name the tables that differ.
 
 use ring::digest::{Context, SHA256};
 
 use super::sections::{IN_EVERY_DIGEST, SECTIONS, Section, tag};
 use super::{State, snapshot};
 
-/// Bytes of a table's digest: the first half of SHA-256.
+/// Size of a table's digest: the first half of a SHA-256 hash.
 const DIGEST_BYTES: usize = 16;
 /// The nodes, which have no section.
 const NODES: u8 = 254;
@@ -13,7 +13,7 @@ const NODES: u8 = 254;
 const SIGNING_KEYS: u8 = 255;
 
 impl State {
-    /// A digest of each table: its tag, then 16 bytes, one table after another. Reads the whole state.
+    /// Returns, for each table in turn, its tag and a 16-byte digest. Reads the whole state.
     pub fn table_digests(&self) -> Vec<u8> {
         let mut all = Vec::new();
         let mut add = |tag: u8, index: u64, rows: &mut dyn Iterator<Item = Vec<u8>>| {
@@ -39,7 +39,7 @@ impl State {
     }
 }
 
-/// Names of the tables in which two such digests differ.
+/// Returns the names of the tables that differ between two results of [`State::table_digests`].
 pub fn differing_tables(a: &[u8], b: &[u8]) -> Vec<&'static str> {
     let tables = a.chunks(1 + DIGEST_BYTES).zip(b.chunks(1 + DIGEST_BYTES));
     let named = tables.filter(|(a, b)| a != b).filter_map(|(a, _)| a.first().map(|tag| table_name(*tag)));

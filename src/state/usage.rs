@@ -1,4 +1,4 @@
-//! How much the variables of each namespace take.
+//! Storage used by the variables of each namespace.
 
 use std::ops::{AddAssign, SubAssign};
 use std::sync::Arc;
@@ -7,17 +7,17 @@ use imbl::OrdMap;
 
 use crate::state::var::Var;
 
-/// Variables and their bytes.
+/// Number and size of variables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Used {
-    /// How many.
+    /// Number of variables.
     pub variables: u64,
-    /// Paths, and items as they are stored.
+    /// Bytes of paths and of items as they are stored.
     pub bytes: u64,
 }
 
 impl Used {
-    /// What one variable takes.
+    /// Returns the usage of one variable.
     pub fn of(var: &Var) -> Used {
         let items = var.sealed.as_ref().map_or(0, |sealed| sealed.bytes.0.len());
         Used { variables: 1, bytes: (var.path.len() + items) as u64 }
@@ -38,14 +38,14 @@ impl SubAssign for Used {
     }
 }
 
-/// What each namespace with variables takes.
+/// Usage of each namespace that has variables.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Usage {
     pub(super) by_namespace: OrdMap<Arc<str>, Used>,
 }
 
 impl Usage {
-    /// A row comes, goes, or takes another's place.
+    /// Accounts for a row that is added, removed or replaced.
     pub(super) fn change(&mut self, old: Option<&Var>, new: Option<&Var>) {
         let Some(namespace) = new.or(old).map(|var| &var.namespace) else { return };
         let (less, more) = (old.map(Used::of).unwrap_or_default(), new.map(Used::of).unwrap_or_default());

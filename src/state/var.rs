@@ -1,10 +1,10 @@
-//! Variables and their locks: what each write does, alike on every replica.
+//! Variables, their locks, and the outcomes of writes to them.
 //!
-//! Items are sealed before they come here: neither a variable nor its key is ever readable in the state. All time is
-//! the entries'. Source: Nomad `nomad/structs/variables.go`. Rules: R8.1, R8.3, R8.29.
+//! Items are encrypted before they reach the state, which holds neither plaintext nor keys. All time comes from the
+//! entries. Source: Nomad `nomad/structs/variables.go`. Rules: R8.1, R8.3, R8.29.
 //!
-//! **Invariants:** every held lock has its deadline in the index of deadlines, and no other lock is in it; a
-//! variable's fence never falls, also when the variable is removed and made again.
+//! **Invariants:** the deadline index has exactly the held locks; a variable's fence never decreases, even if the
+//! variable is deleted and created again.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -18,29 +18,29 @@ use crate::wire::json::push_json_string;
 /// A variable.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Var {
-    /// Its namespace.
+    /// The variable's namespace.
     pub namespace: Arc<str>,
-    /// Its path.
+    /// The variable's path.
     pub path: Arc<str>,
-    /// Its items; `None` when a lock made it without any.
+    /// The encrypted items; `None` if a lock created the variable without any.
     pub sealed: Option<Sealed>,
-    /// The lock that is held on it, through its delay.
+    /// The lock on the variable, which stays held until its delay has passed.
     pub lock: Option<Arc<VarLock>>,
-    /// The highest fence seen here: the index of the last lock-acquire, or what a fenced write brought; 0 for none.
+    /// Highest fence seen at this path, from the last lock acquisition or a fenced write; 0 for none.
     pub fence: u64,
-    /// When it was made.
+    /// Index of the entry that created the variable.
     pub create_index: u64,
     /// Nanoseconds since the Unix epoch.
     pub create_time: i64,
-    /// When it last changed. A renewal of its lock is no change.
+    /// Index of the last change. Renewing the lock does not count as a change.
     pub modify_index: u64,
     /// Nanoseconds since the Unix epoch.
     pub modify_time: i64,
 }
 
 impl Var {
-    /// Appends its metadata as JSON, as the HTTP API shows it to whoever does not hold its lock: the lock is there, its
-    /// id is not. `Fence` is an extension, left out when it is 0.
+    /// Appends the metadata as JSON, as the HTTP API shows it to callers that do not hold the lock: with the lock, but
+    /// without its ID. `Fence` is an extension, omitted when it is 0.
     pub fn write_json(&self, out: &mut String) {
         // Writing to a text cannot fail.
         let _ = write!(out, "{{\"CreateIndex\":{},\"CreateTime\":{}", self.create_index, self.create_time);
@@ -64,25 +64,24 @@ impl Var {
 /// A lock that is held.
 #[derive(Clone, Default, PartialEq)]
 pub struct VarLock {
-    /// Its id, a bearer secret.
+    /// The lock's ID, a bearer secret.
     pub id: Arc<str>,
-    /// Nanoseconds.
+    /// Nanoseconds for which the lock lasts without renewal.
     pub ttl: i64,
-    /// Nanoseconds.
+    /// Nanoseconds for which the lock stays held after its deadline.
     pub delay: i64,
-    /// What people call the holder.
+    /// Human-readable name of the holder.
     pub owner: Arc<str>,
-    /// Nanoseconds since the Unix epoch, of the entry that acquired it.
+    /// Time of the entry that acquired the lock, in nanoseconds since the Unix epoch.
     pub since: i64,
-    /// Nanoseconds since the Unix epoch: it cannot be renewed any more after this time, and is ended at this time and
-    /// its delay.
+    /// Time after which the lock cannot be renewed, in nanoseconds since the Unix epoch. It is released `delay` later.
     pub deadline: i64,
-    /// A new leader's grace was added since the last renewal.
+    /// Whether a new leader has extended the deadline since the last renewal.
     pub graced: bool,
 }
 
 impl std::fmt::Debug for VarLock {
-    /// Without the id.
+    /// Omits the ID, which is a secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut lock = f.debug_struct("VarLock");
         lock.field("owner", &self.owner).field("ttl", &self.ttl).field("delay", &self.delay);
@@ -91,19 +90,19 @@ impl std::fmt::Debug for VarLock {
     }
 }
 
-/// What became of one write of a [`crate::wire::entry::Command::VarApply`].
+/// Outcome of one write of a [`crate::wire::entry::Command::VarApply`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum VarOutcome {
-    /// Done: the variable as it is now; `None` for a delete.
+    /// Applied. Holds the new variable, or `None` for a deletion.
     Ok(Option<Arc<Var>>),
-    /// Refused: the variable that stands in the way, where the caller is to see it; `None` for the peers' empty
-    /// conflict.
+    /// Refused because of a conflict. Holds the conflicting variable if the caller is to see it, or `None` for Nomad's
+    /// empty conflict.
     Conflict(Option<Arc<Var>>),
     /// Refused, with the text of a plain error (`variable doesn't exist`).
     Refused(Cow<'static, str>),
-    /// It could have been done, but another write of the same entry was refused.
+    /// Not applied, because another write of the same entry was refused.
     Skipped,
 }
 
-/// A lock whose time is over, for the leader to end.
+/// An expired lock that the leader must release.
 pub type DueLock = LockName;

@@ -1,6 +1,6 @@
-//! Variables, and the fences of removed ones, as rows of a snapshot.
+//! Snapshot sections of the variables and of the fences of deleted variables.
 //!
-//! A row holds everything, locks with their ids too: a snapshot is as secret as the log.
+//! Rows include lock IDs, so a snapshot is as secret as the log.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::state::vars::{Vars, key_of};
 use crate::wire::entry::var::Sealed;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
-/// Values of a variable's row.
+/// Number of fields in a variable's row.
 pub(super) const VAR_FIELDS: usize = 9;
 
 /// Variables in the order of namespace and path.
@@ -30,8 +30,8 @@ pub(super) const VARS: Section = Section {
     restore_index: |state, index| state.vars.table.touch(index),
 };
 
-/// The floor of all, then floors of namespaces and fences of removed variables in the order of namespace and path.
-/// Their table has no index.
+/// The global floor, then the namespace floors and the fences of deleted variables, ordered by namespace and path. This
+/// table has no index.
 pub(super) const FENCES: Section = Section {
     tag: tag::FENCES,
     index: |_| Index(0),
@@ -49,14 +49,14 @@ pub(super) const FENCES: Section = Section {
 };
 
 impl Vars {
-    /// Puts back a variable; false when it comes out of order.
+    /// Inserts a variable read from a snapshot. Returns `false` if it is out of order.
     fn restore(&mut self, var: Var) -> bool {
         let key = key_of(&var.namespace, &var.path);
         let last = self.table.last();
         if last.is_some_and(|(last, _)| **last >= *key) {
             return false;
         }
-        // Variables of one namespace share its name, those under one key its id.
+        // Share the strings of namespaces and key IDs between variables.
         let namespace = last.map(|(_, last)| &last.namespace).filter(|last| ***last == *var.namespace);
         let namespace = Arc::clone(namespace.unwrap_or(&var.namespace));
         let sealed = var.sealed.map(|sealed| Sealed { key_id: self.sealing.add(&sealed.key_id), ..sealed });
@@ -72,8 +72,8 @@ impl Vars {
         true
     }
 
-    /// Puts back a fence or a floor: that of all has no key, that of a namespace no path. False when it comes out of
-    /// order, or is needless.
+    /// Inserts a fence or floor read from a snapshot. The global floor has an empty key, and a namespace floor an empty
+    /// path. Returns `false` if the row is out of order or redundant.
     fn restore_fence(&mut self, key: Arc<str>, fence: u64) -> bool {
         if key.is_empty() {
             let is_first = self.fences.floor() == 0 && self.fences.len() == 0 && fence > 0;
@@ -99,7 +99,7 @@ fn encode_fence(key: &str, fence: u64, e: &mut Encoder) {
     e.u64(fence);
 }
 
-/// Appends a variable, all of it.
+/// Encodes a variable with all its fields.
 pub(super) fn encode_var(var: &Var, e: &mut Encoder) {
     e.array(VAR_FIELDS);
     e.str(&var.namespace);

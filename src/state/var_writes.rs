@@ -1,8 +1,7 @@
-//! Writes to variables (Variables.Apply): conditions in the order of
-//! Nomad's `nomad/variables_endpoint.go`.
+//! Writes to variables (Variables.Apply). Conditions are checked in the order of Nomad's `nomad/variables_endpoint.go`.
 //!
-//! Where it does otherwise than the peers (2.0.5): a write under a lock that is gone is refused and stores no lock
-//! that nobody would end; a holder that takes its lock again gets its whole time again.
+//! Two things differ from Nomad 2.0.5: a write under a lock that is gone is refused, instead of storing a lock that
+//! nothing would release; and a holder that acquires its lock again gets the full TTL again.
 
 use std::sync::Arc;
 
@@ -16,10 +15,10 @@ use crate::state::vars::{Vars, with_key};
 use crate::state::watch::Touched;
 use crate::wire::entry::var::{VarOp, VarOpKind};
 
-/// The highest fence that a write may bring: above it there is room for those that locks get.
+/// Highest fence that a write may carry. The values above it are left for lock acquisitions.
 pub(super) const MAX_FENCE: u64 = 1 << 63;
 
-/// A write, and what it meets.
+/// A write, with the stored variable and fence at its path.
 struct Write<'a> {
     at: At,
     op: &'a VarOp,
@@ -30,7 +29,7 @@ struct Write<'a> {
 }
 
 impl Vars {
-    /// Does all of the writes, or none: each sees those before it. Says what became of each.
+    /// Applies all of the writes or none, and returns the outcome of each. Each write sees the earlier ones.
     pub(super) fn write_all(&mut self, at: At, ops: &[VarOp], applied: &mut Applied) -> SmallVec<[VarOutcome; 1]> {
         // A write that is refused has changed nothing by itself.
         let before = (ops.len() > 1).then(|| self.clone());
@@ -61,7 +60,7 @@ impl Vars {
     fn write_at(&mut self, at: At, op: &VarOp, key: &str, applied: &mut Applied) -> VarOutcome {
         let stored = self.table.row(key).cloned();
         let fence = stored.as_ref().map_or_else(|| self.fences.of(key), |var| var.fence);
-        // R8.1: whoever was overtaken hears so, whatever else stands in its way.
+        // R8.1: a stale fence is reported before any other conflict.
         if op.fence > 0 && op.fence < fence {
             return VarOutcome::Conflict(stored);
         }
@@ -78,10 +77,10 @@ impl Vars {
         }
     }
 
-    /// Writes items. A locked variable is written with its lock's id alone.
+    /// Writes the items. Writing a locked variable requires its lock ID.
     ///
-    /// A lock id given for a variable that is not locked is refused like a wrong one: the writer believes to hold a lock
-    /// that is gone. (The peers store it as a lock that nothing ends.)
+    /// A lock ID for an unlocked variable is refused like a wrong one: the writer believes that it holds a lock that is
+    /// gone. (Nomad stores it as a lock that nothing releases.)
     fn set(&mut self, write: &Write<'_>, applied: &mut Applied) -> VarOutcome {
         let lock = write.stored.as_ref().and_then(|var| var.lock.as_ref());
         let may_write = match (lock, &write.stored) {
@@ -95,18 +94,19 @@ impl Vars {
         VarOutcome::Ok(Some(self.put(write, lock, write.fence, applied)))
     }
 
-    /// Removes a variable; a locked one is not removed, whoever asks.
+    /// Deletes a variable. Refused while it is locked, even for the holder.
     fn delete(&mut self, write: &Write<'_>, applied: &mut Applied) -> VarOutcome {
         match &write.stored {
             Some(var) if var.lock.is_some() => return VarOutcome::Conflict(None),
             Some(_) => self.remove(write.at, write.key, write.fence, applied),
-            // Nothing changes that anybody sees; but older writers are refused from now on.
+            // Nothing visible changes, but writers with a lower fence are refused from here on.
             None => self.fences.keep(write.key.into(), write.fence),
         }
         VarOutcome::Ok(None)
     }
 
-    /// Takes a lock, and replaces the items by those given, unless they are to be kept. Its holder keeps its fence, and gets its whole time again.
+    /// Acquires a lock and replaces the items, unless `keep_items` is set. A holder that acquires its lock again keeps
+    /// its fence and gets the full TTL again.
     fn acquire(&mut self, write: &Write<'_>, applied: &mut Applied) -> VarOutcome {
         let op = write.op;
         if op.lock_id.is_empty() {
@@ -134,7 +134,7 @@ impl Vars {
         VarOutcome::Ok(Some(row))
     }
 
-    /// Gives a lock back. The items stay, and so does ModifyTime (seen with 2.0.5).
+    /// Releases a lock. The items and ModifyTime do not change (as in Nomad 2.0.5).
     fn release(&mut self, write: &Write<'_>, applied: &mut Applied) -> VarOutcome {
         let Some(var) = &write.stored else { return VarOutcome::Refused(NO_VARIABLE.into()) };
         if var.lock.is_none() {

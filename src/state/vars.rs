@@ -1,11 +1,10 @@
-//! The table of variables: what is read of it, and how a row comes, changes and goes.
+//! The variables table: queries, and the insertion, replacement and removal of rows.
 //!
-//! What each command does is in `var_writes` and `locks`. Source: Nomad
-//! `nomad/state/state_store_variables.go`.
+//! The commands are in `var_writes` and `locks`. Source: Nomad `nomad/state/state_store_variables.go`.
 //!
-//! **Invariants:** a held lock, and no other, is among the locks with the time at which it is due; each key of the key
-//! ring is counted once for every variable under it; what a namespace uses is what its rows take; no variable that is
-//! there has a fence among those of removed ones.
+//! **Invariants:** the lock index has exactly the held locks, with their due times; each keyring key is counted once
+//! per variable that it encrypts; a namespace's usage is the sum of its rows; no existing variable has an entry among
+//! the fences of deleted ones.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -34,14 +33,14 @@ pub(super) struct Vars {
     pub(super) usage: Usage,
 }
 
-/// How many variables are under each key of the key ring.
+/// Number of variables encrypted under each keyring key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SealingKeys {
     counts: OrdMap<Arc<str>, u64>,
 }
 
 impl SealingKeys {
-    /// Counts one more variable under a key. Hands back the one text that all of them share.
+    /// Counts another variable under a key. Returns the shared copy of the key's ID.
     pub(super) fn add(&mut self, id: &Arc<str>) -> Arc<str> {
         if let Some((known, count)) = self.counts.get_key_value_mut(&**id) {
             *count += 1;
@@ -51,7 +50,7 @@ impl SealingKeys {
         Arc::clone(id)
     }
 
-    /// Counts one less.
+    /// Counts one variable fewer under a key.
     fn remove(&mut self, id: &str) {
         if let Some(count) = self.counts.get_mut(id) {
             *count -= 1;
@@ -71,11 +70,11 @@ impl SealingKeys {
 }
 
 thread_local! {
-    /// Where a thread puts keys together that are only looked up.
+    /// Per-thread buffer for building lookup keys without allocating.
     static KEY: Cell<String> = const { Cell::new(String::new()) };
 }
 
-/// The key of a row: namespaces and paths hold no NUL, so rows come in the order of namespace and path.
+/// Returns the key of a row. Namespaces and paths contain no NUL, so keys sort by namespace and then path.
 pub(super) fn key_of(namespace: &str, path: &str) -> String {
     let mut key = String::with_capacity(namespace.len() + 1 + path.len());
     write_key(&mut key, namespace, path);
@@ -88,7 +87,7 @@ fn write_key(key: &mut String, namespace: &str, path: &str) {
     key.push_str(path);
 }
 
-/// Does something with the key of a row that need not last.
+/// Calls `work` with the key of a row, built in a reused buffer.
 pub(super) fn with_key<T>(namespace: &str, path: &str, work: impl FnOnce(&str) -> T) -> T {
     let mut key = KEY.take();
     key.clear();
@@ -103,13 +102,13 @@ impl Vars {
         with_key(namespace, path, |key| self.table.row(key))
     }
 
-    /// Any variable of the namespace.
+    /// Returns any variable in the namespace.
     pub(super) fn any_in(&self, namespace: &str) -> Option<&Arc<Var>> {
         let first = with_key(namespace, "", |key| self.table.rows_from(key).next());
         first.filter(|var| *var.namespace == *namespace)
     }
 
-    /// Items as a row keeps them in place of the old ones; counts what is under which key.
+    /// Returns the items to store when `new` replaces `old`, and updates the counts per key.
     pub(super) fn sealed(&mut self, old: Option<&Sealed>, new: Option<&Sealed>) -> Option<Sealed> {
         let key_id = match (old, new) {
             (Some(old), Some(new)) if old.key_id == new.key_id => Some(Arc::clone(&old.key_id)),
@@ -124,7 +123,7 @@ impl Vars {
         Some(Sealed { key_id, bytes: new.bytes.clone() })
     }
 
-    /// Puts a row where one is already; counts as no change of the table.
+    /// Replaces an existing row without recording a change to the table.
     pub(super) fn replace_unseen(&mut self, key: &str, row: Arc<Var>) {
         if let Some(place) = self.table.row_mut(key) {
             self.usage.change(Some(place), Some(&row));
@@ -132,7 +131,7 @@ impl Vars {
         }
     }
 
-    /// Puts a row where one is already.
+    /// Replaces an existing row.
     pub(super) fn replace(&mut self, at: At, key: &str, row: Arc<Var>, applied: &mut Applied) {
         note(&row, false, applied);
         self.replace_unseen(key, row);
@@ -159,8 +158,8 @@ impl Vars {
         note(&removed, true, applied);
     }
 
-    /// Makes every index above `most` that one, and the table's own too. Fences stay: they are above any index that a
-    /// later lock would get, and locks heed that.
+    /// Caps every row's indexes at `most` and sets the table's index to it. Fences are kept: they may exceed the index
+    /// of a later lock acquisition, which accounts for that.
     pub(super) fn lower_indexes(&mut self, most: Index) {
         self.table.lower(most, |var| {
             let (create_index, modify_index) = (var.create_index.min(most.0), var.modify_index.min(most.0));
@@ -169,7 +168,7 @@ impl Vars {
         });
     }
 
-    /// Panics unless everything that follows from the rows is as they say.
+    /// Panics unless all derived data matches the rows.
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
         let mut counts: OrdMap<Arc<str>, u64> = OrdMap::new();
@@ -196,7 +195,7 @@ impl Vars {
     }
 }
 
-/// Notes that a variable changed, for those who wait and those who listen.
+/// Records a change to a variable for parked queries and event streams.
 fn note(var: &Arc<Var>, deleted: bool, applied: &mut Applied) {
     applied.touched.vars.push((Arc::clone(&var.namespace), Arc::clone(&var.path)));
     applied.events.push(Event {
@@ -246,13 +245,13 @@ impl State {
         applied
     }
 
-    /// The variable at a path.
+    /// Returns the variable at a path.
     pub fn var(&self, namespace: &str, path: &str) -> Option<&Arc<Var>> {
         self.vars.row(namespace, path)
     }
 
-    /// Variables in the order of namespace and path, from the first at or after this place. Ends by itself nowhere:
-    /// the caller stops at the end of a namespace or a prefix.
+    /// Returns the variables ordered by namespace and path, starting at or after the given ones. The iterator runs to
+    /// the end of the table: the caller must stop at the end of a namespace or prefix.
     pub fn vars_from<'a>(
         &'a self,
         namespace: &str,
@@ -261,62 +260,63 @@ impl State {
         self.vars.table.rows_from(&key_of(namespace, path))
     }
 
-    /// How many variables there are.
+    /// Returns the number of variables.
     pub fn var_count(&self) -> usize {
         self.vars.table.len()
     }
 
-    /// What the variables of a namespace take.
+    /// Returns the storage used by the variables of a namespace.
     pub fn used_by(&self, namespace: &str) -> Used {
         self.vars.usage.by_namespace.get(namespace).copied().unwrap_or_default()
     }
 
-    /// The same for every namespace that has any.
+    /// Returns the storage used by each namespace that has variables.
     pub fn used(&self) -> impl Iterator<Item = (&Arc<str>, Used)> {
         self.vars.usage.by_namespace.iter().map(|(namespace, used)| (namespace, *used))
     }
 
-    /// The index of the last change of the variables table; 0 when it was never written.
+    /// Returns the index of the last change to the variables table, or 0 if it was never written.
     pub fn vars_index(&self) -> Index {
         self.vars.table.index()
     }
 
-    /// Whether any variable of the namespace is there.
+    /// Returns whether the namespace has any variables.
     pub fn has_vars_in(&self, namespace: &str) -> bool {
         self.vars.any_in(namespace).is_some()
     }
 
-    /// Locks that are held, in the order of namespace and path.
+    /// Returns the locked variables, ordered by namespace and path.
     pub fn locked_vars(&self) -> impl Iterator<Item = &Arc<Var>> {
         self.vars.locks.keys().filter_map(|key| self.vars.table.row(key))
     }
 
-    /// How many locks are held.
+    /// Returns the number of held locks.
     pub fn lock_count(&self) -> usize {
         self.vars.locks.len()
     }
 
-    /// When the first lock is to be ended (its deadline and its delay), nanoseconds since the Unix epoch.
+    /// Returns the earliest time at which a lock is due for release (its deadline plus its delay), in nanoseconds since
+    /// the Unix epoch.
     pub fn next_lock_due(&self) -> Option<i64> {
         self.vars.locks.next_due()
     }
 
-    /// Locks to be ended at this time, the first ones first, at most so many.
+    /// Returns up to `most` locks that are due for release at `unix_nanos`, earliest first.
     pub fn locks_due(&self, unix_nanos: i64, most: usize) -> Vec<DueLock> {
         let due = self.vars.locks.due(unix_nanos).take(most);
         due.filter_map(|key| self.vars.table.row(key)?.lock_name()).collect()
     }
 
-    /// Whether a variable's items are under this key.
+    /// Returns whether any variable is encrypted under this key.
     pub fn is_key_used(&self, key_id: &str) -> bool {
         self.vars.sealing.of(key_id) > 0
     }
 
-    /// Variables whose items are under another key than this one, in the order of namespace and path, at most so many.
+    /// Returns up to `most` variables that are encrypted under another key, ordered by namespace and path.
     pub fn vars_not_under(&self, key_id: &str, most: usize) -> Vec<Arc<Var>> {
         let there = usize::try_from(self.vars.sealing.of_others(key_id)).unwrap_or(usize::MAX);
         let is_under_another = |var: &&Arc<Var>| var.sealed.as_ref().is_some_and(|sealed| *sealed.key_id != *key_id);
-        // As many as there are: the rest of the table is not looked at once they are found.
+        // Stop once all of them are found, instead of scanning the rest of the table.
         self.vars.table.rows().filter(is_under_another).take(most.min(there)).cloned().collect()
     }
 }

@@ -1,6 +1,6 @@
-//! A log entry: the leader's time, the client session that wrote it, and the command.
+//! Log entries: the leader's time, the client session that wrote the entry, and the command.
 //!
-//! Encoded as our own msgpack, versioned; every field that a later version adds is optional to a reader.
+//! Entries are versioned msgpack arrays. A reader skips fields that a later version has appended.
 
 use std::collections::BTreeMap;
 
@@ -32,76 +32,76 @@ pub use self::codec::{NEWEST_COMMAND, is_known_to};
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
-    /// When the leader proposed it: nanoseconds since the Unix epoch, never before the entry in front of it.
-    /// The only time that replicated state knows.
+    /// Time at which the leader proposed the entry, in nanoseconds since the Unix epoch. Never earlier than that of the
+    /// previous entry. The replicated state has no other clock.
     pub time_unix_nanos: i64,
-    /// Who wrote it, when the writer has a session (exactly once; Raft dissertation 6.3).
+    /// Session ID and sequence number, if the writer has a session (exactly-once writes; Raft dissertation, 6.3).
     pub session: Option<SessionStamp>,
-    /// What it does.
+    /// The change to apply.
     pub command: Command,
 }
 
-/// What an entry does to the state.
+/// A change to the replicated state.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Command {
-    /// Nothing: the barrier that a new leader writes.
+    /// Changes nothing. A new leader writes it as a barrier.
     Noop,
     /// Adds or replaces a node (Node.Register).
     NodeRegister {
-        /// The node as the agent sent it: a map with every key it came with, SecretID among them.
+        /// The node as the agent sent it: a map with all its keys, including SecretID.
         node: Raw,
     },
     /// Changes a node's status (Node.UpdateStatus).
     NodeUpdateStatus {
-        /// Which node.
+        /// ID of the node.
         node_id: String,
         /// `initializing`, `ready` or `down`.
         status: String,
-        /// An event to append, beside those the change itself makes.
+        /// An event to append, in addition to those that the change itself produces.
         event: Option<NodeEvent>,
-        /// Seconds since the Unix epoch, as the caller said; 0 for the entry's own time.
+        /// Time given by the caller, in seconds since the Unix epoch; 0 selects the entry's time.
         updated_at: i64,
-        /// The key that signed the identity given out with this heartbeat; empty keeps the old one.
+        /// ID of the key that signed the identity issued with this heartbeat; empty keeps the previous ID.
         identity_signing_key_id: String,
-        /// Set by the leader's own expiry: applied only if the node was not written since this ModifyIndex.
+        /// Set by the leader on heartbeat expiry: the update applies only if the node still has this ModifyIndex.
         expected_modify_index: Option<u64>,
     },
     /// Removes nodes, all or none (Node.Deregister, Node.BatchDeregister).
     NodeDeregister {
-        /// Which.
+        /// IDs of the nodes.
         node_ids: Vec<String>,
     },
     /// Sets or removes a drain strategy (Node.UpdateDrain).
     NodeUpdateDrain {
-        /// Which node.
+        /// ID of the node.
         node_id: String,
-        /// `None` ends the drain.
+        /// The new strategy; `None` cancels the drain.
         strategy: Option<DrainStrategy>,
-        /// Makes the node eligible when the strategy is removed.
+        /// Whether to make the node eligible when the strategy is removed.
         mark_eligible: bool,
-        /// Kept in LastDrain.
+        /// Metadata to store in LastDrain.
         meta: BTreeMap<String, String>,
-        /// The caller, as LastDrain.AccessorID names it.
+        /// The caller, as stored in LastDrain.AccessorID.
         accessor_id: String,
     },
-    /// The drainer found nothing left to move: removes the strategy, event `Node drain complete`.
+    /// Completes a drain that has nothing left to move: removes the strategy and adds the event `Node drain complete`.
     NodeDrainComplete {
-        /// Which node.
+        /// ID of the node.
         node_id: String,
     },
-    /// Makes a node eligible or not (Node.UpdateEligibility).
+    /// Sets a node's scheduling eligibility (Node.UpdateEligibility).
     NodeUpdateEligibility {
-        /// Which node.
+        /// ID of the node.
         node_id: String,
         /// `eligible` or `ineligible`.
         eligibility: String,
     },
     /// Appends events to nodes (Node.EmitEvents).
     NodeEmitEvents {
-        /// By node id.
+        /// Events by node ID.
         events: BTreeMap<String, Vec<NodeEvent>>,
     },
-    /// Makes a signing key's public half known. The private half is on the servers' disks, never in the log.
+    /// Adds the public half of a signing key. The private half is on the servers' disks, never in the log.
     SigningKeyAdd {
         /// A UUID, the `kid` of tokens.
         key_id: String,
@@ -112,171 +112,171 @@ pub enum Command {
     },
     /// Writes variables and their locks, all or none (Variables.Apply).
     VarApply(VarApply),
-    /// Renews a lock: its deadline is the entry's time and its TTL (Variables.RenewLock). No index changes.
+    /// Sets a lock's deadline to the entry's time plus the lock's TTL (Variables.RenewLock). No index changes.
     LockRenew(LockName),
-    /// Forgets the fences of removed variables of a namespace, as an operator wants it; `*` stands for the floor of all.
+    /// Discards the fences of a namespace's deleted variables, at an operator's request.
     FencesForget {
-        /// Which.
+        /// Name of the namespace; `*` resets the global floor.
         namespace: String,
     },
-    /// The leader's own: ends locks whose time is over; one that was renewed or given back meanwhile is left alone.
+    /// Releases expired locks, except those that have since been renewed or released. Proposed by the leader.
     LocksExpire {
-        /// Which.
+        /// The locks that the leader found expired.
         locks: Vec<LockName>,
     },
-    /// A new leader's own: no lock ends before the entry's time and this grace; once for each lock until it is
-    /// renewed (R8.3).
+    /// Extends every lock's deadline to at least the entry's time plus `grace`, at most once between two renewals
+    /// (R8.3). Proposed by a new leader.
     LocksGrace {
-        /// Nanoseconds.
+        /// Grace period in nanoseconds.
         grace: i64,
     },
-    /// Ends a lock whoever holds it, without its delay (R8.10).
+    /// Releases a lock regardless of its holder, without the lock delay (R8.10).
     LockBreak {
         /// The variable's namespace.
         namespace: String,
-        /// Its path.
+        /// The variable's path.
         path: String,
     },
-    /// Puts items under another key.
+    /// Replaces the items of variables with the same items encrypted under another key.
     VarReseal {
-        /// Which.
+        /// The re-encrypted items.
         items: Vec<Resealed>,
     },
-    /// Makes the first management token (ACL.Bootstrap).
+    /// Creates the first management token (ACL.Bootstrap).
     AclBootstrap {
-        /// The token, whole.
+        /// The complete token.
         token: Box<AclToken>,
-        /// 0: only if none was ever made; otherwise only if the last one was made at this index.
+        /// Index of the previous bootstrap, or 0 if there was none. Any other value is refused.
         reset_index: u64,
     },
     /// Adds or replaces tokens (ACL.UpsertTokens). A known accessor keeps its secret, CreateTime and CreateIndex.
     AclUpsertTokens {
-        /// Whole, secrets included; indexes are the entry's.
+        /// Complete tokens, including their secrets. Indexes are set from the entry.
         tokens: Vec<AclToken>,
     },
-    /// Removes tokens; unknown ones are passed over (the handler has refused them).
+    /// Removes tokens. Unknown ones are skipped (the handler has already refused them).
     AclDeleteTokens {
-        /// Which.
+        /// Accessor IDs of the tokens.
         accessor_ids: Vec<String>,
     },
-    /// The leader's own: removes those of these tokens whose ExpirationTime is over at the entry's time.
+    /// Removes those of the tokens whose ExpirationTime has passed at the entry's time. Proposed by the leader.
     AclExpireTokens {
-        /// Which.
+        /// Accessor IDs of the tokens.
         accessor_ids: Vec<String>,
     },
     /// Adds or replaces policies (ACL.UpsertPolicies).
     AclUpsertPolicies {
-        /// Whole; indexes are the entry's.
+        /// Complete policies. Indexes are set from the entry.
         policies: Vec<AclPolicy>,
     },
-    /// Removes policies; unknown ones are passed over.
+    /// Removes policies. Unknown ones are skipped.
     AclDeletePolicies {
-        /// Which.
+        /// Names of the policies.
         names: Vec<String>,
     },
     /// Adds or replaces roles (ACL.UpsertRoles).
     AclUpsertRoles {
-        /// Whole; indexes are the entry's.
+        /// Complete roles. Indexes are set from the entry.
         roles: Vec<AclRole>,
     },
-    /// Removes roles; unknown ones are passed over.
+    /// Removes roles. Unknown ones are skipped.
     AclDeleteRoles {
-        /// Which.
+        /// IDs of the roles.
         ids: Vec<String>,
     },
     /// Adds or replaces namespaces (Namespace.UpsertNamespaces).
     NamespaceUpsert {
-        /// Whole; indexes are the entry's.
+        /// Complete namespaces. Indexes are set from the entry.
         namespaces: Vec<Namespace>,
     },
     /// Removes namespaces, all or none (Namespace.DeleteNamespaces).
     NamespaceDelete {
-        /// Which.
+        /// Names of the namespaces.
         names: Vec<String>,
     },
     /// Adds or replaces node pools (NodePool.UpsertNodePools).
     NodePoolUpsert {
-        /// Whole; indexes are the entry's.
+        /// Complete pools. Indexes are set from the entry.
         pools: Vec<NodePool>,
     },
     /// Removes node pools, all or none (NodePool.DeleteNodePools).
     NodePoolDelete {
-        /// Which.
+        /// Names of the pools.
         names: Vec<String>,
     },
-    /// Makes a one-time token, in the place of the one that stands for the same token (ACL.UpsertOneTimeToken).
+    /// Adds a one-time token, replacing any other for the same ACL token (ACL.UpsertOneTimeToken).
     OneTimeTokenUpsert {
-        /// Whole; indexes are the entry's.
+        /// The complete one-time token. Indexes are set from the entry.
         token: OneTimeToken,
     },
-    /// Uses a one-time token up (ACL.ExchangeOneTimeToken). Refused when there is none with this secret, or its time is
-    /// over.
+    /// Consumes a one-time token (ACL.ExchangeOneTimeToken). Refused if the secret is unknown or the token has expired.
     OneTimeTokenTake {
-        /// Its secret.
+        /// Secret of the one-time token.
         secret_id: String,
     },
-    /// Removes one-time tokens whose time is over (ACL.ExpireOneTimeTokens).
+    /// Removes expired one-time tokens (ACL.ExpireOneTimeTokens).
     OneTimeTokensExpire,
-    /// Forgets a key of the key ring (Keyring.Delete). Refused for the newest, and while a variable is under it.
+    /// Removes a key from the keyring (Keyring.Delete). Refused for the newest key, and while a variable is encrypted
+    /// under the key.
     RootKeyDelete {
-        /// Which.
+        /// ID of the key.
         key_id: String,
     },
-    /// Sets how servers are looked after (Operator.AutopilotSetConfiguration).
+    /// Sets the autopilot configuration (Operator.AutopilotSetConfiguration).
     AutopilotSet {
         /// The whole configuration.
         config: AutopilotConfig,
-        /// Only if `config.modify_index` is that of the stored one.
+        /// Whether to apply it only if `config.modify_index` matches the stored configuration.
         cas: bool,
     },
-    /// Sets the scheduler's configuration, which is kept for those who ask (Operator.SchedulerSetConfiguration).
+    /// Sets the scheduler configuration, which is only stored and served (Operator.SchedulerSetConfiguration).
     SchedulerSet {
         /// The whole configuration.
         config: SchedulerConfiguration,
-        /// Only if `config.modify_index` is that of the stored one.
+        /// Whether to apply it only if `config.modify_index` matches the stored configuration.
         cas: bool,
     },
-    /// A snapshot comes back.
+    /// Starts restoring a snapshot.
     RestoreBegin(RestoreBegin),
-    /// More of it.
+    /// Adds bytes to the restore in progress.
     RestoreChunk(RestoreChunk),
-    /// All of it is there.
+    /// Finishes the restore by replacing the state with the snapshot.
     RestoreEnd(RestoreEnd),
-    /// A new key of the key ring, which signs and seals from now on (Keyring.Rotate).
+    /// Adds a key to the keyring and makes it the active key for signing and encryption (Keyring.Rotate).
     RootKeyAdd(RootKey),
-    /// The leader's own: a server is a member, or is reached at another address.
+    /// Adds a server to the servers table or updates its record. Proposed by the leader.
     ServerUpsert(ServerRecord),
-    /// The leader's own: a server is no member any more.
+    /// Removes a server from the servers table. Proposed by the leader.
     ServerRemove {
-        /// Its id.
+        /// ID of the server.
         id: String,
     },
-    /// The leader's own: every server takes a digest of its state at this entry, to be compared (R8.18).
+    /// Makes every server compute a digest of its state at this entry, for comparison (R8.18). Proposed by the leader.
     DigestMark,
-    /// Begins a session (Session.Open).
+    /// Opens a session (Session.Open).
     SessionOpen(SessionOpen),
-    /// A sign of life of a session that writes nothing (Session.KeepAlive). No index changes.
+    /// Extends the deadline of an idle session (Session.KeepAlive). No index changes.
     SessionKeepAlive {
-        /// Which.
+        /// ID of the session.
         id: u64,
     },
-    /// Ends a session (Session.Close).
+    /// Closes a session (Session.Close).
     SessionClose {
-        /// Which.
+        /// ID of the session.
         id: u64,
     },
-    /// The leader's own: ends sessions whose time is over; one that gave a sign of life meanwhile is left alone.
+    /// Closes expired sessions, except those that have since been active. Proposed by the leader.
     SessionsExpire {
-        /// Which.
+        /// IDs of the sessions.
         ids: Vec<u64>,
     },
 }
 
-/// Values of the array in front of the command's own: version, time, session, tag.
+/// Number of array elements before the command's fields: version, time, session, tag.
 const HEAD_LEN: usize = 4;
 
 impl Entry {
-    /// The entry's bytes: an array of version, time, session or nil, the command's tag, and the command's fields.
+    /// Encodes the entry as an array of version, time, session or nil, the command's tag, and the command's fields.
     pub fn encode(&self) -> Vec<u8> {
         owned(|e| {
             let (tag, fields) = self.command.tag_and_len();
@@ -292,11 +292,11 @@ impl Entry {
         })
     }
 
-    /// Reads an entry. Fields after the known ones are passed over: a later build may have added them.
+    /// Decodes an entry. Skips fields after the known ones, which a later build may have added.
     ///
     /// # Errors
-    /// Bytes that are none, an unknown version or tag (at its offset; [`Entry::version_and_tag`] has the number),
-    /// or bytes after the end.
+    /// Fails on malformed or trailing bytes, and on an unknown version or tag. The error has the offset;
+    /// [`Entry::version_and_tag`] returns the number.
     pub fn decode(bytes: &[u8]) -> Result<Entry> {
         let mut d = Decoder::new(bytes);
         let mut left = d.array()?.ok_or_else(|| d.error("an entry is a list"))?;
@@ -321,11 +321,11 @@ impl Entry {
         Ok(Entry { time_unix_nanos, session, command })
     }
 
-    /// The version and the command's tag of an entry's bytes, known to this build or not: for whoever reports an
+    /// Returns the version and command tag of an encoded entry, even if this build knows neither. Use it to report an
     /// entry that [`Entry::decode`] refused.
     ///
     /// # Errors
-    /// Bytes that do not even begin like an entry.
+    /// Fails if the bytes do not start like an entry.
     pub fn version_and_tag(bytes: &[u8]) -> Result<(u64, u64)> {
         let mut d = Decoder::new(bytes);
         if d.array()?.unwrap_or(0) < HEAD_LEN {

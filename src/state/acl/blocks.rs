@@ -1,22 +1,22 @@
-//! Blocks out of the tree of a policy's text, by name and by label, in all forms in which they can be written.
+//! Finds blocks by name and label in the syntax tree of a policy, in every form in which they can be written.
 //!
-//! Never knows what a name means. Source: the HCL 1 decoder that the peers use.
+//! This module does not interpret names. Source: the HCL 1 decoder that Nomad uses.
 
 use crate::wire::hcl::{Item, Value};
 
 type Parsed<T> = Result<T, String>;
 
-/// An error of a text that has not the form of a policy.
+/// Returns the error text for a malformed policy.
 pub(super) fn failed(why: impl std::fmt::Display) -> String {
     format!("Failed to parse ACL Policy: {why}")
 }
 
-/// Items of this name.
+/// Returns the items with this name.
 pub(super) fn called<'a>(items: &'a [Item], key: &str) -> impl Iterator<Item = &'a Item> {
     items.iter().filter(move |item| item.keys.first().is_some_and(|first| first == key))
 }
 
-/// The objects that a value is: one, a list of some, or none at all. `None` for anything else.
+/// Returns the objects in a value, which may be one object, a list of objects, or null. Returns `None` otherwise.
 fn objects(value: &Value) -> Option<Vec<&[Item]>> {
     match value {
         Value::Object(items) => Some(vec![items]),
@@ -32,7 +32,7 @@ fn objects(value: &Value) -> Option<Vec<&[Item]>> {
     }
 }
 
-/// Blocks of this name, which take no label.
+/// Returns the blocks with this name, which must have no label.
 pub(super) fn blocks<'a>(items: &'a [Item], key: &str) -> Parsed<Vec<&'a [Item]>> {
     let mut found = Vec::new();
     for item in called(items, key) {
@@ -45,9 +45,9 @@ pub(super) fn blocks<'a>(items: &'a [Item], key: &str) -> Parsed<Vec<&'a [Item]>
     Ok(found)
 }
 
-/// Blocks of this name with their labels; the label is empty where it is lacking.
+/// Returns the blocks with this name and their labels. A missing label is empty.
 ///
-/// `namespace "a" {}`, `namespace = { a = {} }` and, in JSON, lists of either are the same.
+/// `namespace "a" {}`, `namespace = { a = {} }` and, in JSON, lists of either are equivalent.
 pub(super) fn labelled<'a>(items: &'a [Item], key: &str) -> Parsed<Vec<(&'a str, &'a [Item])>> {
     let wanted = || failed(format_args!("{key}: a block with one label is expected"));
     let mut found = Vec::new();
@@ -67,7 +67,8 @@ pub(super) fn labelled<'a>(items: &'a [Item], key: &str) -> Parsed<Vec<(&'a str,
     Ok(found)
 }
 
-/// An object whose names are labels. One that has other values than objects lacks its label. `None` for more labels.
+/// Reads an object whose keys are labels. An object with non-object values is itself a block without a label. Returns
+/// `None` if there is more than one label.
 fn labelled_within(body: &[Item]) -> Option<Vec<(&str, &[Item])>> {
     let mut found = Vec::new();
     for item in body {

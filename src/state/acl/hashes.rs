@@ -1,6 +1,6 @@
-//! The `Hash` of tokens, policies, roles, namespaces and node pools: SHA-256 over the fields that make them what they are.
+//! Computes the `Hash` field of tokens, policies, roles, namespaces and node pools: SHA-256 over their defining fields.
 //!
-//! Opaque to everybody: replication compares them. Never over a secret, since hashes are shown.
+//! The hashes are opaque; replication only compares them. They never cover a secret, because clients can see them.
 
 use ring::digest;
 
@@ -19,7 +19,7 @@ fn of(write: impl FnOnce(&mut Encoder)) -> Raw {
     Raw(e.out.into())
 }
 
-/// Of a token. Roles count by their ids: their names may change.
+/// Hashes a token. Roles are included by ID, because their names may change.
 pub(super) fn of_token(token: &AclToken) -> Raw {
     of(|e| {
         [&token.accessor_id, &token.name, &token.kind].into_iter().for_each(|text| e.str(text));
@@ -31,7 +31,7 @@ pub(super) fn of_token(token: &AclToken) -> Raw {
     })
 }
 
-/// Of a policy.
+/// Hashes a policy.
 pub(super) fn of_policy(policy: &AclPolicy) -> Raw {
     of(|e| {
         [&policy.name, &policy.description, &policy.rules].into_iter().for_each(|text| e.str(text));
@@ -39,7 +39,7 @@ pub(super) fn of_policy(policy: &AclPolicy) -> Raw {
     })
 }
 
-/// Of a role.
+/// Hashes a role.
 pub(super) fn of_role(role: &AclRole) -> Raw {
     of(|e| {
         [&role.name, &role.description].into_iter().for_each(|text| e.str(text));
@@ -47,13 +47,13 @@ pub(super) fn of_role(role: &AclRole) -> Raw {
     })
 }
 
-/// Of a namespace: of everything but its hash and its indexes.
+/// Hashes all fields of a namespace except its hash and indexes.
 pub(in crate::state) fn of_namespace(namespace: &Namespace) -> Raw {
     let bare = Namespace { hash: Raw::default(), create_index: 0, modify_index: 0, ..namespace.clone() };
     of(|e| bare.encode(e))
 }
 
-/// Of a node pool: of everything but its hash and its indexes.
+/// Hashes all fields of a node pool except its hash and indexes.
 pub(in crate::state) fn of_node_pool(pool: &NodePool) -> Raw {
     let bare = NodePool { hash: Raw::default(), create_index: 0, modify_index: 0, ..pool.clone() };
     of(|e| bare.encode(e))

@@ -1,19 +1,19 @@
-//! Which keys stand in which block of a policy.
+//! Validates the keys in each block of a policy.
 //!
-//! The peers match keys without regard to case, and pass over those they do not know: a misspelt `deny` denies
-//! nothing there. Here such a key is found, and the known one that is nearest to it. Never looks at values. Source:
-//! Nomad `acl/policy.go`.
+//! Nomad matches keys case-insensitively and ignores unknown ones, so a misspelt `deny` denies nothing there. This
+//! module reports such a key together with the nearest known one. It never looks at values. Source: Nomad
+//! `acl/policy.go`.
 
 use crate::base::nearest::edit_distance;
 use crate::wire::hcl::{self, Item, Value};
 
-/// Misspelt keys that one error tells of.
+/// Maximum number of misspelt keys in one error message.
 const TOLD_MAX: usize = 10;
 
 /// The keys of a block.
 type Block = &'static [(&'static str, Holds)];
 
-/// What a key stands for.
+/// Kind of value that a key takes.
 #[derive(Clone, Copy)]
 enum Holds {
     /// A word, or a list of them.
@@ -42,13 +42,13 @@ const TOP: Block = &[
     ("plugin", Holds::Blocks(POLICY)),
 ];
 
-/// Whether a policy has this key outside of all blocks.
+/// Returns whether `key` is valid at the top level of a policy.
 pub(super) fn is_top(key: &str) -> bool {
     TOP.iter().any(|(known, _)| *known == key)
 }
 
-/// Gives every known key the letter case in which it is known. What is wrong with the others, but for those outside of
-/// all blocks; `None` for nothing.
+/// Normalizes the letter case of every known key. Returns an error text for the unknown keys inside blocks, if any.
+/// Unknown top-level keys are not reported.
 pub(super) fn settle(text: &str, items: &mut [Item]) -> Option<String> {
     let mut unknown = Vec::new();
     for item in items {
@@ -70,7 +70,7 @@ fn told(text: &str, block: Block, item: &Item) -> String {
     format!("line {}: {key:?}: unknown key; the nearest known one is {nearest}", hcl::line_of(text, item))
 }
 
-/// What the item's key stands for; `None` when it is not known.
+/// Normalizes the case of an item's key and returns the kind of value that it takes, or `None` if it is unknown.
 fn settle_key(block: Block, item: &mut Item) -> Option<Holds> {
     let key = item.keys.first_mut()?;
     let (known, holds) = block.iter().find(|(known, _)| known.eq_ignore_ascii_case(key))?;
@@ -104,7 +104,7 @@ fn settle_value(holds: Holds, item: &mut Item, unknown: &mut dyn FnMut(Block, &I
     }
 }
 
-/// The objects that a value is: one, or those of a list.
+/// Returns the value if it is an object, or the objects in it if it is a list.
 fn objects(value: &mut Value) -> impl Iterator<Item = &mut Vec<Item>> {
     let values = match value {
         Value::List(values) => values.as_mut_slice(),

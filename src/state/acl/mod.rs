@@ -1,6 +1,6 @@
-//! Tokens, policies and roles, and what they allow.
+//! ACL tokens, policies and roles, and the permissions that they grant.
 //!
-//! Secrets are found by a hash and compared in constant time. Source: Nomad `acl`.
+//! Secrets are looked up by hash and compared in constant time. Source: Nomad `acl`.
 
 mod blocks;
 pub(in crate::state) mod hashes;
@@ -21,12 +21,12 @@ use crate::wire::msgpack::{Decoder, Raw};
 
 use self::rules::Rules;
 
-/// A token, with what lookups need of it.
+/// A stored token, with its expiration time parsed.
 #[derive(Clone, Default, PartialEq)]
 pub struct Token {
-    /// As it was written, secret included; indexes and hash are set.
+    /// The token as written, including its secret, with indexes and hash set.
     pub body: AclToken,
-    /// Nanoseconds since the Unix epoch when it stops working; `None` for never.
+    /// Expiration time in nanoseconds since the Unix epoch; `None` if the token never expires.
     pub expires_unix_nanos: Option<i64>,
 }
 
@@ -38,7 +38,7 @@ impl std::fmt::Debug for Token {
 }
 
 impl Token {
-    /// A token of its body. `None` when its ExpirationTime is no time.
+    /// Creates a token from its body. Returns `None` if its ExpirationTime is malformed.
     pub(super) fn new(body: AclToken) -> Option<Token> {
         let expires_unix_nanos = match &body.expiration_time {
             Some(time) if !time.0.is_empty() && *time != go_zero_time() => Some(go_time_unix_nanos(&time.0)?),
@@ -47,17 +47,17 @@ impl Token {
         Some(Token { body, expires_unix_nanos })
     }
 
-    /// Whether it allows everything.
+    /// Returns whether this is a management token, which allows everything.
     pub fn is_management(&self) -> bool {
         self.body.kind == "management"
     }
 
-    /// Whether its time is over.
+    /// Returns whether the token has expired at `unix_nanos`.
     pub fn is_expired(&self, unix_nanos: i64) -> bool {
         self.expires_unix_nanos.is_some_and(|at| at <= unix_nanos)
     }
 
-    /// Appends it as JSON the way the HTTP API shows it, but for its secret, which is left empty.
+    /// Appends the token as JSON, as the HTTP API shows it but with an empty secret.
     pub fn write_json(&self, out: &mut String) {
         let token = &self.body;
         let mut object = Object::begin(out);
@@ -87,23 +87,23 @@ impl Token {
 /// A policy, with its rules parsed once.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Policy {
-    /// As it was written; indexes and hash are set.
+    /// The policy as written, with indexes and hash set.
     pub body: AclPolicy,
-    /// What it says; nothing when its text cannot be read.
+    /// The parsed rules; empty if the text cannot be parsed.
     pub rules: Arc<Rules>,
 }
 
 impl Policy {
-    /// A policy of its body.
+    /// Creates a policy from its body.
     pub(super) fn new(mut body: AclPolicy) -> Policy {
-        // Made anew when somebody reads the policy.
+        // Regenerated whenever the policy is read.
         body.rules_json = Raw::default();
         settle_nil(&mut body.job_acl);
         let rules = Arc::new(Rules::parse_stored(&body.rules));
         Policy { body, rules }
     }
 
-    /// Appends it as JSON the way the HTTP API shows it, without RulesJSON.
+    /// Appends the policy as JSON, as the HTTP API shows it but without RulesJSON.
     pub fn write_json(&self, out: &mut String) {
         let policy = &self.body;
         let mut object = Object::begin(out);
@@ -119,7 +119,7 @@ impl Policy {
     }
 }
 
-/// Nil has two forms, left out and written: keeps the first, so that a state is the same before and after a snapshot.
+/// Normalizes an explicit nil to the empty `Raw`, so that a state is the same before and after a snapshot.
 pub(in crate::state) fn settle_nil(value: &mut Raw) {
     if value.is_nil() {
         *value = Raw::default();
@@ -146,7 +146,7 @@ impl Object<'_> {
         self.out.push(':');
     }
 
-    /// A value that is JSON already.
+    /// Writes a value that is already JSON.
     fn plain(&mut self, name: &str, json: &str) {
         self.name(name);
         self.out.push_str(json);
@@ -170,7 +170,7 @@ impl Object<'_> {
         self.out.push(']');
     }
 
-    /// A byte string in msgpack, as base64.
+    /// Writes a msgpack byte string as base64.
     fn bytes(&mut self, name: &str, value: &Raw) {
         match Decoder::new(&value.0).bytes() {
             Ok(bytes) if !value.is_nil() => {
@@ -182,7 +182,7 @@ impl Object<'_> {
         }
     }
 
-    /// Go's binary time.
+    /// Writes a time given in Go's binary format.
     fn time(&mut self, name: &str, time: Option<&[u8]>) {
         match time.and_then(go_time_text) {
             Some(text) => self.text(name, &text),
@@ -190,7 +190,7 @@ impl Object<'_> {
         }
     }
 
-    /// Any msgpack value.
+    /// Writes any msgpack value.
     fn value(&mut self, name: &str, value: &Raw) {
         self.name(name);
         let start = self.out.len();

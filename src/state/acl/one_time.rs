@@ -1,6 +1,6 @@
-//! One-time tokens: secrets that a browser, say, exchanges once for the token that each stands for.
+//! One-time tokens: secrets that a client, such as a browser, exchanges once for an ACL token.
 //!
-//! **Invariants:** a token has one at most, and the secrets lead to exactly those that are in the table.
+//! **Invariants:** an ACL token has at most one, and the secret index has exactly those that are in the table.
 
 use std::sync::Arc;
 
@@ -12,28 +12,28 @@ use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::acl::OneTimeToken;
 use crate::wire::body::node::go_time_unix_nanos;
 
-/// Why none is exchanged: what the peer says, whatever the reason.
+/// Error text for every failed exchange, as in Nomad.
 const DENIED: &str = "Permission denied";
 
-/// All of them, by the accessor of the token that each stands for.
+/// The one-time tokens, by the accessor of their ACL token.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OneTimeTokens {
     table: Table<OneTimeToken>,
     secrets: SecretIndex,
 }
 
-/// Whether its time is over.
+/// Returns whether the token has expired at `unix_nanos`.
 fn is_over(token: &OneTimeToken, unix_nanos: i64) -> bool {
     go_time_unix_nanos(&token.expires_at.0).is_none_or(|end| end <= unix_nanos)
 }
 
 impl OneTimeTokens {
-    /// All, in the order of the accessors.
+    /// Returns all one-time tokens in accessor order.
     pub(super) fn rows(&self) -> impl ExactSizeIterator<Item = &Arc<OneTimeToken>> + DoubleEndedIterator {
         self.table.rows()
     }
 
-    /// Adds one, in the place of the one that stands for the same token.
+    /// Adds a one-time token, replacing any other for the same ACL token.
     pub(super) fn put(&mut self, index: Index, token: OneTimeToken) {
         self.remove(index, &token.accessor_id);
         let accessor: Arc<str> = token.accessor_id.as_str().into();
@@ -41,7 +41,7 @@ impl OneTimeTokens {
         self.table.put(index, accessor, Arc::new(token));
     }
 
-    /// The token of this accessor has none any more.
+    /// Removes the one-time token of the ACL token with this accessor.
     pub(super) fn remove(&mut self, index: Index, accessor_id: &str) {
         if let Some(token) = self.table.remove(index, accessor_id) {
             self.secrets.remove(&token.one_time_secret_id, accessor_id);
@@ -88,7 +88,7 @@ impl OneTimeTokens {
         Applied::default()
     }
 
-    /// Sees that the secrets lead to all of them and to no others.
+    /// Panics unless the secret index matches the table.
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
         assert_eq!(self.secrets.pairs(), self.table.len());
@@ -97,22 +97,23 @@ impl OneTimeTokens {
 }
 
 impl State {
-    /// The one-time token that stands for the token of this accessor.
+    /// Returns the one-time token of the ACL token with this accessor.
     pub fn one_time_token(&self, accessor_id: &str) -> Option<&Arc<OneTimeToken>> {
         self.acl.one_time.table.row(accessor_id)
     }
 
-    /// The one-time token with this secret, over or not. Found by a hash, compared in constant time.
+    /// Returns the one-time token with this secret, even if it has expired. Looks it up by hash and compares in
+    /// constant time.
     pub fn one_time_token_by_secret(&self, secret_id: &str) -> Option<&Arc<OneTimeToken>> {
         self.acl.one_time.by_secret(secret_id)
     }
 
-    /// The index of the last change of the one-time tokens; 0 when there never was one.
+    /// Returns the index of the last change to the one-time tokens, or 0 if there was none.
     pub fn one_time_tokens_index(&self) -> Index {
         self.acl.one_time.table.index()
     }
 
-    /// Brings the table's index back.
+    /// Sets the table's index from a snapshot.
     pub(super) fn touch_one_time_tokens(&mut self, index: Index) {
         self.acl.one_time.table.touch(index);
     }

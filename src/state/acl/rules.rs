@@ -1,7 +1,7 @@
-//! The policy language: what the tree of a policy's text means.
+//! Parses and validates the policy language, in HCL 1 or JSON.
 //!
-//! HCL 1 or JSON. A pure function of the text: every replica reads the same. What is said about things that are not
-//! served here is checked and kept for whoever reads the policy. Source: Nomad `acl/policy.go`.
+//! Parsing is a pure function of the text, so every replica gets the same rules. Rules for features that holdfast does
+//! not serve are validated too, and kept for clients that read the policy. Source: Nomad `acl/policy.go`.
 
 use crate::state::acl::blocks::{blocks, called, failed, labelled};
 use crate::state::acl::keys;
@@ -12,13 +12,13 @@ use crate::wire::msgpack::{Encoder, Raw};
 
 pub use crate::state::acl::verdict::{Acl, JobCapability, OperatorCapability, VarCapability};
 
-/// Bytes of a name at most.
+/// Maximum length of a name in bytes.
 const MAX_NAME_BYTES: usize = 128;
 
-/// Characters of the reason that is kept for a stored policy: it may quote the whole text.
+/// Maximum characters of the error text kept for a stored policy, which could otherwise quote the whole policy.
 const MAX_REASON_CHARS: usize = 300;
 
-/// What one policy says.
+/// The parsed rules of one policy.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rules {
     raw: String,
@@ -35,18 +35,18 @@ pub struct Rules {
     pub(super) compiled: Compiled,
 }
 
-/// What is made of keys that are not known as they were written.
+/// Treatment of keys that do not exactly match a known one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Keys {
-    /// Other letter case is the same; any other key is an error.
+    /// Letter case is ignored, and unknown keys are errors.
     Checked,
-    /// Other letter case is the same; any other key is passed over.
+    /// Letter case is ignored, and unknown keys are skipped.
     AnyCase,
-    /// Each is passed over.
+    /// Keys that do not match exactly are skipped.
     AsWritten,
 }
 
-/// What is said about the namespaces of a name.
+/// A `namespace` block.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct NamespaceRule {
     pub(super) name: String,
@@ -56,7 +56,7 @@ pub(super) struct NamespaceRule {
     pub(super) variables: Option<Vec<NamedRule>>,
 }
 
-/// What is said about a path of variables, a node pool or a host volume.
+/// A block for a variable path, a node pool or a host volume.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct NamedRule {
     pub(super) name: String,
@@ -64,7 +64,7 @@ pub(super) struct NamedRule {
     pub(super) capabilities: Vec<String>,
 }
 
-/// What is said about operators.
+/// The `operator` block.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct OperatorRule {
     pub(super) policy: String,
@@ -74,16 +74,16 @@ pub(super) struct OperatorRule {
 type Parsed<T> = Result<T, String>;
 
 impl Rules {
-    /// Reads a policy's text. Empty text is a policy that says nothing.
+    /// Parses a policy. An empty text is a policy without rules.
     ///
     /// # Errors
-    /// The text that the writer of the policy is told, without the prefix `failed to parse rules: `.
+    /// Returns the text for the policy's author, without the prefix `failed to parse rules: `.
     pub fn parse(text: &str) -> Result<Rules, String> {
         Rules::read(text, Keys::Checked)
     }
 
-    /// Reads the text of a policy that is there already, perhaps since before a key was refused: what is not known is
-    /// passed over. Nothing when it cannot be read at all.
+    /// Parses a stored policy, which may predate the rejection of unknown keys: those are skipped. Returns empty rules
+    /// if the text cannot be parsed at all.
     pub(super) fn parse_stored(text: &str) -> Rules {
         let why = match Rules::parse(text) {
             Ok(rules) => return rules,
@@ -94,7 +94,7 @@ impl Rules {
         Rules { refused: Some(why.chars().take(MAX_REASON_CHARS).collect()), ..rules }
     }
 
-    /// Why the policy would be refused if it was written now; `None` when it would not be.
+    /// Returns the reason why this build would refuse the policy if it were written again, if any.
     pub fn refused(&self) -> Option<&str> {
         self.refused.as_deref()
     }
@@ -131,14 +131,14 @@ impl Rules {
         Ok(rules)
     }
 
-    /// Whether it says nothing about anything that is known.
+    /// Returns whether the policy has no known block.
     fn is_empty(&self) -> bool {
         let lists = self.namespaces.is_empty() && self.node_pools.is_empty() && self.host_volumes.is_empty();
         let words = [&self.agent, &self.node, &self.sentinel, &self.quota, &self.plugin];
         lists && self.operator.is_none() && words.into_iter().all(Option::is_none)
     }
 
-    /// Checks names and words in the peers' order, and adds what words imply.
+    /// Validates names and capabilities in Nomad's order, and adds the implied capabilities.
     fn check_and_expand(&mut self, top: &Top<'_>, strict: bool) -> Parsed<()> {
         self.namespaces.iter_mut().try_for_each(NamespaceRule::check_and_expand)?;
         self.node_pools.iter_mut().try_for_each(NamedRule::check_node_pool)?;
@@ -155,7 +155,7 @@ impl Rules {
         check_policy("plugin", &self.plugin, words::PLUGIN_POLICIES)
     }
 
-    /// The rules as the API's `RulesJSON`, one msgpack map.
+    /// Encodes the rules as the API's `RulesJSON`, a msgpack map.
     pub fn to_rules_json(&self) -> Raw {
         let mut e = Encoder::new();
         e.map(11);
@@ -191,7 +191,7 @@ impl Rules {
     }
 }
 
-/// A list, or nil when it is empty.
+/// Encodes a list, or nil if it is empty.
 fn list<T>(e: &mut Encoder, values: &[T], write: impl Fn(&T, &mut Encoder)) {
     if values.is_empty() {
         return e.nil();
@@ -285,7 +285,7 @@ impl NamedRule {
             return Err(format!("Invalid missing variable path in namespace {namespace}"));
         }
         if path.starts_with('/') {
-            // With the peers' stray backtick.
+            // The stray backtick is Nomad's.
             return Err(format!(
                 "Invalid variable path {path:?} in namespace {namespace}: cannot start with a leading '/'`"
             ));
@@ -355,7 +355,7 @@ impl OperatorRule {
     }
 }
 
-/// The first word that is not one of those known.
+/// Returns the first word of `said` that is not in `known`.
 fn unknown<'a>(said: &'a [String], known: &[&str]) -> Option<&'a String> {
     said.iter().find(|word| !known.contains(&&***word))
 }
@@ -367,20 +367,20 @@ fn check_policy(what: &str, policy: &Option<String>, known: &[&str]) -> Parsed<(
     }
 }
 
-/// Whether a text is 1 to 128 ASCII letters, digits, and these.
+/// Returns whether `text` consists of 1 to 128 ASCII letters, digits and bytes from `others`.
 fn is_name(text: &str, others: &[u8]) -> bool {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || others.contains(&byte);
     (1..=MAX_NAME_BYTES).contains(&text.len()) && text.bytes().all(fits)
 }
 
-/// The tree's top, and keys of blocks that came too often.
+/// The top level of a policy, and the keys of blocks that were wrongly repeated.
 struct Top<'a> {
     items: &'a [Item],
     extra: Vec<&'static str>,
 }
 
 impl<'a> Top<'a> {
-    /// The block of this name. Of several the last is taken, and noted as too many.
+    /// Returns the block with this name. If there are several, returns the last and records the repetition.
     fn single(&mut self, key: &'static str) -> Parsed<Option<&'a [Item]>> {
         let mut blocks = blocks(self.items, key)?;
         let last = blocks.pop();
@@ -393,7 +393,7 @@ impl<'a> Top<'a> {
         Ok(Some(policy_in(items)?.unwrap_or_default()))
     }
 
-    /// Keys that are not known, in the order of the text, then those that came too often.
+    /// Returns the unknown keys in text order, then the repeated ones.
     fn extra_keys(&self) -> Vec<&str> {
         let keys = self.items.iter().filter_map(|item| item.keys.first()).map(String::as_str);
         let unknown = keys.filter(|key| !keys::is_top(key));
@@ -405,7 +405,7 @@ fn named(items: &[Item], key: &str) -> Parsed<Vec<NamedRule>> {
     labelled(items, key)?.into_iter().map(NamedRule::read).collect()
 }
 
-/// The block's `policy`; of several the last.
+/// Returns the block's `policy`; if there are several, the last.
 fn policy_in(items: &[Item]) -> Parsed<Option<String>> {
     let mut policy = None;
     for item in called(items, "policy") {
@@ -418,7 +418,7 @@ fn policy_in(items: &[Item]) -> Parsed<Option<String>> {
     Ok(policy)
 }
 
-/// The block's `capabilities`, of several all.
+/// Returns the block's `capabilities`; if there are several lists, all of them.
 fn capabilities_in(items: &[Item]) -> Parsed<Vec<String>> {
     let mut found = Vec::new();
     for item in called(items, "capabilities") {

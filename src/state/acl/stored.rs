@@ -1,5 +1,5 @@
-//! Tokens, one-time ones too, policies and roles in a snapshot. Rules are parsed anew, and what leads to rows is made
-//! from them.
+//! Snapshot sections of tokens, one-time tokens, policies and roles. Reading them parses the rules again and rebuilds
+//! the secondary indexes.
 
 use crate::base::id::Index;
 use crate::state::State;
@@ -8,7 +8,7 @@ use crate::state::sections::{Section, tag};
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken, OneTimeToken};
 use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
 
-/// Tokens, secrets included: whoever holds a snapshot holds them.
+/// Tokens, including their secrets: anyone who has a snapshot can use them.
 pub(in crate::state) const TOKENS: Section = Section {
     tag: tag::TOKENS,
     index: State::tokens_index,
@@ -52,7 +52,7 @@ pub(in crate::state) const ONE_TIME_TOKENS: Section = Section {
     restore_index: State::touch_one_time_tokens,
 };
 
-/// When the first management token was made: an index without rows.
+/// Index of the last ACL bootstrap. This section has no rows.
 pub(in crate::state) const BOOTSTRAP: Section = Section {
     tag: tag::ACL_BOOTSTRAP,
     index: State::acl_bootstrap_index,

@@ -1,9 +1,8 @@
-//! The tables of tokens, policies and roles: what is read of them, and what each command does to them.
+//! The tables of tokens, policies and roles: queries, and the commands that change them.
 //!
-//! A token keeps the names of policies and roles that are gone: they allow nothing until they are made again.
+//! A token keeps its references to deleted policies and roles, which grant nothing until they are created again.
 //!
-//! **Invariants:** the secrets and the ends lead to exactly the tokens that are in the table, and the names of roles
-//! to the roles.
+//! **Invariants:** the secret and expiry indexes match the tokens table exactly, and the name index the roles table.
 
 use std::sync::Arc;
 
@@ -21,16 +20,16 @@ use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken};
 use crate::wire::entry::Command;
 
-/// Tokens, policies, roles, and when the first token was made.
+/// Tokens, policies, roles, and the index of the last bootstrap.
 #[derive(Clone, Debug, Default)]
 pub(in crate::state) struct AclTables {
     pub(super) tokens: Table<Token>,
     secrets: SecretIndex,
-    /// When each token with an end ends, and its accessor.
+    /// Expiration time and accessor of each token that expires.
     ends: OrdSet<(i64, Arc<str>)>,
     pub(super) policies: Table<Policy>,
     pub(super) roles: Table<AclRole>,
-    /// Ids by name.
+    /// Role IDs by name.
     role_names: OrdMap<Arc<str>, Arc<str>>,
     pub(super) bootstrap_index: Index,
     pub(super) one_time: OneTimeTokens,
@@ -42,7 +41,7 @@ impl AclTables {
         self.tokens.len() + self.policies.len() + self.roles.len()
     }
 
-    /// All of them are gone, as if there never had been any.
+    /// Resets the one-time tokens table, including its index.
     pub(in crate::state) fn forget_one_time_tokens(&mut self) {
         self.one_time = OneTimeTokens::default();
     }
@@ -58,7 +57,7 @@ impl AclTables {
         self.tokens.put(index, accessor, token);
     }
 
-    /// Forgets what leads to a token.
+    /// Removes a token from the secondary indexes.
     fn forget_token(&mut self, accessor_id: &str) {
         let Some(token) = self.tokens.row(accessor_id) else { return };
         self.secrets.remove(&token.body.secret_id, accessor_id);
@@ -86,7 +85,7 @@ impl AclTables {
         self.roles.put(index, id, Arc::new(role));
     }
 
-    /// Forgets what leads to a role.
+    /// Removes a role from the name index.
     fn forget_role(&mut self, id: &str) {
         if let Some(role) = self.roles.row(id) {
             self.role_names.remove(role.name.as_str());
@@ -131,7 +130,7 @@ impl AclTables {
     }
 
     fn upsert_tokens(&mut self, at: At, tokens: &[AclToken]) -> Applied {
-        // All are looked at before any is written.
+        // Validate all tokens before writing any.
         let tokens: Result<Vec<_>, _> = tokens.iter().map(|token| self.written_token(at, token)).collect();
         let tokens = match tokens {
             Ok(tokens) => tokens.into_iter().map(Arc::new),
@@ -145,7 +144,7 @@ impl AclTables {
         changed_if_any(events)
     }
 
-    /// A token as it is kept: a known one keeps its secret and when it was made.
+    /// Builds the token to store. An existing token keeps its secret, CreateTime and CreateIndex.
     fn written_token(&self, at: At, asked: &AclToken) -> Result<Token, String> {
         let mut body = asked.clone();
         body.create_index = at.index.0;
@@ -219,7 +218,7 @@ impl AclTables {
         if any { changed(Vec::new()) } else { Applied::default() }
     }
 
-    /// Sees that what leads to rows leads to all of them and to no others.
+    /// Panics unless the secondary indexes match the tables.
     #[cfg(test)]
     pub(in crate::state) fn check_invariants(&self) {
         assert_eq!(self.secrets.pairs(), self.tokens.len());
@@ -242,7 +241,7 @@ fn changed(events: Vec<Event>) -> Applied {
     Applied { touched: [WatchKey::acl()].into(), events: events.into(), ..Applied::default() }
 }
 
-/// For commands that say what they did in events: without any, nothing changed.
+/// Returns the effects of a command that emits an event for every change, so that no events means no change.
 fn changed_if_any(events: Vec<Event>) -> Applied {
     if events.is_empty() { Applied::default() } else { changed(events) }
 }
@@ -269,74 +268,74 @@ impl State {
         }
     }
 
-    /// The token with this accessor.
+    /// Returns the token with this accessor.
     pub fn token(&self, accessor_id: &str) -> Option<&Arc<Token>> {
         self.acl.tokens.row(accessor_id)
     }
 
-    /// The token with this secret, expired or not. Found by a hash, compared in constant time.
+    /// Returns the token with this secret, even if it has expired. Looks it up by hash and compares in constant time.
     pub fn token_by_secret(&self, secret_id: &str) -> Option<&Arc<Token>> {
         let candidates = self.acl.secrets.candidates(secret_id).iter();
         candidates.filter_map(|id| self.token(id)).find(|token| same_secret(&token.body.secret_id, secret_id))
     }
 
-    /// Tokens in the order of their accessors, from the first at or after `from`.
+    /// Returns the tokens in accessor order, starting at the first accessor at or after `from`.
     pub fn tokens_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<Token>> + use<'a> {
         self.acl.tokens.rows_from(from)
     }
 
-    /// The index of the last change of the tokens; 0 when there never was one.
+    /// Returns the index of the last change to the tokens, or 0 if there was none.
     pub fn tokens_index(&self) -> Index {
         self.acl.tokens.index()
     }
 
-    /// When the first token with an end ends, nanoseconds since the Unix epoch.
+    /// Returns the earliest expiration time of any token, in nanoseconds since the Unix epoch.
     pub fn next_token_expiry(&self) -> Option<i64> {
         self.acl.ends.get_min().map(|(at, _)| *at)
     }
 
-    /// Accessors of tokens whose time is over at this time, at most so many, the first ended first.
+    /// Returns the accessors of up to `most` tokens that have expired at `unix_nanos`, earliest first.
     pub fn tokens_expired(&self, unix_nanos: i64, most: usize) -> Vec<String> {
         let over = self.acl.ends.iter().take_while(|(at, _)| *at <= unix_nanos);
         over.take(most).map(|(_, accessor)| accessor.to_string()).collect()
     }
 
-    /// The policy of this name.
+    /// Returns the policy with this name.
     pub fn policy(&self, name: &str) -> Option<&Arc<Policy>> {
         self.acl.policies.row(name)
     }
 
-    /// Policies in the order of their names, from the first at or after `from`.
+    /// Returns the policies in name order, starting at the first name at or after `from`.
     pub fn policies_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<Policy>> + use<'a> {
         self.acl.policies.rows_from(from)
     }
 
-    /// The index of the last change of the policies; 0 when there never was one.
+    /// Returns the index of the last change to the policies, or 0 if there was none.
     pub fn policies_index(&self) -> Index {
         self.acl.policies.index()
     }
 
-    /// The role with this id.
+    /// Returns the role with this ID.
     pub fn role(&self, id: &str) -> Option<&Arc<AclRole>> {
         self.acl.roles.row(id)
     }
 
-    /// The role of this name.
+    /// Returns the role with this name.
     pub fn role_by_name(&self, name: &str) -> Option<&Arc<AclRole>> {
         self.role(self.acl.role_names.get(name)?)
     }
 
-    /// Roles in the order of their ids, from the first at or after `from`.
+    /// Returns the roles in ID order, starting at the first ID at or after `from`.
     pub fn roles_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<AclRole>> + use<'a> {
         self.acl.roles.rows_from(from)
     }
 
-    /// The index of the last change of the roles; 0 when there never was one.
+    /// Returns the index of the last change to the roles, or 0 if there was none.
     pub fn roles_index(&self) -> Index {
         self.acl.roles.index()
     }
 
-    /// The index at which the first management token was made last; 0 for never.
+    /// Returns the index of the last ACL bootstrap, or 0 if there was none.
     pub fn acl_bootstrap_index(&self) -> Index {
         self.acl.bootstrap_index
     }

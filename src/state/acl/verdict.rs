@@ -1,10 +1,9 @@
-//! What is allowed: the questions, and the form of a policy in which they are answered fast.
+//! Permission checks, and the compiled form of a policy that makes them fast.
 //!
-//! A request is checked on every read, so each policy is put in order once, when it is written, and a question
-//! allocates nothing. Source: Nomad `acl/acl.go`.
+//! Every read is checked, so a policy is compiled once, when it is written, and a check does not allocate. Source:
+//! Nomad `acl/acl.go`.
 //!
-//! **Invariant:** the globs of a [`Book`] stand in the order in which they are chosen, so that the first that matches
-//! is the book's best.
+//! **Invariant:** the globs of a [`Book`] are sorted by precedence, so the first match is the best.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,37 +12,37 @@ use std::sync::Arc;
 use crate::state::acl::rules::Rules;
 use crate::state::acl::words;
 
-/// Something that a policy can allow on a variable.
+/// A capability on a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum VarCapability {
-    /// Seeing that it is there.
+    /// Seeing that the variable exists.
     List,
-    /// Its items.
+    /// Reading the items.
     Read,
-    /// Writing it, and its lock.
+    /// Writing the variable and using its lock.
     Write,
-    /// Removing it, and breaking its lock.
+    /// Deleting the variable and breaking its lock.
     Destroy,
-    /// Who holds its lock, and until when (an extension, R8.10). Implied by read.
+    /// Seeing who holds the lock and until when (an extension, R8.10). Implied by read.
     LockRead,
 }
 
-/// Something that a policy can allow an operator.
+/// A capability of the `operator` block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OperatorCapability {
     /// Saving snapshots.
     SnapshotSave,
-    /// Kept for the peers' policies.
+    /// Accepted for compatibility with Nomad's policies.
     LicenseRead,
     /// Listing the key ring.
     KeyringRead,
-    /// Making a new key.
+    /// Creating a new key.
     KeyringRotate,
-    /// Forgetting a key.
+    /// Deleting a key.
     KeyringDelete,
 }
 
-/// Something that a policy can allow on the jobs of a namespace, and on what belongs to them.
+/// A capability on the jobs of a namespace and on the objects that belong to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobCapability {
     /// Listing jobs.
@@ -149,16 +148,16 @@ fn has(bits: Bits, wanted: Bits) -> bool {
 struct Pattern(Box<str>);
 
 impl Pattern {
-    /// Bytes that are no wildcards. The more of a name they are, the fewer the wildcards matched.
+    /// Returns the number of bytes that are not wildcards. The more there are, the less of a name the wildcards match.
     fn literal_bytes(&self) -> usize {
         self.0.bytes().filter(|byte| *byte != b'*').count()
     }
 
-    /// Whether the whole of `name` has this form.
+    /// Returns whether the pattern matches all of `name`.
     fn matches(&self, name: &str) -> bool {
         let Some((prefix, rest)) = self.0.split_once('*') else { return *self.0 == *name };
         let Some(mut name) = name.strip_prefix(prefix) else { return false };
-        // Whatever lies between two wildcards is best found as early as it can be.
+        // The earliest match of a part between two wildcards is always the best.
         let mut parts = rest.rsplitn(2, '*');
         let Some(suffix) = parts.next() else { return true };
         for part in parts.next().unwrap_or_default().split('*').filter(|part| !part.is_empty()) {
@@ -181,14 +180,14 @@ struct Glob {
 }
 
 impl Glob {
-    /// The smallest is chosen: that with the fewest characters matched by wildcards; of those the last by namespace and
-    /// path, as the peers choose.
+    /// Returns the sort key; the smallest wins. That is the glob whose wildcards match the fewest characters and, in a
+    /// tie, the last by namespace and path, as in Nomad.
     fn order(&self) -> (Reverse<usize>, Reverse<&Pattern>, Reverse<&Pattern>) {
         (Reverse(self.literal_bytes), Reverse(&self.namespace), Reverse(&self.path))
     }
 }
 
-/// Rules by name: of variables by namespace and path, of namespaces with an empty path.
+/// Rules by namespace and path. Rules for namespaces and node pools have an empty path.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Book {
     exact: BTreeMap<Box<str>, BTreeMap<Box<str>, Bits>>,
@@ -222,18 +221,18 @@ impl Book {
         self.exact.get(namespace)?.get(path).copied()
     }
 
-    /// The glob to be chosen.
+    /// Returns the matching glob with the highest precedence.
     fn glob(&self, namespace: &str, path: &str) -> Option<&Glob> {
         self.globs.iter().find(|glob| glob.path.matches(path) && glob.namespace.matches(namespace))
     }
 
-    /// The sets of all rules.
+    /// Returns the capability set of every rule.
     fn all_bits(&self) -> impl Iterator<Item = Bits> {
         self.exact.values().flat_map(BTreeMap::values).copied().chain(self.globs.iter().map(|glob| glob.bits))
     }
 }
 
-/// How much of a kind of thing is allowed. The largest of several policies counts.
+/// Access level for a kind of resource. Among several policies, the greatest wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Level {
     #[default]
@@ -258,7 +257,7 @@ impl Level {
     }
 }
 
-/// A policy in the form in which questions are answered.
+/// A policy, compiled for permission checks.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Compiled {
     variables: Book,
@@ -271,7 +270,7 @@ pub(super) struct Compiled {
 }
 
 impl Compiled {
-    /// Of rules whose words were checked and expanded.
+    /// Compiles rules whose capabilities have been validated and expanded.
     pub(super) fn of(rules: &Rules) -> Compiled {
         let variables = rules.namespaces.iter().flat_map(|namespace| {
             namespace.variables.iter().flatten().map(|path| {
@@ -300,18 +299,18 @@ impl Compiled {
     }
 }
 
-/// What a caller may do: the sum of some policies. Made for each request, so nothing is merged beforehand: each
-/// question looks for the best rule of all.
+/// A caller's permissions: the union of its policies. It is built for each request, so nothing is merged in advance:
+/// each check looks for the best rule in all policies.
 #[derive(Clone, Debug, Default)]
 pub struct Acl {
-    /// Everything is allowed.
+    /// Whether everything is allowed.
     pub management: bool,
-    /// What the caller's policies say.
+    /// Rules of the caller's policies.
     pub policies: Vec<Arc<Rules>>,
 }
 
 impl Acl {
-    /// Everything.
+    /// Returns permissions that allow everything.
     pub fn everything() -> Acl {
         Acl { management: true, policies: Vec::new() }
     }
@@ -360,37 +359,37 @@ impl Acl {
         self.management || has(self.chosen(|policy| &policy.node_pools, name, ""), DESTROY)
     }
 
-    /// `node:read`
+    /// Returns whether `node:read` is allowed.
     pub fn node_read(&self) -> bool {
         self.management || self.level(|policy| policy.node).reads()
     }
 
-    /// `node:write`
+    /// Returns whether `node:write` is allowed.
     pub fn node_write(&self) -> bool {
         self.management || self.level(|policy| policy.node) == Level::Write
     }
 
-    /// `agent:read`
+    /// Returns whether `agent:read` is allowed.
     pub fn agent_read(&self) -> bool {
         self.management || self.level(|policy| policy.agent).reads()
     }
 
-    /// `agent:write`
+    /// Returns whether `agent:write` is allowed.
     pub fn agent_write(&self) -> bool {
         self.management || self.level(|policy| policy.agent) == Level::Write
     }
 
-    /// `operator:read`
+    /// Returns whether `operator:read` is allowed.
     pub fn operator_read(&self) -> bool {
         self.management || self.level(|policy| policy.operator).reads()
     }
 
-    /// `operator:write`
+    /// Returns whether `operator:write` is allowed.
     pub fn operator_write(&self) -> bool {
         self.management || self.level(|policy| policy.operator) == Level::Write
     }
 
-    /// A capability of operators, or `operator:write`.
+    /// Returns whether an operator capability is allowed. `operator:write` implies all of them.
     pub fn operator(&self, capability: OperatorCapability) -> bool {
         let bits = self.policies().fold(0, |bits, policy| bits | policy.operator_bits);
         self.management || has(bits, capability.bit())
@@ -404,7 +403,7 @@ impl Acl {
         self.policies().map(of).max().unwrap_or_default()
     }
 
-    /// The set that counts: of the rule with exactly this name, else of the best glob; each added up over all policies
+    /// Returns the effective capability set: that of the exact rule or else of the best glob, united over all policies
     /// that have the same rule.
     fn chosen(&self, book: impl Fn(&Compiled) -> &Book, namespace: &str, path: &str) -> Bits {
         let books = || self.policies().map(&book);

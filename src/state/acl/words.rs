@@ -1,30 +1,30 @@
-//! The words of the policy language, and what each stands for.
+//! Policy levels and capabilities of the policy language, and the capabilities that each implies.
 //!
-//! `lock-read` is ours (R8.10); all others are the peers'. Source: Nomad `acl/policy.go`.
+//! `lock-read` is an extension (R8.10); all others are Nomad's. Source: Nomad `acl/policy.go`.
 
-/// Allows nothing, whatever else is said.
+/// Denies everything, overriding all other capabilities.
 pub(super) const DENY: &str = "deny";
 
-/// Words of `policy`.
+/// Valid values of `policy`.
 pub(super) const POLICIES: &[&str] = &[DENY, "read", "write", "scale"];
 
-/// Words of a plugin's `policy`.
+/// Valid values of a plugin's `policy`.
 pub(super) const PLUGIN_POLICIES: &[&str] = &[DENY, "read", "list", "write"];
 
-/// What can be allowed on a variable.
+/// Capabilities on a variable.
 pub(super) const VARIABLE_CAPABILITIES: &[&str] = &["read", "list", "write", "destroy", "lock-read", DENY];
 
-/// What can be allowed on a node pool.
+/// Capabilities on a node pool.
 pub(super) const NODE_POOL_CAPABILITIES: &[&str] = &["delete", "read", "write", DENY];
 
-/// What can be allowed on a host volume.
+/// Capabilities on a host volume.
 pub(super) const HOST_VOLUME_CAPABILITIES: &[&str] = &["mount-readonly", "mount-readwrite", DENY];
 
-/// What can be allowed an operator.
+/// Capabilities of the `operator` block.
 pub(super) const OPERATOR_CAPABILITIES: &[&str] =
     &["snapshot-save", "license-read", "keyring-read", "keyring-rotate", "keyring-delete", DENY];
 
-/// What `policy = "read"` of a namespace stands for.
+/// Capabilities implied by a namespace's `policy = "read"`.
 const NAMESPACE_READ: &[&str] = &[
     "list-jobs",
     "parse-job",
@@ -37,7 +37,7 @@ const NAMESPACE_READ: &[&str] = &[
     "host-volume-read",
 ];
 
-/// What `policy = "write"` of a namespace stands for, beside those of `read`.
+/// Capabilities implied by a namespace's `policy = "write"`, in addition to those of `read`.
 const NAMESPACE_WRITE: &[&str] = &[
     "scale-job",
     "submit-job",
@@ -52,7 +52,7 @@ const NAMESPACE_WRITE: &[&str] = &[
     "host-volume-create",
 ];
 
-/// What `policy = "scale"` of a namespace stands for.
+/// Capabilities implied by a namespace's `policy = "scale"`.
 const NAMESPACE_SCALE: &[&str] = &[
     "list-scaling-policies",
     "read-scaling-policy",
@@ -62,7 +62,7 @@ const NAMESPACE_SCALE: &[&str] = &[
     "submit-recommendation",
 ];
 
-/// What can be allowed in a namespace.
+/// Capabilities in a namespace.
 pub(super) const NAMESPACE_CAPABILITIES: &[&str] = &[
     DENY,
     "list-jobs",
@@ -115,7 +115,7 @@ fn add(capabilities: &mut Vec<String>, words: &[&str]) {
     capabilities.extend(words.iter().map(|word| (*word).to_owned()));
 }
 
-/// Adds what a namespace's policy and its capabilities imply, in the peers' order.
+/// Adds the capabilities that a namespace's policy and capabilities imply, in Nomad's order.
 pub(super) fn expand_namespace(policy: &str, capabilities: &mut Vec<String>) {
     match policy {
         "read" => add(capabilities, NAMESPACE_READ),

@@ -1,4 +1,4 @@
-//! Tokens, policies and roles: what each command does; with namespaces, what a snapshot keeps and replicas share.
+//! Tests of the token, policy and role commands, and of their tables and the namespaces in snapshots and on replicas.
 
 use std::collections::BTreeSet;
 
@@ -342,7 +342,7 @@ fn a_policy_is_told_as_the_peers_tell_it() {
     assert_eq!(shown["ACLPolicy"]["JobACL"], json!({"JobID": "j"}));
 }
 
-/// Everything of a state that this file is about.
+/// Returns the parts of a state that this file tests.
 fn all(state: &State) -> impl PartialEq + std::fmt::Debug + use<> {
     (
         state.tokens_from("").cloned().collect::<Vec<_>>(),

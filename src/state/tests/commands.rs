@@ -1,4 +1,4 @@
-//! What each command but the drain's does, and what it refuses.
+//! Tests of the effects and refusals of the node and signing key commands, except drains.
 
 use super::*;
 use smallvec::smallvec;

@@ -1,4 +1,4 @@
-//! How a drain begins, changes, ends and completes.
+//! Tests of starting, changing, cancelling and completing a drain.
 
 use super::*;
 use crate::wire::body::node::{LastDrain, go_time, go_zero_time};

@@ -1,4 +1,4 @@
-//! Fences: a holder that was asleep does no harm, also when the variable went and came meanwhile (R8.1).
+//! Tests that fences refuse a stalled lock holder, even if the variable was deleted and created again (R8.1).
 
 use super::vars::*;
 use super::*;

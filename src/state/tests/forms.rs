@@ -1,4 +1,4 @@
-//! A node as peers read it, against what real servers and agents were seen to send.
+//! Compares the encodings of a node with those recorded from Nomad servers and agents.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! How a lock lives: taken, renewed, graced, given back, ended by time, broken.
+//! Tests of a lock's life cycle: acquisition, renewal, grace, release, expiry and breaking.
 
 use super::vars::*;
 use super::*;

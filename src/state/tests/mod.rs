@@ -1,4 +1,4 @@
-//! Tests of the state as a whole: what each command does, what replicas share, what a snapshot keeps.
+//! Tests of the state as a whole: the effects of commands, agreement between replicas, and snapshots.
 
 mod acl;
 mod commands;

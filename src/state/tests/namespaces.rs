@@ -1,4 +1,4 @@
-//! Namespaces: what each command does.
+//! Tests of the namespace commands.
 
 use super::acl::{namespace, owned, refusal, remove_namespaces};
 use super::vars::{all, delete, set};

@@ -1,4 +1,4 @@
-//! What operators set, keys that come and go, and a snapshot that takes the place of the state (R1.95).
+//! Tests of operator configurations, keyring changes and snapshot restores (R1.95).
 
 use proptest::prelude::*;
 use ring::digest::{SHA256, digest};

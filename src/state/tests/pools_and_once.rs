@@ -1,4 +1,4 @@
-//! Node pools and one-time tokens: what each command does and what a snapshot keeps; and the rows for Nomad's tools.
+//! Tests of node pools and one-time tokens, and of the rows exported for Nomad's tools.
 
 use super::acl::{namespace, owned, policy, refusal, role, token, upsert};
 use super::vars::{all, set};
@@ -14,7 +14,7 @@ fn pool(name: &str) -> Command {
     Command::NodePoolUpsert { pools: vec![pool] }
 }
 
-/// One that ends with the entry at this index.
+/// Returns the command for a one-time token that expires at the time of the entry with this index.
 fn once(accessor: &str, secret: &str, index: u64) -> Command {
     let token = OneTimeToken {
         one_time_secret_id: secret.into(),

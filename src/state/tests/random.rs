@@ -1,4 +1,4 @@
-//! Random sequences of commands: what holds after each, and that replicas agree.
+//! Applies random sequences of commands, checking the invariants after each and that replicas agree.
 
 use std::collections::BTreeSet;
 

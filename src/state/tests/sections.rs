@@ -1,4 +1,4 @@
-//! Tables in snapshots: what each keeps, what older snapshots are, what is refused.
+//! Tests of snapshot sections: round trips, older snapshots, and rejection of invalid ones.
 
 use super::vars::*;
 use super::*;

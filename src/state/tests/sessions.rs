@@ -1,4 +1,4 @@
-//! Sessions: a write is applied once, whoever sends it again is answered the same, and everything has an end.
+//! Tests of sessions: a write is applied once, a retry gets the same result, and sessions and results are bounded.
 
 use proptest::prelude::*;
 

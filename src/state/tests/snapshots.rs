@@ -1,4 +1,4 @@
-//! Snapshots: the same state gives the same bytes, and nothing but these is read.
+//! Tests that the same state gives the same snapshot bytes, and that other bytes are rejected.
 
 use proptest::prelude::*;
 

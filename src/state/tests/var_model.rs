@@ -1,5 +1,5 @@
-//! Random commands about variables and locks, against a model without indexes and without sharing; and what holds
-//! whatever comes.
+//! Checks random variable and lock commands against a simple model without indexes or sharing, and against the
+//! invariants.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What each write to a variable does: each operation, each condition, and what follows from several.
+//! Tests of writes to variables: each operation, each condition, and their combinations.
 
 use std::sync::Arc;
 
@@ -71,7 +71,7 @@ pub(super) fn rows(state: &State) -> Vec<Arc<Var>> {
 }
 
 impl World {
-    /// What became of one write.
+    /// Applies one write and returns its outcome.
     pub(super) fn write(&mut self, op: VarOp) -> VarOutcome {
         outcomes(&self.apply(all([op]))).remove(0)
     }
@@ -100,7 +100,7 @@ fn items(var: &Var) -> Option<&[u8]> {
     var.sealed.as_ref().map(|sealed| &sealed.bytes.0[..])
 }
 
-/// What a write is to come to.
+/// Expected outcome of a write.
 enum Then {
     Written,
     Removed,

@@ -1,4 +1,4 @@
-//! Keys of what queries wait for.
+//! Tests of the keys that blocking queries watch.
 
 use std::collections::BTreeSet;
 

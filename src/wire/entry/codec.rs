@@ -1,4 +1,4 @@
-//! Commands to bytes and back: a small number for each kind, and its fields in order.
+//! Encoding of commands: a numeric tag, followed by the fields in order.
 
 use std::collections::BTreeMap;
 
@@ -60,19 +60,19 @@ mod tag {
     pub(super) const ONE_TIME_TOKENS_EXPIRE: u64 = 44;
 }
 
-/// The newest command that this build can apply, by its number. Servers tell it to each other: see [`is_known_to`].
+/// Tag of the newest command that this build can apply. Servers announce it to each other: see [`is_known_to`].
 pub const NEWEST_COMMAND: u64 = tag::ONE_TIME_TOKENS_EXPIRE;
-/// The newest one of the builds that tell none.
+/// Tag of the newest command in the builds that do not announce one.
 const NEWEST_UNTOLD: u64 = tag::FENCES_FORGET;
 
-/// Whether a build can apply the command with this number that said that `newest` is the newest one it knows; 0 for one that
-/// said nothing.
+/// Returns whether a build that announced `newest` can apply the command with the tag `command`. `newest` is 0 for a
+/// build that announced nothing.
 pub fn is_known_to(newest: u64, command: u64) -> bool {
     command <= newest.max(NEWEST_UNTOLD)
 }
 
 impl Command {
-    /// Its number on disk, which tells kinds of writes apart.
+    /// Returns the tag that identifies this kind of command in the log.
     pub fn tag(&self) -> u64 {
         self.tag_and_len().0
     }

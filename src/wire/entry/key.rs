@@ -1,10 +1,10 @@
-//! A new key of the key ring, as the log holds it: never the key itself, which is on the servers' disks.
+//! Log representation of a new keyring key. The secret key is never in the log, only on the servers' disks.
 
 use crate::wire::msgpack::Bytes;
 use crate::wire_structs;
 
 wire_structs! {
-    /// A key that operators asked for.
+    /// The public part of a key created by a rotation.
     pub struct RootKey {
         /// A UUID.
         key_id: String = "i",
@@ -12,7 +12,7 @@ wire_structs! {
         public_key: Bytes = "p",
         /// Nanoseconds since the Unix epoch.
         create_time: i64 = "t",
-        /// All variables are to be put under it.
+        /// Whether all variables must be re-encrypted under this key.
         rekey: bool = "r",
     }
 }

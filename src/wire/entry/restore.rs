@@ -1,31 +1,32 @@
-//! A snapshot that comes back through the log: a beginning, its bytes in order, an end. What it holds is swapped in
-//! at the end, alike on every replica; one that never ends is dropped by the next beginning.
+//! Log representation of a snapshot restore: a begin entry, the bytes in order, and an end entry.
+//!
+//! Every replica swaps in the new state at the end entry. An unfinished restore is dropped by the next begin entry.
 
 use crate::wire::msgpack::Bytes;
 use crate::wire_structs;
 
 wire_structs! {
-    /// A restore begins; one that was under way is dropped.
+    /// Start of a restore. Drops any restore in progress.
     pub struct RestoreBegin {
-        /// Names the restore in what follows.
+        /// ID by which the following entries refer to the restore.
         id: u64 = "i",
-        /// Bytes of the whole state, as a snapshot holds it.
+        /// Size of the state snapshot in bytes.
         total_bytes: u64 = "t",
     }
-    /// The next bytes of it.
+    /// The next part of the snapshot.
     pub struct RestoreChunk {
-        /// Which restore.
+        /// ID of the restore.
         id: u64 = "i",
-        /// Where they begin.
+        /// Offset of `bytes` in the snapshot.
         offset: u64 = "o",
         /// The bytes.
         bytes: Bytes = "b",
     }
-    /// All bytes were given: the state becomes what they say.
+    /// End of a restore: the snapshot is complete and replaces the state.
     pub struct RestoreEnd {
-        /// Which restore.
+        /// ID of the restore.
         id: u64 = "i",
-        /// SHA-256 of all bytes.
+        /// SHA-256 of the whole snapshot.
         sha256: Bytes = "s",
     }
 }

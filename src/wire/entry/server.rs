@@ -1,32 +1,32 @@
-//! A server of the cluster, as the log holds it.
+//! Log representation of the cluster's servers.
 
 use crate::wire_structs;
 
 wire_structs! {
-    /// Who a member of the cluster is and where it is reached.
+    /// Identity and addresses of a cluster member.
     pub struct ServerRecord {
         /// A UUID.
         id: String = "i",
-        /// As raft names it.
+        /// The server's Raft ID.
         replica: u64 = "r",
         /// Name without the region.
         name: String = "n",
-        /// Its datacenter.
+        /// The server's datacenter.
         datacenter: String = "d",
-        /// `host:port` that its RPC port is reached at.
+        /// `host:port` of the server's RPC listener.
         rpc_addr: String = "a",
-        /// The same for HTTP.
+        /// `host:port` of the server's HTTP listener.
         http_addr: String = "h",
-        /// Its build.
+        /// The server's build version.
         build: String = "b",
-        /// The entry that made it known.
+        /// Index of the entry that added the server.
         create_index: u64 = "c",
-        /// The entry that changed it last.
+        /// Index of the entry that last changed the record.
         modify_index: u64 = "m",
     }
-    /// Who is a member, for an engine that keeps that in its log.
+    /// Cluster membership, for a consensus engine that stores it in its log.
     pub struct Voters {
-        /// As raft names them.
+        /// Raft IDs of the voters.
         voters: Vec<u64> = "v",
     }
 }

@@ -1,4 +1,4 @@
-//! A write's place in its session, and the commands about sessions, as the log holds them.
+//! Log representation of client sessions: the session ID and sequence number of a write, and the body of Session.Open.
 
 use std::sync::Arc;
 
@@ -8,29 +8,29 @@ use crate::wire_structs;
 
 use super::skip_fields;
 
-/// The place of a write in a client's session.
+/// Session ID and sequence number of a write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SessionStamp {
     /// The session's id.
     pub session: u64,
-    /// The number of this write in it.
+    /// Sequence number of the write within the session.
     pub sequence: u64,
-    /// Every write below this number was answered and will not be asked for again.
+    /// The client has received the reply to every write below this sequence number and will not retry them.
     pub acknowledged_below: u64,
-    /// How its answer is made from what the state says; what it is, only the handlers know. Empty when the request
-    /// itself tells.
+    /// Instructions for building the reply from the result, opaque except to the handlers. Empty if the request itself
+    /// is enough.
     pub finish: Arc<[u8]>,
-    /// A refusal is not remembered: the caller waits, and the same write will be proposed again.
+    /// Whether a refusal is left unrecorded, because the caller waits and the same write will be proposed again.
     pub forgets_refusal: bool,
 }
 
-/// Values of a stamp that every version has.
+/// Number of fields that every version has.
 const FIRST_FIELDS: usize = 3;
-/// Values that this version writes.
+/// Number of fields that this version knows.
 const FIELDS: usize = 5;
 
 impl SessionStamp {
-    /// Appends it: a list.
+    /// Encodes the stamp as an array.
     pub(super) fn encode(&self, e: &mut Encoder) {
         let short = self.finish.is_empty() && !self.forgets_refusal;
         e.array(if short { FIRST_FIELDS } else { FIELDS });
@@ -43,7 +43,7 @@ impl SessionStamp {
         }
     }
 
-    /// Reads one, or nil. Values after the known ones are passed over.
+    /// Decodes a stamp or nil. Skips fields after the known ones.
     pub(super) fn decode(d: &mut Decoder<'_>) -> Result<Option<SessionStamp>> {
         let Some(len) = d.array()? else { return Ok(None) };
         if len < FIRST_FIELDS {
@@ -63,17 +63,18 @@ impl SessionStamp {
 }
 
 wire_structs! {
-    /// A session that begins; its id is the index of the entry.
+    /// Parameters of a new session. The session's ID is the index of the entry.
     pub struct SessionOpen {
-        /// What its owner will show.
+        /// Secret that the owner presents to use the session.
         key: SessionKey = "k",
-        /// Nanoseconds without a sign of life after which it is over.
+        /// Nanoseconds of inactivity after which the session expires.
         ttl: i64 = "t",
-        /// What people call the client.
+        /// Human-readable name of the client.
         name: String = "n",
-        /// The server whose own it is; empty for a client's.
+        /// ID of the server that opened the session for its own use; empty for a client's session.
         server_id: String = "s",
-        /// The token that opened it; empty without ACLs.
+        /// The session's owner: the accessor of the token that opened it or, without a token, a node or an address.
+        /// Empty if unknown.
         accessor_id: String = "a",
     }
 }

@@ -1,4 +1,4 @@
-//! Entries as bytes: what is written is read, and nothing else.
+//! Tests of entry encoding: round trips, exact bytes, and rejection of malformed input.
 
 use proptest::collection::{btree_map, vec};
 use proptest::option;

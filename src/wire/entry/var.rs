@@ -1,30 +1,30 @@
-//! Writes to variables and their locks, as the log holds them. Field names are short: every entry carries them.
+//! Log representation of writes to variables and their locks. Field names are short because every entry carries them.
 
 use std::sync::Arc;
 
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result, SharedBytes};
 use crate::wire_structs;
 
-/// What a write does to a variable (`Op` of Variables.Apply).
+/// Kind of a write to a variable (`Op` of Variables.Apply).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum VarOpKind {
     /// Writes the items.
     #[default]
     Set,
-    /// Writes them if the variable is as old as [`VarOp::check_index`] says; 0: if it is not there.
+    /// Writes the items if the variable's ModifyIndex is [`VarOp::check_index`], where 0 means that it does not exist.
     Cas,
-    /// Removes it.
+    /// Deletes the variable.
     Delete,
-    /// Removes it if it is as old as said.
+    /// Deletes the variable if its ModifyIndex is [`VarOp::check_index`].
     DeleteCas,
-    /// Takes its lock, and writes the items.
+    /// Acquires the variable's lock and writes the items.
     LockAcquire,
-    /// Gives its lock back; the items stay.
+    /// Releases the variable's lock and keeps the items.
     LockRelease,
 }
 
 impl VarOpKind {
-    /// All of them, and their words in the API.
+    /// All kinds with their names in the API. A kind's position here is its encoding in the log.
     pub const ALL: [(VarOpKind, &'static str); 6] = [
         (VarOpKind::Set, "set"),
         (VarOpKind::Cas, "cas"),
@@ -34,12 +34,12 @@ impl VarOpKind {
         (VarOpKind::LockRelease, "lock-release"),
     ];
 
-    /// The kind that a word of the API names.
+    /// Returns the kind with this name in the API.
     pub fn from_word(word: &str) -> Option<VarOpKind> {
         VarOpKind::ALL.iter().find(|(_, name)| *name == word).map(|(kind, _)| *kind)
     }
 
-    /// Its word in the API.
+    /// Returns the kind's name in the API.
     pub fn as_word(self) -> &'static str {
         VarOpKind::ALL.iter().find(|(kind, _)| *kind == self).map_or("", |(_, name)| name)
     }
@@ -60,59 +60,59 @@ impl Msg for VarOpKind {
 wire_structs! {
     /// Encrypted items of a variable.
     pub struct Sealed {
-        /// The key of the key ring that sealed it.
+        /// ID of the keyring key that encrypted the items.
         key_id: Arc<str> = "k",
         /// Nonce, ciphertext and tag.
         bytes: SharedBytes = "b",
     }
     /// One write to one variable.
     pub struct VarOp {
-        /// What it does.
+        /// Kind of the write.
         kind: VarOpKind = "o",
         /// Never empty, never `*`.
         namespace: Arc<str> = "n",
         /// Never empty.
         path: Arc<str> = "p",
-        /// The items, sealed; `None` for none.
+        /// The encrypted items, if any.
         sealed: Option<Sealed> = "s",
         /// The ModifyIndex that a check-and-set demands.
         check_index: u64 = "c",
-        /// The lock's id: of the one to take or to give back, or of the one under which a write is made.
+        /// ID of the lock to acquire or release, or of the lock under which the write is made.
         lock_id: String = "l",
-        /// Nanoseconds that an acquired lock holds without being renewed.
+        /// Nanoseconds for which an acquired lock lasts without renewal.
         ttl: i64 = "t",
-        /// Nanoseconds between its end by time and the next acquire.
+        /// Nanoseconds between the lock's expiry and the next possible acquisition.
         lock_delay: i64 = "d",
-        /// What people call the holder.
+        /// Human-readable name of the holder.
         owner: String = "w",
-        /// Above 0: refuse unless no higher fence was seen here (R8.1).
+        /// If above 0, the write is refused when the path has seen a higher fence (R8.1).
         fence: u64 = "f",
-        /// An acquired lock leaves the items of a variable that is there as they are.
+        /// Whether acquiring the lock leaves the items of an existing variable unchanged.
         keep_items: bool = "k",
     }
-    /// Writes that happen all or not at all.
+    /// Writes that are applied atomically.
     pub struct VarApply {
-        /// In order; each sees those before it.
+        /// The writes in order. Each sees the effects of the earlier ones.
         ops: Vec<VarOp> = "o",
     }
-    /// Which lock of which variable.
+    /// Identifies a lock on a variable.
     pub struct LockName {
         /// The variable's namespace.
         namespace: Arc<str> = "n",
-        /// Its path.
+        /// The variable's path.
         path: Arc<str> = "p",
         /// The lock's id.
         lock_id: String = "l",
     }
-    /// Items of a variable under a new key: nothing else about the variable changes.
+    /// A variable's items, re-encrypted under a new key. Nothing else about the variable changes.
     pub struct Resealed {
         /// The variable's namespace.
         namespace: Arc<str> = "n",
-        /// Its path.
+        /// The variable's path.
         path: Arc<str> = "p",
-        /// Left alone when the variable was written since.
+        /// ModifyIndex at which the items were read. A variable that has been written since is skipped.
         modify_index: u64 = "m",
-        /// The same items under the new key.
+        /// The items, encrypted under the new key.
         sealed: Sealed = "s",
     }
 }

@@ -1,4 +1,4 @@
-//! The policy language: what each rule allows, and every error.
+//! Tests of the policy language: the permissions of each rule, and every error.
 
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};

@@ -1,4 +1,4 @@
-//! What several policies allow together: which rule is chosen, and how sets add up.
+//! Tests of combined policies: rule precedence and the union of capability sets.
 
 use proptest::prelude::*;
 use serde_json::Value;
@@ -20,7 +20,7 @@ fn variables(namespace: &str, paths: &str) -> String {
     format!("namespace {namespace:?} {{ variables {{ {} }} }}", paths.collect::<String>())
 }
 
-/// What is allowed on a variable: `lrwdL` for list, read, write, destroy and lock-read.
+/// Returns the capabilities allowed on a variable: `lrwdL` for list, read, write, destroy and lock-read.
 fn allowed(acl: &Acl, namespace: &str, path: &str) -> String {
     let all = [
         (VarCapability::List, 'l'),
@@ -256,7 +256,7 @@ fn nothing_is_more_open_than_at_the_peer() {
     assert_eq!((asked, stricter), (4500, 19));
 }
 
-/// The same by trying every way, for short texts.
+/// Matches a pattern by exhaustive search, as a reference for short texts.
 fn matches_slowly(pattern: &[u8], name: &[u8]) -> bool {
     match (pattern.split_first(), name.split_first()) {
         (None, _) => name.is_empty(),

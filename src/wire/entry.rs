@@ -9,7 +9,7 @@ use crate::wire::body::namespace::Namespace;
 use crate::wire::body::node::{DrainStrategy, NodeEvent};
 use crate::wire::body::node_pool::NodePool;
 use crate::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
-use crate::wire::msgpack::{DecodeError, Decoder, Raw, Result, owned};
+use crate::wire::msgpack::{DecodeError, Decoder, Encoder, Raw, Result, owned};
 
 mod codec;
 pub mod key;
@@ -18,6 +18,7 @@ pub mod server;
 pub mod session;
 pub mod var;
 
+use self::codec::commands;
 use self::key::RootKey;
 use self::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use self::server::ServerRecord;
@@ -27,7 +28,7 @@ use self::var::{LockName, Resealed, VarApply};
 /// Version of the encoding, the first value of each entry.
 pub const ENTRY_VERSION: u64 = 1;
 
-pub use self::codec::{NEWEST_COMMAND, is_known_to};
+pub use self::codec::is_known_to;
 
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,18 +42,18 @@ pub struct Entry {
     pub command: Command,
 }
 
-/// A change to the replicated state.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Command {
+// To add a command, append a row with the next tag. `State::apply_command` then fails to compile until it has an arm
+// for it. Logs outlive builds: never remove a row, or change its tag or its fields.
+commands! {
     /// Changes nothing. A new leader writes it as a barrier.
-    Noop,
+    0 "NoopRequestType" Noop,
     /// Adds or replaces a node (Node.Register).
-    NodeRegister {
+    1 "NodeRegisterRequestType" NodeRegister {
         /// The node as the agent sent it: a map with all its keys, including SecretID.
-        node: Raw,
+        node: Raw as raw_as_bytes,
     },
     /// Changes a node's status (Node.UpdateStatus).
-    NodeUpdateStatus {
+    2 "NodeUpdateStatusRequestType" NodeUpdateStatus {
         /// ID of the node.
         node_id: String,
         /// `initializing`, `ready` or `down`.
@@ -67,12 +68,12 @@ pub enum Command {
         expected_modify_index: Option<u64>,
     },
     /// Removes nodes, all or none (Node.Deregister, Node.BatchDeregister).
-    NodeDeregister {
+    3 "NodeBatchDeregisterRequestType" NodeDeregister {
         /// IDs of the nodes.
         node_ids: Vec<String>,
     },
     /// Sets or removes a drain strategy (Node.UpdateDrain).
-    NodeUpdateDrain {
+    4 "NodeUpdateDrainRequestType" NodeUpdateDrain {
         /// ID of the node.
         node_id: String,
         /// The new strategy; `None` cancels the drain.
@@ -85,191 +86,191 @@ pub enum Command {
         accessor_id: String,
     },
     /// Completes a drain that has nothing left to move: removes the strategy and adds the event `Node drain complete`.
-    NodeDrainComplete {
+    5 "NodeUpdateDrainRequestType" NodeDrainComplete {
         /// ID of the node.
         node_id: String,
     },
     /// Sets a node's scheduling eligibility (Node.UpdateEligibility).
-    NodeUpdateEligibility {
+    6 "NodeUpdateEligibilityRequestType" NodeUpdateEligibility {
         /// ID of the node.
         node_id: String,
         /// `eligible` or `ineligible`.
         eligibility: String,
     },
     /// Appends events to nodes (Node.EmitEvents).
-    NodeEmitEvents {
+    7 "UpsertNodeEventsType" NodeEmitEvents {
         /// Events by node ID.
         events: BTreeMap<String, Vec<NodeEvent>>,
     },
     /// Adds the public half of a signing key. The private half is on the servers' disks, never in the log.
-    SigningKeyAdd {
+    8 "RootKeyMetaUpsertRequestType" SigningKeyAdd {
         /// A UUID, the `kid` of tokens.
         key_id: String,
         /// Raw Ed25519 public key, 32 bytes.
-        public_key: Vec<u8>,
+        public_key: Vec<u8> as byte_string,
         /// Nanoseconds since the Unix epoch.
         create_time: i64,
     },
     /// Writes variables and their locks, all or none (Variables.Apply).
-    VarApply(VarApply),
+    9 "VarApplyStateRequestType" VarApply(body: VarApply),
     /// Sets a lock's deadline to the entry's time plus the lock's TTL (Variables.RenewLock). No index changes.
-    LockRenew(LockName),
-    /// Discards the fences of a namespace's deleted variables, at an operator's request.
-    FencesForget {
-        /// Name of the namespace; `*` resets the global floor.
-        namespace: String,
-    },
+    10 "VarApplyStateRequestType" LockRenew(body: LockName),
     /// Releases expired locks, except those that have since been renewed or released. Proposed by the leader.
-    LocksExpire {
+    11 "VarApplyStateRequestType" LocksExpire {
         /// The locks that the leader found expired.
         locks: Vec<LockName>,
     },
     /// Extends every lock's deadline to at least the entry's time plus `grace`, at most once between two renewals
     /// (R8.3). Proposed by a new leader.
-    LocksGrace {
+    12 "VarApplyStateRequestType" LocksGrace {
         /// Grace period in nanoseconds.
         grace: i64,
     },
     /// Releases a lock regardless of its holder, without the lock delay (R8.10).
-    LockBreak {
+    13 "VarApplyStateRequestType" LockBreak {
         /// The variable's namespace.
         namespace: String,
         /// The variable's path.
         path: String,
     },
     /// Replaces the items of variables with the same items encrypted under another key.
-    VarReseal {
+    14 "VarApplyStateRequestType" VarReseal {
         /// The re-encrypted items.
         items: Vec<Resealed>,
     },
     /// Creates the first management token (ACL.Bootstrap).
-    AclBootstrap {
+    15 "ACLTokenBootstrapRequestType" AclBootstrap {
         /// The complete token.
-        token: Box<AclToken>,
+        token: Box<AclToken> as boxed,
         /// Index of the previous bootstrap, or 0 if there was none. Any other value is refused.
         reset_index: u64,
     },
     /// Adds or replaces tokens (ACL.UpsertTokens). A known accessor keeps its secret, CreateTime and CreateIndex.
-    AclUpsertTokens {
+    16 "ACLTokenUpsertRequestType" AclUpsertTokens {
         /// Complete tokens, including their secrets. Indexes are set from the entry.
         tokens: Vec<AclToken>,
     },
     /// Removes tokens. Unknown ones are skipped (the handler has already refused them).
-    AclDeleteTokens {
+    17 "ACLTokenDeleteRequestType" AclDeleteTokens {
         /// Accessor IDs of the tokens.
         accessor_ids: Vec<String>,
     },
     /// Removes those of the tokens whose ExpirationTime has passed at the entry's time. Proposed by the leader.
-    AclExpireTokens {
+    18 "ACLTokenDeleteRequestType" AclExpireTokens {
         /// Accessor IDs of the tokens.
         accessor_ids: Vec<String>,
     },
     /// Adds or replaces policies (ACL.UpsertPolicies).
-    AclUpsertPolicies {
+    19 "ACLPolicyUpsertRequestType" AclUpsertPolicies {
         /// Complete policies. Indexes are set from the entry.
         policies: Vec<AclPolicy>,
     },
     /// Removes policies. Unknown ones are skipped.
-    AclDeletePolicies {
+    20 "ACLPolicyDeleteRequestType" AclDeletePolicies {
         /// Names of the policies.
         names: Vec<String>,
     },
     /// Adds or replaces roles (ACL.UpsertRoles).
-    AclUpsertRoles {
+    21 "ACLRolesUpsertRequestType" AclUpsertRoles {
         /// Complete roles. Indexes are set from the entry.
         roles: Vec<AclRole>,
     },
     /// Removes roles. Unknown ones are skipped.
-    AclDeleteRoles {
+    22 "ACLRolesDeleteByIDRequestType" AclDeleteRoles {
         /// IDs of the roles.
         ids: Vec<String>,
     },
     /// Adds or replaces namespaces (Namespace.UpsertNamespaces).
-    NamespaceUpsert {
+    23 "NamespaceUpsertRequestType" NamespaceUpsert {
         /// Complete namespaces. Indexes are set from the entry.
         namespaces: Vec<Namespace>,
     },
     /// Removes namespaces, all or none (Namespace.DeleteNamespaces).
-    NamespaceDelete {
+    24 "NamespaceDeleteRequestType" NamespaceDelete {
         /// Names of the namespaces.
         names: Vec<String>,
     },
-    /// Adds or replaces node pools (NodePool.UpsertNodePools).
-    NodePoolUpsert {
-        /// Complete pools. Indexes are set from the entry.
-        pools: Vec<NodePool>,
-    },
-    /// Removes node pools, all or none (NodePool.DeleteNodePools).
-    NodePoolDelete {
-        /// Names of the pools.
-        names: Vec<String>,
-    },
-    /// Adds a one-time token, replacing any other for the same ACL token (ACL.UpsertOneTimeToken).
-    OneTimeTokenUpsert {
-        /// The complete one-time token. Indexes are set from the entry.
-        token: OneTimeToken,
-    },
-    /// Consumes a one-time token (ACL.ExchangeOneTimeToken). Refused if the secret is unknown or the token has expired.
-    OneTimeTokenTake {
-        /// Secret of the one-time token.
-        secret_id: String,
-    },
-    /// Removes expired one-time tokens (ACL.ExpireOneTimeTokens).
-    OneTimeTokensExpire,
     /// Removes a key from the keyring (Keyring.Delete). Refused for the newest key, and while a variable is encrypted
     /// under the key.
-    RootKeyDelete {
+    25 "RootKeyMetaDeleteRequestType" RootKeyDelete {
         /// ID of the key.
         key_id: String,
     },
     /// Sets the autopilot configuration (Operator.AutopilotSetConfiguration).
-    AutopilotSet {
+    26 "AutopilotRequestType" AutopilotSet {
         /// The whole configuration.
         config: AutopilotConfig,
         /// Whether to apply it only if `config.modify_index` matches the stored configuration.
         cas: bool,
     },
     /// Sets the scheduler configuration, which is only stored and served (Operator.SchedulerSetConfiguration).
-    SchedulerSet {
+    27 "SchedulerConfigRequestType" SchedulerSet {
         /// The whole configuration.
         config: SchedulerConfiguration,
         /// Whether to apply it only if `config.modify_index` matches the stored configuration.
         cas: bool,
     },
     /// Starts restoring a snapshot.
-    RestoreBegin(RestoreBegin),
+    28 "RestoreRequestType" RestoreBegin(body: RestoreBegin),
     /// Adds bytes to the restore in progress.
-    RestoreChunk(RestoreChunk),
+    29 "RestoreRequestType" RestoreChunk(body: RestoreChunk),
     /// Finishes the restore by replacing the state with the snapshot.
-    RestoreEnd(RestoreEnd),
+    30 "RestoreRequestType" RestoreEnd(body: RestoreEnd),
     /// Adds a key to the keyring and makes it the active key for signing and encryption (Keyring.Rotate).
-    RootKeyAdd(RootKey),
+    31 "RootKeyMetaUpsertRequestType" RootKeyAdd(body: RootKey),
     /// Adds a server to the servers table or updates its record. Proposed by the leader.
-    ServerUpsert(ServerRecord),
+    32 "ServerUpsertRequestType" ServerUpsert(body: ServerRecord),
     /// Removes a server from the servers table. Proposed by the leader.
-    ServerRemove {
+    33 "ServerUpsertRequestType" ServerRemove {
         /// ID of the server.
         id: String,
     },
     /// Makes every server compute a digest of its state at this entry, for comparison (R8.18). Proposed by the leader.
-    DigestMark,
+    34 "NoopRequestType" DigestMark,
     /// Opens a session (Session.Open).
-    SessionOpen(SessionOpen),
+    35 "SessionRequestType" SessionOpen(body: SessionOpen),
     /// Extends the deadline of an idle session (Session.KeepAlive). No index changes.
-    SessionKeepAlive {
+    36 "SessionRequestType" SessionKeepAlive {
         /// ID of the session.
         id: u64,
     },
     /// Closes a session (Session.Close).
-    SessionClose {
+    37 "SessionRequestType" SessionClose {
         /// ID of the session.
         id: u64,
     },
     /// Closes expired sessions, except those that have since been active. Proposed by the leader.
-    SessionsExpire {
+    38 "SessionRequestType" SessionsExpire {
         /// IDs of the sessions.
         ids: Vec<u64>,
     },
+    /// Discards the fences of a namespace's deleted variables, at an operator's request.
+    39 "VarApplyStateRequestType" FencesForget {
+        /// Name of the namespace; `*` resets the global floor.
+        namespace: String,
+    },
+    /// Adds or replaces node pools (NodePool.UpsertNodePools).
+    40 "NodePoolUpsertRequestType" NodePoolUpsert {
+        /// Complete pools. Indexes are set from the entry.
+        pools: Vec<NodePool>,
+    },
+    /// Removes node pools, all or none (NodePool.DeleteNodePools).
+    41 "NodePoolDeleteRequestType" NodePoolDelete {
+        /// Names of the pools.
+        names: Vec<String>,
+    },
+    /// Adds a one-time token, replacing any other for the same ACL token (ACL.UpsertOneTimeToken).
+    42 "OneTimeTokenUpsertRequestType" OneTimeTokenUpsert {
+        /// The complete one-time token. Indexes are set from the entry.
+        token: OneTimeToken,
+    },
+    /// Consumes a one-time token (ACL.ExchangeOneTimeToken). Refused if the secret is unknown or the token has expired.
+    43 "OneTimeTokenDeleteRequestType" OneTimeTokenTake {
+        /// Secret of the one-time token.
+        secret_id: String,
+    },
+    /// Removes expired one-time tokens (ACL.ExpireOneTimeTokens).
+    44 "OneTimeTokenExpireRequestType" OneTimeTokensExpire,
 }
 
 /// Number of array elements before the command's fields: version, time, session, tag.

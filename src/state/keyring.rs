@@ -34,6 +34,14 @@ pub struct SigningKey {
     pub rekey: bool,
 }
 
+impl SigningKey {
+    /// Creates a key whose indexes are not yet set.
+    pub(super) fn new(key_id: &str, public_key: &[u8], create_time: i64, rekey: bool) -> SigningKey {
+        let (key_id, public_key) = (key_id.to_owned(), public_key.to_vec());
+        SigningKey { key_id, public_key, create_time, rekey, ..SigningKey::default() }
+    }
+}
+
 /// The keys, newest last. There are few.
 #[derive(Clone, Debug)]
 pub(super) struct SigningKeys {

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::state::Applied;
 use crate::state::nodes::At;
 use crate::state::secret::same_secret;
 use crate::state::var::{Var, VarLock};
 use crate::state::vars::{Vars, key_of};
+use crate::state::{Applied, ApplyResult};
 use crate::wire::entry::var::{LockName, Resealed};
 
 /// Error text for releasing the lock of a variable that does not exist.
@@ -111,37 +111,39 @@ impl Vars {
         row
     }
 
-    /// Applies Variables.RenewLock. Returns Nomad's error text if the renewal is refused.
+    /// Applies Variables.RenewLock. Refusals have Nomad's error texts.
     ///
     /// A lock cannot be renewed after its deadline, although it stays held until its delay has passed.
-    pub(super) fn renew(&mut self, at: At, name: &LockName) -> Option<&'static str> {
+    pub(super) fn renew(&mut self, at: At, name: &LockName) -> Applied {
         let key = key_of(&name.namespace, &name.path);
-        let Some(var) = self.table.row(&key) else { return Some("RPC Error:: 404,variable doesn't exist") };
-        let Some(lock) = &var.lock else { return Some("RPC Error:: 409,variable doesn't hold a lock") };
+        let Some(var) = self.table.row(&key) else { return refused("RPC Error:: 404,variable doesn't exist") };
+        let Some(lock) = &var.lock else { return refused("RPC Error:: 409,variable doesn't hold a lock") };
         if !same_secret(&name.lock_id, &lock.id) || at.time_unix_nanos > lock.deadline {
-            return Some("RPC Error:: 409,attempting to modify locked variable");
+            return refused("RPC Error:: 409,attempting to modify locked variable");
         }
         let deadline = at.time_unix_nanos.saturating_add(lock.ttl);
         let renewed = VarLock { deadline, graced: false, ..VarLock::clone(lock) };
         self.set_lock(&key, renewed);
-        None
+        Applied::default()
     }
 
     /// Releases the locks that are due. Skips any that has since been renewed, released or acquired by another holder.
-    pub(super) fn expire(&mut self, at: At, names: &[LockName], applied: &mut Applied) {
+    pub(super) fn expire(&mut self, at: At, names: &[LockName]) -> Applied {
+        let mut applied = Applied::default();
         for name in names {
             let key = key_of(&name.namespace, &name.path);
             let Some(var) = self.table.row(&key).cloned() else { continue };
             let is_due = var.lock.as_ref().is_some_and(|lock| lock.due() <= at.time_unix_nanos);
             if is_due && var.is_locked_by(&name.lock_id) {
-                self.unlock(at, &key, &var, var.fence, applied);
+                self.unlock(at, &key, &var, var.fence, &mut applied);
             }
         }
+        applied
     }
 
     /// Gives every lock holder at least `grace` nanoseconds to find the new leader. A lock is extended only once
     /// between renewals, so that rapid leader changes cannot keep a dead holder's lock alive (R8.3).
-    pub(super) fn grace(&mut self, at: At, grace: i64) {
+    pub(super) fn grace(&mut self, at: At, grace: i64) -> Applied {
         let least = at.time_unix_nanos.saturating_add(grace);
         let keys: Vec<Arc<str>> = self.locks.keys().cloned().collect();
         for key in keys {
@@ -151,32 +153,32 @@ impl Vars {
                 self.set_lock(&key, graced);
             }
         }
+        Applied::default()
     }
 
-    /// Releases a lock immediately, regardless of its holder (R8.10). Returns the error text if that is refused.
-    pub(super) fn break_lock(
-        &mut self,
-        at: At,
-        namespace: &str,
-        path: &str,
-        applied: &mut Applied,
-    ) -> Option<&'static str> {
+    /// Releases a lock immediately, regardless of its holder (R8.10).
+    pub(super) fn break_lock(&mut self, at: At, namespace: &str, path: &str) -> Applied {
         let key = key_of(namespace, path);
-        let Some(var) = self.table.row(&key).cloned() else { return Some(NO_VARIABLE) };
+        let Some(var) = self.table.row(&key).cloned() else { return refused(NO_VARIABLE) };
         if var.lock.is_none() {
-            return Some(NO_LOCK);
+            return refused(NO_LOCK);
         }
-        self.unlock(at, &key, &var, var.fence, applied);
-        None
+        let mut applied = Applied::default();
+        self.unlock(at, &key, &var, var.fence, &mut applied);
+        applied
     }
 
-    /// Replaces a variable's items with re-encrypted ones, unless it has been written since. Clients see no change.
-    pub(super) fn reseal(&mut self, item: &Resealed) {
-        let key = key_of(&item.namespace, &item.path);
-        let Some(var) = self.table.row(&key).filter(|var| var.modify_index == item.modify_index) else { return };
-        let var = Arc::clone(var);
-        let sealed = self.sealed(var.sealed.as_ref(), Some(&item.sealed));
-        self.replace_unseen(&key, Arc::new(Var { sealed, ..without_items(&var) }));
+    /// Replaces the items of variables with re-encrypted ones, skipping any variable that has been written since.
+    /// Clients see no change.
+    pub(super) fn reseal(&mut self, items: &[Resealed]) -> Applied {
+        for item in items {
+            let key = key_of(&item.namespace, &item.path);
+            let Some(var) = self.table.row(&key).filter(|var| var.modify_index == item.modify_index) else { continue };
+            let var = Arc::clone(var);
+            let sealed = self.sealed(var.sealed.as_ref(), Some(&item.sealed));
+            self.replace_unseen(&key, Arc::new(Var { sealed, ..without_items(&var) }));
+        }
+        Applied::default()
     }
 
     /// Updates a lock's deadline, which does not count as a change to its variable.
@@ -186,6 +188,10 @@ impl Vars {
             Arc::make_mut(row).lock = Some(Arc::new(lock));
         }
     }
+}
+
+fn refused(why: &str) -> Applied {
+    Applied { result: ApplyResult::Refused(why.to_owned()), ..Applied::default() }
 }
 
 /// Clones a variable without its items, which may be large.

@@ -161,69 +161,15 @@ impl State {
         Applied { result, ..Applied::default() }
     }
 
+    /// Passes a command to the table that it changes.
+    ///
+    /// The match must have no wildcard arm, so that a command without an arm fails to compile.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     fn apply_command(&mut self, at: At, command: &Command) -> Applied {
         match command {
-            Command::Noop => Applied::default(),
-            Command::SigningKeyAdd { key_id, public_key, create_time } => {
-                let (key_id, public_key) = (key_id.clone(), public_key.clone());
-                let key = SigningKey { key_id, public_key, create_time: *create_time, ..SigningKey::default() };
-                self.signing_keys.add(at.index, key)
-            }
-            Command::RootKeyAdd(key) => self.signing_keys.add(
-                at.index,
-                SigningKey {
-                    key_id: key.key_id.clone(),
-                    public_key: key.public_key.0.clone(),
-                    create_time: key.create_time,
-                    rekey: key.rekey,
-                    ..SigningKey::default()
-                },
-            ),
-            command @ (Command::VarApply(_)
-            | Command::LockRenew(_)
-            | Command::LocksExpire { .. }
-            | Command::LocksGrace { .. }
-            | Command::LockBreak { .. }
-            | Command::FencesForget { .. }
-            | Command::VarReseal { .. }) => self.apply_to_vars(at, command),
-            command @ (Command::AclBootstrap { .. }
-            | Command::AclUpsertTokens { .. }
-            | Command::AclDeleteTokens { .. }
-            | Command::AclExpireTokens { .. }
-            | Command::AclUpsertPolicies { .. }
-            | Command::AclDeletePolicies { .. }
-            | Command::AclUpsertRoles { .. }
-            | Command::AclDeleteRoles { .. }
-            | Command::OneTimeTokenUpsert { .. }
-            | Command::OneTimeTokenTake { .. }
-            | Command::OneTimeTokensExpire) => self.apply_to_acl(at, command),
-            command @ (Command::NamespaceUpsert { .. } | Command::NamespaceDelete { .. }) => {
-                self.apply_to_namespaces(at, command)
-            }
-            command @ (Command::NodePoolUpsert { .. } | Command::NodePoolDelete { .. }) => {
-                self.apply_to_node_pools(at, command)
-            }
-            command @ (Command::RootKeyDelete { .. }
-            | Command::AutopilotSet { .. }
-            | Command::SchedulerSet { .. }
-            | Command::RestoreBegin(_)
-            | Command::RestoreChunk(_)
-            | Command::RestoreEnd(_)) => self.apply_to_operator(at, command),
-            command @ (Command::ServerUpsert(_) | Command::ServerRemove { .. } | Command::DigestMark) => {
-                self.apply_to_servers(at, command)
-            }
-            command @ (Command::SessionOpen(_)
-            | Command::SessionKeepAlive { .. }
-            | Command::SessionClose { .. }
-            | Command::SessionsExpire { .. }) => self.apply_to_sessions(at, command),
-            command => self.apply_to_nodes(at, command),
-        }
-    }
+            Command::Noop | Command::DigestMark => Applied::default(),
 
-    fn apply_to_nodes(&mut self, at: At, command: &Command) -> Applied {
-        let nodes = &mut self.nodes;
-        match command {
-            Command::NodeRegister { node } => nodes.register(at, &node.0),
+            Command::NodeRegister { node } => self.nodes.register(at, &node.0),
             Command::NodeUpdateStatus {
                 node_id,
                 status,
@@ -239,20 +185,73 @@ impl State {
                     identity_signing_key_id,
                     expected_modify_index: *expected_modify_index,
                 };
-                nodes.update_status(at, node_id, &update)
+                self.nodes.update_status(at, node_id, &update)
             }
-            Command::NodeDeregister { node_ids } => nodes.deregister(at, node_ids),
+            Command::NodeDeregister { node_ids } => self.nodes.deregister(at, node_ids),
             Command::NodeUpdateDrain { node_id, strategy, mark_eligible, meta, accessor_id } => {
                 let update =
                     DrainUpdate { strategy: strategy.as_ref(), mark_eligible: *mark_eligible, meta, accessor_id };
-                nodes.update_drain(at, node_id, &update)
+                self.nodes.update_drain(at, node_id, &update)
             }
-            Command::NodeDrainComplete { node_id } => nodes.drain_complete(at, node_id),
+            Command::NodeDrainComplete { node_id } => self.nodes.drain_complete(at, node_id),
             Command::NodeUpdateEligibility { node_id, eligibility } => {
-                nodes.update_eligibility(at, node_id, eligibility)
+                self.nodes.update_eligibility(at, node_id, eligibility)
             }
-            Command::NodeEmitEvents { events } => nodes.emit_events(at, events),
-            _ => Applied::default(),
+            Command::NodeEmitEvents { events } => self.nodes.emit_events(at, events),
+
+            Command::SigningKeyAdd { key_id, public_key, create_time } => {
+                self.signing_keys.add(at.index, SigningKey::new(key_id, public_key, *create_time, false))
+            }
+            Command::RootKeyAdd(key) => {
+                let key = SigningKey::new(&key.key_id, &key.public_key.0, key.create_time, key.rekey);
+                self.signing_keys.add(at.index, key)
+            }
+            Command::RootKeyDelete { key_id } => {
+                let is_used = self.is_key_used(key_id);
+                self.signing_keys.delete(at.index, key_id, is_used)
+            }
+
+            Command::VarApply(body) => self.vars.write_all(at, &body.ops),
+            Command::VarReseal { items } => self.vars.reseal(items),
+            Command::LockRenew(name) => self.vars.renew(at, name),
+            Command::LocksExpire { locks } => self.vars.expire(at, locks),
+            Command::LocksGrace { grace } => self.vars.grace(at, *grace),
+            Command::LockBreak { namespace, path } => self.vars.break_lock(at, namespace, path),
+            Command::FencesForget { namespace } => self.vars.forget_fences(namespace),
+
+            Command::AclBootstrap { token, reset_index } => self.acl.bootstrap(at, token, *reset_index),
+            Command::AclUpsertTokens { tokens } => self.acl.upsert_tokens(at, tokens),
+            Command::AclDeleteTokens { accessor_ids } => self.acl.delete_tokens(at, accessor_ids, |_| true),
+            Command::AclExpireTokens { accessor_ids } => {
+                self.acl.delete_tokens(at, accessor_ids, |token| token.is_expired(at.time_unix_nanos))
+            }
+            Command::AclUpsertPolicies { policies } => self.acl.upsert_policies(at, policies),
+            Command::AclDeletePolicies { names } => self.acl.delete_policies(at, names),
+            Command::AclUpsertRoles { roles } => self.acl.upsert_roles(at, roles),
+            Command::AclDeleteRoles { ids } => self.acl.delete_roles(at, ids),
+            Command::OneTimeTokenUpsert { token } => self.acl.one_time.upsert(at, token),
+            Command::OneTimeTokenTake { secret_id } => self.acl.one_time.take(at, secret_id),
+            Command::OneTimeTokensExpire => self.acl.one_time.expire(at),
+
+            Command::NamespaceUpsert { namespaces } => self.namespaces.upsert(at, namespaces),
+            Command::NamespaceDelete { names } => self.delete_namespaces(at, names),
+
+            Command::NodePoolUpsert { pools } => self.node_pools.upsert(at, pools),
+            Command::NodePoolDelete { names } => self.node_pools.delete(at, names),
+
+            Command::AutopilotSet { config, cas } => self.set_autopilot(at, config, *cas),
+            Command::SchedulerSet { config, cas } => self.set_scheduler(at, config, *cas),
+            Command::RestoreBegin(begin) => self.operator.begin(begin),
+            Command::RestoreChunk(chunk) => self.operator.take(chunk),
+            Command::RestoreEnd(end) => self.end_restore(at, end),
+
+            Command::ServerUpsert(record) => self.servers.put(at, record),
+            Command::ServerRemove { id } => self.servers.remove(at, id),
+
+            Command::SessionOpen(open) => self.sessions.open(at, open),
+            Command::SessionKeepAlive { id } => self.sessions.keep_alive(at, *id),
+            Command::SessionClose { id } => self.sessions.close(at, *id),
+            Command::SessionsExpire { ids } => self.sessions.expire(at, ids),
         }
     }
 

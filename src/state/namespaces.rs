@@ -13,7 +13,6 @@ use crate::state::table::{Table, lowered};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::namespace::Namespace;
-use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
 /// Name of the namespace that always exists.
@@ -64,7 +63,7 @@ impl Namespaces {
         });
     }
 
-    fn upsert(&mut self, at: At, asked: &[Namespace]) -> Applied {
+    pub(super) fn upsert(&mut self, at: At, asked: &[Namespace]) -> Applied {
         for one in asked {
             let mut namespace = one.clone();
             namespace.create_index = self.table.row(&one.name).map_or(at.index.0, |known| known.create_index);
@@ -99,17 +98,8 @@ fn changed() -> Applied {
 }
 
 impl State {
-    /// Applies a command about namespaces.
-    pub(super) fn apply_to_namespaces(&mut self, at: At, command: &Command) -> Applied {
-        match command {
-            Command::NamespaceUpsert { namespaces } => self.namespaces.upsert(at, namespaces),
-            Command::NamespaceDelete { names } => self.delete_namespaces(at, names),
-            _ => Applied::default(),
-        }
-    }
-
     /// Deletes all of the namespaces, or none.
-    fn delete_namespaces(&mut self, at: At, names: &[String]) -> Applied {
+    pub(super) fn delete_namespaces(&mut self, at: At, names: &[String]) -> Applied {
         let names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         for name in &names {
             let why = if *name == DEFAULT {

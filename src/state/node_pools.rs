@@ -14,7 +14,6 @@ use crate::state::table::{Table, lowered};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::node_pool::NodePool;
-use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
 /// The explicitly created node pools.
@@ -45,7 +44,7 @@ impl NodePools {
         });
     }
 
-    fn upsert(&mut self, at: At, asked: &[NodePool]) -> Applied {
+    pub(super) fn upsert(&mut self, at: At, asked: &[NodePool]) -> Applied {
         for one in asked {
             let mut pool = one.clone();
             pool.create_index = self.table.row(&one.name).map_or(at.index.0, |known| known.create_index);
@@ -57,7 +56,7 @@ impl NodePools {
     }
 
     /// Deletes all of the pools, or none.
-    fn delete(&mut self, at: At, names: &[String]) -> Applied {
+    pub(super) fn delete(&mut self, at: At, names: &[String]) -> Applied {
         let names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         if let Some(missing) = names.iter().find(|name| self.table.row(name).is_none()) {
             let why = format!("node pool {missing} not found");
@@ -92,15 +91,6 @@ fn changed() -> Applied {
 }
 
 impl State {
-    /// Applies a command about node pools.
-    pub(super) fn apply_to_node_pools(&mut self, at: At, command: &Command) -> Applied {
-        match command {
-            Command::NodePoolUpsert { pools } => self.node_pools.upsert(at, pools),
-            Command::NodePoolDelete { names } => self.node_pools.delete(at, names),
-            _ => Applied::default(),
-        }
-    }
-
     /// Returns the pool with this name, if it was explicitly created.
     pub fn node_pool(&self, name: &str) -> Option<&Arc<NodePool>> {
         self.node_pools.table.row(name)

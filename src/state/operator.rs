@@ -17,7 +17,6 @@ use crate::state::watch::{Touched, WatchKey};
 use crate::state::{Applied, ApplyResult, State, snapshot};
 use crate::wire::archive::MAX_STATE_BYTES;
 use crate::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
-use crate::wire::entry::Command;
 use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
@@ -50,38 +49,27 @@ impl std::fmt::Debug for Staged {
 }
 
 impl State {
-    /// Applies a command about keys, configurations and restores.
-    pub(super) fn apply_to_operator(&mut self, at: At, command: &Command) -> Applied {
-        match command {
-            Command::RootKeyDelete { key_id } => {
-                let is_used = self.is_key_used(key_id);
-                self.signing_keys.delete(at.index, key_id, is_used)
-            }
-            Command::AutopilotSet { config, cas } => {
-                let stored = self.autopilot_config();
-                let (create_index, modify_index) = (stored.create_index, stored.modify_index);
-                if *cas && config.modify_index != modify_index {
-                    return no_match();
-                }
-                let config = AutopilotConfig { create_index, modify_index: at.index.0, ..config.clone() };
-                self.operator.autopilot = Some(Arc::new(config));
-                self.configured(at)
-            }
-            Command::SchedulerSet { config, cas } => {
-                let stored = self.scheduler_config();
-                let (create_index, modify_index) = (stored.create_index, stored.modify_index);
-                if *cas && config.modify_index != modify_index {
-                    return no_match();
-                }
-                let config = SchedulerConfiguration { create_index, modify_index: at.index.0, ..config.clone() };
-                self.operator.scheduler = Some(Arc::new(config));
-                self.configured(at)
-            }
-            Command::RestoreBegin(begin) => self.operator.begin(begin),
-            Command::RestoreChunk(chunk) => self.operator.take(chunk),
-            Command::RestoreEnd(end) => self.end_restore(at, end),
-            _ => Applied::default(),
+    /// Sets the autopilot configuration; with `cas`, only if its ModifyIndex matches the stored one.
+    pub(super) fn set_autopilot(&mut self, at: At, config: &AutopilotConfig, cas: bool) -> Applied {
+        let stored = self.autopilot_config();
+        if cas && config.modify_index != stored.modify_index {
+            return no_match();
         }
+        let config = AutopilotConfig { create_index: stored.create_index, modify_index: at.index.0, ..config.clone() };
+        self.operator.autopilot = Some(Arc::new(config));
+        self.configured(at)
+    }
+
+    /// Sets the scheduler configuration; with `cas`, only if its ModifyIndex matches the stored one.
+    pub(super) fn set_scheduler(&mut self, at: At, config: &SchedulerConfiguration, cas: bool) -> Applied {
+        let stored = self.scheduler_config();
+        if cas && config.modify_index != stored.modify_index {
+            return no_match();
+        }
+        let config =
+            SchedulerConfiguration { create_index: stored.create_index, modify_index: at.index.0, ..config.clone() };
+        self.operator.scheduler = Some(Arc::new(config));
+        self.configured(at)
     }
 
     fn configured(&mut self, at: At) -> Applied {
@@ -126,7 +114,7 @@ impl State {
     }
 
     /// Replaces the whole state with the staged snapshot, if that is complete and valid.
-    fn end_restore(&mut self, at: At, end: &RestoreEnd) -> Applied {
+    pub(super) fn end_restore(&mut self, at: At, end: &RestoreEnd) -> Applied {
         let bytes = match self.operator.staged(end) {
             Ok(bytes) => bytes,
             Err(why) => return refused(&why),
@@ -163,7 +151,7 @@ impl State {
 }
 
 impl Operator {
-    fn begin(&mut self, begin: &RestoreBegin) -> Applied {
+    pub(super) fn begin(&mut self, begin: &RestoreBegin) -> Applied {
         if begin.total_bytes > MAX_STATE_BYTES {
             return refused(&format!("state in snapshot is larger than {MAX_STATE_BYTES} bytes"));
         }
@@ -172,7 +160,7 @@ impl Operator {
         Applied::default()
     }
 
-    fn take(&mut self, chunk: &RestoreChunk) -> Applied {
+    pub(super) fn take(&mut self, chunk: &RestoreChunk) -> Applied {
         let Some(staged) = self.restore.as_mut().filter(|staged| staged.id == chunk.id) else {
             return refused(NOT_UNDER_WAY);
         };

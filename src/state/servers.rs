@@ -9,7 +9,6 @@ use crate::state::sections::{Section, tag};
 use crate::state::table::{Table, lowered};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, State};
-use crate::wire::entry::Command;
 use crate::wire::entry::server::ServerRecord;
 use crate::wire::msgpack::Msg;
 
@@ -20,7 +19,7 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    fn put(&mut self, at: At, record: &ServerRecord) -> Applied {
+    pub(super) fn put(&mut self, at: At, record: &ServerRecord) -> Applied {
         let mut record = record.clone();
         record.create_index = self.table.row(&record.id).map_or(at.index.0, |known| known.create_index);
         record.modify_index = at.index.0;
@@ -28,7 +27,7 @@ impl Servers {
         changed()
     }
 
-    fn remove(&mut self, at: At, id: &str) -> Applied {
+    pub(super) fn remove(&mut self, at: At, id: &str) -> Applied {
         if self.table.remove(at.index, id).is_some() { changed() } else { Applied::default() }
     }
 
@@ -64,15 +63,6 @@ fn changed() -> Applied {
 }
 
 impl State {
-    /// Applies a command about servers.
-    pub(super) fn apply_to_servers(&mut self, at: At, command: &Command) -> Applied {
-        match command {
-            Command::ServerUpsert(record) => self.servers.put(at, record),
-            Command::ServerRemove { id } => self.servers.remove(at, id),
-            _ => Applied::default(),
-        }
-    }
-
     /// Returns the servers in ID order. A server that has always run alone is not listed.
     pub fn servers(&self) -> impl Iterator<Item = &Arc<ServerRecord>> {
         self.servers.table.rows()

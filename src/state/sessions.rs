@@ -183,7 +183,7 @@ impl Sessions {
         session.answers.insert(stamp.sequence, bytes);
     }
 
-    fn open(&mut self, at: At, open: &SessionOpen) -> Applied {
+    pub(super) fn open(&mut self, at: At, open: &SessionOpen) -> Applied {
         if open.server_id.is_empty() {
             if self.of_clients >= MAX_SESSIONS {
                 return refused(&format!("there are {MAX_SESSIONS} sessions, more are not kept"));
@@ -235,14 +235,14 @@ impl Sessions {
         self.by_time.remove(&(session.noted, id));
     }
 
-    fn keep_alive(&mut self, at: At, id: u64) -> Applied {
+    pub(super) fn keep_alive(&mut self, at: At, id: u64) -> Applied {
         let Some(session) = self.by_id.get_mut(&id) else { return refused(SESSION_EXPIRED) };
         let session = Arc::make_mut(session);
         session.active = session.active.max(at.time_unix_nanos);
         Applied::default()
     }
 
-    fn close(&mut self, at: At, id: u64) -> Applied {
+    pub(super) fn close(&mut self, at: At, id: u64) -> Applied {
         if !self.by_id.contains_key(&id) {
             return refused(SESSION_EXPIRED);
         }
@@ -251,7 +251,7 @@ impl Sessions {
     }
 
     /// Closes the sessions that have expired at the entry's time, and reschedules the others for their deadlines.
-    fn expire(&mut self, at: At, ids: &[u64]) -> Applied {
+    pub(super) fn expire(&mut self, at: At, ids: &[u64]) -> Applied {
         for id in ids {
             let Some(session) = self.by_id.get_mut(id) else { continue };
             let deadline = session.deadline();
@@ -300,17 +300,6 @@ fn refused(why: &str) -> Applied {
 }
 
 impl State {
-    /// Applies a command about sessions.
-    pub(super) fn apply_to_sessions(&mut self, at: At, command: &Command) -> Applied {
-        match command {
-            Command::SessionOpen(open) => self.sessions.open(at, open),
-            Command::SessionKeepAlive { id } => self.sessions.keep_alive(at, *id),
-            Command::SessionClose { id } => self.sessions.close(at, *id),
-            Command::SessionsExpire { ids } => self.sessions.expire(at, ids),
-            _ => Applied::default(),
-        }
-    }
-
     /// Returns the session with this ID.
     pub fn session(&self, id: u64) -> Option<&Arc<Session>> {
         self.sessions.by_id.get(&id)

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::state::Applied;
 use crate::state::locks::{NO_LOCK, NO_VARIABLE, without_items};
 use crate::state::nodes::At;
 use crate::state::var::{Var, VarLock, VarOutcome};
 use crate::state::vars::{Vars, with_key};
 use crate::state::watch::Touched;
+use crate::state::{Applied, ApplyResult};
 use crate::wire::entry::var::{VarOp, VarOpKind};
 
 /// Highest fence that a write may carry. The values above it are left for lock acquisitions.
@@ -30,10 +30,11 @@ struct Write<'a> {
 
 impl Vars {
     /// Applies all of the writes or none, and returns the outcome of each. Each write sees the earlier ones.
-    pub(super) fn write_all(&mut self, at: At, ops: &[VarOp], applied: &mut Applied) -> SmallVec<[VarOutcome; 1]> {
+    pub(super) fn write_all(&mut self, at: At, ops: &[VarOp]) -> Applied {
+        let mut applied = Applied::default();
         // A write that is refused has changed nothing by itself.
         let before = (ops.len() > 1).then(|| self.clone());
-        let mut outcomes: SmallVec<[VarOutcome; 1]> = ops.iter().map(|op| self.write(at, op, applied)).collect();
+        let mut outcomes: SmallVec<[VarOutcome; 1]> = ops.iter().map(|op| self.write(at, op, &mut applied)).collect();
         if !outcomes.iter().all(|outcome| matches!(outcome, VarOutcome::Ok(_))) {
             if let Some(before) = before {
                 *self = before;
@@ -44,7 +45,7 @@ impl Vars {
                 *outcome = VarOutcome::Skipped;
             }
         }
-        outcomes
+        Applied { result: ApplyResult::Vars(outcomes), ..applied }
     }
 
     fn write(&mut self, at: At, op: &VarOp, applied: &mut Applied) -> VarOutcome {

@@ -19,8 +19,7 @@ use crate::state::nodes::At;
 use crate::state::table::Table;
 use crate::state::usage::{Usage, Used};
 use crate::state::var::{DueLock, Var};
-use crate::state::{Applied, ApplyResult, State};
-use crate::wire::entry::Command;
+use crate::state::{Applied, State};
 use crate::wire::entry::var::Sealed;
 
 /// Variables, their locks' deadlines, and the fences of those that were removed.
@@ -158,6 +157,12 @@ impl Vars {
         note(&removed, true, applied);
     }
 
+    /// Discards the fences of a namespace's deleted variables.
+    pub(super) fn forget_fences(&mut self, namespace: &str) -> Applied {
+        self.fences.forget_all_of(namespace);
+        Applied::default()
+    }
+
     /// Caps every row's indexes at `most` and sets the table's index to it. Fences are kept: they may exceed the index
     /// of a later lock acquisition, which accounts for that.
     pub(super) fn lower_indexes(&mut self, most: Index) {
@@ -209,42 +214,6 @@ fn note(var: &Arc<Var>, deleted: bool, applied: &mut Applied) {
 }
 
 impl State {
-    /// Applies a command about variables and locks.
-    pub(super) fn apply_to_vars(&mut self, at: At, command: &Command) -> Applied {
-        let vars = &mut self.vars;
-        let mut applied = Applied::default();
-        let refusal = match command {
-            Command::VarApply(body) => {
-                let outcomes = vars.write_all(at, &body.ops, &mut applied);
-                applied.result = ApplyResult::Vars(outcomes);
-                return applied;
-            }
-            Command::LockRenew(name) => vars.renew(at, name),
-            Command::LocksExpire { locks } => {
-                vars.expire(at, locks, &mut applied);
-                None
-            }
-            Command::LocksGrace { grace } => {
-                vars.grace(at, *grace);
-                None
-            }
-            Command::LockBreak { namespace, path } => vars.break_lock(at, namespace, path, &mut applied),
-            Command::FencesForget { namespace } => {
-                vars.fences.forget_all_of(namespace);
-                None
-            }
-            Command::VarReseal { items } => {
-                items.iter().for_each(|item| vars.reseal(item));
-                None
-            }
-            _ => None,
-        };
-        if let Some(why) = refusal {
-            applied.result = ApplyResult::Refused(why.to_owned());
-        }
-        applied
-    }
-
     /// Returns the variable at a path.
     pub fn var(&self, namespace: &str, path: &str) -> Option<&Arc<Var>> {
         self.vars.row(namespace, path)

@@ -17,7 +17,7 @@ const DENIED: &str = "Permission denied";
 
 /// The one-time tokens, by the accessor of their ACL token.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OneTimeTokens {
+pub(in crate::state) struct OneTimeTokens {
     table: Table<OneTimeToken>,
     secrets: SecretIndex,
 }
@@ -64,14 +64,14 @@ impl OneTimeTokens {
         candidates.into_iter().find(|token| same_secret(&token.one_time_secret_id, secret_id))
     }
 
-    pub(super) fn upsert(&mut self, at: At, asked: &OneTimeToken) -> Applied {
+    pub(in crate::state) fn upsert(&mut self, at: At, asked: &OneTimeToken) -> Applied {
         self.expire(at);
         let (create_index, modify_index) = (at.index.0, at.index.0);
         self.put(at.index, OneTimeToken { create_index, modify_index, ..asked.clone() });
         Applied::default()
     }
 
-    pub(super) fn take(&mut self, at: At, secret_id: &str) -> Applied {
+    pub(in crate::state) fn take(&mut self, at: At, secret_id: &str) -> Applied {
         let good = self.by_secret(secret_id).filter(|token| !is_over(token, at.time_unix_nanos)).cloned();
         let Some(token) = good else {
             return Applied { result: ApplyResult::Refused(DENIED.to_owned()), ..Applied::default() };
@@ -80,7 +80,7 @@ impl OneTimeTokens {
         Applied::default()
     }
 
-    pub(super) fn expire(&mut self, at: At) -> Applied {
+    pub(in crate::state) fn expire(&mut self, at: At) -> Applied {
         let over = self.table.rows().filter(|token| is_over(token, at.time_unix_nanos)).cloned();
         for token in over.collect::<Vec<_>>() {
             self.remove(at.index, &token.accessor_id);

@@ -18,7 +18,6 @@ use crate::state::table::{Table, lowered};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken};
-use crate::wire::entry::Command;
 
 /// Tokens, policies, roles, and the index of the last bootstrap.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +31,7 @@ pub(in crate::state) struct AclTables {
     /// Role IDs by name.
     role_names: OrdMap<Arc<str>, Arc<str>>,
     pub(super) bootstrap_index: Index,
-    pub(super) one_time: OneTimeTokens,
+    pub(in crate::state) one_time: OneTimeTokens,
 }
 
 impl AclTables {
@@ -110,7 +109,7 @@ impl AclTables {
         self.one_time.lower_indexes(most);
     }
 
-    fn bootstrap(&mut self, at: At, token: &AclToken, reset_index: u64) -> Applied {
+    pub(in crate::state) fn bootstrap(&mut self, at: At, token: &AclToken, reset_index: u64) -> Applied {
         let made = self.bootstrap_index.0;
         if reset_index != made {
             return refused(if reset_index == 0 {
@@ -129,7 +128,7 @@ impl AclTables {
         }
     }
 
-    fn upsert_tokens(&mut self, at: At, tokens: &[AclToken]) -> Applied {
+    pub(in crate::state) fn upsert_tokens(&mut self, at: At, tokens: &[AclToken]) -> Applied {
         // Validate all tokens before writing any.
         let tokens: Result<Vec<_>, _> = tokens.iter().map(|token| self.written_token(at, token)).collect();
         let tokens = match tokens {
@@ -161,7 +160,12 @@ impl AclTables {
         Token::new(body).ok_or_else(|| "the token's expiration time is malformed".to_owned())
     }
 
-    fn delete_tokens(&mut self, at: At, accessor_ids: &[String], doomed: impl Fn(&Token) -> bool) -> Applied {
+    pub(in crate::state) fn delete_tokens(
+        &mut self,
+        at: At,
+        accessor_ids: &[String],
+        doomed: impl Fn(&Token) -> bool,
+    ) -> Applied {
         let mut events = Vec::new();
         for accessor_id in accessor_ids {
             if !self.tokens.row(accessor_id).is_some_and(|token| doomed(token)) {
@@ -174,7 +178,7 @@ impl AclTables {
         changed_if_any(events)
     }
 
-    fn upsert_policies(&mut self, at: At, policies: &[AclPolicy]) -> Applied {
+    pub(in crate::state) fn upsert_policies(&mut self, at: At, policies: &[AclPolicy]) -> Applied {
         let mut events = Vec::with_capacity(policies.len());
         for asked in policies {
             let mut body = asked.clone();
@@ -188,12 +192,12 @@ impl AclTables {
         changed_if_any(events)
     }
 
-    fn delete_policies(&mut self, at: At, names: &[String]) -> Applied {
+    pub(in crate::state) fn delete_policies(&mut self, at: At, names: &[String]) -> Applied {
         let removed = names.iter().filter_map(|name| self.policies.remove(at.index, name));
         changed_if_any(removed.map(|policy| Event::of_policy(events::ACL_POLICY_DELETED, &policy)).collect())
     }
 
-    fn upsert_roles(&mut self, at: At, roles: &[AclRole]) -> Applied {
+    pub(in crate::state) fn upsert_roles(&mut self, at: At, roles: &[AclRole]) -> Applied {
         let before = self.clone();
         for asked in roles {
             if self.role_names.get(asked.name.as_str()).is_some_and(|id| **id != *asked.id) {
@@ -209,7 +213,7 @@ impl AclTables {
         if roles.is_empty() { Applied::default() } else { changed(Vec::new()) }
     }
 
-    fn delete_roles(&mut self, at: At, ids: &[String]) -> Applied {
+    pub(in crate::state) fn delete_roles(&mut self, at: At, ids: &[String]) -> Applied {
         let mut any = false;
         for id in ids {
             self.forget_role(id);
@@ -247,27 +251,6 @@ fn changed_if_any(events: Vec<Event>) -> Applied {
 }
 
 impl State {
-    /// Applies a command about tokens, policies and roles.
-    pub(in crate::state) fn apply_to_acl(&mut self, at: At, command: &Command) -> Applied {
-        let acl = &mut self.acl;
-        match command {
-            Command::AclBootstrap { token, reset_index } => acl.bootstrap(at, token, *reset_index),
-            Command::AclUpsertTokens { tokens } => acl.upsert_tokens(at, tokens),
-            Command::AclDeleteTokens { accessor_ids } => acl.delete_tokens(at, accessor_ids, |_| true),
-            Command::AclExpireTokens { accessor_ids } => {
-                acl.delete_tokens(at, accessor_ids, |token| token.is_expired(at.time_unix_nanos))
-            }
-            Command::AclUpsertPolicies { policies } => acl.upsert_policies(at, policies),
-            Command::AclDeletePolicies { names } => acl.delete_policies(at, names),
-            Command::AclUpsertRoles { roles } => acl.upsert_roles(at, roles),
-            Command::AclDeleteRoles { ids } => acl.delete_roles(at, ids),
-            Command::OneTimeTokenUpsert { token } => acl.one_time.upsert(at, token),
-            Command::OneTimeTokenTake { secret_id } => acl.one_time.take(at, secret_id),
-            Command::OneTimeTokensExpire => acl.one_time.expire(at),
-            _ => Applied::default(),
-        }
-    }
-
     /// Returns the token with this accessor.
     pub fn token(&self, accessor_id: &str) -> Option<&Arc<Token>> {
         self.acl.tokens.row(accessor_id)

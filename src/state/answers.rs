@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::ApplyResult;
-use crate::state::snapshot::fields;
+use crate::state::section::fields;
 use crate::state::var::{Var, VarOutcome};
 use crate::state::var_rows::{VAR_FIELDS, decode_var, encode_var};
 use crate::wire::entry::Command;

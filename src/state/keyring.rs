@@ -6,8 +6,11 @@
 use std::sync::Arc;
 
 use crate::base::id::Index;
+use crate::state::section::{NomadRows, Section, encode, tag};
 use crate::state::watch::WatchKey;
-use crate::state::{Applied, ApplyResult};
+use crate::state::{Applied, ApplyResult, State};
+use crate::wire::body::keyring::RootKeyMeta;
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
 /// Bytes of a raw Ed25519 public key.
 const PUBLIC_KEY_BYTES: usize = 32;
@@ -43,16 +46,10 @@ impl SigningKey {
 }
 
 /// The keys, newest last. There are few.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct SigningKeys {
-    keys: Arc<[Arc<SigningKey>]>,
+    keys: Arc<Vec<Arc<SigningKey>>>,
     index: Index,
-}
-
-impl Default for SigningKeys {
-    fn default() -> SigningKeys {
-        SigningKeys { keys: Arc::new([]), index: Index(0) }
-    }
 }
 
 impl SigningKeys {
@@ -64,9 +61,9 @@ impl SigningKeys {
         self.index
     }
 
-    /// What a snapshot holds.
-    pub(super) fn restored(keys: Vec<SigningKey>, index: Index) -> SigningKeys {
-        SigningKeys { keys: keys.into_iter().map(Arc::new).collect(), index }
+    /// Returns the ID of the active key for Nomad's tools, or `none` if there is no key.
+    pub(super) fn newest_id(&self) -> &str {
+        self.keys.last().map_or("none", |key| key.key_id.as_str())
     }
 
     /// Adds a key. Adding a known key changes nothing: it is a retry after a lost reply.
@@ -109,20 +106,87 @@ impl SigningKeys {
 
     /// Appends the current keys, `here`, to those of a restored snapshot. No key is lost, and the active key stays
     /// active.
-    pub(super) fn join(&mut self, here: &SigningKeys) {
+    fn join(&mut self, here: &SigningKeys) {
         let is_here = |key: &Arc<SigningKey>| here.keys.iter().any(|other| other.key_id == key.key_id);
-        self.keys = self.keys.iter().filter(|key| !is_here(key)).chain(&*here.keys).cloned().collect();
+        self.keys = Arc::new(self.keys.iter().filter(|key| !is_here(key)).chain(&*here.keys).cloned().collect());
     }
 
     /// Caps every key's indexes at `most` and sets the table's index to it.
-    pub(super) fn lower_indexes(&mut self, most: Index) {
+    fn lower_indexes(&mut self, most: Index) {
         let lowered = |key: &Arc<SigningKey>| {
             let mut key = SigningKey::clone(key);
             key.create_index = key.create_index.min(most.0);
             key.modify_index = key.modify_index.min(most.0);
             Arc::new(key)
         };
-        self.keys = self.keys.iter().map(lowered).collect();
+        self.keys = Arc::new(self.keys.iter().map(lowered).collect());
         self.index = most;
     }
+}
+
+/// Snapshot section of the keys, newest last.
+pub(super) const SECTION: Section = Section {
+    tag: tag::SIGNING_KEYS,
+    name: "signing keys",
+    introduced_with: None,
+    index: State::signing_keys_index,
+    rows: |state| Box::new(state.signing_keys().iter().map(|key| encode(|e| encode_key(key, e)))),
+    restore_row: |state, d| {
+        Arc::make_mut(&mut state.signing_keys.keys).push(Arc::new(decode_key(d)?));
+        Ok(())
+    },
+    restore_index: |state, index| state.signing_keys.index = index,
+    on_restore: |restored, current, _| restored.signing_keys.join(&current.signing_keys),
+    lower_indexes: |state, most| state.signing_keys.lower_indexes(most),
+    listed_rows: |_| 0,
+    nomad_rows: Some(NomadRows {
+        position: 3,
+        kind: 24,
+        rows: |state| {
+            let newest = state.signing_keys.newest_id();
+            Box::new(state.signing_keys().iter().map(move |key| encode(|e| encode_for_nomad(key, newest, e))))
+        },
+    }),
+};
+
+fn encode_key(key: &SigningKey, e: &mut Encoder) {
+    e.array(6);
+    e.str(&key.key_id);
+    e.bytes(&key.public_key);
+    e.i64(key.create_time);
+    e.u64(key.create_index);
+    e.u64(key.modify_index);
+    e.bool(key.rekey);
+}
+
+fn decode_key(d: &mut Decoder<'_>) -> Decoded<SigningKey> {
+    let len = d.array()?.unwrap_or(0);
+    let later = len.checked_sub(4).ok_or_else(|| d.error("a field is missing"))?;
+    let mut key = SigningKey {
+        key_id: Msg::decode(d)?,
+        public_key: d.bytes()?.to_vec(),
+        create_time: d.i64()?,
+        create_index: d.u64()?,
+        ..SigningKey::default()
+    };
+    // The first builds wrote the fields up to here.
+    key.modify_index = if later > 0 { d.u64()? } else { key.create_index };
+    key.rekey = later > 1 && d.bool()?;
+    (2..later).try_for_each(|_| d.skip())?;
+    Ok(key)
+}
+
+/// Encodes a key's metadata for Nomad's tools.
+fn encode_for_nomad(key: &SigningKey, newest: &str, e: &mut Encoder) {
+    let state = if key.key_id == newest { "active" } else { "inactive" };
+    RootKeyMeta {
+        key_id: key.key_id.clone(),
+        algorithm: "aes256-gcm".to_owned(),
+        create_time: key.create_time,
+        create_index: key.create_index,
+        modify_index: key.modify_index,
+        state: state.to_owned(),
+        publish_time: 0,
+    }
+    .encode(e);
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use crate::state::nodes::At;
 use crate::state::secret::same_secret;
+use crate::state::table::At;
 use crate::state::var::{Var, VarLock};
 use crate::state::vars::{Vars, key_of};
 use crate::state::{Applied, ApplyResult};

@@ -2,6 +2,8 @@
 //!
 //! In a server, only the consensus thread applies entries. Other threads read immutable clones of the state.
 //!
+//! `sections.rs` lists the tables and explains how to add one.
+//!
 //! The state has no clock: all time comes from the entries. The same entries produce the same state, and the same
 //! snapshot bytes, on every server.
 
@@ -14,11 +16,13 @@ mod locks;
 mod namespaces;
 pub mod node;
 mod node_pools;
+mod node_rows;
 mod nodes;
 mod operator;
 pub mod peer_rows;
 mod registration;
 mod secret;
+mod section;
 mod sections;
 mod servers;
 mod session_rows;
@@ -49,11 +53,12 @@ use self::keyring::{SigningKey, SigningKeys};
 use self::namespaces::Namespaces;
 use self::node::Node;
 use self::node_pools::NodePools;
-use self::nodes::{At, DrainUpdate, Nodes, StatusUpdate};
+use self::nodes::{DrainUpdate, Nodes, StatusUpdate};
 use self::operator::Operator;
 pub use self::secret::same_secret_bytes;
 use self::servers::Servers;
 use self::sessions::{Place, Sessions};
+use self::table::At;
 use self::var::VarOutcome;
 use self::vars::Vars;
 use self::watch::Touched;
@@ -243,7 +248,7 @@ impl State {
             Command::SchedulerSet { config, cas } => self.set_scheduler(at, config, *cas),
             Command::RestoreBegin(begin) => self.operator.begin(begin),
             Command::RestoreChunk(chunk) => self.operator.take(chunk),
-            Command::RestoreEnd(end) => self.end_restore(at, end),
+            Command::RestoreEnd(end) => self.end_restore(end),
 
             Command::ServerUpsert(record) => self.servers.put(at, record),
             Command::ServerRemove { id } => self.servers.remove(at, id),
@@ -293,20 +298,6 @@ impl State {
         const NODE_BYTES: u64 = 4096;
         let variables: u64 = self.used().map(|(_, used)| used.bytes).sum();
         variables + self.row_count() as u64 * ROW_BYTES + self.node_count() as u64 * NODE_BYTES
-    }
-
-    /// Returns the number of rows in the tables that clients can list.
-    pub fn row_count(&self) -> usize {
-        [
-            self.node_count(),
-            self.var_count(),
-            self.session_count(),
-            self.acl.row_count(),
-            self.namespaces.len(),
-            self.node_pools.len(),
-        ]
-        .iter()
-        .sum()
     }
 
     /// Returns the index of the last change to the nodes table, or 0 if it was never written.

@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::acl::{hashes, settle_nil};
-use crate::state::nodes::At;
-use crate::state::sections::{Section, tag};
-use crate::state::table::{Table, lowered};
+use crate::state::section::{NomadRows, Section, tag};
+use crate::state::table::{At, Table, lowered};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::namespace::Namespace;
@@ -41,11 +40,6 @@ impl Default for Namespaces {
 }
 
 impl Namespaces {
-    /// Returns the number of namespaces.
-    pub(super) fn len(&self) -> usize {
-        self.table.len()
-    }
-
     /// Adds or replaces a namespace.
     fn put(&mut self, index: Index, mut namespace: Namespace) {
         let Namespace { capabilities, node_pool_configuration, vault_configuration, .. } = &mut namespace;
@@ -56,7 +50,7 @@ impl Namespaces {
     }
 
     /// Caps every row's indexes at `most` and sets the table's index to it.
-    pub(super) fn lower_indexes(&mut self, most: Index) {
+    fn lower_indexes(&mut self, most: Index) {
         self.table.lower(most, |namespace| {
             let mut namespace = namespace.clone();
             lowered(most, &mut namespace.create_index, &mut namespace.modify_index).then_some(namespace)
@@ -79,6 +73,8 @@ impl Namespaces {
 /// it.
 pub(super) const SECTION: Section = Section {
     tag: tag::NAMESPACES,
+    name: "namespaces",
+    introduced_with: None,
     index: State::namespaces_index,
     rows: |state| Box::new(state.namespaces.table.rows().map(|namespace| namespace.to_bytes())),
     restore_row: |state, d| {
@@ -91,6 +87,14 @@ pub(super) const SECTION: Section = Section {
         Ok(())
     },
     restore_index: |state, index| state.namespaces.table.touch(index),
+    on_restore: |_, _, _| {},
+    lower_indexes: |state, most| state.namespaces.lower_indexes(most),
+    listed_rows: |state| state.namespaces.table.len(),
+    nomad_rows: Some(NomadRows {
+        position: 0,
+        kind: 64,
+        rows: |state| Box::new(state.namespaces.table.rows().map(|namespace| namespace.to_bytes())),
+    }),
 };
 
 fn changed() -> Applied {

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::acl::hashes;
-use crate::state::nodes::At;
-use crate::state::sections::{Section, tag};
-use crate::state::table::{Table, lowered};
+use crate::state::section::{NomadRows, Section, tag};
+use crate::state::table::{At, Table, lowered};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::node_pool::NodePool;
+use crate::wire::entry::CommandTag;
 use crate::wire::msgpack::Msg;
 
 /// The explicitly created node pools.
@@ -23,21 +23,12 @@ pub(super) struct NodePools {
 }
 
 impl NodePools {
-    /// Returns the number of pools.
-    pub(super) fn len(&self) -> usize {
-        self.table.len()
-    }
-
     fn put(&mut self, index: Index, pool: NodePool) {
         self.table.put(index, pool.name.as_str().into(), Arc::new(pool));
     }
 
-    /// Makes every index above `most` that one, and the table's own too. A table that nobody wrote stays as it is: it is
-    /// in no snapshot then, and builds that do not know it can read them.
-    pub(super) fn lower_indexes(&mut self, most: Index) {
-        if self.table.index() == Index(0) {
-            return;
-        }
+    /// Caps every row's indexes at `most` and sets the table's index to it.
+    fn lower_indexes(&mut self, most: Index) {
         self.table.lower(most, |pool| {
             let mut pool = pool.clone();
             lowered(most, &mut pool.create_index, &mut pool.modify_index).then_some(pool)
@@ -72,6 +63,8 @@ impl NodePools {
 /// Snapshot section of the node pools.
 pub(super) const SECTION: Section = Section {
     tag: tag::NODE_POOLS,
+    name: "node pools",
+    introduced_with: Some(CommandTag::OneTimeTokensExpire),
     index: State::node_pools_index,
     rows: |state| Box::new(state.node_pools.table.rows().map(|pool| pool.to_bytes())),
     restore_row: |state, d| {
@@ -84,6 +77,14 @@ pub(super) const SECTION: Section = Section {
         Ok(())
     },
     restore_index: |state, index| state.node_pools.table.touch(index),
+    on_restore: |_, _, _| {},
+    lower_indexes: |state, most| state.node_pools.lower_indexes(most),
+    listed_rows: |state| state.node_pools.table.len(),
+    nomad_rows: Some(NomadRows {
+        position: 1,
+        kind: 28,
+        rows: |state| Box::new(state.node_pools().map(|pool| pool.to_bytes())),
+    }),
 };
 
 fn changed() -> Applied {

@@ -15,7 +15,7 @@ use crate::state::events::{self, Event};
 use crate::state::node::{MAX_EVENTS, Node, NodeStatus};
 use crate::state::registration::Registration;
 use crate::state::secret::{SecretIndex, same_secret};
-use crate::state::table::Table;
+use crate::state::table::{At, Table};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult};
 use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent, go_time, go_zero_time};
@@ -24,14 +24,6 @@ use crate::wire::msgpack::Bytes;
 const NOT_FOUND: &str = "node not found";
 const CLUSTER: &str = "Cluster";
 const DRAIN: &str = "Drain";
-
-/// Index and leader's time of the entry that is being applied.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct At {
-    pub(super) index: Index,
-    /// Nanoseconds since the Unix epoch.
-    pub(super) time_unix_nanos: i64,
-}
 
 impl At {
     fn unix_seconds(self) -> i64 {

@@ -11,8 +11,8 @@ use imbl::Vector;
 use ring::digest::{SHA256, digest};
 
 use crate::base::id::Index;
-use crate::state::nodes::At;
-use crate::state::sections::{Section, tag};
+use crate::state::section::{Rows, Section, fields, tag};
+use crate::state::table::At;
 use crate::state::watch::{Touched, WatchKey};
 use crate::state::{Applied, ApplyResult, State, snapshot};
 use crate::wire::archive::MAX_STATE_BYTES;
@@ -114,39 +114,16 @@ impl State {
     }
 
     /// Replaces the whole state with the staged snapshot, if that is complete and valid.
-    pub(super) fn end_restore(&mut self, at: At, end: &RestoreEnd) -> Applied {
+    pub(super) fn end_restore(&mut self, end: &RestoreEnd) -> Applied {
         let bytes = match self.operator.staged(end) {
             Ok(bytes) => bytes,
             Err(why) => return refused(&why),
         };
-        let mut restored = match snapshot::read(&bytes) {
-            Ok(restored) => restored,
+        match snapshot::read(&bytes) {
+            Ok(restored) => self.replace_with(restored),
             Err(error) => return refused(&error.to_string()),
-        };
-        restored.signing_keys.join(&self.signing_keys);
-        // Who the servers are is a fact of this cluster, not of the one that was saved.
-        restored.servers = self.servers.clone();
-        restored.sessions.join(&self.sessions, at.index);
-        restored.lower_indexes(at.index);
-        restored.operator.restore = None;
-        // One that was used since would be good again.
-        restored.acl.forget_one_time_tokens();
-        restored.index = self.index;
-        restored.time_unix_nanos = self.time_unix_nanos;
-        *self = restored;
+        }
         Applied { touched: Touched { everything: true, ..Touched::default() }, ..Applied::default() }
-    }
-
-    /// Makes every index above `most` that one, and every table's own too: all of it changed there.
-    fn lower_indexes(&mut self, most: Index) {
-        self.nodes.lower_indexes(most);
-        self.signing_keys.lower_indexes(most);
-        self.vars.lower_indexes(most);
-        self.acl.lower_indexes(most);
-        self.namespaces.lower_indexes(most);
-        self.node_pools.lower_indexes(most);
-        self.operator.lower_indexes(most);
-        self.servers.lower_indexes(most);
     }
 }
 
@@ -231,22 +208,34 @@ fn row(kind: u64, body: &impl Msg) -> Vec<u8> {
 /// Snapshot section of the configurations that were set.
 pub(super) const CONFIGURATIONS: Section = Section {
     tag: tag::OPERATOR,
+    name: "configurations",
+    introduced_with: None,
     index: |state| state.operator.index,
     rows,
     restore_row,
     restore_index: |state, index| state.operator.index = index,
+    on_restore: |_, _, _| {},
+    lower_indexes: |state, most| state.operator.lower_indexes(most),
+    listed_rows: |_| 0,
+    nomad_rows: None,
 };
 
 /// Snapshot section of a restore in progress: its ID and size, then its chunks.
 pub(super) const RESTORE: Section = Section {
     tag: tag::RESTORE,
+    name: "restore",
+    introduced_with: None,
     index: |_| Index(0),
     rows: staged_rows,
     restore_row: restore_staged_row,
     restore_index: |_, _| {},
+    on_restore: |restored, _, _| restored.operator.restore = None,
+    lower_indexes: |_, _| {},
+    listed_rows: |_| 0,
+    nomad_rows: None,
 };
 
-fn rows(state: &State) -> Box<dyn Iterator<Item = Vec<u8>> + '_> {
+fn rows(state: &State) -> Rows<'_> {
     let autopilot = state.operator.autopilot.iter().map(|config| row(ROW_AUTOPILOT, &**config));
     let scheduler = state.operator.scheduler.iter().map(|config| row(ROW_SCHEDULER, &**config));
     Box::new(autopilot.chain(scheduler))
@@ -254,7 +243,7 @@ fn rows(state: &State) -> Box<dyn Iterator<Item = Vec<u8>> + '_> {
 
 fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
     let unknown = d.error("unknown row of operators");
-    snapshot::fields(d, 2, |d| {
+    fields(d, 2, |d| {
         match d.u64()? {
             ROW_AUTOPILOT => state.operator.autopilot = Some(Arc::new(Msg::decode(d)?)),
             ROW_SCHEDULER => state.operator.scheduler = Some(Arc::new(Msg::decode(d)?)),
@@ -264,7 +253,7 @@ fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
     })
 }
 
-fn staged_rows(state: &State) -> Box<dyn Iterator<Item = Vec<u8>> + '_> {
+fn staged_rows(state: &State) -> Rows<'_> {
     let begin = state
         .operator
         .restore
@@ -283,7 +272,7 @@ fn staged_rows(state: &State) -> Box<dyn Iterator<Item = Vec<u8>> + '_> {
 fn restore_staged_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
     let malformed = d.error("a row of a restore is malformed");
     let operator = &mut state.operator;
-    let applied = snapshot::fields(d, 2, |d| {
+    let applied = fields(d, 2, |d| {
         Ok(match d.u64()? {
             ROW_RESTORE => operator.begin(&Msg::decode(d)?),
             ROW_CHUNK => {

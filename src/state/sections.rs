@@ -1,88 +1,91 @@
-//! The tables of a snapshot beside the nodes and the signing keys: each a section that says how its rows are written
-//! and read.
+//! The list of all replicated tables. Snapshots, restores, digests, row counts and the export for Nomad's tools iterate
+//! over it.
 //!
-//! A new table is a new row of [`SECTIONS`]; tags are never given out twice. A build that meets a tag it does not know
-//! refuses the snapshot: it would lose what is in it.
+//! To add a table:
+//!
+//! 1. Write a module with the table, a method for each of its commands, and a [`Section`] with a new [`tag`].
+//! 2. Append its commands to the table in [`crate::wire::entry`].
+//! 3. Give [`State`] a field for it, and an arm for each command in `apply_command`.
+//! 4. Append a row to [`SECTIONS`].
+//!
+//! A build that meets an unknown tag refuses the snapshot, because it would lose that section's data.
 
-use crate::base::id::Index;
 use crate::state::acl::stored;
-use crate::state::{State, namespaces, node_pools, operator, servers, session_rows, var_rows};
-use crate::wire::entry::Command;
-use crate::wire::msgpack::{Decoder, Result as Decoded};
+use crate::state::section::{Section, tag};
+use crate::state::{State, keyring, namespaces, node_pools, node_rows, operator, servers, session_rows, var_rows};
 
-/// One table in a snapshot.
-pub(super) struct Section {
-    /// Names it on disk.
-    pub(super) tag: u64,
-    /// The table's index.
-    pub(super) index: fn(&State) -> Index,
-    /// Its rows, each one msgpack value, always in the same order. An iterator whose `size_hint` is exact spares a walk
-    /// through all of them.
-    pub(super) rows: fn(&State) -> Box<dyn Iterator<Item = Vec<u8>> + '_>,
-    /// Reads one row into the state: refuses one that comes out of order, and passes over values that a later build
-    /// added to it (`snapshot::fields`).
-    pub(super) restore_row: fn(&mut State, &mut Decoder<'_>) -> Decoded<()>,
-    /// Comes after the last row: the table's index, and whatever follows from the rows as a whole.
-    pub(super) restore_index: fn(&mut State, Index),
+/// Maximum number of sections that a snapshot's header may list.
+pub(super) const MAX_SECTIONS: usize = 64;
+
+/// Defines [`SECTIONS`] from rows of the form `section => field`, and fails the build if a field of [`State`] has no
+/// row. If several sections store one field, only the first names it.
+macro_rules! sections {
+    ($($section:path $(=> $field:ident)?,)*) => {
+        /// All sections, in the order of snapshots and digests. New ones go at the end.
+        pub(super) const SECTIONS: &[Section] = &[$($section),*];
+
+        // An error here means that a field of `State` has no row below, and would be lost in snapshots.
+        const _: fn(&State) = |State { index: _, time_unix_nanos: _, $($($field: _,)?)* }| {};
+    };
 }
 
-/// All of them, in the order in which they are written.
-pub(super) const SECTIONS: &[Section] = &[
-    var_rows::VARS,
+sections! {
+    node_rows::SECTION => nodes,
+    keyring::SECTION => signing_keys,
+    var_rows::VARS => vars,
     var_rows::FENCES,
-    stored::TOKENS,
+    stored::TOKENS => acl,
     stored::POLICIES,
     stored::ROLES,
     stored::BOOTSTRAP,
-    namespaces::SECTION,
-    operator::CONFIGURATIONS,
+    namespaces::SECTION => namespaces,
+    operator::CONFIGURATIONS => operator,
     operator::RESTORE,
-    servers::SECTION,
-    session_rows::SECTION,
-    node_pools::SECTION,
+    servers::SECTION => servers,
+    session_rows::SECTION => sessions,
+    node_pools::SECTION => node_pools,
     stored::ONE_TIME_TOKENS,
-];
-
-/// Sections up to this one are in every digest of a state, also without any row. A later one is left out until somebody has
-/// written to it: servers of the build before, which do not know it, then find the same digest.
-pub(super) const IN_EVERY_DIGEST: u64 = tag::SESSIONS;
-
-impl State {
-    /// Builds can read a snapshot of this that know the command with this number.
-    pub fn newest_command(&self) -> u64 {
-        let is_later = |section: &&Section| section.tag > IN_EVERY_DIGEST && (section.index)(self) != Index(0);
-        // Commands and sections of one version came together.
-        if SECTIONS.iter().any(|section| is_later(&section)) { Command::OneTimeTokensExpire.tag() } else { 0 }
-    }
 }
 
-/// Tags of sections.
-#[allow(dead_code)]
-pub(super) mod tag {
-    /// Variables.
-    pub(in crate::state) const VARS: u64 = 1;
-    /// Fences of variables that were removed.
-    pub(in crate::state) const FENCES: u64 = 2;
-    /// Tokens.
-    pub(in crate::state) const TOKENS: u64 = 3;
-    /// Policies.
-    pub(in crate::state) const POLICIES: u64 = 4;
-    /// Roles.
-    pub(in crate::state) const ROLES: u64 = 5;
-    /// Namespaces.
-    pub(in crate::state) const NAMESPACES: u64 = 6;
-    /// What operators set.
-    pub(in crate::state) const OPERATOR: u64 = 7;
-    /// A restore that is under way.
-    pub(in crate::state) const RESTORE: u64 = 8;
-    /// When the first management token was made.
-    pub(in crate::state) const ACL_BOOTSTRAP: u64 = 9;
-    /// The cluster's servers.
-    pub(in crate::state) const SERVERS: u64 = 10;
-    /// Sessions and their answers.
-    pub(in crate::state) const SESSIONS: u64 = 11;
-    /// Node pools that somebody wrote.
-    pub(in crate::state) const NODE_POOLS: u64 = 12;
-    /// One-time tokens.
-    pub(in crate::state) const ONE_TIME_TOKENS: u64 = 13;
+// Checks the list at compile time.
+const _: () = {
+    assert!(SECTIONS.len() <= MAX_SECTIONS, "readers refuse a snapshot with more sections");
+    assert!(SECTIONS[0].tag == tag::NODES && SECTIONS[1].tag == tag::SIGNING_KEYS, "snapshots start with these two");
+    // A digest stores the tag in one byte.
+    let mut is_taken = [false; 256];
+    let mut nth = 0;
+    while nth < SECTIONS.len() {
+        let section = &SECTIONS[nth];
+        assert!(!is_taken[section.tag as usize], "two sections have the same tag");
+        is_taken[section.tag as usize] = true;
+        let is_in_every_build = section.tag <= tag::SESSIONS || section.has_fixed_fields();
+        assert!(section.introduced_with.is_none() == is_in_every_build, "a new section must set `introduced_with`");
+        nth += 1;
+    }
+};
+
+impl State {
+    /// Returns the tag of the newest command that a build must know to read a snapshot of this state, or 0 if every
+    /// build can read it.
+    pub fn newest_command(&self) -> u64 {
+        let in_use = SECTIONS.iter().filter(|section| section.is_in_use(self));
+        in_use.filter_map(|section| section.introduced_with).map(|command| command as u64).max().unwrap_or(0)
+    }
+
+    /// Returns the number of rows in the tables that clients can list.
+    pub fn row_count(&self) -> usize {
+        SECTIONS.iter().map(|section| (section.listed_rows)(self)).sum()
+    }
+
+    /// Replaces this state with a snapshot that an operator restores. The index and the time stay, and every table
+    /// counts as changed at that index.
+    pub(super) fn replace_with(&mut self, mut restored: State) {
+        for section in SECTIONS {
+            (section.on_restore)(&mut restored, self, self.index);
+            if section.is_in_use(&restored) {
+                (section.lower_indexes)(&mut restored, self.index);
+            }
+        }
+        *self = State { index: self.index, time_unix_nanos: self.time_unix_nanos, ..restored };
+    }
 }

@@ -4,9 +4,8 @@
 use std::sync::Arc;
 
 use crate::base::id::Index;
-use crate::state::nodes::At;
-use crate::state::sections::{Section, tag};
-use crate::state::table::{Table, lowered};
+use crate::state::section::{Section, tag};
+use crate::state::table::{At, Table, lowered};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, State};
 use crate::wire::entry::server::ServerRecord;
@@ -32,7 +31,7 @@ impl Servers {
     }
 
     /// Caps every row's indexes at `most` and sets the table's index to it.
-    pub(super) fn lower_indexes(&mut self, most: Index) {
+    fn lower_indexes(&mut self, most: Index) {
         self.table.lower(most, |record| {
             let mut record = record.clone();
             lowered(most, &mut record.create_index, &mut record.modify_index).then_some(record)
@@ -43,6 +42,8 @@ impl Servers {
 /// Snapshot section of the servers.
 pub(super) const SECTION: Section = Section {
     tag: tag::SERVERS,
+    name: "servers",
+    introduced_with: None,
     index: State::servers_index,
     rows: |state| Box::new(state.servers.table.rows().map(|record| record.to_bytes())),
     restore_row: |state, d| {
@@ -56,6 +57,11 @@ pub(super) const SECTION: Section = Section {
         Ok(())
     },
     restore_index: |state, index| state.servers.table.touch(index),
+    // Membership belongs to this cluster, not to the one that was saved.
+    on_restore: |restored, current, _| restored.servers = current.servers.clone(),
+    lower_indexes: |state, most| state.servers.lower_indexes(most),
+    listed_rows: |_| 0,
+    nomad_rows: None,
 };
 
 fn changed() -> Applied {

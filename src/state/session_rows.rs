@@ -6,9 +6,8 @@ use imbl::OrdMap;
 
 use crate::state::State;
 use crate::state::answers::Answered;
-use crate::state::sections::{Section, tag};
+use crate::state::section::{Section, encode, fields, tag};
 use crate::state::sessions::{MAX_ANSWERS, Session};
-use crate::state::snapshot::{encode, fields};
 use crate::wire::entry::session::SessionOpen;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
@@ -18,6 +17,8 @@ const FIELDS: usize = 6;
 /// The sessions in the order of their ids.
 pub(super) const SECTION: Section = Section {
     tag: tag::SESSIONS,
+    name: "sessions",
+    introduced_with: None,
     index: State::sessions_index,
     rows: |state| Box::new(state.sessions().map(|session| encode(|e| encode_session(session, e)))),
     restore_row: |state, d| {
@@ -26,6 +27,10 @@ pub(super) const SECTION: Section = Section {
         if state.sessions.restore(session) { Ok(()) } else { Err(disorder) }
     },
     restore_index: |state, index| state.sessions.set_index(index),
+    on_restore: |restored, current, index| restored.sessions.join(&current.sessions, index),
+    lower_indexes: |state, most| state.sessions.set_index(most),
+    listed_rows: State::session_count,
+    nomad_rows: None,
 };
 
 fn encode_session(session: &Session, e: &mut Encoder) {

@@ -12,8 +12,8 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::base::id::Index;
 use crate::state::answers::Answered;
-use crate::state::nodes::At;
 use crate::state::secret::same_secret_bytes;
+use crate::state::table::At;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::class::{SESSION_EXPIRED, SESSION_FULL};
 use crate::wire::entry::Command;
@@ -275,7 +275,6 @@ impl Sessions {
             self.remove(most, session.id);
             self.put(Arc::clone(session));
         }
-        self.index = most;
     }
 
     pub(super) fn set_index(&mut self, index: Index) {

@@ -8,10 +8,9 @@
 use crate::base::crc32c::crc32c;
 use crate::base::id::Index;
 use crate::state::State;
-use crate::state::keyring::SigningKey;
-use crate::state::node::Node;
-use crate::state::sections::{SECTIONS, Section};
-use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
+use crate::state::section::{Section, encode};
+use crate::state::sections::SECTIONS;
+use crate::wire::msgpack::Encoder;
 
 pub use super::snapshot_read::{SnapshotError, StateReader, read};
 
@@ -33,10 +32,8 @@ pub(super) const FIRST_FIELDS: usize = 6;
 
 /// Writes the state as chunks. The same state gives the same bytes.
 pub fn write(state: &State) -> impl Iterator<Item = Vec<u8>> + '_ {
-    let nodes = state.nodes_from("").map(|node| encode(|e| encode_node(node, e)));
-    let keys = state.signing_keys().iter().map(|key| encode(|e| encode_key(key, e)));
     let sections = SECTIONS.iter().flat_map(|section| (section.rows)(state));
-    let records = std::iter::once(encode(|e| encode_head(state, e))).chain(nodes).chain(keys).chain(sections);
+    let records = std::iter::once(encode(|e| encode_head(state, e))).chain(sections);
     Chunks { records, pending: Vec::new(), number: 0, payload_bytes: 0, ended: false }
 }
 
@@ -92,26 +89,6 @@ fn chunk(kind: u16, number: u32, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// What is written, as bytes.
-pub(super) fn encode(write: impl FnOnce(&mut Encoder)) -> Vec<u8> {
-    let mut e = Encoder::new();
-    write(&mut e);
-    e.out
-}
-
-/// Reads a list of `known` values; a later build may have written more, which are passed over.
-pub(super) fn fields<'a, T>(
-    d: &mut Decoder<'a>,
-    known: usize,
-    read: impl FnOnce(&mut Decoder<'a>) -> Decoded<T>,
-) -> Decoded<T> {
-    let len = d.array()?.unwrap_or(0);
-    let later = len.checked_sub(known).ok_or_else(|| d.error("a field is missing"))?;
-    let value = read(d)?;
-    (0..later).try_for_each(|_| d.skip())?;
-    Ok(value)
-}
-
 fn encode_head(state: &State, e: &mut Encoder) {
     e.array(FIRST_FIELDS + 1);
     e.u64(state.index().0);
@@ -120,7 +97,8 @@ fn encode_head(state: &State, e: &mut Encoder) {
     e.u64(state.signing_keys_index().0);
     e.u64(state.node_count() as u64);
     e.u64(state.signing_keys().len() as u64);
-    let sections = SECTIONS.iter().map(|section| SectionHead::of(section, state));
+    let sections =
+        SECTIONS.iter().filter(|section| !section.has_fixed_fields()).map(|section| SectionHead::of(section, state));
     let sections: Vec<_> = sections.filter(|section| section.index != Index(0) || section.rows != 0).collect();
     e.array(sections.len());
     for section in sections {
@@ -148,44 +126,4 @@ impl SectionHead {
         };
         SectionHead { tag: section.tag, index: (section.index)(state), rows: rows as u64 }
     }
-}
-
-pub(super) fn encode_node(node: &Node, e: &mut Encoder) {
-    e.array(23);
-    let texts = [
-        &node.id,
-        &node.secret_id,
-        &node.name,
-        &node.datacenter,
-        &node.node_pool,
-        &node.node_class,
-        &node.computed_class,
-        &node.http_addr,
-        &node.version,
-    ];
-    texts.into_iter().for_each(|text| e.str(text));
-    e.str(node.status.as_str());
-    e.str(&node.status_description);
-    e.i64(node.status_updated_at);
-    e.bool(node.eligible);
-    node.drain.encode(e);
-    node.last_drain.encode(e);
-    node.events.encode(e);
-    e.u64(node.last_missed_heartbeat_index);
-    e.u64(node.last_alloc_update_index);
-    e.str(&node.identity_signing_key_id);
-    e.u64(node.create_index);
-    e.u64(node.modify_index);
-    e.bytes(&node.rest);
-    e.u64(node.rest_len as u64);
-}
-
-pub(super) fn encode_key(key: &SigningKey, e: &mut Encoder) {
-    e.array(6);
-    e.str(&key.key_id);
-    e.bytes(&key.public_key);
-    e.i64(key.create_time);
-    e.u64(key.create_index);
-    e.u64(key.modify_index);
-    e.bool(key.rekey);
 }

@@ -3,21 +3,16 @@
 //! The counterpart of [`snapshot`](super::snapshot). Never uses a length whose checksum is wrong.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use crate::base::crc32c::crc32c;
 use crate::base::id::Index;
-use crate::state::State;
-use crate::state::keyring::{SigningKey, SigningKeys};
-use crate::state::node::{Node, NodeStatus};
-use crate::state::sections::{SECTIONS, Section};
+use crate::state::section::{Section, fields};
+use crate::state::sections::{MAX_SECTIONS, SECTIONS};
 use crate::state::snapshot::{
-    CHUNK_BYTES, FIRST_FIELDS, HEAD_BYTES, KIND_DATA, KIND_END, MAGIC, SNAPSHOT_VERSION, SUM_BYTES, SectionHead, fields,
+    CHUNK_BYTES, FIRST_FIELDS, HEAD_BYTES, KIND_DATA, KIND_END, MAGIC, SNAPSHOT_VERSION, SUM_BYTES, SectionHead,
 };
-use crate::wire::msgpack::{DecodeError, Decoder, Msg, Result as Decoded, Scan, Scanner};
-
-/// Maximum number of sections in a state header.
-const MAX_SECTIONS: usize = 64;
+use crate::state::{State, keyring, node_rows};
+use crate::wire::msgpack::{DecodeError, Decoder, Result as Decoded, Scan, Scanner};
 
 /// An error reading a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,23 +79,15 @@ pub struct StateReader {
     scanner: Scanner,
     /// Tables that are not yet complete, in order. `None` until the state header has been read.
     coming: Option<VecDeque<Coming>>,
-    last_node: Option<Arc<str>>,
-    keys: Vec<SigningKey>,
     state: State,
     has_ended: bool,
 }
 
 /// A table that is being read, with the number of rows still expected and its index.
 struct Coming {
-    table: Table,
+    section: &'static Section,
     rows: u64,
     index: Index,
-}
-
-enum Table {
-    Nodes,
-    Keys,
-    Of(&'static Section),
 }
 
 impl StateReader {
@@ -241,13 +228,13 @@ impl StateReader {
         self.state.index = head.index;
         self.state.time_unix_nanos = head.time_unix_nanos;
         let mut coming = VecDeque::from([
-            Coming { table: Table::Nodes, rows: head.nodes, index: head.nodes_index },
-            Coming { table: Table::Keys, rows: head.keys, index: head.keys_index },
+            Coming { section: &node_rows::SECTION, rows: head.nodes, index: head.nodes_index },
+            Coming { section: &keyring::SECTION, rows: head.keys, index: head.keys_index },
         ]);
         for said in &head.sections {
-            let known = SECTIONS.iter().find(|section| section.tag == said.tag);
+            let known = SECTIONS.iter().find(|section| section.tag == said.tag && !section.has_fixed_fields());
             let section = known.ok_or(Ok(SnapshotError::Section(said.tag)))?;
-            coming.push_back(Coming { table: Table::Of(section), rows: said.rows, index: said.index });
+            coming.push_back(Coming { section, rows: said.rows, index: said.index });
         }
         self.coming = Some(coming);
         Ok(())
@@ -256,19 +243,7 @@ impl StateReader {
     fn read_row(&mut self, d: &mut Decoder<'_>) -> Decoded<()> {
         let at = d.error("bytes after the last record");
         let coming = self.coming.as_mut().and_then(VecDeque::front_mut).ok_or(at)?;
-        match coming.table {
-            Table::Nodes => {
-                let at = d.error("nodes are out of order");
-                let node = fields(d, 23, decode_node)?;
-                if self.last_node.as_ref().is_some_and(|last| *last >= node.id) {
-                    return Err(at);
-                }
-                self.last_node = Some(Arc::clone(&node.id));
-                self.state.nodes.restore(node);
-            }
-            Table::Keys => self.keys.push(decode_key(d)?),
-            Table::Of(section) => (section.restore_row)(&mut self.state, d)?,
-        }
+        (coming.section.restore_row)(&mut self.state, d)?;
         coming.rows -= 1;
         Ok(())
     }
@@ -276,14 +251,8 @@ impl StateReader {
     /// Finishes each table whose last row has been read.
     fn end_tables(&mut self) {
         let Some(coming) = &mut self.coming else { return };
-        while let Some(Coming { table, index, .. }) = coming.pop_front_if(|coming| coming.rows == 0) {
-            match table {
-                Table::Nodes => self.state.nodes.restore_index(index),
-                Table::Keys => {
-                    self.state.signing_keys = SigningKeys::restored(std::mem::take(&mut self.keys), index);
-                }
-                Table::Of(section) => (section.restore_index)(&mut self.state, index),
-            }
+        while let Some(Coming { section, index, .. }) = coming.pop_front_if(|coming| coming.rows == 0) {
+            (section.restore_index)(&mut self.state, index);
         }
     }
 }
@@ -387,74 +356,4 @@ impl StateHead {
         (1..later).try_for_each(|_| d.skip())?;
         Ok(head)
     }
-}
-
-fn decode_node(d: &mut Decoder<'_>) -> Decoded<Node> {
-    let mut node = Node {
-        id: Msg::decode(d)?,
-        secret_id: Msg::decode(d)?,
-        name: Msg::decode(d)?,
-        datacenter: Msg::decode(d)?,
-        node_pool: Msg::decode(d)?,
-        node_class: Msg::decode(d)?,
-        computed_class: Msg::decode(d)?,
-        http_addr: Msg::decode(d)?,
-        version: Msg::decode(d)?,
-        status: decode_status(d)?,
-        status_description: Msg::decode(d)?,
-        status_updated_at: d.i64()?,
-        eligible: d.bool()?,
-        drain: Msg::decode(d)?,
-        last_drain: Msg::decode(d)?,
-        events: Msg::decode(d)?,
-        last_missed_heartbeat_index: d.u64()?,
-        last_alloc_update_index: d.u64()?,
-        identity_signing_key_id: Msg::decode(d)?,
-        create_index: d.u64()?,
-        modify_index: d.u64()?,
-        rest: [].into(),
-        rest_len: 0,
-    };
-    let at = d.error("the fields of a node are not as many as said");
-    let rest = d.bytes()?;
-    node.rest_len = count_pairs(rest)?;
-    node.rest = rest.into();
-    if d.u64()? != node.rest_len as u64 {
-        return Err(at);
-    }
-    Ok(node)
-}
-
-fn decode_status(d: &mut Decoder<'_>) -> Decoded<NodeStatus> {
-    let at = d.error("unknown status");
-    NodeStatus::from_word(d.str()?).ok_or(at)
-}
-
-/// Counts the pairs of string and value in `bytes`.
-fn count_pairs(bytes: &[u8]) -> Decoded<usize> {
-    let mut d = Decoder::new(bytes);
-    let mut pairs = 0;
-    while !d.at_end() {
-        d.str()?;
-        d.skip()?;
-        pairs += 1;
-    }
-    Ok(pairs)
-}
-
-fn decode_key(d: &mut Decoder<'_>) -> Decoded<SigningKey> {
-    let len = d.array()?.unwrap_or(0);
-    let later = len.checked_sub(4).ok_or_else(|| d.error("a field is missing"))?;
-    let mut key = SigningKey {
-        key_id: Msg::decode(d)?,
-        public_key: d.bytes()?.to_vec(),
-        create_time: d.i64()?,
-        create_index: d.u64()?,
-        ..SigningKey::default()
-    };
-    // The first builds wrote the fields up to here.
-    key.modify_index = if later > 0 { d.u64()? } else { key.create_index };
-    key.rekey = later > 1 && d.bool()?;
-    (2..later).try_for_each(|_| d.skip())?;
-    Ok(key)
 }

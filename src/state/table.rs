@@ -12,6 +12,14 @@ use imbl::OrdMap;
 
 use crate::base::id::Index;
 
+/// Index and leader's time of the entry that is being applied.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct At {
+    pub(super) index: Index,
+    /// Nanoseconds since the Unix epoch.
+    pub(super) time_unix_nanos: i64,
+}
+
 /// A key, ordered by its text. Most comparisons of IDs are decided by `head`, without loading the text from memory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::fences::MAX_FENCES;
-use crate::state::sections::{Section, tag};
-use crate::state::snapshot::{encode, fields};
+use crate::state::section::{NomadRows, Section, encode, fields, tag};
 use crate::state::var::{Var, VarLock};
 use crate::state::vars::{Vars, key_of};
 use crate::wire::entry::var::Sealed;
@@ -20,6 +19,8 @@ pub(super) const VAR_FIELDS: usize = 9;
 /// Variables in the order of namespace and path.
 pub(super) const VARS: Section = Section {
     tag: tag::VARS,
+    name: "variables",
+    introduced_with: None,
     index: State::vars_index,
     rows: |state| Box::new(state.vars.table.rows().map(|var| encode(|e| encode_var(var, e)))),
     restore_row: |state, d| {
@@ -28,12 +29,25 @@ pub(super) const VARS: Section = Section {
         if state.vars.restore(var) { Ok(()) } else { Err(at) }
     },
     restore_index: |state, index| state.vars.table.touch(index),
+    on_restore: |_, _, _| {},
+    lower_indexes: |state, most| state.vars.lower_indexes(most),
+    listed_rows: State::var_count,
+    nomad_rows: Some(NomadRows {
+        position: 4,
+        kind: 22,
+        rows: |state| {
+            let newest = state.signing_keys.newest_id();
+            Box::new(state.vars.table.rows().map(move |var| encode(|e| encode_for_nomad(var, newest, e))))
+        },
+    }),
 };
 
 /// The global floor, then the namespace floors and the fences of deleted variables, ordered by namespace and path. This
 /// table has no index.
 pub(super) const FENCES: Section = Section {
     tag: tag::FENCES,
+    name: "fences",
+    introduced_with: None,
     index: |_| Index(0),
     rows: |state| {
         let fences = &state.vars.fences;
@@ -46,6 +60,10 @@ pub(super) const FENCES: Section = Section {
         if state.vars.restore_fence(key, fence) { Ok(()) } else { Err(at) }
     },
     restore_index: |_, _| {},
+    on_restore: |_, _, _| {},
+    lower_indexes: |_, _| {},
+    listed_rows: |_| 0,
+    nomad_rows: None,
 };
 
 impl Vars {
@@ -158,4 +176,23 @@ fn decode_lock(d: &mut Decoder<'_>) -> Decoded<Option<Arc<VarLock>>> {
         })
     })?;
     Ok(Some(Arc::new(lock)))
+}
+
+/// Encodes a variable for Nomad's tools, without its items and without its lock, whose ID is a secret.
+fn encode_for_nomad(var: &Var, newest: &str, e: &mut Encoder) {
+    e.map(7);
+    e.str("Namespace");
+    e.str(&var.namespace);
+    e.str("Path");
+    e.str(&var.path);
+    e.str("KeyID");
+    e.str(var.sealed.as_ref().map_or(newest, |sealed| &sealed.key_id));
+    for (name, value) in [("CreateIndex", var.create_index), ("ModifyIndex", var.modify_index)] {
+        e.str(name);
+        e.u64(value);
+    }
+    for (name, value) in [("CreateTime", var.create_time), ("ModifyTime", var.modify_time)] {
+        e.str(name);
+        e.i64(value);
+    }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::state::locks::{NO_LOCK, NO_VARIABLE, without_items};
-use crate::state::nodes::At;
+use crate::state::table::At;
 use crate::state::var::{Var, VarLock, VarOutcome};
 use crate::state::vars::{Vars, with_key};
 use crate::state::watch::Touched;

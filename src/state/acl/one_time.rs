@@ -5,9 +5,8 @@
 use std::sync::Arc;
 
 use crate::base::id::Index;
-use crate::state::nodes::At;
 use crate::state::secret::{SecretIndex, same_secret};
-use crate::state::table::{Table, lowered};
+use crate::state::table::{At, Table};
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::acl::OneTimeToken;
 use crate::wire::body::node::go_time_unix_nanos;
@@ -46,17 +45,6 @@ impl OneTimeTokens {
         if let Some(token) = self.table.remove(index, accessor_id) {
             self.secrets.remove(&token.one_time_secret_id, accessor_id);
         }
-    }
-
-    /// Makes every index above `most` that one, and the table's own too, unless nobody wrote any.
-    pub(super) fn lower_indexes(&mut self, most: Index) {
-        if self.table.index() == Index(0) {
-            return;
-        }
-        self.table.lower(most, |token| {
-            let mut token = token.clone();
-            lowered(most, &mut token.create_index, &mut token.modify_index).then_some(token)
-        });
     }
 
     fn by_secret(&self, secret_id: &str) -> Option<&Arc<OneTimeToken>> {

@@ -3,41 +3,91 @@
 
 use crate::base::id::Index;
 use crate::state::State;
+use crate::state::acl::one_time::OneTimeTokens;
 use crate::state::acl::{Policy, Token};
-use crate::state::sections::{Section, tag};
+use crate::state::section::{NomadRows, Section, tag};
+use crate::state::table::lowered;
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken, OneTimeToken};
+use crate::wire::entry::CommandTag;
 use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
 
 /// Tokens, including their secrets: anyone who has a snapshot can use them.
 pub(in crate::state) const TOKENS: Section = Section {
     tag: tag::TOKENS,
+    name: "ACL tokens",
+    introduced_with: None,
     index: State::tokens_index,
     rows: |state| Box::new(state.acl.tokens.rows().map(|token| token.body.to_bytes())),
     restore_row: restore_token,
     restore_index: |state, index| state.acl.tokens.touch(index),
+    on_restore: |_, _, _| {},
+    lower_indexes: |state, most| {
+        state.acl.tokens.lower(most, |token| {
+            let mut token = token.clone();
+            lowered(most, &mut token.body.create_index, &mut token.body.modify_index).then_some(token)
+        });
+    },
+    listed_rows: |state| state.acl.tokens.len(),
+    nomad_rows: Some(NomadRows {
+        position: 7,
+        kind: 12,
+        rows: |state| Box::new(state.acl.tokens.rows().map(|token| token_for_nomad(token))),
+    }),
 };
 
 /// Policies, as they were written.
 pub(in crate::state) const POLICIES: Section = Section {
     tag: tag::POLICIES,
+    name: "ACL policies",
+    introduced_with: None,
     index: State::policies_index,
     rows: |state| Box::new(state.acl.policies.rows().map(|policy| policy.body.to_bytes())),
     restore_row: restore_policy,
     restore_index: |state, index| state.acl.policies.touch(index),
+    on_restore: |_, _, _| {},
+    lower_indexes: |state, most| {
+        state.acl.policies.lower(most, |policy| {
+            let mut policy = policy.clone();
+            lowered(most, &mut policy.body.create_index, &mut policy.body.modify_index).then_some(policy)
+        });
+    },
+    listed_rows: |state| state.acl.policies.len(),
+    nomad_rows: Some(NomadRows {
+        position: 5,
+        kind: 11,
+        rows: |state| Box::new(state.acl.policies.rows().map(|policy| policy.body.to_bytes())),
+    }),
 };
 
 /// Roles.
 pub(in crate::state) const ROLES: Section = Section {
     tag: tag::ROLES,
+    name: "ACL roles",
+    introduced_with: None,
     index: State::roles_index,
     rows: |state| Box::new(state.acl.roles.rows().map(|role| role.to_bytes())),
     restore_row: restore_role,
     restore_index: |state, index| state.acl.roles.touch(index),
+    on_restore: |_, _, _| {},
+    lower_indexes: |state, most| {
+        state.acl.roles.lower(most, |role| {
+            let mut role = role.clone();
+            lowered(most, &mut role.create_index, &mut role.modify_index).then_some(role)
+        });
+    },
+    listed_rows: |state| state.acl.roles.len(),
+    nomad_rows: Some(NomadRows {
+        position: 6,
+        kind: 25,
+        rows: |state| Box::new(state.acl.roles.rows().map(|role| role.to_bytes())),
+    }),
 };
 
 /// One-time tokens, secrets included.
 pub(in crate::state) const ONE_TIME_TOKENS: Section = Section {
     tag: tag::ONE_TIME_TOKENS,
+    name: "one-time tokens",
+    introduced_with: Some(CommandTag::OneTimeTokensExpire),
     index: State::one_time_tokens_index,
     rows: |state| Box::new(state.acl.one_time.rows().map(|token| token.to_bytes())),
     restore_row: |state, d| {
@@ -50,16 +100,32 @@ pub(in crate::state) const ONE_TIME_TOKENS: Section = Section {
         Ok(())
     },
     restore_index: State::touch_one_time_tokens,
+    // Drop them all: one that was used after the snapshot would become valid again.
+    on_restore: |restored, _, _| restored.acl.one_time = OneTimeTokens::default(),
+    lower_indexes: |_, _| {},
+    listed_rows: |_| 0,
+    nomad_rows: None,
 };
 
 /// Index of the last ACL bootstrap. This section has no rows.
 pub(in crate::state) const BOOTSTRAP: Section = Section {
     tag: tag::ACL_BOOTSTRAP,
+    name: "ACL bootstrap",
+    introduced_with: None,
     index: State::acl_bootstrap_index,
     rows: |_| Box::new(std::iter::empty()),
     restore_row: |_, d| Err(d.error("a row where none belongs")),
     restore_index: |state, index| state.acl.bootstrap_index = index,
+    on_restore: |_, _, _| {},
+    lower_indexes: |state, most| state.acl.bootstrap_index = state.acl.bootstrap_index.min(most),
+    listed_rows: |_| 0,
+    nomad_rows: None,
 };
+
+/// Encodes a token for Nomad's tools. They need a distinct secret for each token, so the accessor replaces it.
+fn token_for_nomad(token: &Token) -> Vec<u8> {
+    AclToken { secret_id: token.body.accessor_id.clone(), ..token.body.clone() }.to_bytes()
+}
 
 fn restore_token(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
     let disorder = d.error("tokens are out of order");

@@ -12,9 +12,8 @@ use crate::base::id::Index;
 use crate::state::acl::one_time::OneTimeTokens;
 use crate::state::acl::{Policy, Token, hashes};
 use crate::state::events::{self, Event};
-use crate::state::nodes::At;
 use crate::state::secret::{SecretIndex, same_secret};
-use crate::state::table::{Table, lowered};
+use crate::state::table::{At, Table};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken};
@@ -35,16 +34,6 @@ pub(in crate::state) struct AclTables {
 }
 
 impl AclTables {
-    /// Tokens, policies and roles.
-    pub(in crate::state) fn row_count(&self) -> usize {
-        self.tokens.len() + self.policies.len() + self.roles.len()
-    }
-
-    /// Resets the one-time tokens table, including its index.
-    pub(in crate::state) fn forget_one_time_tokens(&mut self) {
-        self.one_time = OneTimeTokens::default();
-    }
-
     /// Adds or replaces a token.
     pub(super) fn put_token(&mut self, index: Index, token: Arc<Token>) {
         let accessor: Arc<str> = token.body.accessor_id.as_str().into();
@@ -89,24 +78,6 @@ impl AclTables {
         if let Some(role) = self.roles.row(id) {
             self.role_names.remove(role.name.as_str());
         }
-    }
-
-    /// Makes every index above `most` that one, and the tables' own too.
-    pub(in crate::state) fn lower_indexes(&mut self, most: Index) {
-        self.tokens.lower(most, |token| {
-            let mut token = token.clone();
-            lowered(most, &mut token.body.create_index, &mut token.body.modify_index).then_some(token)
-        });
-        self.policies.lower(most, |policy| {
-            let mut policy = policy.clone();
-            lowered(most, &mut policy.body.create_index, &mut policy.body.modify_index).then_some(policy)
-        });
-        self.roles.lower(most, |role| {
-            let mut role = role.clone();
-            lowered(most, &mut role.create_index, &mut role.modify_index).then_some(role)
-        });
-        self.bootstrap_index = self.bootstrap_index.min(most);
-        self.one_time.lower_indexes(most);
     }
 
     pub(in crate::state) fn bootstrap(&mut self, at: At, token: &AclToken, reset_index: u64) -> Applied {

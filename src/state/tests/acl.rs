@@ -391,7 +391,7 @@ fn a_snapshot_keeps_all_of_it() {
 
 #[test]
 fn rows_that_cannot_be_are_refused() {
-    use crate::state::sections::tag::{ACL_BOOTSTRAP, NAMESPACES, POLICIES, ROLES, TOKENS};
+    use crate::state::section::tag::{ACL_BOOTSTRAP, NAMESPACES, POLICIES, ROLES, TOKENS};
     let tokens = |accessors: &[&str]| accessors.iter().map(|accessor| token(accessor).to_bytes()).collect::<Vec<_>>();
     let named = |name: &str| Namespace { name: name.into(), ..Namespace::default() }.to_bytes();
     let policy = |name: &str| AclPolicy { name: name.into(), ..AclPolicy::default() }.to_bytes();

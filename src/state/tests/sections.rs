@@ -4,7 +4,8 @@ use super::vars::*;
 use super::*;
 use crate::base::crc32c;
 use crate::state::fences::MAX_FENCES;
-use crate::state::snapshot::{CHUNK_BYTES, SnapshotError, encode, read, write};
+use crate::state::section::encode;
+use crate::state::snapshot::{CHUNK_BYTES, SnapshotError, read, write};
 use crate::wire::entry::var::VarOp;
 
 fn bytes(state: &State) -> Vec<u8> {
@@ -161,6 +162,13 @@ fn a_section_that_is_not_known_is_named() {
     assert_eq!(error, SnapshotError::Section(99));
     let text = "snapshot holds section 99, which this build does not know: a later build wrote it";
     assert_eq!(error.to_string(), text);
+}
+
+#[test]
+fn the_nodes_and_the_keys_are_never_listed_by_their_tags() {
+    for tag in [254, 255] {
+        assert_eq!(with_sections(&[(tag, 1, 0)], &[]).err(), Some(SnapshotError::Section(tag)));
+    }
 }
 
 #[test]

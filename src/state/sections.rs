@@ -24,7 +24,8 @@ macro_rules! sections {
         /// All sections, in the order of snapshots and digests. New ones go at the end.
         pub(super) const SECTIONS: &[Section] = &[$($section),*];
 
-        // An error here means that a field of `State` has no row below, and would be lost in snapshots.
+        // The error "pattern requires `..`" means that a field of `State` has no row below and would be lost in
+        // snapshots. Add the row, never the `..`.
         const _: fn(&State) = |State { index: _, time_unix_nanos: _, $($($field: _,)?)* }| {};
     };
 }

@@ -1,4 +1,4 @@
-//! A queue with a cap: a push can fail, and what it could not take comes back.
+//! A bounded queue that returns the item when it is full.
 
 use std::collections::VecDeque;
 
@@ -27,12 +27,12 @@ impl<T> Queue<T> {
         Ok(())
     }
 
-    /// Takes the first.
+    /// Removes and returns the oldest item.
     pub fn pop(&mut self) -> Option<T> {
         self.items.pop_front()
     }
 
-    /// How many items wait.
+    /// Returns the number of queued items.
     pub fn len(&self) -> usize {
         self.items.len()
     }

@@ -1,4 +1,4 @@
-//! How long things took: how many fell into each bucket, and what follows from their sums.
+//! A histogram of durations with fixed buckets and summary statistics.
 
 /// Upper bounds of the histogram's buckets, seconds.
 pub const BUCKETS_SECONDS: [f64; 16] =
@@ -9,20 +9,20 @@ pub const BUCKETS_SECONDS: [f64; 16] =
 pub struct Histogram {
     /// Observations up to each bound, not cumulative; the last is above all bounds.
     pub buckets: [u64; BUCKETS_SECONDS.len() + 1],
-    /// How many.
+    /// Number of observations.
     pub count: u64,
-    /// Of all, seconds.
+    /// Sum of all observations, in seconds.
     pub sum: f64,
-    /// Of the squares.
+    /// Sum of the squares of all observations.
     pub sum_of_squares: f64,
-    /// The least, seconds.
+    /// Smallest observation, in seconds.
     pub min: f64,
-    /// The most, seconds.
+    /// Largest observation, in seconds.
     pub max: f64,
 }
 
 impl Histogram {
-    /// One more.
+    /// Records one observation.
     pub(super) fn observe(&mut self, seconds: f64) {
         let at = BUCKETS_SECONDS.iter().position(|bound| seconds <= *bound).unwrap_or(BUCKETS_SECONDS.len());
         self.buckets[at] += 1;

@@ -1,6 +1,6 @@
-//! Hosts and origins, as URLs, Host headers and web pages name them.
+//! Parses hosts and origins as they appear in URLs and in Host and Origin headers.
 //!
-//! Nothing is looked up. Source: RFC 3986 section 3.2, RFC 6454 section 6, RFC 9110 section 7.2.
+//! Names are never resolved. Source: RFC 3986 section 3.2, RFC 6454 section 6, RFC 9110 section 7.2.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -10,10 +10,10 @@ use super::secret::quoted;
 /// The longest name of a host, bytes (RFC 1035 section 2.3.4, with the root's dot).
 const MAX_NAME_BYTES: usize = 254;
 
-/// A host: in names letter case and the dot of the root say nothing.
+/// A host name or IP address. Letter case and a trailing dot in names are not significant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Host {
-    /// In lower case.
+    /// A host name, in lower case.
     Name(String),
     /// An address.
     Address(IpAddr),
@@ -68,10 +68,10 @@ impl fmt::Display for Host {
     }
 }
 
-/// Takes an address apart that is to be dialled: a host, and a port after it.
+/// Splits an address to dial into host and port.
 ///
 /// # Errors
-/// What is wrong with it, and the remedy, as the end of a sentence about it.
+/// The problem or its remedy, as a clause for [`not_an_address`].
 pub fn split_address(text: &str) -> Result<(&str, u16), String> {
     if let Some((scheme, _)) = text.split_once("://") {
         return Err(format!("leave {scheme}:// out"));
@@ -88,12 +88,12 @@ pub fn split_address(text: &str) -> Result<(&str, u16), String> {
     }
 }
 
-/// The whole sentence about a text that is no address.
+/// Returns the full error message for an invalid address.
 pub fn not_an_address(text: &str, why: &str) -> String {
     format!("{} is not an address: {why}, write for example \"10.0.0.1:4647\"", quoted(text))
 }
 
-/// The names that a hosts file gives to loopback addresses (hosts(5)): whoever wrote it calls this machine so.
+/// Returns the names that a hosts file maps to loopback addresses (hosts(5)). They are names of the local host.
 pub fn loopback_names(hosts_file: &str) -> impl Iterator<Item = Host> {
     let lines = hosts_file.lines().map(|line| line.split('#').next().unwrap_or_default().split_whitespace());
     let of_loopback = lines.filter_map(|mut words| {
@@ -103,19 +103,19 @@ pub fn loopback_names(hosts_file: &str) -> impl Iterator<Item = Host> {
     of_loopback.flatten().filter_map(Host::parse)
 }
 
-/// Where a web page comes from: scheme, host and port.
+/// The origin of a web page: scheme, host and port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// In lower case.
+    /// The scheme, in lower case.
     pub scheme: String,
     /// The host.
     pub host: Host,
-    /// The port, also where it is the scheme's own; `None` for a scheme that has none.
+    /// The port, explicit or the scheme's default. `None` if there is neither.
     pub port: Option<u16>,
 }
 
 impl Origin {
-    /// Reads `https://a.example:8443`. `None` for anything else, and for `null`, which is any page's that hides its own.
+    /// Parses `https://a.example:8443`. Returns `None` for anything else, including `null`, which any page can send.
     pub fn parse(text: &str) -> Option<Origin> {
         let (scheme, rest) = text.split_once("://")?;
         let known = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.');
@@ -128,7 +128,7 @@ impl Origin {
         Some(Origin { scheme, host, port })
     }
 
-    /// Whether it is what a request with this Host header is sent to.
+    /// Whether this origin matches the host and port of a Host header.
     pub fn is_at(&self, host: &Host, port: Option<u16>) -> bool {
         self.host == *host && self.port == port.or(default_port(&self.scheme))
     }
@@ -144,7 +144,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Whom a server trusts that knows no tokens: a page's origin, or one more name of its own.
+/// An origin or additional host name that a server without ACL tokens trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trusted {
     /// Pages of this origin; its host is a name of the server too.
@@ -167,7 +167,7 @@ impl Trusted {
         }
     }
 
-    /// Whether pages of this origin are meant.
+    /// Whether this entry trusts pages of the origin `page`.
     pub fn is_page(&self, page: &Origin) -> bool {
         matches!(self, Trusted::Page(origin) if origin == page)
     }

@@ -1,4 +1,4 @@
-//! Identities, each its own type so that none is taken for another.
+//! Identifiers, each a distinct type so that they cannot be confused.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
-//! A hash map for tables that grow with the fleet: a look-up costs the same at any size.
+//! A hash map for tables that grow with the fleet and need constant-time lookups.
 //!
-//! Its order differs from process to process, so it never shows it. A run still replays from its seed.
+//! It never exposes its iteration order, which differs between processes, so a run still replays from its seed.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
@@ -8,7 +8,7 @@ use std::collections::hash_map::Entry;
 use std::fmt;
 use std::hash::Hash;
 
-/// Values by key.
+/// A hash map without iteration.
 #[derive(Clone)]
 pub(crate) struct Lookup<K, V>(HashMap<K, V>);
 
@@ -56,7 +56,7 @@ impl<K: Hash + Eq, V> Lookup<K, V> {
         self.0.insert(key, value);
     }
 
-    /// Gives memory back when most of it is unused.
+    /// Removes a key, and shrinks the map when most of its capacity is unused.
     pub(crate) fn remove<Q: Hash + Eq + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,

@@ -1,35 +1,35 @@
-//! Every metric once: its name in Nomad's dotted form and in Prometheus' form, what it counts, and its values.
+//! The table of all metrics, with their names in Nomad's dotted form and in Prometheus' form, and their values.
 //!
-//! Values are plain numbers owned by the loop thread; nothing here is shared between threads.
+//! Values are plain numbers owned by the event loop's thread; nothing here is shared between threads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 pub use super::histogram::{BUCKETS_SECONDS, Histogram};
 
-/// How a metric moves.
+/// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only up.
+    /// A value that only increases.
     Counter,
-    /// Up and down.
+    /// A value that can rise and fall.
     Gauge,
     /// A distribution of durations.
     Histogram,
 }
 
-/// What a metric is.
+/// The description of a metric.
 #[derive(Clone, Copy, Debug)]
 pub struct Metric {
-    /// Dotted, as in JSON and in the log dump.
+    /// Dotted name, used in JSON and in the log dump.
     pub name: &'static str,
-    /// As Prometheus' linter wants it: base units, `_total`.
+    /// Prometheus name, following its linter's rules: base units, and `_total` for counters.
     pub prometheus: &'static str,
-    /// How it moves.
+    /// Type of the metric.
     pub kind: Kind,
     /// The name of its label, where it has one.
     pub label: Option<&'static str>,
-    /// When it moves, and its unit.
+    /// Help text: what the metric measures, and its unit.
     pub help: &'static str,
 }
 
@@ -243,7 +243,7 @@ metrics! {
 }
 
 impl Id {
-    /// What the metric is.
+    /// Returns the metric's description.
     pub fn metric(self) -> &'static Metric {
         &ALL[self as usize].1
     }
@@ -281,12 +281,12 @@ pub enum Value<'a> {
 }
 
 impl Metrics {
-    /// Counts one more.
+    /// Increments a counter.
     pub fn count(&mut self, id: Id) {
         self.counters[id as usize] += 1;
     }
 
-    /// Counts `by` more.
+    /// Adds `by` to a counter.
     pub fn add(&mut self, id: Id, by: u64) {
         self.counters[id as usize] += by;
     }
@@ -296,7 +296,7 @@ impl Metrics {
         self.counters[id as usize]
     }
 
-    /// Counts one more under a label.
+    /// Increments a labelled counter.
     pub fn count_labelled(&mut self, id: Id, label: &str) {
         *self.labelled.entry((id, label.to_owned())).or_default() += 1.0;
     }

@@ -1,5 +1,5 @@
-//! Time, timers, identities, hosts, networks, chance, checksums, bounded buffers, metric names, near words, encodings: what
-//! every room needs.
+//! Utilities shared by all modules: time, timers, IDs, hosts and networks, randomness, checksums, collections, metrics,
+//! spelling suggestions and text encodings.
 //!
 //! Nothing here reads a clock, a socket, a file or the environment.
 

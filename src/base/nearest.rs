@@ -1,6 +1,6 @@
-//! Which known word is meant by one that is not known: the one that takes the fewest changes.
+//! Edit distance, for suggesting the known word closest to a misspelled one.
 
-/// How many characters must be inserted, removed or replaced to make one text the other.
+/// Returns the Levenshtein distance: the number of characters to insert, remove or replace to turn `a` into `b`.
 pub fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();

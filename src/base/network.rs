@@ -1,30 +1,30 @@
-//! Networks of IP addresses, as text and as a question: is this address within?
+//! IP networks in CIDR notation: parsing, formatting and membership.
 //!
-//! An IPv4-mapped IPv6 address is the IPv4 address, here as everywhere in this program.
+//! As everywhere in holdfast, an IPv4-mapped IPv6 address is treated as the IPv4 address.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::net::Ipv4Addr;
 use std::net::Ipv6Addr;
 
-/// Bits of an IPv6 prefix that make it one of IPv4-mapped addresses.
+/// Prefix length of the IPv4-mapped range of IPv6, in bits.
 const MAPPED_BITS: u8 = 96;
 
-/// An address and how many of its first bits count.
+/// An IP network: an address and a prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Network {
     address: IpAddr,
     bits: u8,
 }
 
-/// Why a text is no network.
+/// An error from parsing a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotANetwork {
-    /// What stands before the slash is no IP address.
+    /// The part before the slash is not an IP address.
     Address,
-    /// What stands after the slash is no number, or more than this many bits.
+    /// The prefix length is not a number, or exceeds this many bits.
     Bits(u8),
-    /// The address has bits beyond those that count; the network that may be meant.
+    /// The address has host bits set. Holds the network that was probably meant.
     HostBits(Network),
 }
 
@@ -42,7 +42,7 @@ impl Network {
         let width = width(address);
         let bits = match bits {
             None => width,
-            // A sign or a leading zero is a slip that other programs read in their own ways.
+            // Reject a sign or a leading zero, which other programs interpret inconsistently.
             Some(bits) if bits.starts_with('+') || (bits.len() > 1 && bits.starts_with('0')) => {
                 return Err(NotANetwork::Bits(width));
             }
@@ -60,7 +60,7 @@ impl Network {
         }
     }
 
-    /// Whether an address is one of it. IPv4 and IPv6 are never in one another, not even in `::/0`.
+    /// Whether the network contains `address`. IPv6 networks, even `::/0`, contain no IPv4 addresses, and vice versa.
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         address.is_ipv4() == self.address.is_ipv4() && masked(address, self.bits) == self.address

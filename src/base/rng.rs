@@ -1,4 +1,5 @@
-//! One seeded generator: all chance in pure rooms comes from here, so that a run replays from its seed.
+//! The seeded random number generator. All randomness in the sans-IO modules comes from here, so that a run replays
+//! from its seed.
 //!
 //! Not for secrets: those come from `edge::entropy`.
 

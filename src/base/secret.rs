@@ -1,13 +1,13 @@
-//! What an error may repeat of a text that somebody gave: all of it, or nothing when it may be a secret.
+//! Keeps possible secrets in user input out of error messages.
 //!
-//! People paste a key where the name of its file belongs, a token where its file is wanted, a password in an address.
-//! Errors end in logs, and logs are read by more people than keys.
+//! Users paste a key or a token where a file name belongs, or put a password in an address. Errors end up in logs,
+//! which more people can read than the keys.
 
 use std::path::Path;
 
-/// A run of letters and digits of this length is no word, characters.
+/// Longest run of letters and digits that still counts as a word, in characters.
 const RUN_MAX: usize = 39;
-/// A text of this length that is Base64 throughout is no name, characters.
+/// Longest text of only Base64 characters that still counts as a name, in characters.
 const BASE64_MAX: usize = 59;
 /// An access token is a UUID.
 const UUID_CHARS: usize = 36;
@@ -25,18 +25,18 @@ pub fn may_be_secret(text: &str) -> bool {
         || text.len() > BASE64_MAX && text.chars().all(|c| in_run(c) || matches!(c, '/' | '\\'))
 }
 
-/// The text in quotes; how long it is, when it may be a secret.
+/// Returns `text` in quotes, or only its length if it may be a secret.
 pub fn quoted(text: &str) -> String {
     if may_be_secret(text) { hidden(text) } else { format!("{text:?}") }
 }
 
-/// The path; how long it is, when it may be a secret.
+/// Returns `path` as text, or only its length if it may be a secret.
 pub fn path(path: &Path) -> String {
     let text = path.display().to_string();
     if is_content(path) { hidden(&text) } else { text }
 }
 
-/// Whether a path is rather the thing that belongs in the file.
+/// Whether `path` looks like the contents of a secret file rather than its name.
 pub fn is_content(path: &Path) -> bool {
     let text = path.to_string_lossy();
     // Folders may have long names; no key and no token begins so.
@@ -44,11 +44,11 @@ pub fn is_content(path: &Path) -> bool {
     !is_path && may_be_secret(&text)
 }
 
-/// A text about a command line, without the arguments in it that may be secrets.
+/// Redacts from the message `said` every argument in the command line `line` that may be a secret.
 pub fn scrub<'a>(said: &str, line: impl IntoIterator<Item = &'a str>) -> String {
     let mut said = said.to_owned();
     for argument in line {
-        // `--key-file=...` is named by its option, and that may stay.
+        // In `--key-file=...` only the value is checked; the option's name may stay.
         let given = if argument.starts_with("--") && !argument.starts_with("---") {
             argument.split_once('=').map_or(argument, |(_, value)| value)
         } else {

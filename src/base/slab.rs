@@ -87,7 +87,7 @@ impl<T> Slab<T> {
         }
     }
 
-    /// How many values are stored.
+    /// Returns the number of stored values.
     pub fn len(&self) -> usize {
         self.len
     }

@@ -1,7 +1,7 @@
-//! A map as a sorted vector: a handful of entries cost what they hold, and an empty one holds nothing.
+//! A map stored as a sorted vector, which allocates only for the entries it holds.
 //!
-//! For keys that mostly come in rising order and tables that are mostly small: a tree of the standard library takes a
-//! node for eleven entries with the first.
+//! Meant for small tables whose keys mostly arrive in ascending order. A `BTreeMap` allocates a node for eleven entries
+//! on the first insert.
 
 /// Values by key, in the order of the keys.
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ impl<K, V> Default for SortedMap<K, V> {
 
 impl<K: Ord + Copy, V> SortedMap<K, V> {
     fn position(&self, key: K) -> Result<usize, usize> {
-        // The last one is asked for most.
+        // Fast path for a key above all others, which is the common case.
         match self.entries.last() {
             Some((last, _)) if *last < key => Err(self.entries.len()),
             _ => self.entries.binary_search_by_key(&key, |(held, _)| *held),
@@ -49,7 +49,7 @@ impl<K: Ord + Copy, V> SortedMap<K, V> {
         }
     }
 
-    /// Takes a key out. The memory goes with the last one.
+    /// Removes a key. Removing the last one frees the allocation.
     pub fn remove(&mut self, key: K) -> Option<V> {
         let at = self.position(key).ok()?;
         let (_, value) = self.entries.remove(at);
@@ -59,12 +59,12 @@ impl<K: Ord + Copy, V> SortedMap<K, V> {
         Some(value)
     }
 
-    /// Takes all out.
+    /// Removes all entries and frees the allocation.
     pub fn clear(&mut self) {
         self.entries = Vec::new();
     }
 
-    /// All, by key.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = (K, &V)> {
         self.entries.iter().map(|(key, value)| (*key, value))
     }

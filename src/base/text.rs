@@ -1,11 +1,11 @@
-//! Text as editors, spreadsheets and other systems save it: behind a byte-order mark, or in UTF-16.
+//! Decodes text files as editors and other programs save them: UTF-8 or UTF-16, with or without a byte-order mark.
 
 use std::fmt;
 
-/// Bytes that are no text.
+/// An error for a file that is neither UTF-8 nor UTF-16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotText {
-    /// Where the first character stands that cannot be read, counted from 1.
+    /// Line of the first invalid character, counted from 1.
     pub line: usize,
 }
 
@@ -21,7 +21,7 @@ impl fmt::Display for NotText {
 /// It is neither in UTF-8 nor in UTF-16.
 pub fn read(bytes: Vec<u8>) -> Result<String, NotText> {
     let unit: fn([u8; 2]) -> u16 = match bytes.as_slice() {
-        // A mark, or a plain character of two bytes: no text has a zero in it.
+        // A byte-order mark, or a zero byte in the first character, indicates UTF-16.
         [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => u16::from_le_bytes,
         [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => u16::from_be_bytes,
         _ => return narrow(bytes),
@@ -38,8 +38,8 @@ fn narrow(bytes: Vec<u8>) -> Result<String, NotText> {
     })
 }
 
-/// The text without its mark, and with line ends where an old system has carriage returns alone: a comment would be all of
-/// it otherwise.
+/// Strips the byte-order mark, and converts CR-only line endings to LF so that a comment does not swallow the whole
+/// file.
 fn unmarked(mut text: String) -> String {
     if text.starts_with('\u{feff}') {
         text.remove(0);

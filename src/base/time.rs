@@ -1,8 +1,8 @@
-//! Points in time and their text form.
+//! Points in time and durations, and their text forms.
 //!
-//! [`Instant`] is monotonic and belongs to one process; [`WallTime`] is the calendar. They are two types so that
-//! the two cannot be mixed. Neither is ever read here: the edge reads a clock once for each event and hands the
-//! value in. (Model: smoltcp `time.rs`.)
+//! [`Instant`] is monotonic and local to one process; [`WallTime`] is wall-clock time. They are separate types so that
+//! they cannot be mixed. This module never reads a clock: `edge` reads it once for each event and passes the value in.
+//! (Model: smoltcp `time.rs`.)
 
 use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
@@ -26,7 +26,7 @@ impl Instant {
         self.0
     }
 
-    /// How much later `self` is than `earlier`; zero when it is not later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is not earlier.
     pub fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -96,7 +96,8 @@ impl WallTime {
         format_rfc3339(self.unix_seconds(), self.subsec_nanos())
     }
 
-    /// ISO 8601's basic form, whole seconds, UTC: `20261122T031500Z`. As text it sorts as in time.
+    /// Formats the time in ISO 8601's basic form, in whole seconds and UTC: `20261122T031500Z`. These strings sort
+    /// chronologically.
     pub fn basic_utc(self) -> String {
         format_rfc3339(self.unix_seconds(), 0).replace(['-', ':'], "")
     }
@@ -121,7 +122,7 @@ impl WallTime {
         (found.basic_utc() == text).then_some(found)
     }
 
-    /// As HTTP writes it (IMF-fixdate, RFC 9110 section 5.6.7): `Sun, 06 Nov 1994 08:49:37 GMT`.
+    /// Formats the time as an HTTP date (IMF-fixdate, RFC 9110 section 5.6.7): `Sun, 06 Nov 1994 08:49:37 GMT`.
     pub fn http_date(self) -> String {
         const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
         let (days, rest) = (self.unix_seconds().div_euclid(86_400), self.unix_seconds().rem_euclid(86_400));
@@ -177,20 +178,21 @@ fn civil_from_days(days: i64) -> (i64, u32, u32) {
     (year, month, day)
 }
 
-/// A calendar that runs on evenly: it begins as the calendar is, and is carried on by the monotonic clock. A calendar
-/// that is set while something rests on it changes nothing, neither forward nor backward.
+/// A wall clock that does not jump. It starts from the system's wall clock and advances with the monotonic clock, so
+/// setting the system clock in either direction does not affect deadlines that depend on it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SteadyTime {
     anchor: Option<(Instant, i64)>,
 }
 
 impl SteadyTime {
-    /// The time, nanoseconds since the Unix epoch: never before `floor`, never before what was read before. Where
-    /// `follows` says that nothing rests on it, a calendar that is ahead is followed; else not even the first reading
-    /// leaps ahead of `floor`, the time of whoever led before.
+    /// Returns the time in nanoseconds since the Unix epoch, never below `floor` or an earlier reading.
+    ///
+    /// `floor` is the time that the previous leader reached. If `follows` is true, nothing depends on this clock, and
+    /// it jumps forward to `wall`. Otherwise not even the first reading jumps ahead of a positive `floor`.
     pub fn read(&mut self, now: Instant, wall: WallTime, floor: i64, follows: bool) -> i64 {
         let steady = match self.anchor {
-            // Something rests on it already: whoever goes on from another's time goes on where that ended.
+            // Deadlines already depend on the previous leader's time, so continue from there.
             None if floor > 0 && !follows => floor,
             None => wall.0,
             Some((at, time)) => time.saturating_add(i64::try_from(now.since(at).as_nanos()).unwrap_or(i64::MAX)),
@@ -204,7 +206,7 @@ impl SteadyTime {
     }
 }
 
-/// Where the edge gets its time from; pure rooms take `now` as an argument instead.
+/// The source of time for `edge`. Sans-IO modules take `now` as an argument instead.
 pub trait Clock {
     /// The monotonic time.
     fn now(&self) -> Instant;

@@ -1,7 +1,6 @@
-//! Deadlines by key, earliest first: the only timer structure.
+//! The timer queue: keyed deadlines, earliest first.
 //!
-//! The owner of a deadline keeps the [`Instant`] it was set to and hands it back to cancel it, so that an entry
-//! costs one node of one tree.
+//! To cancel a deadline, its owner passes the [`Instant`] it was set to. This avoids a second index by key.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +43,7 @@ impl<K: Ord + Copy> Timers<K> {
         }
     }
 
-    /// How many deadlines are set.
+    /// Returns the number of pending deadlines.
     pub fn len(&self) -> usize {
         self.entries.len()
     }

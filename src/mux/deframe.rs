@@ -1,5 +1,5 @@
-//! Cuts bytes into frame headers and pieces of payload, wherever the bytes themselves are cut. It keeps at most an
-//! incomplete header, never payload, and knows no streams.
+//! Splits incoming bytes, in chunks of any size, into frame headers and payload ranges. It buffers at most an
+//! incomplete header, never payload, and keeps no stream state.
 //!
 //! Source: yamux `spec.md`, "Framing": only data frames carry a payload.
 
@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use crate::wire::yamux::{FrameType, HEADER_BYTES, Header, HeaderError};
 
-/// What the next bytes are.
+/// A part of a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Piece {
     /// A whole header. Its payload, when it has one, comes next.
@@ -16,17 +16,17 @@ pub enum Piece {
     Payload {
         /// The stream of the frame.
         stream: u32,
-        /// Where it is.
+        /// Range of the payload within the input.
         range: Range<usize>,
-        /// Nothing of the frame is left.
+        /// Whether this piece ends the frame.
         last: bool,
     },
 }
 
-/// Where in a frame the peer's bytes stand.
+/// An incremental parser that tracks the position within the current frame.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Deframer {
-    /// The beginning of a header; `held` bytes of it count.
+    /// The incomplete header, of which `held` bytes are valid.
     header: [u8; HEADER_BYTES],
     held: u8,
     /// Payload that is still to come, in bytes, and its stream.
@@ -35,10 +35,10 @@ pub struct Deframer {
 }
 
 impl Deframer {
-    /// The next piece of `bytes` from `at` on, which moves behind it. `None` when all is taken.
+    /// Returns the piece of `bytes` at `at` and advances `at` past it. Returns `None` once the input is consumed.
     ///
     /// # Errors
-    /// A header that cannot be read; what follows has no meaning.
+    /// A header is invalid. The rest of the input cannot be parsed.
     pub fn next_piece(&mut self, bytes: &[u8], at: &mut usize) -> Result<Option<Piece>, HeaderError> {
         let rest = bytes.get(*at..).unwrap_or_default();
         if rest.is_empty() {

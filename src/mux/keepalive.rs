@@ -1,7 +1,7 @@
-//! Our own pings: when the next one is due and by when it must be answered. Answers to the peer's are not its matter.
+//! Schedules our keepalive pings and their timeouts. The session itself answers the peer's pings.
 //!
-//! Source: yamux `spec.md`, "Ping"; the times of `keepalive()` in yamux 0.1.2 `session.go`: an interval runs from the
-//! start or from the last answer, never from the last ping.
+//! Source: yamux `spec.md`, "Ping", and `keepalive()` in `session.go` of yamux 0.1.2: an interval runs from the start
+//! or from the last answer, never from the last ping.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ pub fn deadline(now: Instant, after: Duration) -> Instant {
     if after.is_zero() { NEVER } else { now + after }
 }
 
-/// What a deadline asks for.
+/// The action that the keepalive timer requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
-    /// It has not come.
+    /// No action is due.
     Nothing,
     /// A ping with this value is to be sent.
     Ping(u32),
@@ -26,10 +26,10 @@ pub enum Due {
     Dead,
 }
 
-/// The clockwork of our pings: at most one is under way.
+/// The keepalive timer. At most one ping is outstanding.
 #[derive(Clone, Copy, Debug)]
 pub struct Keepalive {
-    /// Of the next ping, or of the answer to the last one.
+    /// Deadline for sending the next ping, or for the answer to the outstanding one.
     deadline: Instant,
     /// Value of the next ping; they count up from 0.
     next_value: u32,
@@ -37,17 +37,18 @@ pub struct Keepalive {
 }
 
 impl Keepalive {
-    /// A session that starts now. With an interval of zero no ping is ever sent.
+    /// Starts the timer at `now`. With a zero interval no ping is ever sent.
     pub fn new(now: Instant, interval: Duration) -> Keepalive {
         Keepalive { deadline: deadline(now, interval), next_value: 0, waiting: false }
     }
 
-    /// When [`Keepalive::handle_timeout`] is wanted.
+    /// Returns the time at which to call [`Keepalive::handle_timeout`].
     pub fn poll_timeout(&self) -> Option<Instant> {
         (self.deadline != NEVER).then_some(self.deadline)
     }
 
-    /// What is due. A ping that is due counts as sent, and its answer is due within `timeout` (zero: any time).
+    /// Returns the action due at `now`. A returned ping counts as sent and must be answered within `timeout` (zero: no
+    /// limit).
     pub fn handle_timeout(&mut self, now: Instant, timeout: Duration) -> Due {
         if self.deadline == NEVER || now < self.deadline {
             return Due::Nothing;

@@ -1,8 +1,8 @@
-//! What a session is built from: plain numbers, no behaviour.
+//! The parameters of a yamux session.
 
 use std::time::Duration;
 
-/// Which side dialled.
+/// The role of this end of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
     /// Dialled; opens odd streams.
@@ -11,7 +11,7 @@ pub enum Side {
     Server,
 }
 
-/// Caps and times of a session. The defaults are those of the Go library where it has them.
+/// Limits and timeouts of a session. Defaults match the Go library's where it has them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Bytes that a peer may send on a stream before it is granted more. Also what a peer grants us at first.
@@ -24,10 +24,10 @@ pub struct Limits {
     pub keepalive_interval: Duration,
     /// A ping that was not answered in this time ends the session. Zero: never.
     pub ping_timeout: Duration,
-    /// A stream that we opened and that the peer does not take up in this time ends the session. Zero: never.
+    /// Time for the peer to acknowledge a stream that we opened, after which the session ends. Zero: never.
     pub stream_open_timeout: Duration,
-    /// A stream that we finished and the peer did not: reset after this time, which runs once the peer has taken the
-    /// stream up. Zero: never.
+    /// Time after which a stream is reset if we half-closed it and the peer has not. It starts once the peer has
+    /// acknowledged the stream. Zero: never.
     pub stream_close_timeout: Duration,
     /// Answers to pings, and resets of streams refused, that wait to be sent; one more ends the session.
     pub max_waiting_pongs: usize,

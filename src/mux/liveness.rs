@@ -1,73 +1,74 @@
-//! Whether a connection that was kept for another call may be used: the verdict on what one look at it gave.
+//! Decides from one check whether an idle pooled connection can be reused.
 //!
-//! A pure function, for the event loop (which reads all the time, and decides by state) and for a blocking client
-//! (which makes one non-blocking read before its first byte). Rules: R3.1 to R3.7; `conncheck.go` of
-//! go-sql-driver/mysql, with what TLS and yamux add: their own bytes are no answer that nobody asked for.
+//! The decision is a pure function, shared by the event loop (which reads continuously and decides from its state) and
+//! the blocking client (which makes one non-blocking read before it sends). Rules: R3.1 to R3.7. It follows
+//! `conncheck.go` of go-sql-driver/mysql, except that TLS and yamux control traffic does not count as unsolicited data.
 
 use std::time::Duration;
 
-/// A peer that has sent nothing for so long is asked by the system whether it is there.
+/// Idle time before the kernel sends the first TCP keepalive probe.
 pub const ASKED_AFTER: Duration = Duration::from_secs(25);
 
-/// And again after this.
+/// Interval between TCP keepalive probes.
 pub const ASKED_AGAIN: Duration = Duration::from_secs(8);
 
-/// A peer whose system takes nothing for so long, of what we send or of what we ask, is gone (`TCP_USER_TIMEOUT`): one
-/// that vanished without a word is dropped within a minute, whatever was on its way. It ends also those who are there and
-/// read nothing for so long while much waits for them.
+/// Time for which data or probes may stay unacknowledged before the connection is dropped (`TCP_USER_TIMEOUT`).
+///
+/// A peer that vanishes silently is thus dropped within a minute, whatever was in flight. So is a live peer that reads
+/// nothing for this long while its receive buffer is full.
 pub const GONE_AFTER: Duration = Duration::from_secs(45);
 
-/// What one look gave.
+/// The result of checking a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Look {
-    /// The end of the peer's bytes.
+    /// The peer closed its side (EOF).
     End,
-    /// There is nothing to read, which is as it should be.
+    /// No bytes are readable, as expected.
     Nothing,
     /// Reading failed.
     Failed,
-    /// Bytes; what they were.
+    /// Bytes arrived.
     Bytes(Meant),
-    /// The connection has no descriptor to look at (R3.7).
+    /// The connection has no file descriptor to check (R3.7).
     Unseen,
 }
 
-/// What bytes meant that came while no answer was owed.
+/// The meaning of bytes that arrived while no reply was outstanding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meant {
-    /// There is no layer that has bytes of its own.
+    /// The connection has no TLS or yamux layer, so the bytes are application data.
     Raw,
-    /// TLS took them: tickets and key updates leave neither.
+    /// TLS consumed the bytes. Session tickets and key updates set neither flag.
     Tls {
-        /// The peer has closed, or sent an alert or what is no TLS.
+        /// Whether the peer closed the connection, or sent an alert or invalid TLS.
         closed: bool,
-        /// Bytes came out of it.
+        /// Whether the bytes contained application data.
         data: bool,
     },
-    /// A session took them: pings, grants and ends of single streams leave nothing.
+    /// A yamux session consumed the bytes. Pings, window updates and stream closes set no flag.
     Session {
-        /// It has ended.
+        /// Whether the session has ended.
         over: bool,
-        /// The peer takes no more streams.
+        /// Whether the peer sent GoAway.
         gone_away: bool,
-        /// Bytes came on a stream that owed none.
+        /// Whether data arrived on a stream with no reply outstanding.
         data: bool,
     },
 }
 
-/// Why a connection is not to be used.
+/// The reason that a connection cannot be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dead {
     /// The peer has closed it, or it failed.
     Closed,
-    /// The peer said that it goes away.
+    /// The peer sent GoAway.
     GoneAway,
-    /// Bytes came that nobody asked for.
+    /// Unsolicited data arrived.
     Stray,
 }
 
 impl Dead {
-    /// For the log, and as the name of a metric's reason.
+    /// Returns the name used in logs and as a metric label.
     pub const fn text(self) -> &'static str {
         match self {
             Dead::Closed => "closed",
@@ -77,10 +78,10 @@ impl Dead {
     }
 }
 
-/// Decides.
+/// Decides whether the connection can be reused.
 ///
 /// # Errors
-/// Why the connection must not be used.
+/// The reason that it cannot.
 pub fn verdict(look: Look) -> Result<(), Dead> {
     match look {
         Look::Nothing | Look::Unseen => Ok(()),

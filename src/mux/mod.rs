@@ -1,8 +1,8 @@
-//! Yamux, both sides of it: frames in, streams and frames out. Knows nothing of what flows.
+//! A sans-IO implementation of the yamux stream multiplexer, for both client and server. Payloads are opaque to it.
 //!
-//! Yamux has a specification of its own, so it is apart from `conn`: it can be read, tested and fuzzed alone.
+//! Yamux has its own specification, so it is separate from `conn` and can be read, tested and fuzzed alone.
 //!
-//! Source: yamux `spec.md`, and `session.go` and `stream.go` of yamux 0.1.2 for what Go peers do.
+//! Source: yamux `spec.md`, and `session.go` and `stream.go` of yamux 0.1.2 for the behaviour of Go peers.
 
 pub mod deframe;
 pub mod event;

@@ -1,18 +1,17 @@
-//! Which stream ids a peer has used, so that none is used twice. It holds no streams.
+//! Tracks the stream IDs that the peer has used, so that none is used twice.
 //!
 //! Source: yamux `spec.md`, "StreamID Field". Go's library numbers a stream first and queues its SYN afterwards, so
-//! calls that open streams at the same time may put SYN 5 on the wire before SYN 3 (yamux 0.1.2 `session.go`,
-//! `OpenStream`; seen in every third session that opens 64 streams at once). Ids that were skipped are therefore
-//! remembered for a while, as ranges.
+//! concurrent opens may put SYN 5 on the wire before SYN 3 (yamux 0.1.2 `session.go`, `OpenStream`; seen in every third
+//! session that opens 64 streams at once). Skipped IDs are therefore remembered for a while, as ranges.
 
-/// Why an id cannot be opened.
+/// The reason that the peer may not open a stream ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IdError {
     /// Id 0 is the session.
     Zero,
     /// An id of our own half: even ids are the server's, odd ones the client's.
     WrongSide,
-    /// It was used before, or skipped too long ago.
+    /// The ID was used before, or was skipped too long ago.
     Used,
 }
 
@@ -34,7 +33,7 @@ pub struct PeerIds {
 }
 
 impl PeerIds {
-    /// Nothing used; `first` is the peer's first id: 1 for a client, 2 for a server.
+    /// Creates an empty set. `first` is the peer's first ID: 1 for a client, 2 for a server.
     pub const fn new(first: u32) -> PeerIds {
         PeerIds { next: first as u64, gaps: Vec::new() }
     }

@@ -1,9 +1,10 @@
-//! A yamux session. It moves no bytes itself, buffers no payload, and does not know what the streams carry.
+//! The state machine of a yamux session. It does no I/O, buffers no incoming payload, and does not interpret streams.
 //!
-//! Source: yamux `spec.md`; `session.go` and `stream.go` of yamux 0.1.2 for what Go peers do. Where it is stricter
-//! than they are (ids, windows, floods, the GoAway before the end), R1.32, R1.41 and R1.42 say so.
+//! Source: yamux `spec.md`; `session.go` and `stream.go` of yamux 0.1.2 for the behaviour of Go peers. R1.32, R1.41 and
+//! R1.42 list where it is stricter than they are (IDs, windows, floods, the GoAway before the end).
 //!
-//! Over 500 lines by a few: one method for each frame and each wish of the owner; the parts are in the files beside it.
+//! There is one method for each frame type and for each operation of the owner. The components are in the sibling
+//! files.
 
 mod opening;
 
@@ -37,10 +38,10 @@ const REFUSALS: &str = "too many refused streams";
 /// Value of the ping that asks whether the peer has read so far; our other pings count up from 0.
 const PROBE: u32 = u32::MAX;
 
-/// Output of more than this is handed over by exchanging buffers, less by copying; in bytes.
+/// Output size in bytes above which buffers are swapped rather than copied.
 const COPIED_OUTPUT_BYTES: usize = 4 * 1024;
 
-/// Places for events that are kept when all are taken.
+/// Capacity that the event queue keeps once it is drained.
 const KEPT_EVENTS: usize = 64;
 
 /// One yamux session: a state machine without I/O.
@@ -57,7 +58,7 @@ pub struct MuxSession {
     /// Deadlines of streams, by id.
     timers: Timers<u32>,
     events: VecDeque<Event>,
-    /// Streams that we reset while events of theirs may wait.
+    /// Streams that we reset, whose queued events are to be dropped.
     muted: BTreeSet<u32>,
     output: Vec<u8>,
     deframer: Deframer,
@@ -69,17 +70,17 @@ pub struct MuxSession {
     proposed: usize,
     /// Streams that are [`Uptake::Backlog`].
     backlog: usize,
-    /// Answers given to the peer since the owner is blocked.
+    /// Pongs and resets queued for the peer since the owner became blocked.
     waiting_answers: usize,
     blocked: bool,
     ended: bool,
     /// We sent a GoAway.
     local_gone: bool,
-    /// Streams are taken all the same.
+    /// Whether new streams are still accepted after our GoAway.
     takes_late: bool,
-    /// The peer sent one.
+    /// The peer sent a GoAway.
     peer_gone: bool,
-    /// A probe was sent, and whether it was answered.
+    /// `None` until a probe is sent, then whether it was answered.
     probed: Option<bool>,
 }
 
@@ -113,7 +114,7 @@ impl MuxSession {
         }
     }
 
-    /// Takes bytes from the peer, all of them.
+    /// Processes all of `bytes`, received from the peer.
     pub fn handle_bytes(&mut self, now: Instant, bytes: &[u8]) {
         debug_assert!(
             !self.events.iter().any(|event| matches!(event, Event::Data(..))),
@@ -132,8 +133,8 @@ impl MuxSession {
         self.check_invariants();
     }
 
-    /// Acts on deadlines that are due; early is harmless. Buffers that hold nothing are given back, so that a session
-    /// which is idle from one ping to the next has none.
+    /// Handles expired deadlines; calling it early is harmless. Also frees empty buffers, so that a session that is
+    /// idle from one ping to the next holds none.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.ended {
             return;
@@ -170,7 +171,7 @@ impl MuxSession {
         None
     }
 
-    /// When [`MuxSession::handle_timeout`] is wanted next.
+    /// Returns the time at which to call [`MuxSession::handle_timeout`] next.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         if self.ended {
@@ -179,8 +180,8 @@ impl MuxSession {
         self.keepalive.poll_timeout().into_iter().chain(self.timers.next()).min()
     }
 
-    /// Frames to be sent, in order; appended to `into`. When that is empty and the frames are many, the buffers are
-    /// exchanged.
+    /// Appends the pending frames to `into`. If `into` is empty and the output is large, the buffers are swapped
+    /// instead.
     pub fn take_output(&mut self, into: &mut Vec<u8>) {
         if into.is_empty() && self.output.len() > COPIED_OUTPUT_BYTES {
             std::mem::swap(into, &mut self.output);
@@ -205,7 +206,7 @@ impl MuxSession {
         }
     }
 
-    /// Gives back all memory that holds nothing.
+    /// Frees all unused buffer capacity.
     pub fn release_memory(&mut self) {
         self.events.shrink_to_fit();
         self.output.shrink_to_fit();
@@ -246,7 +247,7 @@ impl MuxSession {
         Ok(now.len())
     }
 
-    /// How many bytes [`MuxSession::send`] would take; 0 for a stream that is gone.
+    /// Returns the number of bytes that [`MuxSession::send`] would accept; 0 for a stream that is gone.
     pub fn credit(&self, stream: StreamId) -> usize {
         self.streams.find(stream.0).filter(|found| !found.finished).map_or(0, |found| found.send.credit() as usize)
     }
@@ -288,8 +289,8 @@ impl MuxSession {
         self.check_invariants();
     }
 
-    /// Tells the peer that we take no new streams; those open go on. Its later SYNs are reset. Said once; a code
-    /// other than [`GoAway::Normal`] is said again.
+    /// Tells the peer that we accept no new streams. Open streams continue, and later SYNs are reset.
+    /// [`GoAway::Normal`] is sent only as the first GoAway; other codes are always sent.
     pub fn go_away(&mut self, code: GoAway) {
         if self.ended || (self.local_gone && code == GoAway::Normal) {
             return;
@@ -298,8 +299,8 @@ impl MuxSession {
         self.write(FrameType::GoAway, 0, 0, code as u32);
     }
 
-    /// As [`MuxSession::go_away`] with [`GoAway::Normal`], but streams that the peer still opens are taken: it may have
-    /// sent a request on one before it read that we go, and a reset would not tell it whether that was served.
+    /// Like [`MuxSession::go_away`] with [`GoAway::Normal`], but keeps accepting streams. The peer may have sent a
+    /// request before it read the GoAway, and a reset would not tell it whether that request was served.
     pub fn announce_end(&mut self) {
         self.takes_late = true;
         self.go_away(GoAway::Normal);
@@ -410,7 +411,7 @@ impl MuxSession {
     }
 
     fn handle_payload(&mut self, id: u32, range: Range<usize>, last: bool) {
-        // Of a stream that is not there, because it never was or was reset meanwhile, it is skipped.
+        // Payload for an unknown or already reset stream is dropped.
         let Some(stream) = self.streams.find_mut(id) else { return };
         stream.recv.arrived(u32::try_from(range.len()).unwrap_or(u32::MAX));
         let finishing = stream.peer == PeerHalf::Finishing;
@@ -432,7 +433,7 @@ impl MuxSession {
         }
     }
 
-    /// Counts an answer to the peer; false when too many wait for it to read.
+    /// Counts a pong or reset for the peer. Returns false if too many are queued.
     fn may_answer(&mut self) -> bool {
         if !self.blocked {
             return true;
@@ -496,7 +497,7 @@ impl MuxSession {
     fn check_invariants(&self) {}
 }
 
-/// Moves a stream's one deadline; [`NEVER`] takes it away.
+/// Sets a stream's single deadline; [`NEVER`] cancels it.
 fn arm(timers: &mut Timers<u32>, stream: &mut Stream, deadline: Instant) {
     if stream.deadline != NEVER {
         timers.cancel(stream.deadline, stream.id);

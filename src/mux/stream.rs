@@ -1,4 +1,4 @@
-//! One stream, and the table of those that are open. A stream holds no bytes: 32 bytes of counters.
+//! The state of one stream, and the table of open streams. A stream is 32 bytes of counters and holds no payload.
 //!
 //! Source: yamux `spec.md`, "Opening a stream", "Closing a stream".
 
@@ -9,41 +9,41 @@ use crate::base::time::Instant;
 use super::keepalive::NEVER;
 use super::window::{RecvWindow, SendWindow};
 
-/// Who waits for whom before a stream is in use.
+/// The progress of a stream's opening handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Uptake {
-    /// We opened it, and no frame of the peer has shown that it knows of it.
+    /// We opened the stream, and the peer has not sent any frame for it yet.
     Proposed,
-    /// The peer opened it, and it was not accepted here.
+    /// The peer opened the stream, and we have not accepted it yet.
     Backlog,
     /// In use.
     Taken,
 }
 
-/// The peer's half.
+/// The state of the peer's sending half.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerHalf {
     /// More may come.
     Open,
-    /// Its FIN came on a data frame whose payload is still under way.
+    /// The peer's FIN came on a data frame whose payload is still arriving.
     Finishing,
-    /// It has said that no more comes.
+    /// The peer has sent FIN, and all its payload has arrived.
     Finished,
 }
 
 /// One open stream.
 #[derive(Clone, Copy, Debug)]
 pub struct Stream {
-    /// Its id.
+    /// The stream's ID.
     pub id: u32,
-    /// What we may send.
+    /// Credit for our sending.
     pub send: SendWindow,
-    /// What the peer may send.
+    /// Credit for the peer's sending.
     pub recv: RecvWindow,
-    /// When it must have been taken up (while [`Uptake::Proposed`]), or when it is reset because the peer does not
-    /// finish; [`NEVER`] while neither is due. The same deadline stands in the session's timers.
+    /// Deadline for the peer's acknowledgement (while [`Uptake::Proposed`]) or for its FIN; [`NEVER`] if neither is
+    /// awaited. The session's timers hold the same deadline.
     pub deadline: Instant,
-    /// Who waits for whom.
+    /// Progress of the opening handshake.
     pub uptake: Uptake,
     /// The peer's half.
     pub peer: PeerHalf,
@@ -69,7 +69,7 @@ impl Stream {
     }
 }
 
-/// Up to this many places are kept when streams go.
+/// Capacity below which the table does not shrink.
 const KEPT_PLACES: usize = 8;
 
 /// The open streams, by id.
@@ -82,7 +82,7 @@ pub struct Streams {
 }
 
 impl Streams {
-    /// How many are open.
+    /// Returns the number of open streams.
     pub fn count(&self) -> usize {
         self.sorted.len()
     }
@@ -115,7 +115,7 @@ impl Streams {
         Some(stream)
     }
 
-    /// Takes all out.
+    /// Removes all streams.
     pub fn clear(&mut self) {
         self.sorted = Vec::new();
     }
@@ -125,7 +125,7 @@ impl Streams {
         self.sorted.shrink_to_fit();
     }
 
-    /// All, by id.
+    /// Iterates over the streams in ID order.
     pub fn iter(&self) -> impl Iterator<Item = &Stream> {
         self.sorted.iter()
     }

@@ -1,12 +1,12 @@
-//! Credit of one stream, both ways: how much we may send, how much the peer may send. It counts bytes and holds none.
+//! Flow control windows of one stream, for sending and receiving. They count bytes but hold none.
 //!
-//! Source: yamux `spec.md`, "Flow Control"; when a Go peer grants, `stream.go` of yamux 0.1.2.
+//! Source: yamux `spec.md`, "Flow Control"; `stream.go` of yamux 0.1.2 for when a Go peer grants credit.
 
-/// What the peer may no longer be asked to take: a grant that does not fit in 32 bits.
+/// An error for a grant that would overflow the 32-bit send window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overflow;
 
-/// How much the peer still permits us to send, in bytes.
+/// The credit that the peer has granted us, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SendWindow {
     credit: u32,
@@ -40,15 +40,15 @@ impl SendWindow {
     }
 }
 
-/// How much the peer may still send, and what we owe it, in bytes.
+/// The credit that we have granted the peer, and the credit that we owe it, in bytes.
 ///
-/// **Invariant:** credit + owed + (arrived and not read) = the whole window; so what the peer can make us hold for a
-/// stream is never more than the window.
+/// **Invariant:** credit + owed + unread = the whole window, so the peer can never make us buffer more than one window
+/// for a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecvWindow {
-    /// What the peer may send now.
+    /// Bytes that the peer may send now.
     credit: u32,
-    /// What the application has read and the peer was not granted again.
+    /// Bytes that the application has read but that have not been granted back yet.
     owed: u32,
 }
 

@@ -1,8 +1,10 @@
-//! A snapshot as operators keep it: gzip of a tar of `meta.json`, `state.bin` and `SHA256SUMS`, nothing else.
+//! The snapshot archive that operators save and restore: a gzipped tar of exactly `meta.json`, `state.bin` and
+//! `SHA256SUMS`.
 //!
-//! The envelope is Nomad's (`helper/snapshot`), and so are the rows of the state (`peer.rs`), so that `nomad operator
-//! snapshot` reads it; what counts for a restore is holdfast's own, and a foreign state is refused. Nothing here looks
-//! into the state. The same state gives the same bytes: no time and no name of a machine is in the envelope.
+//! The envelope (`helper/snapshot`) and the row format of the state (`peer.rs`) are Nomad's, so that `nomad operator
+//! snapshot` can read it. A restore uses only holdfast's own rows and refuses a foreign state. This module does not
+//! interpret the state. The same state gives the same bytes: the envelope contains no timestamp and no host name.
+//!
 //! Source: Nomad `helper/snapshot`; POSIX.1-1988 (ustar); RFC 1952 (gzip).
 
 use std::fmt;
@@ -17,39 +19,39 @@ use serde::{Deserialize, Serialize};
 
 mod peer;
 
-/// What `meta.json` names as its `Format`.
+/// The `Format` value in `meta.json`.
 pub const FORMAT: &str = "holdfast-2";
 
-/// The format before that: `state.bin` is the state, and nothing else.
+/// The previous format, in which `state.bin` holds only the state, without rows.
 const FIRST_FORMAT: &str = "holdfast-1";
 
-/// What it names as its `Version`: a number, as Nomad's tools want one, and none that Raft's snapshots have.
+/// The `Version` value in `meta.json`. Nomad's tools require a number, and no Raft snapshot uses this one.
 pub const VERSION: u64 = 4801;
 
-/// A longer archive is not taken, bytes.
+/// Maximum size of an archive, in bytes.
 pub const MAX_ARCHIVE_BYTES: usize = 1024 * 1024 * 1024;
 
-/// A longer state is neither packed nor unpacked, bytes.
+/// Maximum size of the state when writing or reading an archive, in bytes.
 pub const MAX_STATE_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 
-/// A longer state has no rows for other readers: they would make the archive twice as long.
+/// State size in bytes above which the rows for Nomad's tools are omitted, because they double the archive's size.
 const MAX_SHOWN_BYTES: usize = 256 * 1024 * 1024;
 
-/// `meta.json` and `SHA256SUMS` are no longer, bytes.
+/// Maximum size of `meta.json` and of `SHA256SUMS`, in bytes.
 const MAX_SMALL_BYTES: u64 = 1024 * 1024;
-/// Bytes of a name in a tar.
+/// Maximum length of a file name in a tar header, in bytes.
 const NAME_BYTES_MAX: usize = 100;
 /// The greatest number in eleven octal digits; no state is that long.
 const OCTAL_MAX: u64 = (1 << 33) - 1;
 /// Bytes of a tar block.
 const BLOCK: usize = 512;
-/// Zeros after the end of a tar, at most, bytes: some writers fill a record of 10 KiB.
+/// Maximum zero padding after the end of a tar, in bytes. Some writers pad to a record of 10 KiB.
 const MAX_END_BYTES: u64 = 64 * 1024;
-/// Bytes of one piece of a written archive, about.
+/// Approximate size of each piece of a written archive, in bytes.
 const PIECE_BYTES: usize = 256 * 1024;
-/// Bytes that are unpacked at a time.
+/// Number of bytes decompressed at a time.
 const STEP_BYTES: u64 = 256 * 1024;
-/// Bytes of the head of a gzip member that has no extra fields.
+/// Size of a gzip header without extra fields, in bytes.
 const GZIP_HEAD_BYTES: usize = 10;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
@@ -57,7 +59,7 @@ const META: &str = "meta.json";
 const STATE: &str = "state.bin";
 const SUMS: &str = "SHA256SUMS";
 
-/// `meta.json`: what a snapshot is of. Named as the fields of Raft's snapshots are.
+/// The contents of `meta.json`. Field names follow Raft's snapshot metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Meta {
@@ -68,9 +70,9 @@ pub struct Meta {
     /// Names the snapshot.
     #[serde(rename = "ID")]
     pub id: String,
-    /// The last entry it holds.
+    /// Index of the last entry in the snapshot.
     pub index: u64,
-    /// The term it was saved in.
+    /// Term in which the snapshot was saved.
     pub term: u64,
     /// Always null.
     pub peers: Option<String>,
@@ -86,7 +88,7 @@ pub struct Meta {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Configuration {
-    /// All of them.
+    /// All servers in the configuration.
     pub servers: Vec<Server>,
 }
 
@@ -94,7 +96,7 @@ pub struct Configuration {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Server {
-    /// 0 with a vote, 1 without.
+    /// 0 for a voter, 1 for a non-voter.
     pub suffrage: u64,
     /// A UUID.
     #[serde(rename = "ID")]
@@ -106,38 +108,38 @@ pub struct Server {
 /// A written archive.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Archive {
-    /// Its bytes, in order.
+    /// The archive's bytes, in order.
     pub pieces: Vec<Arc<[u8]>>,
-    /// SHA-256 over all of them.
+    /// SHA-256 of all pieces.
     pub sha256: [u8; 32],
 }
 
 impl fmt::Debug for Archive {
-    /// Says how much it is; never what it holds.
+    /// Prints the number of pieces, never their contents.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Archive({} pieces)", self.pieces.len())
     }
 }
 
-/// Why an archive was not read, or not written.
+/// An error from reading or writing an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ArchiveError {
-    /// The outer layer does not begin as gzip does.
+    /// The gzip header is missing or invalid.
     Decompress(&'static str),
-    /// It cannot be read to its end.
+    /// The archive is truncated or malformed.
     Read(String),
-    /// Its parts are not what its sums say.
+    /// The files do not match their checksums.
     Integrity(String),
     /// `meta.json` cannot be read.
     Metadata(String),
-    /// Another program's, or a later version's.
+    /// The archive was written by another program or a later version.
     Foreign(String),
-    /// The state is too long, bytes at most.
+    /// The state exceeds this many bytes.
     TooLarge(u64),
 }
 
 impl fmt::Display for ArchiveError {
-    /// In the words of the peers.
+    /// Uses Nomad's wording.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ArchiveError::Decompress(what) => write!(f, "failed to decompress snapshot: {what}"),
@@ -154,19 +156,21 @@ impl std::error::Error for ArchiveError {}
 
 // Writing.
 
-/// Packs a state. `state` gives its chunks, the same ones each time it is asked: it is asked twice, so that the whole
-/// need not be held. `Version`, `Format` and `Size` of the meta are filled in here.
+/// Writes an archive of a state, and fills in `Version`, `Format` and `Size` of `meta`.
+///
+/// `state` must yield the same chunks on every call. It is called more than once, so that the whole state need not be
+/// held in memory.
 ///
 /// # Errors
-/// A state above [`MAX_STATE_BYTES`].
+/// The state exceeds [`MAX_STATE_BYTES`].
 pub fn write<C: Iterator<Item = Vec<u8>>>(meta: Meta, state: impl Fn() -> C) -> Result<Archive, ArchiveError> {
     write_with(meta, state, std::iter::empty)
 }
 
-/// The same with rows for Nomad's tools behind it, unless the state is above 256 MiB.
+/// Like [`write()`], but appends `rows` for Nomad's tools unless the state exceeds 256 MiB.
 ///
 /// # Errors
-/// A state above [`MAX_STATE_BYTES`].
+/// The state exceeds [`MAX_STATE_BYTES`].
 pub fn write_with<C: Iterator<Item = Vec<u8>>, R: Iterator<Item = Vec<u8>>>(
     meta: Meta,
     state: impl Fn() -> C,
@@ -206,11 +210,10 @@ pub fn write_with<C: Iterator<Item = Vec<u8>>, R: Iterator<Item = Vec<u8>>>(
     Ok(out.finish().expect("memory takes every byte").end())
 }
 
-/// Packs plain files of any kind, for people to unpack: gzip of a tar, each file for its owner only and of this time.
-/// Names are paths of at most 100 bytes.
+/// Writes a gzipped tar of arbitrary files, each with mode 0600 and the modification time `unix_seconds`.
 ///
 /// # Errors
-/// A name that is longer, or empty.
+/// A file name is empty or longer than 100 bytes.
 pub fn pack(files: &[(String, Vec<u8>)], unix_seconds: u64) -> Result<Vec<u8>, ArchiveError> {
     let mut out = GzEncoder::new(Vec::new(), Compression::fast());
     let mut put = |bytes: &[u8]| out.write_all(bytes).expect("memory takes every byte");
@@ -226,7 +229,7 @@ pub fn pack(files: &[(String, Vec<u8>)], unix_seconds: u64) -> Result<Vec<u8>, A
     Ok(out.finish().expect("memory takes every byte"))
 }
 
-/// Takes bytes and keeps them in pieces.
+/// A writer that collects its output in pieces and hashes it.
 struct Pieces {
     pieces: Vec<Arc<[u8]>>,
     open: Vec<u8>,
@@ -273,12 +276,12 @@ fn hex(sum: Context) -> String {
     bytes_of(sum).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The header of a plain file, for its owner only, of no time.
+/// Returns the tar header of a regular file with mode 0600 and modification time 0.
 fn header(name: &str, size: u64) -> [u8; BLOCK] {
     header_at(name, size, 0)
 }
 
-/// The same of a time.
+/// Like [`header`], with a modification time.
 fn header_at(name: &str, size: u64, unix_seconds: u64) -> [u8; BLOCK] {
     let mut block = [0; BLOCK];
     let mut put = |at: usize, text: &str| block[at..at + text.len()].copy_from_slice(text.as_bytes());
@@ -296,7 +299,7 @@ fn header_at(name: &str, size: u64, unix_seconds: u64) -> [u8; BLOCK] {
     block
 }
 
-/// The sum of a header's bytes, its own place taken for spaces.
+/// Returns the sum of a header's bytes, counting the checksum field as spaces.
 fn checksum(block: &[u8; BLOCK]) -> u64 {
     let byte = |(at, byte): (usize, &u8)| u64::from(if (148..156).contains(&at) { b' ' } else { *byte });
     block.iter().enumerate().map(byte).sum()
@@ -311,10 +314,10 @@ fn padding(size: u64) -> &'static [u8] {
 
 // Reading.
 
-/// Unpacks an archive: what it is of, and the state. Every sum in it was checked.
+/// Reads an archive, verifies every checksum, and returns the metadata and the state.
 ///
 /// # Errors
-/// Anything but what [`write()`] writes; nothing of it is worth a use then.
+/// The bytes are not an intact archive as [`write()`] produces it.
 pub fn read(bytes: &[u8]) -> Result<(Meta, Vec<u8>), ArchiveError> {
     read_within(bytes, MAX_STATE_BYTES)
 }
@@ -351,7 +354,7 @@ fn read_within(bytes: &[u8], max_state_bytes: u64) -> Result<(Meta, Vec<u8>), Ar
     files.check()
 }
 
-/// The three files, with the sums of what came.
+/// The three files of an archive, each with the checksum computed while reading it.
 #[derive(Default)]
 struct Files {
     meta: Option<(Vec<u8>, String)>,
@@ -406,7 +409,7 @@ impl Files {
     }
 }
 
-/// A tar inside a gzip, read block by block. Nothing is allocated for a length before its bytes are there.
+/// A reader for a gzipped tar. It allocates for the bytes actually read, never for a declared length.
 struct Tar<'a> {
     gzip: GzDecoder<&'a [u8]>,
 }
@@ -462,7 +465,7 @@ impl Tar<'_> {
         Ok((bytes, hex(sum)))
     }
 
-    /// Nothing but zeros may follow, and the gzip's own sum must be right.
+    /// Checks that only zeros follow, and that the gzip checksum is correct.
     fn end(mut self) -> Result<(), ArchiveError> {
         let mut rest = Vec::new();
         self.gzip.by_ref().take(MAX_END_BYTES + 1).read_to_end(&mut rest).map_err(|error| read_error(&error))?;

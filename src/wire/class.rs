@@ -1,63 +1,62 @@
-//! What an error means for whoever made the call: did nothing happen, did it happen, or does nobody know?
+//! Classifies errors by what they mean to the caller: the call had no effect, or its outcome is unknown.
 //!
-//! One table for the client library, for servers that pass calls on, and for relays. A server says the class of an error
-//! in a field of its own in the reply's head to whoever shows that it knows it ([`crate::wire::body::session`]); where
-//! the field is missing, as from other peers, the class is read from the text. holdfast-protocol(7) says the same to
-//! authors of clients, and the tests of the pages hold it to this table. Rules: R2.1 to R2.13,
-//! R2.38.
+//! The client library, forwarding servers and relays share this table. A server sends the class in a field of the reply
+//! header to peers that have shown that they know it ([`crate::wire::body::session`]). If the field is missing, as in
+//! replies from Nomad, the class is derived from the error text. holdfast-protocol(7) documents the classes for client
+//! authors, and the manual's tests check it against this table. Rules: R2.1 to R2.13, R2.38.
 
-/// How a call that has no result ended.
+/// The class of a failed call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
-    /// Surely not a byte of the request has left, or none that anybody acted on: it can be made anew.
+    /// The request was not sent, or no server acted on any part of it. It is safe to retry.
     NotSent,
-    /// The connection broke, or the answer was no answer, after bytes of the request had left.
+    /// The connection broke, or the reply was invalid, after part of the request had been sent.
     Broken,
-    /// The server that was asked does not lead, or cannot serve yet: nothing was appended.
+    /// The server is not the leader, or is not ready yet. Nothing was appended.
     NotLeader,
-    /// The write was appended, and the leader lost its office before it was committed: it may yet be applied.
+    /// The write was appended, but leadership was lost before it was committed. It may still be applied.
     LeadershipLost,
-    /// It was bound to a leadership that is over: nothing happened.
+    /// The call was bound to a leadership that has ended. It had no effect.
     StaleBinding,
-    /// The session is over, or was never there: nothing happened now.
+    /// The session has expired or never existed. This attempt had no effect.
     SessionExpired,
-    /// Said no, for good: nothing happened.
+    /// The call was refused permanently. It had no effect.
     Refused,
-    /// Whether the write was applied is not known, and nobody will find out by waiting.
+    /// The write may or may not have been applied, and waiting will not reveal which.
     OutcomeUnknown,
 }
 
 /// Begins the text of every error whose outcome is unknown.
 pub const OUTCOME_UNKNOWN: &str = "outcome unknown";
 
-/// The text of a write in a session that is over.
+/// Error text for a write in an expired session.
 pub const SESSION_EXPIRED: &str = "session expired";
 
-/// Part of the text of a write in a session that has no room for another answer.
+/// Part of the error text for a write in a session that cannot store another reply.
 pub(crate) const SESSION_FULL: &str = "unacknowledged answers";
 
-/// The text where state bound to a leadership outlived it.
+/// Error text for state that outlived the leadership it was bound to.
 pub const STALE_BINDING: &str = "stale binding";
 
-/// The text of whoever knows no leader, and of one that does not lead.
+/// Error text of a server that knows no leader, or is not the leader itself.
 pub const NO_LEADER: &str = "No cluster leader";
 
-/// The text of a leader that has not caught up.
+/// Error text of a leader that has not caught up.
 pub const NOT_READY: &str = "Not ready to serve consistent reads";
 
-/// The text of a write whose leader lost its office before it was committed (R1.71).
+/// Error text for a write whose leader lost leadership before committing it (R1.71).
 pub const LEADERSHIP_LOST: &str = "leadership lost while committing log";
 
-/// The text for whoever shows a key that is not the session's.
+/// Error text for a key that does not match the session.
 pub const WRONG_SESSION_KEY: &str = "session key is wrong";
 
-/// The text of a heartbeat that was written by a leader which could not set the node's timer any more.
+/// Error text for a heartbeat whose leader wrote it but could no longer reset the node's timer.
 pub const HEARTBEAT_NOT_RESET: &str = "failed to reset heartbeat since server is not leader";
 
-/// What each hop, and some layers between, put before an error (R1.77, R2.38).
+/// The prefix that each hop, and some layers in between, add to an error (R1.77, R2.38).
 const PREFIX: &str = "rpc error: ";
 
-/// The ends and beginnings by which texts are known: ours and those of other peers.
+/// Known error texts of holdfast and Nomad, each with the position to match and its class.
 const TEXTS: [(&str, At, Class); 18] = [
     (OUTCOME_UNKNOWN, At::Start, Class::OutcomeUnknown),
     (SESSION_EXPIRED, At::Start, Class::SessionExpired),
@@ -72,7 +71,7 @@ const TEXTS: [(&str, At, Class); 18] = [
     ("failed to get conn", At::Start, Class::NotSent),
     ("lead thread didn't get connection", At::End, Class::NotSent),
     ("timed out enqueuing operation", At::End, Class::Refused),
-    // A server of Nomad that had passed the call on, and lost the other one.
+    // From a Nomad server that forwarded the call and lost the upstream connection.
     ("EOF", At::Whole, Class::Broken),
     ("unexpected EOF", At::Whole, Class::Broken),
     ("stream closed", At::Whole, Class::Broken),
@@ -80,7 +79,7 @@ const TEXTS: [(&str, At, Class); 18] = [
     ("connection reset by peer", At::End, Class::Broken),
 ];
 
-/// Where in an error its text lies.
+/// The part of an error that a known text must match.
 #[derive(Clone, Copy)]
 enum At {
     Start,
@@ -89,7 +88,7 @@ enum At {
 }
 
 impl Class {
-    /// All of them.
+    /// All classes.
     pub const ALL: [Class; 8] = [
         Class::NotSent,
         Class::Broken,
@@ -101,7 +100,7 @@ impl Class {
         Class::OutcomeUnknown,
     ];
 
-    /// Its name on the wire, in metrics and in JSON.
+    /// Returns the name used on the wire, in metrics and in JSON.
     pub fn word(self) -> &'static str {
         match self {
             Class::NotSent => "not-sent",
@@ -115,17 +114,17 @@ impl Class {
         }
     }
 
-    /// The class of that name.
+    /// Returns the class named `word`.
     pub fn from_word(word: &str) -> Option<Class> {
         Class::ALL.into_iter().find(|class| class.word() == word)
     }
 
-    /// The class of an error that a server answered with: as it said itself in `word`, else by the text.
+    /// Classifies a server's error by the class name in `word` or, if that is unknown, by its text.
     pub fn of(word: &str, text: &str) -> Class {
         Class::from_word(word).unwrap_or_else(|| Class::of_text(text))
     }
 
-    /// The class of a server's error by its text alone, whatever hops have put before it.
+    /// Classifies a server's error by its text alone, ignoring the prefixes that hops added.
     pub fn of_text(text: &str) -> Class {
         let bare = without_prefixes(text);
         let known = TEXTS.iter().find(|(known, at, _)| match at {
@@ -136,8 +135,8 @@ impl Class {
         known.map_or(Class::Refused, |(_, _, class)| *class)
     }
 
-    /// The class of an error that a handler gave: a refusal, whatever words of its caller are in it, but for a few whole
-    /// texts.
+    /// Classifies a handler's error. Apart from a few fixed texts it is a refusal, even if it quotes caller input that
+    /// looks like another error.
     pub fn of_handler(text: &str) -> Class {
         match text {
             SESSION_EXPIRED => Class::SessionExpired,
@@ -152,8 +151,8 @@ impl Class {
         !matches!(self, Class::Broken | Class::LeadershipLost | Class::OutcomeUnknown)
     }
 
-    /// Whether another try may end better: a call that changes nothing, or a write with a place in a session
-    /// (`repeatable`), may be made again after all of these; any other write only when surely nothing happened.
+    /// Whether a retry is safe and may succeed. `repeatable` means that the call is a read or a write within a session;
+    /// any other write is retried only if it certainly had no effect.
     pub fn may_try_again(self, repeatable: bool) -> bool {
         match self {
             Class::NotSent | Class::NotLeader => true,
@@ -169,7 +168,7 @@ impl std::fmt::Display for Class {
     }
 }
 
-/// An error without what hops have put before it, and without the code of a coded one.
+/// Strips the prefixes that hops added to an error, and the status code of a coded error.
 pub fn without_prefixes(text: &str) -> &str {
     let mut bare = text;
     while let Some(rest) = bare.strip_prefix(PREFIX) {

@@ -1,6 +1,6 @@
-//! The byte that says what a connection, or a stream of a v2 session, speaks.
+//! The first byte of a connection, or of a stream in a v2 session, which selects the protocol.
 
-/// What answers on a port that speaks nothing of ours, by its first bytes; with the remedy.
+/// Recognizes a foreign protocol (HTTP, TLS or SSH) from a peer's first bytes, and returns a message with the remedy.
 pub fn stranger(bytes: &[u8]) -> Option<&'static str> {
     match bytes {
         [b'H', b'T', b'T', b'P', b'/', ..] => {
@@ -31,7 +31,7 @@ pub enum FirstByte {
 }
 
 impl FirstByte {
-    /// The meaning of a byte, if it has one.
+    /// Returns the protocol that `byte` selects, if any.
     pub const fn from_byte(byte: u8) -> Option<FirstByte> {
         Some(match byte {
             0x01 => FirstByte::Rpc,

@@ -1,7 +1,7 @@
-//! gzip of whole reply bodies (RFC 1952 around RFC 1951). Never unpacks, and never decides what is packed.
+//! Compresses complete reply bodies with gzip (RFC 1952 around RFC 1951). The caller decides what to compress.
 //!
-//! Peers pack even a body of ten bytes, and their clients unpack by Content-Encoding. The level is the lowest: JSON
-//! shrinks to a few parts in ten either way, and whoever waits for an answer gains more by its being there soon.
+//! Nomad compresses even a body of ten bytes, and its clients decompress according to Content-Encoding. The lowest
+//! level is used: JSON shrinks to a few tenths at any level, and the client gains more from a prompt reply.
 
 use flate2::Compress;
 use flate2::Compression;
@@ -9,20 +9,20 @@ use flate2::Crc;
 use flate2::FlushCompress;
 use flate2::Status;
 
-/// Bodies up to this are stored as they are: to look for what repeats would cost more than it saves.
+/// Largest body that is stored uncompressed, in bytes. Compressing it would cost more than it saves.
 pub const STORED_MAX_BYTES: usize = 256;
 
 /// Deflate, no name, no time, fastest, made on Unix.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 4, 3];
-/// What one stored block can hold.
+/// Maximum size of a stored block, in bytes.
 const BLOCK_MAX_BYTES: usize = 0xffff;
 
-/// Packs one body after another; keeps the memory of the packing in between (some 300 KiB, once it is used).
+/// A reusable gzip compressor. After its first use it keeps about 300 KiB of state allocated.
 #[derive(Debug, Default)]
 pub struct Packer(Option<Box<Compress>>);
 
 impl Packer {
-    /// The body, packed.
+    /// Returns `body` in gzip format.
     pub fn pack(&mut self, body: &[u8]) -> Vec<u8> {
         let mut out = HEADER.to_vec();
         if body.len() <= STORED_MAX_BYTES || !self.deflate(body, &mut out) {
@@ -36,7 +36,7 @@ impl Packer {
         out
     }
 
-    /// Appends a deflate stream; false when the packer failed.
+    /// Appends a deflate stream. Returns false if compression failed.
     fn deflate(&mut self, body: &[u8], out: &mut Vec<u8>) -> bool {
         let packer = self.0.get_or_insert_with(|| Box::new(Compress::new(Compression::fast(), false)));
         packer.reset();

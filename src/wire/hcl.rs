@@ -1,15 +1,15 @@
-//! Text to a tree: the part of HCL 1 that policies and variables are written in, and JSON of the same meaning.
+//! Parses the subset of HCL 1 that policies and variables are written in, and the equivalent JSON, into a tree.
 //!
-//! Blocks with labels, attributes, strings with escapes, heredocs, lists, numbers, truth values and comments. Knows
-//! nothing of what the words mean. A pure function of the text; an error says where in it. Source: the HCL 1 syntax
-//! notes of its README, RFC 8259.
+//! Supports labelled blocks, attributes, strings with escapes, heredocs, lists, numbers, booleans and comments. It does
+//! not interpret names. Errors give the position in the text. Source: the syntax notes in the README of HCL 1; RFC
+//! 8259.
 
 use std::cell::Cell;
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
-/// Bytes of a text at most.
+/// Maximum length of the input, in bytes.
 pub(crate) const MAX_TEXT_BYTES: usize = 1024 * 1024;
 
 /// Blocks and lists may nest this deep.
@@ -18,9 +18,9 @@ pub(crate) const MAX_NESTING: usize = 32;
 /// Any value.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Value {
-    /// A string, a heredoc, or a number as it was written: nothing that is read here has a use for numbers.
+    /// A string, a heredoc, or the source text of a number. No caller needs numeric values.
     Text(String),
-    /// A truth value.
+    /// A boolean.
     Bool(bool),
     /// JSON's null.
     Null,
@@ -37,16 +37,16 @@ pub(crate) struct Item {
     pub(crate) keys: Vec<String>,
     /// True when it was written as a block, so that it can have no labels but those in `keys`.
     pub(crate) is_block: bool,
-    /// What it holds; an object if it is a block.
+    /// The item's value, which is an object for a block.
     pub(crate) value: Value,
-    /// Where it begins, for [`line_of`]: the byte in HCL; in JSON how many keys stand before it.
+    /// Position for [`line_of`]: the byte offset in HCL, or the number of preceding keys in JSON.
     pub(crate) at: usize,
 }
 
-/// Reads a text: JSON when it begins with `{`, else HCL.
+/// Parses `text` as JSON if it begins with `{`, and as HCL otherwise.
 ///
 /// # Errors
-/// What is wrong with it, and where.
+/// A message with the problem and its position.
 pub(crate) fn read(text: &str) -> Result<Vec<Item>, String> {
     if text.len() > MAX_TEXT_BYTES {
         return Err(format!("the text is longer than {MAX_TEXT_BYTES} bytes"));
@@ -68,7 +68,7 @@ pub(crate) fn line_of(text: &str, item: &Item) -> usize {
     if !is_json(text) {
         return lines_before(text, item.at) + 1;
     }
-    // The reader of JSON says where it is only when it fails: it is made to fail there.
+    // serde_json reports a position only in errors, so parse again and fail at the item.
     let keys = Cell::new(0);
     let read = Tree { depth: 0, keys: &keys, stop_at: Some(item.at) }
         .deserialize(&mut serde_json::Deserializer::from_str(text));
@@ -287,7 +287,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// What an escape stands for; the backslash is read.
+    /// Reads an escape sequence whose backslash has been consumed.
     fn escape(&mut self) -> Option<char> {
         match self.bump()? {
             'a' => Some('\u{7}'),
@@ -305,7 +305,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A character by as many hexadecimal digits.
+    /// Reads a code point of `digits` hexadecimal digits.
     fn code(&mut self, digits: usize) -> Option<char> {
         let code = self.rest().get(..digits).filter(|code| code.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
         self.pos += digits;
@@ -344,7 +344,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// How many bytes each line is to lose: as the last line has, if all have as many.
+/// Returns the indentation to strip, in bytes: `last` if every line has at least that much, otherwise 0.
 fn common_indent(lines: &[&str], last: usize) -> usize {
     let has = |line: &&str| line.bytes().take(last).filter(|byte| matches!(byte, b' ' | b'\t')).count() == last;
     if lines.iter().all(has) { last } else { 0 }
@@ -365,9 +365,9 @@ fn read_json(text: &str) -> Parsed<Vec<Item>> {
 #[derive(Clone, Copy)]
 struct Tree<'c> {
     depth: usize,
-    /// How many keys were read.
+    /// Number of keys read so far.
     keys: &'c Cell<usize>,
-    /// Fail at the key that so many come before.
+    /// Zero-based number of the key at which to fail.
     stop_at: Option<usize>,
 }
 

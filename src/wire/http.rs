@@ -1,36 +1,36 @@
-//! HTTP/1.1 on the wire: request heads, the length of a body, chunks, reply heads. Never decides what to answer.
+//! The HTTP/1.1 message format: request heads, body lengths, chunked encoding and response heads.
 //!
-//! Source: RFC 9112 (messages) and RFC 9110 (fields). Where a lenient reading would let two parties see different
-//! requests (section 11.2 of RFC 9112), the request is refused.
+//! Source: RFC 9112 (messages) and RFC 9110 (fields). A request is refused wherever lenient parsing would allow request
+//! smuggling (section 11.2 of RFC 9112).
 
 use std::fmt;
 
 use httparse::Status;
 
-/// Header fields in one request.
+/// Maximum number of header fields in a request.
 pub const MAX_HEADERS: usize = 100;
-/// Bytes of chunk extensions and trailer fields in one body.
+/// Maximum total size of the chunk extensions and trailer fields of a body, in bytes.
 pub const MAX_CHUNK_OVERHEAD_BYTES: usize = 16 * 1024;
-/// Digits of one chunk's length, leading zeros too.
+/// Maximum number of digits in a chunk size, including leading zeros.
 pub const MAX_CHUNK_DIGITS: usize = 16;
 
 /// The request line and the header fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestHead {
-    /// `GET` and its like.
+    /// The method, such as `GET`.
     pub method: String,
-    /// What follows the method, as it came.
+    /// The request target, unmodified.
     pub target: String,
     /// 1 for HTTP/1.1, 0 for HTTP/1.0.
     pub minor_version: u8,
-    /// Names in lower case; bytes of values that are no UTF-8 are replaced.
+    /// Header fields, with names in lower case. Invalid UTF-8 in values is replaced.
     pub headers: Vec<(String, String)>,
 }
 
-/// Why bytes are no request head.
+/// An error from parsing a request head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeadError {
-    /// They break the grammar.
+    /// The syntax is invalid.
     Syntax,
     /// Neither HTTP/1.0 nor HTTP/1.1.
     Version,
@@ -38,7 +38,7 @@ pub enum HeadError {
     TooManyHeaders,
 }
 
-/// How a body is delimited.
+/// The framing of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BodyLength {
     /// This many bytes.
@@ -47,7 +47,7 @@ pub enum BodyLength {
     Chunked,
 }
 
-/// Why it cannot be said where a body ends.
+/// An error from determining the length of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LengthError {
     /// A Content-Length that is no number, or several that differ.
@@ -74,7 +74,7 @@ impl RequestHead {
         !self.lists("connection", "close") && (self.minor_version > 0 || self.lists("connection", "keep-alive"))
     }
 
-    /// How the body is delimited (RFC 9112 section 6.3); without either field there is none.
+    /// Returns the body's framing (RFC 9112 section 6.3). A request with neither header field has an empty body.
     ///
     /// # Errors
     /// See [`LengthError`].
@@ -100,10 +100,10 @@ impl RequestHead {
     }
 }
 
-/// Reads a request head that begins `bytes`: the head and its length in bytes, or `None` while it is cut short.
+/// Parses the request head at the start of `bytes`. Returns it with its length in bytes, or `None` if it is incomplete.
 ///
 /// # Errors
-/// See [`HeadError`]. What is wrong early is found before the head is whole.
+/// See [`HeadError`]. An error may be reported before the head is complete.
 pub fn parse_request_head(bytes: &[u8]) -> Result<Option<(RequestHead, usize)>, HeadError> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
@@ -127,8 +127,8 @@ pub fn parse_request_head(bytes: &[u8]) -> Result<Option<(RequestHead, usize)>, 
     Ok(Some((head, len)))
 }
 
-/// Path and query of a request's target. A proxy's form of it names the authority too (RFC 9112 section 3.2.2).
-/// `None` when it is neither a path nor a whole address nor `*`.
+/// Splits a request target into path and query, dropping the authority of the absolute form (RFC 9112 section 3.2.2).
+/// Returns `None` unless the target is a path, an absolute URL or `*`.
 pub fn split_target(target: &str) -> Option<(&str, &str)> {
     let whole = |scheme: &str| {
         let (head, rest) = target.split_at_checked(scheme.len())?;
@@ -143,7 +143,7 @@ pub fn split_target(target: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// Where the head that begins `bytes` ends, looking no further back than `from`: just after its empty line.
+/// Returns the offset just past the empty line that ends the head in `bytes`. The search resumes at `from`.
 pub fn head_end(bytes: &[u8], from: usize) -> Option<usize> {
     let from = from.saturating_sub(3);
     let tail = bytes.get(from..)?;
@@ -154,10 +154,10 @@ pub fn head_end(bytes: &[u8], from: usize) -> Option<usize> {
     })
 }
 
-/// Why a chunked body cannot be read on.
+/// An error from decoding a chunked body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChunkError {
-    /// It breaks the grammar.
+    /// The syntax is invalid.
     Syntax,
     /// The body is larger than permitted.
     TooLarge,
@@ -186,17 +186,17 @@ pub struct ChunkedBody {
     state: ChunkState,
     /// Bytes left of the current chunk.
     left: u64,
-    /// Digits of its length.
+    /// Number of digits read of the chunk size.
     digits: usize,
     overhead_bytes: usize,
 }
 
 impl ChunkedBody {
-    /// Takes bytes, appends what is data to `body`, and says how many bytes were taken: fewer than there are only
-    /// when the body has ended.
+    /// Decodes `bytes` and appends the data to `body`. Returns the number of bytes consumed, which is all of them
+    /// unless the body has ended.
     ///
     /// # Errors
-    /// Bad grammar, or a body of more than `max_bytes`.
+    /// The syntax is invalid, or the body exceeds `max_bytes`.
     pub fn take(&mut self, bytes: &[u8], body: &mut Vec<u8>, max_bytes: usize) -> Result<usize, ChunkError> {
         let mut rest = bytes;
         while let Some((&byte, after)) = rest.split_first() {
@@ -294,7 +294,7 @@ pub fn encode_reply_head<'a>(out: &mut Vec<u8>, status: u16, headers: impl IntoI
     out.extend_from_slice(b"\r\n");
 }
 
-/// The words of a status (RFC 9110 section 15); empty for one that has none here.
+/// Returns the reason phrase of a status (RFC 9110 section 15), or the empty string for an unlisted one.
 pub const fn reason(status: u16) -> &'static str {
     match status {
         100 => "Continue",
@@ -329,20 +329,20 @@ pub const fn reason(status: u16) -> &'static str {
 /// Headers whose values are secrets, in lower case.
 const SECRET_HEADERS: [&str; 3] = ["authorization", "x-holdfast-session", "x-nomad-token"];
 
-/// A request, whole.
+/// A complete request.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct HttpRequest {
-    /// `GET` and its like.
+    /// The method, such as `GET`.
     pub method: String,
     /// The path as it came, still percent-encoded, without the query.
     pub path: String,
-    /// What follows `?`; empty when nothing does.
+    /// The query string after `?`, or empty.
     pub query: String,
-    /// Names in lower case.
+    /// Header fields, with names in lower case.
     pub headers: Vec<(String, String)>,
     /// The body, chunks joined; empty for an upload.
     pub body: Vec<u8>,
-    /// The body is not here: it comes in pieces, since it may be larger than what a request may hold.
+    /// Whether the body is streamed separately, because it may exceed the size limit of a request.
     pub upload: bool,
 }
 
@@ -371,12 +371,13 @@ impl HttpRequest {
     }
 }
 
-/// An answer, whole.
+/// A complete response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HttpReply {
     /// The status.
     pub status: u16,
-    /// Beside Content-Length, Connection and Vary, which are added; a Date is the owner's, who has a clock.
+    /// Header fields other than Content-Length, Connection and Vary, which are added on sending. Date must be set by
+    /// the caller, which has a clock.
     pub headers: Vec<(&'static str, String)>,
     /// The body.
     pub body: Vec<u8>,

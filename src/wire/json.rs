@@ -1,8 +1,8 @@
-//! One msgpack value as JSON text, the way Nomad's HTTP API shows it. Never reads JSON and never buffers a value.
+//! Converts a msgpack value to JSON the way Nomad's HTTP API renders it, without building an intermediate tree.
 //!
-//! Maps become objects, byte strings base64, Go's binary times RFC 3339. The wire does not tell strings from byte
-//! strings, nor times from either, so text is what is valid UTF-8, and a time is what has the shape of one under a
-//! name that holds times. Source: Nomad `command/agent/http.go`.
+//! Maps become objects, byte strings become base64, and Go's binary times become RFC 3339. The wire format does not
+//! distinguish strings, byte strings and times. Valid UTF-8 is therefore treated as text, and a value is treated as a
+//! time if it has that shape and its field name is known to hold times. Source: Nomad `command/agent/http.go`.
 
 #[cfg(test)]
 mod tests;
@@ -12,13 +12,13 @@ use std::fmt::Write;
 use crate::base::time::format_rfc3339;
 use crate::wire::msgpack::{DecodeError, Decoder, Kind, Result};
 
-/// Values may nest less deep than this; what peers send nests some ten deep.
+/// Exclusive limit on nesting. Values from peers nest about ten deep.
 pub const MAX_JSON_DEPTH: usize = 128;
 
-/// Names of fields that hold times (`time.Time` of Go) in the structures of Nomad.
+/// Names of the fields that hold a Go `time.Time` in Nomad's structs.
 ///
-/// Others of the same name hold integers (CreateTime of a variable): a value that has not the shape of a time is
-/// written as what it is.
+/// Some fields with these names hold integers (CreateTime of a variable). A value that does not have the shape of a
+/// time is rendered according to its own type.
 pub const TIME_FIELDS: &[&str] = &[
     "CreateTime",
     "Date",
@@ -40,21 +40,21 @@ pub const TIME_FIELDS: &[&str] = &[
     "UpdatedAt",
 ];
 
-/// Names of fields whose keys and values are their owner's words: within them nothing is taken for a time, a duration
-/// or a secret, whatever it is called and looks like.
+/// Names of the fields that hold user-defined keys and values. Nothing inside them is treated as a time, a duration or
+/// a secret.
 pub const OWNERS_WORDS: &[&str] =
     &["Attributes", "Details", "Dynamic", "Items", "Links", "Matches", "Meta", "Static", "Tags"];
 
-/// How a value is shown.
+/// Options for rendering a value as JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JsonStyle {
     /// Keys sorted by name; otherwise in the order of the input.
     pub sorted: bool,
-    /// Fields shown as the empty string wherever they lie, but within [`JsonStyle::opaque`] ones.
+    /// Fields rendered as the empty string at any depth, except inside [`JsonStyle::opaque`] fields.
     pub blanked: &'static [&'static str],
-    /// Fields within which strings are strings and keys mean nothing.
+    /// Fields inside which key names get no special treatment.
     pub opaque: &'static [&'static str],
-    /// Fields whose integers are nanoseconds, shown as Go's durations in words; 0 as the empty text.
+    /// Fields whose integers are nanoseconds, rendered as Go duration strings; 0 becomes the empty string.
     pub durations: &'static [&'static str],
     /// Fields that hold bytes, shown in base64 even where they are text.
     pub bytes: &'static [&'static str],
@@ -63,7 +63,7 @@ pub struct JsonStyle {
 }
 
 impl JsonStyle {
-    /// As the HTTP API shows a registered object: keys by name, no secrets.
+    /// The style of the HTTP API for stored objects: keys sorted, secrets blanked.
     pub const PUBLIC: JsonStyle = JsonStyle {
         sorted: true,
         blanked: &["SecretID"],
@@ -72,7 +72,7 @@ impl JsonStyle {
         bytes: &["Hash"],
         omitted: &[],
     };
-    /// Everything as it came.
+    /// Keeps the input's key order, and blanks or omits nothing.
     pub const PLAIN: JsonStyle =
         JsonStyle { sorted: false, blanked: &[], opaque: &[], durations: &[], bytes: &[], omitted: &[] };
 }
@@ -80,8 +80,8 @@ impl JsonStyle {
 /// Appends a value in [`JsonStyle::PUBLIC`].
 ///
 /// # Errors
-/// Bytes that are not one whole value, an extension, a key that is a container, or nesting of [`MAX_JSON_DEPTH`] or
-/// deeper. What `out` holds beyond its old end is then of no use.
+/// The bytes are not exactly one value, or contain an extension, a container as a key, or nesting of [`MAX_JSON_DEPTH`]
+/// or deeper. Anything appended to `out` must then be discarded.
 pub fn to_json(value: &[u8], out: &mut String) -> Result<()> {
     to_json_in_style(value, JsonStyle::PUBLIC, out)
 }
@@ -134,9 +134,9 @@ pub fn push_base64(bytes: &[u8], out: &mut String) {
     }
 }
 
-/// The text of a Go binary time; `None` when the bytes are none, or of a year that RFC 3339 cannot hold.
+/// Formats a Go binary time as RFC 3339, keeping its zone offset as Go does.
 ///
-/// A time in a zone keeps its offset, as Go prints it.
+/// Returns `None` if the bytes are not such a time, or if RFC 3339 cannot represent the year.
 pub fn go_time_text(bytes: &[u8]) -> Option<String> {
     const UNIX_OF_YEAR_1: i64 = -62_135_596_800;
     const UNIX_OF_YEAR_10000: i64 = 253_402_300_800;
@@ -202,8 +202,8 @@ pub fn push_go_duration(nanos: i64, out: &mut String) {
     out.push_str(name);
 }
 
-/// Appends JSON text with line breaks: four spaces a level, a space behind each colon, and a line break at the end, as
-/// Go's encoder indents. Text that is no JSON comes out as other text that is none.
+/// Appends `json` indented like Go's encoder: four spaces per level, a space after each colon, and a final newline.
+/// Invalid JSON is not detected.
 pub fn push_pretty(json: &str, out: &mut String) {
     let mut depth = 0usize;
     let mut rest = json.chars().peekable();
@@ -262,7 +262,7 @@ struct Writer<'a, 'o> {
     out: &'o mut String,
 }
 
-/// An object's entry within the output: its key's bytes in the input and its text.
+/// An object entry: its key in the input and its range in the output.
 struct Entry<'a> {
     key: &'a [u8],
     start: usize,
@@ -323,7 +323,7 @@ impl<'a> Writer<'a, '_> {
         }
     }
 
-    /// Whether a field has a meaning of its own by its name.
+    /// Whether `name` is in `names`, and the current value is outside any opaque field.
     fn is(&self, names: &[&str], name: &str) -> bool {
         !self.opaque && names.contains(&name)
     }
@@ -417,7 +417,7 @@ impl<'a> Writer<'a, '_> {
         self.d.error("only strings and integers can be keys")
     }
 
-    /// Puts the entries that stand at the end of the output, from `body` on, in the order of their keys.
+    /// Sorts by key the entries at the end of the output, which start at offset `body`.
     fn sort(&mut self, body: usize, mut entries: Vec<Entry<'a>>) {
         entries.sort_by_key(|entry| entry.key);
         let sorted: Vec<&str> =

@@ -1,4 +1,6 @@
-//! Bytes to values and back: every format that crosses a socket or a disk. Knows no settings and no machines.
+//! Encoders and decoders for every format that holdfast sends over a socket or stores on disk.
+//!
+//! This layer depends on neither the configuration nor any state machine.
 
 #[cfg(feature = "server")]
 pub mod archive;

@@ -1,12 +1,12 @@
-//! The subset and the flavour of msgpack that Go peers write (go-msgpack with Nomad's handle).
+//! MessagePack in the dialect that Go peers use (go-msgpack with Nomad's handle).
 //!
-//! Written: strings and byte strings in the old raw family (never str8, never bin), signed integers as signed,
-//! unsigned ones as unsigned, structs as maps in declaration order with every field. Read: anything that means the
-//! same, in any order, with unknown keys skipped and nil for zero. Source: go-msgpack
+//! The encoder writes strings and byte strings in the old raw family (never str8 or bin), signed integers as signed,
+//! unsigned ones as unsigned, and structs as maps with every field in declaration order. The decoder accepts any
+//! equivalent encoding and any key order, skips unknown keys, and reads nil as the zero value. Source: go-msgpack
 //! `codec/msgpack.go`.
 //!
-//! **Invariant:** no length from the wire is used before it met what is really there: nothing is allocated for
-//! elements that have not arrived, and nothing recurses.
+//! **Invariant:** every length from the wire is checked against the available input before it is used. Nothing is
+//! allocated for elements that have not arrived, and nothing recurses.
 
 use std::fmt;
 
@@ -23,20 +23,20 @@ pub(crate) use msg::kept;
 pub use msg::{Bytes, Fields, Msg, Raw, SharedBytes, decode_struct};
 pub use scan::{MAX_DEPTH, Scan, Scanner};
 
-/// Why bytes are not the value that was asked for.
+/// An error from decoding or scanning msgpack.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecodeError {
-    /// Offset in bytes from the start of what the decoder was given, plus its base. Where a value is of another kind
-    /// than asked for, the offset behind its first byte, as the Go codec counts.
+    /// Byte offset in the decoder's input, plus its base. For a type mismatch this is the offset after the value's
+    /// first byte, as in the Go codec.
     pub pos: u64,
-    /// What was wrong there.
+    /// Description of the problem.
     pub what: &'static str,
-    /// The first byte of a value of another kind than asked for.
+    /// First byte of the value, for a type mismatch.
     got: Option<u8>,
 }
 
 impl fmt::Display for DecodeError {
-    /// In the words of the Go codec: `msgpack decode error [pos 43]: invalid byte descriptor ..., got: 0x81`.
+    /// Uses the Go codec's wording: `msgpack decode error [pos 43]: invalid byte descriptor ..., got: 0x81`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "msgpack decode error [pos {}]: {}", self.pos, self.what)?;
         match self.got {
@@ -48,5 +48,5 @@ impl fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
-/// The short form of results here.
+/// The result of a decoding operation.
 pub type Result<T> = std::result::Result<T, DecodeError>;

@@ -1,36 +1,36 @@
-//! The body of a call as another server is to get it: a few fields changed, all others as they came, in their order.
+//! Rewrites a few fields of a message body for forwarding. All other fields keep their bytes and their order.
 
 use crate::wire::body::node_call::NodeServerInfo;
 use crate::wire::body::query::{CALLER, CONSISTENT, CallerNote, HOP};
 use crate::wire::body::session::{SEEN, STAMP, WriteStamp};
 use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg};
 
-/// What is changed; a field that is `None` or false stays as it is.
+/// The fields to overwrite. A field that is `None` or false is left unchanged.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Patch<'a> {
-    /// Another server passes it on: `Forwarded` is set.
+    /// Sets `Forwarded`, which marks a request that a server forwarded.
     pub forwarded: bool,
-    /// It was passed on within its region and is not to be passed on there again (R1.73).
+    /// Marks the request as forwarded within its region, so that it is not forwarded there again (R1.73).
     pub hop: bool,
-    /// It is to be true of the moment it was asked (Consistent).
+    /// Sets `Consistent`, which requests a linearizable read.
     pub consistent: bool,
-    /// What is left of the time that the caller will wait, nanoseconds.
+    /// Remaining time of a blocking query, in nanoseconds.
     pub max_query_time: Option<i64>,
-    /// What is left of the time that the caller will wait for its turn at a lock, nanoseconds.
+    /// Remaining time that the caller will wait for a lock, in nanoseconds.
     pub wait_time: Option<i64>,
-    /// The region that is meant.
+    /// The target region.
     pub region: Option<&'a str>,
-    /// Who asks.
+    /// The caller's token.
     pub auth_token: Option<&'a str>,
-    /// The place of a write in a session.
+    /// The write's session ID and sequence number.
     pub stamp: Option<&'a WriteStamp>,
-    /// The index up to which a read is to see all.
+    /// Lowest index that a read must reflect.
     pub seen: Option<u64>,
-    /// Which server is meant (Agent.Monitor): cleared once that server is asked.
+    /// The target server of Agent.Monitor. Cleared when the request is sent to that server.
     pub server_id: Option<&'a str>,
-    /// Whose call it is. It takes the place of whatever the caller wrote there.
+    /// Identity of the original caller. Replaces any value that the caller supplied.
     pub caller: Option<&'a CallerNote>,
-    /// Of an answer: the servers that an agent is told of.
+    /// In a reply, the list of servers given to an agent.
     pub servers: Option<&'a [NodeServerInfo]>,
 }
 
@@ -101,7 +101,7 @@ impl Patch<'_> {
     }
 }
 
-/// The body with these changes. `None` for one that cannot be read, or whose fields have no names.
+/// Returns `body` with `patch` applied, or `None` if it is malformed or its fields are unnamed.
 pub fn patched(body: &[u8], patch: &Patch<'_>) -> Option<Vec<u8>> {
     let mut d = Decoder::new(body);
     let len = match body.first() {
@@ -129,7 +129,7 @@ pub fn patched(body: &[u8], patch: &Patch<'_>) -> Option<Vec<u8>> {
     Some(whole.out)
 }
 
-/// Whether a body has a field of this name: what kind of request it is, mostly.
+/// Whether `body` has a field called `name`. Mostly used to tell kinds of request apart.
 pub fn has_field(body: &[u8], name: &str) -> bool {
     let mut d = Decoder::new(body);
     let mut found = || -> Option<bool> {
@@ -144,7 +144,7 @@ pub fn has_field(body: &[u8], name: &str) -> bool {
     !body.is_empty() && found().unwrap_or(false)
 }
 
-/// The text at a path of field names of a body, when it is there: a node's id, mostly.
+/// Returns the string at a path of field names in `body`, such as a node's ID.
 pub fn text_at<'a>(body: &'a [u8], path: &[&str]) -> Option<&'a str> {
     let (first, rest) = path.split_first()?;
     let mut d = Decoder::new(body);

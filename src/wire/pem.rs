@@ -1,11 +1,12 @@
-//! Certificates, keys and revocation lists out of the files that people have. The daemon, the client library and the
-//! command line read PEM here and nowhere else.
+//! Reads certificates, private keys and revocation lists from PEM. The daemon, the client library and the command line
+//! all use this module and no other PEM parser.
 //!
-//! Never opens a file, and never repeats anything of what it read: an error has the cause, the line and the remedy.
-//! Source: RFC 7468; RFC 1421 section 4.6 for encrypted keys; OpenSSL's `pem.h` for the names of blocks.
+//! It never opens a file, and its errors never quote the input: they give the cause, the line and the remedy. Source:
+//! RFC 7468; RFC 1421 section 4.6 for encrypted keys; OpenSSL's `pem.h` for the block labels.
 //!
-//! What has one meaning is read: a byte-order mark, UTF-16, line breaks that were lost or are written as `\n`, as
-//! environment variables and secrets of build servers have them. What would lose a certificate is an error.
+//! Unambiguous deviations are accepted: a byte-order mark, UTF-16, and line breaks that are missing or escaped as
+//! `\n`, as is common in environment variables and CI secrets. Anything that would silently drop a certificate is an
+//! error.
 
 mod blocks;
 mod der;
@@ -26,7 +27,7 @@ use self::blocks::{Block, blocks};
 /// Kinds of keys that TLS works with here.
 const KEYS_WE_USE: &str = "RSA of 2048 to 8192 bits, ECDSA on P-256 or P-384, or Ed25519";
 
-/// What a file is to hold.
+/// The expected contents of a PEM file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
     /// Certificates.
@@ -37,7 +38,7 @@ pub enum Wanted {
     Revocations,
 }
 
-/// Why a file cannot be used. Holds nothing of the file but the names of known blocks.
+/// An error from reading a PEM file. It contains nothing from the file except known block labels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PemError {
     cause: String,
@@ -50,24 +51,24 @@ impl PemError {
         PemError { cause: cause.into(), remedy: remedy.into() }
     }
 
-    /// What is wrong, in few words.
+    /// Returns a short description of the problem.
     pub fn cause(&self) -> &str {
         &self.cause
     }
 
-    /// What to do about it, for this file. Never empty.
+    /// Returns advice on fixing `file`. Never empty.
     pub fn remedy(&self, file: &Path) -> String {
         self.remedy.replace("FILE", &secret::path(file))
     }
 
-    /// All of it, for this file.
+    /// Returns the full message: file name, cause and remedy.
     pub fn in_file(&self, file: &Path) -> String {
         format!("{}: {}; {}", secret::path(file), self.cause, self.remedy(file))
     }
 }
 
-/// A file that could not be read, with the cause and the remedy. People also give the key itself where its file is to be
-/// named: that is said, and the key is not.
+/// Returns the error for a file that could not be read. If the path looks like the key itself, the error says so
+/// without quoting it.
 pub fn unread(file: &Path, error: &io::Error) -> PemError {
     match error.kind() {
         _ if secret::is_content(file) => PemError::new(
@@ -85,10 +86,10 @@ pub fn unread(file: &Path, error: &io::Error) -> PemError {
     }
 }
 
-/// A file of more bytes is no certificate, key or list of ours, and is not read.
+/// Maximum size of a PEM file, in bytes. A larger file is not read.
 pub const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// A file that has more.
+/// Returns the error for a file larger than [`FILE_BYTES_MAX`].
 pub fn too_long() -> PemError {
     PemError::new(format!("it has more than {FILE_BYTES_MAX} bytes"), "was it taken for another file?")
 }
@@ -101,10 +102,10 @@ impl fmt::Display for PemError {
 
 impl std::error::Error for PemError {}
 
-/// All certificates, in their order; at least one.
+/// Returns all certificates in file order.
 ///
 /// # Errors
-/// There is none, or one that would have been left out.
+/// There is no certificate, or one of them cannot be read.
 pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let mut found = Vec::new();
     let blocks = blocks(bytes, Wanted::Certificates)?;
@@ -122,10 +123,10 @@ pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErr
     if found.is_empty() { Err(absent("certificate", &blocks)) } else { Ok(found) }
 }
 
-/// Certificates whose keys are to verify others.
+/// Returns all certificates, for use as certificate authorities.
 ///
 /// # Errors
-/// As [`certificates`], and one whose kind of key cannot be verified with.
+/// As [`certificates`], or a certificate has a key type that is not supported for verification.
 pub fn authorities(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let found = certificates(bytes)?;
     for (at, certificate) in found.iter().enumerate() {
@@ -163,7 +164,7 @@ pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
             return Err(PemError::new(cause, format!("use a key of {KEYS_WE_USE}")));
         }
     };
-    // What the library says of a key is left out: it is not for us to know what is in there.
+    // The library's error is dropped, because it might quote part of the key.
     match any_supported_type(&key) {
         Ok(_) => Ok(key),
         Err(_) => Err(match der::unusable_private_key(&key) {
@@ -179,10 +180,10 @@ pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
     }
 }
 
-/// All revocation lists; at least one.
+/// Returns all revocation lists.
 ///
 /// # Errors
-/// There is none, or one that would have been left out.
+/// There is no revocation list, or one of them cannot be read.
 pub fn revocations(bytes: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, PemError> {
     let mut found = Vec::new();
     let blocks = blocks(bytes, Wanted::Revocations)?;
@@ -192,7 +193,7 @@ pub fn revocations(bytes: &[u8]) -> Result<Vec<CertificateRevocationListDer<'sta
     if found.is_empty() { Err(absent("revocation list", &blocks)) } else { Ok(found) }
 }
 
-/// None of the wanted kind; what there is instead tells which files were mixed up.
+/// Returns the error for a file without a `what`. It lists the blocks found instead, which reveals swapped files.
 fn absent(what: &str, blocks: &[Block]) -> PemError {
     let mut labels: Vec<&str> = blocks.iter().map(|block| block.label).collect();
     labels.dedup();

@@ -1,7 +1,7 @@
-//! The header of the PROXY protocol, version 2, that a balancer sends before a client's bytes: who the client is.
+//! The PROXY protocol header, version 2, in which a load balancer passes on the client's address.
 //!
-//! Source: the PROXY protocol, sections 2.2 and 2.3 (HAProxy, `doc/proxy-protocol.txt`). Never decides who may send
-//! one. Holds no more than [`HEADER_BYTES_MAX`], however long a header claims to be.
+//! The caller decides who may send one. At most [`HEADER_BYTES_MAX`] bytes are buffered, whatever length a header
+//! declares. Source: the PROXY protocol, sections 2.2 and 2.3 (HAProxy, `doc/proxy-protocol.txt`).
 
 use std::fmt;
 use std::net::IpAddr;
@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 
 use crate::base::crc32c::crc32c;
 
-/// What every header of version 2 begins with: no first byte of ours, no TLS record, no HTTP request.
+/// The signature that starts every version 2 header. It cannot be mistaken for an RPC first byte, TLS or HTTP.
 pub const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 
-/// Bytes of a header, all of it. Addresses take 232 at most; certificates' names and the like come after them.
+/// Maximum size of a whole header, in bytes. Addresses end by byte 232; fields such as certificate names follow.
 pub const HEADER_BYTES_MAX: usize = 4096;
 
 /// Signature, version and command, family, length.
@@ -25,24 +25,24 @@ const UNIX_BYTES: usize = 216;
 /// The type of the field that holds a checksum of the whole header.
 const CRC32C_TYPE: u8 = 0x03;
 
-/// Why a header is refused.
+/// An error from parsing a PROXY header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyError {
-    /// The first bytes are something else.
+    /// The input does not start with the signature.
     NoSignature,
     /// A version that is not 2.
     Version(u8),
     /// A command that is neither LOCAL nor PROXY.
     Command(u8),
-    /// A family or protocol without a meaning.
+    /// An unknown address family or transport protocol.
     Family(u8),
     /// Longer than [`HEADER_BYTES_MAX`].
     TooLong(usize),
     /// Too short for the addresses of its family.
     TooShort(usize),
-    /// A field after the addresses goes over the end.
+    /// A field after the addresses extends past the end of the header.
     TornField,
-    /// The checksum is of other bytes.
+    /// The checksum does not match.
     Checksum,
 }
 
@@ -61,14 +61,14 @@ impl fmt::Display for ProxyError {
     }
 }
 
-/// A whole header: the client, or `None` where the balancer speaks for itself or of a client without an IP address.
+/// A parsed header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProxyHeader {
-    /// The client's address and port.
+    /// The client's address. `None` for the balancer's own connections and for clients without a TCP address.
     pub client: Option<SocketAddr>,
 }
 
-/// A header for a connection to `to`, on behalf of a client or, where there is none, of whoever sends it.
+/// Encodes a header for a connection from `client` to `to`, or a LOCAL header if there is no client.
 pub fn header(client: Option<SocketAddr>, to: SocketAddr) -> Vec<u8> {
     const LOCAL: u8 = 0x20;
     const PROXY: u8 = 0x21;
@@ -106,10 +106,10 @@ pub struct ProxyReader {
 }
 
 impl ProxyReader {
-    /// Takes what belongs to the header off the front of `bytes`. `None`: more has to come.
+    /// Consumes the header's bytes from the front of `bytes`. Returns `None` if more are needed.
     ///
     /// # Errors
-    /// When it is no header; as soon as that can be told.
+    /// The header is invalid. This is reported as early as possible.
     pub fn take(&mut self, bytes: &mut &[u8]) -> Result<Option<ProxyHeader>, ProxyError> {
         loop {
             // What is there may be wrong already.
@@ -126,7 +126,7 @@ impl ProxyReader {
         }
     }
 
-    /// Whether nothing has come so far.
+    /// Whether no bytes have been received yet.
     pub fn is_untouched(&self) -> bool {
         self.held.is_empty()
     }
@@ -136,7 +136,7 @@ impl ProxyReader {
         self.held.len()
     }
 
-    /// How long the header is, as far as that is known.
+    /// Returns the header's length, or that of the fixed part while this is incomplete.
     fn wanted(&self) -> Result<usize, ProxyError> {
         let seen = self.held.len().min(SIGNATURE.len());
         if self.held.get(..seen) != SIGNATURE.get(..seen) {
@@ -161,7 +161,7 @@ fn command(byte: u8) -> Result<bool, ProxyError> {
     }
 }
 
-/// A whole header.
+/// Decodes a complete header.
 fn decode(header: &[u8]) -> Result<ProxyHeader, ProxyError> {
     let none = ProxyHeader { client: None };
     let (Some([version, family, ..]), Some(block)) = (header.get(12..FIXED_BYTES), header.get(FIXED_BYTES..)) else {
@@ -175,7 +175,7 @@ fn decode(header: &[u8]) -> Result<ProxyHeader, ProxyError> {
         0x11 | 0x12 => IPV4_BYTES,
         0x21 | 0x22 => IPV6_BYTES,
         0x31 | 0x32 => UNIX_BYTES,
-        // Among them halves such as TCP over nothing, which no sender may use.
+        // This includes partial values, such as TCP with an unspecified family, which no sender may use.
         other => return Err(ProxyError::Family(*other)),
     };
     let Some((addresses, fields)) = block.split_at_checked(address_bytes) else {
@@ -210,7 +210,7 @@ fn check_fields(header: &[u8], mut fields: &[u8]) -> Result<(), ProxyError> {
         let (value, rest) = rest.split_at_checked(length).ok_or(ProxyError::TornField)?;
         if *kind == CRC32C_TYPE {
             let wanted: [u8; 4] = value.try_into().map_err(|_| ProxyError::Checksum)?;
-            // One is work enough, and of two one would be wrong.
+            // Allow only one checksum: it bounds the work, and one of two would be wrong anyway.
             if std::mem::replace(&mut summed_before, true) {
                 return Err(ProxyError::Checksum);
             }

@@ -1,13 +1,13 @@
-//! What servers say to each other behind the raft byte (0x02): who they are and that they belong to the cluster, raft's
-//! messages, snapshots in chunks, and keys of the key ring.
+//! The server-to-server protocol selected by the raft byte (0x02): handshake and proof of membership, Raft messages,
+//! snapshot chunks, and keyring keys.
 //!
-//! A link is one connection, dialled by the server that sends: messages go from the dialler to whoever accepted, and
-//! only acknowledgements come back, so that a server which nobody can dial hears nothing from its followers and stops
-//! to lead (R8.5). Each frame is a length (u32, big-endian) and one msgpack array: tag, then the fields. Raft's own
-//! messages are carried field by field and never parsed as protobuf.
+//! A link is one connection, dialled by the sending server. Messages flow from the dialler to the acceptor and only
+//! acknowledgements flow back, so a leader that nobody can dial hears nothing from its followers and steps down (R8.5).
+//! Each frame is a length (u32, big-endian) followed by one msgpack array: a tag, then the fields. Raft's own messages
+//! are carried field by field and never parsed as protobuf.
 //!
-//! Structs within a frame are arrays too. What follows the fields that this build knows, at the end of any array, is
-//! passed over: a newer build may add to it.
+//! Structs within a frame are arrays too. Unknown elements at the end of any array are skipped, so a newer build may
+//! append fields.
 
 mod fields;
 mod frames;
@@ -18,13 +18,13 @@ mod tests;
 
 pub use frames::{FrameError, Frames, encode};
 
-/// A frame above this is refused, bytes: an entry of the largest size with room for its head.
+/// Maximum frame length in bytes: the largest entry plus its header.
 pub const FRAME_BYTES_MAX: usize = 24 * 1024 * 1024;
 
-/// The same for what comes before the first hello: who speaks is not known yet.
+/// Maximum frame length in bytes before the hello, while the sender is still unidentified.
 pub const HELLO_BYTES_MAX: usize = 256 * 1024;
 
-/// Bytes of a snapshot's chunk that a receiver takes at most.
+/// Maximum length of a snapshot chunk that a receiver accepts, in bytes.
 pub const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
 /// One frame.
@@ -32,82 +32,84 @@ pub const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 pub enum RaftFrame {
     /// The first frame of both sides: the dialler's, then the answer.
     Hello(Box<Hello>),
-    /// The answer in place of a hello; the link is closed after it.
+    /// Rejection of a hello. The link is closed afterwards.
     Refused {
-        /// Why, for the log.
+        /// Reason for the rejection, for the log.
         reason: String,
     },
     /// A message of the raft crate.
     Message(Box<RaftMessage>),
-    /// Sent by the dialler when nothing else was for a while, and answered with another: the link is alive.
+    /// Liveness check. The dialler sends one when the link has been idle, and the acceptor answers with another.
     Beat(Beat),
-    /// A snapshot begins, or goes on after a link was lost; answered with [`RaftFrame::SnapshotAck`].
+    /// Starts a snapshot transfer, or resumes it after a lost link. Answered with [`RaftFrame::SnapshotAck`].
     SnapshotBegin {
-        /// Names the transfer: the same for the same snapshot to the same receiver.
+        /// ID of the transfer. It is the same whenever the same snapshot goes to the same receiver.
         transfer: u64,
-        /// Raft's message that it belongs to, of type snapshot, with its meta.
+        /// Raft's snapshot message, with the snapshot's metadata.
         message: Box<RaftMessage>,
     },
-    /// A chunk of it.
+    /// A chunk of a snapshot.
     SnapshotChunk {
-        /// Of which transfer.
+        /// ID of the transfer.
         transfer: u64,
-        /// Counted from 0.
+        /// Chunk number, starting at 0.
         number: u32,
-        /// As `state::snapshot` wrote it.
+        /// The chunk, as written by `state::snapshot`.
         bytes: Vec<u8>,
-        /// Nothing follows.
+        /// Whether this is the final chunk.
         last: bool,
     },
-    /// Every chunk below this number is there; the sender may be this many chunks ahead (the receiver's window).
+    /// Acknowledges snapshot chunks and advertises the receiver's window.
     SnapshotAck {
-        /// Of which transfer.
+        /// ID of the transfer.
         transfer: u64,
-        /// The next chunk that is wanted.
+        /// Number of the next expected chunk. All earlier chunks have arrived.
         next: u32,
-        /// How many may be on their way.
+        /// Maximum number of chunks in flight.
         window: u32,
     },
-    /// The transfer has ended at the receiver: installed, or why not.
+    /// Reports the outcome of a transfer at the receiver.
     SnapshotDone {
-        /// Which transfer.
+        /// ID of the transfer.
         transfer: u64,
-        /// Empty when the snapshot is whole and was handed to raft.
+        /// Reason for failure. Empty if the complete snapshot was passed to Raft.
         error: String,
     },
-    /// Asks for keys of the key ring that the log names and the asker has not.
+    /// Requests keyring keys that the log refers to and the sender lacks.
     KeysWanted {
-        /// Which.
+        /// IDs of the missing keys.
         key_ids: Vec<String>,
     },
-    /// A key, as its file holds it; asked for, or to be kept before it is used (answered with [`RaftFrame::KeyKept`]).
+    /// A key file, sent on request or to be stored before its first use (answered with [`RaftFrame::KeyKept`]).
     Key {
-        /// Which.
+        /// ID of the key.
         key_id: String,
         /// The file's bytes. Never logged.
         secret: KeyFile,
     },
-    /// The key is on the receiver's disk.
+    /// Confirms that a key has been written to disk.
     KeyKept {
-        /// Which.
+        /// ID of the key.
         key_id: String,
     },
-    /// Shows that the sender belongs to the cluster; only to a server whose hello had a challenge. The dialler's comes
-    /// first, and the answer to it says that the dialler is let in. Comes again when the sender's secrets change.
+    /// Proves that the sender belongs to the cluster. Sent only to a server whose hello carried a challenge.
+    ///
+    /// The dialler sends its proof first, and the answering proof means that it is admitted. A server sends a new proof
+    /// when its secrets change.
     Proof {
-        /// For each secret that the sender knows 32 bytes: HMAC-SHA256 over what both hellos said.
+        /// One 32-byte HMAC-SHA256 over the contents of both hellos for each secret that the sender knows.
         macs: Vec<u8>,
     },
     /// The cluster's secret, for a member; answered with [`RaftFrame::SecretKept`] once it is on disk.
     Secret(Box<SecretFile>),
-    /// That version of the secret's file is on the sender's disk.
+    /// Confirms that a version of the secret file is on the sender's disk.
     SecretKept {
         /// [`SecretFile::number`].
         number: u64,
     },
 }
 
-/// The bytes of a key's file; shows nothing of itself.
+/// The contents of a key file. `Debug` does not print them.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct KeyFile(pub Vec<u8>);
 
@@ -117,20 +119,20 @@ impl std::fmt::Debug for KeyFile {
     }
 }
 
-/// What a member knows of the cluster's secret; the same on all of them once each has heard of it.
+/// A member's copy of the cluster secret. All members converge on the same value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SecretFile {
-    /// Its version: of two the one with the higher number is newer. 0 while there is no secret.
+    /// Version number; higher is newer. 0 while there is no secret.
     pub number: u64,
-    /// The secret in force: whoever shows it belongs to the cluster. Empty for none.
+    /// The current secret, which proves cluster membership. Empty if there is none.
     pub secret: KeyFile,
-    /// The one before it, which members may show until each has the new one; empty for none.
+    /// The previous secret, accepted until every member has the current one. Empty if there is none.
     pub before: KeyFile,
-    /// Every member has had a secret: from then on nobody is taken for a member who shows none.
+    /// Whether every member has had a secret. From then on, a server without one is not accepted as a member.
     pub is_strict: bool,
 }
 
-/// What must be equal on all servers of a cluster, as each has it in its configuration.
+/// Configuration values that must be equal on all servers of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     /// `acl.enabled`
@@ -141,93 +143,94 @@ pub struct Rules {
     pub locks_min_ttl_ms: u64,
 }
 
-/// Who speaks.
+/// The handshake message, which identifies the sender.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Hello {
-    /// Version of this protocol; another one is refused.
+    /// Protocol version. A different version is refused.
     pub version: u64,
-    /// Which cluster; empty for a server that belongs to none yet.
+    /// ID of the sender's cluster. Empty if it has not joined one yet.
     pub cluster_id: String,
-    /// Who.
+    /// Identity and addresses of the sender.
     pub server: ServerHello,
-    /// `bootstrap_expect` of its configuration.
+    /// The sender's `bootstrap_expect` setting.
     pub bootstrap_expect: u64,
-    /// The founders it has promised itself to, their ids sorted; empty while it has not (R8.30).
+    /// Sorted IDs of the servers that the sender has committed to bootstrap with. Empty until it has (R8.30).
     pub founders: Vec<String>,
-    /// Other servers of its region that it knows, itself left out: addresses spread this way.
+    /// Other servers of the sender's region that it knows. Addresses spread through this field.
     pub known: Vec<ServerHello>,
-    /// Other regions that it knows, with addresses of their servers.
+    /// Other regions that the sender knows, with the addresses of their servers.
     pub regions: Vec<(String, Vec<String>)>,
-    /// Whether it has left raft's configuration behind: it was removed and asks not to be added again.
+    /// Whether the sender was removed from the Raft configuration and asks not to be added again.
     pub removed: bool,
-    /// Bytes that nobody can foretell, for [`RaftFrame::Proof`]; empty of a build that knows no proofs.
+    /// Random challenge for [`RaftFrame::Proof`]. Empty from a build that does not support proofs.
     pub challenge: KeyFile,
-    /// What it accepts; `None` of a build that does not say.
+    /// The sender's cluster-wide settings. `None` from a build that does not send them.
     pub rules: Option<Rules>,
-    /// The newest command of the log that it can apply; 0 of a build that does not say.
+    /// Tag of the newest log command that the sender can apply. 0 from a build that does not send it.
     pub newest_command: u64,
 }
 
-/// A server as servers tell of it.
+/// A server's identity and addresses, as exchanged in the handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServerHello {
     /// A UUID.
     pub id: String,
-    /// As raft names it.
+    /// The server's Raft ID.
     pub replica: u64,
     /// Name without the region.
     pub name: String,
     /// The region.
     pub region: String,
-    /// Its datacenter.
+    /// The server's datacenter.
     pub datacenter: String,
-    /// `host:port` that its RPC port is reached at.
+    /// Advertised RPC address, as `host:port`.
     pub rpc_addr: String,
-    /// The same for HTTP.
+    /// Advertised HTTP address, as `host:port`.
     pub http_addr: String,
-    /// Its build.
+    /// The server's build version.
     pub build: String,
-    /// When it began to be at this address, nanoseconds since the Unix epoch by its own clock: the newer one counts.
+    /// Time at which the server took this address, in nanoseconds since the Unix epoch on its own clock. The newer
+    /// record wins.
     pub since: i64,
 }
 
-/// What a server says of itself now and then.
+/// A server's periodic status report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Beat {
-    /// Counted by the dialler; an answer carries the same number, and a beat that nobody asked for 0.
+    /// Sequence number set by the dialler. An answer echoes it, and an unsolicited beat carries 0.
     pub number: u64,
-    /// Its term.
+    /// The sender's current term.
     pub term: u64,
-    /// The last entry it applied.
+    /// Index of the last entry that the sender applied.
     pub applied: u64,
-    /// The last entry of its log.
+    /// Index of the last entry in the sender's log.
     pub last_index: u64,
-    /// Raft's name of the leader it knows; 0 for none.
+    /// Raft ID of the leader that the sender knows, or 0.
     pub leader: u64,
-    /// It is about to stop.
+    /// Whether the sender is about to shut down.
     pub leaving: bool,
     /// The index at which `digest` was taken; 0 for none.
     pub digest_index: u64,
-    /// Digests of the tables of its state at that index.
+    /// Digests of the sender's state tables at `digest_index`.
     pub digest: Vec<u8>,
-    /// The room on its disk; `None` where that cannot be told, and of a build that does not say.
+    /// The sender's free disk space. `None` if unknown, or from a build that does not send it.
     pub disk: Option<DiskRoom>,
 }
 
-/// The room on the disk that holds a server's data folder.
+/// Free space on the disk that holds a server's data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskRoom {
     /// Bytes that the server may still write.
     pub free_bytes: u64,
     /// `cluster.min_free_space` of its configuration, bytes; 0 for none.
     pub floor_bytes: u64,
-    /// There is too little: it refuses writes, and does not lead while another can.
+    /// Whether space is low. The server then refuses writes, and does not lead while another server can.
     pub is_short: bool,
 }
 
 impl DiskRoom {
-    /// Whether so little is left that entries of a leader are not taken either: the process would end of one that
-    /// finds no room.
+    /// Whether space is so low that entries from the leader are refused too, because a failed append would end the
+    /// process.
     pub fn is_full(&self) -> bool {
         self.is_short && self.free_bytes < self.floor_bytes / 2
     }
@@ -252,15 +255,15 @@ pub struct RaftMessage {
     pub entries: Vec<RaftEntry>,
     /// Commit index.
     pub commit: u64,
-    /// Its term.
+    /// Term of the entry at the commit index.
     pub commit_term: u64,
-    /// The snapshot's place, in a message of that kind.
+    /// Snapshot metadata, in a snapshot message.
     pub snapshot: Option<SnapshotPlace>,
     /// `request_snapshot`.
     pub request_snapshot: u64,
-    /// Refused.
+    /// Whether the request was rejected.
     pub reject: bool,
-    /// Where the refuser's log may agree.
+    /// Index at which the rejecting server's log may match.
     pub reject_hint: u64,
     /// Opaque to the receiver.
     pub context: Vec<u8>,
@@ -281,21 +284,21 @@ pub struct RaftEntry {
     pub data: Vec<u8>,
 }
 
-/// Where a snapshot stands and who the members were.
+/// A snapshot's log position and the membership at that position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotPlace {
-    /// The last entry in it.
+    /// Index of the last entry in the snapshot.
     pub index: u64,
-    /// That entry's term.
+    /// Term of the last entry in the snapshot.
     pub term: u64,
-    /// Members with a vote.
+    /// Voting members.
     pub voters: Vec<u64>,
-    /// Members without.
+    /// Non-voting members.
     pub learners: Vec<u64>,
-    /// Voters of the configuration that is being left, within a joint one.
+    /// Voters of the outgoing configuration, during a joint configuration.
     pub voters_outgoing: Vec<u64>,
-    /// Voters of it that become learners.
+    /// Outgoing voters that become learners.
     pub learners_next: Vec<u64>,
-    /// The joint configuration is left by itself.
+    /// Whether Raft leaves the joint configuration automatically.
     pub auto_leave: bool,
 }

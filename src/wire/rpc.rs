@@ -1,28 +1,28 @@
-//! Heads of net/rpc requests and replies (`net/rpc`, with the codec of net-rpc-msgpackrpc).
+//! Headers of net/rpc requests and replies (Go's `net/rpc`, with the codec of net-rpc-msgpackrpc).
 //!
-//! A message is a head and a body back to back, without a length or a separator. Heads are written in name order.
+//! A message is a header followed by a body, without a length or a separator. Header fields are written sorted by name.
 
 use crate::wire::class::Class;
 use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg, Result};
 use crate::wire_structs;
 
 wire_structs! {
-    /// The head of a request. Source: Go `net/rpc`, `Request`.
+    /// The header of a request. Source: Go `net/rpc`, `Request`.
     pub struct RequestHead {
         /// Chosen by the client; echoed.
         seq: u64 = "Seq",
         /// `Service.Method`, split at the last dot.
         service_method: String = "ServiceMethod",
     }
-    /// The head of a reply.
+    /// The header of a reply.
     pub struct ReplyHead {
-        /// Empty, or why the call failed; then the body is an empty map.
+        /// Error text, or empty on success. After an error the body is an empty map.
         error: String = "Error",
-        /// The request's.
+        /// Sequence number of the request.
         seq: u64 = "Seq",
-        /// The request's.
+        /// Method name of the request.
         service_method: String = "ServiceMethod",
-        /// What the error means, in a word of [`crate::wire::class::Class`]; from holdfast to holdfast alone.
+        /// Name of the error's [`crate::wire::class::Class`]. Sent only between holdfast peers.
         class: String = "HoldfastClass",
     }
 }
@@ -30,11 +30,11 @@ wire_structs! {
 /// The body of a reply that carries an error: an empty map.
 pub const EMPTY_BODY: &[u8] = &[0x80];
 
-/// Reads a request's head from exactly its bytes. An array in place of the map has its elements in the order
-/// ServiceMethod, Seq: the declaration order of Go's `rpc.Request`, which differs from the name order written.
+/// Decodes a request header that fills `bytes`. In array form the order is ServiceMethod, Seq: the declaration order of
+/// Go's `rpc.Request`, which differs from the sorted order that is written.
 ///
 /// # Errors
-/// Where the bytes are no request head.
+/// The bytes are not a request header.
 pub fn decode_request_head(bytes: &[u8]) -> Result<RequestHead> {
     decode_head(bytes, |head: &mut RequestHead, nth, d| {
         match nth {
@@ -46,10 +46,10 @@ pub fn decode_request_head(bytes: &[u8]) -> Result<RequestHead> {
     })
 }
 
-/// Reads a reply's head from exactly its bytes. An array has the order ServiceMethod, Seq, Error.
+/// Decodes a reply header that fills `bytes`. In array form the order is ServiceMethod, Seq, Error.
 ///
 /// # Errors
-/// Where the bytes are no reply head.
+/// The bytes are not a reply header.
 pub fn decode_reply_head(bytes: &[u8]) -> Result<ReplyHead> {
     decode_head(bytes, |head: &mut ReplyHead, nth, d| {
         match nth {
@@ -62,7 +62,7 @@ pub fn decode_reply_head(bytes: &[u8]) -> Result<ReplyHead> {
     })
 }
 
-/// Appends a request's head.
+/// Appends a request header.
 pub fn encode_request_head(e: &mut Encoder, seq: u64, service_method: &str) {
     e.map(2);
     e.str("Seq");
@@ -71,7 +71,7 @@ pub fn encode_request_head(e: &mut Encoder, seq: u64, service_method: &str) {
     e.str(service_method);
 }
 
-/// Appends a reply's head.
+/// Appends a reply header.
 pub fn encode_reply_head(e: &mut Encoder, error: &str, seq: u64, service_method: &str) {
     e.map(3);
     e.str("Error");
@@ -82,7 +82,7 @@ pub fn encode_reply_head(e: &mut Encoder, error: &str, seq: u64, service_method:
     e.str(service_method);
 }
 
-/// Appends a reply's head that says what its error means, for a peer that knows the field.
+/// Appends a reply header that includes the error's class, for a peer that knows this field.
 pub fn encode_classed_head(e: &mut Encoder, error: &str, class: Class, seq: u64, service_method: &str) {
     e.map(4);
     e.str("Error");
@@ -95,8 +95,7 @@ pub fn encode_classed_head(e: &mut Encoder, error: &str, class: Class, seq: u64,
     e.str(service_method);
 }
 
-/// Reads a head from a map or, element by element, from an array. Unlike a body, a head cannot be nil, and nothing
-/// may follow it.
+/// Decodes a header from a map or an array. Unlike a body, a header cannot be nil, and no bytes may follow it.
 fn decode_head<T: Msg + Default>(
     bytes: &[u8],
     set_nth: impl Fn(&mut T, usize, &mut Decoder<'_>) -> Result<()>,

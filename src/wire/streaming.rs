@@ -1,4 +1,4 @@
-//! Streaming calls: the header that names a method, the ack, and the wrappers of what flows after it.
+//! Messages of streaming calls: the header that names the method, its acknowledgement, and the payload wrappers.
 //!
 //! Source: Nomad `nomad/structs/streaming_rpc.go`.
 
@@ -8,12 +8,12 @@ use crate::wire_structs;
 wire_structs! {
     /// First message of a streaming call.
     pub struct StreamingHeader {
-        /// The method's whole name.
+        /// Full name of the method.
         method: String = "Method",
     }
-    /// The answer to it; empty means go on.
+    /// The answer to a [`StreamingHeader`].
     pub struct StreamingAck {
-        /// Why not.
+        /// Reason for refusing the call, or empty if it is accepted.
         error: String = "Error",
     }
     /// An error within a stream (`RpcError`).
@@ -32,14 +32,14 @@ wire_structs! {
     pub struct EventStreamWrapper {
         /// Set in the last message of a stream that failed.
         error: Option<StreamError> = "Error",
-        /// Set otherwise.
+        /// Set in every message without an error.
         event: Option<EventData> = "Event",
     }
-    /// A message of Agent.Monitor and its like.
+    /// A message of Agent.Monitor and similar methods.
     pub struct StreamErrWrapper {
         /// Set in the last message of a stream that failed.
         error: Option<StreamError> = "Error",
-        /// Bytes; their meaning is the method's. `None` beside an error, as Go peers write it.
+        /// Method-specific payload. `None` alongside an error, as Go peers write it.
         payload: Option<Bytes> = "Payload",
     }
 }

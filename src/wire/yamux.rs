@@ -25,31 +25,31 @@ pub const FIN: u16 = 4;
 /// Ends a stream at once.
 pub const RST: u16 = 8;
 
-/// Why a session ends (yamux `spec.md`, "GoAway").
+/// The reason code of a GoAway frame (yamux `spec.md`, "GoAway").
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GoAway {
-    /// Orderly.
+    /// Normal termination.
     Normal = 0,
     /// The peer broke the protocol.
     ProtocolError = 1,
-    /// Something broke here.
+    /// The sender had an internal error.
     InternalError = 2,
 }
 
 /// A frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// What the frame is.
+    /// Type of the frame.
     pub frame_type: FrameType,
     /// [`SYN`], [`ACK`], [`FIN`], [`RST`] in any combination; other bits are ignored.
     pub flags: u16,
     /// 0 for pings and GoAway.
     pub stream: u32,
-    /// Meaning by type; bytes for data.
+    /// Payload length in bytes for a data frame. For other types, see [`FrameType`].
     pub length: u32,
 }
 
-/// A header that no version of the protocol knows.
+/// An error for a header with an unknown version or type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderError {
     /// The first byte is not 0: `invalid protocol version`.

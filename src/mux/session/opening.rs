@@ -1,4 +1,4 @@
-//! Streams that we open, also such as have an id long before they can be; and the probe that tells what a peer has read.
+//! Opens outgoing streams, optionally with an ID reserved in advance, and probes how far the peer has read.
 
 use super::{FrameType, Instant, MuxSession, OpenError, PROBE, SYN, Stream, StreamId, Uptake, arm, deadline};
 
@@ -17,10 +17,10 @@ impl MuxSession {
         Ok(id)
     }
 
-    /// Takes the id of a stream that is opened later: of those reserved, in their order.
+    /// Reserves the ID of a stream to be opened later. Reserved streams must be opened in order.
     ///
     /// # Errors
-    /// The session is closing, or ids are used up.
+    /// The session is closing, or IDs are exhausted.
     pub fn reserve(&mut self) -> Result<StreamId, OpenError> {
         if self.ended || self.peer_gone || self.local_gone || !self.has_ids() {
             return Err(OpenError::GoneAway);
@@ -51,7 +51,7 @@ impl MuxSession {
         self.next_id <= LAST_ID
     }
 
-    /// Whether a stream can be opened now, ids apart.
+    /// Checks that a stream can be opened now, ignoring ID exhaustion.
     ///
     /// # Errors
     /// As [`MuxSession::open`].
@@ -65,14 +65,14 @@ impl MuxSession {
         Ok(())
     }
 
-    /// Goes on with ids from here, for tests of their end.
+    /// Sets the next stream ID, for tests of ID exhaustion.
     #[cfg(test)]
     pub(crate) fn skip_ids(&mut self, next: u32) {
         self.next_id = next;
     }
 
-    /// Asks the peer for a sign that it has read what was sent so far. What it sent before it had read that comes
-    /// before the sign.
+    /// Sends a ping whose answer shows that the peer has read everything sent so far. Anything that the peer sent
+    /// before reading it arrives before the answer.
     pub fn probe(&mut self) {
         if !self.ended && self.probed.is_none() {
             self.probed = Some(false);
@@ -80,7 +80,7 @@ impl MuxSession {
         }
     }
 
-    /// Whether the sign has come.
+    /// Whether the peer has answered the probe.
     pub fn is_probe_answered(&self) -> bool {
         self.probed == Some(true)
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// How a stream came to be where it is. The session is a server's.
+/// The state of a stream in a server's session.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum State {
     /// The peer never opened it.
@@ -19,7 +19,7 @@ enum State {
     Finished,
     /// Both have.
     Closed,
-    /// The peer reset it.
+    /// Reset by the peer.
     PeerReset,
     /// We reset it.
     OwnReset,
@@ -65,7 +65,7 @@ fn session_in(state: State) -> (MuxSession, u32) {
 const DUPLICATE: &str = "Violation(\"duplicate stream initiated\"), >goaway 1";
 const USED: &str = "Violation(\"stream id already used\"), >goaway 1";
 
-/// What a window update of delta 0 with one flag does. `#` stands for the stream's id.
+/// Returns the expected effect of a window update with delta 0 and one flag. `#` stands for the stream's ID.
 const UPDATES: &[(State, [&str; 5])] = &[
     //                  none SYN       ACK FIN                        RST
     (Unknown, ["", "opened #", "", "", ""]),
@@ -82,7 +82,7 @@ const UPDATES: &[(State, [&str; 5])] = &[
     (ProposedFinished, ["", DUPLICATE, "", "finished #, closed #", "refused #"]),
 ];
 
-/// What a data frame of 3 bytes with one flag does.
+/// Returns the expected effect of a 3-byte data frame with one flag.
 const DATA: &[(State, [&str; 5])] = &[
     (Unknown, ["", "opened #, data # abc", "", "", ""]),
     (Backlog, ["data # abc", DUPLICATE, "data # abc", "data # abc, finished #", "reset #"]),

@@ -60,7 +60,7 @@ fn feed(session: &mut MuxSession, bytes: &[u8]) -> String {
     said(session, bytes)
 }
 
-/// Events and output since the last call, in words. `bytes` are the last that were handed in.
+/// Describes the events and output since the last call. `bytes` is the most recent input.
 fn said(session: &mut MuxSession, bytes: &[u8]) -> String {
     let mut words = Vec::new();
     while let Some(event) = session.poll_event() {

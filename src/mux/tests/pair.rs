@@ -1,4 +1,4 @@
-//! Two sessions on a lossless pipe that delivers when told, and a model of what each must have seen.
+//! Two sessions on a lossless pipe with explicit delivery, checked against a model of what each must have seen.
 
 use super::*;
 use std::collections::BTreeMap;
@@ -14,18 +14,18 @@ pub(super) enum Act {
     Consume(usize, usize),
     Finish(usize),
     Reset(usize),
-    /// So many bytes of what the other end wrote arrive.
+    /// Delivers this many bytes of the other end's output.
     Deliver(usize),
 }
 
-/// What one end knows of a stream, and what it did to it.
+/// One end's view of a stream, and its actions on it.
 #[derive(Clone, Debug, Default)]
 struct Half {
     sent: usize,
     received: usize,
     consumed: usize,
     cut_short: bool,
-    /// It has seen the stream: opened it, or was told.
+    /// Whether this end has opened the stream or been notified of it.
     knows: bool,
     finished: bool,
     peer_finished: bool,
@@ -42,7 +42,7 @@ impl Half {
 
 pub(super) struct Pair {
     ends: [MuxSession; 2],
-    /// What each end wrote and the other has not got.
+    /// Each end's output that has not been delivered yet.
     pipes: [Vec<u8>; 2],
     streams: BTreeMap<u32, [Half; 2]>,
 }

@@ -1,5 +1,5 @@
-//! Captured conversations, replayed: the machine takes the place of one Go peer. What that peer wrote tells what its
-//! application did; what the machine then writes must be the same frames, however the other's bytes are cut.
+//! Replays captured conversations with the session in the place of one Go peer. That peer's frames show what its
+//! application did; the session must then write the same frames, however its input is split.
 
 use super::*;
 use crate::mux::session::EndReason;
@@ -17,7 +17,7 @@ struct Case {
     turns: Vec<Turn>,
 }
 
-/// How holdfast ends a session that was replayed; those that are not named live on.
+/// The expected end of each replayed session. Sessions that are not listed stay open.
 const ENDINGS: &[(&str, EndReason)] = &[
     ("goaway_proto_from_client", EndReason::PeerError(1)),
     ("goaway_internal_from_client", EndReason::PeerError(2)),
@@ -84,7 +84,7 @@ fn unhex(text: &str) -> Vec<u8> {
     text.as_bytes().chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap()).collect()
 }
 
-/// How the peer's bytes are cut.
+/// A way to split the peer's bytes into chunks.
 #[derive(Clone, Copy)]
 enum Cut {
     Whole,
@@ -92,7 +92,7 @@ enum Cut {
     EachByte,
 }
 
-/// What came of a replay: events, with the payload of each stream joined, and the output.
+/// The result of a replay: the events, with each stream's payload joined, and the output.
 #[derive(Debug, Default, PartialEq)]
 struct Seen {
     events: Vec<Event>,

@@ -1,26 +1,30 @@
-//! `state.bin` as Nomad's tools read it: an empty header, then rows of a byte for the kind and a msgpack value.
+//! The layout of `state.bin` that Nomad's tools can read: an empty header, then rows of a type byte and a msgpack
+//! value.
 //!
-//! The chunks of our own state come first, each as a row of the one kind that those tools read and throw away: the time
-//! table, whose entries here have a field that they do not know. Rows for them follow, which nobody needs for a restore.
+//! holdfast's own state chunks come first. Each is disguised as the one row type that those tools read and discard, the
+//! time table, with the chunk in a field that they do not know. The rows for those tools follow; a restore ignores
+//! them.
+//!
 //! Source: Nomad `nomad/fsm.go`.
 
 /// A map without fields.
 const HEADER: u8 = 0x80;
-/// Kind 5, a list of one map with one field, `Holdfast`, which is a byte string with a length of 32 bits.
+/// Prefix of a state chunk's row: type 5, then a list of one map whose only field, `Holdfast`, is a bin32. It is
+/// spelled out because the format fixes the length at 32 bits, whereas `rmp` picks the shortest header.
 const OWN: [u8; 13] = *b"\x05\x91\x81\xa8Holdfast\xc6";
 
-/// What comes first.
+/// Returns the header that starts `state.bin`.
 pub(super) fn header() -> Vec<u8> {
     vec![HEADER]
 }
 
-/// A chunk of our own state as a row.
+/// Wraps a chunk of holdfast's state in a row.
 pub(super) fn own(chunk: &[u8]) -> Vec<u8> {
     let len = u32::try_from(chunk.len()).expect("a chunk is far shorter");
     [&OWN[..], &len.to_be_bytes(), chunk].concat()
 }
 
-/// Our own state, of a whole `state.bin`; `None` when it is something else.
+/// Extracts holdfast's state from a complete `state.bin`. Returns `None` if it is malformed.
 pub(super) fn own_of(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut rest = bytes.strip_prefix(&[HEADER])?;
     let mut state = Vec::new();

@@ -1,4 +1,4 @@
-//! Archives: what was packed is unpacked, and nothing else is (R1.95).
+//! Tests that written archives are read back, and that anything else is rejected (R1.95).
 
 use proptest::prelude::*;
 
@@ -84,8 +84,8 @@ fn other_readers_find_what_they_look_for() {
     assert_eq!(plain.len() % BLOCK, 0);
 }
 
-/// Packed bytes can say the same in several ways (a time in the head, another distance to the same zeros), so a flip is
-/// found or says the same.
+/// Different gzip bytes can decompress to the same data (a timestamp in the header, another distance to the same
+/// zeros), so a flipped bit must either be detected or leave the contents unchanged.
 #[test]
 fn no_flipped_bit_changes_what_is_read() {
     let bytes = packed(b"the state of something");

@@ -1,12 +1,12 @@
-//! Bodies of calls about what there is none of: jobs and what belongs to them.
+//! Replies for Nomad resources that holdfast does not have: jobs and everything that belongs to them.
 
 use crate::wire::body::query::QueryMeta;
 use crate::wire::msgpack::Raw;
 use crate::wire_structs;
 
 wire_structs! {
-    /// Reply of Alloc.List, Deployment.List, Job.List and their like. Each has its list under a name of its own; whoever
-    /// reads one passes the others over.
+    /// The empty reply of Alloc.List, Deployment.List, Job.List and similar methods. Each method has its own list
+    /// field, and a client skips the others.
     pub struct NoneOfThem {
         /// Of Alloc.List.
         allocations: Vec<Raw> = "Allocations",

@@ -1,4 +1,4 @@
-//! Bodies of ACL.*: tokens, policies, roles, and what the methods take and give.
+//! Requests and replies of ACL.*, with tokens, policies and roles.
 //!
 //! Source: Nomad `nomad/structs/acl.go`.
 
@@ -9,128 +9,128 @@ use crate::wire::msgpack::{Bytes, Raw};
 use crate::wire_structs;
 
 wire_structs! {
-    /// A role, as a token or a list names it.
+    /// A reference to a role, in a token or a list.
     pub struct AclRoleLink {
         /// A UUID.
         id: String = "ID",
-        /// What people call it.
+        /// Human-readable name.
         name: String = "Name",
     }
-    /// A policy, as a role names it.
+    /// A reference to a policy, in a role.
     pub struct AclPolicyLink {
-        /// Its name.
+        /// The policy's name.
         name: String = "Name",
     }
     /// A role: policies under one name.
     pub struct AclRole {
         /// A UUID.
         id: String = "ID",
-        /// Unique.
+        /// Unique name.
         name: String = "Name",
-        /// Words for people.
+        /// Free-form description.
         description: String = "Description",
-        /// Which policies.
+        /// The role's policies.
         policies: Option<Vec<AclPolicyLink>> = "Policies",
-        /// Of the identifying fields; nil when there is none.
+        /// Hash of the identifying fields, or nil.
         hash: Raw = "Hash",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// A role as a list shows it.
     pub struct AclRoleListStub {
         /// A UUID.
         id: String = "ID",
-        /// Unique.
+        /// Unique name.
         name: String = "Name",
-        /// Words for people.
+        /// Free-form description.
         description: String = "Description",
-        /// Which policies.
+        /// The role's policies.
         policies: Option<Vec<AclPolicyLink>> = "Policies",
-        /// Of the identifying fields.
+        /// Hash of the identifying fields.
         hash: Raw = "Hash",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// A policy.
     pub struct AclPolicy {
-        /// Unique.
+        /// Unique name.
         name: String = "Name",
-        /// Words for people.
+        /// Free-form description.
         description: String = "Description",
-        /// In the policy language.
+        /// The rules, in the policy language.
         rules: String = "Rules",
-        /// The same parsed; made when it is read.
+        /// The parsed rules, generated when the policy is read.
         rules_json: Raw = "RulesJSON",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         job_acl: Raw = "JobACL",
-        /// Of the identifying fields; nil when there is none.
+        /// Hash of the identifying fields, or nil.
         hash: Raw = "Hash",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// A policy as a list shows it.
     pub struct AclPolicyListStub {
-        /// Unique.
+        /// Unique name.
         name: String = "Name",
-        /// Words for people.
+        /// Free-form description.
         description: String = "Description",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         job_acl: Raw = "JobACL",
-        /// Of the identifying fields.
+        /// Hash of the identifying fields.
         hash: Raw = "Hash",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// A token as a list shows it: without its secret.
     pub struct AclTokenListStub {
-        /// Its public name.
+        /// Public ID of the token.
         accessor_id: String = "AccessorID",
-        /// What people call it.
+        /// Human-readable name.
         name: String = "Name",
         /// `client` or `management`.
         kind: String = "Type",
         /// Names of policies.
         policies: Option<Vec<String>> = "Policies",
-        /// Its roles.
+        /// The token's roles.
         roles: Option<Vec<AclRoleLink>> = "Roles",
-        /// Whether it counts in every region.
+        /// Whether the token is valid in every region.
         global: bool = "Global",
-        /// Of the identifying fields.
+        /// Hash of the identifying fields.
         hash: Raw = "Hash",
         /// Go's binary time.
         create_time: Bytes = "CreateTime",
         /// Go's binary time, or nil for never.
         expiration_time: Option<Bytes> = "ExpirationTime",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// A token.
     pub struct AclToken {
-        /// Its public name.
+        /// Public ID of the token.
         accessor_id: String = "AccessorID",
-        /// Its secret; empty where it is not to be shown.
+        /// The token's secret; empty where it is redacted.
         secret_id: String = "SecretID",
-        /// What people call it.
+        /// Human-readable name.
         name: String = "Name",
         /// `client` or `management`.
         kind: String = "Type",
         /// Names of policies.
         policies: Option<Vec<String>> = "Policies",
-        /// Its roles.
+        /// The token's roles.
         roles: Option<Vec<AclRoleLink>> = "Roles",
-        /// Whether it counts in every region.
+        /// Whether the token is valid in every region.
         global: bool = "Global",
-        /// Of the identifying fields; nil when there is none.
+        /// Hash of the identifying fields, or nil.
         hash: Raw = "Hash",
         /// Go's binary time.
         create_time: Bytes = "CreateTime",
@@ -138,38 +138,38 @@ wire_structs! {
         expiration_time: Option<Bytes> = "ExpirationTime",
         /// Nanoseconds.
         expiration_ttl: i64 = "ExpirationTTL",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// Arguments of ACL.ExchangeOneTimeToken.
     pub struct OneTimeTokenExchangeRequest {
-        /// Its secret.
+        /// The one-time token's secret.
         one_time_secret_id: String = "OneTimeSecretID",
         ..write: WriteRequest,
     }
     /// Reply of ACL.UpsertOneTimeToken.
     pub struct OneTimeTokenUpsertResponse {
-        /// What was made.
+        /// The new one-time token.
         one_time_token: Option<OneTimeToken> = "OneTimeToken",
         ..meta: WriteMeta,
     }
     /// Reply of ACL.ExchangeOneTimeToken.
     pub struct OneTimeTokenExchangeResponse {
-        /// The token that it stood for, with its secret.
+        /// The token that the one-time token stood for, including its secret.
         token: Option<AclToken> = "Token",
         ..meta: WriteMeta,
     }
-    /// Who is calling.
+    /// The authenticated identity of a caller.
     pub struct AuthenticatedIdentity {
-        /// By token.
+        /// The caller's ACL token, if it presented one.
         acl_token: Option<AclToken> = "ACLToken",
-        /// By JSON Web Token.
+        /// The claims of the caller's JSON Web Token, if it presented one.
         claims: Raw = "Claims",
-        /// By node.
+        /// The node's ID, if the caller is a node.
         client_id: String = "ClientID",
-        /// By certificate.
+        /// The name in the caller's certificate.
         tls_name: String = "TLSName",
         /// The address, 4 or 16 bytes.
         remote_ip: Bytes = "RemoteIP",
@@ -188,25 +188,25 @@ wire_structs! {
     }
     /// Arguments of ACL.UpsertPolicies.
     pub struct AclPolicyUpsertRequest {
-        /// What to write.
+        /// The objects to create or update.
         policies: Vec<AclPolicy> = "Policies",
         ..write: WriteRequest,
     }
     /// Arguments of ACL.DeletePolicies.
     pub struct AclPolicyDeleteRequest {
-        /// Which.
+        /// Names of the policies to delete.
         names: Vec<String> = "Names",
         ..write: WriteRequest,
     }
     /// Arguments of ACL.GetPolicy.
     pub struct AclPolicySpecificRequest {
-        /// Which.
+        /// Name of the policy.
         name: String = "Name",
         ..query: QueryOptions,
     }
     /// Arguments of ACL.GetPolicies.
     pub struct AclPolicySetRequest {
-        /// Which.
+        /// Names of the policies.
         names: Vec<String> = "Names",
         ..query: QueryOptions,
     }
@@ -230,7 +230,7 @@ wire_structs! {
     }
     /// Arguments of ACL.UpsertTokens.
     pub struct AclTokenUpsertRequest {
-        /// What to write.
+        /// The objects to create or update.
         tokens: Vec<AclToken> = "Tokens",
         ..write: WriteRequest,
     }
@@ -242,7 +242,7 @@ wire_structs! {
     }
     /// Arguments of ACL.DeleteTokens.
     pub struct AclTokenDeleteRequest {
-        /// Which.
+        /// Accessor IDs of the tokens to delete.
         accessor_ids: Vec<String> = "AccessorIDs",
         ..write: WriteRequest,
     }
@@ -260,13 +260,13 @@ wire_structs! {
     }
     /// Arguments of ACL.GetToken.
     pub struct AclTokenSpecificRequest {
-        /// Which.
+        /// Accessor ID of the token.
         accessor_id: String = "AccessorID",
         ..query: QueryOptions,
     }
     /// Arguments of ACL.GetTokens.
     pub struct AclTokenSetRequest {
-        /// Which. The spelling is the peer's.
+        /// Accessor IDs of the tokens. The spelling of the wire name is Nomad's.
         accessor_ids: Vec<String> = "AccessorIDS",
         ..query: QueryOptions,
     }
@@ -290,9 +290,9 @@ wire_structs! {
     }
     /// Arguments of ACL.UpsertRoles.
     pub struct AclRoleUpsertRequest {
-        /// What to write.
+        /// The objects to create or update.
         roles: Vec<AclRole> = "ACLRoles",
-        /// Policies that do not exist are let through.
+        /// Whether to accept references to policies that do not exist.
         allow_missing_policies: bool = "AllowMissingPolicies",
         ..write: WriteRequest,
     }
@@ -304,7 +304,7 @@ wire_structs! {
     }
     /// Arguments of ACL.DeleteRolesByID.
     pub struct AclRoleDeleteRequest {
-        /// Which.
+        /// IDs of the roles to delete.
         ids: Vec<String> = "ACLRoleIDs",
         ..write: WriteRequest,
     }
@@ -316,13 +316,13 @@ wire_structs! {
     }
     /// Arguments of ACL.GetRoleByID.
     pub struct AclRoleByIdRequest {
-        /// Which.
+        /// ID of the role.
         id: String = "RoleID",
         ..query: QueryOptions,
     }
     /// Arguments of ACL.GetRoleByName.
     pub struct AclRoleByNameRequest {
-        /// Which.
+        /// Name of the role.
         name: String = "RoleName",
         ..query: QueryOptions,
     }
@@ -334,7 +334,7 @@ wire_structs! {
     }
     /// Arguments of ACL.GetRolesByID.
     pub struct AclRolesByIdRequest {
-        /// Which.
+        /// IDs of the roles.
         ids: Vec<String> = "ACLRoleIDs",
         ..query: QueryOptions,
     }
@@ -344,22 +344,22 @@ wire_structs! {
         roles: BTreeMap<String, AclRole> = "ACLRoles",
         ..meta: QueryMeta,
     }
-    /// A token that can be turned into another once.
+    /// A token that can be exchanged once for an ACL token.
     pub struct OneTimeToken {
-        /// Its secret.
+        /// The one-time token's secret.
         one_time_secret_id: String = "OneTimeSecretID",
         /// The token it stands for.
         accessor_id: String = "AccessorID",
         /// Go's binary time.
         expires_at: Bytes = "ExpiresAt",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// Arguments of ACL.CreateClientIntroductionToken.
     pub struct IntroductionTokenRequest {
-        /// Nanoseconds; 0 for the usual.
+        /// Lifetime in nanoseconds; 0 for the default.
         ttl: i64 = "TTL",
         /// The node's name; empty for any.
         node_name: String = "NodeName",

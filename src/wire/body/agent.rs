@@ -1,4 +1,4 @@
-//! Bodies of Agent.*, and of this project's own methods behind `/v1/agent`.
+//! Requests and replies of Agent.*, and of holdfast's own methods behind `/v1/agent`.
 //!
 //! Source: Nomad `nomad/client_agent_endpoint.go`.
 
@@ -12,11 +12,11 @@ wire_structs! {
         log_level: String = "LogLevel",
         /// Lines as JSON objects.
         log_json: bool = "LogJSON",
-        /// Lines with file and line.
+        /// Whether log lines include the source file and line.
         log_include_location: bool = "LogIncludeLocation",
         /// A node's log instead of a server's.
         node_id: String = "NodeID",
-        /// Which server's log: a name, an id or `leader`; empty for the one that was asked.
+        /// The server to monitor: a name, an ID or `leader`; empty for the server that receives the request.
         server_id: String = "ServerID",
         /// Lines as they are, not in frames.
         plain_text: bool = "PlainText",
@@ -24,11 +24,11 @@ wire_structs! {
     }
     /// Reply of Holdfast.Join, with the names that `/v1/agent/join` has.
     pub struct JoinResponse {
-        /// Why nobody joined.
+        /// Error text if no server joined.
         error: String = "error",
         /// Servers that joined.
         num_joined: u64 = "num_joined",
-        /// What else is to be said.
+        /// An additional warning, if any.
         warning: String = "warning",
     }
 }

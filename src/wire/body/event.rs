@@ -12,7 +12,7 @@ wire_structs! {
     pub struct EventStreamRequest {
         /// Keys by topic; `*` stands for any of either.
         topics: BTreeMap<String, Vec<String>> = "Topics",
-        /// Where to begin; 0 with the oldest still held.
+        /// Index to start at; 0 for the oldest buffered event.
         index: i64 = "Index",
         ..query: QueryOptions,
     }

@@ -28,7 +28,7 @@ wire_structs! {
         rotation_threshold: i64 = "RotationThreshold",
         ..meta: QueryMeta,
     }
-    /// A key of the key ring, without the key.
+    /// Metadata of a keyring key, without the key material.
     pub struct RootKeyMeta {
         /// A UUID.
         key_id: String = "KeyID",
@@ -36,9 +36,9 @@ wire_structs! {
         algorithm: String = "Algorithm",
         /// Nanoseconds since the Unix epoch.
         create_time: i64 = "CreateTime",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
         /// `active`, `inactive` or `rekeying`.
         state: String = "State",
@@ -55,7 +55,7 @@ wire_structs! {
     pub struct KeyringRotateRequest {
         /// `aes256-gcm` or empty.
         algorithm: String = "Algorithm",
-        /// Also put all variables under the new key.
+        /// Whether to re-encrypt all variables with the new key.
         full: bool = "Full",
         /// Must be 0.
         publish_time: i64 = "PublishTime",
@@ -69,7 +69,7 @@ wire_structs! {
     }
     /// Arguments of Keyring.Delete.
     pub struct KeyringDeleteRequest {
-        /// Which.
+        /// ID of the key to delete.
         key_id: String = "KeyID",
         ..write: WriteRequest,
     }

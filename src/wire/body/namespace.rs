@@ -11,31 +11,31 @@ use crate::wire_structs;
 wire_structs! {
     /// A namespace.
     pub struct Namespace {
-        /// Unique.
+        /// Unique name.
         name: String = "Name",
-        /// Words for people.
+        /// Free-form description.
         description: String = "Description",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         quota: String = "Quota",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         capabilities: Raw = "Capabilities",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         node_pool_configuration: Raw = "NodePoolConfiguration",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         vault_configuration: Raw = "VaultConfiguration",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         consul_configuration: Raw = "ConsulConfiguration",
-        /// Whatever people note about it.
+        /// User-defined metadata.
         meta: Option<BTreeMap<String, String>> = "Meta",
-        /// Of the identifying fields; nil when there is none.
+        /// Hash of the identifying fields, or nil.
         hash: Raw = "Hash",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         required_extra_claims: Raw = "RequiredExtraClaims",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         optional_extra_claims: Raw = "OptionalExtraClaims",
     }
     /// Reply of Namespace.ListNamespaces.
@@ -46,7 +46,7 @@ wire_structs! {
     }
     /// Arguments of Namespace.GetNamespace.
     pub struct NamespaceSpecificRequest {
-        /// Which.
+        /// Name of the namespace.
         name: String = "Name",
         ..query: QueryOptions,
     }
@@ -58,7 +58,7 @@ wire_structs! {
     }
     /// Arguments of Namespace.GetNamespaces.
     pub struct NamespaceSetRequest {
-        /// Which.
+        /// Names of the namespaces.
         namespaces: Vec<String> = "Namespaces",
         ..query: QueryOptions,
     }
@@ -70,13 +70,13 @@ wire_structs! {
     }
     /// Arguments of Namespace.UpsertNamespaces.
     pub struct NamespaceUpsertRequest {
-        /// What to write.
+        /// The objects to create or update.
         namespaces: Vec<Namespace> = "Namespaces",
         ..write: WriteRequest,
     }
     /// Arguments of Namespace.DeleteNamespaces.
     pub struct NamespaceDeleteRequest {
-        /// Which.
+        /// Names of the namespaces to delete.
         namespaces: Vec<String> = "Namespaces",
         ..write: WriteRequest,
     }

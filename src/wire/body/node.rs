@@ -1,4 +1,4 @@
-//! Bodies of Node.*: a node's events and drain, and what the methods take and give.
+//! Node events and drain settings, and Go's binary time format that they use.
 //!
 //! Source: Nomad `nomad/structs/structs.go`.
 
@@ -8,20 +8,20 @@ use crate::wire::msgpack::Bytes;
 use crate::wire_structs;
 
 wire_structs! {
-    /// Something that happened to a node.
+    /// An event in a node's history.
     pub struct NodeEvent {
-        /// What happened.
+        /// Description of the event.
         message: String = "Message",
         /// Drain, Driver, Heartbeat, Cluster, Scheduler or Storage.
         subsystem: String = "Subsystem",
-        /// Whatever belongs to it.
+        /// Additional key-value details.
         details: Option<BTreeMap<String, String>> = "Details",
         /// Go's binary time, see [`crate::wire::body::node::go_time`].
         timestamp: Bytes = "Timestamp",
         /// The log index that appended it.
         create_index: u64 = "CreateIndex",
     }
-    /// How a node is drained.
+    /// The settings of a node's drain.
     pub struct DrainStrategy {
         /// Nanoseconds; below 0 forces now, 0 has no limit.
         deadline: i64 = "Deadline",
@@ -40,9 +40,9 @@ wire_structs! {
         updated_at: Bytes = "UpdatedAt",
         /// `draining`, `complete` or `canceled`.
         status: String = "Status",
-        /// Who asked for it.
+        /// Accessor ID of the token that requested the drain.
         accessor_id: String = "AccessorID",
-        /// What they said about it.
+        /// Metadata supplied with the request.
         meta: Option<BTreeMap<String, String>> = "Meta",
     }
 }
@@ -58,8 +58,8 @@ pub fn go_time(unix_nanos: i64) -> Bytes {
     Bytes(bytes)
 }
 
-/// Nanoseconds since the Unix epoch of a Go binary time in any zone; a time beyond what they can say is the nearest
-/// that they can. `None` when the bytes are no time.
+/// Converts a Go binary time in any zone to nanoseconds since the Unix epoch, saturating at the bounds of `i64`.
+/// Returns `None` if the bytes are not such a time.
 pub fn go_time_unix_nanos(bytes: &[u8]) -> Option<i64> {
     let ([1, s0, s1, s2, s3, s4, s5, s6, s7, n0, n1, n2, n3, _, _], []) = bytes.split_first_chunk()? else {
         return None;

@@ -1,4 +1,4 @@
-//! What Node.* methods take and give, and the arguments of calls that go to a node.
+//! Requests and replies of Node.*, and the arguments of calls that are forwarded to a node.
 //!
 //! Source: Nomad `nomad/structs/structs.go`.
 
@@ -10,25 +10,25 @@ use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg, Raw, Result, kept};
 use crate::wire_structs;
 
 wire_structs! {
-    /// What Node.Register must know of a node; the rest of it is kept as it came.
+    /// The fields of a node that Node.Register decodes. The rest stays encoded.
     pub struct NodeHead {
-        /// Who it is.
+        /// ID of the node.
         id: String = "ID",
-        /// What proves it.
+        /// The secret that authenticates the node.
         secret_id: String = "SecretID",
-        /// Its datacenter.
+        /// The node's datacenter.
         datacenter: String = "Datacenter",
-        /// Its name.
+        /// The node's name.
         name: String = "Name",
         /// `ip:port` of its HTTP API.
         http_addr: String = "HTTPAddr",
         /// `nomad.version` and many more.
         attributes: BTreeMap<String, String> = "Attributes",
-        /// Its pool; empty means `default`.
+        /// The node's pool; empty means `default`.
         node_pool: String = "NodePool",
-        /// Its class.
+        /// The node's class.
         node_class: String = "NodeClass",
-        /// What it takes itself for.
+        /// The status that the node reports for itself.
         status: String = "Status",
     }
     /// Arguments of Node.Register.
@@ -43,13 +43,13 @@ wire_structs! {
     }
     /// Arguments of Node.UpdateStatus.
     pub struct NodeUpdateStatusRequest {
-        /// Which node.
+        /// ID of the node.
         node_id: String = "NodeID",
         /// `initializing`, `ready` or `down`.
         status: String = "Status",
         /// Set between servers.
         identity_signing_key_id: String = "IdentitySigningKeyID",
-        /// A new identity is wanted, whatever is left of the old one.
+        /// Whether to issue a new identity, regardless of the old one's remaining lifetime.
         force_identity_renewal: bool = "ForceIdentityRenewal",
         /// To be appended to the node's events.
         node_event: Option<NodeEvent> = "NodeEvent",
@@ -59,25 +59,25 @@ wire_structs! {
     }
     /// Arguments of Node.Deregister.
     pub struct NodeDeregisterRequest {
-        /// Which node.
+        /// ID of the node.
         node_id: String = "NodeID",
         ..write: WriteRequest,
     }
     /// Arguments of Node.BatchDeregister.
     pub struct NodeBatchDeregisterRequest {
-        /// Which nodes.
+        /// IDs of the nodes.
         node_ids: Vec<String> = "NodeIDs",
         ..write: WriteRequest,
     }
     /// Arguments of Node.GetNode, Node.GetClientAllocs, Node.GetAllocs and Status.HasNodeConn.
     pub struct NodeSpecificRequest {
-        /// Which node.
+        /// ID of the node.
         node_id: String = "NodeID",
-        /// What proves the caller, in agents of the 1.1 line.
+        /// The node's secret, by which agents of version 1.1 authenticate.
         secret_id: String = "SecretID",
         ..query: QueryOptions,
     }
-    /// What an item of a node list is to hold beside the usual.
+    /// Optional fields to include in the items of a node list.
     pub struct NodeItemFields {
         /// NodeResources and ReservedResources.
         resources: bool = "Resources",
@@ -104,9 +104,9 @@ wire_structs! {
     }
     /// The fields of an allocation that are looked at.
     pub struct AllocHead {
-        /// Its id.
+        /// The allocation's ID.
         id: String = "ID",
-        /// Its node.
+        /// The allocation's node.
         node_id: String = "NodeID",
     }
     /// Arguments of Node.EmitEvents.
@@ -117,7 +117,7 @@ wire_structs! {
     }
     /// Arguments of Node.UpdateDrain.
     pub struct NodeUpdateDrainRequest {
-        /// Which node.
+        /// ID of the node.
         node_id: String = "NodeID",
         /// `nil` ends the drain.
         drain_strategy: Option<DrainStrategy> = "DrainStrategy",
@@ -125,7 +125,7 @@ wire_structs! {
         mark_eligible: bool = "MarkEligible",
         /// Must not be set.
         node_event: Option<NodeEvent> = "NodeEvent",
-        /// Not used: the entry's time counts.
+        /// Ignored; the time of the log entry is used.
         updated_at: i64 = "UpdatedAt",
         /// Kept in LastDrain.
         meta: BTreeMap<String, String> = "Meta",
@@ -135,39 +135,39 @@ wire_structs! {
     }
     /// Arguments of Node.UpdateEligibility.
     pub struct NodeUpdateEligibilityRequest {
-        /// Which node.
+        /// ID of the node.
         node_id: String = "NodeID",
         /// `eligible` or `ineligible`.
         eligibility: String = "Eligibility",
         /// Must not be set.
         node_event: Option<NodeEvent> = "NodeEvent",
-        /// Not used: the entry's time counts.
+        /// Ignored; the time of the log entry is used.
         updated_at: i64 = "UpdatedAt",
         ..write: WriteRequest,
     }
     /// Arguments of Node.Evaluate.
     pub struct NodeEvaluateRequest {
-        /// Which node.
+        /// ID of the node.
         node_id: String = "NodeID",
         ..write: WriteRequest,
     }
-    /// What is read of the arguments of a call that goes on to a node.
+    /// The fields needed to forward a call to a node.
     pub struct NodeTarget {
-        /// Which node.
+        /// ID of the node.
         node_id: String = "NodeID",
-        /// Who is asking.
+        /// The caller's token.
         auth_token: String = "AuthToken",
     }
-    /// What is read of the arguments of a call about an allocation.
+    /// The fields needed to route a call about an allocation.
     pub struct AllocTarget {
-        /// Which allocation.
+        /// ID of the allocation.
         alloc_id: String = "AllocID",
-        /// Empty means `default`.
+        /// The namespace; empty means `default`.
         namespace: String = "Namespace",
-        /// Who is asking.
+        /// The caller's token.
         auth_token: String = "AuthToken",
     }
-    /// A server, as an agent is told of it.
+    /// A server, as advertised to agents.
     pub struct NodeServerInfo {
         /// `ip:port` to dial.
         rpc_advertise_addr: String = "RPCAdvertiseAddr",
@@ -175,14 +175,14 @@ wire_structs! {
         rpc_major_version: i32 = "RPCMajorVersion",
         /// Always 0, as in 2.x.
         rpc_minor_version: i32 = "RPCMinorVersion",
-        /// Its datacenter.
+        /// The server's datacenter.
         datacenter: String = "Datacenter",
     }
     /// Reply of Node.Register, UpdateStatus, Deregister, BatchDeregister and Evaluate.
     pub struct NodeUpdateResponse {
         /// Nanoseconds to the next heartbeat.
         heartbeat_ttl: i64 = "HeartbeatTTL",
-        /// None is ever made.
+        /// Always empty: holdfast creates no evaluations.
         eval_ids: Option<Vec<String>> = "EvalIDs",
         /// 0.
         eval_create_index: u64 = "EvalCreateIndex",
@@ -192,9 +192,9 @@ wire_structs! {
         features: u64 = "Features",
         /// `ip:port` of the leader.
         leader_rpc_addr: String = "LeaderRPCAddr",
-        /// How many nodes there are.
+        /// Number of registered nodes.
         num_nodes: i32 = "NumNodes",
-        /// What the agent puts in place of its list of servers.
+        /// Servers with which the agent replaces its own list.
         servers: Option<Vec<NodeServerInfo>> = "Servers",
         /// `eligible` or `ineligible`.
         scheduling_eligibility: String = "SchedulingEligibility",
@@ -206,7 +206,7 @@ wire_structs! {
     pub struct NodeChangeResponse {
         /// Index of the write.
         node_modify_index: u64 = "NodeModifyIndex",
-        /// None is ever made.
+        /// Always empty: holdfast creates no evaluations.
         eval_ids: Option<Vec<String>> = "EvalIDs",
         /// 0.
         eval_create_index: u64 = "EvalCreateIndex",
@@ -228,17 +228,17 @@ wire_structs! {
     pub struct NodeListItem {
         /// Host of its HTTP address.
         address: String = "Address",
-        /// Who it is.
+        /// ID of the node.
         id: String = "ID",
         /// `os.name`, when asked for.
         attributes: Option<BTreeMap<String, String>> = "Attributes",
-        /// Its datacenter.
+        /// The node's datacenter.
         datacenter: String = "Datacenter",
-        /// Its name.
+        /// The node's name.
         name: String = "Name",
-        /// Its pool.
+        /// The node's pool.
         node_pool: String = "NodePool",
-        /// Its class.
+        /// The node's class.
         node_class: String = "NodeClass",
         /// The version of its agent.
         version: String = "Version",
@@ -248,21 +248,21 @@ wire_structs! {
         scheduling_eligibility: String = "SchedulingEligibility",
         /// `initializing`, `ready` or `down`.
         status: String = "Status",
-        /// Why.
+        /// Explanation of the status.
         status_description: String = "StatusDescription",
-        /// As it came.
+        /// Encoded value from the node's registration.
         drivers: Raw = "Drivers",
-        /// As it came.
+        /// Encoded value from the node's registration.
         host_volumes: Raw = "HostVolumes",
-        /// As it came, when asked for.
+        /// Encoded value from the node's registration, if requested.
         node_resources: Raw = "NodeResources",
-        /// As it came, when asked for.
+        /// Encoded value from the node's registration, if requested.
         reserved_resources: Raw = "ReservedResources",
         /// The last drain.
         last_drain: Option<LastDrain> = "LastDrain",
-        /// When it was first registered.
+        /// Log index at which the node first registered.
         create_index: u64 = "CreateIndex",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// Reply of Node.List.
@@ -287,12 +287,12 @@ wire_structs! {
     }
 }
 
-/// The node of Node.Register: what is checked, and the whole as it came.
+/// The node in Node.Register: the decoded fields and the complete encoded value.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeArgument {
-    /// What is checked; `None` for nil.
+    /// The decoded fields; `None` for nil.
     pub head: Option<NodeHead>,
-    /// All of it, a map.
+    /// The complete node, as an encoded map.
     pub raw: Raw,
 }
 
@@ -306,9 +306,9 @@ impl Msg for NodeArgument {
     }
 }
 
-/// What is looked at of a node, and the whole as it came; `None` for nil.
+/// Decodes a node's `H` fields and also returns its complete encoding; `None` for nil.
 ///
-/// A node comes as a map: one without names could not be kept with keys that this build does not know.
+/// The node must be a map. In array form, fields that this build does not know could not be preserved.
 pub(crate) fn with_whole<H: Msg>(d: &mut Decoder<'_>) -> Result<Option<(H, Raw)>> {
     match d.kind()? {
         Kind::Nil => d.nil().map(|_| None),

@@ -14,30 +14,30 @@ wire_structs! {
     pub struct NodePool {
         /// The index of the entry that made it.
         create_index: u64 = "CreateIndex",
-        /// What it is for.
+        /// Free-form description.
         description: String = "Description",
-        /// Of everything that people set; nil for a pool that nobody wrote.
+        /// Hash of the user-settable fields; nil for a pool that no user has written.
         hash: Raw = "Hash",
-        /// Whatever people note about it.
+        /// User-defined metadata.
         meta: Option<BTreeMap<String, String>> = "Meta",
         /// The index of its last change.
         modify_index: u64 = "ModifyIndex",
-        /// Its name.
+        /// The pool's name.
         name: String = "Name",
-        /// How long the identities of its nodes hold, nanoseconds.
+        /// Lifetime of the identities of the pool's nodes, in nanoseconds.
         node_identity_ttl: i64 = "NodeIdentityTTL",
-        /// How jobs are placed in it: kept as given.
+        /// Scheduler settings. Stored and returned, but not interpreted.
         scheduler_configuration: Raw = "SchedulerConfiguration",
     }
     /// Arguments of NodePool.GetNodePool and NodePool.ListJobs.
     pub struct NodePoolRequest {
-        /// Which.
+        /// Name of the pool.
         name: String = "Name",
         ..query: QueryOptions,
     }
     /// Arguments of NodePool.ListNodes.
     pub struct NodePoolNodesRequest {
-        /// Which pool.
+        /// Name of the pool.
         name: String = "Name",
         ..list: NodeListFields,
         ..query: QueryOptions,
@@ -56,13 +56,13 @@ wire_structs! {
     }
     /// Arguments of NodePool.UpsertNodePools.
     pub struct NodePoolUpsertRequest {
-        /// What to write.
+        /// The objects to create or update.
         node_pools: Vec<NodePool> = "NodePools",
         ..write: WriteRequest,
     }
     /// Arguments of NodePool.DeleteNodePools.
     pub struct NodePoolDeleteRequest {
-        /// Which.
+        /// Names of the pools to delete.
         names: Vec<String> = "Names",
         ..write: WriteRequest,
     }

@@ -1,4 +1,4 @@
-//! Bodies of Operator.* and of methods of this project's own that operators use.
+//! Requests and replies of Operator.*, and of holdfast's own methods for operators.
 //!
 //! Source: Nomad `nomad/structs/operator.go`.
 
@@ -11,92 +11,93 @@ wire_structs! {
     pub struct ConnectionStub {
         /// The other end, `ip:port`.
         peer: String = "Peer",
-        /// `rpc`, `multiplex_v1`, `multiplex_v2`, `streaming`, `raft`, `http`, or `unknown` before it has said.
+        /// `rpc`, `multiplex_v1`, `multiplex_v2`, `streaming`, `raft`, `http`, or `unknown` until the protocol is
+        /// selected.
         protocol: String = "Protocol",
         /// Whether it is inside TLS.
         tls: bool = "TLS",
         /// Names in the verified certificate of the other end.
         certificate_names: Vec<String> = "CertificateNames",
-        /// The node that it leads to; empty when it leads to none.
+        /// ID of the node at the other end, or empty.
         node_id: String = "NodeID",
         /// Open streams.
         streams: u64 = "Streams",
-        /// Calls in hand, parked ones included.
+        /// Calls in flight, including parked ones.
         calls: u64 = "Calls",
     }
     /// Reply of Holdfast.Connections.
     pub struct ConnectionsResponse {
-        /// In the order of their places.
+        /// The connections, in table order.
         connections: Vec<ConnectionStub> = "Connections",
-        /// How many there are; more than are listed when they are very many.
+        /// Total number of connections, which exceeds the list's length if it was truncated.
         total: u64 = "Total",
     }
     /// A server, as a relay sees it.
     pub struct RelayServer {
-        /// Where it is reached.
+        /// The server's address.
         address: String = "Address",
-        /// Its name.
+        /// The server's name.
         name: String = "Name",
-        /// Whether it can be asked.
+        /// Whether the server is available for calls.
         alive: bool = "Alive",
-        /// Whether it leads.
+        /// Whether the server is the leader.
         leader: bool = "Leader",
-        /// Calls that are with it.
+        /// Number of calls in flight to the server.
         calls: u64 = "Calls",
-        /// Streams that it tells.
+        /// Number of streams that the server is serving.
         streams: u64 = "Streams",
-        /// Nodes behind the relay that it reaches.
+        /// Number of nodes behind the relay that have a session at the server.
         nodes: u64 = "Nodes",
     }
     /// A stream that a relay carries.
     pub struct RelayStream {
-        /// Who reads it, `ip:port`.
+        /// The client's address, as `ip:port`.
         client: String = "Client",
-        /// What it is.
+        /// Name of the streaming method.
         method: String = "Method",
-        /// Which server tells it; empty while it is on its way to another one.
+        /// The server that serves the stream; empty while the stream is migrating.
         server: String = "Server",
-        /// Whether another server can go on with it.
+        /// Whether the stream can resume at another server.
         moves: bool = "Moves",
-        /// The last entry that its client has; 0 where that is not known.
+        /// Index of the last entry delivered to the client; 0 if unknown.
         index: u64 = "Index",
     }
     /// Reply of Holdfast.Relay.
     pub struct RelayResponse {
         /// All servers that are known.
         servers: Vec<RelayServer> = "Servers",
-        /// Not all, when they are very many.
+        /// The streams, truncated if there are very many.
         streams: Vec<RelayStream> = "Streams",
-        /// How many streams there are.
+        /// Total number of streams.
         total: u64 = "Total",
     }
     /// Argument of Holdfast.RelayMove.
     pub struct RelayMoveRequest {
-        /// The server that is to be left, by its address.
+        /// Address of the server to move away from.
         server: String = "Server",
         ..query: QueryOptions,
     }
-    /// How servers are looked after. Durations are nanoseconds.
+    /// The autopilot configuration. Durations are in nanoseconds.
     pub struct AutopilotConfig {
         /// Remove servers that are gone.
         cleanup_dead_servers: bool = "CleanupDeadServers",
-        /// How long a new server must be healthy before it votes.
+        /// Time for which a new server must be healthy before it becomes a voter.
         server_stabilization_time: i64 = "ServerStabilizationTime",
-        /// Silence of a healthy server.
+        /// Longest time without contact for which a server counts as healthy.
         last_contact_threshold: i64 = "LastContactThreshold",
         /// Entries that a healthy server may be behind.
         max_trailing_logs: u64 = "MaxTrailingLogs",
-        /// Never fewer servers than this by removal.
+        /// Number of servers below which none is removed.
         min_quorum: u64 = "MinQuorum",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         enable_redundancy_zones: bool = "EnableRedundancyZones",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         disable_upgrade_migration: bool = "DisableUpgradeMigration",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         enable_custom_upgrades: bool = "EnableCustomUpgrades",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// Arguments of Operator.AutopilotSetConfiguration.
@@ -105,38 +106,38 @@ wire_structs! {
         datacenter: String = "Datacenter",
         /// The configuration.
         config: AutopilotConfig = "Config",
-        /// Only if its ModifyIndex is that of the stored one.
+        /// Whether to write only if ModifyIndex matches the stored configuration's.
         cas: bool = "CAS",
         ..write: WriteRequest,
     }
     /// Preemption, kept as given.
     pub struct PreemptionConfig {
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         system: bool = "SystemSchedulerEnabled",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         sys_batch: bool = "SysBatchSchedulerEnabled",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         batch: bool = "BatchSchedulerEnabled",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         service: bool = "ServiceSchedulerEnabled",
     }
-    /// The scheduler's configuration: there is no scheduler, it is kept for those who ask.
+    /// The scheduler configuration. holdfast has no scheduler, and only stores it for clients.
     pub struct SchedulerConfiguration {
         /// `binpack` or `spread`.
         scheduler_algorithm: String = "SchedulerAlgorithm",
         /// Preemption.
         preemption_config: PreemptionConfig = "PreemptionConfig",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         memory_oversubscription_enabled: bool = "MemoryOversubscriptionEnabled",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         reject_job_registration: bool = "RejectJobRegistration",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         pause_eval_broker: bool = "PauseEvalBroker",
-        /// Kept as given.
+        /// Stored and returned, but not interpreted.
         node_limit_for_feasibility_checks: u64 = "NodeLimitForFeasibilityChecks",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
     }
     /// Reply of Operator.SchedulerGetConfiguration.
@@ -149,7 +150,7 @@ wire_structs! {
     pub struct SchedulerSetConfigurationRequest {
         /// The configuration.
         config: SchedulerConfiguration = "Config",
-        /// Only if its ModifyIndex is that of the stored one.
+        /// Whether to write only if ModifyIndex matches the stored configuration's.
         cas: bool = "CAS",
         ..write: WriteRequest,
     }
@@ -167,9 +168,9 @@ wire_structs! {
         node: String = "Node",
         /// `ip:port`.
         address: String = "Address",
-        /// Whether it leads.
+        /// Whether the server is the leader.
         leader: bool = "Leader",
-        /// Whether it votes.
+        /// Whether the server is a voter.
         voter: bool = "Voter",
         /// `3`.
         raft_protocol: String = "RaftProtocol",
@@ -178,7 +179,7 @@ wire_structs! {
     pub struct RaftConfigurationResponse {
         /// All servers.
         servers: Vec<RaftServer> = "Servers",
-        /// Always 0, as the peer answers.
+        /// Always 0, as in Nomad.
         index: u64 = "Index",
     }
     /// Arguments of which only the options of a write matter.
@@ -187,7 +188,7 @@ wire_structs! {
     }
     /// Arguments of Operator.RaftRemovePeerByID.
     pub struct RaftPeerByIdRequest {
-        /// Which.
+        /// ID of the server to remove.
         id: String = "ID",
         ..write: WriteRequest,
     }
@@ -195,11 +196,11 @@ wire_structs! {
     pub struct RaftPeerRequest {
         /// `ip:port`.
         address: String = "Address",
-        /// Or its id.
+        /// ID of the server, as an alternative to its address.
         id: String = "ID",
         ..write: WriteRequest,
     }
-    /// A server, by both its names.
+    /// A server's address and ID.
     pub struct RaftIdAddress {
         /// `ip:port`.
         address: String = "Address",
@@ -208,16 +209,16 @@ wire_structs! {
     }
     /// Reply of Operator.TransferLeadershipToPeer.
     pub struct LeadershipTransferResponse {
-        /// Who led.
+        /// The previous leader.
         from: RaftIdAddress = "From",
-        /// Who leads.
+        /// The new leader.
         to: RaftIdAddress = "To",
         /// Whether nothing had to be done.
         noop: bool = "Noop",
         /// Always nil.
         err: Raw = "Err",
     }
-    /// How a server is.
+    /// The health of one server.
     pub struct ServerHealth {
         /// A UUID.
         id: String = "ID",
@@ -227,32 +228,32 @@ wire_structs! {
         address: String = "Address",
         /// 1 alive, 2 leaving, 3 left, 4 failed.
         serf_status: i64 = "SerfStatus",
-        /// Its build.
+        /// The server's build.
         version: String = "Version",
-        /// Whether it leads.
+        /// Whether the server is the leader.
         leader: bool = "Leader",
         /// Nanoseconds since it was heard.
         last_contact: i64 = "LastContact",
-        /// Its term.
+        /// The server's term.
         last_term: u64 = "LastTerm",
-        /// Its last index.
+        /// The server's last index.
         last_index: u64 = "LastIndex",
         /// Whether it is healthy.
         healthy: bool = "Healthy",
-        /// Whether it votes.
+        /// Whether the server is a voter.
         voter: bool = "Voter",
-        /// Go's binary time: since when it is so.
+        /// Go's binary time at which `healthy` last changed.
         stable_since: Bytes = "StableSince",
-        /// Why it refuses writes or does not lead; empty while neither is so. (Not of Nomad.)
+        /// Reason that the server refuses writes or declines to lead, or empty. (A holdfast extension.)
         refuses_writes: String = "RefusesWrites",
-        /// Bytes free on its disk; 0 when not known. (Not of Nomad.)
+        /// Free bytes on the server's disk; 0 if unknown. (A holdfast extension.)
         free_bytes: u64 = "FreeBytes",
-        /// With less it refuses writes. (Not of Nomad.)
+        /// Free bytes below which the server refuses writes. (A holdfast extension.)
         min_free_bytes: u64 = "MinFreeBytes",
     }
     /// Reply of Operator.ServerHealth.
     pub struct OperatorHealthReply {
-        /// Whether all are.
+        /// Whether all servers are healthy.
         healthy: bool = "Healthy",
         /// Servers that may fail before nothing can be written.
         failure_tolerance: i64 = "FailureTolerance",
@@ -269,7 +270,7 @@ wire_structs! {
         snapshot_checksum: String = "SnapshotChecksum",
         /// An HTTP status, or 0.
         error_code: i64 = "ErrorCode",
-        /// What went wrong.
+        /// Error text, or empty.
         error_msg: String = "ErrorMsg",
         ..meta: QueryMeta,
     }
@@ -277,7 +278,7 @@ wire_structs! {
     pub struct AgentSelfResponse {
         /// JSON: the configuration in force, without secrets.
         config_json: String = "ConfigJSON",
-        /// JSON: figures, as texts in groups.
+        /// JSON: statistics, as groups of strings.
         stats_json: String = "StatsJSON",
     }
 }

@@ -1,4 +1,4 @@
-//! Options and meta that lie flat in every request and reply, and the few of them that routing reads.
+//! The options and metadata embedded in every request and reply, and the fields that routing reads.
 //!
 //! Source: Nomad `nomad/structs/structs.go`.
 
@@ -11,9 +11,9 @@ use crate::wire_structs;
 wire_structs! {
     /// Options of a read.
     pub struct QueryOptions {
-        /// Which region is meant.
+        /// The target region.
         region: String = "Region",
-        /// Empty means `default`.
+        /// The namespace; empty means `default`.
         namespace: String = "Namespace",
         /// Above 0: answer once the result's index is above it.
         min_query_index: u64 = "MinQueryIndex",
@@ -23,33 +23,33 @@ wire_structs! {
         allow_stale: bool = "AllowStale",
         /// Limits a list to ids that begin with it.
         prefix: String = "Prefix",
-        /// Who is asking.
+        /// The caller's token.
         auth_token: String = "AuthToken",
         /// A go-bexpr expression.
         filter: String = "Filter",
         /// Items of a page; 0 means all.
         per_page: i32 = "PerPage",
-        /// Where the page begins.
+        /// Pagination token at which the page begins.
         next_token: String = "NextToken",
         /// Descending order.
         reverse: bool = "Reverse",
-        /// Another server passed the request on.
+        /// Whether a server forwarded the request.
         forwarded: bool = "Forwarded",
     }
     /// Options of a write.
     pub struct WriteRequest {
-        /// Which region is meant.
+        /// The target region.
         region: String = "Region",
-        /// Empty means `default`.
+        /// The namespace; empty means `default`.
         namespace: String = "Namespace",
-        /// Who is asking.
+        /// The caller's token.
         auth_token: String = "AuthToken",
         /// Used by jobs only.
         idempotency_token: String = "IdempotencyToken",
-        /// Another server passed the request on.
+        /// Whether a server forwarded the request.
         forwarded: bool = "Forwarded",
     }
-    /// What a read reply says about itself.
+    /// Metadata of a read's reply.
     pub struct QueryMeta {
         /// The index of the result.
         index: u64 = "Index",
@@ -57,10 +57,10 @@ wire_structs! {
         last_contact: i64 = "LastContact",
         /// Whether a leader is known.
         known_leader: bool = "KnownLeader",
-        /// Where the next page begins; empty on the last.
+        /// Pagination token of the next page; empty on the last page.
         next_token: String = "NextToken",
     }
-    /// What a write reply says about itself.
+    /// Metadata of a write's reply.
     pub struct WriteMeta {
         /// The log index of the write.
         index: u64 = "Index",
@@ -73,29 +73,29 @@ wire_structs! {
     pub struct GenericResponse {
         ..meta: WriteMeta,
     }
-    /// Whose call another server passes on ([`CALLER`]).
+    /// The original caller of a forwarded call ([`CALLER`]).
     pub struct CallerNote {
-        /// The address it came from, `ip:port`.
+        /// The caller's address, as `ip:port`.
         peer: String = "Peer",
         /// Names in the verified certificate; nil without one.
         names: Option<Vec<String>> = "Names",
-        /// The SecretID of the node that was proven on its connection; empty for none.
+        /// SecretID of the node that authenticated on the caller's connection, or empty.
         node_secret_id: String = "NodeSecretID",
-        /// Whoever passes on this stream has another server go on with it when this one ends.
+        /// Whether the forwarder resumes this stream at another server when it ends.
         resumes: bool = "Resumes",
     }
 }
 
 impl Eq for CallerNote {}
 
-/// The field that says that a request was passed on within its region already; Nomad's Forwarded is set between regions
-/// too. Go peers skip it.
+/// Name of the field that marks a request as already forwarded within its region. Nomad's Forwarded is also set between
+/// regions. Go peers skip it.
 pub const HOP: &str = "HoldfastHop";
 
-/// The field of a read that is to be true of the moment it was asked, on whichever server.
+/// Name of the field that requests a linearizable read, from any server.
 pub const CONSISTENT: &str = "Consistent";
 
-/// The field in which a server says whose call it passes on, a [`CallerNote`]. Go peers skip it.
+/// Name of the field that holds the [`CallerNote`] of a forwarded call. Go peers skip it.
 pub const CALLER: &str = "HoldfastCaller";
 
 /// The fields of a request's body that decide where it is served, and for whom.
@@ -155,7 +155,7 @@ pub fn route_fields(body: &[u8], base: u64) -> Result<RouteFields> {
     Ok(fields)
 }
 
-/// Whether a body asks for a list through a filter. One that cannot be read by names might.
+/// Whether a request has a non-empty Filter. Returns true if the body cannot be read as a map, since it might have one.
 pub fn has_filter(body: &[u8]) -> bool {
     let mut d = Decoder::new(body);
     let mut find = || -> Result<bool> {
@@ -171,8 +171,8 @@ pub fn has_filter(body: &[u8]) -> bool {
     find().unwrap_or(true)
 }
 
-/// A body without the fields whose value is the zero of its kind: a missing field means the same, and Go writes them
-/// all. Nor has it [`CALLER`], which is no part of what is asked. `None` for a body that is no map, or not whole.
+/// Returns `body` without its zero-valued fields, which Go always writes but which mean the same as missing ones. Also
+/// drops [`CALLER`], which is not part of the query. Returns `None` if `body` is not a complete map.
 pub fn without_zeros(body: &[u8]) -> Option<Vec<u8>> {
     let mut d = Decoder::new(body);
     if d.kind().ok()? != Kind::Map {

@@ -1,29 +1,28 @@
-//! Sessions: the fields that a write carries its place in, and the methods that open, keep and close one.
+//! Client sessions: the fields that identify a write, and the methods that open, renew and close a session.
 //!
-//! A session makes writes exactly once (Raft dissertation, 6.3; rules R2.22 to R2.32). Its id is the index of the
-//! entry that opened it. Each write in it has a number; whoever gets no answer sends the same write with the same
-//! number again, to any server, and it is applied once at most: what was answered once is answered again.
+//! A session gives writes exactly-once semantics (Raft dissertation, 6.3; rules R2.22 to R2.32). Its ID is the index of
+//! the entry that opened it. Each write has a sequence number. A client that gets no reply resends the write with the
+//! same number to any server; it is applied at most once, and a repeat gets the original reply.
 //!
-//! The numbers begin at 1; each new write has a higher one than all before it, a write that comes again has its own and
-//! the same body. `AcknowledgedBelow` is the lowest number that was not answered yet: what is kept below it is dropped,
-//! and a write below it is refused for good. A session is over once its TTL has passed without a sign of life both in
-//! the time of the log and, from there on, on the leader's own clock. holdfast-protocol(7) tells authors of clients all
-//! of this.
+//! Sequence numbers start at 1. Each new write has a higher number than all earlier ones, and a repeat has the same
+//! number and body. `AcknowledgedBelow` is the lowest number still unanswered: stored replies below it are dropped, and
+//! a write below it is refused permanently. A session expires once its TTL has passed without activity, both in log
+//! time and, from there on, on the leader's own clock. holdfast-protocol(7) documents this for client authors.
 //!
-//! Two fields may lie in the body of any request; peers that do not know them skip them:
+//! Any request body may contain two fields, which peers that do not know them skip:
 //!
-//! - [`STAMP`], a map as [`WriteStamp`], in a write;
-//! - [`SEEN`], a number, in a read: the answer is to hold at least what was written up to this index.
+//! - [`STAMP`], a [`WriteStamp`] map, in a write;
+//! - [`SEEN`], a number, in a read: the reply must reflect at least the writes up to this index.
 
 use crate::wire::msgpack::{Bytes, Decoder, Encoder, Msg, Result};
 use crate::wire_structs;
 
 use super::query::{QueryMeta, QueryOptions, WriteMeta, WriteRequest};
 
-/// The field of a write's place in its session.
+/// Name of the field that holds a write's session ID and sequence number.
 pub const STAMP: &str = "HoldfastStamp";
 
-/// The field of a read that is to see at least this index (R2.30).
+/// Name of the field that holds the lowest index that a read must reflect (R2.30).
 pub const SEEN: &str = "HoldfastSeen";
 
 /// Bytes of a session's key.
@@ -32,17 +31,17 @@ pub const KEY_BYTES: usize = 16;
 /// The longest name of a session, bytes.
 pub const MAX_NAME_BYTES: usize = 128;
 
-/// What its owner shows for a session; a byte string of [`KEY_BYTES`] bytes. Never printed.
+/// The secret of [`KEY_BYTES`] bytes that proves ownership of a session. `Debug` does not print it.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct SessionKey(pub Vec<u8>);
 
 impl SessionKey {
-    /// As headers, files and people have it: hexadecimal digits.
+    /// Returns the key in lower-case hexadecimal, the form used in headers and files.
     pub fn to_hex(&self) -> String {
         self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Reads it; `None` for anything but the digits of [`KEY_BYTES`] bytes.
+    /// Parses a key of exactly [`KEY_BYTES`] bytes from hexadecimal, in either case.
     pub fn from_hex(text: &str) -> Option<SessionKey> {
         let digits: Vec<u32> = text.chars().map(|c| c.to_digit(16)).collect::<Option<_>>()?;
         if digits.len() != 2 * KEY_BYTES {
@@ -72,11 +71,11 @@ impl Msg for SessionKey {
 }
 
 wire_structs! {
-    /// The place of a write in a session.
+    /// The session ID and sequence number of a write.
     pub struct WriteStamp {
-        /// The session.
+        /// ID of the session.
         id: u64 = "ID",
-        /// Its key, as Session.Open gave it: nobody else can write in the session.
+        /// The key from Session.Open, without which nobody can write in the session.
         key: SessionKey = "Key",
         /// The number of the write; from 1, and higher than that of every earlier one.
         sequence: u64 = "Sequence",
@@ -87,21 +86,21 @@ wire_structs! {
     pub struct SessionOpenRequest {
         /// Nanoseconds without any sign of life after which the session is over; 0 for the default.
         ttl: i64 = "TTL",
-        /// What people call the client.
+        /// Human-readable name of the client.
         name: String = "Name",
         /// The id of the server whose own session it is; empty for a client's.
         server_id: String = "ServerID",
-        /// With a server's id: that of its cluster, for servers that ask for no pass.
+        /// For a server's session: its cluster ID, checked by servers that do not require a pass.
         cluster_id: String = "ClusterID",
-        /// With a server's id: what the leader said to it alone when it was let in as a server.
+        /// For a server's session: the secret that the leader gave this server when admitting it.
         pass: SessionKey = "Pass",
         ..write: WriteRequest,
     }
     /// The reply of Session.Open and of Session.KeepAlive.
     pub struct SessionReply {
-        /// The session.
+        /// ID of the session.
         id: u64 = "ID",
-        /// Its key; empty in the reply of Session.KeepAlive.
+        /// The session's key; empty in the reply of Session.KeepAlive.
         key: SessionKey = "Key",
         /// Nanoseconds.
         ttl: i64 = "TTL",
@@ -109,17 +108,17 @@ wire_structs! {
     }
     /// Arguments of Session.KeepAlive and of Session.Close; the latter answers with the index alone.
     pub struct SessionRequest {
-        /// The session.
+        /// ID of the session.
         id: u64 = "ID",
-        /// Its key.
+        /// The session's key.
         key: SessionKey = "Key",
         ..write: WriteRequest,
     }
-    /// Arguments of Session.Outcome: what became of a write whose answer was lost (R2.12).
+    /// Arguments of Session.Outcome, which reports the outcome of a write whose reply was lost (R2.12).
     pub struct SessionOutcomeRequest {
-        /// The session.
+        /// ID of the session.
         id: u64 = "ID",
-        /// Its key.
+        /// The session's key.
         key: SessionKey = "Key",
         /// The number of the write.
         sequence: u64 = "Sequence",
@@ -132,15 +131,15 @@ wire_structs! {
         outcome: String = "Outcome",
         /// The index of its entry, when it is known.
         write_index: u64 = "WriteIndex",
-        /// Why it was refused.
+        /// Reason for the refusal.
         error: String = "Error",
         ..meta: QueryMeta,
     }
     /// One session, as operators see it. Its key is never shown.
     pub struct SessionStub {
-        /// Its id, the index that it was opened at.
+        /// ID of the session: the index at which it was opened.
         id: u64 = "ID",
-        /// What people call the client.
+        /// Human-readable name of the client.
         name: String = "Name",
         /// The server whose own session it is; empty for a client's.
         server_id: String = "ServerID",
@@ -156,7 +155,7 @@ wire_structs! {
         acknowledged_below: u64 = "AcknowledgedBelow",
         /// Replies that are kept.
         replies: u64 = "Replies",
-        /// Their size.
+        /// Total size of the stored replies, in bytes.
         reply_bytes: u64 = "ReplyBytes",
     }
     /// The reply of Session.List.

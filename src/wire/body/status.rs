@@ -13,59 +13,59 @@ wire_structs! {
     pub struct Member {
         /// `<name>.<region>`.
         name: String = "Name",
-        /// Its IP, 4 or 16 bytes; empty when its address is a host name.
+        /// The server's IP address, 4 or 16 bytes; empty if its address is a host name.
         addr: Bytes = "Addr",
-        /// Its port.
+        /// The server's port.
         port: u16 = "Port",
         /// `role`, `region`, `dc`, `build`, `port`, `id` and more; the `nomad` CLI reads them.
         tags: BTreeMap<String, String> = "Tags",
-        /// `alive` and its like.
+        /// Membership status, such as `alive`.
         status: String = "Status",
         /// The least protocol version spoken between servers.
         protocol_min: u8 = "ProtocolMin",
-        /// The greatest one.
+        /// The greatest protocol version spoken between servers.
         protocol_max: u8 = "ProtocolMax",
-        /// The one in use.
+        /// The protocol version in use.
         protocol_cur: u8 = "ProtocolCur",
-        /// The same for what rides on it.
+        /// The least delegate (application) protocol version.
         delegate_min: u8 = "DelegateMin",
-        /// The same for what rides on it.
+        /// The greatest delegate protocol version.
         delegate_max: u8 = "DelegateMax",
-        /// The same for what rides on it.
+        /// The delegate protocol version in use.
         delegate_cur: u8 = "DelegateCur",
     }
     /// Reply of Status.Members.
     pub struct ServerMembersResponse {
         /// The answering server's name, without the region.
         server_name: String = "ServerName",
-        /// Its region.
+        /// The answering server's region.
         server_region: String = "ServerRegion",
-        /// Its datacenter.
+        /// The answering server's datacenter.
         server_dc: String = "ServerDC",
         /// All servers of the region.
         members: Vec<Member> = "Members",
     }
     /// Argument of Holdfast.Servers.
     pub struct ServersRequest {
-        /// The [`ServersResponse::mark`] of the table that the caller has: it is answered once there is another; 0 for at
+        /// The [`ServersResponse::mark`] of the caller's table. The call blocks until the mark differs; 0 returns at
         /// once.
         known: u64 = "Known",
         ..query: QueryOptions,
     }
     /// A server, as Holdfast.Servers lists it.
     pub struct ServerRow {
-        /// Its id.
+        /// The server's ID.
         id: String = "ID",
-        /// Its name, without the region.
+        /// The server's name, without the region.
         name: String = "Name",
-        /// Where its RPC port is reached.
+        /// The server's RPC address.
         address: String = "Address",
-        /// Whether it was heard just now, and is not about to stop.
+        /// Whether the server was heard from recently and is not shutting down.
         alive: bool = "Alive",
     }
     /// Reply of Holdfast.Servers.
     pub struct ServersResponse {
-        /// Says which table this is; never 0.
+        /// Identifies this version of the table; never 0.
         mark: u64 = "Mark",
         /// The last term that is known.
         term: u64 = "Term",

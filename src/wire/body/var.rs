@@ -1,8 +1,7 @@
-//! Bodies of Variables.*, and of this project's own methods for locks and for writes to several variables.
+//! Requests and replies of Variables.*, and of holdfast's own methods for locks and multi-variable transactions.
 //!
-//! Source: Nomad `nomad/structs/variables.go`. Fields that are extensions are `Fence`, `Owner`, `WaitTime`,
-//! `KeepItems`; other peers ignore them, and they are written only by replies that differ from the peers' without them
-//! anyway, or when they are not 0.
+//! Source: Nomad `nomad/structs/variables.go`. `Fence`, `Owner`, `WaitTime` and `KeepItems` are extensions, which Nomad
+//! ignores. A reply includes them only if they are not 0, or if it differs from Nomad's anyway.
 
 use std::collections::BTreeMap;
 
@@ -13,45 +12,45 @@ use crate::wire_structs;
 wire_structs! {
     /// A lock, as a variable carries it.
     pub struct VariableLock {
-        /// A bearer secret; empty for whoever does not hold it.
+        /// The lock ID, a bearer secret. Empty for callers that do not hold the lock.
         id: String = "ID",
         /// Nanoseconds.
         ttl: i64 = "TTL",
         /// Nanoseconds.
         lock_delay: i64 = "LockDelay",
     }
-    /// A variable in a request. In replies it is written by hand, its items as they were sealed.
+    /// A variable in a request. Replies encode it by hand, copying the items in their stored encoding.
     pub struct Variable {
         /// Empty means the request's.
         namespace: String = "Namespace",
         /// The path.
         path: String = "Path",
-        /// Its lock.
+        /// The variable's lock.
         lock: Option<VariableLock> = "Lock",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
         /// Nanoseconds since the Unix epoch.
         create_time: i64 = "CreateTime",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
         /// Nanoseconds since the Unix epoch.
         modify_time: i64 = "ModifyTime",
         /// Names and values.
         items: Option<BTreeMap<String, String>> = "Items",
     }
-    /// What a list shows of a variable, and what RenewLock answers: no items.
+    /// A variable without its items, as returned by lists and by RenewLock.
     pub struct VariableMetadata {
-        /// Its namespace.
+        /// The variable's namespace.
         namespace: String = "Namespace",
         /// The path.
         path: String = "Path",
-        /// Its lock.
+        /// The variable's lock.
         lock: Option<VariableLock> = "Lock",
-        /// When it was made.
+        /// Log index at which the object was created.
         create_index: u64 = "CreateIndex",
         /// Nanoseconds since the Unix epoch.
         create_time: i64 = "CreateTime",
-        /// When it last changed.
+        /// Log index of the last modification.
         modify_index: u64 = "ModifyIndex",
         /// Nanoseconds since the Unix epoch.
         modify_time: i64 = "ModifyTime",
@@ -64,12 +63,12 @@ wire_structs! {
         var: Option<Variable> = "Var",
         /// Extension: above 0, refuse below this fence (R8.1).
         fence: u64 = "Fence",
-        /// Extension: what people call whoever acquires the lock.
+        /// Extension: human-readable name of the lock's new holder.
         owner: String = "Owner",
         /// Extension: nanoseconds that a lock-acquire waits for its turn; 0 answers at once (R8.28).
         wait_time: i64 = "WaitTime",
-        /// Extension: a lock-acquire leaves the items of a variable that is there as they are, whatever it brings, so
-        /// that its holder need not have read them before.
+        /// Extension: whether a lock-acquire keeps the items of an existing variable instead of those in the request,
+        /// so that the holder need not read them first.
         keep_items: bool = "KeepItems",
         ..write: WriteRequest,
     }
@@ -83,7 +82,7 @@ wire_structs! {
         result: String = "Result",
         /// Always nil.
         error: Raw = "Error",
-        /// What stood in the way.
+        /// The conflicting variable.
         conflict: Option<Variable> = "Conflict",
         /// As written.
         output: Option<Variable> = "Output",
@@ -138,11 +137,11 @@ wire_structs! {
         ops: Vec<TxnOp> = "Ops",
         ..write: WriteRequest,
     }
-    /// What became of one write of it.
+    /// The result of one write in a transaction.
     pub struct TxnResult {
         /// `ok`, `conflict`, `conflict-redacted`, or `skipped` beside a conflict.
         result: String = "Result",
-        /// What stood in the way.
+        /// The conflicting variable.
         conflict: Option<Variable> = "Conflict",
         /// As written; nil for deletes.
         output: Option<VariableMetadata> = "Output",
@@ -155,15 +154,15 @@ wire_structs! {
         results: Vec<TxnResult> = "Results",
         ..meta: WriteMeta,
     }
-    /// A lock, for whoever may see that it is held (capability `lock-read`, R8.10). Never its id.
+    /// The status of a lock, without its ID. Requires the capability `lock-read` (R8.10).
     pub struct LockStub {
         /// The variable's namespace.
         namespace: String = "Namespace",
-        /// Its path.
+        /// The variable's path.
         path: String = "Path",
         /// Whether it is held; a fence outlives its lock.
         held: bool = "Held",
-        /// What the holder is called.
+        /// Human-readable name of the holder.
         owner: String = "Owner",
         /// Nanoseconds since the Unix epoch when it was acquired.
         since: i64 = "Since",

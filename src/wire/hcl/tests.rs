@@ -1,4 +1,4 @@
-//! Texts and their trees; what is wrong, and where; bounds.
+//! Tests of parsed trees, error positions and limits.
 
 use proptest::prelude::*;
 

@@ -1,4 +1,4 @@
-//! Heads and bodies of HTTP, as they come and as they should not.
+//! Tests of valid and invalid HTTP heads and bodies.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Values and their text.
+//! Tests of the conversion from msgpack to JSON.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,16 +1,16 @@
-//! Reads values from whole messages, as leniently as Go peers do. Allocates nothing.
+//! Decodes values from complete messages, as leniently as Go peers do. Never allocates.
 
 use rmp::Marker;
 
 use super::scan::{leaves, shape};
 use super::{DecodeError, Result};
 
-/// What kind of value comes next.
+/// The type of a msgpack value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// `nil`
     Nil,
-    /// A truth value.
+    /// A boolean.
     Bool,
     /// Any integer family.
     Int,
@@ -22,27 +22,26 @@ pub enum Kind {
     Array,
     /// A map.
     Map,
-    /// An extension; none is spoken here.
+    /// An extension type. The protocol uses none.
     Ext,
 }
 
-/// Reads values from a slice, leniently.
+/// A lenient decoder over a byte slice.
 ///
-/// After an error the position is where the value in question begins.
+/// After an error, the position is at the start of the offending value.
 #[derive(Clone, Debug)]
 pub struct Decoder<'a> {
     bytes: &'a [u8],
     pos: usize,
     base: u64,
-    /// Bytes of memory that what is decoded may still take.
+    /// Remaining memory budget for decoded values, in bytes.
     memory: usize,
 }
 
-/// Memory that decoded arguments may take, however small they are on the wire.
+/// Memory budget that decoded arguments get regardless of their encoded size, in bytes.
 const MEMORY_BYTES: usize = 1024 * 1024;
 
-/// And as much again for each of their bytes: names and ids of nodes, which are what lists of arguments hold, take
-/// two to three.
+/// Additional budget per encoded byte. Lists in arguments hold node names and IDs, which need two to three.
 const MEMORY_PER_BYTE: usize = 4;
 
 impl<'a> Decoder<'a> {
@@ -51,34 +50,35 @@ impl<'a> Decoder<'a> {
         Decoder::with_base(bytes, 0)
     }
 
-    /// The same, with positions in errors counted from `base`.
+    /// Like [`Decoder::new`], but adds `base` to the positions in errors.
     pub fn with_base(bytes: &'a [u8], base: u64) -> Decoder<'a> {
         Decoder { bytes, pos: 0, base, memory: usize::MAX }
     }
 
-    /// The same for arguments of a peer: lists of very many tiny elements, which would take many times their size
-    /// in memory, are refused.
+    /// Limits the memory of decoded values in proportion to the input size, for input from a peer.
+    ///
+    /// This rejects lists of very many tiny elements, which would take many times their encoded size in memory.
     #[must_use]
     pub fn within_own_size(self) -> Decoder<'a> {
         let memory = self.bytes.len().saturating_mul(MEMORY_PER_BYTE).saturating_add(MEMORY_BYTES);
         Decoder { memory, ..self }
     }
 
-    /// Counts memory that a decoded value takes, in bytes.
+    /// Charges `bytes` bytes of a decoded value to the memory budget.
     ///
     /// # Errors
-    /// More than [`Decoder::within_own_size`] permits.
+    /// The budget set by [`Decoder::within_own_size`] is exceeded.
     pub fn charge(&mut self, bytes: usize) -> Result<()> {
         self.memory = self.memory.checked_sub(bytes).ok_or_else(|| self.error("too many elements"))?;
         Ok(())
     }
 
-    /// An error at the current position.
+    /// Returns an error at the current position.
     pub fn error(&self, what: &'static str) -> DecodeError {
         DecodeError { pos: self.base.saturating_add(self.pos as u64), what, got: None }
     }
 
-    /// An error about the kind of the next value: behind its first byte, which it names.
+    /// Returns a type-mismatch error that names the next value's first byte and points just past it.
     fn mismatch(&self, what: &'static str) -> DecodeError {
         let error = self.error(what);
         DecodeError { pos: error.pos.saturating_add(1), got: self.bytes.get(self.pos).copied(), ..error }
@@ -102,10 +102,10 @@ impl<'a> Decoder<'a> {
         self.rest().first().map(|first| Marker::from_u8(*first)).ok_or_else(|| self.error("EOF"))
     }
 
-    /// The kind of the next value, without reading it.
+    /// Returns the type of the next value without consuming it.
     ///
     /// # Errors
-    /// At the end of the bytes, or at a reserved byte.
+    /// The input has ended, or the next byte is reserved.
     pub fn kind(&self) -> Result<Kind> {
         Ok(match self.marker()? {
             Marker::Null => Kind::Nil,
@@ -155,7 +155,7 @@ impl<'a> Decoder<'a> {
         Ok(taken)
     }
 
-    /// Steps over the next value if it is this one byte.
+    /// Consumes the next byte if it equals `byte`, and returns whether it did.
     #[inline]
     pub(super) fn passes(&mut self, byte: u8) -> bool {
         let is_next = self.bytes.get(self.pos) == Some(&byte);
@@ -173,10 +173,10 @@ impl<'a> Decoder<'a> {
         Ok(is_nil)
     }
 
-    /// Reads a truth value; nil is false.
+    /// Reads a boolean; nil is false.
     ///
     /// # Errors
-    /// Another kind of value.
+    /// The value has another type.
     pub fn bool(&mut self) -> Result<bool> {
         let value = match self.marker()? {
             Marker::True => true,
@@ -295,7 +295,7 @@ impl<'a> Decoder<'a> {
         })
     }
 
-    /// The same as bytes, which is quicker for the many short texts that are only compared.
+    /// Like [`Decoder::str`], but returns bytes, which is faster for short strings that are only compared.
     ///
     /// # Errors
     /// As [`Decoder::str`].
@@ -310,17 +310,17 @@ impl<'a> Decoder<'a> {
         self.str().map(str::as_bytes)
     }
 
-    /// Reads with `read`, and also gives the bytes that it has passed. What `read` charges counts only within it.
+    /// Calls `read` and also returns the bytes that it consumed. Memory that `read` charges is refunded afterwards.
     pub(crate) fn with_raw<T>(&mut self, read: impl FnOnce(&mut Decoder<'a>) -> Result<T>) -> Result<(T, &'a [u8])> {
         let mut ahead = self.clone();
         let value = read(&mut ahead)?;
         Ok((value, self.take(ahead.pos - self.pos)?))
     }
 
-    /// Reads the head of an array; nil is `None`. The elements follow.
+    /// Reads an array header and returns the number of elements; nil is `None`.
     ///
     /// # Errors
-    /// Another kind of value, or more elements than bytes are left.
+    /// The value has another type, or declares more elements than there are bytes left.
     pub fn array(&mut self) -> Result<Option<usize>> {
         match self.marker()? {
             Marker::Null => self.opened(0, 1, 1).map(|_| None),
@@ -331,10 +331,10 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Reads the head of a map; nil is `None`. Keys and values follow.
+    /// Reads a map header and returns the number of entries; nil is `None`.
     ///
     /// # Errors
-    /// Another kind of value, or more keys and values than bytes are left.
+    /// The value has another type, or declares more keys and values than there are bytes left.
     pub fn map(&mut self) -> Result<Option<usize>> {
         match self.marker()? {
             Marker::Null => self.opened(0, 1, 2).map(|_| None),
@@ -345,9 +345,9 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Steps over a head of `head` bytes that promises `len` entries of `each` values.
+    /// Consumes a header of `head` bytes that declares `len` entries of `each` values.
     fn opened(&mut self, len: u32, head: usize, each: u64) -> Result<usize> {
-        // Every value takes one byte at least, so a count above what is left is a lie.
+        // Every value takes at least one byte, so a larger count cannot be valid.
         let left = self.rest().len().saturating_sub(head);
         if u64::from(len) * each > left as u64 {
             return Err(self.error("unexpected EOF"));
@@ -356,11 +356,11 @@ impl<'a> Decoder<'a> {
         Ok(usize::try_from(len).unwrap_or(usize::MAX))
     }
 
-    /// Passes over the next value and hands back its bytes.
+    /// Consumes the next value and returns its encoded bytes.
     ///
     /// # Errors
-    /// A value that is cut off or malformed. Depth is no error: nothing nests here, and a
-    /// [`Scanner`](super::Scanner) has looked at all that came from a peer.
+    /// The value is truncated or malformed. Depth is not limited: this function does not recurse, and a
+    /// [`Scanner`](super::Scanner) has already checked all input from peers.
     pub fn raw(&mut self) -> Result<&'a [u8]> {
         let from_start = self.rest();
         let start = self.pos;
@@ -368,7 +368,7 @@ impl<'a> Decoder<'a> {
         Ok(from_start.get(..self.pos - start).unwrap_or_default())
     }
 
-    /// Passes over the next value.
+    /// Skips the next value.
     ///
     /// # Errors
     /// As [`Decoder::raw`].
@@ -380,7 +380,7 @@ impl<'a> Decoder<'a> {
     }
 
     fn pass(&mut self) -> Result<()> {
-        // Which map or array a value belongs to does not matter here; how many are owed does.
+        // Only the number of outstanding values matters, not the container that each belongs to.
         let mut owed: u64 = 1;
         while owed > 0 {
             let shape = shape(self.rest()).map_err(|what| self.error(what))?;
@@ -390,7 +390,7 @@ impl<'a> Decoder<'a> {
             if owed > self.rest().len() as u64 {
                 return Err(self.error("unexpected EOF"));
             }
-            // Only as far as a byte is left for each value that is owed: an error is found above, in its place.
+            // Leave a byte for each outstanding value, so that the check above reports truncation at the right offset.
             let safe = self.bytes.len().saturating_sub(usize::try_from(owed).unwrap_or(usize::MAX));
             let (end, count) = leaves(&self.bytes[..safe], self.pos, owed);
             (self.pos, owed) = (end, owed - count);

@@ -1,29 +1,29 @@
-//! Writes values in the flavour of Go peers. Never fails and never writes str8, bin or ext.
+//! Encodes values in the dialect of Go peers. Never fails, and never writes str8, bin or ext.
 
 use std::cell::Cell;
 use std::sync::Arc;
 
 use rmp::Marker;
 
-/// Writes values in the flavour of Go peers.
+/// An encoder that appends values to a buffer, in the dialect of Go peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Encoder {
-    /// What was written.
+    /// The encoded bytes.
     pub out: Vec<u8>,
 }
 
 thread_local! {
-    /// Where a thread writes what it does not know the length of: this grows once, and not with each value.
+    /// Per-thread scratch buffer for output of unknown length, so that it grows once rather than for each value.
     static SPACE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// More space than this is not kept, bytes.
+/// Largest scratch buffer that is kept for reuse, in bytes.
 const SPACE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// More than this is not copied out of the space: whoever wants it gets the space itself.
+/// Largest output that [`owned`] copies out of the scratch buffer, in bytes. Above this it returns the buffer itself.
 const COPIED_BYTES_MAX: usize = 64 * 1024;
 
-/// What this writes, in as much memory as it needs.
+/// Returns the output of `write` in a shared allocation of exactly its size.
 pub fn shared(write: impl FnOnce(&mut Encoder)) -> Arc<[u8]> {
     let mut e = Encoder { out: SPACE.take() };
     write(&mut e);
@@ -32,7 +32,7 @@ pub fn shared(write: impl FnOnce(&mut Encoder)) -> Arc<[u8]> {
     bytes
 }
 
-/// The same, for one to have.
+/// Like [`shared`], but returns a `Vec`.
 pub fn owned(write: impl FnOnce(&mut Encoder)) -> Vec<u8> {
     let mut e = Encoder { out: SPACE.take() };
     write(&mut e);
@@ -52,7 +52,7 @@ fn give_back(mut space: Vec<u8>) {
 }
 
 impl Encoder {
-    /// Writes to an empty buffer.
+    /// Creates an encoder with an empty buffer.
     pub fn new() -> Encoder {
         Encoder::default()
     }
@@ -67,7 +67,7 @@ impl Encoder {
         self.head(Marker::Null, []);
     }
 
-    /// Writes a truth value.
+    /// Writes a boolean.
     pub fn bool(&mut self, value: bool) {
         self.head(if value { Marker::True } else { Marker::False }, []);
     }
@@ -121,12 +121,12 @@ impl Encoder {
         self.bytes(value.as_bytes());
     }
 
-    /// Writes the head of an array of `len` elements.
+    /// Writes the header of an array of `len` elements.
     pub fn array(&mut self, len: usize) {
         self.len(len, 15, Marker::FixArray, Marker::Array16, Marker::Array32);
     }
 
-    /// Writes the head of a map of `len` entries.
+    /// Writes the header of a map of `len` entries.
     pub fn map(&mut self, len: usize) {
         self.len(len, 15, Marker::FixMap, Marker::Map16, Marker::Map32);
     }
@@ -143,7 +143,7 @@ impl Encoder {
         }
     }
 
-    /// Writes bytes that are values already.
+    /// Appends values that are already encoded.
     #[inline]
     pub fn raw(&mut self, encoded: &[u8]) {
         self.out.extend_from_slice(encoded);

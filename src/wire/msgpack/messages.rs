@@ -1,31 +1,31 @@
-//! Finds whole messages in a stream of bytes that comes in any pieces.
+//! Splits a byte stream, received in chunks of any size, into complete messages.
 
 use super::{Result, Scan, Scanner};
 
-/// What has come of a stream and is not taken yet.
+/// A receive buffer that yields complete messages.
 #[derive(Debug, Default)]
 pub struct Messages {
     held: Vec<u8>,
-    /// Bytes of these that were taken.
+    /// Number of bytes at the start of `held` that were already returned.
     used: usize,
     scanner: Scanner,
 }
 
 impl Messages {
-    /// Takes the next bytes of the stream.
+    /// Appends the next bytes of the stream.
     pub fn push(&mut self, bytes: &[u8]) {
         self.held.drain(..std::mem::take(&mut self.used));
         self.held.extend_from_slice(bytes);
     }
 
-    /// The next message, once all of it is there.
+    /// Returns the next message, or `None` until it is complete.
     ///
     /// # Errors
-    /// As [`Scanner::scan`]: what comes is no message, or is larger than `max_bytes`.
+    /// As [`Scanner::scan`]: the message is malformed or larger than `max_bytes`.
     pub fn next(&mut self, max_bytes: usize) -> Result<Option<&[u8]>> {
         let rest = self.held.get(self.used..).unwrap_or_default();
         if rest.is_empty() {
-            // Streams may be silent for long.
+            // Free the buffer, because a stream may stay idle for a long time.
             self.clear();
             return Ok(None);
         }
@@ -36,24 +36,24 @@ impl Messages {
         Ok(self.held.get(start..self.used))
     }
 
-    /// What has come and is no message: the stream goes on with something else.
+    /// Takes the unconsumed bytes, for a stream that continues in another format.
     pub fn take_rest(&mut self) -> Vec<u8> {
         let mut rest = std::mem::take(&mut self.held);
         rest.drain(..std::mem::take(&mut self.used));
         rest
     }
 
-    /// Bytes that wait for the rest of their message.
+    /// Returns the number of unconsumed bytes.
     pub fn len(&self) -> usize {
         self.held.len() - self.used
     }
 
-    /// True when none do.
+    /// Whether there are no unconsumed bytes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Forgets all that has come.
+    /// Discards all buffered bytes.
     pub fn clear(&mut self) {
         *self = Messages::default();
     }

@@ -1,5 +1,6 @@
-//! Values with one form on the wire, and structs as maps the way Go peers write them. Reads no sockets and keeps no
-//! state; source: go-msgpack `codec/msgpack.go`.
+//! The [`Msg`] trait for encodable types, and a macro that maps structs to msgpack the way Go peers do.
+//!
+//! Source: go-msgpack `codec/msgpack.go`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,57 +8,57 @@ use std::sync::Arc;
 
 use super::{Decoder, Encoder, Kind, Result, owned, shared};
 
-/// A value with one form on the wire.
+/// A type with a msgpack encoding.
 pub trait Msg: Sized {
     /// Writes the value.
     fn encode(&self, e: &mut Encoder);
-    /// Reads the value; nil is its zero.
+    /// Reads the value; nil is the zero value.
     ///
     /// # Errors
-    /// Where the bytes are something else.
+    /// The input does not encode this type.
     fn decode(d: &mut Decoder<'_>) -> Result<Self>;
 
-    /// The value as bytes.
+    /// Encodes the value into a new `Vec`.
     fn to_bytes(&self) -> Vec<u8> {
         owned(|e| self.encode(e))
     }
 
-    /// The same, for many to have.
+    /// Encodes the value into a shared slice.
     fn to_shared(&self) -> Arc<[u8]> {
         shared(|e| self.encode(e))
     }
 
-    /// Reads the value from the beginning of `bytes`; what follows is ignored.
+    /// Reads the value from the start of `bytes` and ignores the rest.
     ///
     /// # Errors
-    /// Where the bytes are something else.
+    /// The input does not encode this type.
     fn from_bytes(bytes: &[u8]) -> Result<Self> {
         Self::decode(&mut Decoder::new(bytes))
     }
 }
 
-/// The fields of a struct, so that a struct can lie flat within another, as Go embeds them.
+/// Field-level access to a struct, so that it can be flattened into another, like an embedded struct in Go.
 pub trait Fields: Default {
-    /// How many fields, embedded ones counted each.
+    /// Number of fields, including those of embedded structs.
     const COUNT: usize;
     /// Writes every field with its name, in declaration order.
     fn encode_fields(&self, e: &mut Encoder);
-    /// Reads the value of the field called `key`. False, with nothing read, when there is no such field.
+    /// Reads the value of the field named `key`. Returns false and reads nothing if there is no such field.
     ///
     /// # Errors
-    /// Where the value is of another kind.
+    /// The value has the wrong type.
     fn set_field(&mut self, key: &[u8], d: &mut Decoder<'_>) -> Result<bool>;
-    /// Reads the value of the field at place `nth` of the declaration. False, with nothing read, past the last.
+    /// Reads the value of the `nth` field in declaration order. Returns false and reads nothing past the last field.
     ///
     /// # Errors
-    /// Where the value is of another kind.
+    /// The value has the wrong type.
     fn set_nth(&mut self, nth: usize, d: &mut Decoder<'_>) -> Result<bool>;
 }
 
 /// Reads a struct from a map (keys in any order, unknown ones skipped), an array in declaration order, or nil.
 ///
 /// # Errors
-/// Where the bytes are something else.
+/// The input does not encode this type.
 pub fn decode_struct<T: Fields>(d: &mut Decoder<'_>) -> Result<T> {
     let mut value = T::default();
     match d.kind()? {
@@ -116,17 +117,17 @@ plain! {
         |v, e| if v.0.is_empty() { e.nil() } else { e.raw(&v.0) };
 }
 
-/// Go peers send every field, and most texts are empty.
+/// The encoded empty string. It has a fast path because Go peers send every field, and most strings are empty.
 const EMPTY_TEXT: u8 = 0xa0;
 
 fn string(d: &mut Decoder<'_>) -> Result<String> {
     d.str().and_then(|text| kept(d, text.len()).map(|()| text.to_owned()))
 }
 
-/// What the heap takes beside each block of it.
+/// Allocator overhead per heap block, in bytes.
 const BLOCK_BYTES: usize = 16;
 
-/// Counts bytes that are copied to the heap.
+/// Charges a heap copy of `bytes` bytes to the decoder's memory budget.
 pub(crate) fn kept(d: &mut Decoder<'_>, bytes: usize) -> Result<()> {
     if bytes == 0 { Ok(()) } else { d.charge(bytes.saturating_add(BLOCK_BYTES)) }
 }
@@ -135,11 +136,11 @@ pub(crate) fn kept(d: &mut Decoder<'_>, bytes: usize) -> Result<()> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bytes(pub Vec<u8>);
 
-/// The same, for many to have.
+/// A reference-counted byte string.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SharedBytes(pub Arc<[u8]>);
 
-/// Any one value, kept as it came. Empty stands for nil.
+/// Any single value, kept in its encoded form. Empty means nil.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Raw(pub Arc<[u8]>);
 
@@ -150,7 +151,7 @@ impl fmt::Debug for Raw {
 }
 
 impl Raw {
-    /// True for nil, written or left out.
+    /// Whether the value is nil or absent.
     pub fn is_nil(&self) -> bool {
         self.0.is_empty() || self.0[..] == [0xc0]
     }
@@ -179,8 +180,7 @@ impl<T: Msg> Msg for Vec<T> {
 
     fn decode(d: &mut Decoder<'_>) -> Result<Self> {
         let len = d.array()?.unwrap_or(0);
-        // Too many are refused before the first is made. The others are made as they are really there, whatever the head
-        // claims.
+        // Charge the declared length up front, but grow the vector only as elements are actually decoded.
         d.charge(len.saturating_mul(size_of::<T>()))?;
         let mut values = Vec::new();
         for _ in 0..len {
@@ -211,19 +211,19 @@ impl<T: Msg> Msg for BTreeMap<String, T> {
     }
 }
 
-/// Declares structs as Go peers know them: fields in declaration order with their wire names, and after `..` the
-/// structs that lie flat within (Go's embedding), which come last or, with `..before`, first.
+/// Declares structs with Go's msgpack encoding. List the fields in declaration order with their wire names, then,
+/// each after `..`, the structs whose fields are flattened into the same map (Go's embedding).
 ///
 /// ```
 /// holdfast::wire_structs! {
-///     /// How far a reply is.
+///     /// Metadata of a reply.
 ///     pub struct Meta {
 ///         /// The index.
 ///         index: u64 = "Index",
 ///     }
 ///     /// A reply.
 ///     pub struct Reply {
-///         /// Who.
+///         /// The name.
 ///         name: String = "Name",
 ///         ..meta: Meta,
 ///     }
@@ -249,7 +249,7 @@ macro_rules! wire_structs {
             $($(#[$field_meta])* pub $field: $type,)*
             $(
                 $(#[$flat_meta])*
-                #[doc = "Fields that lie flat in the same map."]
+                #[doc = "Fields that are flattened into the same map."]
                 pub $flat: $flat_type,
             )*
         }

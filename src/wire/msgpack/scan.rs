@@ -1,22 +1,22 @@
-//! Where a value ends, before anything is decoded: the gate that every message from a socket passes first.
+//! Finds the end of a value without decoding it. Every message from a socket is checked here first.
 //!
-//! Looks at heads only, never copies, and keeps at most one counter for each open map or array.
+//! The scanner reads only headers, never copies, and keeps at most one counter for each open map or array.
 
 use rmp::Marker;
 use smallvec::SmallVec;
 
 use super::{DecodeError, Result};
 
-/// Maps and arrays nest less deep than this (the depth limit of the Go decoder).
+/// Exclusive limit on the nesting of maps and arrays (the depth limit of the Go decoder).
 pub const MAX_DEPTH: usize = 1024;
 
-/// Where one value ends in bytes that arrive piece by piece.
+/// An incremental scanner that finds the end of one value.
 ///
-/// Keeps its place between calls, so a value that drips in byte by byte is looked at once. After an error it is of no
-/// further use.
+/// It keeps its position between calls, so each byte is examined once even if they arrive one at a time. It must not be
+/// used after an error.
 #[derive(Clone, Debug, Default)]
 pub struct Scanner {
-    /// Bytes known to belong to the value; beyond those that arrived while a string is coming in.
+    /// Bytes known to belong to the value. Exceeds the input length while a string is still arriving.
     pos: usize,
     /// Values known to be still to come, in all open maps and arrays together.
     owed: u64,
@@ -25,7 +25,7 @@ pub struct Scanner {
     started: bool,
 }
 
-/// What [`Scanner::scan`] found.
+/// The result of [`Scanner::scan`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scan {
     /// The value is complete and is this many bytes long.
@@ -35,11 +35,11 @@ pub enum Scan {
 }
 
 impl Scanner {
-    /// Looks further. `bytes` begins where the value begins and holds at least what it held at the last call.
+    /// Continues the scan. `bytes` must start at the value and include everything passed to the previous call.
     ///
     /// # Errors
-    /// A reserved marker, nesting of [`MAX_DEPTH`] or deeper, or lengths that cannot be within `max_bytes`, as soon
-    /// as they are declared.
+    /// A reserved marker, nesting of [`MAX_DEPTH`] or deeper, or declared lengths that cannot fit in `max_bytes`. These
+    /// are reported as soon as the header is read.
     pub fn scan(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Scan> {
         if !self.started {
             self.started = true;
@@ -49,7 +49,7 @@ impl Scanner {
             let Some(rest) = bytes.get(self.pos..).filter(|rest| !rest.is_empty()) else { return Ok(Scan::Partial) };
             let Some(shape) = shape(rest).map_err(|what| error_at(self.pos, what))? else { return Ok(Scan::Partial) };
             self.pass(shape, max_bytes)?;
-            // With room for all that came and all that is owed, none of these can be over the cap.
+            // Fast path: if the input and a byte for each outstanding value fit the limit, no leaf can exceed it.
             if let Some(left) = self.open.last_mut()
                 && (bytes.len() as u64).saturating_add(self.owed) <= max_bytes as u64
             {
@@ -60,13 +60,13 @@ impl Scanner {
         Ok(if bytes.len() >= self.pos { Scan::Complete(self.pos) } else { Scan::Partial })
     }
 
-    /// Is ready for another value, without giving its memory back.
+    /// Resets the scanner for another value, keeping its allocation.
     pub fn start_again(&mut self) {
         self.open.clear();
         (self.pos, self.owed, self.started) = (0, 0, false);
     }
 
-    /// Steps over one value's head and payload, and opens it when it has children.
+    /// Advances past one value's header and payload, and opens a nesting level if it has children.
     fn pass(&mut self, shape: Shape, max_bytes: usize) -> Result<()> {
         let start = self.pos;
         while self.open.last() == Some(&0) {
@@ -95,17 +95,17 @@ fn error_at(pos: usize, what: &'static str) -> DecodeError {
     DecodeError { pos: pos as u64, what, got: None }
 }
 
-/// How far a value reaches, as its head tells.
+/// The extent of a value, as declared by its header.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
-    /// Bytes of head and payload together.
+    /// Length of header and payload together, in bytes.
     pub(super) len: usize,
-    /// Values that follow and belong to it.
+    /// Number of nested values that follow.
     pub(super) children: u64,
 }
 
-/// By first byte: the length of a value that this byte alone tells, and that has no children; 0 for the others. Most
-/// values are of this kind, and a table costs no jump that the processor could guess wrong.
+/// Encoded length by first byte, for childless values whose length that byte determines; 0 for all others. Most values
+/// are of this kind, and a table lookup avoids branch mispredictions.
 static LEAF_BYTES: [u8; 256] = {
     let (mut lengths, mut first) = ([0; 256], 0);
     while first < lengths.len() {
@@ -127,8 +127,7 @@ static LEAF_BYTES: [u8; 256] = {
     lengths
 };
 
-/// Steps from `pos` over at most `most` values of [`LEAF_BYTES`], as far as they are whole. Returns where they end, and how
-/// many they were.
+/// Skips up to `most` complete values of [`LEAF_BYTES`], starting at `pos`. Returns their end offset and their number.
 #[inline]
 pub(super) fn leaves(bytes: &[u8], mut pos: usize, most: u64) -> (usize, u64) {
     let mut count = 0;
@@ -143,7 +142,7 @@ pub(super) fn leaves(bytes: &[u8], mut pos: usize, most: u64) -> (usize, u64) {
     (pos, count)
 }
 
-/// The shape of the value that begins `bytes`; `None` when its head is not whole.
+/// Returns the shape of the value at the start of `bytes`, or `None` if its header is incomplete.
 #[inline]
 pub(super) fn shape(bytes: &[u8]) -> std::result::Result<Option<Shape>, &'static str> {
     let Some(&first) = bytes.first() else { return Ok(None) };

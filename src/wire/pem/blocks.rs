@@ -1,4 +1,4 @@
-//! Text to blocks: finds each BEGIN and its END, wherever line breaks went, and counts none twice or not at all.
+//! Splits PEM text into blocks. It pairs each BEGIN with its END regardless of line breaks, and never skips a block.
 
 use rustls_pki_types::pem::{PemObject, SectionKind};
 
@@ -9,7 +9,7 @@ use super::{PemError, Wanted, der};
 const BEGIN: &[u8] = b"-----BEGIN ";
 const END: &[u8] = b"-----END ";
 const DASHES: &[u8] = b"-----";
-/// Names of blocks that may stand in such files.
+/// The accepted block labels.
 const LABELS: [&str; 21] = [
     "CERTIFICATE",
     "X509 CERTIFICATE",
@@ -34,34 +34,34 @@ const LABELS: [&str; 21] = [
     "NEW CERTIFICATE REQUEST",
 ];
 
-/// One of them, not decoded yet.
+/// A PEM block whose body has not been decoded.
 pub(super) struct Block {
     /// One of [`LABELS`].
     pub(super) label: &'static str,
-    /// Where it begins, counted from 1.
+    /// Line on which the block begins, counted from 1.
     line: usize,
     body: Vec<u8>,
 }
 
 impl Block {
-    /// For errors: which it is, and where.
+    /// Describes the block by label and line, for error messages.
     pub(super) fn named(&self) -> String {
         format!("the {} block at line {}", self.label, self.line)
     }
 
-    /// Whether a word is needed to read it.
+    /// Whether the block is encrypted with a passphrase.
     pub(super) fn is_encrypted(&self) -> bool {
         self.label == "ENCRYPTED PRIVATE KEY" || find(&self.body, b"Proc-Type:").is_some()
     }
 
-    /// What it holds.
+    /// Decodes the block's body.
     ///
     /// # Errors
-    /// It is no Base64, or was cut.
+    /// The body is not Base64, or is truncated.
     pub(super) fn der(&self) -> Result<Vec<u8>, PemError> {
         let damaged =
             || PemError::new(format!("{} is damaged", self.named()), "copy the file again from where it was made");
-        // The decoder for secrets takes the same time for every key, so it is left to the library, in the form it knows.
+        // The library decodes keys in constant time, so give it the block in canonical form.
         let label = if self.label.ends_with("PRIVATE KEY") { "PRIVATE KEY" } else { "CERTIFICATE" };
         let mut text = format!("-----BEGIN {label}-----\n").into_bytes();
         text.extend(base64_of(&self.body).ok_or_else(damaged)?);
@@ -71,8 +71,8 @@ impl Block {
     }
 }
 
-/// The body without white space, real or written as in a text of JSON or a shell. `None` for what is neither that nor
-/// Base64.
+/// Strips white space from a body, whether literal or escaped as in JSON or a shell. Returns `None` if anything but
+/// Base64 remains.
 fn base64_of(body: &[u8]) -> Option<Vec<u8>> {
     let mut clean = Vec::with_capacity(body.len());
     let mut escaped = false;
@@ -95,10 +95,10 @@ fn base64_of(body: &[u8]) -> Option<Vec<u8>> {
     Some(clean)
 }
 
-/// All blocks of a file.
+/// Returns all blocks of a file.
 ///
 /// # Errors
-/// What is no PEM at all, a block that does not end or does not begin, and one of an unknown name.
+/// The file is in another known format, or a block lacks its BEGIN or END line or has an unknown label.
 pub(super) fn blocks(bytes: &[u8], wanted: Wanted) -> Result<Vec<Block>, PemError> {
     let text = plain(bytes);
     let (mut found, mut rest, mut line) = (Vec::new(), &text[..], 1);
@@ -142,14 +142,14 @@ fn take(text: &[u8], line: usize) -> Result<(Block, &[u8]), PemError> {
     Ok((Block { label, line, body: body.to_vec() }, rest.get(end.len()..).unwrap_or_default()))
 }
 
-/// Between blocks there may be any text, but no line that was meant to begin or end one: its block would be lost.
+/// Rejects a malformed BEGIN or END line between blocks, whose block would be lost. Any other text is allowed there.
 fn check_gap(gap: &[u8], line: usize) -> Result<(), PemError> {
     for mark in [&b"BEGIN "[..], b"END "] {
         let mut from = 0;
         while let Some(at) = gap.get(from..).and_then(|rest| find(rest, mark)).map(|at| from + at) {
             from = at + mark.len();
             let is_label = LABELS.iter().any(|label| gap[from..].starts_with(label.as_bytes()));
-            // Editors make other dashes of them.
+            // Editors may replace the hyphens with typographic dashes.
             let dashed = matches!(gap[..at], [.., b'-' | 128.., b'-' | 128..]);
             if is_label && dashed {
                 let cause = format!("line {} is not as it should be", line + lines(&gap[..at]));

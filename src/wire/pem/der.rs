@@ -1,4 +1,4 @@
-//! What is inside of a block, or of a file that has none: as much of DER (X.690) as tells one kind from another.
+//! Just enough DER (X.690) to identify the contents of a PEM block, or of a file that is not PEM.
 
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -15,7 +15,7 @@ const OBJECT_ID: u8 = 0x06;
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 /// The Base64 of `-----BEGIN `.
 const PEM_IN_BASE64: &[u8] = b"LS0tLS1CRUdJTi";
-/// Kinds of keys that nothing here works with, by the end of their object's id (RFC 5480, RFC 8410, RFC 3279, RFC 4055).
+/// Unsupported key types, by encoded object identifier (RFC 5480, RFC 8410, RFC 3279, RFC 4055).
 const UNUSABLE: [(&[u8], &str); 6] = [
     (&[0x2b, 0x81, 0x04, 0x00, 0x23], "ECDSA on P-521"),
     (&[0x2b, 0x81, 0x04, 0x00, 0x0a], "ECDSA on secp256k1"),
@@ -25,13 +25,13 @@ const UNUSABLE: [(&[u8], &str); 6] = [
     (&[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x0a], "RSA-PSS"),
 ];
 
-/// One element: its tag, what is in it, and what follows it.
+/// Splits off one element. Returns its tag, its contents and the remaining bytes.
 fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&tag, rest) = bytes.split_first()?;
     let (&first, rest) = rest.split_first()?;
     let (len, rest) = match first {
         0..=0x7f => (usize::from(first), rest),
-        // To its end, wherever that is: BER, as some programs write PKCS#12.
+        // Indefinite length, taken to reach the end: BER, as some programs write PKCS#12.
         0x80 => (rest.len(), rest),
         0x81..=0x84 => {
             let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
@@ -43,16 +43,16 @@ fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     Some((tag, inside, rest))
 }
 
-/// Whether it is one sequence that says its length, and nothing is missing at its end.
+/// Whether `der` is a complete SEQUENCE of definite length. Trailing bytes are allowed only if `more_may_follow`.
 pub(super) fn is_whole(der: &[u8], more_may_follow: bool) -> bool {
     der.get(1) != Some(&0x80)
         && element(der).is_some_and(|(tag, _, rest)| tag == SEQUENCE && (more_may_follow || rest.is_empty()))
 }
 
-/// The certificate of a `TRUSTED CERTIFICATE` block, where what OpenSSL notes behind it sets no limits.
+/// Returns the certificate in a `TRUSTED CERTIFICATE` block, without OpenSSL's trust settings.
 ///
 /// # Errors
-/// It is for some uses only: as an ordinary certificate it would be good for more than somebody wanted.
+/// The settings restrict its uses. As an ordinary certificate it would be trusted more widely than intended.
 pub(super) fn without_trust(block: &Block) -> Result<Vec<u8>, PemError> {
     let mut der = block.der()?;
     let notes = element(&der).map(|(_, _, rest)| rest).unwrap_or_default();
@@ -71,7 +71,7 @@ pub(super) fn without_trust(block: &Block) -> Result<Vec<u8>, PemError> {
     Ok(der)
 }
 
-/// What a file without blocks is, where that can be told.
+/// Identifies the format of a file without PEM blocks, and returns an error that says how to convert it.
 pub(super) fn named(bytes: &[u8], wanted: Wanted) -> Option<PemError> {
     if bytes.trim_ascii_start().starts_with(PEM_IN_BASE64) {
         return Some(PemError::new(
@@ -105,7 +105,8 @@ pub(super) fn named(bytes: &[u8], wanted: Wanted) -> Option<PemError> {
     }
 }
 
-/// The kind of a certificate's key, when signatures by it cannot be verified. What cannot be read is left to others.
+/// Returns the type of a certificate's key if it is not supported for verification. Parse errors are left to later
+/// checks.
 pub(super) fn unusable_public_key(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let key = parsed.public_key();
@@ -130,7 +131,7 @@ fn wrong_size(bits: usize) -> Option<String> {
     (!RSA_BITS.contains(&bits)).then(|| format!("RSA of {bits} bits"))
 }
 
-/// The kind of a private key that cannot be signed with, where it is one that is known.
+/// Returns the type of a private key if it is known to be unsupported for signing.
 pub(super) fn unusable_private_key(key: &PrivateKeyDer<'_>) -> Option<String> {
     let der = key.secret_der();
     let named = UNUSABLE.iter().find(|(id, _)| {

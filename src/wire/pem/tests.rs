@@ -1,5 +1,5 @@
-//! Files as people save them: what has one meaning is read, what would lose a certificate is refused, and nothing of a
-//! key is ever said.
+//! Tests with PEM files as users save them: unambiguous variants are accepted, anything that would drop a certificate
+//! is rejected, and no error reveals any part of a key.
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, PKCS_ECDSA_P384_SHA384, PKCS_ED25519};
 
@@ -41,7 +41,7 @@ fn utf16(text: &str) -> Vec<u8> {
     [0xff, 0xfe].into_iter().chain(text.encode_utf16().flat_map(u16::to_le_bytes)).collect()
 }
 
-/// The same text as it comes out of environment variables, build servers and editors.
+/// Returns the variants of a text that environment variables, build servers and editors produce.
 fn spoilt(pem: &str) -> Vec<(&'static str, Vec<u8>)> {
     [
         ("as it is", pem.to_owned()),
@@ -154,7 +154,7 @@ fn other_forms_are_named_with_what_converts_them() {
     assert!(authorities(&package).unwrap_err().remedy(Path::new("/c")).contains("pkcs12 -nokeys -in /c"));
 }
 
-/// Every way to write some bytes of the text that an error could come to.
+/// Returns every form in which an error could quote some bytes of the text.
 fn pieces(pem: &str) -> Vec<String> {
     let body: String = pem.lines().filter(|line| !line.contains("-----")).collect();
     let short = |bytes: &[u8]| [format!("{bytes:?}").trim_matches(['[', ']']).to_owned(), format!("{bytes:x?}")];

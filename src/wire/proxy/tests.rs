@@ -1,4 +1,4 @@
-//! Headers as balancers send them, whole and cut anywhere, and everything that is none.
+//! Tests of valid PROXY headers, split at any offset, and of invalid ones.
 
 #![allow(clippy::unwrap_used)]
 
@@ -31,7 +31,7 @@ fn summed(family: u8, block: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// What comes of bytes that come in one piece, and what is left of them.
+/// Parses bytes that arrive in one piece. Returns the result and the unconsumed bytes.
 fn read(mut bytes: &[u8]) -> (Result<Option<ProxyHeader>, ProxyError>, &[u8]) {
     let found = ProxyReader::default().take(&mut bytes);
     (found, bytes)

@@ -1,40 +1,40 @@
-//! Fields of raft frames in msgpack: structs are arrays in declaration order, byte strings are never lists of numbers.
+//! Encodes the fields of raft frames: structs as arrays in declaration order, and `Vec<u8>` as a byte string.
 //!
-//! Memory is charged to the decoder for each element and each copy, so that a frame of many tiny ones cannot take many
-//! times its size.
+//! Each element and each copy is charged to the decoder's memory budget, so that a frame of many tiny elements cannot
+//! take many times its size in memory.
 
 use crate::wire::msgpack::{Decoder, Encoder, Result};
 
 use super::{Beat, DiskRoom, Hello, KeyFile, RaftEntry, RaftMessage, Rules, SecretFile, ServerHello, SnapshotPlace};
 
-/// What the heap takes beside each block of it.
+/// Allocator overhead per heap block, in bytes.
 const BLOCK_BYTES: usize = 16;
 
-/// A value with one form in a frame.
+/// A type that can be a field of a frame.
 pub(super) trait Field: Sized {
-    /// Writes it.
+    /// Writes the value.
     fn put(&self, e: &mut Encoder);
-    /// Reads it.
+    /// Reads the value.
     fn take(d: &mut Decoder<'_>) -> Result<Self>;
 }
 
-/// A struct: lists of them are lists, which lists of bytes are not.
+/// Marker for structs. A `Vec` of structs is encoded as an array, unlike a `Vec<u8>`.
 pub(super) trait Struct: Field {}
 
-/// Reads the head of an array that has `fields` values at least; says how many follow those.
+/// Reads the header of an array of at least `fields` values, and returns the number of additional values.
 pub(super) fn open(d: &mut Decoder<'_>, fields: usize) -> Result<usize> {
     let len = d.array()?.unwrap_or(0);
     len.checked_sub(fields).ok_or_else(|| d.error("too few fields"))
 }
 
-/// A field that builds of before do not write: as if it said nothing, when it is not there.
+/// Reads a field that older builds do not write, or returns its default if it is absent.
 fn newer<T: Field + Default>(d: &mut Decoder<'_>, more: &mut usize) -> Result<T> {
     let Some(rest) = more.checked_sub(1) else { return Ok(T::default()) };
     *more = rest;
     T::take(d)
 }
 
-/// Passes over the fields of a newer build.
+/// Skips the fields that a newer build appended.
 pub(super) fn close(d: &mut Decoder<'_>, more: usize) -> Result<()> {
     (0..more).try_for_each(|_| d.skip())
 }
@@ -113,7 +113,7 @@ fn put_list<T: Field>(values: &[T], e: &mut Encoder) {
     values.iter().for_each(|value| value.put(e));
 }
 
-/// Too many are refused before the first is made. The others are made as they are really there, whatever the head claims.
+/// Reads a list. Charges the declared length up front, but grows the vector only as elements are actually decoded.
 fn list<T: Field>(d: &mut Decoder<'_>) -> Result<Vec<T>> {
     let len = d.array()?.unwrap_or(0);
     d.charge(len.saturating_mul(size_of::<T>()))?;
@@ -146,7 +146,7 @@ macro_rules! arrays {
     )*};
 }
 
-// What stands behind a semicolon came with a later build.
+// Fields after a semicolon are optional, because older builds do not write them.
 arrays! {
     Hello { version, cluster_id, server, bootstrap_expect, founders, known, regions, removed; challenge, rules, newest_command }
     SecretFile { number, secret, before, is_strict }

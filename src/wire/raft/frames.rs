@@ -1,7 +1,7 @@
-//! Raft frames to bytes, and bytes that come in pieces to frames.
+//! Encodes raft frames, and decodes them from a byte stream.
 //!
-//! A frame that came whole is read where it lies; one that came in pieces is gathered first. The bytes of an entry are
-//! copied once more, into the entry. Nothing is allocated for bytes that have not come.
+//! A frame that arrives in one piece is decoded in place; otherwise it is buffered first. An entry's data is copied
+//! once more, into the entry. Buffers grow with the bytes received, not with the declared length.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::wire::msgpack::{DecodeError, Decoder, Encoder};
 use super::tags::{self, HELLO, REFUSED};
 use super::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, RaftFrame};
 
-/// Bytes of a frame's length.
+/// Size of the length prefix, in bytes.
 const HEAD_BYTES: usize = 4;
 
 /// Appends a frame. False, and nothing is appended, when it would be longer than [`FRAME_BYTES_MAX`].
@@ -31,7 +31,7 @@ pub fn encode(frame: &RaftFrame, out: &mut Vec<u8>) -> bool {
     digits.is_some()
 }
 
-/// About how long a frame gets, so that it is not moved while it grows.
+/// Estimates a frame's encoded length, to avoid reallocation while it is written.
 fn payload_bytes(frame: &RaftFrame) -> usize {
     match frame {
         RaftFrame::Message(message) => {
@@ -42,14 +42,14 @@ fn payload_bytes(frame: &RaftFrame) -> usize {
     }
 }
 
-/// Bytes of a link that are no frame.
+/// An error from decoding a frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FrameError {
     /// The frame's tag, once that was read.
     pub tag: Option<u64>,
-    /// Where, counted in bytes from the link's first frame.
+    /// Byte offset of the error, counted from the link's first frame.
     pub at: u64,
-    /// What was wrong there.
+    /// Description of the problem.
     pub what: &'static str,
 }
 
@@ -64,24 +64,24 @@ impl fmt::Display for FrameError {
 
 impl std::error::Error for FrameError {}
 
-/// The frames of one direction of a link, from bytes that come in pieces of any size.
+/// An incremental frame decoder for one direction of a link.
 ///
-/// The first one must be a hello or its refusal, of [`HELLO_BYTES_MAX`] at most. After an error it is of no further
-/// use.
+/// The first frame must be a hello or a refusal, of at most [`HELLO_BYTES_MAX`]. The decoder must not be used after an
+/// error.
 #[derive(Clone, Debug, Default)]
 pub struct Frames {
-    /// The beginning of a frame, its length included.
+    /// The incomplete frame, including its length prefix.
     pub(super) held: Vec<u8>,
-    /// Bytes of the frames before.
+    /// Total length of all previous frames, in bytes.
     position: u64,
     greeted: bool,
 }
 
 impl Frames {
-    /// Takes bytes up to the end of the next frame; `None` when all are taken and none has ended.
+    /// Consumes `bytes` up to the end of the next frame. Returns `None` if they run out first.
     ///
     /// # Errors
-    /// A length over the cap, an unknown tag, and an array that is not what its tag says.
+    /// The length exceeds the limit, the tag is unknown, or the fields do not match the tag.
     pub fn next_frame(&mut self, bytes: &mut &[u8]) -> Result<Option<RaftFrame>, FrameError> {
         if self.held.is_empty()
             && let Some(len) = self.length(bytes)?
@@ -107,12 +107,12 @@ impl Frames {
         !self.held.is_empty()
     }
 
-    /// Bytes that wait for the rest of their frame.
+    /// Returns the number of bytes buffered for the incomplete frame.
     pub fn held_bytes(&self) -> usize {
         self.held.len()
     }
 
-    /// Moves bytes to those held until there are `wanted`.
+    /// Moves bytes into the buffer until it holds `wanted` bytes.
     fn hold(&mut self, bytes: &mut &[u8], wanted: usize) {
         let count = wanted.saturating_sub(self.held.len()).min(bytes.len());
         let (taken, rest) = bytes.split_at(count);

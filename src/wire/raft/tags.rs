@@ -1,4 +1,4 @@
-//! Which frame an array is: its first value, and what follows. Numbers are never used for anything else.
+//! Maps frame tags (the first element of a frame's array) to frame types and their fields. Tags are never reused.
 
 use crate::wire::msgpack::{Decoder, Encoder, Result};
 
@@ -7,7 +7,7 @@ use super::{CHUNK_BYTES_MAX, RaftFrame};
 
 /// The tag of a hello.
 pub(super) const HELLO: u64 = 1;
-/// The tag of what may come in its place.
+/// The tag of a refusal, which may be sent instead of a hello.
 pub(super) const REFUSED: u64 = 2;
 
 macro_rules! frames {
@@ -24,7 +24,7 @@ macro_rules! frames {
             )*}
         }
 
-        /// Reads what follows a tag, `len` values; an unknown tag is none.
+        /// Reads the `len` values that follow a tag. Returns `None` for an unknown tag.
         fn take_fields(tag: u64, len: usize, d: &mut Decoder<'_>) -> Result<Option<RaftFrame>> {
             let (frame, fields) = match tag {
                 $($tag => {

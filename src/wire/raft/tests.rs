@@ -1,4 +1,4 @@
-//! Every frame both ways, cut anywhere; noise and harmed frames are refused within bounds.
+//! Round trips of every frame, split at any offset. Random and corrupted frames are rejected within the limits.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! What the decoder takes, and what it refuses.
+//! Tests of the input that the decoder accepts and rejects.
 
 #![allow(clippy::unwrap_used)]
 

@@ -8,6 +8,8 @@ use std::fmt;
 use std::ops::{Add, AddAssign, Sub};
 use std::time::Duration;
 
+use time::{Date, Month, Time, UtcDateTime};
+
 /// A monotonic point in time, nanoseconds since the process (or the simulated world) began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);
@@ -109,33 +111,21 @@ impl WallTime {
         if !date.bytes().chain(time.bytes()).all(|byte| byte.is_ascii_digit()) {
             return None;
         }
-        let number = |from: &str| from.parse::<i64>().ok();
-        let (year, month, day) = (number(&date[..4])?, number(&date[4..6])?, number(&date[6..])?);
-        let (hour, minute, second) = (number(&time[..2])?, number(&time[2..4])?, number(&time[4..])?);
-        // Days up to the year's first of March, and on from there: the leap day is the last of such a year.
-        let (years, months) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-        let leap_days = years.div_euclid(4) - years.div_euclid(100) + years.div_euclid(400);
-        let days = years * 365 + leap_days + (months * 153 + 2) / 5 + day - 1 - 719_468;
-        let seconds = ((days * 24 + hour) * 60 + minute) * 60 + second;
-        let found = WallTime(seconds.checked_mul(1_000_000_000)?);
-        // A 31st of February reads as another day, and so is found out.
-        (found.basic_utc() == text).then_some(found)
+        let number = |digits: &str| digits.parse::<u8>().ok();
+        let month = Month::try_from(number(&date[4..6])?).ok()?;
+        let date = Date::from_calendar_date(date[..4].parse().ok()?, month, number(&date[6..])?).ok()?;
+        let time = Time::from_hms(number(&time[..2])?, number(&time[2..4])?, number(&time[4..])?).ok()?;
+        UtcDateTime::new(date, time).unix_timestamp().checked_mul(1_000_000_000).map(WallTime)
     }
 
     /// Formats the time as an HTTP date (IMF-fixdate, RFC 9110 section 5.6.7): `Sun, 06 Nov 1994 08:49:37 GMT`.
     pub fn http_date(self) -> String {
-        const DAYS: [&str; 7] = ["Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed"];
-        let (days, rest) = (self.unix_seconds().div_euclid(86_400), self.unix_seconds().rem_euclid(86_400));
-        let (year, month, day) = civil_from_days(days);
-        // The first of January 1970 was a Thursday.
-        let day_name = DAYS[days.rem_euclid(7) as usize];
-        let month_name = MONTHS[(month as usize - 1) % 12];
-        format!(
-            "{day_name}, {day:02} {month_name} {year:04} {:02}:{:02}:{:02} GMT",
-            rest / 3600,
-            rest / 60 % 60,
-            rest % 60
-        )
+        const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+        let utc = UtcDateTime::from_unix_timestamp(self.unix_seconds()).expect("a WallTime is between 1677 and 2262");
+        let ((year, month, day), (hour, minute, second)) = (utc.to_calendar_date(), utc.as_hms());
+        let day_name = DAYS[usize::from(utc.weekday().number_days_from_monday())];
+        let month_name = MONTHS[usize::from(u8::from(month)) - 1];
+        format!("{day_name}, {day:02} {month_name} {year:04} {hour:02}:{minute:02}:{second:02} GMT")
     }
 
     /// Reads what [`WallTime::http_date`] writes; `None` for any other text.
@@ -150,10 +140,12 @@ impl WallTime {
 
 /// RFC 3339 in UTC for `seconds` since the Unix epoch (any year from 1 on) and nanoseconds within the second.
 pub fn format_rfc3339(seconds: i64, nanos: u32) -> String {
-    let days = seconds.div_euclid(86_400);
-    let rest = seconds.rem_euclid(86_400);
-    let (year, month, day) = civil_from_days(days);
-    let mut text = format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}", rest / 3600, rest / 60 % 60, rest % 60);
+    // `time` ends with the year 9999, but a peer can send any `i64`. The calendar repeats every 400 years.
+    const CYCLE_SECONDS: i64 = 146_097 * 86_400;
+    let utc = UtcDateTime::from_unix_timestamp(seconds.rem_euclid(CYCLE_SECONDS)).expect("between 1970 and 2370");
+    let ((year, month, day), (hour, minute, second)) = (utc.to_calendar_date(), utc.as_hms());
+    let (year, month) = (i64::from(year) + 400 * seconds.div_euclid(CYCLE_SECONDS), u8::from(month));
+    let mut text = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}");
     if nanos != 0 {
         let digits = format!("{nanos:09}");
         text.push('.');
@@ -161,21 +153,6 @@ pub fn format_rfc3339(seconds: i64, nanos: u32) -> String {
     }
     text.push('Z');
     text
-}
-
-/// Year, month and day of the proleptic Gregorian calendar for a count of days since 1970-01-01.
-fn civil_from_days(days: i64) -> (i64, u32, u32) {
-    // Eras of 400 years that begin on the first of March, so that the leap day is the last of its year.
-    let shifted = days + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = (day_of_year - (153 * month_from_march + 2) / 5 + 1) as u32;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 } as u32;
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    (year, month, day)
 }
 
 /// A wall clock that does not jump. It starts from the system's wall clock and advances with the monotonic clock, so
@@ -375,6 +352,13 @@ mod tests {
         assert_eq!(WallTime::from_unix_nanos(1_795_261_300_539_945_900).rfc3339(), "2026-11-21T11:41:40.5399459Z");
         assert_eq!(format_rfc3339(-62_135_596_800, 0), "0001-01-01T00:00:00Z");
         assert_eq!(WallTime::from_unix_nanos(951_782_400_000_000_000).rfc3339(), "2000-02-29T00:00:00Z");
+    }
+
+    #[test]
+    fn years_beyond_four_digits_are_printed() {
+        assert_eq!(format_rfc3339(253_402_300_800, 0), "10000-01-01T00:00:00Z");
+        assert_eq!(format_rfc3339(i64::MAX, 0), "292277026596-12-04T15:30:07Z");
+        assert_eq!(format_rfc3339(i64::MIN, 0), "-292277022657-01-27T08:29:52Z");
     }
 
     #[test]

@@ -191,7 +191,7 @@ pub fn write_with<C: Iterator<Item = Vec<u8>>, R: Iterator<Item = Vec<u8>>>(
     let meta = serde_json::to_vec(&meta).map_err(|error| ArchiveError::Metadata(error.to_string()))?;
     let mut meta_sum = Context::new(&SHA256);
     meta_sum.update(&meta);
-    let sums = format!("{}  {META}\n{}  {STATE}\n", hex(meta_sum), hex(state_sum));
+    let sums = format!("{}  {META}\n{}  {STATE}\n", hex::encode(meta_sum.finish()), hex::encode(state_sum.finish()));
 
     let mut out = GzEncoder::new(Pieces::default(), Compression::fast());
     let mut put = |bytes: &[u8]| out.write_all(bytes).expect("memory takes every byte");
@@ -270,10 +270,6 @@ fn bytes_of(sum: Context) -> [u8; 32] {
     let mut bytes = [0; 32];
     bytes.copy_from_slice(sum.finish().as_ref());
     bytes
-}
-
-fn hex(sum: Context) -> String {
-    bytes_of(sum).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns the tar header of a regular file with mode 0600 and modification time 0.
@@ -462,7 +458,7 @@ impl Tar<'_> {
         }
         let mut sum = Context::new(&SHA256);
         sum.update(&bytes);
-        Ok((bytes, hex(sum)))
+        Ok((bytes, hex::encode(sum.finish())))
     }
 
     /// Checks that only zeros follow, and that the gzip checksum is correct.

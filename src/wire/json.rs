@@ -124,6 +124,7 @@ pub fn push_json_string(text: &str, out: &mut String) {
 
 /// Appends bytes in base64 (RFC 4648 section 4, padded), without quotes.
 pub fn push_base64(bytes: &[u8], out: &mut String) {
+    // The client-only build has this function but not the `base64` crate.
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     for chunk in bytes.chunks(3) {
         let bits = chunk.iter().fold(0usize, |bits, byte| bits << 8 | usize::from(*byte)) << (8 * (3 - chunk.len()));

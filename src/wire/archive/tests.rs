@@ -41,7 +41,7 @@ fn tar(files: &[(&str, &[u8])]) -> Vec<u8> {
 fn sha(bytes: &[u8]) -> String {
     let mut sum = Context::new(&SHA256);
     sum.update(bytes);
-    hex(sum)
+    hex::encode(sum.finish())
 }
 
 /// Files with right sums, of a `meta.json` of one's own.

@@ -35,6 +35,7 @@ pub const MAX_NAME_BYTES: usize = 128;
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct SessionKey(pub Vec<u8>);
 
+// The client-only build has these methods but not the `hex` crate.
 impl SessionKey {
     /// Returns the key in lower-case hexadecimal, the form used in headers and files.
     pub fn to_hex(&self) -> String {

@@ -3,12 +3,9 @@
 //! Each element and each copy is charged to the decoder's memory budget, so that a frame of many tiny elements cannot
 //! take many times its size in memory.
 
-use crate::wire::msgpack::{Decoder, Encoder, Result};
+use crate::wire::msgpack::{Decoder, Encoder, Result, kept};
 
 use super::{Beat, DiskRoom, Hello, KeyFile, RaftEntry, RaftMessage, Rules, SecretFile, ServerHello, SnapshotPlace};
-
-/// Allocator overhead per heap block, in bytes.
-const BLOCK_BYTES: usize = 16;
 
 /// A type that can be a field of a frame.
 pub(super) trait Field: Sized {
@@ -37,10 +34,6 @@ fn newer<T: Field + Default>(d: &mut Decoder<'_>, more: &mut usize) -> Result<T>
 /// Skips the fields that a newer build appended.
 pub(super) fn close(d: &mut Decoder<'_>, more: usize) -> Result<()> {
     (0..more).try_for_each(|_| d.skip())
-}
-
-fn kept(d: &mut Decoder<'_>, bytes: usize) -> Result<()> {
-    if bytes == 0 { Ok(()) } else { d.charge(bytes.saturating_add(BLOCK_BYTES)) }
 }
 
 macro_rules! plain {

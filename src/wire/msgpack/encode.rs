@@ -1,9 +1,11 @@
 //! Encodes values in the dialect of Go peers. Never fails, and never writes str8, bin or ext.
+//!
+//! `rmp` chooses and writes the encodings. The dialect overrides its choice in [`Encoder::i64`] and [`Encoder::bytes`].
 
 use std::cell::Cell;
 use std::sync::Arc;
 
-use rmp::Marker;
+use rmp::{Marker, encode};
 
 /// An encoder that appends values to a buffer, in the dialect of Go peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,60 +59,47 @@ impl Encoder {
         Encoder::default()
     }
 
-    fn head<const N: usize>(&mut self, marker: Marker, digits: [u8; N]) {
-        self.out.push(marker.to_u8());
-        self.out.extend_from_slice(&digits);
-    }
-
     /// Writes nil.
     pub fn nil(&mut self) {
-        self.head(Marker::Null, []);
+        written(encode::write_nil(&mut self.out));
     }
 
     /// Writes a boolean.
     pub fn bool(&mut self, value: bool) {
-        self.head(if value { Marker::True } else { Marker::False }, []);
+        written(encode::write_bool(&mut self.out, value));
     }
 
     /// Writes an unsigned integer (`uint` and index fields of Go).
     pub fn u64(&mut self, value: u64) {
-        if let Ok(byte) = u8::try_from(value) {
-            if byte < 0x80 { self.out.push(byte) } else { self.head(Marker::U8, [byte]) }
-        } else if let Ok(value) = u16::try_from(value) {
-            self.head(Marker::U16, value.to_be_bytes());
-        } else if let Ok(value) = u32::try_from(value) {
-            self.head(Marker::U32, value.to_be_bytes());
-        } else {
-            self.head(Marker::U64, value.to_be_bytes());
-        }
+        written(encode::write_uint(&mut self.out, value));
     }
 
     /// Writes a signed integer (`int`, durations, enums of Go): positive values too stay in the signed families.
     pub fn i64(&mut self, value: i64) {
-        if let Ok(byte) = i8::try_from(value) {
-            let digit = byte.to_be_bytes();
-            if byte >= -32 { self.out.extend(digit) } else { self.head(Marker::I8, digit) }
+        // From 128 on, `write_sint` would switch to the unsigned families.
+        if value < 128 {
+            written(encode::write_sint(&mut self.out, value));
         } else if let Ok(value) = i16::try_from(value) {
-            self.head(Marker::I16, value.to_be_bytes());
+            written(encode::write_i16(&mut self.out, value));
         } else if let Ok(value) = i32::try_from(value) {
-            self.head(Marker::I32, value.to_be_bytes());
+            written(encode::write_i32(&mut self.out, value));
         } else {
-            self.head(Marker::I64, value.to_be_bytes());
+            written(encode::write_i64(&mut self.out, value));
         }
     }
 
     /// Writes a double.
     pub fn f64(&mut self, value: f64) {
-        self.head(Marker::F64, value.to_be_bytes());
+        written(encode::write_f64(&mut self.out, value));
     }
 
     /// Writes a byte string in the old raw family. At most 4 GiB, which no message comes near.
     #[inline]
     pub fn bytes(&mut self, value: &[u8]) {
         match u8::try_from(value.len()) {
-            // For the name of a field the compiler knows this, and copies it without a call.
+            // Inlined, so that the header of a field name is a compile-time constant.
             Ok(len @ ..=31) => self.out.push(Marker::FixStr(len).to_u8()),
-            _ => self.len(value.len(), 31, Marker::FixStr, Marker::Str16, Marker::Str32),
+            _ => self.long_str_header(value.len()),
         }
         self.out.extend_from_slice(value);
     }
@@ -123,23 +112,20 @@ impl Encoder {
 
     /// Writes the header of an array of `len` elements.
     pub fn array(&mut self, len: usize) {
-        self.len(len, 15, Marker::FixArray, Marker::Array16, Marker::Array32);
+        written(encode::write_array_len(&mut self.out, wire_len(len)));
     }
 
     /// Writes the header of a map of `len` entries.
     pub fn map(&mut self, len: usize) {
-        self.len(len, 15, Marker::FixMap, Marker::Map16, Marker::Map32);
+        written(encode::write_map_len(&mut self.out, wire_len(len)));
     }
 
-    /// Writes a length in the shortest family that Go peers use.
-    fn len(&mut self, len: usize, fix_max: u8, fix: fn(u8) -> Marker, mid: Marker, long: Marker) {
-        match (u8::try_from(len), u16::try_from(len)) {
-            (Ok(len), _) if len <= fix_max => self.head(fix(len), []),
-            (_, Ok(len)) => self.head(mid, len.to_be_bytes()),
-            _ => {
-                let len = u32::try_from(len).expect("messages, entries and snapshot chunks are capped far below 4 GiB");
-                self.head(long, len.to_be_bytes());
-            }
+    /// Writes the header of a string of 32 bytes or more.
+    fn long_str_header(&mut self, len: usize) {
+        match u8::try_from(len) {
+            // `write_str_len` would choose str8, which the old raw family does not have.
+            Ok(len) => self.out.extend_from_slice(&[Marker::Str16.to_u8(), 0, len]),
+            Err(_) => written(encode::write_str_len(&mut self.out, wire_len(len))),
         }
     }
 
@@ -148,4 +134,15 @@ impl Encoder {
     pub fn raw(&mut self, encoded: &[u8]) {
         self.out.extend_from_slice(encoded);
     }
+}
+
+/// Discards the result of a write to a `Vec`, which cannot fail.
+#[inline]
+fn written<T, E>(result: Result<T, E>) {
+    debug_assert!(result.is_ok(), "writing to a Vec cannot fail");
+}
+
+#[inline]
+fn wire_len(len: usize) -> u32 {
+    u32::try_from(len).expect("messages, entries and snapshot chunks are capped far below 4 GiB")
 }

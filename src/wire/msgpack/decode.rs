@@ -1,6 +1,11 @@
 //! Decodes values from complete messages, as leniently as Go peers do. Never allocates.
+//!
+//! `rmp` reads the scalars and length headers. This module adds what the Go codec does differently: nil is the zero value
+//! of every type, strings and byte strings are interchangeable, and errors have its wording and positions.
 
 use rmp::Marker;
+use rmp::decode::bytes::BytesReadError;
+use rmp::decode::{self, Bytes, NumValueReadError};
 
 use super::scan::{leaves, shape};
 use super::{DecodeError, Result};
@@ -43,6 +48,9 @@ const MEMORY_BYTES: usize = 1024 * 1024;
 
 /// Additional budget per encoded byte. Lists in arguments hold node names and IDs, which need two to three.
 const MEMORY_PER_BYTE: usize = 4;
+
+/// The encoding of nil.
+const NIL: u8 = Marker::Null.to_u8();
 
 impl<'a> Decoder<'a> {
     /// Reads from the beginning of `bytes`.
@@ -142,10 +150,27 @@ impl<'a> Decoder<'a> {
         })
     }
 
-    /// The big-endian digits behind the first byte of the next value.
-    fn digits<const N: usize>(&self) -> Result<[u8; N]> {
-        let digits = self.rest().get(1..).and_then(|rest| rest.first_chunk());
-        digits.copied().ok_or_else(|| self.error("unexpected EOF"))
+    /// Reads a scalar or a length header with `rmp`, without consuming it. Returns it with its encoded size in bytes.
+    ///
+    /// Nil yields the default of `T`. `mismatch` is the error text for a value of another type.
+    #[inline]
+    fn peek<T: Default, E: Into<NumValueReadError<BytesReadError>>>(
+        &self,
+        read: impl FnOnce(&mut Bytes<'a>) -> std::result::Result<T, E>,
+        mismatch: &'static str,
+    ) -> Result<(T, usize)> {
+        let rest = self.rest();
+        match rest.first() {
+            None => return Err(self.error("EOF")),
+            Some(&NIL) => return Ok((T::default(), 1)),
+            Some(_) => {}
+        }
+        let mut reader = Bytes::new(rest);
+        match read(&mut reader).map_err(Into::into) {
+            Ok(value) => Ok((value, rest.len() - reader.remaining_slice().len())),
+            Err(NumValueReadError::TypeMismatch(_)) => Err(self.mismatch(mismatch)),
+            Err(_) => Err(self.error("unexpected EOF")),
+        }
     }
 
     /// Steps over `len` bytes.
@@ -178,12 +203,8 @@ impl<'a> Decoder<'a> {
     /// # Errors
     /// The value has another type.
     pub fn bool(&mut self) -> Result<bool> {
-        let value = match self.marker()? {
-            Marker::True => true,
-            Marker::False | Marker::Null => false,
-            _ => return Err(self.mismatch("invalid byte descriptor for decoding bool")),
-        };
-        self.pos += 1;
+        let (value, size) = self.peek(decode::read_bool, "invalid byte descriptor for decoding bool")?;
+        self.pos += size;
         Ok(value)
     }
 
@@ -192,21 +213,8 @@ impl<'a> Decoder<'a> {
     /// # Errors
     /// Another kind of value.
     pub(in crate::wire) fn integer(&mut self) -> Result<i128> {
-        let (value, width) = match self.marker()? {
-            Marker::Null => (0, 0),
-            Marker::FixPos(n) => (i128::from(n), 0),
-            Marker::FixNeg(n) => (i128::from(n), 0),
-            Marker::U8 => (i128::from(u8::from_be_bytes(self.digits()?)), 1),
-            Marker::U16 => (i128::from(u16::from_be_bytes(self.digits()?)), 2),
-            Marker::U32 => (i128::from(u32::from_be_bytes(self.digits()?)), 4),
-            Marker::U64 => (i128::from(u64::from_be_bytes(self.digits()?)), 8),
-            Marker::I8 => (i128::from(i8::from_be_bytes(self.digits()?)), 1),
-            Marker::I16 => (i128::from(i16::from_be_bytes(self.digits()?)), 2),
-            Marker::I32 => (i128::from(i32::from_be_bytes(self.digits()?)), 4),
-            Marker::I64 => (i128::from(i64::from_be_bytes(self.digits()?)), 8),
-            _ => return Err(self.mismatch("invalid byte descriptor for decoding an integer")),
-        };
-        self.pos += 1 + width;
+        let (value, size) = self.peek(decode::read_int, "invalid byte descriptor for decoding an integer")?;
+        self.pos += size;
         Ok(value)
     }
 
@@ -241,13 +249,14 @@ impl<'a> Decoder<'a> {
     /// # Errors
     /// Another kind of value.
     pub fn f64(&mut self) -> Result<f64> {
-        let (value, width) = match self.marker()? {
-            Marker::F32 => (f64::from(f32::from_be_bytes(self.digits()?)), 4),
-            Marker::F64 => (f64::from_be_bytes(self.digits()?), 8),
+        let mismatch = "invalid byte descriptor for decoding a float";
+        let (value, size) = match self.marker()? {
+            Marker::F32 => self.peek(|reader| decode::read_f32(reader).map(f64::from), mismatch)?,
+            Marker::F64 => self.peek(decode::read_f64, mismatch)?,
             // The nearest double, as Go converts.
             _ => return self.integer().map(|n| n as f64),
         };
-        self.pos += 1 + width;
+        self.pos += size;
         Ok(value)
     }
 
@@ -257,7 +266,7 @@ impl<'a> Decoder<'a> {
     /// Another kind of value, or one that is cut off.
     #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8]> {
-        // Every name of a field is a short string.
+        // Fast path for a fixstr, which every field name is.
         if let [first @ 0xa0..=0xbf, rest @ ..] = self.rest()
             && let Some(payload) = rest.get(..usize::from(first & 0x1f))
         {
@@ -268,13 +277,10 @@ impl<'a> Decoder<'a> {
     }
 
     fn any_bytes(&mut self) -> Result<&'a [u8]> {
+        let mismatch = "invalid byte descriptor for decoding bytes";
         let (len, head) = match self.marker()? {
-            Marker::Null => (0, 1),
-            Marker::FixStr(n) => (u32::from(n), 1),
-            Marker::Str8 | Marker::Bin8 => (u32::from(u8::from_be_bytes(self.digits()?)), 2),
-            Marker::Str16 | Marker::Bin16 => (u32::from(u16::from_be_bytes(self.digits()?)), 3),
-            Marker::Str32 | Marker::Bin32 => (u32::from_be_bytes(self.digits()?), 5),
-            _ => return Err(self.mismatch("invalid byte descriptor for decoding bytes")),
+            Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => self.peek(decode::read_bin_len, mismatch)?,
+            _ => self.peek(decode::read_str_len, mismatch)?,
         };
         let end = usize::try_from(len).unwrap_or(usize::MAX).saturating_add(head);
         let payload = self.rest().get(head..end).ok_or_else(|| self.error("unexpected EOF"))?;
@@ -322,13 +328,9 @@ impl<'a> Decoder<'a> {
     /// # Errors
     /// The value has another type, or declares more elements than there are bytes left.
     pub fn array(&mut self) -> Result<Option<usize>> {
-        match self.marker()? {
-            Marker::Null => self.opened(0, 1, 1).map(|_| None),
-            Marker::FixArray(n) => self.opened(u32::from(n), 1, 1).map(Some),
-            Marker::Array16 => self.opened(u32::from(u16::from_be_bytes(self.digits()?)), 3, 1).map(Some),
-            Marker::Array32 => self.opened(u32::from_be_bytes(self.digits()?), 5, 1).map(Some),
-            _ => Err(self.mismatch("invalid byte descriptor for decoding a list")),
-        }
+        let (len, head) = self
+            .peek(|reader| decode::read_array_len(reader).map(Some), "invalid byte descriptor for decoding a list")?;
+        self.opened(len, head, 1)
     }
 
     /// Reads a map header and returns the number of entries; nil is `None`.
@@ -336,24 +338,20 @@ impl<'a> Decoder<'a> {
     /// # Errors
     /// The value has another type, or declares more keys and values than there are bytes left.
     pub fn map(&mut self) -> Result<Option<usize>> {
-        match self.marker()? {
-            Marker::Null => self.opened(0, 1, 2).map(|_| None),
-            Marker::FixMap(n) => self.opened(u32::from(n), 1, 2).map(Some),
-            Marker::Map16 => self.opened(u32::from(u16::from_be_bytes(self.digits()?)), 3, 2).map(Some),
-            Marker::Map32 => self.opened(u32::from_be_bytes(self.digits()?), 5, 2).map(Some),
-            _ => Err(self.mismatch("invalid byte descriptor for decoding a map")),
-        }
+        let (len, head) =
+            self.peek(|reader| decode::read_map_len(reader).map(Some), "invalid byte descriptor for decoding a map")?;
+        self.opened(len, head, 2)
     }
 
     /// Consumes a header of `head` bytes that declares `len` entries of `each` values.
-    fn opened(&mut self, len: u32, head: usize, each: u64) -> Result<usize> {
+    fn opened(&mut self, len: Option<u32>, head: usize, each: u64) -> Result<Option<usize>> {
         // Every value takes at least one byte, so a larger count cannot be valid.
         let left = self.rest().len().saturating_sub(head);
-        if u64::from(len) * each > left as u64 {
+        if u64::from(len.unwrap_or(0)) * each > left as u64 {
             return Err(self.error("unexpected EOF"));
         }
         self.pos += head;
-        Ok(usize::try_from(len).unwrap_or(usize::MAX))
+        Ok(len.map(|len| usize::try_from(len).unwrap_or(usize::MAX)))
     }
 
     /// Consumes the next value and returns its encoded bytes.

@@ -1,6 +1,10 @@
 //! Finds the end of a value without decoding it. Every message from a socket is checked here first.
 //!
 //! The scanner reads only headers, never copies, and keeps at most one counter for each open map or array.
+//!
+//! It does not use `rmp::decode::MessageLen`, which limits each string and container but not the whole message, accepts
+//! the reserved marker, recurses, and reports neither the cause nor the position of an error. It also reads lengths
+//! itself: `rmp` has one function per type, and reports an extension's length only after the next byte has arrived.
 
 use rmp::Marker;
 use smallvec::SmallVec;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::time::{Instant, SteadyTime, WallTime};
-use crate::consensus::proposals::{Proposals, Waiting, command_kind, resolved};
+use crate::consensus::proposals::{Proposals, Waiting, resolved};
 use crate::consensus::{Limits, Notice, Output, Proposal, Resolution};
 use crate::state::State;
 use crate::wire::entry::{Command, Entry};
@@ -145,7 +145,7 @@ impl Applying {
             let waited = if follows { 0 } else { i64::try_from(now.since(since).as_nanos()).unwrap_or(0) };
             let time_unix_nanos = time_now.saturating_sub(waited).max(self.last_time_unix_nanos);
             let Proposal { id, session, command } = proposal;
-            let kind = command_kind(&command);
+            let kind = command.nomad_name();
             let entry = Entry { time_unix_nanos, session, command };
             let data = entry.encode();
             let bytes = data.len();

@@ -10,7 +10,7 @@ use crate::base::id::{CallId, Index, Term};
 use crate::base::time::Instant;
 use crate::consensus::{Notice, Resolution};
 use crate::state::ApplyResult;
-use crate::wire::entry::{Command, Entry};
+use crate::wire::entry::Entry;
 
 /// Encoded bytes of all waiting proposals together; one more is rejected.
 pub(crate) const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
@@ -138,50 +138,6 @@ impl Proposals {
 /// The notice that a proposal has ended.
 pub(crate) fn resolved(id: CallId, resolution: Resolution) -> Notice {
     Notice::Resolved { id, resolution }
-}
-
-/// The command as Nomad's `raft_type` names it in its warning of a large entry.
-pub(crate) fn command_kind(command: &Command) -> &'static str {
-    match command {
-        Command::Noop | Command::DigestMark => "NoopRequestType",
-        Command::ServerUpsert(_) | Command::ServerRemove { .. } => "ServerUpsertRequestType",
-        Command::NodeRegister { .. } => "NodeRegisterRequestType",
-        Command::NodeUpdateStatus { .. } => "NodeUpdateStatusRequestType",
-        Command::NodeDeregister { .. } => "NodeBatchDeregisterRequestType",
-        Command::NodeUpdateDrain { .. } | Command::NodeDrainComplete { .. } => "NodeUpdateDrainRequestType",
-        Command::NodeUpdateEligibility { .. } => "NodeUpdateEligibilityRequestType",
-        Command::NodeEmitEvents { .. } => "UpsertNodeEventsType",
-        Command::SigningKeyAdd { .. } | Command::RootKeyAdd(_) => "RootKeyMetaUpsertRequestType",
-        Command::VarApply(_)
-        | Command::LockRenew(_)
-        | Command::LocksExpire { .. }
-        | Command::LocksGrace { .. }
-        | Command::LockBreak { .. }
-        | Command::FencesForget { .. }
-        | Command::VarReseal { .. } => "VarApplyStateRequestType",
-        Command::AclBootstrap { .. } => "ACLTokenBootstrapRequestType",
-        Command::AclUpsertTokens { .. } => "ACLTokenUpsertRequestType",
-        Command::AclDeleteTokens { .. } | Command::AclExpireTokens { .. } => "ACLTokenDeleteRequestType",
-        Command::AclUpsertPolicies { .. } => "ACLPolicyUpsertRequestType",
-        Command::AclDeletePolicies { .. } => "ACLPolicyDeleteRequestType",
-        Command::AclUpsertRoles { .. } => "ACLRolesUpsertRequestType",
-        Command::AclDeleteRoles { .. } => "ACLRolesDeleteByIDRequestType",
-        Command::NamespaceUpsert { .. } => "NamespaceUpsertRequestType",
-        Command::NamespaceDelete { .. } => "NamespaceDeleteRequestType",
-        Command::NodePoolUpsert { .. } => "NodePoolUpsertRequestType",
-        Command::NodePoolDelete { .. } => "NodePoolDeleteRequestType",
-        Command::OneTimeTokenUpsert { .. } => "OneTimeTokenUpsertRequestType",
-        Command::OneTimeTokenTake { .. } => "OneTimeTokenDeleteRequestType",
-        Command::OneTimeTokensExpire => "OneTimeTokenExpireRequestType",
-        Command::RootKeyDelete { .. } => "RootKeyMetaDeleteRequestType",
-        Command::AutopilotSet { .. } => "AutopilotRequestType",
-        Command::SchedulerSet { .. } => "SchedulerConfigRequestType",
-        Command::SessionOpen(_)
-        | Command::SessionKeepAlive { .. }
-        | Command::SessionClose { .. }
-        | Command::SessionsExpire { .. } => "SessionRequestType",
-        Command::RestoreBegin(_) | Command::RestoreChunk(_) | Command::RestoreEnd(_) => "RestoreRequestType",
-    }
 }
 
 #[cfg(test)]

@@ -6,13 +6,13 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::acl::Token;
 use crate::state::acl::rules::{Acl, Rules};
 use crate::state::node::Node;
 
 use super::answer::{Failure, PERMISSION_DENIED};
-use super::auth::is_uuid;
 use super::identity::{Checked, Identity as SignedIdentity};
 use super::{Ctx, Request};
 

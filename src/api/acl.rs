@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 
 use crate::base::id::Index;
+use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::watch::WatchKey;
 use crate::wire::body::acl::{
@@ -20,7 +21,6 @@ use crate::wire_structs;
 use super::access::{ANONYMOUS, Access, Identity, access, access_with_reason};
 use super::acl_tokens::shown;
 use super::answer::{Answer, Failure, PERMISSION_DENIED, arguments, blocking, body, coded, query_meta};
-use super::auth::is_uuid;
 use super::identity::{Newcomer, signs};
 use super::outcome::{Finish, Outcome};
 use super::secrets::secret_uuid;

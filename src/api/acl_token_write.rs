@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::acl::Token;
 use crate::wire::body::acl::{AclRoleLink, AclToken, AclTokenUpsertRequest};
@@ -17,7 +18,6 @@ use crate::wire::msgpack::Raw;
 use super::acl::begin;
 use super::acl_tokens::NONE_GIVEN;
 use super::answer::{Answer, Failure, coded};
-use super::auth::is_uuid;
 use super::outcome::{Finish, Outcome};
 use super::secrets::secret_uuid;
 use super::var_check::errors;

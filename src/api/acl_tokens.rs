@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use crate::base::id::Index;
+use crate::base::uuid::UUID_BYTES;
 use crate::state::State;
 use crate::state::acl::Token;
 use crate::state::watch::WatchKey;
@@ -27,9 +28,6 @@ use super::{Ctx, Request, page};
 
 /// Error for a write that names no token.
 pub(super) const NONE_GIVEN: &str = "must specify as least one token";
-
-/// Characters of a UUID.
-const UUID_BYTES: usize = 36;
 
 /// Returns a token as replies show it: roles have their current names, and deleted roles are omitted.
 pub(super) fn shown(token: &Token, state: &State) -> AclToken {

@@ -9,6 +9,7 @@ use std::fmt;
 use std::hint::black_box;
 use std::sync::Arc;
 
+use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::node::Node;
 
@@ -148,13 +149,4 @@ pub(super) fn same_secret(shown: &str, stored: &str) -> bool {
     }
     let different = shown.iter().zip(stored).fold(0u8, |bits, (a, b)| black_box(bits | (a ^ b)));
     black_box(different) == 0
-}
-
-/// Whether a text has the form of a UUID.
-pub(super) fn is_uuid(text: &str) -> bool {
-    text.len() == 36
-        && text.bytes().enumerate().all(|(at, byte)| match at {
-            8 | 13 | 18 | 23 => byte == b'-',
-            _ => byte.is_ascii_hexdigit(),
-        })
 }

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::base::id::Index;
+use crate::base::uuid::UUID_BYTES;
 use crate::state::State;
 use crate::state::node::Node;
 use crate::state::watch::WatchKey;
@@ -22,9 +23,6 @@ use super::answer::{Answer, Failure, arguments, blocking, body, coded, query_met
 use super::filter::Filter;
 use super::heartbeat::NODE_NOT_FOUND;
 use super::{Ctx, Request, page};
-
-/// Length of a full id, bytes.
-const UUID_BYTES: usize = 36;
 
 /// Node.GetNode. A blocking query on a missing node wakes when the node registers.
 pub(super) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {

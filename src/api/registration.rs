@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::base::time::format_rfc3339;
+use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::node::{Node, NodeStatus};
 use crate::wire::body::node::{NodeEvent, go_time};
@@ -15,7 +16,7 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result as Decoded, shared};
 
 use super::answer::{Answer, Failure, PERMISSION_DENIED, arguments, body_with};
-use super::auth::{ProvenNode, is_uuid, may_have_been, require_tls_name, same_secret};
+use super::auth::{ProvenNode, may_have_been, require_tls_name, same_secret};
 use super::heartbeat::{heard, identity_for, pool_of, registers_for_identity, servers_reply};
 use super::identity::{Newcomer, admits, signs};
 use super::outcome::{Effect, Finish, Outcome, Reply, ReplyResult};

@@ -53,7 +53,7 @@ mod tests {
     fn each_request_and_each_number_has_its_own() {
         let mut ctx = World::new().ctx;
         let first = secret_uuid(&ctx, 0);
-        assert!(crate::api::auth::is_uuid(&first), "{first}");
+        assert!(crate::base::uuid::is_uuid(&first), "{first}");
         assert_eq!((first.as_bytes()[14], secret_uuid(&ctx, 0) == first), (b'4', true));
         assert_ne!(secret_uuid(&ctx, 1), first);
         ctx.seed += 1;

@@ -20,3 +20,4 @@ pub mod sorted;
 pub mod text;
 pub mod time;
 pub mod timers;
+pub(crate) mod uuid;

@@ -5,12 +5,12 @@
 
 use std::path::Path;
 
+use crate::base::uuid::is_uuid;
+
 /// Longest run of letters and digits that still counts as a word, in characters.
 const RUN_MAX: usize = 39;
 /// Longest text of only Base64 characters that still counts as a name, in characters.
 const BASE64_MAX: usize = 59;
-/// An access token is a UUID.
-const UUID_CHARS: usize = 36;
 
 /// Whether a text may be a key, a token or an address with a password.
 pub fn may_be_secret(text: &str) -> bool {
@@ -20,6 +20,7 @@ pub fn may_be_secret(text: &str) -> bool {
         || text.contains("PRIVATE KEY")
         || text.contains('\n')
         || text.contains("://") && text.contains('@')
+        // An access token is a UUID.
         || is_uuid(text)
         || text.split(|c| !in_run(c)).any(|run| run.len() > RUN_MAX)
         || text.len() > BASE64_MAX && text.chars().all(|c| in_run(c) || matches!(c, '/' | '\\'))
@@ -64,12 +65,6 @@ pub fn scrub<'a>(said: &str, line: impl IntoIterator<Item = &'a str>) -> String 
 
 fn hidden(text: &str) -> String {
     format!("({} characters, not repeated: they may be a secret)", text.chars().count())
-}
-
-fn is_uuid(text: &str) -> bool {
-    let dash = |at: usize| matches!(at, 8 | 13 | 18 | 23);
-    text.len() == UUID_CHARS
-        && text.bytes().enumerate().all(|(at, byte)| if dash(at) { byte == b'-' } else { byte.is_ascii_hexdigit() })
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
+use crate::base::uuid::UUID_BYTES;
 use crate::cli::args::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
 use crate::cli::output;
 use crate::cli::under_lock::log_line;
@@ -23,9 +24,6 @@ use crate::wire::body::query::{GenericRequest, GenericResponse};
 use crate::wire::hcl::MAX_TEXT_BYTES as RULES_BYTES_MAX;
 use crate::wire::json::go_time_text;
 use crate::wire::msgpack::Bytes;
-
-/// Characters of a UUID.
-const UUID_LEN: usize = 36;
 
 /// Runs an `acl` subcommand.
 ///
@@ -103,7 +101,7 @@ fn token(context: &Context, out: &mut dyn Write, command: &TokenCommand) -> Resu
 
 fn role_links(roles: &[String]) -> Option<Vec<AclRoleLink>> {
     let link = |role: &String| {
-        let is_id = role.len() == UUID_LEN && role.matches('-').count() == 4;
+        let is_id = role.len() == UUID_BYTES && role.matches('-').count() == 4;
         let (id, name) = if is_id { (role.clone(), String::new()) } else { (String::new(), role.clone()) };
         AclRoleLink { id, name }
     };
@@ -382,7 +380,7 @@ fn policy_names(links: Option<&Vec<AclPolicyLink>>) -> Vec<&str> {
 /// Fetches a role by ID if `role` looks like one, otherwise by name.
 fn fetch_role(context: &Context, role: &str) -> Result<AclRole, Failure> {
     let client = context.client();
-    let reply: SingleAclRoleResponse = if role.len() == UUID_LEN {
+    let reply: SingleAclRoleResponse = if role.len() == UUID_BYTES {
         client.call("ACL.GetRoleByID", &AclRoleByIdRequest { id: role.to_owned(), query: context.fresh_query() })?
     } else {
         client

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::base::time;
+use crate::base::uuid::UUID_BYTES;
 use crate::cli::args::NodeCommand;
 use crate::cli::output;
 use crate::cli::{Context, Exit, Failure};
@@ -18,8 +19,6 @@ use crate::wire::body::node_call::{
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::msgpack::{Bytes, Msg};
 
-/// Length of a full node ID.
-const ID_LEN: usize = 36;
 /// Time limit for asking the leader for a node's last heartbeat. After it, the node is shown without one.
 const HEARD_PATIENCE: Duration = Duration::from_secs(1);
 /// Seconds from year 1, where Go counts from, to 1970.
@@ -74,7 +73,7 @@ fn whole_bytes(prefix: &str) -> String {
 
 fn status(context: &Context, out: &mut dyn Write, id: &str) -> Result<Exit, Failure> {
     let mut client = context.client();
-    let id = if id.len() == ID_LEN {
+    let id = if id.len() == UUID_BYTES {
         id.to_ascii_lowercase()
     } else {
         match nodes_with(context, &mut client, id)?.as_slice() {

@@ -4,6 +4,7 @@
 
 use std::net::SocketAddr;
 
+use crate::base::uuid::{UUID_BYTES, is_uuid};
 use crate::wire::body::keyring::{KeyringDeleteRequest, KeyringRotateRequest};
 use crate::wire::body::operator::{
     AutopilotConfig, AutopilotSetConfigRequest, RaftPeerByIdRequest, RaftPeerRequest, SchedulerConfiguration,
@@ -96,14 +97,10 @@ fn transfer_leadership(ask: &Ask<'_>) -> Planned {
 
 /// Whether a text has the form of a UUID; the words are those of go-uuid.
 fn check_uuid(text: &str) -> Result<(), &'static str> {
-    if text.len() != 36 {
+    if text.len() != UUID_BYTES {
         return Err("uuid string is wrong length");
     }
-    let formed = text.bytes().enumerate().all(|(at, byte)| match at {
-        8 | 13 | 18 | 23 => byte == b'-',
-        _ => byte.is_ascii_hexdigit(),
-    });
-    if formed { Ok(()) } else { Err("uuid is improperly formatted") }
+    if is_uuid(text) { Ok(()) } else { Err("uuid is improperly formatted") }
 }
 
 fn autopilot(ask: &Ask<'_>) -> Planned {

@@ -3,6 +3,7 @@
 use super::super::outcome::{Finish, Hidden, Outcome, Queue};
 use super::variables::{ID, OTHER_ID, applied, apply, changed, finish_as, get, items, lock, set, world, write};
 use super::*;
+use crate::base::uuid::is_uuid;
 use crate::state::watch::WatchKey;
 use crate::wire::body::query::{GenericResponse, QueryOptions, WriteRequest};
 use crate::wire::body::var::{
@@ -78,7 +79,7 @@ fn a_lock_lives() {
     let taken = applied(&mut world, &changed(write("lock-acquire", "p"), |_| ()));
     let (input, output) = (taken.input.unwrap(), taken.output.unwrap());
     let held = output.lock.clone().unwrap();
-    assert!(auth::is_uuid(&held.id), "an id was made");
+    assert!(is_uuid(&held.id), "an id was made");
     assert_eq!((held.ttl, held.lock_delay), (15 * SECOND, 15 * SECOND));
     assert_eq!(input.lock.unwrap(), held, "the request is repeated with what was filled in");
     assert_eq!((taken.result.as_str(), taken.fence, output.items.unwrap()["k"].as_str()), ("ok", 1, "v"));

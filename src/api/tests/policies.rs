@@ -2,6 +2,7 @@
 
 use super::acl_world::*;
 use super::*;
+use crate::base::uuid::is_uuid;
 use crate::wire::body::acl::{
     AclPolicyListResponse, AclPolicySetResponse, AclRoleListResponse, AclRoleUpsertResponse, AclRolesByIdResponse,
     SingleAclPolicyResponse, SingleAclRoleResponse,
@@ -176,7 +177,7 @@ fn roles_are_made_replaced_and_removed() {
     let made = roles(&[("Name", text("r")), ("Policies", links(&["p", "p"]))]);
     let reply: AclRoleUpsertResponse = world.call_as(ROOT, "ACL.UpsertRoles", &[made]).body();
     let first = reply.roles[0].clone();
-    assert!(auth::is_uuid(&first.id) && !first.hash.is_nil());
+    assert!(is_uuid(&first.id) && !first.hash.is_nil());
     assert_eq!((first.policies.unwrap().len(), first.create_index), (1, reply.meta.index));
     let changed = roles(&[("ID", text(&first.id)), ("Name", text("renamed")), ("Policies", links(&["later"]))]);
     let lenient = [changed, ("AllowMissingPolicies", truth(true))];

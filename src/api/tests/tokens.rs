@@ -2,6 +2,7 @@
 
 use super::acl_world::*;
 use super::*;
+use crate::base::uuid::is_uuid;
 use crate::state::watch::WatchKey;
 use crate::wire::body::acl::{
     AclTokenListResponse, AclTokenSetResponse, AclTokenUpsertResponse, OneTimeToken, OneTimeTokenExchangeResponse,
@@ -47,7 +48,7 @@ fn the_first_token_is_made_once() {
     world.ctx.acl_bootstrap_reset = Some(77);
     let token = one(&world.call_as("", "ACL.Bootstrap", &[]));
     assert_eq!((&*token.name, &*token.kind, token.global), ("Bootstrap Token", "management", true));
-    assert!(auth::is_uuid(&token.accessor_id) && auth::is_uuid(&token.secret_id));
+    assert!(is_uuid(&token.accessor_id) && is_uuid(&token.secret_id));
     assert_ne!(token.accessor_id, token.secret_id);
     assert_eq!(token.create_time, go_time(NOW));
     assert!(matches!(world.call_as(&token.secret_id, "ACL.ListTokens", &[]), Came::Body(_)));
@@ -84,7 +85,7 @@ fn a_token_is_made_by_the_server() {
     let given =
         client(&[("Name", text("n")), ("Roles", roles), ("SecretID", text("mine")), ("ExpirationTTL", ttl(600))]);
     let token = one(&world.call_as(ROOT, "ACL.UpsertTokens", &asked(&given)));
-    assert!(auth::is_uuid(&token.accessor_id) && auth::is_uuid(&token.secret_id));
+    assert!(is_uuid(&token.accessor_id) && is_uuid(&token.secret_id));
     assert_eq!((token.name.as_str(), token.create_time), ("n", go_time(NOW)));
     assert_eq!(token.expiration_time, Some(go_time(NOW + 600_000_000_000)));
     let links = token.roles.unwrap();

@@ -8,14 +8,11 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use rustls_pki_types::{CertificateDer, UnixTime};
+use rustls::client::WebPkiServerVerifier;
+use rustls::{ClientConfig, RootCertStore};
 
 use crate::base::secret;
+use crate::wire::chain_only::ChainOnly;
 use crate::wire::pem::{self, PemError};
 
 /// The PEM files that [`load_tls`] reads.
@@ -85,7 +82,10 @@ pub fn load_tls(files: &TlsFiles, name: &ServerName) -> Result<TlsSettings, TlsE
     let (builder, name) = match name {
         ServerName::Expect(name) => (builder.with_root_certificates(roots), name.clone()),
         ServerName::Any => {
-            let verifier = Arc::new(ChainOnly { roots, provider });
+            let chain = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
+                .build()
+                .map_err(|error| TlsError(format!("{}: {error}", secret::path(&files.ca_file))))?;
+            let verifier = Arc::new(ChainOnly { chain });
             (builder.dangerous().with_custom_certificate_verifier(verifier), "server.invalid".to_owned())
         }
     };
@@ -129,49 +129,4 @@ fn wrong(error: &rustls::Error, cert_file: &Path, key_file: &Path) -> TlsError {
         rustls::Error::InvalidCertificate(error) => format!("{cert}: the certificate cannot be used: {error}"),
         _ => format!("{cert}: TLS cannot be made of it and of the key in {key}"),
     })
-}
-
-/// Accepts every server whose chain ends in the roots, whatever its name.
-#[derive(Debug)]
-struct ChainOnly {
-    roots: RootCertStore,
-    provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for ChainOnly {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _server_name: &rustls_pki_types::ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let certificate = ParsedCertificate::try_from(end_entity)?;
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&certificate, &self.roots, intermediates, now, algorithms)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
-    }
 }

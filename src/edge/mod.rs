@@ -3,7 +3,6 @@
 //!
 //! It makes no protocol decisions. It performs what the server state machine asks for.
 
-mod any_name;
 mod audit;
 pub mod backup_folder;
 mod batching;

@@ -26,9 +26,9 @@ use crate::base::time::WallTime;
 use crate::config::TlsConfig;
 use crate::conn::Security;
 use crate::conn::tls::{TlsClient, TlsServer};
+use crate::wire::chain_only::ChainOnly;
 use crate::wire::pem::{self, PemError};
 
-use super::any_name::AnyName;
 use super::certificates::{self, CertificateEnd};
 use super::tls_verdict::{self, Fault, Shown, ShownTo};
 
@@ -184,7 +184,7 @@ impl Identity {
     fn client(&self, verifier: Arc<WebPkiServerVerifier>, verify_names: bool) -> Result<TlsClient, Fault> {
         let wrong = |error: rustls::Error| self.wrong(&error);
         let verifier: Arc<dyn ServerCertVerifier> =
-            if verify_names { verifier } else { Arc::new(AnyName { chain: verifier }) };
+            if verify_names { verifier } else { Arc::new(ChainOnly { chain: verifier }) };
         let config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
             .map_err(wrong)?

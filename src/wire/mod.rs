@@ -5,6 +5,7 @@
 #[cfg(feature = "server")]
 pub mod archive;
 pub mod body;
+pub(crate) mod chain_only;
 pub mod class;
 #[cfg(feature = "server")]
 pub mod entry;

@@ -1,5 +1,5 @@
-//! Certificate verification for outgoing connections when `tls.verify_server_hostname = false`: the chain must lead to
-//! a trusted CA and must not be revoked, but it may be for any name.
+//! Verification of a server's certificate without its name, for the client and for servers with
+//! `tls.verify_server_hostname = false`. The chain must still lead to a trusted CA and must not be revoked.
 
 use std::sync::Arc;
 
@@ -10,11 +10,11 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 /// A server certificate verifier that checks everything except the name.
 #[derive(Debug)]
-pub(super) struct AnyName {
-    pub(super) chain: Arc<WebPkiServerVerifier>,
+pub(crate) struct ChainOnly {
+    pub(crate) chain: Arc<WebPkiServerVerifier>,
 }
 
-impl ServerCertVerifier for AnyName {
+impl ServerCertVerifier for ChainOnly {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

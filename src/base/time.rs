@@ -10,6 +10,9 @@ use std::time::Duration;
 
 use time::{Date, Month, Time, UtcDateTime};
 
+/// Seconds from the start of year 1, where Go's binary time format counts from, to the Unix epoch.
+pub(crate) const GO_EPOCH_SECONDS: i64 = 62_135_596_800;
+
 /// A monotonic point in time, nanoseconds since the process (or the simulated world) began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(u64);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::base::time;
+use crate::base::time::GO_EPOCH_SECONDS;
 use crate::base::uuid::UUID_BYTES;
 use crate::cli::args::NodeCommand;
 use crate::cli::output;
@@ -21,8 +22,6 @@ use crate::wire::msgpack::{Bytes, Msg};
 
 /// Time limit for asking the leader for a node's last heartbeat. After it, the node is shown without one.
 const HEARD_PATIENCE: Duration = Duration::from_secs(1);
-/// Seconds from year 1, where Go counts from, to 1970.
-const GO_EPOCH_SECONDS: i64 = 62_135_596_800;
 
 /// Runs a `node` subcommand.
 ///

@@ -403,7 +403,6 @@ pub fn cluster_id_of(founders: &[String]) -> String {
     let mut sorted: Vec<&str> = founders.iter().map(String::as_str).collect();
     sorted.sort_unstable();
     let hash = ring::digest::digest(&ring::digest::SHA256, sorted.join("\n").as_bytes());
-    let hex: Vec<String> = hash.as_ref().iter().take(16).map(|byte| format!("{byte:02x}")).collect();
-    let parts = [&hex[..4], &hex[4..6], &hex[6..8], &hex[8..10], &hex[10..]];
-    parts.map(<[String]>::concat).join("-")
+    let digits = hex::encode(&hash.as_ref()[..16]);
+    [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
 }

@@ -43,7 +43,7 @@ pub(super) fn stats_json(r: &Reach<'_>, peers: &Peers, parked: &Parked, sources:
         })
         .collect();
     let (digest_index, digest) = peers.digests.own();
-    let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = hex::encode(digest);
     let stats = json!({
         "nomad": {
             "server": "true",

@@ -9,7 +9,7 @@ mod tests;
 
 use std::fmt::Write;
 
-use crate::base::time::format_rfc3339;
+use crate::base::time::{GO_EPOCH_SECONDS, format_rfc3339};
 use crate::wire::msgpack::{DecodeError, Decoder, Kind, Result};
 
 /// Exclusive limit on nesting. Values from peers nest about ten deep.
@@ -139,7 +139,7 @@ pub fn push_base64(bytes: &[u8], out: &mut String) {
 ///
 /// Returns `None` if the bytes are not such a time, or if RFC 3339 cannot represent the year.
 pub fn go_time_text(bytes: &[u8]) -> Option<String> {
-    const UNIX_OF_YEAR_1: i64 = -62_135_596_800;
+    const UNIX_OF_YEAR_1: i64 = -GO_EPOCH_SECONDS;
     const UNIX_OF_YEAR_10000: i64 = 253_402_300_800;
     let ([1, s0, s1, s2, s3, s4, s5, s6, s7, n0, n1, n2, n3, z0, z1], []) = bytes.split_first_chunk()? else {
         return None;

@@ -7,7 +7,9 @@
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
+use time::{Date, Month};
 
+use crate::base::time::GO_EPOCH_SECONDS;
 use crate::wire::msgpack::{Decoder, Encoder, Msg};
 
 use super::query::go_duration;
@@ -305,30 +307,13 @@ pub(super) fn go_time_of(text: &str) -> Option<Vec<u8>> {
             sign * (hours * 60 + minutes)
         }
     };
-    let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let days_of_month = match month {
-        4 | 6 | 9 | 11 => 30,
-        2 => 28 + i64::from(leap),
-        _ => 31,
-    };
-    let valid = (1..=9999).contains(&year)
-        && (1..=12).contains(&month)
-        && (1..=days_of_month).contains(&day)
-        && hour < 24
-        && minute < 60
-        && second < 60;
-    if !valid {
+    if year == 0 {
         return None;
     }
-    // Days since the first of March of year 0, so that the leap day is the last of its year.
-    let (shifted_year, shifted_month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let days = 365 * shifted_year + shifted_year / 4 - shifted_year / 100
-        + shifted_year / 400
-        + (153 * shifted_month + 2) / 5
-        + day
-        - 1;
-    // The first of January of year 1 is the 306th of them.
-    let seconds = (days - 306) * 86_400 + hour * 3_600 + minute * 60 + second - offset_minutes * 60;
+    // The casts lose nothing: the year has four digits and the others two.
+    let date = Date::from_calendar_date(year as i32, Month::try_from(month as u8).ok()?, day as u8).ok()?;
+    let local = date.with_hms(hour as u8, minute as u8, second as u8).ok()?;
+    let seconds = local.assume_utc().unix_timestamp() + GO_EPOCH_SECONDS - offset_minutes * 60;
     let mut bytes = vec![1];
     bytes.extend(seconds.to_be_bytes());
     bytes.extend(nanos.to_be_bytes());

@@ -42,8 +42,7 @@ fn the_raft_configuration_is_told_as_a_real_server_tells_it() {
     let messages = recorded["streams"][0]["messages"].as_array().unwrap();
     let message = messages.iter().find(|message| message["kind"] == "response-body").unwrap();
     let digits = message["hex"].as_str().unwrap();
-    let bytes: Vec<u8> =
-        (0..digits.len() / 2).map(|at| u8::from_str_radix(&digits[2 * at..2 * at + 2], 16).unwrap()).collect();
+    let bytes = hex::decode(digits).unwrap();
     assert_eq!(ask(&mut world, "Operator.RaftGetConfiguration"), Came::Body(bytes));
     world.ctx.leader_rpc_addr = "".into();
     let reply: RaftConfigurationResponse = ask(&mut world, "Operator.RaftGetConfiguration").body();

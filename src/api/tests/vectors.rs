@@ -36,7 +36,7 @@ pub(super) struct Exchange {
 }
 
 fn unhex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    hex::decode(text).unwrap()
 }
 
 fn hex(message: &Value) -> Vec<u8> {

@@ -17,7 +17,7 @@ fn recorded(vector: &str, dir: &str) -> Vec<u8> {
     let vector: Value = serde_json::from_str(vector).unwrap();
     let turns = vector["turns"].as_array().unwrap().iter().filter(|turn| turn["dir"] == dir);
     let digits: String = turns.filter_map(|turn| turn["hex"].as_str()).collect();
-    (0..digits.len() / 2).map(|at| u8::from_str_radix(&digits[2 * at..2 * at + 2], 16).unwrap()).collect()
+    hex::decode(digits).unwrap()
 }
 
 /// The first value of a field `Node` that is a large map.

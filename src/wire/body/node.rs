@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::time::GO_EPOCH_SECONDS;
 use crate::wire::msgpack::Bytes;
 use crate::wire_structs;
 
@@ -49,7 +50,7 @@ wire_structs! {
 
 /// Go's binary form of a time in UTC: version 1, seconds since year 1, nanoseconds, zone `ffff`.
 pub fn go_time(unix_nanos: i64) -> Bytes {
-    let seconds = unix_nanos.div_euclid(1_000_000_000) + 62_135_596_800;
+    let seconds = unix_nanos.div_euclid(1_000_000_000) + GO_EPOCH_SECONDS;
     let nanos = unix_nanos.rem_euclid(1_000_000_000) as u32;
     let mut bytes = vec![1];
     bytes.extend(seconds.to_be_bytes());
@@ -69,7 +70,7 @@ pub fn go_time_unix_nanos(bytes: &[u8]) -> Option<i64> {
         return None;
     }
     let since_year_1 = i64::from_be_bytes([*s0, *s1, *s2, *s3, *s4, *s5, *s6, *s7]);
-    let unix_nanos = (i128::from(since_year_1) - 62_135_596_800) * 1_000_000_000 + i128::from(nanos);
+    let unix_nanos = (i128::from(since_year_1) - i128::from(GO_EPOCH_SECONDS)) * 1_000_000_000 + i128::from(nanos);
     Some(i64::try_from(unix_nanos).unwrap_or(if unix_nanos < 0 { i64::MIN } else { i64::MAX }))
 }
 

@@ -303,6 +303,7 @@ fn a_servers_errors_are_words() {
 /// The shells that are tried where they are installed; all scripts are at least made.
 #[test]
 fn completions_are_scripts_and_tell_no_secrets() {
+    let mut missing = Vec::new();
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let (exit, out, err) = holdfast(&["completion", shell]);
         assert_eq!((exit, err.as_str()), (Exit::Done, ""), "{shell}");
@@ -316,10 +317,14 @@ fn completions_are_scripts_and_tell_no_secrets() {
         // A shell that is not there cannot say anything about it; bash always is.
         match std::process::Command::new(shell).arg("-n").arg(script.path()).output() {
             Ok(output) => assert!(output.status.success(), "{shell}: {}", String::from_utf8_lossy(&output.stderr)),
-            Err(error) => assert_ne!(shell, "bash", "{error}"),
+            Err(error) => {
+                assert_ne!(shell, "bash", "{error}");
+                missing.push(shell);
+            }
         }
     }
     assert_eq!(holdfast(&["completion", "cmd"]).0, Exit::Usage);
+    assert!(missing.is_empty(), "SKIP: these shells are missing: {missing:?}");
 }
 
 #[test]

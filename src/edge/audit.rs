@@ -190,9 +190,7 @@ mod tests {
     #[test]
     fn lines_that_the_disk_does_not_take_are_counted() {
         let full = Path::new("/dev/full");
-        if !full.exists() {
-            return;
-        }
+        assert!(full.exists(), "SKIP: this host has no /dev/full");
         let audit = Audit::start(full).unwrap();
         for _ in 0..10 {
             audit.line("x".to_owned());

@@ -289,8 +289,8 @@ mod tests {
 
     #[test]
     fn the_unspecified_ipv6_address_takes_both() {
-        // A machine without IPv6 has nothing to show here.
-        let Ok(socket) = listen("[::]:0".parse().unwrap()) else { return };
+        std::net::TcpListener::bind("[::]:0").expect("SKIP: this host has no IPv6");
+        let socket = listen("[::]:0".parse().unwrap()).unwrap();
         let port = socket.local_addr().unwrap().port();
         let mut door = Door::new(Listener::Http, socket).unwrap();
         let _peer = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();

@@ -3,36 +3,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use crate::cluster_rig::{Caller, Cluster, Shape};
+use crate::cluster_rig::{Caller, Cluster, Shape, SmallDisk};
 use crate::rig::eventually;
 use crate::rig::nodes::{id, registration};
 use crate::rig::talk::call_once;
 use holdfast::base::id::Index;
 use holdfast::consensus::raft::{Log, Persist};
 use holdfast::edge::log_store::RaftEngineLog;
-
-/// A file system in memory; taken down when dropped.
-struct Mounted(PathBuf);
-
-impl Mounted {
-    /// `None` where that is not allowed.
-    fn at(folder: &Path, size: &str) -> Option<Mounted> {
-        fs::create_dir_all(folder).unwrap();
-        let options = format!("size={size},mode=0700");
-        let status =
-            Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(folder).output().ok()?.status;
-        status.success().then(|| Mounted(folder.to_owned()))
-    }
-}
-
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        // Lazily: the server may still have files open.
-        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
-    }
-}
 
 /// Fills all but the last MiB.
 fn fill(folder: &Path) -> PathBuf {
@@ -47,14 +25,7 @@ fn fill(folder: &Path) -> PathBuf {
 #[test]
 fn full_disks_refuse_writes_and_recover_by_themselves() {
     let mut cluster = Cluster::prepare(Shape::of(3).cluster("min_free_space = \"16MiB\""));
-    let mut mounted = Vec::new();
-    for at in 0..3 {
-        let Some(one) = Mounted::at(&cluster.servers[at].setup.data_dir(), "160m") else {
-            eprintln!("SKIPPED: no file system can be mounted here");
-            return;
-        };
-        mounted.push(one);
-    }
+    let _mounted = [0, 1, 2].map(|at| SmallDisk::at(&cluster.servers[at].setup.data_dir(), "160m"));
     (0..3).for_each(|at| cluster.run(at));
     cluster.until_ready();
     cluster.put(0, "full/before", 1).unwrap();
@@ -77,10 +48,7 @@ fn full_disks_refuse_writes_and_recover_by_themselves() {
 #[test]
 fn one_full_disk_stops_nobody_else() {
     let mut cluster = Cluster::prepare(Shape::of(3).cluster("min_free_space = \"16MiB\""));
-    let Some(_mounted) = Mounted::at(&cluster.servers[0].setup.data_dir(), "160m") else {
-        eprintln!("SKIPPED: no file system can be mounted here");
-        return;
-    };
+    let _mounted = SmallDisk::at(&cluster.servers[0].setup.data_dir(), "160m");
     (0..3).for_each(|at| cluster.run(at));
     cluster.until_ready();
     let id = cluster.id_of(0, 0);

@@ -245,26 +245,19 @@ fn a_flood_of_writes_costs_neither_the_leader_nor_a_heartbeat() {
 
 const MIB: u64 = 1 << 20;
 
-/// Three servers, each with a disk of its own, on which 16 MiB must be free; `None` where nothing can be mounted.
-fn on_small_disks() -> Option<(Cluster, Vec<SmallDisk>)> {
+/// Three servers, each with a disk of its own, on which 16 MiB must be free.
+fn on_small_disks() -> (Cluster, Vec<SmallDisk>) {
     let mut cluster = Cluster::prepare(Shape::of(3).cluster("min_free_space = \"16MiB\""));
-    let mut disks = Vec::new();
-    for at in 0..3 {
-        let Some(disk) = SmallDisk::at(&cluster.servers[at].setup.data_dir(), "160m") else {
-            eprintln!("SKIPPED: no file system can be mounted here");
-            return None;
-        };
-        disks.push(disk);
-    }
+    let disks = (0..3).map(|at| SmallDisk::at(&cluster.servers[at].setup.data_dir(), "160m")).collect();
     (0..3).for_each(|at| cluster.run(at));
     cluster.until_ready();
-    Some((cluster, disks))
+    (cluster, disks)
 }
 
 // R8.17
 #[test]
 fn a_leader_without_room_costs_no_write_and_is_named() {
-    let Some((cluster, disks)) = on_small_disks() else { return };
+    let (cluster, disks) = on_small_disks();
     let short = cluster.until_leader();
     let others = cluster.running_but(short);
     let id = cluster.id_of(others[0], short);
@@ -312,7 +305,7 @@ fn a_leader_without_room_costs_no_write_and_is_named() {
 // R8.17: a write that found no room would end the process
 #[test]
 fn a_follower_on_a_full_disk_lives_on_and_catches_up() {
-    let Some((mut cluster, disks)) = on_small_disks() else { return };
+    let (mut cluster, disks) = on_small_disks();
     let leader = cluster.until_leader();
     let [full, other] = cluster.running_but(leader)[..] else { panic!("three") };
     disks[full].fill(4 * MIB);

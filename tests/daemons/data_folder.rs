@@ -62,9 +62,7 @@ fn everything(folder: &Path) -> Vec<(PathBuf, u64)> {
 #[test]
 fn what_may_not_be_read_is_named_and_is_no_damage() {
     let setup = unpacked();
-    let Some(mut command) = without_privileges(&setup) else {
-        return eprintln!("SKIP: setpriv is missing or may not be used here: PERMISSIONS WERE NOT TESTED");
-    };
+    let mut command = without_privileges(&setup).expect("SKIP: setpriv is missing or may not be used here");
     let data = setup.data_dir();
     fs::write(data.join("lock"), "").unwrap();
     let before = everything(&data);

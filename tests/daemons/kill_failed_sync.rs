@@ -89,10 +89,7 @@ fn get(daemon: &Daemon, name: &str) -> String {
 #[test]
 fn a_record_whose_sync_failed_is_not_trusted_after_a_restart() {
     let setup = Setup::new("[cluster]\nmin_free_space = \"0B\"");
-    let disk = match Disk::at(&setup.data_dir()) {
-        Ok(disk) => disk,
-        Err(why) => return eprintln!("SKIP: no file system of its own can be had here: {why}"),
-    };
+    let disk = Disk::at(&setup.data_dir()).expect("SKIP: no ext4 file system can be mounted here");
     let mut daemon = setup.start().with_keys();
     let mut acknowledged = Vec::new();
     let mut write = |daemon: &Daemon, names: &[&'static str]| {

@@ -1,7 +1,7 @@
 //! The system calls of a daemon: a sync has returned before the first byte of a reply is written, a commit costs one,
 //! and folders that are made are synced in the folder above.
 //!
-//! Needs `strace`; without it, says so. Rule: R7.4.
+//! Needs `strace`. Rule: R7.4.
 
 use crate::hostile_rig;
 use std::collections::BTreeMap;
@@ -13,14 +13,10 @@ use crate::hostile_rig::daemon::Setup;
 use crate::hostile_rig::nodes;
 use crate::hostile_rig::peer::Plain;
 
-/// Whether calls can be traced here; says so when not.
-fn can_trace(what: &str) -> bool {
+/// Skips the test unless calls can be traced here.
+fn require_strace() {
     let works = Command::new("strace").args(["-o", "/dev/null", "true"]).stderr(Stdio::null()).status();
-    let works = works.is_ok_and(|status| status.success());
-    if !works {
-        eprintln!("SKIPPED: strace is missing or may not trace here: {what} WAS NOT TESTED");
-    }
-    works
+    assert!(works.is_ok_and(|status| status.success()), "SKIP: strace is missing or may not trace here");
 }
 
 /// Writes, one after the other.
@@ -104,9 +100,7 @@ fn a_reply_before_its_sync_is_noticed() {
 // R7.4
 #[test]
 fn a_sync_returns_before_each_reply() {
-    if !can_trace("THE ORDER OF SYNC AND REPLY") {
-        return;
-    }
+    require_strace();
     let folder = tempfile::tempdir().unwrap();
     let trace = folder.path().join("trace");
     let calls = "trace=fsync,fdatasync,sync_file_range,read,recvfrom,recvmsg,write,writev,sendto,sendmsg";
@@ -133,9 +127,7 @@ fn a_sync_returns_before_each_reply() {
 // R7.4: a folder whose name is lost takes with it all that was synced in it.
 #[test]
 fn folders_made_at_the_first_start_are_synced_in_those_above() {
-    if !can_trace("THE SYNCING OF FOLDERS") {
-        return;
-    }
+    require_strace();
     let folder = tempfile::tempdir().unwrap();
     let trace = folder.path().join("trace");
     let mut setup = Setup::new(folder.path(), "[backup]\nevery = \"1s\"\n");

@@ -1,7 +1,7 @@
 //! How many may come: connections of one address, streaming ones among them, and descriptors of the process (R1.2,
 //! R1.5 to R1.12, R1.28).
 
-use std::io::{self, ErrorKind, Write};
+use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
@@ -81,10 +81,7 @@ fn http_has_a_limit_of_its_own() {
 // R1.9
 #[test]
 fn an_address_counts_the_same_by_both_protocols() {
-    if TcpListener::bind((Ipv6Addr::UNSPECIFIED, 0)).is_err() {
-        let _ = writeln!(io::stderr(), "this machine has no IPv6: not tested");
-        return;
-    }
+    TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).expect("SKIP: this host has no IPv6");
     let daemon = Setup::new(LIMIT_26).rpc("[::]:0").start();
     let port = daemon.rpc.port();
     let mapped = IpAddr::from(Ipv4Addr::LOCALHOST.to_ipv6_mapped());

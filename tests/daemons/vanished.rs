@@ -25,10 +25,8 @@ fn readers_that_vanish_are_dropped_within_a_minute() {
     }
     let own_network = |program: &mut Command| program.stdout(Stdio::null()).stderr(Stdio::null()).status();
     let works = own_network(Command::new("unshare").args(["--net", "ip", "link", "set", "lo", "up"]));
-    if !works.is_ok_and(|status| status.success()) {
-        let _ = writeln!(std::io::stderr(), "SKIP: no network of one's own without root, `unshare` and `ip`");
-        return;
-    }
+    let works = works.is_ok_and(|status| status.success());
+    assert!(works, "SKIP: a network namespace needs root, `unshare` and `ip`");
     // The thread of a test has its name.
     let name = std::thread::current().name().unwrap().to_owned();
     let mut again = Command::new("unshare");

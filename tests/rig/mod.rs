@@ -2,6 +2,9 @@
 //!
 //! Nothing here uses holdfast's library: the peer has its own msgpack and its own yamux. Every wait is on a condition
 //! and has a deadline. Each test takes what it needs, so no one test uses all of it.
+//!
+//! A test that lacks a tool or a privilege never returns early: it panics with a message that starts with `SKIP: `. Under
+//! `cargo test` that is a failure which says what is missing; `tests/run` counts it as a skip and names it.
 
 #![allow(dead_code, unused_imports, missing_docs)]
 

@@ -9,13 +9,14 @@ use std::process::Command;
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// `None` where mounting is not allowed.
-    pub fn at(folder: &Path, size: &str) -> Option<SmallDisk> {
+    /// Skips the test where mounting is not allowed.
+    pub fn at(folder: &Path, size: &str) -> SmallDisk {
         fs::create_dir_all(folder).unwrap();
         let options = format!("size={size},mode=0700");
         let mut mount = Command::new("mount");
-        let ran = mount.args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(folder).output().ok()?;
-        ran.status.success().then(|| SmallDisk(folder.to_owned()))
+        let ran = mount.args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(folder).output();
+        assert!(ran.is_ok_and(|ran| ran.status.success()), "SKIP: no file system can be mounted here");
+        SmallDisk(folder.to_owned())
     }
 
     pub fn free(&self) -> u64 {

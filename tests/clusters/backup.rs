@@ -204,9 +204,9 @@ fn the_leader_of_three_takes_them_and_after_it_the_next_one() {
         let leader = cluster.until_leader();
         (!backups(&folder_of(&cluster, leader)).is_empty()).then_some(leader)
     });
-    for at in 0..3 {
-        let led = cluster.daemon(at).log.count("cluster leadership acquired") > 0;
-        assert!(led || !folder_of(&cluster, at).exists(), "one that never led has none");
+    // One that never led has none. The line may be written later than the backup.
+    for at in (0..3).filter(|at| folder_of(&cluster, *at).exists()) {
+        cluster.daemon(at).log.until("cluster leadership acquired");
     }
     let others = cluster.running_but(first);
     cluster.kill(first);

@@ -31,7 +31,8 @@ fn readers_that_vanish_are_dropped_within_a_minute() {
     let name = std::thread::current().name().unwrap().to_owned();
     let mut again = Command::new("unshare");
     again.arg("--net").arg(std::env::current_exe().unwrap()).args(["--exact", "--nocapture", &name]).env(INSIDE, "1");
-    assert!(again.status().unwrap().success());
+    // Its summary would be counted as one more test that passed.
+    assert!(again.stdout(Stdio::null()).status().unwrap().success());
 }
 
 /// A shell on the other machine.

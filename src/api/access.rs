@@ -16,6 +16,9 @@ use super::answer::{Failure, PERMISSION_DENIED};
 use super::identity::{Checked, Identity as SignedIdentity};
 use super::{Ctx, Request};
 
+/// Accessor of every caller while ACLs are off; also recorded in LastDrain.
+pub(super) const DISABLED_ACCESSOR: &str = "acls-disabled";
+
 /// Accessor of callers without a token, and the name of the policy that applies to them.
 pub(super) const ANONYMOUS: &str = "anonymous";
 
@@ -57,7 +60,7 @@ impl Access {
     /// Returns the caller's name for LastDrain, locks and the audit log: an accessor, never a secret.
     pub(super) fn accessor(&self) -> String {
         match &self.identity {
-            Identity::AclsOff => super::acl::DISABLED_ACCESSOR.to_owned(),
+            Identity::AclsOff => DISABLED_ACCESSOR.to_owned(),
             Identity::Anonymous => ANONYMOUS.to_owned(),
             Identity::Token(token) => token.body.accessor_id.clone(),
             Identity::Node(id) => id.to_string(),

@@ -18,16 +18,13 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::{Bytes, Encoder, Msg, Raw};
 use crate::wire_structs;
 
-use super::access::{ANONYMOUS, Access, Identity, access, access_with_reason};
+use super::access::{ANONYMOUS, Access, DISABLED_ACCESSOR, Identity, access, access_with_reason};
 use super::acl_tokens::shown;
 use super::answer::{Answer, Failure, PERMISSION_DENIED, arguments, blocking, body, coded, query_meta};
 use super::identity::{Newcomer, signs};
 use super::outcome::{Finish, Outcome};
 use super::secrets::secret_uuid;
 use super::{Ctx, Request};
-
-/// Accessor of every caller while ACLs are off; also recorded in LastDrain.
-pub(super) const DISABLED_ACCESSOR: &str = "acls-disabled";
 
 /// Succeeds if ACLs are on. Methods that need ACLs call this before they decode anything.
 ///

@@ -3,7 +3,7 @@
 //! Source: Nomad `nomad/event_endpoint.go`.
 
 use crate::state::State;
-use crate::state::events::{Event, TOPIC_NODE, TOPIC_VARIABLE};
+use crate::state::events::{TOPIC_NODE, TOPIC_VARIABLE};
 use crate::wire::body::event::EventStreamRequest;
 
 use super::access::{Access, NotKnown, identify};
@@ -81,19 +81,4 @@ pub fn still_allowed(filter: &EventFilter, state: &State, ctx: &Ctx) -> Result<(
         Err(why @ NotKnown::Expired) => Err(why.reason().to_owned()),
         _ => Err(RESUBSCRIBE.to_owned()),
     }
-}
-
-/// Whether an event passes a filter. Called once per event, so an event that matches several keys is sent once.
-pub(super) fn wanted(filter: &EventFilter, event: &Event) -> bool {
-    let namespace = &*event.namespace;
-    if !namespace.is_empty() && filter.namespace != "*" && filter.namespace != namespace {
-        return false;
-    }
-    let hidden = |rights: &VariableRights| !rights.may_list(namespace, &event.key);
-    if event.topic == TOPIC_VARIABLE && filter.variables.as_ref().is_some_and(hidden) {
-        return false;
-    }
-    let is_event =
-        |key: &String| key == "*" || **key == *event.key || event.filter_keys.iter().any(|other| **key == **other);
-    filter.topics.iter().any(|(topic, keys)| (topic == "*" || topic == event.topic) && keys.iter().any(is_event))
 }

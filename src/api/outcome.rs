@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::base::id::Index;
 use crate::state::ApplyResult;
 use crate::state::acl::rules::{Acl, VarCapability};
+use crate::state::events::{Event, TOPIC_VARIABLE};
 use crate::state::watch::WatchKey;
 use crate::wire::body::session::SessionKey;
 use crate::wire::entry::Command;
@@ -362,9 +363,19 @@ impl fmt::Debug for VariableRights {
 }
 
 impl EventFilter {
-    /// Whether an event is wanted.
-    pub fn matches(&self, event: &crate::state::events::Event) -> bool {
-        super::event::wanted(self, event)
+    /// Returns whether an event passes. Called once per event, so an event that matches several keys is sent once.
+    pub fn matches(&self, event: &Event) -> bool {
+        let namespace = &*event.namespace;
+        if !namespace.is_empty() && self.namespace != "*" && self.namespace != namespace {
+            return false;
+        }
+        let hidden = |rights: &VariableRights| !rights.may_list(namespace, &event.key);
+        if event.topic == TOPIC_VARIABLE && self.variables.as_ref().is_some_and(hidden) {
+            return false;
+        }
+        let is_event =
+            |key: &String| key == "*" || **key == *event.key || event.filter_keys.iter().any(|other| **key == **other);
+        self.topics.iter().any(|(topic, keys)| (topic == "*" || topic == event.topic) && keys.iter().any(is_event))
     }
 }
 

@@ -18,6 +18,7 @@ use crate::wire::msgpack::Msg;
 use super::access::access;
 use super::answer::{Failure, PERMISSION_DENIED, arguments, query_meta};
 use super::outcome::StreamOutcome;
+pub use super::stream_error::response;
 use super::{Ctx, Request};
 use crate::state::acl::rules::OperatorCapability;
 
@@ -127,12 +128,6 @@ fn split_code(text: &str) -> (u16, &str) {
         None if text.ends_with(PERMISSION_DENIED) => (403, text),
         None => (500, text),
     }
-}
-
-/// Encodes an error message for Operator.SnapshotSave or Operator.SnapshotRestore.
-pub fn response(code: u16, text: &str) -> Vec<u8> {
-    SnapshotSaveResponse { error_code: i64::from(code), error_msg: text.to_owned(), ..SnapshotSaveResponse::default() }
-        .to_bytes()
 }
 
 /// Encodes the message that reports a successful restore and its index.

@@ -2,6 +2,7 @@
 //!
 //! Source: Nomad `nomad/structs/streaming_rpc.go`.
 
+use crate::wire::body::operator::SnapshotSaveResponse;
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamErrWrapper, StreamError};
 
@@ -24,7 +25,7 @@ pub(super) fn refuse(method: &str, code: u16, text: &str) -> StreamOutcome {
 
 fn message(method: &str, code: u16, text: &str) -> Vec<u8> {
     if matches!(method, "Operator.SnapshotSave" | "Operator.SnapshotRestore") {
-        return super::snapshot::response(code, text);
+        return response(code, text);
     }
     let error = Some(StreamError { message: text.to_owned(), code: Some(i64::from(code)) });
     if method == "Event.Stream" {
@@ -32,4 +33,10 @@ fn message(method: &str, code: u16, text: &str) -> Vec<u8> {
     } else {
         StreamErrWrapper { error, payload: None }.to_bytes()
     }
+}
+
+/// Encodes an error message for Operator.SnapshotSave or Operator.SnapshotRestore.
+pub fn response(code: u16, text: &str) -> Vec<u8> {
+    SnapshotSaveResponse { error_code: i64::from(code), error_msg: text.to_owned(), ..SnapshotSaveResponse::default() }
+        .to_bytes()
 }

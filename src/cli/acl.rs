@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use crate::base::uuid::UUID_BYTES;
 use crate::cli::args::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
 use crate::cli::output;
-use crate::cli::under_lock::log_line;
 use crate::cli::{Context, Exit, Failure, read_input};
+use crate::console::log_line;
 use crate::state::acl::rules::Rules;
 use crate::wire::body::acl::{
     AclBootstrapRequest, AclPolicy, AclPolicyDeleteRequest, AclPolicyLink, AclPolicyListResponse, AclPolicyListStub,

@@ -5,8 +5,8 @@ use std::io::Write;
 use std::time::Duration;
 
 use crate::cli::args::{EventsArgs, MonitorArgs};
-use crate::cli::under_lock::log_line;
 use crate::cli::{Context, Exit, Failure};
+use crate::console::log_line;
 use crate::state::events::{TOPIC_ACL_POLICY, TOPIC_ACL_TOKEN, TOPIC_NODE, TOPIC_VARIABLE};
 use crate::wire::body::agent::MonitorRequest;
 use crate::wire::body::event::EventStreamRequest;

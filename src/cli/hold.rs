@@ -14,10 +14,11 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
 use crate::base::time::{Instant, format_duration};
 use crate::cli::args::LockArgs;
-use crate::cli::under_lock::{self, Guard, HANDED_ON, log_line};
+use crate::cli::under_lock::{self, Guard, HANDED_ON};
 use crate::cli::{Context, Exit, Failure, var_path};
 use crate::client::lock::{AcquireError, AcquirePolicy, Claim, Grant, RENEWALS_A_TTL, RETRY, says_lost};
 use crate::client::{self, LockOptions, Scope, boot_now as now};
+use crate::console::log_line;
 
 /// Safety margin between killing the command and the time at which the lock can pass on. Short TTLs use a tenth of the
 /// TTL.

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::cli::args::NamespaceCommand;
 use crate::cli::output;
-use crate::cli::under_lock::log_line;
 use crate::cli::{Context, Exit, Failure};
+use crate::console::log_line;
 use crate::wire::body::namespace::{
     Namespace, NamespaceDeleteRequest, NamespaceListResponse, NamespaceSpecificRequest, NamespaceUpsertRequest,
     SingleNamespaceResponse,

@@ -22,6 +22,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use crate::base::time::Instant;
 use crate::cli::{Exit, Failure};
 use crate::client::boot_now as now;
+use crate::console::log_line;
 
 /// The first argument, which marks this internal use of the program.
 pub(crate) const MARK: &str = "__under-lock";
@@ -49,12 +50,6 @@ const READY: u8 = b'!';
 /// Maximum interval between two checks of the clock by the guard. The clock counts system suspend, but the timeout on
 /// the pipe does not.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
-
-/// Prints a message on standard error, since standard output belongs to the command.
-#[allow(clippy::print_stderr)]
-pub(crate) fn log_line(text: &str) {
-    eprintln!("holdfast: {text}");
-}
 
 /// Returns the arguments after [`MARK`], or `None` if the command line does not begin with it.
 pub(crate) fn wanted(line: &[OsString]) -> Option<&[OsString]> {

@@ -210,3 +210,9 @@ impl Context {
         Ok(Exit::Done)
     }
 }
+
+/// Prints a message on standard error, which leaves standard output to the command's results.
+#[allow(clippy::print_stderr)]
+pub(crate) fn log_line(text: &str) {
+    eprintln!("holdfast: {text}");
+}

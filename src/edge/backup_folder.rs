@@ -21,8 +21,7 @@ use crate::server::restore::look_through;
 use crate::state::{State, peer_rows, snapshot};
 use crate::wire::archive::{self, MAX_ARCHIVE_BYTES, Meta};
 
-use super::facts::free_bytes;
-use super::files::{sync_folder, sync_name, unusable as said};
+use super::files::{free_bytes, sync_folder, sync_name, unusable as said};
 use super::from_disk;
 use super::inbox::{Post, Told};
 use super::log_store::panic_text;

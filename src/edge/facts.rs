@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::base::time::{Clock, Instant};
+pub use crate::edge::files::free_bytes;
 use crate::server::machine::Machine;
 use crate::server::port::{Input, ProcessFacts};
 use crate::server::space::is_short;
@@ -53,12 +54,6 @@ impl DiskSpace {
             }
         }
     }
-}
-
-/// Returns the bytes available to this process on the file system of `path`, or `None` if that is unknown.
-pub fn free_bytes(path: &Path) -> Option<u64> {
-    let found = rustix::fs::statvfs(path).ok()?;
-    Some(found.f_bavail.saturating_mul(found.f_frsize))
 }
 
 impl<M: Machine> EventLoop<M> {

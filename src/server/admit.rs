@@ -1,4 +1,4 @@
-//! Admission limits: connection counts per client address and certificate, and log lines per cause.
+//! Admission limits: connection counts per client address and certificate.
 //!
 //! Rules: R1.2, R1.8 to R1.12, R1.28, R1.102, R8.12.
 
@@ -6,11 +6,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::base::id::ConnId;
-use crate::base::time::Instant;
-use crate::conn::report::Cause;
+pub use crate::server::voice::LogLimiter;
 
 /// Number of a client's connections that streaming may not use, so that plain calls can always connect (R1.2).
 const RESERVED_FROM_STREAMING: usize = 20;
@@ -161,32 +159,6 @@ impl Crowd {
     }
 }
 
-/// Lines that one cause may write in [`WINDOW`].
-const LINES_A_WINDOW: u32 = 10;
-const WINDOW: Duration = Duration::from_secs(1);
-
-/// A rate limiter per cause, which keeps a remote party from flooding the log.
-#[derive(Clone, Debug, Default)]
-pub struct LogLimiter {
-    causes: BTreeMap<Cause, (Instant, u32, u64)>,
-}
-
-impl LogLimiter {
-    /// Returns `None` if a line must be suppressed, and otherwise the number of lines suppressed before it.
-    pub fn admit(&mut self, now: Instant, cause: Cause) -> Option<u64> {
-        let (since, written, left_out) = self.causes.entry(cause).or_insert((now, 0, 0));
-        if now.since(*since) >= WINDOW {
-            (*since, *written) = (now, 0);
-        }
-        if *written >= LINES_A_WINDOW {
-            *left_out += 1;
-            return None;
-        }
-        *written += 1;
-        Some(std::mem::take(left_out))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -262,15 +234,5 @@ mod tests {
         (1..5).for_each(|conn| crowd.leave(address(1), ConnId(conn)));
         crowd.leave(address(2), ConnId(5));
         assert!(crowd.waiting.is_empty() && crowd.all == 0);
-    }
-
-    #[test]
-    fn a_flood_writes_few_lines_and_says_how_many_it_left_out() {
-        let mut limiter = LogLimiter::default();
-        let at = |ms| Instant::ZERO + Duration::from_millis(ms);
-        let written = (0..1000).filter(|_| limiter.admit(at(0), Cause::UnknownByte).is_some()).count();
-        assert_eq!(written, 10);
-        assert_eq!(limiter.admit(at(0), Cause::NonTls), Some(0));
-        assert_eq!(limiter.admit(at(1000), Cause::UnknownByte), Some(990));
     }
 }

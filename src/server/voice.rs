@@ -1,6 +1,7 @@
 //! The queue of outputs, log lines and metrics that all of the server's state machines write to.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use log::Level;
 
@@ -8,7 +9,6 @@ use crate::base::metric::{Id, Metrics};
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
 
-use super::admit::LogLimiter;
 use super::port::Output;
 
 /// The server's output queue, metrics and log rate limiter.
@@ -55,5 +55,46 @@ impl Voice {
                 self.output(Output::Log { level, target, text });
             }
         }
+    }
+}
+
+/// Lines that one cause may write in [`WINDOW`].
+const LINES_A_WINDOW: u32 = 10;
+const WINDOW: Duration = Duration::from_secs(1);
+
+/// A rate limiter per cause, which keeps a remote party from flooding the log.
+#[derive(Clone, Debug, Default)]
+pub struct LogLimiter {
+    causes: BTreeMap<Cause, (Instant, u32, u64)>,
+}
+
+impl LogLimiter {
+    /// Returns `None` if a line must be suppressed, and otherwise the number of lines suppressed before it.
+    pub fn admit(&mut self, now: Instant, cause: Cause) -> Option<u64> {
+        let (since, written, left_out) = self.causes.entry(cause).or_insert((now, 0, 0));
+        if now.since(*since) >= WINDOW {
+            (*since, *written) = (now, 0);
+        }
+        if *written >= LINES_A_WINDOW {
+            *left_out += 1;
+            return None;
+        }
+        *written += 1;
+        Some(std::mem::take(left_out))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_writes_few_lines_and_says_how_many_it_left_out() {
+        let mut limiter = LogLimiter::default();
+        let at = |ms| Instant::ZERO + Duration::from_millis(ms);
+        let written = (0..1000).filter(|_| limiter.admit(at(0), Cause::UnknownByte).is_some()).count();
+        assert_eq!(written, 10);
+        assert_eq!(limiter.admit(at(0), Cause::NonTls), Some(0));
+        assert_eq!(limiter.admit(at(1000), Cause::UnknownByte), Some(990));
     }
 }

@@ -7,7 +7,7 @@ use crate::wire::http::HttpReply;
 use crate::wire::json::{JsonStyle, go_time_text, push_go_duration, push_json_string, to_json_in_style};
 use crate::wire::msgpack::{Decoder, Msg, Raw, Result};
 
-use super::super::acl::DISABLED_ACCESSOR;
+use super::super::access::DISABLED_ACCESSOR;
 use super::render::{NIL, split};
 use super::reply::{empty_reply, json_reply, read_headers, text_reply, write_headers};
 

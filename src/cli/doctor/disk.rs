@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use crate::base::time::format_duration;
 use crate::config::Config;
-use crate::edge::facts::free_bytes;
+use crate::edge::files::free_bytes;
 use crate::edge::service_user::ServiceUser;
 
 use super::finding::Finding;

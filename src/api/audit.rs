@@ -348,7 +348,6 @@ fn text<'a>(d: &mut Decoder<'a>) -> Result<Option<&'a str>> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use std::collections::BTreeMap;
 

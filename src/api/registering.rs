@@ -99,7 +99,6 @@ fn text<'a>(d: &mut Decoder<'a>) -> Result<&'a [u8]> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::wire::body::node_call::{NodeArgument, NodeHead, NodeRegisterRequest};

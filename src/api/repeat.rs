@@ -185,7 +185,6 @@ fn lost(answered: &Answered) -> Outcome {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use proptest::prelude::*;
 

@@ -166,7 +166,6 @@ fn place(namespace: &str, path: &str) -> SmallVec<[u8; 128]> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -75,7 +75,6 @@ pub(super) fn remember(mark: Mark, good: Good, nodes: usize) {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

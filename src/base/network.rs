@@ -96,7 +96,6 @@ fn masked(address: IpAddr, bits: u8) -> IpAddr {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

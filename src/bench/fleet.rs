@@ -277,7 +277,6 @@ pub(crate) fn deregister(context: &Context, client: &mut Client, nodes: &[BenchN
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -195,7 +195,6 @@ fn proc_file(pid: u32, name: &str) -> Result<String, Failure> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -47,7 +47,6 @@ fn plain_success(head: &[u8]) -> Option<u64> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::wire::msgpack::Encoder;

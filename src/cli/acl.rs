@@ -420,7 +420,6 @@ fn show_roles(context: &Context, out: &mut dyn Write, roles: &[AclRole]) -> Resu
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -174,7 +174,6 @@ fn step<'a>(path: &'a str, word: &str) -> &'a str {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -220,5 +220,4 @@ pub(crate) fn read_value(file: &Path) -> Result<String, Failure> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests;

@@ -217,7 +217,6 @@ fn go_time_text(time: &Bytes) -> String {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::wire::body::node::go_time;

@@ -231,7 +231,6 @@ fn print(out: &mut dyn Write, reply: &ConnectionsResponse) -> Result<(), Failure
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

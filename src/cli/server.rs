@@ -181,7 +181,6 @@ fn since(one: &ServerHealth) -> Option<String> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::wire::msgpack::Bytes;

@@ -98,7 +98,6 @@ fn read_key(text: &str) -> Result<SessionKey, Failure> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::wire::body::session::SessionListReply;

@@ -100,7 +100,6 @@ fn parse(bytes: &[u8], bytes_max: usize) -> Result<Answer, String> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -297,8 +297,6 @@ impl Client {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 pub(crate) mod fake;
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests;

@@ -15,7 +15,6 @@ pub(crate) fn seeing(body: &[u8], index: u64) -> Option<Vec<u8>> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use proptest::prelude::*;
 

@@ -2,8 +2,6 @@
 //!
 //! This file is over 500 lines because it consists of tables of inputs and messages.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use super::keys::{KEYS, WhenUnset};

@@ -155,7 +155,6 @@ fn write_lines(lines: &Receiver<Queued>, mut target: Target, lost: &AtomicU64) {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use std::fs;
     use std::os::unix::fs::PermissionsExt;
 

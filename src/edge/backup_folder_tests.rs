@@ -1,6 +1,5 @@
 //! Tests of the backup directory on a real disk: which backups are kept, removed and reported.
 
-#![allow(clippy::unwrap_used)]
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::sync::Arc;
 

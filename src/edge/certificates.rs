@@ -103,7 +103,6 @@ fn line(end: &CertificateEnd, seconds_left: i64) -> (Level, String) {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     fn at(seconds: i64) -> WallTime {

@@ -133,7 +133,6 @@ pub fn keep(data_dir: &Path, file: &ClusterFile) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::base::id::ReplicaId;
     use crate::consensus::SnapshotMeta;

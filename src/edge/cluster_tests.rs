@@ -1,7 +1,5 @@
 //! Tests of file, key and snapshot I/O through the event loop, with a double of the server state machine.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;

@@ -62,7 +62,6 @@ pub(super) fn config_json(config: &Config, rpc: &str, http: &str, acl_enabled: b
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use serde_json::Value;
 

@@ -73,7 +73,6 @@ impl ConsensusLane {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::base::id::{CallId, ReplicaId};
 

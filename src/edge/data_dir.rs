@@ -182,7 +182,6 @@ fn held(data_dir: &Path, file: &mut File) -> String {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::base::id::{ReplicaId, Term};

@@ -1,7 +1,5 @@
 //! Tests of dialling over real loopback sockets, with a double of the server state machine.
 
-#![allow(clippy::unwrap_used)]
-
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;

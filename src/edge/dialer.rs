@@ -267,7 +267,6 @@ fn reached(stream: &TcpStream) -> io::Result<Option<SocketAddr>> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -242,7 +242,6 @@ fn next_delay(last: Duration, error: &io::Error) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use rustix::io::Errno;
 

@@ -68,7 +68,6 @@ fn read(data_dir: &Path) -> Result<Option<u32>, String> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     // R6.20

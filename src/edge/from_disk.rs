@@ -210,7 +210,6 @@ fn read_past_memory(file: &File, into: &mut [u8], at: u64) -> io::Result<usize> 
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use std::fs;
 

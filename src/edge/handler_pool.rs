@@ -102,7 +102,6 @@ fn work(jobs: &Turns, root: &ArcSwap<State>, post: &Post) {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use std::sync::Mutex;
 

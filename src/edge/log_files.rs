@@ -349,7 +349,6 @@ fn newer(other: &Path, path: &Path) -> bool {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

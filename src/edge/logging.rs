@@ -319,7 +319,6 @@ fn write_lines(lines: &Receiver<Queued>, mut to: impl Write, style: Style, lost:
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use std::io::{BufRead, BufReader};
     use std::os::unix::net::UnixStream;

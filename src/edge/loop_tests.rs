@@ -1,7 +1,5 @@
 //! Tests of the event loop over real loopback sockets, with a double of the server state machine.
 
-#![allow(clippy::unwrap_used)]
-
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::unix::net::UnixStream;

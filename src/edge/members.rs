@@ -57,7 +57,6 @@ impl Members {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::base::id::{Index, Term};
     use crate::consensus::SnapshotMeta;

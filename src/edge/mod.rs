@@ -76,7 +76,6 @@ mod cluster_tests;
 #[cfg(test)]
 mod dial_tests;
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod double;
 #[cfg(test)]
 mod log_target_tests;

@@ -107,7 +107,6 @@ pub(super) fn ranges_without_place(file: &File) -> io::Result<Vec<Range<u64>>> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use std::os::fd::AsRawFd;
 

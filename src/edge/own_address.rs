@@ -35,7 +35,6 @@ pub(crate) fn told(config: &Config) -> Vec<(&'static str, SocketAddr, Option<Soc
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -23,7 +23,6 @@ pub(super) fn descriptors() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -87,7 +87,6 @@ impl Proposals {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::wire::entry::Command;
     use std::sync::{Arc, Mutex};

@@ -13,7 +13,6 @@ pub(super) fn next_message<T>(from: &Receiver<T>) -> Option<T> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -1,7 +1,5 @@
 //! Tests that recover a replica's data directory and restart from it.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeSet;
 
 use super::*;

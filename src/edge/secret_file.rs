@@ -137,7 +137,6 @@ fn read_given(path: &Path) -> Result<KeyFile, String> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 

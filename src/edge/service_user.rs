@@ -160,7 +160,6 @@ fn unit_user(folders: &[PathBuf], config_file: &Path) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 

@@ -170,7 +170,6 @@ fn read_whole(path: &Path) -> Result<State, String> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::super::snapshot_out::tests::large_state;
     use super::*;
     use crate::state::snapshot;

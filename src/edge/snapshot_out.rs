@@ -125,7 +125,6 @@ fn join(parts: &mut impl Iterator<Item = Vec<u8>>) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::super::inbox::Bell;
     use super::*;
     use crate::base::id::{Index, Term};

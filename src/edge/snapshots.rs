@@ -175,7 +175,6 @@ fn read_pieces(path: &Path, spare: &Receiver<Space>, read: &Sender<io::Result<(S
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::base::id::{Index, ReplicaId, Term};

@@ -211,7 +211,6 @@ pub fn address_of(socket: &Ear) -> io::Result<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     fn receive(socket: &UnixDatagram) -> String {

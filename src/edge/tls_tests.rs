@@ -1,7 +1,5 @@
 //! Tests of loading TLS files that are valid, damaged, missing or mismatched, and of handshakes with the result.
 
-#![allow(clippy::unwrap_used)]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

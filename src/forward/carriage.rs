@@ -155,7 +155,6 @@ pub fn beginning(index: u64) -> Arc<[u8]> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use proptest::prelude::*;
 

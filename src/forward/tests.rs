@@ -1,8 +1,6 @@
 //! Tests of outbound calls with a minimal relay, which forwards calls from one connection to another using only a table
 //! of connections: no server, state or consensus.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

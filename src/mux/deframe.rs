@@ -88,7 +88,6 @@ impl Deframer {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::wire::yamux::{FIN, SYN};

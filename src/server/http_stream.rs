@@ -194,7 +194,6 @@ pub(super) struct HttpCall {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::api;

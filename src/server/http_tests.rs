@@ -1,8 +1,6 @@
 //! Tests of HTTP requests over time: clients that do not read, responses rendered on the handler pool, and streams that
 //! end before they begin.
 
-#![allow(clippy::unwrap_used)]
-
 use std::io::Read;
 use std::time::Duration;
 

@@ -59,7 +59,6 @@ impl Listening {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::super::port::Input;
     use super::super::rig::{Rig, registration};

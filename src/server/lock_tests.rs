@@ -1,7 +1,5 @@
 //! Tests of locks, tokens and the audit log on a server without I/O.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 

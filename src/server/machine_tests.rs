@@ -1,7 +1,5 @@
 //! Tests of the state machines on the request path, each without a server: checks the next step that they return.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -53,7 +53,6 @@ impl OldPolicies {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use crate::server::rig::Rig;
     use crate::wire::body::acl::AclPolicy;

@@ -1,7 +1,5 @@
 //! Tests of key rotation and of saving and restoring snapshots, on a server with in-memory I/O.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use super::port::Input;

@@ -234,8 +234,6 @@ impl Parking {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use std::time::Duration;
 
     use crate::server::rig::Rig;

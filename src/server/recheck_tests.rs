@@ -1,7 +1,5 @@
 //! Tests that monitors, parked queries and the connections of replaced hosts end when they lose their permission.
 
-#![allow(clippy::unwrap_used)]
-
 use super::port::Input;
 use super::rig::{Rig, START, node_id, registration, settings};
 use crate::api::ProvenNode;

@@ -1,8 +1,6 @@
 //! A test harness that runs a whole server with in-memory I/O: calls go in, entries are applied at once, and replies
 //! come out.
 
-#![allow(clippy::unwrap_used)]
-
 use super::Server;
 use super::port::{Input, JobOutcome, Listener, Output, Settings};
 use super::run::run_job;

@@ -1,7 +1,5 @@
 //! Tests of client sessions on a leader: a repeated write gets the same reply, and every session expires.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 

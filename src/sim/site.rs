@@ -115,7 +115,6 @@ pub fn site_of(address: &str) -> Option<SiteNumber> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -153,7 +153,6 @@ pub(super) fn lowered(most: Index, create: &mut u64, modify: &mut u64) -> bool {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -344,5 +344,4 @@ fn skip_fields(d: &mut Decoder<'_>, count: usize) -> Result<()> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests;

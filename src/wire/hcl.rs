@@ -444,5 +444,4 @@ impl<'de> Visitor<'de> for Tree<'_> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests;

@@ -161,7 +161,6 @@ pub fn text_at<'a>(body: &'a [u8], path: &[&str]) -> Option<&'a str> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use proptest::prelude::*;
 

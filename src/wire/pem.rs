@@ -11,7 +11,6 @@
 mod blocks;
 mod der;
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests;
 
 use std::path::Path;

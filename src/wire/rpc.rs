@@ -116,7 +116,6 @@ fn decode_head<T: Msg + Default>(
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use proptest::prelude::*;
 

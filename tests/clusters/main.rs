@@ -1,6 +1,8 @@
 //! The real programs over real sockets, several servers at a time.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, unreachable_pub)]
+// Clippy applies its settings for tests only to code under `cfg(test)`.
+#![cfg(test)]
+#![allow(clippy::print_stderr, unreachable_pub)]
 
 mod cluster_rig;
 #[path = "../rig/mod.rs"]

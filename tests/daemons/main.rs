@@ -1,7 +1,9 @@
 //! The real programs over real sockets, one server at a time: what clients see of it, what it keeps through kills, and
 //! what hostile peers can do.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, unreachable_pub)]
+// Clippy applies its settings for tests only to code under `cfg(test)`.
+#![cfg(test)]
+#![allow(clippy::print_stderr, unreachable_pub)]
 
 #[path = "../hostile_rig/mod.rs"]
 mod hostile_rig;

@@ -1,7 +1,9 @@
 //! The library without a server process: recorded bytes, noise for every decoder, and what holds the source and the
 //! pages to each other.
 
-#![allow(clippy::unwrap_used, clippy::print_stderr, unreachable_pub)]
+// Clippy applies its settings for tests only to code under `cfg(test)`.
+#![cfg(test)]
+#![allow(clippy::print_stderr, unreachable_pub)]
 
 #[path = "../hostile_rig/mod.rs"]
 mod hostile_rig;

@@ -1,6 +1,8 @@
 //! Seeded worlds: what holds in each of them, and that mistakes are caught.
 
-#![allow(clippy::unwrap_used, clippy::print_stdout, clippy::print_stderr, unreachable_pub)]
+// Clippy applies its settings for tests only to code under `cfg(test)`.
+#![cfg(test)]
+#![allow(clippy::print_stdout, clippy::print_stderr, unreachable_pub)]
 
 #[macro_use]
 mod rig;

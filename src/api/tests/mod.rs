@@ -1,7 +1,5 @@
 //! Test harness: a state, a context and one connection, which run handlers as the server does, without clock or socket.
 
-#![allow(clippy::unwrap_used)]
-
 mod acl_world;
 mod agents;
 mod cluster;

@@ -167,7 +167,6 @@ pub(crate) fn read(from: &mut dyn BufRead) -> Result<Vec<Record>, String> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use proptest::prelude::*;
 

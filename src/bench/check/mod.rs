@@ -121,5 +121,4 @@ fn promises(report: &mut Report, judgement: &Judgement) {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests;

@@ -153,7 +153,6 @@ fn default_name(began: WallTime) -> PathBuf {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::wire::msgpack::Bytes;

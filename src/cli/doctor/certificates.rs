@@ -115,7 +115,6 @@ fn list(file: &Path, der: &CertificateRevocationListDer<'_>, now: WallTime) -> O
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use std::path::PathBuf;
 

@@ -213,7 +213,6 @@ fn judge(mut times: Vec<Duration>, election_timeout: Duration) -> Finding {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 

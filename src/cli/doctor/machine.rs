@@ -107,7 +107,6 @@ fn judge_memory(bytes: u64, events_buffer_bytes: usize) -> Finding {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::super::finding::Verdict;
     use super::*;

@@ -219,7 +219,6 @@ fn judge_health(reply: &OperatorHealthReply) -> Finding {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::super::finding::Verdict;
     use super::*;

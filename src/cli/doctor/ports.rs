@@ -131,7 +131,6 @@ fn text(value: &Value) -> &str {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::super::finding::Verdict;
     use super::*;

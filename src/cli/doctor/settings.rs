@@ -104,7 +104,6 @@ fn key_finding(what: &str, file: &Path) -> Option<Finding> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 

@@ -3,7 +3,6 @@
 
 mod authority;
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests;
 
 use std::fs;

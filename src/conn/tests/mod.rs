@@ -1,7 +1,5 @@
 //! Shared test fixtures: a connection with a manual clock, its peer, and builders for raw frames.
 
-#![allow(clippy::unwrap_used)]
-
 mod calls;
 mod dialled;
 mod first_byte;

@@ -1,7 +1,5 @@
 //! Tests of applying entries, without an engine.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use super::*;

@@ -1,7 +1,5 @@
 //! Tests of how a lease replica handles each answer from the database. The simulation covers their interleavings.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use super::*;

@@ -1,7 +1,5 @@
 //! Tests of the memory engine, including each kind of append failure.
 
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 use crate::consensus::Append;
 use crate::consensus::applying::tests::limits;

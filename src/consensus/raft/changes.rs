@@ -45,7 +45,6 @@ fn read<M: Message>(data: &[u8]) -> Result<M, String> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use raft::eraftpb::ConfChangeType;

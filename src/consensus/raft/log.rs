@@ -257,7 +257,6 @@ pub(crate) fn from_raft(entry: &Entry) -> LogEntry {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
     use crate::consensus::SnapshotMeta;

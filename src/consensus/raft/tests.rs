@@ -1,7 +1,5 @@
 //! Tests of the raft replica without threads or files, using a rig that performs or drops its outputs.
 
-#![allow(clippy::unwrap_used)]
-
 mod cluster;
 mod group;
 mod recovery;

@@ -1,7 +1,5 @@
 //! Tests of the consensus thread in a cluster: a stalled disk, a flood of writes, and proposals that waited too long.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex};

@@ -1,7 +1,5 @@
 //! Tests of the consensus thread with a real disk and with a failing one.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;

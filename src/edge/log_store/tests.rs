@@ -1,7 +1,5 @@
 //! Tests of the log on a real disk: what is recovered after each step, and after damage at each byte.
 
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 use crate::base::id::{ReplicaId, Term};
 

@@ -1,8 +1,6 @@
 //! Tests of concurrent statements on a real database. One session is paused inside its transaction while another
 //! proceeds; then the first commits or rolls back.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;

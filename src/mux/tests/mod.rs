@@ -1,7 +1,5 @@
 //! Tests of the whole session: what each frame does in each state, limits and times, captured conversations, and
 //! properties over random ones.
-#![allow(clippy::unwrap_used)]
-
 mod flags;
 mod limits;
 mod pair;

@@ -229,7 +229,6 @@ fn age(wall: WallTime, of: &Backup) -> Duration {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -172,8 +172,6 @@ impl Connections {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use std::collections::BTreeMap;
     use std::time::Duration;
 

@@ -1,7 +1,5 @@
 //! Tests of the limits on connections from a load balancer, in numbers too large for real sockets (R8.12, R1.10).
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

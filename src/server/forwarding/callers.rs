@@ -171,7 +171,6 @@ pub(super) fn for_client(settings: &Settings, method: &str, body: Box<[u8]>) -> 
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::super::tests::rig_with;
     use super::*;

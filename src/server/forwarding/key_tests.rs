@@ -1,7 +1,5 @@
 //! Tests of reads at a server that has no key ring yet: the leader answers them, or they wait.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use super::tests::{SECOND, answer, connect, follow, in_flight, rig_with};

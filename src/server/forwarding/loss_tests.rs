@@ -1,7 +1,5 @@
 //! Tests of forwarded calls that are lost more than once.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use super::tests::{SECOND, THIRD, answer, connect, follow, follower, in_flight, lose, read};

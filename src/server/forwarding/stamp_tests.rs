@@ -1,8 +1,6 @@
 //! Tests of writes in this server's own session: they are resent with the same sequence number, and an unknown outcome
 //! is never reported as success or failure.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use super::tests::{SECOND, THIRD, answer, connect, follow, in_flight, lose, rig_with, stamping_follower, write};

@@ -1,7 +1,5 @@
 //! Tests of forwarding from the sender's side. The other server is a yamux session whose replies the test supplies.
 
-#![allow(clippy::unwrap_used)]
-
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,8 +1,6 @@
 //! Tests that the members of a cluster bootstrapped by a build without proofs can be upgraded one by one without losing
 //! a link.
 
-#![allow(clippy::unwrap_used)]
-
 use std::time::Duration;
 
 use super::*;

@@ -1,7 +1,5 @@
 //! Tests of links and bootstrap, with several state machines on a minimal simulated network in virtual time.
 
-#![allow(clippy::unwrap_used)]
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

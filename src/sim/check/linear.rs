@@ -221,7 +221,6 @@ fn describe(spans: &[Span<'_>], placed: &Placed, node: NodeNumber) -> String {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use super::super::super::history::Seen;
     use super::*;

@@ -438,5 +438,4 @@ fn capabilities_in(items: &[Item]) -> Parsed<Vec<String>> {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests;

@@ -424,5 +424,4 @@ impl Acl {
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests;

@@ -1,7 +1,5 @@
 //! Tests of valid and invalid HTTP heads and bodies.
 
-#![allow(clippy::unwrap_used)]
-
 use super::*;
 use proptest::prelude::*;
 

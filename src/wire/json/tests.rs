@@ -1,7 +1,5 @@
 //! Tests of the conversion from msgpack to JSON.
 
-#![allow(clippy::unwrap_used)]
-
 use proptest::prelude::*;
 
 use super::*;

@@ -177,7 +177,6 @@ pub(super) fn shape(bytes: &[u8]) -> std::result::Result<Option<Shape>, &'static
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used)]
 mod tests {
     use proptest::prelude::*;
 

@@ -1,7 +1,5 @@
 //! Tests of valid PROXY headers, split at any offset, and of invalid ones.
 
-#![allow(clippy::unwrap_used)]
-
 use std::net::Ipv6Addr;
 
 use proptest::prelude::*;

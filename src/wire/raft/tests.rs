@@ -1,7 +1,5 @@
 //! Round trips of every frame, split at any offset. Random and corrupted frames are rejected within the limits.
 
-#![allow(clippy::unwrap_used)]
-
 use proptest::collection::vec;
 use proptest::prelude::*;
 

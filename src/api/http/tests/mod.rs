@@ -1,7 +1,5 @@
 //! Tests of the mapping from HTTP requests to calls, and from replies to responses.
 
-#![allow(clippy::unwrap_used)]
-
 mod acl;
 mod agent;
 mod common;

@@ -3,8 +3,6 @@
 //!
 //! This file exceeds 500 lines because it holds the whole harness, which the neighbouring tests share.
 
-#![allow(clippy::unwrap_used)]
-
 mod basics;
 mod changes;
 mod joining;

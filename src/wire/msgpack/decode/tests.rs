@@ -1,7 +1,5 @@
 //! Tests of the input that the decoder accepts and rejects.
 
-#![allow(clippy::unwrap_used)]
-
 use proptest::prelude::*;
 
 use super::*;

@@ -145,9 +145,9 @@ impl Worlds {
         so_far.print("so far");
     }
 
-    /// Shows what happened in the seed that was asked for, if one was.
+    /// Runs the seed in `HOLDFAST_SIM_SEED`, or seed 0, and prints its log.
     pub fn show_one(&self) {
-        let Some(seed) = number("HOLDFAST_SIM_SEED") else { return };
+        let seed = number("HOLDFAST_SIM_SEED").unwrap_or(0);
         let report = World::new(Options { keep_log: true, ..(self.of)(seed) }).run();
         println!("{}", report.log.join("\n"));
         assert!(report.wrongs.is_empty(), "seed {seed}:\n{}", report.wrongs.join("\n"));

@@ -13,5 +13,6 @@ mod docs;
 mod fuzz;
 mod layout;
 mod released_log;
+mod released_paths;
 mod rules;
 mod vectors;

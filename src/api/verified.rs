@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use ring::digest::{SHA256, digest};
 
-use crate::base::lookup::Lookup;
+use crate::base::unordered_map::Lookup;
 
 use super::identity::Said;
 

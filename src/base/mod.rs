@@ -4,20 +4,24 @@
 //! Nothing here reads a clock, a socket, a file or the environment.
 
 pub mod bounded;
+mod compat;
 pub mod crc32c;
+pub(crate) mod encoding;
 mod histogram;
 pub mod host;
 pub mod id;
-#[cfg(feature = "server")]
-pub(crate) mod lookup;
 pub mod metric;
-pub mod nearest;
 pub mod network;
 pub mod rng;
 pub mod secret;
 pub mod slab;
 pub mod sorted;
-pub mod text;
+pub(crate) mod suggest;
 pub mod time;
 pub mod timers;
+#[cfg(feature = "server")]
+pub(crate) mod unordered_map;
 pub(crate) mod uuid;
+
+#[doc(hidden)]
+pub use self::compat::*;

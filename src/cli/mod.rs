@@ -40,7 +40,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::Parser;
 
 use crate::base::host::{not_an_address, split_address};
-use crate::base::{secret, text};
+use crate::base::{encoding, secret};
 use crate::bench;
 use crate::cli::args::{Cli, Command, Global};
 use crate::client;
@@ -207,7 +207,8 @@ pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Failure> {
 /// # Errors
 /// As [`read_bytes`], and fails if the content is not text.
 pub(crate) fn read_input(file: &Path) -> Result<String, Failure> {
-    text::read(read_bytes(file)?).map_err(|wrong| Failure::Usage(format!("{}:{}: {wrong}", file.display(), wrong.line)))
+    encoding::read(read_bytes(file)?)
+        .map_err(|wrong| Failure::Usage(format!("{}:{}: {wrong}", file.display(), wrong.line)))
 }
 
 /// Reads a value from a file, or from standard input for `-`, keeping every byte unchanged.

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::base::nearest::edit_distance;
+use crate::base::suggest::edit_distance;
 use crate::base::time::format_duration;
 
 use super::VARIABLE_BYTES_MAX;

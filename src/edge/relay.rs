@@ -10,8 +10,8 @@ use log::{error, info, warn};
 use mio::Poll;
 
 use crate::api::shares::Shares;
+use crate::base::encoding;
 use crate::base::rng::Rng;
-use crate::base::text;
 use crate::base::time::Clock;
 use crate::config::RelayConfig;
 use crate::server::Server;
@@ -62,7 +62,7 @@ fn read_token(path: &Path) -> Result<Token, String> {
     let mut bytes = Vec::new();
     let read = fs::File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX + 1).read_to_end(&mut bytes));
     let length = read.map_err(|error| wrong(&error.to_string()))?;
-    let text = text::read(bytes).map_err(|error| wrong(&error.to_string()))?;
+    let text = encoding::read(bytes).map_err(|error| wrong(&error.to_string()))?;
     let token = text.trim();
     if token.is_empty() || length as u64 > TOKEN_BYTES_MAX || token.contains(char::is_whitespace) {
         return Err(wrong("must hold a token's secret and nothing else"));

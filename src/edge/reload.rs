@@ -7,7 +7,7 @@ use std::thread;
 
 use rustix::process::geteuid;
 
-use crate::base::text;
+use crate::base::encoding;
 use crate::config::{Config, Overrides};
 use crate::server::port::Reload;
 
@@ -49,7 +49,7 @@ impl ConfigSource {
             Some(path) => {
                 let name = path.display().to_string();
                 let bytes = fs::read(path).map_err(|error| vec![format!("{name}: {error}")])?;
-                let text = text::read(bytes).map_err(|wrong| vec![format!("{name}:{}: {wrong}", wrong.line)])?;
+                let text = encoding::read(bytes).map_err(|wrong| vec![format!("{name}:{}: {wrong}", wrong.line)])?;
                 (name, text)
             }
             None => ("command line".to_owned(), String::new()),

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use crate::api::identity::{base64url, from_base64url};
 use crate::base::crc32c::crc32c;
-use crate::base::{secret, text};
+use crate::base::{encoding, secret};
 use crate::wire::raft::{KeyFile, SecretFile};
 
 use super::files::{unusable, write_whole};
@@ -126,7 +126,7 @@ pub fn given(named: Option<&Path>) -> Result<KeyFile, String> {
 fn read_given(path: &Path) -> Result<KeyFile, String> {
     let shown = secret::path(path);
     let wrong = |error: &dyn std::fmt::Display| format!("cluster.secret_file: {shown}: {error}");
-    let text = text::read(fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
+    let text = encoding::read(fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
     from_text(text.trim()).ok_or_else(|| {
         format!(
             "cluster.secret_file: {shown}: it does not hold a cluster's secret, or not all of it: write into it what \

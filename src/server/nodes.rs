@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::base::id::ConnId;
-use crate::base::lookup::Lookup;
 use crate::base::time::WallTime;
+use crate::base::unordered_map::Lookup;
 
 /// Connections by node, the latest last.
 #[derive(Clone, Debug, Default)]

@@ -128,7 +128,7 @@ fn every_room_keeps_to_its_row() {
         }
         if !EFFECTS.contains(&room) {
             // That one hides the order of its map.
-            let may = |what: &str| (name.as_str(), what) == ("base/lookup.rs", "HashMap");
+            let may = |what: &str| (name.as_str(), what) == ("base/unordered_map.rs", "HashMap");
             for (what, instead) in KERNEL.iter().filter(|(what, _)| code.contains(what) && !may(what)) {
                 wrong.push(format!("{name}: `{what}` in a pure room: {instead}"));
             }

@@ -5,11 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::lookup::Lookup;
 use crate::base::rng::Rng;
 use crate::base::slab::{Key, Slab};
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
+use crate::base::unordered_map::Lookup;
 
 /// The heartbeat timing settings.
 #[derive(Clone, Debug)]

@@ -4,7 +4,7 @@
 //! module reports such a key together with the nearest known one. It never looks at values. Source: Nomad
 //! `acl/policy.go`.
 
-use crate::base::nearest::edit_distance;
+use crate::base::suggest::edit_distance;
 use crate::wire::hcl::{self, Item, Value};
 
 /// Maximum number of misspelt keys in one error message.

@@ -2,7 +2,7 @@
 
 use rustls_pki_types::pem::{PemObject, SectionKind};
 
-use crate::base::text;
+use crate::base::encoding;
 
 use super::{PemError, Wanted, der};
 
@@ -165,7 +165,7 @@ fn check_gap(gap: &[u8], line: usize) -> Result<(), PemError> {
 
 /// The text without its byte-order mark, and as ASCII where it was UTF-16.
 fn plain(bytes: &[u8]) -> Vec<u8> {
-    text::read(bytes.to_vec()).map_or_else(|_| bytes.to_vec(), String::into_bytes)
+    encoding::read(bytes.to_vec()).map_or_else(|_| bytes.to_vec(), String::into_bytes)
 }
 
 fn find(text: &[u8], what: &[u8]) -> Option<usize> {

@@ -22,12 +22,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 mod check;
-#[cfg(test)]
-pub(crate) mod key_tests;
 pub mod keys;
 mod reader;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use crate::base::host::Trusted;
 use crate::base::network::Network;

@@ -67,7 +67,7 @@ mod tests {
 
     use super::*;
     use crate::config::Overrides;
-    use crate::config::key_tests::changes;
+    use crate::config::tests::keys::changes;
 
     /// Keys of a server that are not shown. The advertised addresses are shown as resolved, not as configured.
     const NOT_SHOWN: &[&str] =

@@ -2,6 +2,8 @@
 //!
 //! This file is over 500 lines because it consists of tables of inputs and messages.
 
+pub(crate) mod keys;
+
 use std::time::Duration;
 
 use super::keys::{KEYS, WhenUnset};

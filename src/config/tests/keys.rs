@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::keys::{KEYS, Key, Kind, Later};
-use super::{Config, Overrides};
 use crate::base::time::format_duration;
+use crate::config::keys::{KEYS, Key, Kind, Later};
+use crate::config::{Config, Overrides};
 
 type Lines<'a> = &'a [(&'a str, &'a str)];
 

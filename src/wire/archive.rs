@@ -7,6 +7,8 @@
 //!
 //! Source: Nomad `helper/snapshot`; POSIX.1-1988 (ustar); RFC 1952 (gzip).
 
+mod nomad_rows;
+
 use std::fmt;
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -16,8 +18,6 @@ use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
-
-mod peer;
 
 /// The `Format` value in `meta.json`.
 pub const FORMAT: &str = "holdfast-2";
@@ -176,7 +176,7 @@ pub fn write_with<C: Iterator<Item = Vec<u8>>, R: Iterator<Item = Vec<u8>>>(
     state: impl Fn() -> C,
     rows: impl Fn() -> R,
 ) -> Result<Archive, ArchiveError> {
-    let own = || std::iter::once(peer::header()).chain(state().map(|chunk| peer::own(&chunk)));
+    let own = || std::iter::once(nomad_rows::header()).chain(state().map(|chunk| nomad_rows::own(&chunk)));
     let is_shown = own().map(|piece| piece.len()).sum::<usize>() <= MAX_SHOWN_BYTES;
     let content = || own().chain(is_shown.then(&rows).into_iter().flatten());
     let (mut size, mut state_sum) = (0u64, Context::new(&SHA256));
@@ -400,7 +400,7 @@ impl Files {
         if meta.format == FIRST_FORMAT {
             return Ok((meta, state));
         }
-        let own = peer::own_of(&state).ok_or_else(|| ArchiveError::Read("state is cut short".to_owned()))?;
+        let own = nomad_rows::own_of(&state).ok_or_else(|| ArchiveError::Read("state is cut short".to_owned()))?;
         Ok((meta, own))
     }
 }

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use crate::state::State;
-use crate::state::answers::Answered;
-use crate::state::sessions::Place;
+use crate::state::session::Place;
+use crate::state::session::results::Answered;
 use crate::wire::body::session::WriteStamp;
 use crate::wire::class::OUTCOME_UNKNOWN;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};

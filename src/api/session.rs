@@ -11,7 +11,7 @@ use crate::base::time::format_duration;
 use crate::state::ApplyResult;
 use crate::state::State;
 use crate::state::same_secret_bytes;
-use crate::state::sessions::{MAX_SESSIONS_OF_ONE, Place, Session};
+use crate::state::session::{MAX_SESSIONS_OF_ONE, Place, Session};
 use crate::state::var::VarOutcome;
 use crate::wire::body::query::{GenericRequest, WriteMeta};
 use crate::wire::body::session::{

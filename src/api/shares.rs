@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 use crate::state::State;
-use crate::state::usage::Used;
+use crate::state::var::usage::Used;
 use crate::wire::entry::var::{VarOp, VarOpKind};
 
 use super::answer::{Failure, coded};

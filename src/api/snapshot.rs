@@ -8,7 +8,8 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::state::{State, peer_rows, snapshot};
+use crate::state::State;
+use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{self, Configuration, Meta, Server};
 use crate::wire::body::operator::{SnapshotSaveResponse, WriteOnly};
 use crate::wire::body::query::GenericRequest;
@@ -37,7 +38,7 @@ fn pack(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>
     let args: GenericRequest = arguments(request)?;
     is_here(&args.query.region, args.query.allow_stale, ctx)?;
     may_save(&args.query.auth_token, request, state, ctx)?;
-    let packed = archive::write_with(meta(state, ctx), || snapshot::write(state), || peer_rows::write(state));
+    let packed = archive::write_with(meta(state, ctx), || snapshot::write(state), || nomad_rows::write(state));
     let packed = packed.map_err(|error| error.to_string())?;
     let snapshot_checksum = format!("sha-256={}", STANDARD.encode(packed.sha256));
     let meta = query_meta(ctx, state.index().0);

@@ -18,7 +18,8 @@ use crate::base::time::WallTime;
 use crate::config::Config;
 use crate::server::backups::{Backup, BackupReport, BackupWish};
 use crate::server::restore::look_through;
-use crate::state::{State, peer_rows, snapshot};
+use crate::state::State;
+use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{self, MAX_ARCHIVE_BYTES, Meta};
 
 use super::files::{free_bytes, sync_folder, sync_name, unusable as said};
@@ -170,7 +171,7 @@ impl BackupFolder {
     fn take(&self, found: &Found, state: &State, meta: Meta, at: WallTime) -> Result<(Named, u64), String> {
         self.has_room(0)?;
         let index = meta.index;
-        let packed = archive::write_with(meta, || snapshot::write(state), || peer_rows::write(state));
+        let packed = archive::write_with(meta, || snapshot::write(state), || nomad_rows::write(state));
         let packed = packed.map_err(|error| format!("{}: {error}", self.path.display()))?;
         let bytes: u64 = packed.pieces.iter().map(|piece| piece.len() as u64).sum();
         self.has_room(bytes)?;

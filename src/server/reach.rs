@@ -14,7 +14,7 @@ use crate::base::rng::Rng;
 use crate::base::time::Instant;
 use crate::conn::Conn;
 use crate::state::State;
-use crate::state::answers::Answered;
+use crate::state::session::results::Answered;
 use crate::wire::class::Class;
 
 use super::call_table::{Call, Calls, Origin};

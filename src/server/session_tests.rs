@@ -11,7 +11,7 @@ use crate::base::metric::Id;
 use crate::consensus::{Leadership, Notice};
 use crate::forward::patch::{Patch, patched};
 use crate::state::State;
-use crate::state::sessions::MAX_SESSIONS_OF_ONE;
+use crate::state::session::MAX_SESSIONS_OF_ONE;
 use crate::wire::body::acl::{AclToken, AclTokenUpsertRequest, AclTokenUpsertResponse};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::body::session::{

@@ -6,8 +6,8 @@ use crate::api::outcome::{Finish, Outcome};
 use crate::api::repeat::{self, kept};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
-use crate::state::answers::Answered;
-use crate::state::sessions::Place;
+use crate::state::session::Place;
+use crate::state::session::results::Answered;
 use crate::wire::body::session::WriteStamp;
 use crate::wire::entry::session::SessionStamp;
 

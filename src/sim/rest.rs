@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::base::metric::{Id, Value};
-use crate::state::sessions::Session;
+use crate::state::session::Session;
 
 use super::process::Process;
 use super::site::SiteNumber;

@@ -8,34 +8,19 @@
 //! snapshot bytes, on every server.
 
 pub mod acl;
-pub mod answers;
+mod compat;
 pub mod events;
-mod fences;
 pub mod keyring;
-mod locks;
 mod namespaces;
 pub mod node;
-mod node_pools;
-mod node_rows;
-mod nodes;
 mod operator;
-pub mod peer_rows;
-mod registration;
 mod secret;
 mod section;
-mod sections;
 mod servers;
-mod session_rows;
-pub mod sessions;
+pub(crate) mod session;
 pub mod snapshot;
-mod snapshot_read;
 pub mod table;
-pub mod table_digests;
-pub mod usage;
 pub mod var;
-mod var_rows;
-mod var_writes;
-mod vars;
 pub mod watch;
 
 use std::sync::Arc;
@@ -47,21 +32,24 @@ use crate::base::id::{Index, Term};
 use crate::wire::entry::{Command, Entry};
 
 use self::acl::tokens::AclTables;
-use self::answers::Answered;
 use self::events::Events;
 use self::keyring::{SigningKey, SigningKeys};
 use self::namespaces::Namespaces;
 use self::node::Node;
-use self::node_pools::NodePools;
-use self::nodes::{DrainUpdate, Nodes, StatusUpdate};
+use self::node::pools::NodePools;
+use self::node::table::{DrainUpdate, Nodes, StatusUpdate};
 use self::operator::Operator;
 pub use self::secret::same_secret_bytes;
 use self::servers::Servers;
-use self::sessions::{Place, Sessions};
+use self::session::results::Answered;
+use self::session::{Place, Sessions};
 use self::table::At;
 use self::var::VarOutcome;
-use self::vars::Vars;
+use self::var::table::Vars;
 use self::watch::Touched;
+
+#[doc(hidden)]
+pub use self::compat::*;
 
 /// The replicated state at one log index. Cloning is cheap, and a clone is unaffected by later entries.
 #[derive(Clone, Default)]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::base::metric::Id;
 use crate::base::time::{Instant, SteadyTime, WallTime};
 use crate::consensus::Resolution;
-use crate::state::sessions::Session;
+use crate::state::session::Session;
 use crate::wire::entry::Command;
 
 use super::{Act, Acts, Errand, Moment};

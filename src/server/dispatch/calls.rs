@@ -31,7 +31,7 @@ use crate::server::reach::{Next, reach};
 use crate::server::relay_calls;
 use crate::server::sessions;
 use crate::server::writing::Internal;
-use crate::state::answers::Answered;
+use crate::state::session::results::Answered;
 use crate::wire::class::Class;
 use crate::wire::http::HttpRequest;
 

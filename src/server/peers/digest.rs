@@ -13,7 +13,7 @@ use crate::base::metric::Id;
 use crate::consensus::{self};
 use crate::server::reach::Reach;
 use crate::server::writing::Internal;
-use crate::state::table_digests::differing_tables;
+use crate::state::snapshot::digests::differing_tables;
 use crate::wire::entry::Command;
 
 use super::News;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 use crate::state::ApplyResult;
-use crate::state::sessions::MAX_SERVER_SESSIONS;
+use crate::state::session::MAX_SERVER_SESSIONS;
 use crate::wire::class::Class;
 use crate::wire::entry::Command;
 

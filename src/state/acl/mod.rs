@@ -3,14 +3,14 @@
 //! Secrets are looked up by hash and compared in constant time. Source: Nomad `acl`.
 
 mod blocks;
-pub(in crate::state) mod hashes;
+mod capabilities;
+pub(super) mod hashes;
 mod keys;
 mod one_time;
+mod permissions;
+pub(super) mod rows;
 pub mod rules;
-pub(in crate::state) mod stored;
 pub(super) mod tokens;
-mod verdict;
-mod words;
 
 use std::sync::Arc;
 
@@ -120,7 +120,7 @@ impl Policy {
 }
 
 /// Normalizes an explicit nil to the empty `Raw`, so that a state is the same before and after a snapshot.
-pub(in crate::state) fn settle_nil(value: &mut Raw) {
+pub(super) fn settle_nil(value: &mut Raw) {
     if value.is_nil() {
         *value = Raw::default();
     }

@@ -4,13 +4,13 @@
 //! not serve are validated too, and kept for clients that read the policy. Source: Nomad `acl/policy.go`.
 
 use crate::state::acl::blocks::{blocks, called, failed, labelled};
+use crate::state::acl::capabilities;
 use crate::state::acl::keys;
-use crate::state::acl::verdict::Compiled;
-use crate::state::acl::words;
+use crate::state::acl::permissions::Compiled;
 use crate::wire::hcl::{self, Item, Value};
 use crate::wire::msgpack::{Encoder, Raw};
 
-pub use crate::state::acl::verdict::{Acl, JobCapability, OperatorCapability, VarCapability};
+pub use crate::state::acl::permissions::{Acl, JobCapability, OperatorCapability, VarCapability};
 
 /// Maximum length of a name in bytes.
 const MAX_NAME_BYTES: usize = 128;
@@ -147,12 +147,12 @@ impl Rules {
         if strict && !extra.is_empty() {
             return Err(format!("Invalid or duplicate policy keys: {}", extra.join(", ")));
         }
-        check_policy("agent", &self.agent, words::POLICIES)?;
-        check_policy("node", &self.node, words::POLICIES)?;
+        check_policy("agent", &self.agent, capabilities::POLICIES)?;
+        check_policy("node", &self.node, capabilities::POLICIES)?;
         self.operator.as_mut().map_or(Ok(()), OperatorRule::check_and_expand)?;
-        check_policy("sentinel", &self.sentinel, words::POLICIES)?;
-        check_policy("quota", &self.quota, words::POLICIES)?;
-        check_policy("plugin", &self.plugin, words::PLUGIN_POLICIES)
+        check_policy("sentinel", &self.sentinel, capabilities::POLICIES)?;
+        check_policy("quota", &self.quota, capabilities::POLICIES)?;
+        check_policy("plugin", &self.plugin, capabilities::PLUGIN_POLICIES)
     }
 
     /// Encodes the rules as the API's `RulesJSON`, a msgpack map.
@@ -236,13 +236,13 @@ impl NamespaceRule {
         if !is_name(name, b"-*") {
             return Err(format!("Invalid namespace name: {name:?}"));
         }
-        if !policy.is_empty() && !words::POLICIES.contains(&&**policy) {
+        if !policy.is_empty() && !capabilities::POLICIES.contains(&&**policy) {
             return Err(format!("Invalid namespace policy: {policy:?} in namespace {name:?}"));
         }
-        if let Some(unknown) = unknown(capabilities, words::NAMESPACE_CAPABILITIES) {
+        if let Some(unknown) = unknown(capabilities, capabilities::NAMESPACE_CAPABILITIES) {
             return Err(format!("Invalid namespace capability '{unknown}': in namespace {name:?}"));
         }
-        words::expand_namespace(policy, capabilities);
+        capabilities::expand_namespace(policy, capabilities);
         let Some(paths) = variables else { return Ok(()) };
         if paths.is_empty() {
             return Err(format!("Invalid variable policy: no variable paths in namespace {name}"));
@@ -290,10 +290,10 @@ impl NamedRule {
                 "Invalid variable path {path:?} in namespace {namespace}: cannot start with a leading '/'`"
             ));
         }
-        if let Some(unknown) = unknown(&self.capabilities, words::VARIABLE_CAPABILITIES) {
+        if let Some(unknown) = unknown(&self.capabilities, capabilities::VARIABLE_CAPABILITIES) {
             return Err(format!("Invalid variable capability '{unknown}' in namespace {namespace}"));
         }
-        words::expand_variables(&mut self.capabilities);
+        capabilities::expand_variables(&mut self.capabilities);
         Ok(())
     }
 
@@ -302,13 +302,13 @@ impl NamedRule {
         if !is_name(name, b"-_*") {
             return Err(format!("Invalid node pool name '{name}'"));
         }
-        if !policy.is_empty() && !words::POLICIES.contains(&&**policy) {
+        if !policy.is_empty() && !capabilities::POLICIES.contains(&&**policy) {
             return Err(format!("Invalid node pool policy '{policy}' for '{name}'"));
         }
-        if let Some(unknown) = unknown(capabilities, words::NODE_POOL_CAPABILITIES) {
+        if let Some(unknown) = unknown(capabilities, capabilities::NODE_POOL_CAPABILITIES) {
             return Err(format!("Invalid node pool capability '{unknown}' for '{name}'"));
         }
-        words::expand_node_pool(policy, capabilities);
+        capabilities::expand_node_pool(policy, capabilities);
         Ok(())
     }
 
@@ -317,13 +317,13 @@ impl NamedRule {
         if !is_name(name, b"-*") {
             return Err(format!("Invalid host volume name: {name:?}"));
         }
-        if !policy.is_empty() && !words::POLICIES.contains(&&**policy) {
+        if !policy.is_empty() && !capabilities::POLICIES.contains(&&**policy) {
             return Err(format!("Invalid host volume policy: {policy:?} for {name:?}"));
         }
-        if let Some(unknown) = unknown(capabilities, words::HOST_VOLUME_CAPABILITIES) {
+        if let Some(unknown) = unknown(capabilities, capabilities::HOST_VOLUME_CAPABILITIES) {
             return Err(format!("Invalid host volume capability '{unknown}': for {name:?}"));
         }
-        words::expand_host_volume(policy, capabilities);
+        capabilities::expand_host_volume(policy, capabilities);
         Ok(())
     }
 
@@ -344,13 +344,13 @@ impl OperatorRule {
 
     fn check_and_expand(&mut self) -> Parsed<()> {
         let OperatorRule { policy, capabilities } = self;
-        if !policy.is_empty() && !words::POLICIES.contains(&&**policy) {
+        if !policy.is_empty() && !capabilities::POLICIES.contains(&&**policy) {
             return Err(format!("Invalid operator policy: {policy:?}"));
         }
-        if let Some(unknown) = unknown(capabilities, words::OPERATOR_CAPABILITIES) {
+        if let Some(unknown) = unknown(capabilities, capabilities::OPERATOR_CAPABILITIES) {
             return Err(format!("Invalid operator capability '{unknown}'"));
         }
-        words::expand_operator(policy, capabilities);
+        capabilities::expand_operator(policy, capabilities);
         Ok(())
     }
 }

@@ -2,8 +2,8 @@
 
 use super::vars::*;
 use super::*;
-use crate::state::fences::{Fences, MAX_FENCES, MAX_NAMESPACES};
 use crate::state::var::VarOutcome;
+use crate::state::var::fences::{Fences, MAX_FENCES, MAX_NAMESPACES};
 
 #[test]
 fn whoever_was_overtaken_is_refused() {

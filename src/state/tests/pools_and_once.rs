@@ -3,7 +3,7 @@
 use super::acl::{namespace, owned, policy, refusal, role, token, upsert};
 use super::vars::{all, set};
 use super::*;
-use crate::state::{peer_rows, snapshot};
+use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::body::acl::OneTimeToken;
 use crate::wire::body::node::go_time;
 use crate::wire::body::node_pool::NodePool;
@@ -102,7 +102,7 @@ fn a_one_time_token_is_taken_once_and_before_its_end() {
 fn rows_for_other_readers_are_whole_and_tell_no_secret() {
     let state = full().state;
     let mut kinds = Vec::new();
-    for row in peer_rows::write(&state) {
+    for row in nomad_rows::write(&state) {
         let (kind, value) = row.split_first().unwrap();
         assert!(Decoder::new(value).map().unwrap().unwrap() > 0);
         let mut d = Decoder::new(value);

@@ -3,9 +3,9 @@
 use super::vars::*;
 use super::*;
 use crate::base::crc32c;
-use crate::state::fences::MAX_FENCES;
 use crate::state::section::encode;
 use crate::state::snapshot::{CHUNK_BYTES, SnapshotError, read, write};
+use crate::state::var::fences::MAX_FENCES;
 use crate::wire::entry::var::VarOp;
 
 fn bytes(state: &State) -> Vec<u8> {

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::state::sessions::{MAX_ANSWER_BYTES, MAX_ANSWERS, MAX_SERVER_SESSIONS, MAX_SESSIONS};
+use crate::state::session::{MAX_ANSWER_BYTES, MAX_ANSWERS, MAX_SERVER_SESSIONS, MAX_SESSIONS};
 use crate::wire::body::session::SessionKey;
 use crate::wire::entry::session::{SessionOpen, SessionStamp};
 use crate::wire::entry::var::{Sealed, VarApply, VarOp, VarOpKind};

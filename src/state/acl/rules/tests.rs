@@ -299,11 +299,12 @@ struct Written {
 
 fn written() -> impl Strategy<Value = Written> {
     let words = |from: &'static [&'static str]| prop::collection::vec(prop::sample::select(from), 0..4);
-    let policy = || prop::sample::select(words::POLICIES);
-    let path = ("[a-c*]{1,3}(/[a-c*\"\\\\é]{0,3})?", words(words::VARIABLE_CAPABILITIES));
-    let namespace = ("[a-c*-]{1,4}", policy(), words(words::NAMESPACE_CAPABILITIES), prop::collection::vec(path, 0..4));
+    let policy = || prop::sample::select(capabilities::POLICIES);
+    let path = ("[a-c*]{1,3}(/[a-c*\"\\\\é]{0,3})?", words(capabilities::VARIABLE_CAPABILITIES));
+    let namespace =
+        ("[a-c*-]{1,4}", policy(), words(capabilities::NAMESPACE_CAPABILITIES), prop::collection::vec(path, 0..4));
     let namespaces = prop::collection::vec(namespace, 1..4);
-    let operator = prop::option::of(words(words::OPERATOR_CAPABILITIES));
+    let operator = prop::option::of(words(capabilities::OPERATOR_CAPABILITIES));
     (namespaces, prop::option::of(policy()), operator).prop_map(|(namespaces, node, operator)| Written {
         namespaces,
         node,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::state::State;
-use crate::state::answers::Answered;
 use crate::state::section::{Section, encode, fields, tag};
-use crate::state::sessions::{MAX_ANSWERS, Session};
+use crate::state::session::results::Answered;
+use crate::state::session::{MAX_ANSWERS, Session};
 use crate::wire::entry::session::SessionOpen;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
@@ -15,7 +15,7 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 const FIELDS: usize = 6;
 
 /// The sessions in the order of their ids.
-pub(super) const SECTION: Section = Section {
+pub(in crate::state) const SECTION: Section = Section {
     tag: tag::SESSIONS,
     name: "sessions",
     introduced_with: None,

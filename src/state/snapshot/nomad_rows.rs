@@ -5,7 +5,7 @@
 
 use crate::state::State;
 use crate::state::section::NomadRows;
-use crate::state::sections::SECTIONS;
+use crate::state::snapshot::sections::SECTIONS;
 
 /// Returns all rows, always in the same order.
 pub fn write(state: &State) -> impl Iterator<Item = Vec<u8>> + '_ {

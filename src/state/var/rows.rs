@@ -6,18 +6,18 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::State;
-use crate::state::fences::MAX_FENCES;
 use crate::state::section::{NomadRows, Section, encode, fields, tag};
+use crate::state::var::fences::MAX_FENCES;
+use crate::state::var::table::{Vars, key_of};
 use crate::state::var::{Var, VarLock};
-use crate::state::vars::{Vars, key_of};
 use crate::wire::entry::var::Sealed;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
 /// Number of fields in a variable's row.
-pub(super) const VAR_FIELDS: usize = 9;
+pub(in crate::state) const VAR_FIELDS: usize = 9;
 
 /// Variables in the order of namespace and path.
-pub(super) const VARS: Section = Section {
+pub(in crate::state) const VARS: Section = Section {
     tag: tag::VARS,
     name: "variables",
     introduced_with: None,
@@ -44,7 +44,7 @@ pub(super) const VARS: Section = Section {
 
 /// The global floor, then the namespace floors and the fences of deleted variables, ordered by namespace and path. This
 /// table has no index.
-pub(super) const FENCES: Section = Section {
+pub(in crate::state) const FENCES: Section = Section {
     tag: tag::FENCES,
     name: "fences",
     introduced_with: None,
@@ -118,7 +118,7 @@ fn encode_fence(key: &str, fence: u64, e: &mut Encoder) {
 }
 
 /// Encodes a variable with all its fields.
-pub(super) fn encode_var(var: &Var, e: &mut Encoder) {
+pub(in crate::state) fn encode_var(var: &Var, e: &mut Encoder) {
     e.array(VAR_FIELDS);
     e.str(&var.namespace);
     e.str(&var.path);
@@ -135,7 +135,7 @@ pub(super) fn encode_var(var: &Var, e: &mut Encoder) {
 }
 
 /// Reads what [`encode_var`] wrote, without the list around it.
-pub(super) fn decode_var(d: &mut Decoder<'_>) -> Decoded<Var> {
+pub(in crate::state) fn decode_var(d: &mut Decoder<'_>) -> Decoded<Var> {
     Ok(Var {
         namespace: Msg::decode(d)?,
         path: Msg::decode(d)?,

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::ApplyResult;
 use crate::state::section::fields;
+use crate::state::var::rows::{VAR_FIELDS, decode_var, encode_var};
 use crate::state::var::{Var, VarOutcome};
-use crate::state::var_rows::{VAR_FIELDS, decode_var, encode_var};
 use crate::wire::entry::Command;
 use crate::wire::entry::var::Sealed;
 use crate::wire::msgpack::{Decoder, Encoder, Result as Decoded};
@@ -49,7 +49,7 @@ mod var_kind {
 
 impl Answered {
     /// Encodes a result for storage.
-    pub(super) fn encode(index: Index, command: &Command, result: &ApplyResult, finish: &[u8]) -> Vec<u8> {
+    pub(in crate::state) fn encode(index: Index, command: &Command, result: &ApplyResult, finish: &[u8]) -> Vec<u8> {
         let mut e = Encoder { out: Vec::with_capacity(64 + finish.len()) };
         e.array(4);
         e.u64(index.0);
@@ -63,7 +63,7 @@ impl Answered {
     ///
     /// # Errors
     /// Fails on any other bytes.
-    pub(super) fn decode(bytes: &[u8]) -> Decoded<Answered> {
+    pub(in crate::state) fn decode(bytes: &[u8]) -> Decoded<Answered> {
         let mut d = Decoder::new(bytes);
         fields(&mut d, 4, |d| {
             Ok(Answered { index: Index(d.u64()?), tag: d.u64()?, result: decode_result(d)?, finish: d.bytes()?.into() })

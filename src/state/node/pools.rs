@@ -18,7 +18,7 @@ use crate::wire::msgpack::Msg;
 
 /// The explicitly created node pools.
 #[derive(Clone, Debug, Default)]
-pub(super) struct NodePools {
+pub(in crate::state) struct NodePools {
     table: Table<NodePool>,
 }
 
@@ -35,7 +35,7 @@ impl NodePools {
         });
     }
 
-    pub(super) fn upsert(&mut self, at: At, asked: &[NodePool]) -> Applied {
+    pub(in crate::state) fn upsert(&mut self, at: At, asked: &[NodePool]) -> Applied {
         for one in asked {
             let mut pool = one.clone();
             pool.create_index = self.table.row(&one.name).map_or(at.index.0, |known| known.create_index);
@@ -47,7 +47,7 @@ impl NodePools {
     }
 
     /// Deletes all of the pools, or none.
-    pub(super) fn delete(&mut self, at: At, names: &[String]) -> Applied {
+    pub(in crate::state) fn delete(&mut self, at: At, names: &[String]) -> Applied {
         let names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         if let Some(missing) = names.iter().find(|name| self.table.row(name).is_none()) {
             let why = format!("node pool {missing} not found");
@@ -61,7 +61,7 @@ impl NodePools {
 }
 
 /// Snapshot section of the node pools.
-pub(super) const SECTION: Section = Section {
+pub(in crate::state) const SECTION: Section = Section {
     tag: tag::NODE_POOLS,
     name: "node pools",
     introduced_with: Some(CommandTag::OneTimeTokensExpire),

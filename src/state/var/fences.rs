@@ -12,13 +12,13 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 /// Maximum number of stored fences.
-pub(super) const MAX_FENCES: usize = 65_536;
+pub(in crate::state) const MAX_FENCES: usize = 65_536;
 /// Maximum number of tracked namespaces. Beyond it, a namespace that has only a floor is merged into the global floor.
-pub(super) const MAX_NAMESPACES: usize = 4_096;
+pub(in crate::state) const MAX_NAMESPACES: usize = 4_096;
 
 /// Fences by the keys of variables.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Fences {
+pub(in crate::state) struct Fences {
     by_key: OrdMap<Arc<str>, u64>,
     by_namespace: OrdMap<Arc<str>, OfNamespace>,
     /// The namespaces of `by_namespace`, ordered by their number of fences.
@@ -41,17 +41,17 @@ fn namespace_of(key: &str) -> &str {
 
 impl Fences {
     /// Returns the fence of a path that has no variable.
-    pub(super) fn of(&self, key: &str) -> u64 {
+    pub(in crate::state) fn of(&self, key: &str) -> u64 {
         self.by_key.get(key).copied().unwrap_or_else(|| self.floor_of(namespace_of(key)))
     }
 
     /// Returns the lowest fence that a path without a variable can have in this namespace.
-    pub(super) fn floor_of(&self, namespace: &str) -> u64 {
+    pub(in crate::state) fn floor_of(&self, namespace: &str) -> u64 {
         self.by_namespace.get(namespace).map_or(0, |of| of.floor).max(self.floor)
     }
 
     /// Records the fence of a deleted variable.
-    pub(super) fn keep(&mut self, key: Arc<str>, fence: u64) {
+    pub(in crate::state) fn keep(&mut self, key: Arc<str>, fence: u64) {
         if fence <= self.of(&key) {
             return;
         }
@@ -66,7 +66,7 @@ impl Fences {
     }
 
     /// Removes a fence because the variable exists again and has the fence in its row.
-    pub(super) fn forget(&mut self, key: &str) {
+    pub(in crate::state) fn forget(&mut self, key: &str) {
         // A map that others share is copied even where nothing is removed.
         if !self.by_key.contains_key(key) {
             return;
@@ -78,7 +78,7 @@ impl Fences {
 
     /// Removes a namespace's fences and floor, after an operator has declared that no holder of an old lock writes
     /// there any more. `*` resets the global floor.
-    pub(super) fn forget_all_of(&mut self, namespace: &str) {
+    pub(in crate::state) fn forget_all_of(&mut self, namespace: &str) {
         if namespace == "*" {
             self.floor = 0;
         }
@@ -90,19 +90,19 @@ impl Fences {
     }
 
     /// Returns the global floor.
-    pub(super) fn floor(&self) -> u64 {
+    pub(in crate::state) fn floor(&self) -> u64 {
         self.floor
     }
 
     /// Raises the global floor.
-    pub(super) fn raise_floor(&mut self, floor: u64) {
+    pub(in crate::state) fn raise_floor(&mut self, floor: u64) {
         self.floor = self.floor.max(floor);
         let names: Vec<Arc<str>> = self.by_namespace.keys().cloned().collect();
         names.iter().for_each(|name| self.raise_floor_of(name, 0));
     }
 
     /// Raises a namespace's floor, and drops the fences that it or the global floor makes redundant.
-    pub(super) fn raise_floor_of(&mut self, namespace: &str, floor: u64) {
+    pub(in crate::state) fn raise_floor_of(&mut self, namespace: &str, floor: u64) {
         let of_all = self.floor;
         let mut needless = Vec::new();
         self.change(namespace, |of| {
@@ -140,12 +140,12 @@ impl Fences {
     }
 
     /// Returns the number of stored fences.
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::state) fn len(&self) -> usize {
         self.by_key.len()
     }
 
     /// Returns the namespace floors and the fences in key order. A floor's key has an empty path.
-    pub(super) fn all(&self) -> impl Iterator<Item = (Arc<str>, u64)> {
+    pub(in crate::state) fn all(&self) -> impl Iterator<Item = (Arc<str>, u64)> {
         self.by_namespace.iter().flat_map(|(name, of)| {
             let (from, to) = (format!("{name}\0"), format!("{name}\u{1}"));
             let floor = (of.floor > 0).then(|| (Arc::from(&*from), of.floor));
@@ -165,7 +165,7 @@ impl Fences {
 
     /// Panics unless the maps are consistent and hold nothing redundant.
     #[cfg(test)]
-    pub(super) fn check_invariants(&self) {
+    pub(in crate::state) fn check_invariants(&self) {
         assert!(self.len() <= MAX_FENCES && self.by_namespace.len() <= MAX_NAMESPACES + 1);
         let mut count = 0;
         for (name, of) in &self.by_namespace {

@@ -6,6 +6,13 @@
 //! **Invariants:** the deadline index has exactly the held locks; a variable's fence never decreases, even if the
 //! variable is deleted and created again.
 
+pub(super) mod fences;
+mod locks;
+pub(super) mod rows;
+pub(super) mod table;
+pub(crate) mod usage;
+mod writes;
+
 use std::borrow::Cow;
 use std::fmt::Write;
 use std::sync::Arc;

@@ -13,33 +13,33 @@ use imbl::OrdMap;
 
 use crate::base::id::Index;
 use crate::state::events::{Event, Payload, TOPIC_VARIABLE, VARIABLE_UPDATED};
-use crate::state::fences::Fences;
-use crate::state::locks::Locks;
 use crate::state::table::{At, Table};
-use crate::state::usage::{Usage, Used};
+use crate::state::var::fences::Fences;
+use crate::state::var::locks::Locks;
+use crate::state::var::usage::{Usage, Used};
 use crate::state::var::{DueLock, Var};
 use crate::state::{Applied, State};
 use crate::wire::entry::var::Sealed;
 
 /// Variables, their locks' deadlines, and the fences of those that were removed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Vars {
-    pub(super) table: Table<Var>,
-    pub(super) locks: Locks,
-    pub(super) fences: Fences,
+pub(in crate::state) struct Vars {
+    pub(in crate::state) table: Table<Var>,
+    pub(in crate::state) locks: Locks,
+    pub(in crate::state) fences: Fences,
     pub(super) sealing: SealingKeys,
-    pub(super) usage: Usage,
+    pub(in crate::state) usage: Usage,
 }
 
 /// Number of variables encrypted under each keyring key.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SealingKeys {
+pub(in crate::state) struct SealingKeys {
     counts: OrdMap<Arc<str>, u64>,
 }
 
 impl SealingKeys {
     /// Counts another variable under a key. Returns the shared copy of the key's ID.
-    pub(super) fn add(&mut self, id: &Arc<str>) -> Arc<str> {
+    pub(in crate::state) fn add(&mut self, id: &Arc<str>) -> Arc<str> {
         if let Some((known, count)) = self.counts.get_key_value_mut(&**id) {
             *count += 1;
             return Arc::clone(known);
@@ -73,7 +73,7 @@ thread_local! {
 }
 
 /// Returns the key of a row. Namespaces and paths contain no NUL, so keys sort by namespace and then path.
-pub(super) fn key_of(namespace: &str, path: &str) -> String {
+pub(in crate::state) fn key_of(namespace: &str, path: &str) -> String {
     let mut key = String::with_capacity(namespace.len() + 1 + path.len());
     write_key(&mut key, namespace, path);
     key
@@ -96,7 +96,7 @@ pub(super) fn with_key<T>(namespace: &str, path: &str, work: impl FnOnce(&str) -
 }
 
 impl Vars {
-    pub(super) fn row(&self, namespace: &str, path: &str) -> Option<&Arc<Var>> {
+    pub(in crate::state) fn row(&self, namespace: &str, path: &str) -> Option<&Arc<Var>> {
         with_key(namespace, path, |key| self.table.row(key))
     }
 
@@ -107,7 +107,7 @@ impl Vars {
     }
 
     /// Returns the items to store when `new` replaces `old`, and updates the counts per key.
-    pub(super) fn sealed(&mut self, old: Option<&Sealed>, new: Option<&Sealed>) -> Option<Sealed> {
+    pub(in crate::state) fn sealed(&mut self, old: Option<&Sealed>, new: Option<&Sealed>) -> Option<Sealed> {
         let key_id = match (old, new) {
             (Some(old), Some(new)) if old.key_id == new.key_id => Some(Arc::clone(&old.key_id)),
             _ => {
@@ -130,14 +130,14 @@ impl Vars {
     }
 
     /// Replaces an existing row.
-    pub(super) fn replace(&mut self, at: At, key: &str, row: Arc<Var>, applied: &mut Applied) {
+    pub(in crate::state) fn replace(&mut self, at: At, key: &str, row: Arc<Var>, applied: &mut Applied) {
         note(&row, false, applied);
         self.replace_unseen(key, row);
         self.table.touch(at.index);
     }
 
     /// Adds a row.
-    pub(super) fn insert(&mut self, at: At, key: &str, row: Arc<Var>, applied: &mut Applied) {
+    pub(in crate::state) fn insert(&mut self, at: At, key: &str, row: Arc<Var>, applied: &mut Applied) {
         note(&row, false, applied);
         self.fences.forget(key);
         self.usage.change(None, Some(&row));
@@ -145,7 +145,7 @@ impl Vars {
     }
 
     /// Removes a row that holds no lock; its fence stays.
-    pub(super) fn remove(&mut self, at: At, key: &str, fence: u64, applied: &mut Applied) {
+    pub(in crate::state) fn remove(&mut self, at: At, key: &str, fence: u64, applied: &mut Applied) {
         let kept = self.table.key(key).map(Arc::clone);
         let (Some(removed), Some(kept)) = (self.table.remove(at.index, key), kept) else { return };
         if let Some(sealed) = &removed.sealed {
@@ -157,14 +157,14 @@ impl Vars {
     }
 
     /// Discards the fences of a namespace's deleted variables.
-    pub(super) fn forget_fences(&mut self, namespace: &str) -> Applied {
+    pub(in crate::state) fn forget_fences(&mut self, namespace: &str) -> Applied {
         self.fences.forget_all_of(namespace);
         Applied::default()
     }
 
     /// Caps every row's indexes at `most` and sets the table's index to it. Fences are kept: they may exceed the index
     /// of a later lock acquisition, which accounts for that.
-    pub(super) fn lower_indexes(&mut self, most: Index) {
+    pub(in crate::state) fn lower_indexes(&mut self, most: Index) {
         self.table.lower(most, |var| {
             let (create_index, modify_index) = (var.create_index.min(most.0), var.modify_index.min(most.0));
             let is_low = (create_index, modify_index) == (var.create_index, var.modify_index);
@@ -174,7 +174,7 @@ impl Vars {
 
     /// Panics unless all derived data matches the rows.
     #[cfg(test)]
-    pub(super) fn check_invariants(&self) {
+    pub(in crate::state) fn check_invariants(&self) {
         let mut counts: OrdMap<Arc<str>, u64> = OrdMap::new();
         let mut locked = Vec::new();
         let mut used: OrdMap<Arc<str>, Used> = OrdMap::new();

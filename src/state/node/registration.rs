@@ -22,18 +22,18 @@ type Texts<'a> = Vec<(&'a [u8], &'a [u8])>;
 
 /// The node in a Node.Register request.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Registration<'a> {
-    pub(super) id: &'a str,
-    pub(super) secret_id: &'a str,
-    pub(super) name: &'a str,
+pub(in crate::state) struct Registration<'a> {
+    pub(in crate::state) id: &'a str,
+    pub(in crate::state) secret_id: &'a str,
+    pub(in crate::state) name: &'a str,
     pub(super) datacenter: &'a str,
-    pub(super) node_pool: &'a str,
-    pub(super) node_class: &'a str,
-    pub(super) http_addr: &'a str,
-    pub(super) status: &'a str,
-    pub(super) status_description: &'a str,
-    pub(super) eligibility: &'a str,
-    pub(super) identity_signing_key_id: &'a str,
+    pub(in crate::state) node_pool: &'a str,
+    pub(in crate::state) node_class: &'a str,
+    pub(in crate::state) http_addr: &'a str,
+    pub(in crate::state) status: &'a str,
+    pub(in crate::state) status_description: &'a str,
+    pub(in crate::state) eligibility: &'a str,
+    pub(in crate::state) identity_signing_key_id: &'a str,
     attributes: Texts<'a>,
     meta: Texts<'a>,
     rest: BTreeMap<(usize, &'a str), &'a [u8]>,
@@ -45,7 +45,7 @@ impl<'a> Registration<'a> {
     /// # Errors
     /// Fails on anything but a map with string keys, a known field of the wrong type, nesting deeper than
     /// [`MAX_FIELD_DEPTH`], a value without a JSON form, or bytes after the map.
-    pub(super) fn read(node: &'a [u8]) -> Result<Registration<'a>> {
+    pub(in crate::state) fn read(node: &'a [u8]) -> Result<Registration<'a>> {
         let mut d = Decoder::new(node);
         let len = d.map()?.ok_or_else(|| d.error("a node is a map"))?;
         let mut read = Registration::default();
@@ -92,7 +92,7 @@ impl<'a> Registration<'a> {
     }
 
     /// Returns the encoded fields that the server does not own, and their number.
-    pub(super) fn rest(&self) -> (Arc<[u8]>, usize) {
+    pub(in crate::state) fn rest(&self) -> (Arc<[u8]>, usize) {
         let rest = shared(|e| {
             for ((_, key), value) in &self.rest {
                 e.str(key);
@@ -103,7 +103,7 @@ impl<'a> Registration<'a> {
     }
 
     /// Returns the agent's version, or an empty string if it sent none.
-    pub(super) fn version(&self) -> &'a str {
+    pub(in crate::state) fn version(&self) -> &'a str {
         let found = self.attributes.iter().find(|(name, _)| *name == b"nomad.version");
         found.and_then(|(_, version)| str::from_utf8(version).ok()).unwrap_or_default()
     }
@@ -115,7 +115,7 @@ impl<'a> Registration<'a> {
     }
 
     /// Hashes the fields that schedulers compare. Nodes that differ only in `unique.` keys get the same hash.
-    pub(super) fn computed_class(&self) -> Arc<str> {
+    pub(in crate::state) fn computed_class(&self) -> Arc<str> {
         let mut hash = Fnv::default();
         hash.text(self.datacenter.as_bytes());
         hash.text(self.node_class.as_bytes());

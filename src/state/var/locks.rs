@@ -8,8 +8,8 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::state::secret::same_secret;
 use crate::state::table::At;
+use crate::state::var::table::{Vars, key_of};
 use crate::state::var::{Var, VarLock};
-use crate::state::vars::{Vars, key_of};
 use crate::state::{Applied, ApplyResult};
 use crate::wire::entry::var::{LockName, Resealed};
 
@@ -20,14 +20,14 @@ pub(super) const NO_LOCK: &str = "variable doesn't hold a lock";
 
 /// The held locks and the time at which each is due: its deadline plus its delay.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Locks {
+pub(in crate::state) struct Locks {
     by_key: OrdMap<Arc<str>, i64>,
     by_due: OrdSet<(i64, Arc<str>)>,
 }
 
 impl Locks {
     /// Records when the lock of a variable is due.
-    pub(super) fn put(&mut self, key: Arc<str>, due: i64) {
+    pub(in crate::state) fn put(&mut self, key: Arc<str>, due: i64) {
         if let Some(before) = self.by_key.insert(Arc::clone(&key), due) {
             if before == due {
                 return;
@@ -38,19 +38,19 @@ impl Locks {
     }
 
     /// Removes the lock of a variable from the index.
-    pub(super) fn remove(&mut self, key: &str) {
+    pub(in crate::state) fn remove(&mut self, key: &str) {
         if let Some((key, due)) = self.by_key.remove_with_key(key) {
             self.by_due.remove(&(due, key));
         }
     }
 
     /// Returns the keys of the locked variables, in order.
-    pub(super) fn keys(&self) -> impl Iterator<Item = &Arc<str>> {
+    pub(in crate::state) fn keys(&self) -> impl Iterator<Item = &Arc<str>> {
         self.by_key.keys()
     }
 
     /// Returns the number of held locks.
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::state) fn len(&self) -> usize {
         self.by_key.len()
     }
 
@@ -60,13 +60,13 @@ impl Locks {
     }
 
     /// Returns the keys of the locks that are due at `unix_nanos`, earliest first.
-    pub(super) fn due(&self, unix_nanos: i64) -> impl Iterator<Item = &Arc<str>> {
+    pub(in crate::state) fn due(&self, unix_nanos: i64) -> impl Iterator<Item = &Arc<str>> {
         self.by_due.iter().take_while(move |(due, _)| *due <= unix_nanos).map(|(_, key)| key)
     }
 
     /// Panics unless exactly these are held.
     #[cfg(test)]
-    pub(super) fn check_invariants(&self, locked: &[(String, i64)]) {
+    pub(in crate::state) fn check_invariants(&self, locked: &[(String, i64)]) {
         let held: Vec<_> = self.by_key.iter().map(|(key, due)| (key.to_string(), *due)).collect();
         assert_eq!(held, locked);
         let by_due: OrdSet<_> = self.by_key.iter().map(|(key, due)| (*due, Arc::clone(key))).collect();
@@ -76,7 +76,7 @@ impl Locks {
 
 impl VarLock {
     /// Returns the time at which the lock is due for release, in nanoseconds since the Unix epoch.
-    pub(super) fn due(&self) -> i64 {
+    pub(in crate::state) fn due(&self) -> i64 {
         self.deadline.saturating_add(self.delay.max(0))
     }
 }
@@ -88,7 +88,7 @@ impl Var {
     }
 
     /// Returns the name of the variable's lock, if it is locked.
-    pub(super) fn lock_name(&self) -> Option<LockName> {
+    pub(in crate::state) fn lock_name(&self) -> Option<LockName> {
         let lock_id = self.lock.as_ref()?.id.to_string();
         Some(LockName { namespace: Arc::clone(&self.namespace), path: Arc::clone(&self.path), lock_id })
     }
@@ -104,7 +104,14 @@ impl Vars {
     }
 
     /// Releases a variable's lock regardless of its holder. The items and ModifyTime do not change (as in Nomad 2.0.5).
-    pub(super) fn unlock(&mut self, at: At, key: &str, var: &Var, fence: u64, applied: &mut Applied) -> Arc<Var> {
+    pub(in crate::state) fn unlock(
+        &mut self,
+        at: At,
+        key: &str,
+        var: &Var,
+        fence: u64,
+        applied: &mut Applied,
+    ) -> Arc<Var> {
         let row = Arc::new(Var { lock: None, fence, modify_index: at.index.0, ..var.clone() });
         self.note_lock(key, None);
         self.replace(at, key, Arc::clone(&row), applied);
@@ -114,7 +121,7 @@ impl Vars {
     /// Applies Variables.RenewLock. Refusals have Nomad's error texts.
     ///
     /// A lock cannot be renewed after its deadline, although it stays held until its delay has passed.
-    pub(super) fn renew(&mut self, at: At, name: &LockName) -> Applied {
+    pub(in crate::state) fn renew(&mut self, at: At, name: &LockName) -> Applied {
         let key = key_of(&name.namespace, &name.path);
         let Some(var) = self.table.row(&key) else { return refused("RPC Error:: 404,variable doesn't exist") };
         let Some(lock) = &var.lock else { return refused("RPC Error:: 409,variable doesn't hold a lock") };
@@ -128,7 +135,7 @@ impl Vars {
     }
 
     /// Releases the locks that are due. Skips any that has since been renewed, released or acquired by another holder.
-    pub(super) fn expire(&mut self, at: At, names: &[LockName]) -> Applied {
+    pub(in crate::state) fn expire(&mut self, at: At, names: &[LockName]) -> Applied {
         let mut applied = Applied::default();
         for name in names {
             let key = key_of(&name.namespace, &name.path);
@@ -143,7 +150,7 @@ impl Vars {
 
     /// Gives every lock holder at least `grace` nanoseconds to find the new leader. A lock is extended only once
     /// between renewals, so that rapid leader changes cannot keep a dead holder's lock alive (R8.3).
-    pub(super) fn grace(&mut self, at: At, grace: i64) -> Applied {
+    pub(in crate::state) fn grace(&mut self, at: At, grace: i64) -> Applied {
         let least = at.time_unix_nanos.saturating_add(grace);
         let keys: Vec<Arc<str>> = self.locks.keys().cloned().collect();
         for key in keys {
@@ -157,7 +164,7 @@ impl Vars {
     }
 
     /// Releases a lock immediately, regardless of its holder (R8.10).
-    pub(super) fn break_lock(&mut self, at: At, namespace: &str, path: &str) -> Applied {
+    pub(in crate::state) fn break_lock(&mut self, at: At, namespace: &str, path: &str) -> Applied {
         let key = key_of(namespace, path);
         let Some(var) = self.table.row(&key).cloned() else { return refused(NO_VARIABLE) };
         if var.lock.is_none() {
@@ -170,7 +177,7 @@ impl Vars {
 
     /// Replaces the items of variables with re-encrypted ones, skipping any variable that has been written since.
     /// Clients see no change.
-    pub(super) fn reseal(&mut self, items: &[Resealed]) -> Applied {
+    pub(in crate::state) fn reseal(&mut self, items: &[Resealed]) -> Applied {
         for item in items {
             let key = key_of(&item.namespace, &item.path);
             let Some(var) = self.table.row(&key).filter(|var| var.modify_index == item.modify_index) else { continue };

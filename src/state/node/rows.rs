@@ -9,7 +9,7 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 const FIELDS: usize = 23;
 
 /// The nodes in ID order.
-pub(super) const SECTION: Section = Section {
+pub(in crate::state) const SECTION: Section = Section {
     tag: tag::NODES,
     name: "nodes",
     introduced_with: None,

@@ -2,6 +2,11 @@
 //!
 //! Source: Nomad `nomad/structs/structs.go`.
 
+pub(super) mod pools;
+mod registration;
+pub(super) mod rows;
+pub(super) mod table;
+
 use std::sync::Arc;
 
 use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent};

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::state::locks::{NO_LOCK, NO_VARIABLE, without_items};
 use crate::state::table::At;
+use crate::state::var::locks::{NO_LOCK, NO_VARIABLE, without_items};
+use crate::state::var::table::{Vars, with_key};
 use crate::state::var::{Var, VarLock, VarOutcome};
-use crate::state::vars::{Vars, with_key};
 use crate::state::watch::Touched;
 use crate::state::{Applied, ApplyResult};
 use crate::wire::entry::var::{VarOp, VarOpKind};
@@ -30,7 +30,7 @@ struct Write<'a> {
 
 impl Vars {
     /// Applies all of the writes or none, and returns the outcome of each. Each write sees the earlier ones.
-    pub(super) fn write_all(&mut self, at: At, ops: &[VarOp]) -> Applied {
+    pub(in crate::state) fn write_all(&mut self, at: At, ops: &[VarOp]) -> Applied {
         let mut applied = Applied::default();
         // A write that is refused has changed nothing by itself.
         let before = (ops.len() > 1).then(|| self.clone());

@@ -9,8 +9,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::state::acl::capabilities;
 use crate::state::acl::rules::Rules;
-use crate::state::acl::words;
 
 /// A capability on a variable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,7 +100,7 @@ fn namespace_bits(word: &str) -> Bits {
     match word {
         "list-jobs" => SEES | JobCapability::ListJobs.bit(),
         "read-job" => SEES | JobCapability::ReadJob.bit(),
-        words::DENY => DENY,
+        capabilities::DENY => DENY,
         _ => SEES,
     }
 }
@@ -110,7 +110,7 @@ fn node_pool_bits(word: &str) -> Bits {
         "read" => READ,
         "write" => WRITE,
         "delete" => DESTROY,
-        words::DENY => DENY,
+        capabilities::DENY => DENY,
         _ => 0,
     }
 }
@@ -122,7 +122,7 @@ fn variable_bits(word: &str) -> Bits {
         "write" => WRITE,
         "destroy" => DESTROY,
         "lock-read" => LOCK_READ,
-        words::DENY => DENY,
+        capabilities::DENY => DENY,
         _ => 0,
     }
 }
@@ -134,7 +134,7 @@ fn operator_bits(word: &str) -> Bits {
         "keyring-read" => OperatorCapability::KeyringRead.bit(),
         "keyring-rotate" => OperatorCapability::KeyringRotate.bit(),
         "keyring-delete" => OperatorCapability::KeyringDelete.bit(),
-        words::DENY => DENY,
+        capabilities::DENY => DENY,
         _ => 0,
     }
 }
@@ -247,7 +247,7 @@ impl Level {
         match word {
             Some("read") => Level::Read,
             Some("write") => Level::Write,
-            Some(words::DENY) => Level::Deny,
+            Some(capabilities::DENY) => Level::Deny,
             _ => Level::Nothing,
         }
     }

@@ -40,13 +40,13 @@ impl SubAssign for Used {
 
 /// Usage of each namespace that has variables.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Usage {
+pub(in crate::state) struct Usage {
     pub(super) by_namespace: OrdMap<Arc<str>, Used>,
 }
 
 impl Usage {
     /// Accounts for a row that is added, removed or replaced.
-    pub(super) fn change(&mut self, old: Option<&Var>, new: Option<&Var>) {
+    pub(in crate::state) fn change(&mut self, old: Option<&Var>, new: Option<&Var>) {
         let Some(namespace) = new.or(old).map(|var| &var.namespace) else { return };
         let (less, more) = (old.map(Used::of).unwrap_or_default(), new.map(Used::of).unwrap_or_default());
         if less == more {

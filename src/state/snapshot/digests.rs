@@ -2,8 +2,8 @@
 
 use ring::digest::{Context, SHA256};
 
-use super::State;
 use super::sections::SECTIONS;
+use crate::state::State;
 
 /// Size of a table's digest: the first half of a SHA-256 hash.
 const DIGEST_BYTES: usize = 16;

@@ -1,17 +1,17 @@
 //! Incremental snapshot reader, which buffers at most one chunk and one row.
 //!
-//! The counterpart of [`snapshot`](super::snapshot). Never uses a length whose checksum is wrong.
+//! The counterpart of [`snapshot`](crate::state::snapshot). Never uses a length whose checksum is wrong.
 
 use std::collections::VecDeque;
 
 use crate::base::crc32c::crc32c;
 use crate::base::id::Index;
 use crate::state::section::{Section, fields};
-use crate::state::sections::{MAX_SECTIONS, SECTIONS};
+use crate::state::snapshot::sections::{MAX_SECTIONS, SECTIONS};
 use crate::state::snapshot::{
     CHUNK_BYTES, FIRST_FIELDS, HEAD_BYTES, KIND_DATA, KIND_END, MAGIC, SNAPSHOT_VERSION, SUM_BYTES, SectionHead,
 };
-use crate::state::{State, keyring, node_rows};
+use crate::state::{State, keyring, node};
 use crate::wire::msgpack::{DecodeError, Decoder, Result as Decoded, Scan, Scanner};
 
 /// An error reading a snapshot.
@@ -53,7 +53,7 @@ impl std::fmt::Display for SnapshotError {
 
 impl std::error::Error for SnapshotError {}
 
-/// Reads a complete snapshot: the concatenated chunks of [`write()`](super::snapshot::write).
+/// Reads a complete snapshot: the concatenated chunks of [`write()`](super::write).
 ///
 /// # Errors
 /// Fails if the bytes are damaged, truncated, followed by others, or from a later build.
@@ -228,7 +228,7 @@ impl StateReader {
         self.state.index = head.index;
         self.state.time_unix_nanos = head.time_unix_nanos;
         let mut coming = VecDeque::from([
-            Coming { section: &node_rows::SECTION, rows: head.nodes, index: head.nodes_index },
+            Coming { section: &node::rows::SECTION, rows: head.nodes, index: head.nodes_index },
             Coming { section: &keyring::SECTION, rows: head.keys, index: head.keys_index },
         ]);
         for said in &head.sections {

@@ -6,13 +6,16 @@
 //! **Invariants:** a session stores no result that its owner has acknowledged; the byte counts match the stored
 //! results; every session is in the time index once, no later than its deadline; the counts by owner are exact.
 
+pub(crate) mod results;
+pub(super) mod rows;
+
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
 use crate::base::id::Index;
-use crate::state::answers::Answered;
 use crate::state::secret::same_secret_bytes;
+use crate::state::session::results::Answered;
 use crate::state::table::At;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::class::{SESSION_EXPIRED, SESSION_FULL};

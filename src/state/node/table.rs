@@ -12,8 +12,8 @@ use smallvec::smallvec;
 
 use crate::base::id::Index;
 use crate::state::events::{self, Event};
+use crate::state::node::registration::Registration;
 use crate::state::node::{MAX_EVENTS, Node, NodeStatus};
-use crate::state::registration::Registration;
 use crate::state::secret::{SecretIndex, same_secret};
 use crate::state::table::{At, Table};
 use crate::state::watch::WatchKey;
@@ -42,54 +42,54 @@ impl At {
 }
 
 /// Parameters of a status update.
-pub(super) struct StatusUpdate<'a> {
-    pub(super) status: &'a str,
-    pub(super) event: Option<&'a NodeEvent>,
+pub(in crate::state) struct StatusUpdate<'a> {
+    pub(in crate::state) status: &'a str,
+    pub(in crate::state) event: Option<&'a NodeEvent>,
     /// Seconds since the Unix epoch; 0 for the entry's time.
-    pub(super) updated_at: i64,
-    pub(super) identity_signing_key_id: &'a str,
-    pub(super) expected_modify_index: Option<u64>,
+    pub(in crate::state) updated_at: i64,
+    pub(in crate::state) identity_signing_key_id: &'a str,
+    pub(in crate::state) expected_modify_index: Option<u64>,
 }
 
 /// Parameters of a drain update.
-pub(super) struct DrainUpdate<'a> {
-    pub(super) strategy: Option<&'a DrainStrategy>,
-    pub(super) mark_eligible: bool,
-    pub(super) meta: &'a BTreeMap<String, String>,
-    pub(super) accessor_id: &'a str,
+pub(in crate::state) struct DrainUpdate<'a> {
+    pub(in crate::state) strategy: Option<&'a DrainStrategy>,
+    pub(in crate::state) mark_eligible: bool,
+    pub(in crate::state) meta: &'a BTreeMap<String, String>,
+    pub(in crate::state) accessor_id: &'a str,
 }
 
 /// The nodes, with an index by secret.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Nodes {
+pub(in crate::state) struct Nodes {
     table: Table<Node>,
     secrets: SecretIndex,
 }
 
 impl Nodes {
-    pub(super) fn table(&self) -> &Table<Node> {
+    pub(in crate::state) fn table(&self) -> &Table<Node> {
         &self.table
     }
 
-    pub(super) fn by_secret(&self, secret_id: &str) -> Option<&Arc<Node>> {
+    pub(in crate::state) fn by_secret(&self, secret_id: &str) -> Option<&Arc<Node>> {
         let candidates = self.secrets.candidates(secret_id).iter();
         candidates.filter_map(|id| self.table.row(id)).find(|node| same_secret(&node.secret_id, secret_id))
     }
 
     /// Inserts a node read from a snapshot.
-    pub(super) fn restore(&mut self, node: Node) {
+    pub(in crate::state) fn restore(&mut self, node: Node) {
         self.secrets.add(&node.secret_id, &node.id);
         // A node's own index may be below that of the table, which is restored apart.
         self.table.put(Index(node.modify_index), Arc::clone(&node.id), Arc::new(node));
     }
 
     /// Sets the table's index from a snapshot.
-    pub(super) fn restore_index(&mut self, index: Index) {
+    pub(in crate::state) fn restore_index(&mut self, index: Index) {
         self.table.touch(index);
     }
 
     /// Caps every node's indexes at `most` and sets the table's index to it.
-    pub(super) fn lower_indexes(&mut self, most: Index) {
+    pub(in crate::state) fn lower_indexes(&mut self, most: Index) {
         let most_of = |node: &Node| {
             let own = [node.modify_index, node.last_missed_heartbeat_index, node.last_alloc_update_index];
             let events = node.events.iter().map(|event| event.create_index).max();
@@ -116,7 +116,7 @@ impl Nodes {
     }
 
     /// Applies Node.Register: adds a node or updates a known one.
-    pub(super) fn register(&mut self, at: At, node: &[u8]) -> Applied {
+    pub(in crate::state) fn register(&mut self, at: At, node: &[u8]) -> Applied {
         let said = match Registration::read(node) {
             Ok(said) => said,
             Err(error) => return refused(format!("node is malformed: {error}")),
@@ -139,7 +139,7 @@ impl Nodes {
     }
 
     /// Applies Node.UpdateStatus, for a heartbeat that changes something or for a missed one.
-    pub(super) fn update_status(&mut self, at: At, id: &str, update: &StatusUpdate<'_>) -> Applied {
+    pub(in crate::state) fn update_status(&mut self, at: At, id: &str, update: &StatusUpdate<'_>) -> Applied {
         let Some(stored) = self.table.row(id) else { return refused(NOT_FOUND) };
         let Some(status) = NodeStatus::from_word(update.status) else { return refused("invalid status for node") };
         if update.expected_modify_index.is_some_and(|expected| expected != stored.modify_index) {
@@ -166,7 +166,7 @@ impl Nodes {
     }
 
     /// Applies Node.Deregister and Node.BatchDeregister: removes all of the nodes, or none.
-    pub(super) fn deregister(&mut self, at: At, ids: &[String]) -> Applied {
+    pub(in crate::state) fn deregister(&mut self, at: At, ids: &[String]) -> Applied {
         let ids: BTreeSet<&str> = ids.iter().map(String::as_str).collect();
         if ids.is_empty() {
             return refused("missing node IDs for client deregistration");
@@ -186,7 +186,7 @@ impl Nodes {
     }
 
     /// Applies Node.UpdateDrain: sets, changes or removes a drain strategy.
-    pub(super) fn update_drain(&mut self, at: At, id: &str, update: &DrainUpdate<'_>) -> Applied {
+    pub(in crate::state) fn update_drain(&mut self, at: At, id: &str, update: &DrainUpdate<'_>) -> Applied {
         let Some(stored) = self.table.row(id) else { return refused(NOT_FOUND) };
         let mut node = Node::clone(stored);
         let message = match (&node.drain, update.strategy) {
@@ -210,7 +210,7 @@ impl Nodes {
     }
 
     /// Ends the drain of a node that has nothing left to move. It stays ineligible.
-    pub(super) fn drain_complete(&mut self, at: At, id: &str) -> Applied {
+    pub(in crate::state) fn drain_complete(&mut self, at: At, id: &str) -> Applied {
         let Some(stored) = self.table.row(id) else { return refused(NOT_FOUND) };
         if stored.drain.is_none() {
             return refused("node is not draining");
@@ -227,7 +227,7 @@ impl Nodes {
     }
 
     /// Applies Node.UpdateEligibility. Changes nothing if the node already has that eligibility.
-    pub(super) fn update_eligibility(&mut self, at: At, id: &str, eligibility: &str) -> Applied {
+    pub(in crate::state) fn update_eligibility(&mut self, at: At, id: &str, eligibility: &str) -> Applied {
         let eligible = match eligibility {
             "eligible" => true,
             "ineligible" => false,
@@ -254,7 +254,7 @@ impl Nodes {
 
     /// Applies Node.EmitEvents: appends all of the events, or none. The nodes keep their ModifyIndex, so queries that
     /// watch a single node are not woken.
-    pub(super) fn emit_events(&mut self, at: At, emitted: &BTreeMap<String, Vec<NodeEvent>>) -> Applied {
+    pub(in crate::state) fn emit_events(&mut self, at: At, emitted: &BTreeMap<String, Vec<NodeEvent>>) -> Applied {
         if emitted.is_empty() {
             return refused("no node events given");
         }
@@ -298,7 +298,7 @@ impl Nodes {
 
     /// Panics unless the secrets and the table fit together.
     #[cfg(test)]
-    pub(super) fn check_invariants(&self) {
+    pub(in crate::state) fn check_invariants(&self) {
         assert_eq!(self.secrets.pairs(), self.table.len());
         for node in self.table.rows_from("") {
             assert!(self.secrets.candidates(&node.secret_id).contains(&node.id));

@@ -10,9 +10,10 @@
 //!
 //! A build that meets an unknown tag refuses the snapshot, because it would lose that section's data.
 
-use crate::state::acl::stored;
+use crate::state::acl;
+use crate::state::node::{self, pools};
 use crate::state::section::{Section, tag};
-use crate::state::{State, keyring, namespaces, node_pools, node_rows, operator, servers, session_rows, var_rows};
+use crate::state::{State, keyring, namespaces, operator, servers, session, var};
 
 /// Maximum number of sections that a snapshot's header may list.
 pub(super) const MAX_SECTIONS: usize = 64;
@@ -31,21 +32,21 @@ macro_rules! sections {
 }
 
 sections! {
-    node_rows::SECTION => nodes,
+    node::rows::SECTION => nodes,
     keyring::SECTION => signing_keys,
-    var_rows::VARS => vars,
-    var_rows::FENCES,
-    stored::TOKENS => acl,
-    stored::POLICIES,
-    stored::ROLES,
-    stored::BOOTSTRAP,
+    var::rows::VARS => vars,
+    var::rows::FENCES,
+    acl::rows::TOKENS => acl,
+    acl::rows::POLICIES,
+    acl::rows::ROLES,
+    acl::rows::BOOTSTRAP,
     namespaces::SECTION => namespaces,
     operator::CONFIGURATIONS => operator,
     operator::RESTORE,
     servers::SECTION => servers,
-    session_rows::SECTION => sessions,
-    node_pools::SECTION => node_pools,
-    stored::ONE_TIME_TOKENS,
+    session::rows::SECTION => sessions,
+    pools::SECTION => node_pools,
+    acl::rows::ONE_TIME_TOKENS,
 }
 
 // Checks the list at compile time.
@@ -80,7 +81,7 @@ impl State {
 
     /// Replaces this state with a snapshot that an operator restores. The index and the time stay, and every table
     /// counts as changed at that index.
-    pub(super) fn replace_with(&mut self, mut restored: State) {
+    pub(in crate::state) fn replace_with(&mut self, mut restored: State) {
         for section in SECTIONS {
             (section.on_restore)(&mut restored, self, self.index);
             if section.is_in_use(&restored) {

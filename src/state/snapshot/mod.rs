@@ -5,14 +5,19 @@
 //! header, the nodes in ID order, the signing keys, and the sections that the header lists. A final chunk gives the
 //! number of chunks and payload bytes before it.
 
+pub(crate) mod digests;
+pub(crate) mod nomad_rows;
+pub(crate) mod read;
+mod sections;
+
 use crate::base::crc32c::crc32c;
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::section::{Section, encode};
-use crate::state::sections::SECTIONS;
+use crate::state::snapshot::sections::SECTIONS;
 use crate::wire::msgpack::Encoder;
 
-pub use super::snapshot_read::{SnapshotError, StateReader, read};
+pub use self::read::{SnapshotError, StateReader, read};
 
 /// Maximum payload of a chunk in bytes. All chunks but the last two are full.
 pub const CHUNK_BYTES: usize = 256 * 1024;

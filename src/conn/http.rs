@@ -3,8 +3,8 @@
 //! `reading` parses requests and `answering` writes replies. A malformed request gets an error status and a line of
 //! text, and the connection is closed (section 9.6), because the bytes after it cannot be framed.
 
-mod answering;
-mod reading;
+mod reply;
+mod request;
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use crate::wire::http::ChunkedBody;
 use crate::wire::http::HttpRequest;
 
 use super::Event;
-use super::leaving::LINGER;
+use super::linger::LINGER;
 use super::outbox::OUTBOX_BYTES;
 use super::single::STREAM;
 use super::stream::World;
 
-use self::answering::Framing;
+use self::reply::Framing;
 
 /// Time after which a new connection is closed if no request has begun. Empty lines do not extend it.
 const SILENT_MAX: Duration = Duration::from_secs(30);

@@ -9,7 +9,7 @@ use super::Event;
 use super::Protocol;
 use super::dial::Dialled;
 use super::http::Http;
-use super::leaving::LINGER;
+use super::linger::LINGER;
 use super::proxied::Awaited;
 use super::raft_link::LINK_IDLE;
 use super::raft_link::RaftLink;

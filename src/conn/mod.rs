@@ -11,7 +11,7 @@
 pub mod dial;
 pub mod http;
 mod layers;
-mod leaving;
+mod linger;
 mod message;
 pub mod outbox;
 mod proxied;

@@ -10,7 +10,7 @@ use crate::wire::rpc::RequestHead;
 use super::Answer;
 use super::Event;
 use super::RpcCall;
-use super::leaving::LAST_WORD;
+use super::linger::LAST_WORD;
 use super::message::Input;
 use super::message::Malformed;
 use super::message::MessageScan;

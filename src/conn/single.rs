@@ -5,7 +5,7 @@ use crate::base::time::Instant;
 
 use super::Answer;
 use super::Event;
-use super::leaving::LINGER;
+use super::linger::LINGER;
 use super::outbox::OUTBOX_BYTES;
 use super::rpc_server::RpcServer;
 use super::stream::Context;

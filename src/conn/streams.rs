@@ -22,7 +22,7 @@ use crate::wire::first_byte::FirstByte;
 use super::Answer;
 use super::CannotOpen;
 use super::Event;
-use super::leaving::Farewell;
+use super::linger::Farewell;
 use super::outbox::OUTBOX_BYTES;
 use super::report::Cause;
 use super::report::Report;

@@ -2,13 +2,13 @@
 //!
 //! A peer that honours our GoAway makes no more calls, but some may already be in flight. A probe sent after the GoAway
 //! shows when they have all arrived, so that none is cut off with an unknown outcome (R1.37, R3.15). Other peers keep
-//! using their idle streams: see [`crate::conn::leaving`].
+//! using their idle streams: see [`crate::conn::linger`].
 
 use std::time::Duration;
 
 use crate::base::id::StreamId;
 use crate::base::time::Instant;
-use crate::conn::leaving::Farewell;
+use crate::conn::linger::Farewell;
 use crate::conn::rpc_server::RpcServer;
 use crate::conn::stream::Fate;
 use crate::conn::stream::Stream;

@@ -62,7 +62,7 @@
 //! A write needs a log entry. `src/server/proposing.rs` proposes the entry, and [`edge::proposals`] passes it to
 //! [`edge::consensus_thread`]. The replica on that thread ([`consensus::raft`]) agrees on the entry with the other
 //! servers, while [`edge::log_store`] syncs it to disk. The entry is then applied to the state, in the same way for
-//! every consensus engine (`src/consensus/applying.rs`). The consensus thread publishes the new state and notifies the
+//! every consensus engine (`src/consensus/applier.rs`). The consensus thread publishes the new state and notifies the
 //! event loop through [`edge::inbox`]. The second half of the handler, [`api::finish`], builds the answer from the
 //! result.
 //!

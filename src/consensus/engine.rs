@@ -3,7 +3,7 @@
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::consensus::lease::LeaseReplica;
-use crate::consensus::lease::port::Times;
+use crate::consensus::lease::io::Times;
 use crate::consensus::memory::MemoryReplica;
 use crate::consensus::raft::RaftReplica;
 use crate::consensus::{Limits, Recovered, Replica};

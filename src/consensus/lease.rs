@@ -10,7 +10,7 @@
 //!
 //! This file exceeds 500 lines because the lease's transitions share their fields, and the invariants span all of them.
 
-pub mod port;
+pub(crate) mod io;
 mod reads;
 
 use std::collections::VecDeque;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
-use crate::consensus::applying::Applying;
+use crate::consensus::applier::Applying;
 use crate::consensus::proposals::Waiting;
 use crate::consensus::raft::{self, MemberChange};
 use crate::consensus::tail::Tail;
@@ -31,8 +31,11 @@ use crate::state::{ApplyResult, State};
 use crate::wire::entry::server::Voters;
 use crate::wire::msgpack::Msg;
 
-use self::port::{Claim, MEMBERS, Times};
+use self::io::{Claim, MEMBERS, Times};
 use self::reads::Reads;
+
+#[doc(hidden)]
+pub use crate::consensus::compat::lease::*;
 
 /// This process's role with respect to the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,7 +136,7 @@ impl LeaseReplica {
         }
         let takes = self.may_claim();
         self.claiming = true;
-        self.outputs.push_back(Output::Lease(port::Output::Claim { takes }));
+        self.outputs.push_back(Output::Lease(io::Output::Claim { takes }));
         // A holder renews on time; others do not all come at once.
         let refresh = self.times.refresh;
         let wait = match self.role {
@@ -284,7 +287,7 @@ impl LeaseReplica {
         let Role::Yielding(mut giving) = self.role else { return };
         if giving.stood_down && !giving.asked && self.tail.is_idle() {
             giving.asked = true;
-            self.outputs.push_back(Output::Lease(port::Output::Release { heir: giving.heir }));
+            self.outputs.push_back(Output::Lease(io::Output::Release { heir: giving.heir }));
         }
         let is_done = self.leadership.leader.is_some() || (self.stopping && giving.released);
         self.role = if is_done || now >= giving.until { Role::Standby } else { Role::Yielding(giving) };
@@ -465,27 +468,27 @@ impl LeaseReplica {
         self.reads.wait(id);
     }
 
-    fn on_lease_input(&mut self, now: Instant, input: port::Input) {
+    fn on_lease_input(&mut self, now: Instant, input: io::Input) {
         match input {
-            port::Input::Claimed { began, claim } => self.on_claimed(now, began, claim),
-            port::Input::Released => {
+            io::Input::Claimed { began, claim } => self.on_claimed(now, began, claim),
+            io::Input::Released => {
                 self.yielding(|giving| giving.released = true);
                 // Who has it next is to be known soon.
                 self.claim_at = now + self.times.refresh / 10;
             }
-            port::Input::Read { began, entries, is_end } => self.on_read(now, began, &entries, is_end),
-            port::Input::Snapshot(meta, state) => self.on_snapshot(&meta, &state),
-            port::Input::NotRead => {
+            io::Input::Read { began, entries, is_end } => self.on_read(now, began, &entries, is_end),
+            io::Input::Snapshot(meta, state) => self.on_snapshot(&meta, &state),
+            io::Input::NotRead => {
                 for id in self.reads.failed(now + self.times.refresh) {
                     self.applying.tell(Notice::ReadReady { id, ok: false });
                 }
             }
-            port::Input::Replaced => self.fail(format!(
+            io::Input::Replaced => self.fail(format!(
                 "the database has lost entry {} or put another in its place, as after a failover to a standby that lacked \
                  it: this server begins anew with what is there",
                 self.applying.index()
             )),
-            port::Input::News { is_free } => {
+            io::Input::News { is_free } => {
                 if is_free && self.role == Role::Standby {
                     self.claim_at = now;
                 }
@@ -493,7 +496,7 @@ impl LeaseReplica {
                     self.reads.want_soon(self.times.news_gap());
                 }
             }
-            port::Input::StoodDown => self.yielding(|giving| giving.stood_down = true),
+            io::Input::StoodDown => self.yielding(|giving| giving.stood_down = true),
         }
     }
 
@@ -536,7 +539,7 @@ impl LeaseReplica {
         let follows = self.role != Role::Leading && !self.stopping;
         if self.reads.begin(now, follows) {
             let (after, epoch) = (self.applying.index(), self.applied_term);
-            self.outputs.push_back(Output::Lease(port::Output::Read { after, epoch }));
+            self.outputs.push_back(Output::Lease(io::Output::Read { after, epoch }));
         }
         self.claim(now);
         if self.role == Role::Leading && self.leadership.ready && !self.stopping && self.applying.is_snapshot_due() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
-use crate::consensus::applying::Applying;
+use crate::consensus::applier::Applying;
 use crate::consensus::raft::HardState;
 use crate::consensus::tail::Tail;
 use crate::consensus::{

@@ -4,7 +4,8 @@
 //! leadership changes. It uses no connection, file or clock. Two engines implement it: [`raft`], and a [`lease`] in a
 //! database.
 
-pub(crate) mod applying;
+pub(crate) mod applier;
+mod compat;
 pub mod engine;
 pub mod lease;
 #[doc(hidden)]
@@ -95,7 +96,7 @@ pub enum Input {
     /// An input for the raft engine. The lease engine handles membership changes too; other engines ignore the rest.
     Raft(raft::Input),
     /// An input for the lease engine. Other engines ignore it.
-    Lease(lease::port::Input),
+    Lease(lease::io::Input),
 }
 
 /// The reason why an append failed or has an unknown outcome. Each text names the log and quotes its error.
@@ -144,7 +145,7 @@ pub enum Output {
     /// An output of the raft engine.
     Raft(raft::Output),
     /// An output of the lease engine.
-    Lease(lease::port::Output),
+    Lease(lease::io::Output),
 }
 
 /// Entries to append to a single-writer log. Repeating an append has no effect.

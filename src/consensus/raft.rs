@@ -14,15 +14,15 @@
 mod apply;
 pub(crate) mod changes;
 mod check;
-mod commit_news;
+mod commit_broadcast;
 mod disk;
+pub(crate) mod io;
 mod leading;
 pub(crate) mod log;
+mod log_capture;
 mod members;
 mod messages;
-pub mod port;
 mod reads;
-mod steps;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -34,21 +34,24 @@ use raft::{Config, RawNode, StateRole};
 
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
-use crate::consensus::applying::{Applying, Stamped};
+use crate::consensus::applier::{Applying, Stamped};
 use crate::consensus::proposals::Waiting;
 use crate::consensus::{self, Leadership, Limits, Membership, Proposal, Recovered, Replica, Resolution};
 use crate::state::State;
 use crate::wire::entry::Entry;
 
 use self::log::MemoryLog;
-use commit_news::CommitNews;
+use commit_broadcast::CommitNews;
 use disk::Disk;
 use leading::HandingOver;
+use log_capture::Steps;
 use members::Changing;
 use reads::Reads;
-use steps::Steps;
 
-pub use port::{Disks, HardState, Input, Log, MemberChange, Notice, Output, Persist, Progress};
+pub use io::{Disks, HardState, Input, Log, MemberChange, Notice, Output, Persist, Progress};
+
+#[doc(hidden)]
+pub use crate::consensus::compat::raft::*;
 
 /// Bytes of entries in one message to another replica.
 const MESSAGE_BYTES: u64 = 1024 * 1024;

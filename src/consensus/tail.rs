@@ -5,7 +5,7 @@
 
 use crate::base::id::{Index, Term};
 use crate::base::time::Instant;
-use crate::consensus::applying::{Applying, Stamped};
+use crate::consensus::applier::{Applying, Stamped};
 use crate::consensus::proposals::Waiting;
 use crate::consensus::{Append, LogEntry};
 

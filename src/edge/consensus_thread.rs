@@ -19,7 +19,7 @@ use rustix::process::setpriority_process;
 
 use crate::base::id::Index;
 use crate::base::time::{Clock, Instant};
-use crate::consensus::lease::port as lease;
+use crate::consensus::lease::io as lease;
 use crate::consensus::proposals::resolved;
 use crate::consensus::raft::{self, Log, Persist};
 use crate::consensus::{Append, Input, Membership, Notice, Output, Proposal, Replica, Resolution, SnapshotMeta};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::config::PostgresConfig;
-use crate::consensus::lease::port::Times;
+use crate::consensus::lease::io::Times;
 use crate::consensus::raft::Log;
 
 use super::clock::SystemClock;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::base::id::{Index, Term};
 use crate::base::time::Instant;
-use crate::consensus::lease::port::{Claim, Input as LeaseInput, Output as LeaseOutput};
+use crate::consensus::lease::io::{Claim, Input as LeaseInput, Output as LeaseOutput};
 use crate::consensus::{Append, AppendError, Input, LogEntry, SnapshotMeta};
 use crate::state::snapshot;
 

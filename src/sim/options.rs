@@ -8,7 +8,7 @@ use crate::base::time::Instant;
 use crate::conn;
 use crate::consensus;
 use crate::consensus::engine::Engine;
-use crate::consensus::lease::port::Times;
+use crate::consensus::lease::io::Times;
 use crate::mux::limits::Limits as MuxLimits;
 use crate::server::port::{Belonging, ClusterFile, Relay, Settings, Token};
 use crate::wire::raft::KeyFile;

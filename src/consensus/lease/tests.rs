@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::consensus::Append;
-use crate::consensus::applying::tests::limits;
+use crate::consensus::applier::tests::limits;
 use crate::wire::entry::Command;
 
 const ME: ReplicaId = ReplicaId(7);
@@ -63,9 +63,9 @@ impl Rig {
             match output {
                 Output::Append(append) => assert!(self.append.replace(append).is_none(), "one at a time"),
                 Output::Publish { notices, .. } => self.notices.extend(notices),
-                Output::Lease(port::Output::Claim { takes }) => assert!(self.claim.replace(takes).is_none()),
-                Output::Lease(port::Output::Read { after, .. }) => assert!(self.reads.replace(after).is_none()),
-                Output::Lease(port::Output::Release { .. }) => self.released = true,
+                Output::Lease(io::Output::Claim { takes }) => assert!(self.claim.replace(takes).is_none()),
+                Output::Lease(io::Output::Read { after, .. }) => assert!(self.reads.replace(after).is_none()),
+                Output::Lease(io::Output::Release { .. }) => self.released = true,
                 Output::WriteSnapshot(..) => {}
                 other => panic!("{other:?}"),
             }
@@ -77,7 +77,7 @@ impl Rig {
             self.wait(Duration::from_millis(50));
         }
         let began = self.now;
-        self.input(Input::Lease(port::Input::Claimed { began, claim }));
+        self.input(Input::Lease(io::Input::Claimed { began, claim }));
     }
 
     fn overtaken(&mut self) {
@@ -88,7 +88,7 @@ impl Rig {
     fn read(&mut self) {
         let after = self.reads.take().unwrap();
         let entries = self.log.iter().filter(|entry| entry.index > after).cloned().collect();
-        self.input(Input::Lease(port::Input::Read { began: self.now, entries, is_end: true }));
+        self.input(Input::Lease(io::Input::Read { began: self.now, entries, is_end: true }));
     }
 
     fn write(&mut self) {
@@ -228,11 +228,11 @@ fn the_lease_goes_back_once_the_server_answers_nothing_more() {
     rig.propose(3);
     rig.input(Input::Transfer { id: CallId(4), to: None });
     assert_eq!(rig.ends(), [(2, applied(3))]);
-    rig.input(Input::Lease(port::Input::StoodDown));
+    rig.input(Input::Lease(io::Input::StoodDown));
     assert!(!rig.released, "an entry is on its way");
     rig.write();
     assert!(rig.released && rig.ends() == [(3, applied(4))]);
-    rig.input(Input::Lease(port::Input::Released));
+    rig.input(Input::Lease(io::Input::Released));
     rig.wait(Duration::from_secs(1));
     if rig.claim.is_some() {
         rig.overtaken();

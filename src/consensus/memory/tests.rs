@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::consensus::Append;
-use crate::consensus::applying::tests::limits;
+use crate::consensus::applier::tests::limits;
 use crate::wire::entry::Command;
 
 /// A replica, and a log that answers as it is told.

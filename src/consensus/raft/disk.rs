@@ -12,8 +12,8 @@ use raft::{ProgressState, StateRole};
 use super::{RaftReplica, wire};
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::base::time::Instant;
+use crate::consensus::raft::io::{self, HardState, Persist};
 use crate::consensus::raft::log::from_raft;
-use crate::consensus::raft::port::{self, HardState, Persist};
 use crate::consensus::{Notice, Output, SnapshotMeta};
 use crate::state::State;
 
@@ -227,14 +227,14 @@ impl RaftReplica {
             let number = install.number;
             let request = InFlight { ticket, number, term, since: now, stalled: false, install: Some(install) };
             disk.in_flight = Some(request);
-            self.outputs.push_back(Output::Raft(port::Output::Install { ticket, meta, state, hard_state }));
+            self.outputs.push_back(Output::Raft(io::Output::Install { ticket, meta, state, hard_state }));
         } else if disk.pending_must_sync {
             let number = disk.pending_number;
             let term = disk.pending.hard_state.map_or(disk.stored_term, |stored| stored.term);
             disk.in_flight = Some(InFlight { ticket, number, term, since: now, stalled: false, install: None });
             disk.pending_must_sync = false;
             let persist = Persist { ticket, ..std::mem::take(&mut disk.pending) };
-            self.outputs.push_back(Output::Raft(port::Output::Persist(persist)));
+            self.outputs.push_back(Output::Raft(io::Output::Persist(persist)));
         } else {
             return;
         }
@@ -262,7 +262,7 @@ impl RaftReplica {
             if self.node.raft.state == StateRole::Leader && !self.node.raft.prs().is_singleton() {
                 self.step_down(now);
             }
-            self.applying.tell(Notice::Raft(port::Notice::DiskStalled { took }));
+            self.applying.tell(Notice::Raft(io::Notice::DiskStalled { took }));
         }
     }
 

@@ -1,6 +1,6 @@
 //! The in-memory copy of the log since the last snapshot, so that the raft crate never waits for a disk. The disk's
 //! copy is read only at startup. This module does no I/O: writes leave as
-//! [`Output::Persist`](super::port::Output::Persist).
+//! [`Output::Persist`](super::io::Output::Persist).
 //!
 //! **Invariant:** indexes are contiguous from the one after `before` to the last.
 
@@ -11,10 +11,10 @@ use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, EntryType, Har
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::base::id::{Index, ReplicaId, Term};
-use crate::consensus::applying::ENTRY_OVERHEAD_BYTES;
+use crate::consensus::applier::ENTRY_OVERHEAD_BYTES;
 use crate::consensus::{LogEntry, Recovered};
 
-use super::port;
+use super::io;
 
 /// The log as the raft crate reads it.
 pub(crate) struct MemoryLog {
@@ -59,7 +59,7 @@ impl MemoryLog {
         Ok(log)
     }
 
-    fn set_hard_state(&mut self, stored: port::HardState) -> Result<(), String> {
+    fn set_hard_state(&mut self, stored: io::HardState) -> Result<(), String> {
         let last = self.last_index_or_before();
         if stored.commit.0 > last {
             return Err(format!("the log ends at entry {last}, but entry {} was committed", stored.commit));
@@ -67,7 +67,7 @@ impl MemoryLog {
         // A snapshot of a later term was synced, and then a crash came before the term was: nothing rests on it yet.
         let behind = self.entries.is_empty() && stored.term.0 < self.before.1;
         let stored =
-            if behind { port::HardState { term: Term(self.before.1), vote: ReplicaId(0), ..stored } } else { stored };
+            if behind { io::HardState { term: Term(self.before.1), vote: ReplicaId(0), ..stored } } else { stored };
         if stored.term.0 < self.last_term() {
             return Err(format!("the log holds term {}, but the stored term is {}", self.last_term(), stored.term));
         }
@@ -85,7 +85,7 @@ impl MemoryLog {
     ///
     /// # Errors
     /// Fails if an entry cannot be encoded.
-    pub(crate) fn bootstrap(&mut self, voters: &[ReplicaId]) -> Result<(Vec<LogEntry>, port::HardState), String> {
+    pub(crate) fn bootstrap(&mut self, voters: &[ReplicaId]) -> Result<(Vec<LogEntry>, io::HardState), String> {
         let term = Term(1);
         let mut entries = Vec::with_capacity(voters.len());
         for (index, voter) in (1u64..).zip(voters) {
@@ -98,7 +98,7 @@ impl MemoryLog {
         for entry in &entries {
             self.entries.push_back(to_raft(entry)?);
         }
-        let hard_state = port::HardState { term, vote: ReplicaId(0), commit: Index(self.last_index_or_before()) };
+        let hard_state = io::HardState { term, vote: ReplicaId(0), commit: Index(self.last_index_or_before()) };
         self.set_hard_state(hard_state)?;
         Ok((entries, hard_state))
     }
@@ -271,7 +271,7 @@ mod tests {
         Recovered {
             snapshot: (first > 1).then(|| (meta, State::new())),
             entries: (first..=last).map(|index| entry(index, 1, 10)).collect(),
-            hard_state: port::HardState { term: Term(1), vote: ReplicaId(1), commit: Index(first - 1) },
+            hard_state: io::HardState { term: Term(1), vote: ReplicaId(1), commit: Index(first - 1) },
         }
     }
 

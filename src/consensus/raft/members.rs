@@ -13,7 +13,7 @@ use raft::{ProgressState, StateRole};
 use super::{RaftReplica, wire};
 use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::time::Instant;
-use crate::consensus::raft::port::{self, MemberChange, Progress};
+use crate::consensus::raft::io::{self, MemberChange, Progress};
 use crate::consensus::{LEASE_FOR_EVER, Membership, Notice, Resolution};
 use crate::state::ApplyResult;
 
@@ -221,7 +221,7 @@ impl RaftReplica {
             .collect();
         progress.sort_unstable_by_key(|one| one.replica);
         self.active = active;
-        self.applying.tell(Notice::Raft(port::Notice::Progress(progress)));
+        self.applying.tell(Notice::Raft(io::Notice::Progress(progress)));
     }
 
     /// Whether this replica is the only member.

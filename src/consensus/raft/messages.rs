@@ -9,7 +9,7 @@ use super::{RaftReplica, check, wire};
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::consensus::Notice;
-use crate::consensus::raft::port;
+use crate::consensus::raft::io;
 use crate::state::State;
 use crate::wire::raft::RaftMessage;
 
@@ -87,7 +87,7 @@ impl RaftReplica {
                     if kind == MessageType::MsgTimeoutNow {
                         self.told_to_campaign();
                     }
-                    self.applying.tell(Notice::Raft(port::Notice::Send(Box::new(wire::to_wire(&message)))));
+                    self.applying.tell(Notice::Raft(io::Notice::Send(Box::new(wire::to_wire(&message)))));
                 }
             }
         }
@@ -98,7 +98,7 @@ impl RaftReplica {
         match self.offer.as_ref().filter(|state| state.index().0 == index) {
             Some(state) => {
                 let (message, state) = (Box::new(wire::to_wire(message)), state.clone());
-                self.applying.tell(Notice::Raft(port::Notice::SendSnapshot { message, state }));
+                self.applying.tell(Notice::Raft(io::Notice::SendSnapshot { message, state }));
             }
             // Not expected. Reporting a failure makes the crate retry.
             None => self.node.report_snapshot(message.to, SnapshotStatus::Failure),

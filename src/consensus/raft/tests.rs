@@ -120,19 +120,19 @@ impl Rig {
     fn poll(&mut self) {
         while let Some(output) = self.replica.poll_output() {
             match output {
-                Output::Raft(port::Output::Step(_)) => {}
-                Output::Raft(port::Output::Install { ticket, meta, state, hard_state }) => {
+                Output::Raft(io::Output::Step(_)) => {}
+                Output::Raft(io::Output::Install { ticket, meta, state, hard_state }) => {
                     assert!(self.asked.is_empty() && self.asked_install.is_none(), "one request at a time");
                     self.asked_install = Some((ticket, meta, State::clone(&state), hard_state));
                 }
-                Output::Raft(port::Output::Persist(persist)) => self.asked.push_back(persist),
+                Output::Raft(io::Output::Persist(persist)) => self.asked.push_back(persist),
                 Output::Lease(_) => panic!("raft's lease is its followers' patience"),
                 Output::Append(_) => panic!("raft keeps a hard state beside its entries"),
                 Output::Publish { root, notices } => {
                     self.root = root.unwrap_or_else(|| self.root.clone());
                     for notice in notices {
                         match notice {
-                            Notice::Raft(port::Notice::Send(message)) => self.outbox.push(*message),
+                            Notice::Raft(io::Notice::Send(message)) => self.outbox.push(*message),
                             other => self.notices.push(other),
                         }
                     }

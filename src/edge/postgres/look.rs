@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::config::PostgresConfig;
-use crate::consensus::lease::port::MEMBERS;
+use crate::consensus::lease::io::MEMBERS;
 use crate::edge::database::{LogReport, Seen, times};
 use crate::state::snapshot;
 use crate::wire::entry::Entry;

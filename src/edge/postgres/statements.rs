@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::base::id::{Index, ReplicaId, Term};
-use crate::consensus::lease::port::{Claim, Times};
+use crate::consensus::lease::io::{Claim, Times};
 use crate::consensus::{LogEntry, SnapshotMeta};
 
 use super::libpq::{Connection, Error, Param};

@@ -10,7 +10,7 @@ use super::look;
 use super::statements::{Appended, Holder, Statements};
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::config::{PostgresConfig, Url};
-use crate::consensus::lease::port::{Claim, Times};
+use crate::consensus::lease::io::{Claim, Times};
 use crate::consensus::{LogEntry, SnapshotMeta};
 
 #[path = "../../../tests/rig/postgres.rs"]

@@ -12,7 +12,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::base::id::{Index, Term};
 use crate::base::time::{Clock, Instant};
-use crate::consensus::lease::port::{Claim, Input, Output};
+use crate::consensus::lease::io::{Claim, Input, Output};
 use crate::edge::clock::SystemClock;
 use crate::edge::consensus_thread::LeaseLane;
 use crate::edge::database::DATABASE;

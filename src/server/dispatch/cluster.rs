@@ -159,7 +159,7 @@ impl Server {
     /// previous lease had expired.
     pub(super) fn on_lease(&mut self, now: Instant, until: Instant) {
         if until == Instant::ZERO {
-            self.writes.tell(consensus::Input::Lease(lease::port::Input::StoodDown));
+            self.writes.tell(consensus::Input::Lease(lease::io::Input::StoodDown));
         }
         if self.leader.on_lease(now, until) {
             self.retry_held(now);

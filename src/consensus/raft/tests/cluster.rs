@@ -15,7 +15,7 @@ use super::{Disk, Rig, limits, proposal};
 use crate::base::id::{CallId, ReplicaId};
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
-use crate::consensus::raft::port::{self, MemberChange, Persist};
+use crate::consensus::raft::io::{self, MemberChange, Persist};
 use crate::consensus::{Input, LEASE_FOR_EVER, Limits, Membership, Notice, Replica, Resolution};
 use crate::state::State;
 use crate::wire::raft::RaftMessage;
@@ -92,7 +92,7 @@ impl World {
         }
         let voters: Vec<ReplicaId> = (1..=founders).map(id).collect();
         for n in 1..=founders {
-            world.input(n, Input::Raft(port::Input::Bootstrap(voters.clone())));
+            world.input(n, Input::Raft(io::Input::Bootstrap(voters.clone())));
         }
         world
     }
@@ -152,7 +152,7 @@ impl World {
                 Notice::Resolved { id, resolution } => drop(self.other_ends.insert(id.0, resolution)),
                 Notice::Lease(until) => self.take_lease(n, until),
                 Notice::Members(members) => drop(self.members.insert(n, members)),
-                Notice::Raft(port::Notice::SendSnapshot { message, state }) => {
+                Notice::Raft(io::Notice::SendSnapshot { message, state }) => {
                     self.post(Packet::Snapshot(*message, state))
                 }
                 Notice::Installed { .. } => self.installed += 1,
@@ -190,7 +190,7 @@ impl World {
         if rough && self.rng.chance(1, 12) {
             if let Packet::Snapshot(message, _) = packet {
                 let (from, to) = (message.from, id(message.to));
-                self.input(from, Input::Raft(port::Input::SnapshotSent { to, ok: false }));
+                self.input(from, Input::Raft(io::Input::SnapshotSent { to, ok: false }));
             }
             return;
         }
@@ -212,19 +212,16 @@ impl World {
             match first.remove() {
                 Packet::Message(message) => {
                     if !self.cut.contains(&message.from) && !self.cut.contains(&message.to) {
-                        self.input(message.to, Input::Raft(port::Input::Messages(vec![message])));
+                        self.input(message.to, Input::Raft(io::Input::Messages(vec![message])));
                     }
                 }
                 Packet::Snapshot(message, state) => {
                     let (from, to) = (message.from, message.to);
                     let up = !self.cut.contains(&from) && !self.cut.contains(&to) && self.is_up(to);
                     if up {
-                        self.input(
-                            to,
-                            Input::Raft(port::Input::SnapshotReceived { message: Box::new(message), state }),
-                        );
+                        self.input(to, Input::Raft(io::Input::SnapshotReceived { message: Box::new(message), state }));
                     }
-                    self.input(from, Input::Raft(port::Input::SnapshotSent { to: id(to), ok: up }));
+                    self.input(from, Input::Raft(io::Input::SnapshotSent { to: id(to), ok: up }));
                 }
             }
         }
@@ -287,7 +284,7 @@ impl World {
         for round in 0..40 {
             let leader = self.elect();
             let call = CallId(1_000_000 + call * 100 + round);
-            self.input(leader, Input::Raft(port::Input::ChangeMember { id: call, change }));
+            self.input(leader, Input::Raft(io::Input::ChangeMember { id: call, change }));
             for _ in 0..1200 {
                 if self.other_ends.contains_key(&call.0) {
                     break;
@@ -515,7 +512,7 @@ fn no_message_of_a_peer_is_believed_blindly() {
             message.commit = pick(&mut rng);
         }
         let rig = world.rigs.get_mut(&to).unwrap().as_mut().unwrap();
-        rig.input(Input::Raft(port::Input::Messages(vec![message])));
+        rig.input(Input::Raft(io::Input::Messages(vec![message])));
         rig.settle();
         rig.notices.clear();
         rig.outbox.clear();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Disk, Rig, applied, limits};
 use crate::base::id::{CallId, ReplicaId};
-use crate::consensus::raft::port;
+use crate::consensus::raft::io;
 use crate::consensus::{Input, Notice, Proposal, Replica, Resolution};
 use crate::wire::entry::Command;
 use crate::wire::entry::server::ServerRecord;
@@ -35,7 +35,7 @@ impl Group {
             }
             for message in messages {
                 let rig = self.rigs.iter_mut().find(|rig| rig.replica.id.0 == message.to).unwrap();
-                rig.input(Input::Raft(port::Input::Messages(vec![message])));
+                rig.input(Input::Raft(io::Input::Messages(vec![message])));
             }
         }
     }
@@ -160,7 +160,7 @@ fn a_proposal_that_outlived_its_leadership_succeeded() {
     let messages: Vec<_> = group.rigs[old].outbox.drain(..).collect();
     for message in messages {
         let rig = group.rigs.iter_mut().find(|rig| rig.replica.id.0 == message.to).unwrap();
-        rig.input(Input::Raft(port::Input::Messages(vec![message])));
+        rig.input(Input::Raft(io::Input::Messages(vec![message])));
     }
     group.cut = vec![old_id];
     group.deliver();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft::eraftpb::MessageType;
 
 use super::{Packet, World, cluster_limits, proposal};
-use crate::consensus::raft::port;
+use crate::consensus::raft::io;
 use crate::consensus::{Input, Limits, Replica, Resolution};
 use crate::wire::raft::RaftMessage;
 
@@ -36,7 +36,7 @@ fn a_heartbeat_of_a_new_term_is_answered_once_the_term_is_on_disk() {
     let (to, term) = (from % 3 + 1, world.rig(from).replica.leadership().term.0 + 1);
     let beat = RaftMessage { kind: MessageType::MsgHeartbeat as u8, from, to, term, ..RaftMessage::default() };
     let rig = world.rigs.get_mut(&to).unwrap().as_mut().unwrap();
-    rig.input(Input::Raft(port::Input::Messages(vec![beat])));
+    rig.input(Input::Raft(io::Input::Messages(vec![beat])));
     assert!(rig.outbox.is_empty());
     rig.settle();
     assert_eq!(rig.outbox.len(), 1);
@@ -81,7 +81,7 @@ fn in_a_series_of_writes_a_commit_travels_with_the_next_entries_or_soon_after() 
 /// Lets all messages arrive and all disks finish, while no time passes.
 fn deliver_at_once(world: &mut World) {
     while let Some((_, Packet::Message(message))) = world.queue.pop_first() {
-        world.input(message.to, Input::Raft(port::Input::Messages(vec![message])));
+        world.input(message.to, Input::Raft(io::Input::Messages(vec![message])));
         for n in 1..=3 {
             world.rigs.get_mut(&n).unwrap().as_mut().unwrap().settle();
             world.collect(n);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Packet, World, cluster_limits, id};
 use crate::base::id::CallId;
-use crate::consensus::raft::port;
+use crate::consensus::raft::io;
 use crate::consensus::{Input, Replica, Resolution};
 
 /// MsgTimeoutNow, as raft's messages are numbered.
@@ -40,7 +40,7 @@ fn a_right_to_campaign_that_comes_late_takes_no_lease() {
         world.cut.clear();
         for packet in late {
             let Packet::Message(message) = packet else { continue };
-            world.input(to, Input::Raft(port::Input::Messages(vec![message])));
+            world.input(to, Input::Raft(io::Input::Messages(vec![message])));
         }
         // That no two hold a lease is looked at whenever one is told.
         for _ in 0..200 {

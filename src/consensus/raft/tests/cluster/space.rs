@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{World, cluster_limits, id};
-use crate::consensus::raft::port::{self, Disks};
+use crate::consensus::raft::io::{self, Disks};
 use crate::consensus::{Input, Replica};
 
 impl World {
@@ -13,7 +13,7 @@ impl World {
         let all: Vec<u64> = self.rigs.keys().copied().collect();
         for n in all {
             let short: BTreeSet<_> = short.iter().map(|n| id(*n)).collect();
-            self.input(n, Input::Raft(port::Input::Disks(Disks { short, is_full: full.contains(&n) })));
+            self.input(n, Input::Raft(io::Input::Disks(Disks { short, is_full: full.contains(&n) })));
         }
     }
 }

@@ -9,11 +9,11 @@ use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::NO_LEADER;
 
-use super::access::access;
 use super::answer::{Answer, Failure, PERMISSION_DENIED, arguments, body, coded};
+use super::auth::access::access;
+use super::node::to_node::{NO_PATH, agent_node, call, may_ask_about, unknown_alloc};
 use super::outcome::{Effect, MonitorOptions, Outcome, Reply, StreamOutcome};
 use super::stream_error::{refuse, stream_error};
-use super::to_node::{NO_PATH, agent_node, call, may_ask_about, unknown_alloc};
 use super::{Ctx, Request, ServerEntry};
 
 /// Agent.Monitor: streams the log of a node or of this server.

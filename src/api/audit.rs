@@ -6,8 +6,8 @@
 use crate::state::State;
 use crate::wire::msgpack::{Decoder, Kind, Result};
 
-use super::auth::is_of_nodes;
-use super::identity::{Checked, Identity};
+use super::auth::identity::{Checked, Identity};
+use super::auth::node::is_of_nodes;
 use super::{Caller, Ctx, methods};
 
 /// Maximum number of objects that one line names; any others are only counted.

@@ -6,8 +6,8 @@ use crate::state::State;
 use crate::state::events::{TOPIC_NODE, TOPIC_VARIABLE};
 use crate::wire::body::event::EventStreamRequest;
 
-use super::access::{Access, NotKnown, identify};
 use super::answer::{PERMISSION_DENIED, arguments};
+use super::auth::access::{Access, NotKnown, identify};
 use super::outcome::{EventFilter, StreamOutcome, VariableRights};
 use super::stream_error::refuse;
 use super::{Ctx, Request};

@@ -6,13 +6,14 @@
 
 use super::Access::{AnyServer, Read, Write};
 use super::Weight::{Heavy, Light};
+use super::acl::{self, one_time, token_write};
 use super::answer::settle;
 use super::audit::Field::{MapKeys, Name};
 use super::audit::{Audit, COMMON, NAMESPACED, SESSION};
+use super::node::{self, heartbeat, registration, to_node};
+use super::operator::{self, autopilot, keyring, snapshot, status};
 use super::{
-    Ctx, Method, Request, StreamingMethod, UnknownMethod, absent, acl, acl_policies, acl_roles, acl_token_write,
-    acl_tokens, agent, autopilot, event, heartbeat, keyring, namespace, node, node_admin, node_client, node_pool,
-    one_time, operator, registration, search, session, snapshot, status, to_node, var, var_lock, var_write,
+    Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, event, namespace, search, session, stubs, var,
 };
 use crate::state::State;
 use crate::wire::methods as protocol;
@@ -71,9 +72,9 @@ methods! {
     "ACL.CreateClientIntroductionToken" Light => acl::introduce, "node:write", COMMON;
     "ACL.DeleteAuthMethods" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.DeleteBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
-    "ACL.DeletePolicies" Light => acl_policies::delete, "management", COMMON;
-    "ACL.DeleteRolesByID" Light => acl_roles::delete, "management", COMMON;
-    "ACL.DeleteTokens" Light => acl_tokens::delete, "management", COMMON;
+    "ACL.DeletePolicies" Light => acl::policies::delete, "management", COMMON;
+    "ACL.DeleteRolesByID" Light => acl::roles::delete, "management", COMMON;
+    "ACL.DeleteTokens" Light => acl::tokens::delete, "management", COMMON;
     "ACL.ExchangeOneTimeToken" Light => one_time::exchange, "none", COMMON;
     "ACL.ExpireOneTimeTokens" Light => one_time::expire, "management", COMMON;
     "ACL.GetAuthMethod" Light => acl::not_served, "not served" (nomad "management"), COMMON;
@@ -81,34 +82,34 @@ methods! {
     "ACL.GetBindingRule" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.GetBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.GetClaimPolicies" Light without_acls => acl::claim_policies, "nobody" (nomad "identity of a workload"), COMMON;
-    "ACL.GetPolicies" Light => acl_policies::get_set, "own, or management", COMMON;
-    "ACL.GetPolicy" Light => acl_policies::get, "own, or management", COMMON;
-    "ACL.GetRoleByID" Light => acl_roles::get_by_id, "own, or management", COMMON;
-    "ACL.GetRoleByName" Light => acl_roles::get_by_name, "own, or management", COMMON;
-    "ACL.GetRolesByID" Light => acl_roles::get_set, "own, or management", COMMON;
-    "ACL.GetToken" Light => acl_tokens::get, "own, or management", COMMON;
-    "ACL.GetTokens" Light => acl_tokens::get_set, "management", COMMON;
+    "ACL.GetPolicies" Light => acl::policies::get_set, "own, or management", COMMON;
+    "ACL.GetPolicy" Light => acl::policies::get, "own, or management", COMMON;
+    "ACL.GetRoleByID" Light => acl::roles::get_by_id, "own, or management", COMMON;
+    "ACL.GetRoleByName" Light => acl::roles::get_by_name, "own, or management", COMMON;
+    "ACL.GetRolesByID" Light => acl::roles::get_set, "own, or management", COMMON;
+    "ACL.GetToken" Light => acl::tokens::get, "own, or management", COMMON;
+    "ACL.GetTokens" Light => acl::tokens::get_set, "management", COMMON;
     "ACL.ListAuthMethods" Light => acl::list_auth_methods, "filtered" (nomad "none"), COMMON;
     "ACL.ListBindingRules" Light => acl::list_binding_rules, "management", COMMON;
-    "ACL.ListPolicies" Heavy => acl_policies::list, "filtered", COMMON;
-    "ACL.ListRoles" Heavy => acl_roles::list, "filtered", COMMON;
-    "ACL.ListTokens" Heavy => acl_tokens::list, "management", COMMON;
+    "ACL.ListPolicies" Heavy => acl::policies::list, "filtered", COMMON;
+    "ACL.ListRoles" Heavy => acl::roles::list, "filtered", COMMON;
+    "ACL.ListTokens" Heavy => acl::tokens::list, "management", COMMON;
     "ACL.Login" Light => acl::not_served, "not served" (nomad "none"), COMMON;
     "ACL.OIDCAuthURL" Light => acl::not_served, "not served" (nomad "none"), COMMON;
     "ACL.OIDCCompleteAuth" Light => acl::not_served, "not served" (nomad "none"), COMMON;
-    "ACL.ResolveToken" Light => acl_tokens::resolve, "none", COMMON;
+    "ACL.ResolveToken" Light => acl::tokens::resolve, "none", COMMON;
     "ACL.UpsertAuthMethods" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.UpsertBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.UpsertOneTimeToken" Light => one_time::make, "a token", COMMON;
-    "ACL.UpsertPolicies" Heavy => acl_policies::upsert, "management", COMMON;
-    "ACL.UpsertRoles" Light => acl_roles::upsert, "management", COMMON;
-    "ACL.UpsertTokens" Light => acl_token_write::upsert, "management", COMMON;
+    "ACL.UpsertPolicies" Heavy => acl::policies::upsert, "management", COMMON;
+    "ACL.UpsertRoles" Light => acl::roles::upsert, "management", COMMON;
+    "ACL.UpsertTokens" Light => token_write::upsert, "management", COMMON;
     "ACL.WhoAmI" Light without_acls => acl::who_am_i, "filtered", COMMON;
     "Agent.Host" Light => to_node::pass_on_coded, "agent:read", COMMON;
     "Agent.Profile" Light => to_node::pass_on_coded, "agent:write", COMMON;
-    "Alloc.List" Light => absent::list, "namespace:read-job", COMMON;
-    "CSIPlugin.List" Light => absent::list, "filtered" (nomad "plugin:list"), COMMON;
-    "CSIVolume.List" Light => absent::list, "filtered" (nomad "namespace:csi-list-volume"), COMMON;
+    "Alloc.List" Light => stubs::list, "namespace:read-job", COMMON;
+    "CSIPlugin.List" Light => stubs::list, "filtered" (nomad "plugin:list"), COMMON;
+    "CSIVolume.List" Light => stubs::list, "filtered" (nomad "namespace:csi-list-volume"), COMMON;
     "ClientAllocations.Checks" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
     "ClientAllocations.GarbageCollect" Light => to_node::about_alloc,
         "namespace" (nomad "namespace:submit-job"), COMMON;
@@ -119,28 +120,28 @@ methods! {
     "ClientAllocations.Signal" Light => to_node::about_alloc, "namespace" (nomad "namespace:alloc-lifecycle"), COMMON;
     "ClientAllocations.Stats" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-job"), COMMON;
     "ClientStats.Stats" Light => to_node::pass_on, "node:read", COMMON;
-    "Deployment.List" Light => absent::list, "namespace:read-job", COMMON;
-    "Eval.List" Light => absent::list, "namespace:read-job", COMMON;
+    "Deployment.List" Light => stubs::list, "namespace:read-job", COMMON;
+    "Eval.List" Light => stubs::list, "namespace:read-job", COMMON;
     "FileSystem.List" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     "FileSystem.Stat" Light => to_node::about_alloc, "namespace" (nomad "namespace:read-fs"), COMMON;
     "Holdfast.AgentSelf" Light => agent::agent_self, "agent:read", COMMON;
-    "Holdfast.Connections" Light => operator::connections, "operator:read" (nomad "no such call"), COMMON;
+    "Holdfast.Connections" Light => operator::raft::connections, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), COMMON;
-    "Holdfast.FencesForget" Light => var_lock::fences_forget, "operator:write" (nomad "no such call"), COMMON;
+    "Holdfast.FencesForget" Light => var::lock::fences_forget, "operator:write" (nomad "no such call"), COMMON;
     "Holdfast.ForceLeave" Light => agent::force_leave, "agent:write", COMMON;
     "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), COMMON;
-    "Holdfast.LockBreak" Light => var_lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
-    "Holdfast.LockList" Heavy => var_lock::lock_list, "filtered" (nomad "no such call"), NAMESPACED;
-    "Holdfast.LockRead" Light => var_lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;
-    "Holdfast.NodeHeard" Light => node::heard, "node:read" (nomad "no such call"), COMMON;
+    "Holdfast.LockBreak" Light => var::lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
+    "Holdfast.LockList" Heavy => var::lock::lock_list, "filtered" (nomad "no such call"), NAMESPACED;
+    "Holdfast.LockRead" Light => var::lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;
+    "Holdfast.NodeHeard" Light => node::read::heard, "node:read" (nomad "no such call"), COMMON;
     "Holdfast.Relay" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
     "Holdfast.RelayMove" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
     "Holdfast.Reload" Light => agent::reload, "agent:write", COMMON;
-    "Holdfast.SecretRotate" Light => operator::rotate_secret, "management" (nomad "no such call"), COMMON;
+    "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), COMMON;
     "Holdfast.Servers" Light => status::servers, "none" (nomad "no such call"), COMMON;
-    "Holdfast.VariablesTxn" Light => var_write::txn, "variables:write" (nomad "no such call"), NAMESPACED;
-    "HostVolume.List" Light => absent::list, "filtered" (nomad "namespace:host-volume-read"), COMMON;
-    "Job.List" Light => absent::list, "namespace:list-jobs", COMMON;
+    "Holdfast.VariablesTxn" Light => var::write::txn, "variables:write" (nomad "no such call"), NAMESPACED;
+    "HostVolume.List" Light => stubs::list, "filtered" (nomad "namespace:host-volume-read"), COMMON;
+    "Job.List" Light => stubs::list, "namespace:list-jobs", COMMON;
     "Keyring.Delete" Light => keyring::delete, "operator:keyring-delete", COMMON;
     "Keyring.List" Light => keyring::list, "operator:keyring-read", COMMON;
     "Keyring.ListPublic" Light => keyring::list_public, "none", COMMON;
@@ -150,44 +151,44 @@ methods! {
     "Namespace.GetNamespaces" Light => namespace::get_set, "management", COMMON;
     "Namespace.ListNamespaces" Heavy => namespace::list, "filtered", COMMON;
     "Namespace.UpsertNamespaces" Light => namespace::upsert, "management", COMMON;
-    "Node.BatchDeregister" Heavy => node_admin::batch_deregister, "node:write", COMMON;
-    "Node.Deregister" Light => node_admin::deregister, "node:write", COMMON;
-    "Node.EmitEvents" Light of_node => node_client::emit_events, "own secret", Audit::with(&[MapKeys("NodeEvents")]);
-    "Node.Evaluate" Light => node_admin::evaluate, "node:write", COMMON;
-    "Node.GetAllocs" Light => node_client::get_allocs, "node:read", COMMON;
-    "Node.GetClientAllocs" Light of_node => node_client::get_client_allocs, "own secret", COMMON;
-    "Node.GetNode" Light => node::get_node, "node:read, or own pool", COMMON;
-    "Node.List" Heavy => node::list, "node:read", COMMON;
+    "Node.BatchDeregister" Heavy => node::admin::batch_deregister, "node:write", COMMON;
+    "Node.Deregister" Light => node::admin::deregister, "node:write", COMMON;
+    "Node.EmitEvents" Light of_node => node::client::emit_events, "own secret", Audit::with(&[MapKeys("NodeEvents")]);
+    "Node.Evaluate" Light => node::admin::evaluate, "node:write", COMMON;
+    "Node.GetAllocs" Light => node::client::get_allocs, "node:read", COMMON;
+    "Node.GetClientAllocs" Light of_node => node::client::get_client_allocs, "own secret", COMMON;
+    "Node.GetNode" Light => node::read::get_node, "node:read, or own pool", COMMON;
+    "Node.List" Heavy => node::read::list, "node:read", COMMON;
     "Node.Register" Light heartbeat of_node => registration::register, "own secret", COMMON;
-    "Node.UpdateAlloc" Light of_node => node_client::update_alloc, "own secret", COMMON;
-    "Node.UpdateDrain" Light => node_admin::update_drain, "node:write, or own", COMMON;
-    "Node.UpdateEligibility" Light => node_admin::update_eligibility, "node:write", COMMON;
+    "Node.UpdateAlloc" Light of_node => node::client::update_alloc, "own secret", COMMON;
+    "Node.UpdateDrain" Light => node::admin::update_drain, "node:write, or own", COMMON;
+    "Node.UpdateEligibility" Light => node::admin::update_eligibility, "node:write", COMMON;
     "Node.UpdateStatus" Light heartbeat of_node => heartbeat::update_status, "own secret", COMMON;
     "NodeIdentity.Get" Light => to_node::pass_on, "node:read", COMMON;
     "NodeIdentity.Renew" Light => to_node::pass_on, "node:write", COMMON;
     "NodeMeta.Apply" Light => to_node::pass_on, "node:write", COMMON;
     "NodeMeta.Read" Light => to_node::pass_on, "node:read", COMMON;
-    "NodePool.DeleteNodePools" Heavy => node_pool::delete, "node_pool:delete", COMMON;
-    "NodePool.GetNodePool" Heavy => node_pool::get, "node_pool:read", COMMON;
-    "NodePool.List" Heavy => node_pool::list, "filtered", COMMON;
-    "NodePool.ListJobs" Light => node_pool::jobs, "node_pool:read, and namespace:list-jobs", COMMON;
-    "NodePool.ListNodes" Heavy => node::list_of_pool, "node_pool:read, and node:read", COMMON;
-    "NodePool.UpsertNodePools" Light => node_pool::upsert, "node_pool:write", COMMON;
+    "NodePool.DeleteNodePools" Heavy => node::pool::delete, "node_pool:delete", COMMON;
+    "NodePool.GetNodePool" Heavy => node::pool::get, "node_pool:read", COMMON;
+    "NodePool.List" Heavy => node::pool::list, "filtered", COMMON;
+    "NodePool.ListJobs" Light => node::pool::jobs, "node_pool:read, and namespace:list-jobs", COMMON;
+    "NodePool.ListNodes" Heavy => node::read::list_of_pool, "node_pool:read, and node:read", COMMON;
+    "NodePool.UpsertNodePools" Light => node::pool::upsert, "node_pool:write", COMMON;
     "Operator.AutopilotGetConfiguration" Light => autopilot::configuration, "operator:read", COMMON;
     "Operator.AutopilotSetConfiguration" Light => autopilot::set_configuration, "operator:write", COMMON;
-    "Operator.RaftGetConfiguration" Light => operator::raft_configuration, "management", COMMON;
-    "Operator.RaftRemovePeerByAddress" Light => operator::raft_remove_peer_by_address, "management", COMMON;
-    "Operator.RaftRemovePeerByID" Light => operator::raft_remove_peer, "management", COMMON;
+    "Operator.RaftGetConfiguration" Light => operator::raft::raft_configuration, "management", COMMON;
+    "Operator.RaftRemovePeerByAddress" Light => operator::raft::raft_remove_peer_by_address, "management", COMMON;
+    "Operator.RaftRemovePeerByID" Light => operator::raft::raft_remove_peer, "management", COMMON;
     "Operator.SchedulerGetConfiguration" Light => autopilot::scheduler_configuration, "operator:read", COMMON;
     "Operator.SchedulerSetConfiguration" Light => autopilot::set_scheduler_configuration, "operator:write", COMMON;
     "Operator.ServerHealth" Light => autopilot::server_health, "operator:read", COMMON;
-    "Operator.TransferLeadershipToPeer" Light => operator::transfer_leadership,
+    "Operator.TransferLeadershipToPeer" Light => operator::raft::transfer_leadership,
         "management", Audit::with(&[Name("Address")]);
     "Region.List" Light => status::regions, "none", COMMON;
-    "Scaling.ListPolicies" Light => absent::list,
+    "Scaling.ListPolicies" Light => stubs::list,
         "namespace:read-job" (nomad "namespace:list-scaling-policies"), COMMON;
     "Search.PrefixSearch" Heavy => search::prefix, "filtered", COMMON;
-    "ServiceRegistration.List" Light => absent::list, "namespace:read-job", COMMON;
+    "ServiceRegistration.List" Light => stubs::list, "namespace:read-job", COMMON;
     "Session.Close" Light => session::close, "own session" (nomad "no such call"), SESSION;
     "Session.KeepAlive" Light => session::keep_alive, "own session" (nomad "no such call"), SESSION;
     "Session.List" Heavy => session::list, "operator:read" (nomad "no such call"), SESSION;
@@ -199,11 +200,11 @@ methods! {
     "Status.Peers" Light => status::peers, "none", COMMON;
     "Status.Ping" Light => status::ping, "none", COMMON;
     "Status.RaftStats" Light => status::raft_stats, "none", COMMON;
-    "System.GarbageCollect" Light => absent::collect_garbage, "management", COMMON;
-    "Variables.Apply" Light => var_write::apply, "variables:write", NAMESPACED;
-    "Variables.List" Heavy => var::list, "filtered", NAMESPACED;
-    "Variables.Read" Light => var::read, "variables:read", NAMESPACED;
-    "Variables.RenewLock" Light => var_lock::renew_lock, "variables:write", NAMESPACED;
+    "System.GarbageCollect" Light => stubs::collect_garbage, "management", COMMON;
+    "Variables.Apply" Light => var::write::apply, "variables:write", NAMESPACED;
+    "Variables.List" Heavy => var::read::list, "filtered", NAMESPACED;
+    "Variables.Read" Light => var::read::read, "variables:read", NAMESPACED;
+    "Variables.RenewLock" Light => var::lock::renew_lock, "variables:write", NAMESPACED;
 }
 
 /// Defines [`STREAMING`] and [`STREAMING_ROWS`]. Nomad's permission is optional:

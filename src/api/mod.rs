@@ -4,60 +4,34 @@
 //! A few handler threads can therefore serve any number of blocking queries, and a handler can be tested with a table
 //! of calls.
 
-mod absent;
-mod access;
 pub mod acl;
-mod acl_policies;
-mod acl_roles;
-mod acl_token_write;
-mod acl_tokens;
 pub mod agent;
 mod answer;
 pub mod audit;
 pub mod auth;
-mod autopilot;
+mod compat;
 pub mod event;
-mod filter;
-mod filter_parse;
-mod heartbeat;
 pub mod http;
-pub mod identity;
-pub mod keyring;
+mod list;
 pub(crate) mod methods;
 mod namespace;
 pub mod node;
-mod node_admin;
-mod node_client;
-mod node_pool;
-mod one_time;
-mod operator;
+pub(crate) mod operator;
 pub mod outcome;
-mod page;
-mod registering;
-mod registration;
-pub mod repeat;
-pub mod seal;
+pub(crate) mod quotas;
+pub(crate) mod replay;
 mod search;
-pub mod secrets;
 pub mod session;
-pub mod shares;
-pub mod snapshot;
-pub mod status;
 mod stream_error;
+mod stubs;
 #[cfg(test)]
 mod tests;
-pub mod to_node;
-mod var;
-mod var_check;
-mod var_lock;
-mod var_write;
-mod verified;
-mod version;
+pub(crate) mod var;
 
-pub use self::auth::ProvenNode;
+pub use self::auth::node::ProvenNode;
 pub use self::session::session_key;
 pub use self::stream_error::stream_error;
-pub use self::var::lacks_a_key;
+pub use self::var::read::lacks_a_key;
 pub use crate::wire::methods::Access;
 
 use std::collections::BTreeMap;
@@ -75,6 +49,9 @@ use crate::wire::raft::DiskRoom;
 
 use self::answer::{body, settle};
 use self::outcome::{Finish, Outcome, Reply, Resolved};
+
+#[doc(hidden)]
+pub use self::compat::*;
 
 /// The cost class of a handler, which decides the thread that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -193,28 +170,28 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
     settle(match finish {
         Finish::Nothing => Ok(Outcome::Reply(Reply::default())),
         Finish::NodeRegister { node_id, direct, sign } => {
-            registration::finish(node_id, *direct, *sign, index, state, ctx)
+            node::registration::finish(node_id, *direct, *sign, index, state, ctx)
         }
         Finish::NodeUpdateStatus { node_id, direct, sign } => {
-            heartbeat::finish(node_id, *direct, *sign, index, state, ctx)
+            node::heartbeat::finish(node_id, *direct, *sign, index, state, ctx)
         }
-        Finish::NodeDeregister { node_ids } => node_admin::finish_deregister(node_ids, index),
-        Finish::NodeUpdateDrain { node_id } => node_admin::finish_drain(node_id, index, &resolved.result),
-        Finish::NodeUpdateEligibility => node_admin::finish_eligibility(index),
+        Finish::NodeDeregister { node_ids } => node::admin::finish_deregister(node_ids, index),
+        Finish::NodeUpdateDrain { node_id } => node::admin::finish_drain(node_id, index, &resolved.result),
+        Finish::NodeUpdateEligibility => node::admin::finish_eligibility(index),
         Finish::WriteMeta | Finish::NamespaceDelete => {
             Ok(body(&GenericResponse { meta: WriteMeta { index: index.0 } }))
         }
-        Finish::VarApply(of) => var_write::finish_apply(of, resolved, state, ctx),
-        Finish::VarTxn(of) => var_write::finish_txn(of, resolved, ctx),
-        Finish::LockRenew { namespace, path, lock_id } => var_lock::finish_renew(namespace, path, lock_id, state),
-        Finish::AclTokens(accessor_ids) => acl_tokens::finish_upsert(accessor_ids, index, state),
-        Finish::AclRoles(ids) => acl_roles::finish_upsert(ids, index, state),
-        Finish::OneTimeToken(accessor_id) => one_time::finish_make(accessor_id, index, state),
-        Finish::Exchanged(accessor_id) => one_time::finish_exchange(accessor_id, index, state),
-        Finish::KeyringRotate { full } => keyring::finish_rotate(*full, index, state),
-        Finish::KeyringDelete { key_id } => keyring::finish_delete(key_id, index),
-        Finish::AutopilotSet => autopilot::finish_set(&resolved.result),
-        Finish::SchedulerSet => autopilot::finish_set_scheduler(index, &resolved.result),
+        Finish::VarApply(of) => var::write::finish_apply(of, resolved, state, ctx),
+        Finish::VarTxn(of) => var::write::finish_txn(of, resolved, ctx),
+        Finish::LockRenew { namespace, path, lock_id } => var::lock::finish_renew(namespace, path, lock_id, state),
+        Finish::AclTokens(accessor_ids) => acl::tokens::finish_upsert(accessor_ids, index, state),
+        Finish::AclRoles(ids) => acl::roles::finish_upsert(ids, index, state),
+        Finish::OneTimeToken(accessor_id) => acl::one_time::finish_make(accessor_id, index, state),
+        Finish::Exchanged(accessor_id) => acl::one_time::finish_exchange(accessor_id, index, state),
+        Finish::KeyringRotate { full } => operator::keyring::finish_rotate(*full, index, state),
+        Finish::KeyringDelete { key_id } => operator::keyring::finish_delete(key_id, index),
+        Finish::AutopilotSet => operator::autopilot::finish_set(&resolved.result),
+        Finish::SchedulerSet => operator::autopilot::finish_set_scheduler(index, &resolved.result),
         Finish::SessionOpen { key, ttl } => session::finish_open(key, *ttl, index),
         Finish::SessionKept { id, ttl } => session::finish_keep_alive(*id, *ttl, index),
     })
@@ -345,11 +322,11 @@ pub struct Ctx {
     /// Credentials of the servers linked to this one, by server ID; empty for a server whose build has no passes.
     pub passes: Arc<BTreeMap<String, SessionKey>>,
     /// Signs node identities, once there is a key.
-    pub signer: Option<Arc<identity::Signer>>,
+    pub signer: Option<Arc<auth::identity::Signer>>,
     /// The previous signing key.
-    pub older_signer: Option<Arc<identity::Signer>>,
+    pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
-    pub sealer: Option<Arc<seal::Sealer>>,
+    pub sealer: Option<Arc<var::encryption::Sealer>>,
     /// The number in `acl-bootstrap-reset` of the data folder, when that file is there.
     pub acl_bootstrap_reset: Option<u64>,
     /// Number of callers waiting for the requested variable's lock. The server sets it for Holdfast.LockRead.
@@ -443,9 +420,9 @@ pub struct ServerFacts {
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
     /// Quotas per namespace and per client address.
-    pub shares: shares::Shares,
+    pub shares: quotas::Shares,
     /// Key material for the secrets that this server generates.
-    pub entropy: secrets::Entropy,
+    pub entropy: auth::secrets::Entropy,
     /// The effective configuration as JSON, without secrets; for Holdfast.AgentSelf.
     pub config_json: Arc<str>,
 }

@@ -13,12 +13,13 @@ use crate::wire::body::query::GenericRequest;
 use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
-use super::access::access;
-use super::acl_policies::{description_fault, is_name};
+use super::acl::policies::{description_fault, is_name};
 use super::answer::{Answer, arguments, blocking, body};
+use super::auth::access::access;
+use super::list::page;
 use super::outcome::{Finish, Outcome};
-use super::var_check::errors;
-use super::{Ctx, Request, page};
+use super::var::check::errors;
+use super::{Ctx, Request};
 
 /// The namespace that is always there.
 const DEFAULT: &str = "default";

@@ -10,8 +10,8 @@ use crate::state::acl::rules::VarCapability;
 use crate::state::watch::WatchKey;
 use crate::wire::body::search::{SearchRequest, SearchResponse};
 
-use super::access::{Access, access};
 use super::answer::{Answer, PERMISSION_DENIED, arguments, blocking, body};
+use super::auth::access::{Access, access};
 use super::{Ctx, Request};
 
 /// Maximum number of matches per context; a longer result is cut and flagged as truncated.

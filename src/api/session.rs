@@ -22,10 +22,10 @@ use crate::wire::class::{SESSION_EXPIRED, WRONG_SESSION_KEY};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionOpen;
 
-use super::access::{Identity, access};
 use super::answer::{Answer, PERMISSION_DENIED, arguments, body, coded, nanos, query_meta};
+use super::auth::access::{Identity, access};
+use super::auth::secrets::secret_bits;
 use super::outcome::{Finish, Outcome};
-use super::secrets::secret_bits;
 use super::{Ctx, Request};
 
 /// The TTL of a session whose owner requests none.

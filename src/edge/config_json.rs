@@ -5,7 +5,7 @@
 
 use serde_json::json;
 
-use crate::api::status::NOMAD_BUILD;
+use crate::api::operator::status::NOMAD_BUILD;
 use crate::base::time::format_duration;
 use crate::config::{Config, path_text};
 

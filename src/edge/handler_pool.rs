@@ -126,8 +126,8 @@ mod tests {
             acl_enabled: false,
             variables_max_bytes: 65_536,
             locks_min_ttl: Duration::from_secs(10),
-            shares: crate::api::shares::Shares::default(),
-            entropy: crate::api::secrets::Entropy([7; 32]),
+            shares: crate::api::quotas::Shares::default(),
+            entropy: crate::api::auth::secrets::Entropy([7; 32]),
             config_json: "{}".into(),
         };
         Ctx {

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crossbeam_channel::{Receiver, Sender};
 use mio::{Registry, Token, Waker};
 
-use crate::api::identity::Signer;
-use crate::api::seal::Sealer;
+use crate::api::auth::identity::Signer;
+use crate::api::var::encryption::Sealer;
 use crate::base::id::CallId;
 use crate::server::backups::BackupReport;
 use crate::server::port::JobOutcome;

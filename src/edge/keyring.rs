@@ -10,8 +10,8 @@ use std::thread;
 use ring::rand::SystemRandom;
 use ring::signature::Ed25519KeyPair;
 
-use crate::api::identity::Signer;
-use crate::api::seal::{Sealer, SealingKey};
+use crate::api::auth::identity::Signer;
+use crate::api::var::encryption::{Sealer, SealingKey};
 
 use super::entropy;
 use super::files::{make_private_folder, sync_folder, unusable, write_whole};

@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use log::{error, info, warn};
 use mio::Poll;
 
-use crate::api::shares::Shares;
+use crate::api::quotas::Shares;
 use crate::base::encoding;
 use crate::base::rng::Rng;
 use crate::base::time::Clock;

@@ -9,7 +9,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use crate::api::identity::{base64url, from_base64url};
+use crate::api::auth::identity::{base64url, from_base64url};
 use crate::base::crc32c::crc32c;
 use crate::base::{encoding, secret};
 use crate::wire::raft::{KeyFile, SecretFile};

@@ -4,7 +4,7 @@ use std::io::Read;
 
 use log::{info, warn};
 
-use crate::api::secrets::Entropy;
+use crate::api::auth::secrets::Entropy;
 use crate::base::host::{Host, loopback_names};
 use crate::config::Config;
 use crate::server::port::{Listener, Settings};

@@ -7,9 +7,9 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use log::Level;
 
-use crate::api::identity::Signer;
+use crate::api::auth::identity::Signer;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
-use crate::api::seal::Sealer;
+use crate::api::var::encryption::Sealer;
 use crate::api::{self, Access, Caller, Ctx, Method, Request, ServerEntry, ServerFacts, Weight};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
@@ -68,7 +68,7 @@ pub(super) fn use_keys(ctx: &mut Ctx, state: &State, signer: Arc<Signer>, sealer
     let before = ctx.signer.replace(signer);
     let is_another = before.as_ref().map(|key| key.key_id()) != ctx.signer.as_ref().map(|key| key.key_id());
     // A replaced key that was itself too new to sign does not displace the older signer.
-    let may_sign = before.as_ref().is_some_and(|key| api::identity::is_published(key, state, ctx.wall));
+    let may_sign = before.as_ref().is_some_and(|key| api::auth::identity::is_published(key, state, ctx.wall));
     if is_another && (may_sign || ctx.older_signer.is_none()) {
         ctx.older_signer = before;
     }

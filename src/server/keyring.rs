@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::api::identity::Signer;
+use crate::api::auth::identity::Signer;
 use crate::api::outcome::{Finish, Resolved};
-use crate::api::seal::Sealer;
+use crate::api::var::encryption::Sealer;
 use crate::base::id::CallId;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Resolution;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::api::auth::identity::Signer;
 use crate::api::http::View;
-use crate::api::identity::Signer;
 use crate::api::outcome::{Outcome, ReplyResult, StreamOutcome};
-use crate::api::seal::Sealer;
+use crate::api::var::encryption::Sealer;
 use crate::api::{Caller, Ctx, Method, StreamingMethod};
 use crate::base::id::{CallId, ConnId};
 use crate::base::network::Network;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 
-use crate::api::snapshot::RESTORE_FAILED;
+use crate::api::operator::snapshot::RESTORE_FAILED;
 use crate::base::id::Index;
 use crate::base::slab::Key;
 use crate::consensus::Resolution;

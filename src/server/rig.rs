@@ -4,8 +4,8 @@
 use super::Server;
 use super::port::{Input, JobOutcome, Listener, Output, Settings};
 use super::run::run_job;
-use crate::api::identity::Signer;
-use crate::api::seal::{Sealer, SealingKey};
+use crate::api::auth::identity::Signer;
+use crate::api::var::encryption::{Sealer, SealingKey};
 use crate::base::id::{ConnId, Index, ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
 use crate::conn::Limits;

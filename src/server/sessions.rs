@@ -3,7 +3,7 @@
 
 use crate::api::Request;
 use crate::api::outcome::{Finish, Outcome};
-use crate::api::repeat::{self, kept};
+use crate::api::replay::{self, kept};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::state::session::Place;
@@ -26,7 +26,7 @@ pub(super) fn before_run(r: &mut Reach<'_>, stamps: &mut Stamps, id: CallId, has
         let waits = has_other_voters && stamps.give(r, id, !r.ending.is_draining()) == Stamping::Waits;
         return waits.then_some(Next::Hold);
     };
-    match repeat::place(&stamp, &r.root.load()) {
+    match replay::place(&stamp, &r.root.load()) {
         Ok(Place::Free) => None,
         Ok(Place::Answered(answered)) => Some(Next::Repeat(answered)),
         Ok(Place::Refused(text)) => Some(Next::fail(text)),
@@ -39,7 +39,7 @@ pub(super) fn answer_again(r: &mut Reach<'_>, query: &Query, answered: &Answered
     r.voice.metrics.count(Id::SessionRepeats);
     let Query { method, body, base, caller } = query;
     let request = Request { method: method.name, body, base: *base, caller, last_run: true };
-    repeat::repeat(method, &request, answered, &r.root.load(), r.ctx)
+    replay::repeat(method, &request, answered, &r.root.load(), r.ctx)
 }
 
 /// Converts a write's session ID and sequence number to the form stored in its log entry.

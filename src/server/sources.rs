@@ -15,8 +15,9 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::api::operator::snapshot;
 use crate::api::outcome::{EventFilter, MonitorOptions, StreamOutcome, ToNode};
-use crate::api::{self, StreamingMethod, snapshot};
+use crate::api::{self, StreamingMethod};
 use crate::base::bounded::Queue;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;

@@ -334,7 +334,7 @@ impl Options {
             heartbeat_grace: GRACE,
             heartbeat_failover_ttl: FAILOVER_TTL,
             events_buffer_bytes: 32 * 1024 * 1024,
-            entropy: crate::api::secrets::Entropy([life as u8; 32]),
+            entropy: crate::api::auth::secrets::Entropy([life as u8; 32]),
             locks_min_ttl: Duration::from_secs(2),
             seed: self.seed.wrapping_mul(31).wrapping_add(life as u64),
             version: "sim".to_owned(),

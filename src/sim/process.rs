@@ -13,8 +13,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
-use crate::api::identity::Signer;
-use crate::api::seal::{Sealer, SealingKey};
+use crate::api::auth::identity::Signer;
+use crate::api::var::encryption::{Sealer, SealingKey};
 use crate::base::id::{CallId, ConnId, ReplicaId};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;

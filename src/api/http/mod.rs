@@ -3,41 +3,30 @@
 //! To add a path, add a row in `paths`. Source: Nomad `command/agent/http.go`.
 
 mod body;
-mod forms;
-mod paths;
-mod paths_acl;
-mod paths_agent;
-mod paths_nodes;
-mod paths_operator;
-mod paths_others;
-mod paths_sessions;
-mod paths_vars;
+mod origin_policy;
 mod query;
 mod render;
-mod render_acl;
-mod render_agent;
-mod render_session;
-mod render_var;
 mod reply;
-mod session_heads;
+mod routes;
+mod session_headers;
+mod shapes;
 #[cfg(test)]
 mod tests;
 mod txn;
 mod ui;
-mod visitors;
 
 use std::sync::Arc;
 
 use crate::wire::http::{HttpReply, HttpRequest};
 
-use self::paths::{Ask, Found, Planned};
+pub use self::origin_policy::{Visitors, is_health_check};
 use self::query::{Query, percent_decode};
 pub use self::render::{Heads, Show};
 use self::reply::{coded, empty_reply, error_reply, refusal, text_reply};
-use self::session_heads::SessionHeads;
-pub use self::session_heads::{ACKNOWLEDGED_BELOW, Marks, SEEN, SEQUENCE, SESSION};
+use self::routes::{Ask, Found, Planned};
+use self::session_headers::SessionHeads;
+pub use self::session_headers::{ACKNOWLEDGED_BELOW, Marks, SEEN, SEQUENCE, SESSION};
 pub use self::txn::read_ops;
-pub use self::visitors::{Visitors, is_health_check};
 use super::outcome::ReplyResult;
 use super::{Method, StreamingMethod};
 
@@ -143,7 +132,7 @@ pub fn plan(request: &HttpRequest, facts: &HttpFacts) -> Plan {
 }
 
 fn planned(request: &HttpRequest, facts: &HttpFacts, cors: bool) -> Planned {
-    if let Some(mut location) = paths::cleaned(&request.path) {
+    if let Some(mut location) = routes::cleaned(&request.path) {
         if !request.query.is_empty() {
             location.push('?');
             location.push_str(&request.query);
@@ -152,10 +141,10 @@ fn planned(request: &HttpRequest, facts: &HttpFacts, cors: bool) -> Planned {
         reply.headers.push(("Location", location));
         return Ok(Plan::Reply(reply));
     }
-    let found = match paths::find(&request.path) {
+    let found = match routes::find(&request.path) {
         here @ Found::Here(..) => here,
         // `/v1/nodes/` is `/v1/nodes`.
-        other => match request.path.strip_suffix('/').map(paths::find) {
+        other => match request.path.strip_suffix('/').map(routes::find) {
             Some(here @ Found::Here(..)) => here,
             _ => other,
         },
@@ -187,7 +176,7 @@ fn planned(request: &HttpRequest, facts: &HttpFacts, cors: bool) -> Planned {
 /// Returns all path patterns, with `:` and `*` as wildcards.
 #[cfg(test)]
 pub(crate) fn patterns() -> Vec<String> {
-    paths::patterns()
+    routes::patterns()
 }
 
 /// Adds the request's session headers to a plan, or refuses the request if they are invalid.

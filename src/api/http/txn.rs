@@ -5,7 +5,7 @@
 use crate::wire::body::var::{TxnOp, TxnRequest};
 
 use super::body::decode_whole;
-use super::forms;
+use super::shapes;
 
 /// Parses a list of writes, either bare or wrapped as in a request body.
 ///
@@ -15,7 +15,7 @@ pub fn read_ops(text: &[u8]) -> Result<Vec<TxnOp>, String> {
     if text.trim_ascii_start().starts_with(b"{") && text.windows(5).any(|name| name == b"\"Ops\"") {
         return read_body(text);
     }
-    let ops = decode_whole(forms::OPS, text).map_err(|what| format!("a list of writes is wanted, in JSON: {what}"))?;
+    let ops = decode_whole(shapes::OPS, text).map_err(|what| format!("a list of writes is wanted, in JSON: {what}"))?;
     checked(ops)
 }
 
@@ -27,7 +27,7 @@ pub(super) fn read_body(body: &[u8]) -> Result<Vec<TxnOp>, String> {
     if body.is_empty() {
         return Err("Request body is empty".to_owned());
     }
-    checked(decode_whole::<TxnRequest>(forms::TXN, body)?.ops)
+    checked(decode_whole::<TxnRequest>(shapes::TXN, body)?.ops)
 }
 
 fn checked(ops: Vec<TxnOp>) -> Result<Vec<TxnOp>, String> {

@@ -3,8 +3,8 @@
 use crate::wire::http::HttpReply;
 
 use super::Plan;
-use super::paths::{Ask, Planned};
 use super::reply::{INVALID_METHOD, refusal};
+use super::routes::{Ask, Planned};
 
 /// The UI's Content-Security-Policy: it may load its own files and call its own server.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \

@@ -324,7 +324,7 @@ fn certificates_must_name_an_agent_or_a_server() {
         facts.verify_tls_names = true;
         world.ctx.server = Arc::new(facts);
         world.caller.tls_names = names.map(|names| names.into_iter().map(str::to_owned).collect());
-        for method in METHODS.iter().map(|method| method.name).filter(|name| auth::is_of_nodes(name)) {
+        for method in METHODS.iter().map(|method| method.name).filter(|name| auth::node::is_of_nodes(name)) {
             let came = world.call(method, &fields);
             assert_eq!(came == Came::Error("Permission denied".to_owned()), !allowed, "{method} {came:?}");
         }

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 
-use super::super::filter::{Filter, MAX_FILTER_DEPTH};
 use super::*;
+use crate::api::list::filter::{Filter, MAX_FILTER_DEPTH};
 use crate::wire::body::node_call::NodeListResponse;
 
 fn node() -> Vec<u8> {

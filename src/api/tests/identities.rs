@@ -2,8 +2,8 @@
 
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
-use super::super::identity::{Checked, IDENTITY_TTL_SECONDS, Identity, MAX_TOKEN_BYTES, Signer};
 use super::*;
+use crate::api::auth::identity::{Checked, IDENTITY_TTL_SECONDS, Identity, MAX_TOKEN_BYTES, Signer};
 use crate::base::time::WallTime;
 use crate::wire::body::acl::IntroductionTokenResponse;
 use crate::wire::body::node_call::{NodeClientAllocsResponse, NodeUpdateResponse};
@@ -55,7 +55,7 @@ fn an_identity_says_who_the_node_is() {
     let parts: Vec<&str> = token.split('.').collect();
     assert_eq!(parts.len(), 3);
     let json = |part: &str| {
-        let bytes = identity::from_base64url(part).unwrap();
+        let bytes = auth::identity::from_base64url(part).unwrap();
         serde_json::from_slice::<serde_json::Value>(&bytes).unwrap()
     };
     assert_eq!(json(parts[0]), serde_json::json!({"alg": "EdDSA", "kid": KEY, "typ": "JWT"}));
@@ -251,7 +251,7 @@ fn a_token_admits_the_node_that_it_is_for_in_its_time() {
     let other: IntroductionTokenResponse = made(&[("NodePool", text("gpu"))]).body();
     assert!(made(&[("TTL", number(3600 * 1_000_000_000))]).error().contains("30 minutes"));
     for (token, subject) in [(&named, "global:default:golden-node"), (&other, "global:gpu")] {
-        let claims = identity::from_base64url(token.jwt.split('.').nth(1).unwrap()).unwrap();
+        let claims = auth::identity::from_base64url(token.jwt.split('.').nth(1).unwrap()).unwrap();
         let claims: serde_json::Value = serde_json::from_slice(&claims).unwrap();
         assert_eq!(claims["sub"], format!("node-introduction:{subject}:default"));
     }
@@ -271,19 +271,19 @@ fn a_token_admits_the_node_that_it_is_for_in_its_time() {
 #[test]
 fn base64_has_one_text_for_a_value() {
     for (text, bytes) in [("", &b""[..]), ("Zg", b"f"), ("Zm8", b"fo"), ("Zm9v", b"foo"), ("-_-_", b"\xfb\xff\xbf")] {
-        assert_eq!(identity::base64url(bytes), text);
-        assert_eq!(identity::from_base64url(text).unwrap(), bytes);
+        assert_eq!(auth::identity::base64url(bytes), text);
+        assert_eq!(auth::identity::from_base64url(text).unwrap(), bytes);
     }
     for text in ["Z", "Zh", "Zm9=", "Zm 8", "Zm9vA", "+/+/"] {
-        assert_eq!(identity::from_base64url(text), None, "{text}");
+        assert_eq!(auth::identity::from_base64url(text), None, "{text}");
     }
 }
 
 proptest::proptest! {
     #[test]
     fn base64_reads_what_it_wrote(bytes: Vec<u8>) {
-        let text = identity::base64url(&bytes);
-        proptest::prop_assert_eq!(identity::from_base64url(&text), Some(bytes));
+        let text = auth::identity::base64url(&bytes);
+        proptest::prop_assert_eq!(auth::identity::from_base64url(&text), Some(bytes));
     }
 
     #[test]
@@ -298,7 +298,7 @@ fn a_fresh_key_signs_when_whoever_checks_had_time_to_fetch_it() {
     let (mut world, reply) = signing("2.0.5");
     let token = reply.signed_identity.unwrap();
     let key_of = |token: &str| {
-        let head = identity::from_base64url(token.split('.').next().unwrap()).unwrap();
+        let head = auth::identity::from_base64url(token.split('.').next().unwrap()).unwrap();
         serde_json::from_slice::<serde_json::Value>(&head).unwrap()["kid"].as_str().unwrap().to_owned()
     };
     assert_eq!(key_of(&token), KEY, "the first one signs at once");
@@ -332,7 +332,7 @@ fn a_pool_says_how_long_identities_of_its_nodes_hold() {
     let node = with_field(&node_map(OTHER, OTHER_SECRET, "2.0.5"), "NodePool", &text("edge"));
     let reply: NodeUpdateResponse = world.call("Node.Register", &[("Node", node)]).body();
     let token = reply.signed_identity.unwrap();
-    let claims = identity::from_base64url(token.split('.').nth(1).unwrap()).unwrap();
+    let claims = auth::identity::from_base64url(token.split('.').nth(1).unwrap()).unwrap();
     let claims: serde_json::Value = serde_json::from_slice(&claims).unwrap();
     assert_eq!(claims["exp"].as_i64().unwrap() - claims["iat"].as_i64().unwrap(), 3600);
 }

@@ -11,17 +11,12 @@ mod namespaces;
 mod node_pools;
 mod nodes;
 mod operators;
+mod permissions;
 mod policies;
-mod rights;
-mod shares;
+mod quotas;
 mod streams;
 mod subscriptions;
 mod tokens;
-mod variable_checks;
-mod variable_lists;
-mod variable_rights;
-mod variable_txn;
-mod variable_vectors;
 mod variables;
 mod vectors;
 
@@ -107,8 +102,8 @@ impl World {
             acl_enabled: false,
             variables_max_bytes: 65_536,
             locks_min_ttl: Duration::from_secs(10),
-            shares: crate::api::shares::Shares::default(),
-            entropy: secrets::Entropy([7; 32]),
+            shares: crate::api::quotas::Shares::default(),
+            entropy: auth::secrets::Entropy([7; 32]),
             config_json: "{}".into(),
         };
         World {

@@ -332,7 +332,7 @@ fn each_method_wants_its_own_right() {
             let token = nth.map(secret).unwrap_or_default();
             let body = map(&[("AuthToken", text(&token)), ("KeyID", text("a")), ("Region", text("global"))]);
             if method.starts_with("Operator.Snapshot") {
-                let denied = snapshot::response(403, "Permission denied");
+                let denied = operator::snapshot::response(403, "Permission denied");
                 return world.stream(method, &body) != StreamOutcome::Refuse(denied);
             }
             let before = world.written.len();

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use log::Level;
 
+use crate::api::operator::snapshot;
 use crate::api::outcome::Finish;
-use crate::api::snapshot;
 use crate::base::id::{CallId, Index};
 use crate::base::metric::Id;
 use crate::base::slab::Key;

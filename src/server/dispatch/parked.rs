@@ -1,6 +1,6 @@
 //! Drives the calls that wait for a change or for a lock, and wakes them when entries are applied.
 
-use crate::api::auth::is_of_nodes;
+use crate::api::auth::node::is_of_nodes;
 use crate::api::outcome::{Outcome, Park};
 use crate::base::id::{CallId, Index};
 use crate::base::metric::Id;

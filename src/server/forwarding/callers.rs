@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::api::auth::is_of_nodes;
+use crate::api::auth::node::is_of_nodes;
 use crate::api::outcome::Effect;
 use crate::api::{Caller, Ctx, ProvenNode};
 use crate::base::id::ConnId;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::api::identity::Signer;
-use crate::api::seal::Sealer;
+use crate::api::auth::identity::Signer;
+use crate::api::var::encryption::Sealer;
 use crate::base::id::{ConnId, ReplicaId};
 use crate::base::time::Instant;
 use crate::state::State;

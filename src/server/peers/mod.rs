@@ -29,8 +29,8 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::api::identity::Signer;
-use crate::api::seal::Sealer;
+use crate::api::auth::identity::Signer;
+use crate::api::var::encryption::Sealer;
 use crate::base::id::{CallId, ConnId, ReplicaId};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::raft::{self, Progress};

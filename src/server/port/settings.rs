@@ -6,8 +6,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::api::secrets::Entropy;
-use crate::api::shares::Shares;
+use crate::api::auth::secrets::Entropy;
+use crate::api::quotas::Shares;
 use crate::base::host::{Host, Trusted};
 use crate::base::id::ReplicaId;
 use crate::base::network::Network;

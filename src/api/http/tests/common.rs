@@ -1,9 +1,9 @@
 //! Tests of behaviour common to all paths: parameters, bodies, errors, redirects and CORS.
 
 use super::super::body::{decode, go_time_of};
-use super::super::forms;
 use super::super::query::{MAX_PARAMETERS, go_duration, token};
 use super::*;
+use crate::api::http::shapes;
 use crate::wire::body::absent::NoneOfThem;
 use crate::wire::body::namespace::Namespace;
 use crate::wire::body::node::go_zero_time;
@@ -314,7 +314,7 @@ fn other_origins_are_let_in_where_the_peer_lets_them_in() {
 
 #[test]
 fn bodies_are_read_as_go_reads_them() {
-    let read = |body: &str| decode::<Variable>(forms::VARIABLE, body.as_bytes());
+    let read = |body: &str| decode::<Variable>(shapes::VARIABLE, body.as_bytes());
     let var = read(
         r#" {"namespace":"n","ITEMS":{"Items":"1","path":"\u00e4","x":null},"modifyindex":18446744073709551615,"Unknown":[{"a":1}],
         "Lock":{"ttl":"1m30s","LockDelay":15000000000,"ID":"id"},"Path":"first","path":"last"} trailing"#,
@@ -363,22 +363,22 @@ fn bodies_are_read_as_go_reads_them() {
 #[test]
 fn what_has_no_shape_is_kept_as_it_is() {
     let body = br#"{"Capabilities":{"SecretID":"x","a":[1,-2,1.5,true,null,"t",{"z":{},"y":18446744073709551615}]}}"#;
-    let namespace: Namespace = decode(forms::NAMESPACE, body).unwrap();
+    let namespace: Namespace = decode(shapes::NAMESPACE, body).unwrap();
     let mut out = String::new();
     to_json_in_style(&namespace.capabilities.0, JsonStyle::PLAIN, &mut out).unwrap();
     assert_eq!(out, r#"{"SecretID":"x","a":[1,-2,1.5,true,null,"t",{"z":{},"y":18446744073709551615}]}"#);
     let nested = |depth: usize| format!("{{\"Capabilities\":{}1{}}}", "[".repeat(depth), "]".repeat(depth));
-    assert!(decode::<Namespace>(forms::NAMESPACE, nested(32).as_bytes()).is_ok());
-    let error = decode::<Namespace>(forms::NAMESPACE, nested(33).as_bytes()).unwrap_err();
+    assert!(decode::<Namespace>(shapes::NAMESPACE, nested(32).as_bytes()).is_ok());
+    let error = decode::<Namespace>(shapes::NAMESPACE, nested(33).as_bytes()).unwrap_err();
     assert!(error.starts_with("nested too deeply"), "{error}");
     // Passed over without being built.
-    assert!(decode::<Namespace>(forms::NAMESPACE, nested(100).replace("Cap", "Other").as_bytes()).is_ok());
+    assert!(decode::<Namespace>(shapes::NAMESPACE, nested(100).replace("Cap", "Other").as_bytes()).is_ok());
 }
 
 #[test]
 fn lists_of_very_many_tiny_values_are_refused() {
     let many = format!("{{\"Policies\":[{}\"\"]}}", "\"\",".repeat(1_000_000));
-    let error = decode::<crate::wire::body::acl::AclToken>(forms::TOKEN, many.as_bytes()).unwrap_err();
+    let error = decode::<crate::wire::body::acl::AclToken>(shapes::TOKEN, many.as_bytes()).unwrap_err();
     assert!(error.contains("too many elements"), "{error}");
 }
 

@@ -6,9 +6,9 @@ mod common;
 mod guards;
 mod nodes;
 mod operator;
+mod origin_policy;
 mod sessions;
 mod vars;
-mod visitors;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Sessions over HTTP: their paths, and the headers that put a write into one.
 
-use super::super::session_heads::{Owner, SessionHeads};
 use super::*;
+use crate::api::http::session_headers::{Owner, SessionHeads};
 use crate::wire::body::query::{GenericResponse, WriteMeta};
 use crate::wire::body::session::{
     SessionKey, SessionListReply, SessionOutcomeReply, SessionReply, SessionStub, WriteStamp,

@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 
-use crate::api::identity::Signer;
-use crate::api::seal::{Sealer, SealingKey};
+use crate::api::auth::identity::Signer;
+use crate::api::var::encryption::{Sealer, SealingKey};
 use crate::base::id::{CallId, ConnId, Index, ReplicaId};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::raft::{self, HardState, Persist, RaftReplica};

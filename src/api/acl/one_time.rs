@@ -1,0 +1,70 @@
+//! One-time tokens: a token's holder obtains a secret that can be exchanged once for the token, for example by a
+//! browser.
+//!
+//! Source: Nomad `nomad/acl_endpoint.go`.
+
+use crate::base::id::Index;
+use crate::state::State;
+use crate::wire::body::acl::{
+    OneTimeToken, OneTimeTokenExchangeRequest, OneTimeTokenExchangeResponse, OneTimeTokenUpsertResponse,
+};
+use crate::wire::body::node::go_time;
+use crate::wire::body::operator::WriteOnly;
+use crate::wire::body::query::WriteMeta;
+use crate::wire::entry::Command;
+
+use super::tokens::shown;
+use super::{begin, enabled};
+use crate::api::answer::{Answer, PERMISSION_DENIED, arguments, body};
+use crate::api::auth::access::Identity;
+use crate::api::auth::secrets::secret_uuid;
+use crate::api::outcome::{Finish, Outcome};
+use crate::api::{Ctx, Request};
+
+/// Lifetime of a one-time token in nanoseconds.
+const TTL: i64 = 10 * 60 * 1_000_000_000;
+
+/// ACL.UpsertOneTimeToken: for the caller's own token.
+pub(in crate::api) fn make(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let (_, access) = begin::<WriteOnly>(request, state, ctx, |args| &args.write.auth_token)?;
+    let Identity::Token(own) = &access.identity else { return Err(PERMISSION_DENIED.into()) };
+    let accessor_id = own.body.accessor_id.clone();
+    let token = OneTimeToken {
+        one_time_secret_id: secret_uuid(ctx, 0),
+        accessor_id: accessor_id.clone(),
+        expires_at: go_time(ctx.wall.unix_nanos().saturating_add(TTL)),
+        ..OneTimeToken::default()
+    };
+    Ok(Outcome::Propose { command: Command::OneTimeTokenUpsert { token }, finish: Finish::OneTimeToken(accessor_id) })
+}
+
+/// The reply to ACL.UpsertOneTimeToken.
+pub(in crate::api) fn finish_make(accessor_id: &str, index: Index, state: &State) -> Answer {
+    let one_time_token = state.one_time_token(accessor_id).map(|token| OneTimeToken::clone(token));
+    Ok(body(&OneTimeTokenUpsertResponse { one_time_token, meta: WriteMeta { index: index.0 } }))
+}
+
+/// ACL.ExchangeOneTimeToken. The one-time secret is the only credential needed, and the exchange consumes it.
+pub(in crate::api) fn exchange(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    enabled(ctx)?;
+    let args: OneTimeTokenExchangeRequest = arguments(request)?;
+    let secret_id = args.one_time_secret_id;
+    // The state checks this again when it applies the command, and also checks the one-time token's expiry.
+    let known = state.one_time_token_by_secret(&secret_id).and_then(|token| state.token(&token.accessor_id));
+    let token = known.filter(|token| !token.is_expired(ctx.wall.unix_nanos())).ok_or(PERMISSION_DENIED)?;
+    let finish = Finish::Exchanged(token.body.accessor_id.clone());
+    Ok(Outcome::Propose { command: Command::OneTimeTokenTake { secret_id }, finish })
+}
+
+/// The reply to ACL.ExchangeOneTimeToken.
+pub(in crate::api) fn finish_exchange(accessor_id: &str, index: Index, state: &State) -> Answer {
+    let token = state.token(accessor_id).map(|token| shown(token, state)).ok_or(PERMISSION_DENIED)?;
+    Ok(body(&OneTimeTokenExchangeResponse { token: Some(token), meta: WriteMeta { index: index.0 } }))
+}
+
+/// ACL.ExpireOneTimeTokens: deletes the expired ones. Creating a one-time token does so too.
+pub(in crate::api) fn expire(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let (_, access) = begin::<WriteOnly>(request, state, ctx, |args| &args.write.auth_token)?;
+    access.require_management()?;
+    Ok(Outcome::Propose { command: Command::OneTimeTokensExpire, finish: Finish::WriteMeta })
+}

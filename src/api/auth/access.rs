@@ -1,0 +1,216 @@
+//! Authentication and authorization: resolves a token to the caller's identity and permissions.
+//!
+//! The token is resolved on each run of a handler, so its deletion, expiry or loss of a policy takes effect on the next
+//! run. This module caches nothing and never prints a secret. Source: Nomad `nomad/auth/auth.go`.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::base::uuid::is_uuid;
+use crate::state::State;
+use crate::state::acl::Token;
+use crate::state::acl::rules::{Acl, Rules};
+use crate::state::node::Node;
+
+use super::identity::{Checked, Identity as SignedIdentity};
+use crate::api::answer::{Failure, PERMISSION_DENIED};
+use crate::api::{Ctx, Request};
+
+/// Accessor of every caller while ACLs are off; also recorded in LastDrain.
+pub(in crate::api) const DISABLED_ACCESSOR: &str = "acls-disabled";
+
+/// Accessor of callers without a token, and the name of the policy that applies to them.
+pub(in crate::api) const ANONYMOUS: &str = "anonymous";
+
+/// The identity of a caller.
+#[derive(Clone)]
+pub(in crate::api) enum Identity {
+    /// ACLs are off: everybody may do everything.
+    AclsOff,
+    /// The caller presented no token.
+    Anonymous,
+    /// A token.
+    Token(Arc<Token>),
+    /// ID of a node that authenticated with its SecretID or a signed identity.
+    Node(Arc<str>),
+}
+
+impl fmt::Debug for Identity {
+    /// Prints the identity without any secret.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Identity::AclsOff => f.write_str("AclsOff"),
+            Identity::Anonymous => f.write_str("Anonymous"),
+            Identity::Token(token) => write!(f, "Token({})", token.body.accessor_id),
+            Identity::Node(id) => write!(f, "Node({id})"),
+        }
+    }
+}
+
+/// A caller's identity and permissions.
+#[derive(Clone, Debug)]
+pub(in crate::api) struct Access {
+    /// The caller's identity.
+    pub(in crate::api) identity: Identity,
+    /// The caller's permissions.
+    pub(in crate::api) acl: Acl,
+}
+
+impl Access {
+    /// Returns the caller's name for LastDrain, locks and the audit log: an accessor, never a secret.
+    pub(in crate::api) fn accessor(&self) -> String {
+        match &self.identity {
+            Identity::AclsOff => DISABLED_ACCESSOR.to_owned(),
+            Identity::Anonymous => ANONYMOUS.to_owned(),
+            Identity::Token(token) => token.body.accessor_id.clone(),
+            Identity::Node(id) => id.to_string(),
+        }
+    }
+
+    /// Returns the accessor prefixed with its kind, as in LastDrain.AccessorID: `token:<accessor>`, `client:<node id>`.
+    pub(in crate::api) fn subject(&self) -> String {
+        let kind = if matches!(self.identity, Identity::Node(_)) { "client" } else { "token" };
+        format!("{kind}:{}", self.accessor())
+    }
+
+    /// Returns the calling node, or `None` if the caller is not a node.
+    pub(in crate::api) fn node<'a>(&self, state: &'a State) -> Option<&'a Arc<Node>> {
+        match &self.identity {
+            Identity::Node(id) => state.node(id),
+            _ => None,
+        }
+    }
+
+    /// Returns the names of the caller's policies, held directly or through roles, including those that do not exist.
+    pub(in crate::api) fn policy_names<'a>(&'a self, state: &'a State) -> Vec<&'a str> {
+        match &self.identity {
+            Identity::AclsOff | Identity::Node(_) => Vec::new(),
+            Identity::Anonymous => vec![ANONYMOUS],
+            Identity::Token(token) => policy_names(token, state),
+        }
+    }
+
+    /// Whether the caller's token holds this role.
+    pub(in crate::api) fn holds_role(&self, role_id: &str) -> bool {
+        let Identity::Token(token) = &self.identity else { return false };
+        token.body.roles.iter().flatten().any(|link| link.id == role_id)
+    }
+
+    /// Succeeds if `allowed` is true.
+    ///
+    /// # Errors
+    /// `Permission denied` otherwise.
+    pub(in crate::api) fn require(&self, allowed: bool) -> Result<(), Failure> {
+        if allowed { Ok(()) } else { Err(PERMISSION_DENIED.into()) }
+    }
+
+    /// Succeeds for management tokens, and while ACLs are off.
+    ///
+    /// # Errors
+    /// `Permission denied` otherwise.
+    pub(in crate::api) fn require_management(&self) -> Result<(), Failure> {
+        self.require(self.acl.management)
+    }
+}
+
+/// The reason why a token failed to authenticate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::api) enum NotKnown {
+    /// A UUID that belongs to no token and to no node.
+    NotFound,
+    /// An expired token.
+    Expired,
+    /// Neither a UUID nor in the form of a signed identity.
+    NoForm,
+    /// A signed identity that is invalid, or whose node is not registered.
+    NotProven,
+}
+
+impl NotKnown {
+    /// Returns the error text for methods that disclose the reason; all others answer `Permission denied`.
+    pub(in crate::api) fn reason(self) -> &'static str {
+        match self {
+            NotKnown::NotFound => PERMISSION_DENIED,
+            NotKnown::Expired => "ACL token expired",
+            NotKnown::NoForm => {
+                "failed to parse signed token: go-jose/go-jose: compact JWS format must have three parts"
+            }
+            NotKnown::NotProven => "failed to verify signed token: not a valid identity of a registered node",
+        }
+    }
+}
+
+/// Resolves `auth_token` to the caller's identity and permissions.
+///
+/// The rest of the request is ignored: an agent also forwards its own users' calls over its authenticated connection.
+///
+/// # Errors
+/// `Permission denied` for an unknown or expired token.
+pub(in crate::api) fn access(auth_token: &str, _: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Access, Failure> {
+    identify(auth_token, state, ctx).map_err(|_| PERMISSION_DENIED.into())
+}
+
+/// Like [`access`], for the methods that disclose why authentication failed (ACL.WhoAmI, ACL.GetToken, ACL.GetTokens).
+///
+/// # Errors
+/// The text of [`NotKnown::reason`].
+pub(in crate::api) fn access_with_reason(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Access, Failure> {
+    identify(auth_token, state, ctx).map_err(|why| why.reason().into())
+}
+
+/// Resolves a token to the caller's identity and permissions. Policies and roles that do not exist are skipped.
+pub(in crate::api) fn identify(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Access, NotKnown> {
+    if !ctx.server.acl_enabled {
+        return Ok(Access { identity: Identity::AclsOff, acl: Acl::everything() });
+    }
+    if auth_token.is_empty() {
+        return Ok(Access { identity: Identity::Anonymous, acl: acl_of(&[ANONYMOUS], state) });
+    }
+    let node = if is_uuid(auth_token) {
+        if let Some(token) = state.token_by_secret(auth_token) {
+            return by_token(token, state, ctx);
+        }
+        state.node_by_secret(auth_token).ok_or(NotKnown::NotFound)?
+    } else {
+        signed_by_node(auth_token, state, ctx)?
+    };
+    Ok(Access { identity: Identity::Node(Arc::clone(&node.id)), acl: Acl::default() })
+}
+
+fn by_token(token: &Arc<Token>, state: &State, ctx: &Ctx) -> Result<Access, NotKnown> {
+    if token.is_expired(ctx.wall.unix_nanos()) {
+        return Err(NotKnown::Expired);
+    }
+    let acl = if token.is_management() { Acl::everything() } else { acl_of(&policy_names(token, state), state) };
+    Ok(Access { identity: Identity::Token(Arc::clone(token)), acl })
+}
+
+/// Verifies a signed identity and returns its node.
+fn signed_by_node<'a>(token: &str, state: &'a State, ctx: &Ctx) -> Result<&'a Arc<Node>, NotKnown> {
+    if token.split('.').count() != 3 {
+        return Err(NotKnown::NoForm);
+    }
+    let identity = SignedIdentity::parse(token).ok_or(NotKnown::NotProven)?;
+    // The node is looked up first: that costs a thousandth of what the signature does.
+    let node = state.node(identity.node_id()).ok_or(NotKnown::NotProven)?;
+    match identity.check(state, ctx.signer.as_deref(), ctx.wall) {
+        Checked::Valid => Ok(node),
+        Checked::Expired | Checked::UnknownKey | Checked::Forged => Err(NotKnown::NotProven),
+    }
+}
+
+/// Names of the policies of a token and of its roles, each once, sorted.
+fn policy_names<'a>(token: &'a Token, state: &'a State) -> Vec<&'a str> {
+    let own = token.body.policies.iter().flatten().map(String::as_str);
+    let roles = token.body.roles.iter().flatten().filter_map(|link| state.role(&link.id));
+    let by_roles = roles.flat_map(|role| role.policies.iter().flatten()).map(|policy| policy.name.as_str());
+    let mut names: Vec<&str> = own.chain(by_roles).collect();
+    names.sort_unstable();
+    names.dedup();
+    names
+}
+
+fn acl_of(names: &[&str], state: &State) -> Acl {
+    let rules = |name: &&str| state.policy(name).map(|policy| Arc::<Rules>::clone(&policy.rules));
+    Acl { management: false, policies: names.iter().filter_map(rules).collect() }
+}

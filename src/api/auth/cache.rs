@@ -1,0 +1,107 @@
+//! A cache of verified identities and their claims. Verifying and parsing an identity costs ten times as much as the
+//! rest of a heartbeat.
+//!
+//! Entries need no invalidation when a key is deleted or a node changes: every user of an entry checks the key and
+//! evaluates the claims again.
+
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+
+use ring::digest::{SHA256, digest};
+
+use crate::base::unordered_map::Lookup;
+
+use super::identity::Said;
+
+/// An Ed25519 key.
+pub(in crate::api) type PublicKey = [u8; 32];
+
+/// A token's SHA-256 digest, used as the cache key. It is stored as integers, which compare without a function call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(in crate::api) struct Mark(u128, u128);
+
+impl Mark {
+    pub(in crate::api) fn of(token: &str) -> Mark {
+        let hash = digest(&SHA256, token.as_bytes());
+        let (halves, _) = hash.as_ref().as_chunks();
+        Mark(u128::from_ne_bytes(halves[0]), u128::from_ne_bytes(halves[1]))
+    }
+}
+
+/// An identity's claims, and the key that signed it.
+type Good = (Arc<Said>, PublicKey);
+
+/// A cache with two generations. The older one is dropped when the newer one is full.
+#[derive(Debug)]
+struct Remembered<T> {
+    newer: Lookup<Mark, T>,
+    older: Lookup<Mark, T>,
+}
+
+impl<T> Remembered<T> {
+    fn new() -> Remembered<T> {
+        Remembered { newer: Lookup::default(), older: Lookup::default() }
+    }
+}
+
+impl<T: Clone> Remembered<T> {
+    fn get(&mut self, mark: &Mark) -> Option<T> {
+        if let Some(found) = self.newer.get(mark) {
+            return Some(found.clone());
+        }
+        let found = self.older.remove(mark)?;
+        self.newer.insert(*mark, found.clone());
+        Some(found)
+    }
+
+    /// Inserts an entry. The cache holds at most twice `half` entries.
+    fn add(&mut self, mark: Mark, one: T, half: usize) {
+        if self.newer.len() >= half {
+            self.older = std::mem::take(&mut self.newer);
+        }
+        self.newer.insert(mark, one);
+    }
+}
+
+static GOOD: LazyLock<Mutex<Remembered<Good>>> = LazyLock::new(|| Mutex::new(Remembered::new()));
+
+/// Looks up a verified token.
+pub(super) fn recall(mark: &Mark) -> Option<Good> {
+    GOOD.lock().unwrap_or_else(PoisonError::into_inner).get(mark)
+}
+
+/// Caches a verified token. The cache is sized for `nodes` nodes: each has one identity, and some have a second.
+pub(super) fn remember(mark: Mark, good: Good, nodes: usize) {
+    GOOD.lock().unwrap_or_else(PoisonError::into_inner).add(mark, good, nodes + nodes / 4 + 1024);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn those_in_use_stay_and_the_oldest_are_forgotten() {
+        let mut all = Remembered::new();
+        let mark = |n: usize| Mark::of(&n.to_string());
+        for n in 0..300 {
+            all.add(mark(n), n, 100);
+            // One that is in use stays.
+            assert_eq!(all.get(&mark(0)), Some(0), "{n}");
+        }
+        assert!(all.newer.len() + all.older.len() <= 201);
+        assert_eq!((all.get(&mark(1)), all.get(&mark(299))), (None, Some(299)));
+    }
+
+    #[test]
+    fn as_many_as_there_are_nodes_stay_when_all_come_in_turn() {
+        let mut all = Remembered::new();
+        let mut missed = 0;
+        for n in (0..10 * 5000).map(|n| n % 5000) {
+            let mark = Mark::of(&n.to_string());
+            if all.get(&mark).is_none() {
+                missed += 1;
+                all.add(mark, n, 5000 + 5000 / 4);
+            }
+        }
+        assert_eq!(missed, 5000);
+    }
+}

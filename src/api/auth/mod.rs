@@ -1,0 +1,10 @@
+//! Authentication and authorization of callers: ACL tokens, node secrets and signed node identities.
+
+pub(super) mod access;
+mod cache;
+pub(crate) mod identity;
+pub(crate) mod node;
+pub(crate) mod secrets;
+
+#[doc(hidden)]
+pub use crate::api::compat::auth::*;

@@ -1,0 +1,296 @@
+//! Renders a call's reply as the body and headers of an HTTP response. A reply may come from another server, so it is
+//! never assumed to be well formed.
+//!
+//! JSON is written directly from msgpack, without an intermediate tree. Source: Nomad `command/agent/http.go`.
+
+mod acl;
+mod agent;
+mod session;
+mod var;
+
+use crate::wire::body::query::QueryMeta;
+use crate::wire::http::HttpReply;
+use crate::wire::json::{JsonStyle, to_json_in_style};
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
+
+use super::View;
+use super::reply::{
+    coded, empty_reply, error_reply, is_leaderless, json_reply, read_headers, text_reply, write_headers,
+};
+
+/// The metadata headers of a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Heads {
+    /// No index.
+    None,
+    /// The query metadata of a read.
+    Read,
+    /// The index of the write.
+    Write,
+}
+
+/// The way a reply is rendered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Show {
+    /// The whole reply.
+    Whole(Heads),
+    /// Headers only, with an empty body.
+    Empty(Heads),
+    /// The constant `true`, regardless of the reply.
+    True,
+    /// An object of these fields.
+    Only(&'static [&'static str]),
+    /// An object of these fields, for a call that was forwarded to a node.
+    OfNode(&'static [&'static str]),
+    /// An empty body, for a call that was forwarded to a node.
+    OfNodeEmpty,
+    /// The list in this field of a read, never null.
+    List(&'static str),
+    /// The object in this field of a read; nil is a 404 with this text.
+    Item(&'static str, &'static str),
+    /// The first element of the list in this field of a write's reply.
+    First(&'static str),
+    /// The whole reply as a list of strings, never null.
+    Strings,
+    /// Status.Leader as `/v1/agent/health` shows it, optionally with an entry for the absent client role.
+    Health {
+        /// Whether the request also asked about the client role.
+        client: bool,
+    },
+    /// Status.Leader as `/readyz` shows it.
+    Ready,
+    /// Status.Members.
+    Members,
+    /// Holdfast.AgentSelf.
+    AgentSelf,
+    /// Keyring.ListPublic.
+    Jwks,
+    /// ClientStats.Stats.
+    HostStats,
+    /// Node.GetNode.
+    Node,
+    /// Operator.AutopilotGetConfiguration.
+    Autopilot,
+    /// Operator.ServerHealth.
+    ServerHealth,
+    /// Variables.List.
+    Variables,
+    /// Variables.Read.
+    Variable,
+    /// Variables.Apply of items or, with `lock`, of a lock.
+    VariableWritten {
+        /// Whether the write was a lock operation.
+        lock: bool,
+    },
+    /// Variables.Apply of a delete.
+    VariableDeleted,
+    /// Variables.RenewLock.
+    LockRenewed,
+    /// Holdfast.VariablesTxn.
+    Txn,
+    /// ACL.GetToken.
+    Token,
+    /// ACL.UpsertTokens and ACL.Bootstrap.
+    TokenWritten,
+    /// ACL.WhoAmI.
+    Caller,
+    /// ACL.ExchangeOneTimeToken.
+    Exchanged,
+    /// Session.Open and Session.KeepAlive.
+    Session,
+    /// Session.Outcome.
+    SessionOutcome,
+}
+
+/// JSON style of locks and sessions: durations are Go duration strings.
+pub(super) const IN_WORDS: JsonStyle = JsonStyle { durations: &["TTL", "LockDelay"], ..JsonStyle::PUBLIC };
+
+/// JSON style of node lists: fields that were not requested are omitted.
+const NODES: JsonStyle =
+    JsonStyle { omitted: &["Attributes", "NodeResources", "ReservedResources"], ..JsonStyle::PUBLIC };
+
+/// Renders the reply of a successful call. For `warning`, see [`super::render_warned`].
+///
+/// # Errors
+/// The reply does not have the method's reply type.
+pub(super) fn body(view: &View, body: &[u8], warning: &str) -> Result<HttpReply> {
+    let pretty = view.pretty;
+    match view.kind {
+        Show::Whole(heads) => {
+            let mut reply = json_reply(200, json_of(body, JsonStyle::PUBLIC)?, pretty);
+            reply.headers.extend(headers(heads, body)?);
+            Ok(reply)
+        }
+        Show::Empty(heads) => Ok(HttpReply { status: 200, headers: headers(heads, body)?, body: Vec::new() }),
+        Show::True => Ok(json_reply(200, "true".to_owned(), pretty)),
+        Show::Only(names) | Show::OfNode(names) => only(body, names, pretty),
+        Show::OfNodeEmpty => Ok(empty_reply(200)),
+        Show::List(field) => list(body, field, pretty),
+        Show::Item(field, missing) => item(body, field, missing, pretty),
+        Show::First(field) => first(body, field, pretty),
+        Show::Strings => strings(body, pretty),
+        Show::Health { client } => {
+            let message = if warning.is_empty() { "ok" } else { warning };
+            Ok(agent::health(leader_known(body)?.map(|()| message), client, pretty))
+        }
+        Show::Ready => Ok(match leader_known(body)? {
+            Ok(()) => text_reply(200, "ok"),
+            Err(reason) => text_reply(503, reason),
+        }),
+        Show::Members => agent::members(body, pretty),
+        Show::AgentSelf => agent::agent_self(body, pretty),
+        Show::Jwks => agent::jwks(body, pretty),
+        Show::HostStats => {
+            let ([stats], _) = split(body, ["HostStats"])?;
+            Ok(json_reply(200, json_of(stats.unwrap_or(NIL), JsonStyle::PUBLIC)?, pretty))
+        }
+        Show::Node => agent::node(body, pretty),
+        Show::Autopilot => agent::autopilot(body, pretty),
+        Show::ServerHealth => agent::server_health(body, pretty),
+        Show::Variables => var::list(body, pretty),
+        Show::Variable => var::read(body, pretty),
+        Show::VariableWritten { lock } => var::written(body, lock, pretty),
+        Show::VariableDeleted => var::deleted(body, pretty),
+        Show::LockRenewed => var::renewed(body, pretty),
+        Show::Txn => var::txn(body, pretty),
+        Show::Token => acl::token(body, pretty),
+        Show::TokenWritten => acl::written(body, pretty),
+        Show::Caller => acl::caller(body, pretty),
+        Show::Exchanged => acl::exchanged(body, pretty),
+        Show::Session => session::session(body, pretty),
+        Show::SessionOutcome => session::outcome(body, pretty),
+    }
+}
+
+/// The answer to a call that failed.
+pub(super) fn error(view: &View, text: &str) -> HttpReply {
+    let mut reply = match view.kind {
+        Show::Health { client } => agent::health(Err(text), client, view.pretty),
+        Show::Ready => text_reply(503, text),
+        Show::HostStats | Show::OfNode(_) | Show::OfNodeEmpty if is_unreachable(text) => text_reply(404, text),
+        // An unknown token and a malformed one get the same response as any other denied token.
+        Show::Caller if text.ends_with("ACL token not found") || text.contains("parse signed token") => {
+            text_reply(403, "Permission denied")
+        }
+        _ => error_reply(text),
+    };
+    if is_leaderless(text) && reply.status >= 500 {
+        reply.headers.push(("Retry-After", view.retry_after_seconds.to_string()));
+    }
+    reply
+}
+
+/// Whether an error says that no connection leads to the node, or that there is no such node.
+fn is_unreachable(text: &str) -> bool {
+    coded(text).is_none() && (text.ends_with("No path to node") || text.contains("Unknown node"))
+}
+
+/// The encoding of nil.
+pub(super) const NIL: &[u8] = &[0xc0];
+
+/// Whether a value is absent or nil.
+pub(super) fn is_nil(value: Option<&[u8]>) -> bool {
+    value.is_none_or(|value| value == NIL)
+}
+
+/// Extracts the raw values of the named fields and the query metadata from a reply, in one pass.
+pub(super) fn split<'a, const N: usize>(
+    body: &'a [u8],
+    names: [&str; N],
+) -> Result<([Option<&'a [u8]>; N], QueryMeta)> {
+    let mut d = Decoder::new(body);
+    let (mut values, mut meta) = ([None; N], QueryMeta::default());
+    for _ in 0..d.map()?.unwrap_or(0) {
+        let key = d.bytes()?;
+        if let Some((value, _)) = values.iter_mut().zip(names).find(|(_, name)| name.as_bytes() == key) {
+            *value = Some(d.raw()?);
+            continue;
+        }
+        match key {
+            b"Index" => meta.index = d.u64()?,
+            b"LastContact" => meta.last_contact = d.i64()?,
+            b"KnownLeader" => meta.known_leader = d.bool()?,
+            b"NextToken" => meta.next_token = d.str()?.to_owned(),
+            _ => d.skip()?,
+        }
+    }
+    Ok((values, meta))
+}
+
+/// One value as JSON.
+pub(super) fn json_of(value: &[u8], style: JsonStyle) -> Result<String> {
+    // JSON is as long as the msgpack of it, and a little longer.
+    let mut out = String::with_capacity(value.len() + value.len() / 4 + 64);
+    to_json_in_style(value, style, &mut out)?;
+    Ok(out)
+}
+
+fn style_of(field: &str) -> JsonStyle {
+    match field {
+        "Lock" | "Locks" | "Sessions" => IN_WORDS,
+        "Nodes" => NODES,
+        _ => JsonStyle::PUBLIC,
+    }
+}
+
+fn headers(heads: Heads, body: &[u8]) -> Result<Vec<(&'static str, String)>> {
+    if heads == Heads::None {
+        return Ok(Vec::new());
+    }
+    let ([], meta) = split(body, [])?;
+    Ok(if heads == Heads::Read { read_headers(&meta) } else { write_headers(meta.index) })
+}
+
+fn list(body: &[u8], field: &str, pretty: bool) -> Result<HttpReply> {
+    let ([value], meta) = split(body, [field])?;
+    let json = match value.filter(|value| *value != NIL) {
+        Some(value) => json_of(value, style_of(field))?,
+        None => "[]".to_owned(),
+    };
+    let mut reply = json_reply(200, json, pretty);
+    reply.headers.extend(read_headers(&meta));
+    Ok(reply)
+}
+
+fn item(body: &[u8], field: &str, missing: &str, pretty: bool) -> Result<HttpReply> {
+    let ([value], meta) = split(body, [field])?;
+    let mut reply = match value.filter(|value| *value != NIL) {
+        Some(value) => json_reply(200, json_of(value, style_of(field))?, pretty),
+        None => text_reply(404, missing),
+    };
+    reply.headers.extend(read_headers(&meta));
+    Ok(reply)
+}
+
+fn first(body: &[u8], field: &str, pretty: bool) -> Result<HttpReply> {
+    let ([value], meta) = split(body, [field])?;
+    let mut d = Decoder::new(value.unwrap_or(NIL));
+    let mut reply = match d.array()? {
+        Some(1..) => json_reply(200, json_of(d.raw()?, style_of(field))?, pretty),
+        _ => empty_reply(200),
+    };
+    reply.headers.extend(write_headers(meta.index));
+    Ok(reply)
+}
+
+fn only(body: &[u8], names: &[&str], pretty: bool) -> Result<HttpReply> {
+    let mut object = Encoder::new();
+    object.map(names.len());
+    for name in names {
+        let ([value], _) = split(body, [name])?;
+        object.str(name);
+        object.raw(value.unwrap_or(NIL));
+    }
+    Ok(json_reply(200, json_of(&object.out, JsonStyle::PUBLIC)?, pretty))
+}
+
+fn strings(body: &[u8], pretty: bool) -> Result<HttpReply> {
+    let json = if body == NIL { "[]".to_owned() } else { json_of(body, JsonStyle::PUBLIC)? };
+    Ok(json_reply(200, json, pretty))
+}
+
+/// Decodes the reply of Status.Leader. The inner result is an error if there is no leader.
+fn leader_known(body: &[u8]) -> Result<std::result::Result<(), &'static str>> {
+    let leader = String::from_bytes(body)?;
+    Ok(if leader.is_empty() { Err("no leader") } else { Ok(()) })
+}

@@ -1,0 +1,288 @@
+//! The route table: one row per path, grouped by the first segment after `/v1`.
+//!
+//! A pattern describes the path after the group's segment. It consists of literal segments, `:` for any one segment,
+//! and `*` for the rest, which may be empty. The empty pattern matches the group's segment alone. The first matching
+//! row wins. Source: Nomad `command/agent/http.go`, `registerHandlers`.
+
+mod acl;
+mod agent;
+mod nodes;
+mod operator;
+mod others;
+mod sessions;
+mod vars;
+
+use std::borrow::Cow;
+
+use crate::api::{self, UnknownMethod};
+use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::http::HttpRequest;
+use crate::wire::msgpack::Msg;
+
+use super::body::{self, Fields};
+use super::query::Query;
+use super::render::Show;
+use super::reply::{INVALID_METHOD, Refusal, refusal};
+use super::{HttpFacts, Marks, Plan, StreamBody, View, not_served};
+
+/// A route's plan for a request, or the response that refuses it.
+pub(super) type Planned = Result<Plan, Refusal>;
+
+/// A route.
+pub(super) struct Path {
+    /// The path pattern; the module documentation gives the syntax.
+    pub(super) pattern: &'static str,
+    /// Builds the plan for a matching request.
+    pub(super) plan: fn(&Ask<'_>) -> Planned,
+}
+
+/// The routes under one segment after `/v1`.
+struct Group {
+    segment: &'static str,
+    paths: &'static [Path],
+}
+
+/// All route groups, the most frequently requested first.
+static GROUPS: &[Group] = &[
+    Group { segment: "var", paths: vars::VAR },
+    Group { segment: "vars", paths: vars::VARS },
+    Group { segment: "node", paths: nodes::NODE },
+    Group { segment: "nodes", paths: nodes::NODES },
+    Group { segment: "client", paths: nodes::CLIENT },
+    Group { segment: "status", paths: agent::STATUS },
+    Group { segment: "agent", paths: agent::AGENT },
+    Group { segment: "regions", paths: agent::REGIONS },
+    Group { segment: "metrics", paths: agent::METRICS },
+    Group { segment: "event", paths: agent::EVENT },
+    Group { segment: "acl", paths: acl::ACL },
+    Group { segment: "namespace", paths: acl::NAMESPACE },
+    Group { segment: "namespaces", paths: acl::NAMESPACES },
+    Group { segment: "operator", paths: operator::OPERATOR },
+    Group { segment: "system", paths: operator::SYSTEM },
+    Group { segment: "search", paths: others::SEARCH },
+    Group { segment: "jobs", paths: others::JOBS },
+    Group { segment: "allocations", paths: others::ALLOCATIONS },
+    Group { segment: "evaluations", paths: others::EVALUATIONS },
+    Group { segment: "deployments", paths: others::DEPLOYMENTS },
+    Group { segment: "services", paths: others::SERVICES },
+    Group { segment: "volumes", paths: others::VOLUMES },
+    Group { segment: "plugins", paths: others::PLUGINS },
+    Group { segment: "scaling", paths: others::SCALING },
+];
+
+/// Segments after `/v1` that Nomad serves and holdfast does not.
+const PEERS_ONLY: &[&str] = &[
+    "allocation",
+    "deployment",
+    "evaluation",
+    "job",
+    "plugin",
+    "quota",
+    "quota-usage",
+    "quota-usages",
+    "quotas",
+    "recommendation",
+    "recommendations",
+    "sentinel",
+    "service",
+    "validate",
+    "volume",
+];
+
+/// All patterns, with the segments before them.
+#[cfg(test)]
+pub(super) fn patterns() -> Vec<String> {
+    let holdfast = Group { segment: "holdfast", paths: others::HOLDFAST };
+    let groups = GROUPS.iter().chain([&holdfast]).flat_map(|group| {
+        group.paths.iter().map(move |path| match path.pattern {
+            "" => format!("/v1/{}", group.segment),
+            pattern => format!("/v1/{}/{pattern}", group.segment),
+        })
+    });
+    groups.chain(others::ROOT.iter().map(|path| format!("/{}", path.pattern))).collect()
+}
+
+/// The result of a route lookup.
+pub(super) enum Found<'p> {
+    /// The matching route, and the values of its `:` and `*`, still percent-encoded.
+    Here(&'static Path, Vec<&'p str>),
+    /// A path that Nomad serves and holdfast does not.
+    NotServed,
+    /// An unknown path.
+    Nothing,
+}
+
+/// Looks a path up.
+pub(super) fn find(path: &str) -> Found<'_> {
+    let Some(below) = path.strip_prefix("/v1/") else {
+        return match row(others::ROOT, path.strip_prefix('/')) {
+            Some((row, parts)) => Found::Here(row, parts),
+            None if path == "/" => Found::Here(&others::DOOR, Vec::new()),
+            None if path == "/ui" || path.starts_with("/ui/") || path == "/favicon.ico" => {
+                Found::Here(&others::PAGE, Vec::new())
+            }
+            None => Found::Nothing,
+        };
+    };
+    let (segment, rest) = match below.split_once('/') {
+        Some((segment, rest)) => (segment, Some(rest)),
+        None => (below, None),
+    };
+    if segment == "holdfast" {
+        return row(others::HOLDFAST, rest).map_or(Found::Nothing, |(row, parts)| Found::Here(row, parts));
+    }
+    match GROUPS.iter().find(|group| group.segment == segment) {
+        Some(group) => row(group.paths, rest).map_or(Found::NotServed, |(row, parts)| Found::Here(row, parts)),
+        None if PEERS_ONLY.contains(&segment) => Found::NotServed,
+        None => Found::Nothing,
+    }
+}
+
+fn row<'p>(rows: &'static [Path], rest: Option<&'p str>) -> Option<(&'static Path, Vec<&'p str>)> {
+    rows.iter().find_map(|row| Some((row, fits(row.pattern, rest)?)))
+}
+
+/// Matches a path against a pattern. Returns the values of its `:` and `*`, or `None` if it does not match.
+fn fits<'p>(pattern: &str, rest: Option<&'p str>) -> Option<Vec<&'p str>> {
+    let Some(mut rest) = rest else { return pattern.is_empty().then(Vec::new) };
+    if pattern.is_empty() {
+        return None;
+    }
+    let mut parts = Vec::new();
+    let mut wanted = pattern.split('/').peekable();
+    while let Some(want) = wanted.next() {
+        if want == "*" {
+            parts.push(rest);
+            return Some(parts);
+        }
+        let (segment, after) = if wanted.peek().is_some() { rest.split_once('/')? } else { (rest, "") };
+        match want {
+            ":" if !segment.is_empty() && !segment.contains('/') => parts.push(segment),
+            ":" => return None,
+            word if word == segment => {}
+            _ => return None,
+        }
+        rest = after;
+    }
+    Some(parts)
+}
+
+/// Removes empty segments, `.` and `..` from a path. Returns `None` if there are none. Percent escapes are not decoded:
+/// an escaped character is part of a name.
+pub(super) fn cleaned(path: &str) -> Option<String> {
+    if !path.starts_with('/') || !needs_cleaning(path) {
+        return None;
+    }
+    let mut kept: Vec<&str> = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => {
+                kept.pop();
+            }
+            _ => kept.push(segment),
+        }
+    }
+    let mut clean = String::with_capacity(path.len());
+    for segment in &kept {
+        clean.push('/');
+        clean.push_str(segment);
+    }
+    if clean.is_empty() || path.ends_with('/') {
+        clean.push('/');
+    }
+    Some(clean)
+}
+
+fn needs_cleaning(path: &str) -> bool {
+    path.contains("//") || path.split('/').any(|segment| matches!(segment, "." | ".."))
+}
+
+/// A parsed request, as passed to a route.
+pub(super) struct Ask<'a> {
+    /// The request.
+    pub(super) request: &'a HttpRequest,
+    /// Facts about the server.
+    pub(super) facts: &'a HttpFacts,
+    /// The query parameters.
+    pub(super) query: Query<'a>,
+    /// The decoded values of the pattern's `:` and `*`.
+    pub(super) parts: Vec<Cow<'a, str>>,
+    /// Rendering options; the route sets `kind`.
+    pub(super) view: View,
+}
+
+impl Ask<'_> {
+    /// Returns the HTTP method, such as `GET`.
+    pub(super) fn method(&self) -> &str {
+        &self.request.method
+    }
+
+    /// Returns the value of the pattern's nth `:` or `*`.
+    pub(super) fn part(&self, nth: usize) -> &str {
+        self.parts.get(nth).map_or("", |part| part)
+    }
+
+    /// Refuses any method but GET.
+    pub(super) fn get_only(&self) -> Result<(), Refusal> {
+        if self.method() == "GET" { Ok(()) } else { Err(refusal(405, INVALID_METHOD)) }
+    }
+
+    /// Refuses any method but GET, for a resource that is writable in Nomad only: writes get 501, other methods 405.
+    pub(super) fn only_read_here(&self) -> Result<(), Refusal> {
+        match self.method() {
+            "PUT" | "POST" | "DELETE" => Err(not_served(self.request).into()),
+            _ => self.get_only(),
+        }
+    }
+
+    /// Refuses any method but PUT and POST, which mean the same.
+    pub(super) fn put_only(&self) -> Result<(), Refusal> {
+        if matches!(self.method(), "PUT" | "POST") { Ok(()) } else { Err(refusal(405, INVALID_METHOD)) }
+    }
+
+    /// Returns the query options for a read.
+    pub(super) fn read(&self) -> Result<QueryOptions, Refusal> {
+        self.query.read_options(self.request, &self.facts.region)
+    }
+
+    /// Returns the query options for a read that never blocks.
+    pub(super) fn unwaiting(&self) -> Result<QueryOptions, Refusal> {
+        self.query.unwaiting_options(self.request, &self.facts.region)
+    }
+
+    /// Returns the query options for a read that this server answers itself, whichever region the request names.
+    pub(super) fn local(&self) -> Result<QueryOptions, Refusal> {
+        let mut options = self.read()?;
+        options.region = self.facts.region.as_ref().to_owned();
+        Ok(options)
+    }
+
+    /// Returns the options for a write.
+    pub(super) fn write(&self) -> WriteRequest {
+        self.query.write_request(self.request, &self.facts.region)
+    }
+
+    /// Decodes the JSON body.
+    pub(super) fn body<T: Msg>(&self, fields: Fields) -> Result<T, Refusal> {
+        self.body_or("", fields)
+    }
+
+    /// Decodes the JSON body, and prefixes any error text with `what`.
+    pub(super) fn body_or<T: Msg>(&self, what: &str, fields: Fields) -> Result<T, Refusal> {
+        body::decode(fields, &self.request.body).map_err(|error| refusal(400, &format!("{what}{error}")))
+    }
+
+    /// Plans a call of the named method.
+    pub(super) fn call(&self, name: &str, arguments: &impl Msg, kind: Show) -> Planned {
+        let method = api::method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
+        let (body, marks) = (arguments.to_bytes(), Marks::default());
+        Ok(Plan::Call { method, body, marks, view: View { kind, ..self.view } })
+    }
+
+    /// Plans a call of the named streaming method.
+    pub(super) fn stream(&self, name: &str, argument: &impl Msg, body: StreamBody) -> Planned {
+        let method = api::streaming_method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
+        Ok(Plan::Stream { method, argument: argument.to_bytes(), body })
+    }
+}

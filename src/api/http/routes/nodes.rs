@@ -1,0 +1,223 @@
+//! Routes for `/v1/nodes`, `/v1/node/` and `/v1/client/`: the registry, and calls that are forwarded to a node.
+//!
+//! Source: Nomad `command/agent/node_endpoint.go`.
+
+use crate::wire::body::node::DrainStrategy;
+use crate::wire::body::node::go_zero_time;
+use crate::wire::body::node_call::{
+    NodeDeregisterRequest, NodeEvaluateRequest, NodeItemFields, NodeListFields, NodeListRequest, NodeSpecificRequest,
+    NodeUpdateDrainRequest, NodeUpdateEligibilityRequest,
+};
+use crate::wire::body::node_pool::{
+    NodePool, NodePoolDeleteRequest, NodePoolNodesRequest, NodePoolRequest, NodePoolUpsertRequest,
+};
+use crate::wire::body::query::GenericRequest;
+
+use super::{Ask, Path, Planned};
+use crate::api::http::render::{Heads, Show};
+use crate::api::http::reply::{INVALID_METHOD, Refusal, refusal};
+use crate::api::http::shapes::{self, DrainBody, NodeMetaApplyRequest};
+
+/// Below `/v1/nodes`.
+pub(in crate::api::http) static NODES: &[Path] = &[Path { pattern: "", plan: list }];
+
+/// Below `/v1/node`.
+pub(super) static NODE: &[Path] = &[
+    Path { pattern: "pools", plan: pools },
+    Path { pattern: "pool/:/nodes", plan: nodes_of_pool },
+    Path { pattern: "pool/:/jobs", plan: jobs_of_pool },
+    Path { pattern: "pool/:", plan: pool },
+    Path { pattern: ":/allocations", plan: allocations },
+    Path { pattern: ":/drain", plan: drain },
+    Path { pattern: ":/eligibility", plan: eligibility },
+    Path { pattern: ":/purge", plan: purge },
+    Path { pattern: ":/evaluate", plan: evaluate },
+    Path { pattern: ":", plan: one },
+];
+
+/// Below `/v1/client`.
+pub(super) static CLIENT: &[Path] = &[
+    Path { pattern: "stats", plan: stats },
+    Path { pattern: "metadata", plan: metadata },
+    Path { pattern: "identity", plan: identity },
+    Path { pattern: "identity/renew", plan: renew_identity },
+    Path { pattern: "gc", plan: collect_garbage },
+];
+
+fn list(ask: &Ask<'_>) -> Planned {
+    ask.get_only()?;
+    let wanted = |name: &str| match ask.query.bool(name) {
+        Ok(wanted) => Ok(wanted.unwrap_or(false)),
+        Err(error) => {
+            let value = ask.query.text(name);
+            let text = format!(
+                "Failed to parse node list fields: Failed to parse value of {name:?} ({value}) as a bool: {error}"
+            );
+            Err(refusal(400, &text))
+        }
+    };
+    let query = ask.read()?;
+    let fields = NodeItemFields { resources: wanted("resources")?, os: wanted("os")? };
+    let arguments = NodeListRequest { query, list: NodeListFields { fields: Some(fields) } };
+    ask.call("Node.List", &arguments, Show::List("Nodes"))
+}
+
+fn of_node(ask: &Ask<'_>, node_id: &str) -> Result<NodeSpecificRequest, Refusal> {
+    Ok(NodeSpecificRequest { node_id: node_id.to_owned(), secret_id: String::new(), query: ask.read()? })
+}
+
+fn one(ask: &Ask<'_>) -> Planned {
+    ask.get_only()?;
+    ask.call("Node.GetNode", &of_node(ask, ask.part(0))?, Show::Node)
+}
+
+/// GET `/v1/holdfast/heartbeat/:node`.
+pub(super) fn heard(ask: &Ask<'_>) -> Planned {
+    ask.get_only()?;
+    ask.call("Holdfast.NodeHeard", &of_node(ask, ask.part(0))?, Show::Only(&["LastHeartbeat"]))
+}
+
+fn allocations(ask: &Ask<'_>) -> Planned {
+    ask.get_only()?;
+    ask.call("Node.GetAllocs", &of_node(ask, ask.part(0))?, Show::List("Allocs"))
+}
+
+fn drain(ask: &Ask<'_>) -> Planned {
+    ask.put_only()?;
+    let body: DrainBody = ask.body(shapes::DRAIN)?;
+    let drain_strategy = body.drain_spec.map(|spec| DrainStrategy {
+        deadline: spec.deadline,
+        ignore_system_jobs: spec.ignore_system_jobs,
+        force_deadline: go_zero_time(),
+        started_at: go_zero_time(),
+    });
+    let arguments = NodeUpdateDrainRequest {
+        node_id: ask.part(0).to_owned(),
+        drain_strategy,
+        mark_eligible: body.mark_eligible,
+        meta: body.meta,
+        write: ask.write(),
+        ..NodeUpdateDrainRequest::default()
+    };
+    ask.call("Node.UpdateDrain", &arguments, Show::Whole(Heads::Write))
+}
+
+fn eligibility(ask: &Ask<'_>) -> Planned {
+    ask.put_only()?;
+    let mut arguments: NodeUpdateEligibilityRequest = ask.body(shapes::ELIGIBILITY)?;
+    if arguments.node_id.is_empty() {
+        arguments.node_id = ask.part(0).to_owned();
+    }
+    arguments.write = ask.write();
+    ask.call("Node.UpdateEligibility", &arguments, Show::Whole(Heads::Write))
+}
+
+fn purge(ask: &Ask<'_>) -> Planned {
+    ask.put_only()?;
+    let arguments = NodeDeregisterRequest { node_id: ask.part(0).to_owned(), write: ask.write() };
+    ask.call("Node.Deregister", &arguments, Show::Whole(Heads::Write))
+}
+
+fn evaluate(ask: &Ask<'_>) -> Planned {
+    ask.put_only()?;
+    let arguments = NodeEvaluateRequest { node_id: ask.part(0).to_owned(), write: ask.write() };
+    ask.call("Node.Evaluate", &arguments, Show::Whole(Heads::Write))
+}
+
+/// Returns the target node's ID from the `node_id` parameter, or else from the body.
+fn wanted_node(ask: &Ask<'_>, in_body: &str) -> Result<String, Refusal> {
+    match ask.query.filled("node_id").unwrap_or(in_body) {
+        "" => Err(refusal(400, "No local Node and node_id not provided")),
+        id => Ok(id.to_owned()),
+    }
+}
+
+fn stats(ask: &Ask<'_>) -> Planned {
+    ask.get_only()?;
+    ask.call("ClientStats.Stats", &of_node(ask, &wanted_node(ask, "")?)?, Show::HostStats)
+}
+
+const METADATA: Show = Show::OfNode(&["Dynamic", "Meta", "Static"]);
+
+fn metadata(ask: &Ask<'_>) -> Planned {
+    match ask.method() {
+        "GET" => ask.call("NodeMeta.Read", &of_node(ask, &wanted_node(ask, "")?)?, METADATA),
+        "PUT" | "POST" => {
+            let mut arguments: NodeMetaApplyRequest = ask.body(shapes::NODE_META)?;
+            arguments.node_id = wanted_node(ask, &arguments.node_id)?;
+            arguments.query = ask.read()?;
+            ask.call("NodeMeta.Apply", &arguments, METADATA)
+        }
+        _ => Err(refusal(405, INVALID_METHOD)),
+    }
+}
+
+fn identity(ask: &Ask<'_>) -> Planned {
+    ask.get_only()?;
+    ask.call("NodeIdentity.Get", &of_node(ask, &wanted_node(ask, "")?)?, Show::OfNode(&["Claims"]))
+}
+
+fn renew_identity(ask: &Ask<'_>) -> Planned {
+    ask.put_only()?;
+    let in_body = if ask.request.body.is_empty() {
+        String::new()
+    } else {
+        ask.body::<NodeSpecificRequest>(shapes::NODE_ONLY)?.node_id
+    };
+    ask.call("NodeIdentity.Renew", &of_node(ask, &wanted_node(ask, &in_body)?)?, Show::OfNode(&[]))
+}
+
+fn collect_garbage(ask: &Ask<'_>) -> Planned {
+    if !matches!(ask.method(), "GET" | "PUT" | "POST") {
+        return Err(refusal(405, INVALID_METHOD));
+    }
+    ask.call("ClientAllocations.GarbageCollectAll", &of_node(ask, &wanted_node(ask, "")?)?, Show::OfNodeEmpty)
+}
+
+fn pools(ask: &Ask<'_>) -> Planned {
+    match ask.method() {
+        "PUT" | "POST" => put_pool(ask, ""),
+        _ => {
+            ask.get_only()?;
+            ask.call("NodePool.List", &GenericRequest { query: ask.read()? }, Show::List("NodePools"))
+        }
+    }
+}
+
+fn nodes_of_pool(ask: &Ask<'_>) -> Planned {
+    ask.get_only()?;
+    let (name, query) = (ask.part(0).to_owned(), ask.read()?);
+    let arguments = NodePoolNodesRequest { name, query, ..NodePoolNodesRequest::default() };
+    ask.call("NodePool.ListNodes", &arguments, Show::List("Nodes"))
+}
+
+fn jobs_of_pool(ask: &Ask<'_>) -> Planned {
+    ask.get_only()?;
+    let arguments = NodePoolRequest { name: ask.part(0).to_owned(), query: ask.read()? };
+    ask.call("NodePool.ListJobs", &arguments, Show::List("Jobs"))
+}
+
+fn pool(ask: &Ask<'_>) -> Planned {
+    let name = ask.part(0).to_owned();
+    match ask.method() {
+        "PUT" | "POST" => put_pool(ask, &name),
+        "DELETE" => {
+            let arguments = NodePoolDeleteRequest { names: vec![name], write: ask.write() };
+            ask.call("NodePool.DeleteNodePools", &arguments, Show::Empty(Heads::Write))
+        }
+        _ => {
+            ask.get_only()?;
+            let arguments = NodePoolRequest { name, query: ask.read()? };
+            ask.call("NodePool.GetNodePool", &arguments, Show::Item("NodePool", "node pool not found"))
+        }
+    }
+}
+
+fn put_pool(ask: &Ask<'_>, name: &str) -> Planned {
+    let pool: NodePool = ask.body(shapes::NODE_POOL)?;
+    if !name.is_empty() && pool.name != name {
+        return Err(refusal(400, "Node pool name does not match request path"));
+    }
+    let arguments = NodePoolUpsertRequest { node_pools: vec![pool], write: ask.write() };
+    ask.call("NodePool.UpsertNodePools", &arguments, Show::Empty(Heads::Write))
+}

@@ -1,0 +1,166 @@
+//! Routes for `/v1/vars` and `/v1/var/`: variables, their locks, and holdfast's extensions to them.
+//!
+//! Source: Nomad `command/agent/variable_endpoint.go`. Rules: R8.1 (`fence`), R8.10, R8.28 (`wait`, `owner`), R8.29.
+
+use crate::wire::body::query::GenericRequest;
+use crate::wire::body::var::{
+    FencesForgetRequest, LockBreakRequest, LockReadRequest, TxnRequest, Variable, VariableLock, VariablesApplyRequest,
+    VariablesReadRequest, VariablesRenewLockRequest,
+};
+
+use super::{Ask, Path, Planned};
+use crate::api::http::render::{Heads, Show};
+use crate::api::http::reply::{INVALID_METHOD, Refusal, refusal};
+use crate::api::http::shapes::{self, RenewBody};
+use crate::api::http::txn::read_body;
+
+/// Below `/v1/vars`.
+pub(super) static VARS: &[Path] = &[Path { pattern: "", plan: list }];
+
+/// Below `/v1/var`.
+pub(super) static VAR: &[Path] = &[Path { pattern: "*", plan: one }, Path { pattern: "", plan: one }];
+
+fn list(ask: &Ask<'_>) -> Planned {
+    ask.get_only()?;
+    ask.call("Variables.List", &GenericRequest { query: ask.read()? }, Show::Variables)
+}
+
+fn one(ask: &Ask<'_>) -> Planned {
+    let path = ask.part(0);
+    if path.is_empty() {
+        return Err(refusal(400, "missing variable path"));
+    }
+    match ask.method() {
+        "GET" => {
+            let arguments = VariablesReadRequest { path: path.to_owned(), query: ask.read()? };
+            ask.call("Variables.Read", &arguments, Show::Variable)
+        }
+        "PUT" | "POST" => put(ask, path),
+        "DELETE" => delete(ask, path),
+        // 400 here, unlike the 405 of the other paths.
+        _ => Err(refusal(400, INVALID_METHOD)),
+    }
+}
+
+/// Parameters that make a PUT an operation on the lock.
+const LOCK_OPERATIONS: [&str; 3] = ["lock-acquire", "lock-renew", "lock-release"];
+
+fn put(ask: &Ask<'_>, path: &str) -> Planned {
+    let mut operations = LOCK_OPERATIONS.into_iter().filter(|name| ask.query.has(name));
+    let operation = operations.next();
+    if operation == Some("lock-renew") && operations.next().is_none() {
+        return renew(ask, path);
+    }
+    let mut var: Variable = ask.body(shapes::VARIABLE)?;
+    if operations.next().is_some() || (operation == Some("lock-renew")) {
+        return Err(refusal(400, "multiple lock operations"));
+    }
+    let cas = check_index(ask)?;
+    if operation.is_some() && cas.is_some() {
+        return Err(refusal(400, "CAS can't be used with lock operations"));
+    }
+    if operation.is_none() && var.items.as_ref().is_none_or(|items| items.is_empty()) {
+        return Err(refusal(400, "variable missing required Items object"));
+    }
+    if operation.is_none() && var.lock.as_ref().is_some_and(|lock| *lock == VariableLock::default()) {
+        return Err(refusal(400, "Lock.ID is empty"));
+    }
+    var.path = path.to_owned();
+    if let Some(index) = cas {
+        var.modify_index = index;
+    }
+    let op = operation.unwrap_or(if cas.is_some() { "cas" } else { "set" });
+    let acquires = op == "lock-acquire";
+    let arguments = VariablesApplyRequest {
+        op: op.to_owned(),
+        var: Some(var),
+        fence: fence(ask)?,
+        owner: if acquires { ask.query.text("owner") } else { String::new() },
+        wait_time: if acquires { ask.query.wait()?.max(0) } else { 0 },
+        keep_items: acquires && ask.query.flag("keep-items"),
+        write: ask.write(),
+    };
+    ask.call("Variables.Apply", &arguments, Show::VariableWritten { lock: operation.is_some() })
+}
+
+fn renew(ask: &Ask<'_>, path: &str) -> Planned {
+    let body: RenewBody = ask.body(shapes::VARIABLE)?;
+    if check_index(ask)?.is_some() {
+        return Err(refusal(400, "CAS can't be used with lock operations"));
+    }
+    if ask.query.has("fence") {
+        return Err(refusal(400, "fence can't be used with lock-renew: the lock's ID is its guard"));
+    }
+    let mut write = ask.write();
+    if !body.namespace.is_empty() {
+        write.namespace = body.namespace;
+    }
+    let lock_id = body.lock.map(|lock| lock.id).unwrap_or_default();
+    let arguments = VariablesRenewLockRequest { path: path.to_owned(), lock_id, write };
+    ask.call("Variables.RenewLock", &arguments, Show::LockRenewed)
+}
+
+fn delete(ask: &Ask<'_>, path: &str) -> Planned {
+    if let Some(operation) = LOCK_OPERATIONS.into_iter().find(|name| ask.query.has(name)) {
+        return Err(refusal(400, &format!("{operation} goes with PUT: DELETE removes the variable")));
+    }
+    let cas = check_index(ask)?;
+    let var = Variable { path: path.to_owned(), modify_index: cas.unwrap_or(0), ..Variable::default() };
+    let arguments = VariablesApplyRequest {
+        op: if cas.is_some() { "delete-cas" } else { "delete" }.to_owned(),
+        var: Some(var),
+        fence: fence(ask)?,
+        write: ask.write(),
+        ..VariablesApplyRequest::default()
+    };
+    ask.call("Variables.Apply", &arguments, Show::VariableDeleted)
+}
+
+fn check_index(ask: &Ask<'_>) -> Result<Option<u64>, Refusal> {
+    ask.query.guard("cas", "can not parse cas")
+}
+
+/// Extension: refuse the write below this fence (R8.1).
+fn fence(ask: &Ask<'_>) -> Result<u64, Refusal> {
+    Ok(ask.query.guard("fence", "can not parse fence")?.unwrap_or(0))
+}
+
+/// PUT `/v1/holdfast/txn` (R8.29).
+pub(in crate::api::http) fn txn(ask: &Ask<'_>) -> Planned {
+    ask.put_only()?;
+    let ops = read_body(&ask.request.body).map_err(|text| refusal(400, &text))?;
+    ask.call("Holdfast.VariablesTxn", &TxnRequest { ops, write: ask.write() }, Show::Txn)
+}
+
+/// GET `/v1/holdfast/locks` (R8.10).
+pub(in crate::api::http) fn locks(ask: &Ask<'_>) -> Planned {
+    ask.get_only()?;
+    ask.call("Holdfast.LockList", &GenericRequest { query: ask.read()? }, Show::List("Locks"))
+}
+
+/// `/v1/holdfast/lock/:path` (R8.10).
+pub(in crate::api::http) fn lock(ask: &Ask<'_>) -> Planned {
+    let path = ask.part(0).to_owned();
+    if path.is_empty() {
+        return Err(refusal(400, "missing variable path"));
+    }
+    match ask.method() {
+        "GET" => {
+            let shown = Show::Item("Lock", "lock not found");
+            ask.call("Holdfast.LockRead", &LockReadRequest { path, query: ask.read()? }, shown)
+        }
+        "DELETE" => {
+            let arguments = LockBreakRequest { path, write: ask.write() };
+            ask.call("Holdfast.LockBreak", &arguments, Show::Empty(Heads::Write))
+        }
+        _ => Err(refusal(405, INVALID_METHOD)),
+    }
+}
+
+/// DELETE `/v1/holdfast/fences`.
+pub(super) fn fences(ask: &Ask<'_>) -> Planned {
+    if ask.method() != "DELETE" {
+        return Err(refusal(405, INVALID_METHOD));
+    }
+    ask.call("Holdfast.FencesForget", &FencesForgetRequest { write: ask.write() }, Show::Empty(Heads::Write))
+}

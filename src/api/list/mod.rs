@@ -1,0 +1,5 @@
+//! Pagination and filter expressions, shared by the list handlers.
+
+pub(super) mod filter;
+mod filter_parse;
+pub(super) mod page;

@@ -1,0 +1,146 @@
+//! Operator actions on nodes: deregister, drain, set eligibility and evaluate.
+//!
+//! Source: Nomad `nomad/node_endpoint.go`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::base::id::Index;
+use crate::state::{ApplyResult, State};
+use crate::wire::body::node_call::{
+    NodeBatchDeregisterRequest, NodeChangeResponse, NodeDeregisterRequest, NodeEvaluateRequest, NodeUpdateDrainRequest,
+    NodeUpdateEligibilityRequest, NodeUpdateResponse,
+};
+use crate::wire::body::query::{QueryMeta, WriteMeta, WriteRequest};
+use crate::wire::entry::Command;
+
+use super::heartbeat::{NODE_NOT_FOUND, servers_reply};
+use crate::api::answer::{Answer, Failure, arguments, body, body_with};
+use crate::api::auth::access::access;
+use crate::api::outcome::{Effect, Finish, Outcome};
+use crate::api::{Ctx, Request};
+
+/// Node.Deregister.
+pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: NodeDeregisterRequest = arguments(request)?;
+    may_write(&args.write, request, state, ctx)?;
+    if args.node_id.is_empty() {
+        return Err("missing node ID for client deregistration".into());
+    }
+    remove(vec![args.node_id], state)
+}
+
+/// Node.BatchDeregister.
+pub(in crate::api) fn batch_deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: NodeBatchDeregisterRequest = arguments(request)?;
+    may_write(&args.write, request, state, ctx)?;
+    if args.node_ids.is_empty() {
+        return Err("missing node IDs for client deregistration".into());
+    }
+    let once: BTreeSet<String> = args.node_ids.into_iter().collect();
+    remove(once.into_iter().collect(), state)
+}
+
+/// Requires `node:write`.
+fn may_write(write: &WriteRequest, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Failure> {
+    let access = access(&write.auth_token, request, state, ctx)?;
+    access.require(access.acl.node_write())
+}
+
+/// Proposes to remove the nodes, or fails if any of them is unknown.
+fn remove(ids: Vec<String>, state: &State) -> Answer {
+    let node_ids: Option<Vec<Arc<str>>> = ids.iter().map(|id| Some(state.node(id)?.id.clone())).collect();
+    let node_ids = node_ids.ok_or(NODE_NOT_FOUND)?;
+    Ok(Outcome::Propose {
+        command: Command::NodeDeregister { node_ids: ids },
+        finish: Finish::NodeDeregister { node_ids },
+    })
+}
+
+/// Builds the reply of Node.Deregister and Node.BatchDeregister. As in Nomad, it has no server list.
+pub(in crate::api) fn finish_deregister(node_ids: &[Arc<str>], index: Index) -> Answer {
+    let reply = NodeUpdateResponse {
+        node_modify_index: index.0,
+        meta: QueryMeta { index: index.0, ..QueryMeta::default() },
+        ..NodeUpdateResponse::default()
+    };
+    Ok(body_with(&reply, node_ids.iter().cloned().map(Effect::ClearHeartbeat).collect()))
+}
+
+/// Node.UpdateDrain.
+pub(in crate::api) fn update_drain(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: NodeUpdateDrainRequest = arguments(request)?;
+    let access = access(&args.write.auth_token, request, state, ctx)?;
+    // An agent that leaves drains its own node.
+    let own = access.node(state).is_some_and(|node| *node.id == *args.node_id);
+    access.require(access.acl.node_write() || own)?;
+    if args.node_id.is_empty() {
+        return Err("missing node ID for drain update".into());
+    }
+    if args.node_event.is_some() {
+        return Err("node event must not be set".into());
+    }
+    let node_id = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?.id.clone();
+    let command = Command::NodeUpdateDrain {
+        node_id: args.node_id,
+        strategy: args.drain_strategy,
+        mark_eligible: args.mark_eligible,
+        meta: args.meta,
+        accessor_id: access.subject(),
+    };
+    Ok(Outcome::Propose { command, finish: Finish::NodeUpdateDrain { node_id } })
+}
+
+/// Builds the reply of Node.UpdateDrain. With nothing to migrate, the drain completes at once in a separate write that
+/// nobody waits for, so watchers see it begin and end, as with Nomad.
+pub(in crate::api) fn finish_drain(node_id: &str, index: Index, result: &ApplyResult) -> Answer {
+    let mut effects = Vec::new();
+    if *result == ApplyResult::DrainStarted {
+        effects.push(Effect::Propose(Command::NodeDrainComplete { node_id: node_id.to_owned() }));
+    }
+    Ok(body_with(&changed(index.0, index), effects))
+}
+
+/// Node.UpdateEligibility.
+pub(in crate::api) fn update_eligibility(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: NodeUpdateEligibilityRequest = arguments(request)?;
+    may_write(&args.write, request, state, ctx)?;
+    if args.node_id.is_empty() {
+        return Err("missing node ID for setting scheduling eligibility".into());
+    }
+    if args.node_event.is_some() {
+        return Err("node event must not be set".into());
+    }
+    if !matches!(args.eligibility.as_str(), "eligible" | "ineligible") {
+        return Err(format!("invalid scheduling eligibility {:?}", args.eligibility).into());
+    }
+    let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
+    if node.drain.is_some() && args.eligibility == "eligible" {
+        return Err("can not set node's scheduling eligibility to eligible while it is draining".into());
+    }
+    if node.eligibility() == args.eligibility {
+        return finish_eligibility(Index(0));
+    }
+    let command = Command::NodeUpdateEligibility { node_id: args.node_id, eligibility: args.eligibility };
+    Ok(Outcome::Propose { command, finish: Finish::NodeUpdateEligibility })
+}
+
+/// The reply: NodeModifyIndex stays 0, as in Nomad.
+pub(in crate::api) fn finish_eligibility(index: Index) -> Answer {
+    Ok(body(&changed(0, index)))
+}
+
+fn changed(node_modify_index: u64, index: Index) -> NodeChangeResponse {
+    NodeChangeResponse { node_modify_index, meta: WriteMeta { index: index.0 }, ..NodeChangeResponse::default() }
+}
+
+/// Node.Evaluate: there is nothing to place, so nothing is written.
+pub(in crate::api) fn evaluate(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: NodeEvaluateRequest = arguments(request)?;
+    may_write(&args.write, request, state, ctx)?;
+    if args.node_id.is_empty() {
+        return Err("missing node ID for evaluation".into());
+    }
+    let node = state.node(&args.node_id).ok_or(NODE_NOT_FOUND)?;
+    Ok(body(&servers_reply(node, state, ctx)))
+}

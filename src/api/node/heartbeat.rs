@@ -1,0 +1,178 @@
+//! Node.UpdateStatus, the heartbeat. This is the hot path, since every node calls it continually.
+//!
+//! The handler decodes once, looks the node up once and writes nothing if nothing changed. Source: Nomad
+//! `nomad/node_endpoint.go`.
+
+use std::sync::Arc;
+
+use crate::base::id::Index;
+use crate::state::State;
+use crate::state::node::{Node, NodeStatus};
+use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse, NodeUpdateStatusRequest};
+use crate::wire::class::HEARTBEAT_NOT_RESET;
+use crate::wire::entry::Command;
+
+use super::pool;
+use super::register_args::Head;
+use super::version::{IDENTITY, at_least};
+use crate::api::answer::{Answer, Failure, PERMISSION_DENIED, arguments, body_with, nanos};
+use crate::api::auth::identity::{Checked, Identity, signs};
+use crate::api::auth::node::{Proof, ProvenNode, Shown, may_have_been, prove, require_tls_name};
+use crate::api::outcome::{Effect, Finish, Outcome};
+use crate::api::{Ctx, Request};
+
+/// Error text that makes an agent register again.
+pub(super) const NODE_NOT_FOUND: &str = "node not found";
+
+/// Node.UpdateStatus.
+pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: NodeUpdateStatusRequest = arguments(request)?;
+    require_tls_name(request, ctx)?;
+    if args.node_id.is_empty() {
+        return Err("missing node ID for client status update".into());
+    }
+    let status = NodeStatus::from_word(&args.status).ok_or("invalid status for node")?;
+    let token = args.write.auth_token.as_str();
+    let Some(node) = state.node(&args.node_id) else {
+        // Nomad 2.x answers `Permission denied` to an agent whose node was removed, and the agent stays away until it
+        // is restarted. An unknown token proves nothing and the answer reveals nothing, so send the error that makes
+        // the agent register again with its secret.
+        let gone = may_have_been(&args.node_id, token, state, ctx);
+        return Err(if gone { NODE_NOT_FOUND } else { PERMISSION_DENIED }.into());
+    };
+    let shown = Shown::new(token);
+    match prove(node, &shown, request.caller, state, ctx) {
+        Proof::Proven => {}
+        // An agent that has moved to this server, or whose identity ended while it slept, proves itself by
+        // registering again.
+        Proof::Nothing | Proof::Stale => return Err(NODE_NOT_FOUND.into()),
+        Proof::Wrong => return Err(PERMISSION_DENIED.into()),
+    }
+    let sign =
+        (args.force_identity_renewal || wants_identity(node, &shown, state, ctx)) && knows_identities(&node.version);
+    let key_id = sign.then(|| signs(state, ctx)).flatten().map_or("", |signer| signer.key_id());
+    let direct = !args.write.forwarded;
+    let changes = node.status != status
+        || args.node_event.is_some()
+        || (!key_id.is_empty() && key_id != &*node.identity_signing_key_id);
+    if !changes {
+        return reply(node, direct, sign, Index(0), state, ctx);
+    }
+    let command = Command::NodeUpdateStatus {
+        node_id: args.node_id,
+        status: args.status,
+        event: args.node_event,
+        updated_at: args.updated_at,
+        identity_signing_key_id: key_id.to_owned(),
+        expected_modify_index: None,
+    };
+    Ok(Outcome::Propose { command, finish: Finish::NodeUpdateStatus { node_id: node.id.clone(), direct, sign } })
+}
+
+/// Builds the reply after the status change is applied.
+pub(in crate::api) fn finish(
+    node_id: &str,
+    direct: bool,
+    sign: bool,
+    index: Index,
+    state: &State,
+    ctx: &Ctx,
+) -> Answer {
+    let node = state.node(node_id).ok_or(NODE_NOT_FOUND)?;
+    reply(node, direct, sign, index, state, ctx)
+}
+
+/// Builds the heartbeat reply. The caller must already be authenticated as `node`.
+fn reply(node: &Node, direct: bool, sign: bool, index: Index, state: &State, ctx: &Ctx) -> Answer {
+    let mut effects = Vec::new();
+    if direct {
+        effects.push(Effect::ProveNode(ProvenNode::of(node)));
+        effects.push(Effect::BindNode(node.id.clone()));
+    }
+    let mut reply = servers_reply(node, state, ctx);
+    reply.node_modify_index = index.0;
+    reply.meta.index = index.0;
+    if node.status == NodeStatus::Down {
+        effects.push(Effect::ClearHeartbeat(node.id.clone()));
+    } else {
+        reply.heartbeat_ttl = heard(node, &mut effects, ctx)?;
+    }
+    reply.signed_identity = identity_for(node, sign, state, ctx);
+    Ok(body_with(&reply, effects))
+}
+
+/// Restarts the node's heartbeat timer, and returns the TTL to send to it in nanoseconds.
+///
+/// # Errors
+/// Nomad's text if leadership was lost meanwhile, since only the leader runs the timers.
+pub(in crate::api) fn heard(node: &Node, effects: &mut Vec<Effect>, ctx: &Ctx) -> Result<i64, Failure> {
+    if !ctx.is_leader {
+        return Err(HEARTBEAT_NOT_RESET.into());
+    }
+    effects.push(Effect::ResetHeartbeat(node.id.clone()));
+    Ok(nanos(ctx.heartbeat_ttl))
+}
+
+/// Builds the common part of replies to agents: the leader and the list of servers.
+pub(super) fn servers_reply(node: &Node, state: &State, ctx: &Ctx) -> NodeUpdateResponse {
+    let info = |addr: &str, datacenter: &str| NodeServerInfo {
+        rpc_advertise_addr: addr.to_owned(),
+        datacenter: datacenter.to_owned(),
+        ..NodeServerInfo::default()
+    };
+    let mut servers: Vec<_> = ctx.servers.iter().map(|server| info(&server.rpc_addr, &server.datacenter)).collect();
+    if servers.is_empty() {
+        // An agent takes an empty list for a failure.
+        servers.push(info(&ctx.server.rpc_addr, &ctx.server.datacenter));
+    }
+    NodeUpdateResponse {
+        leader_rpc_addr: ctx.leader_rpc_addr.to_string(),
+        num_nodes: i32::try_from(state.node_count()).unwrap_or(i32::MAX),
+        servers: Some(servers),
+        scheduling_eligibility: node.eligibility().to_owned(),
+        ..NodeUpdateResponse::default()
+    }
+}
+
+/// Whether agents of this version support signed identities.
+pub(super) fn knows_identities(version: &str) -> bool {
+    at_least(version, IDENTITY)
+}
+
+/// Whether an authenticated node needs a new identity: it presents none, or one that is invalid or due for renewal.
+///
+/// A node that keeps presenting its secret after it was issued an identity under this key is not issued another on
+/// every heartbeat, since signing costs ten times as much as the rest of the call.
+fn wants_identity(node: &Node, shown: &Shown<'_>, state: &State, ctx: &Ctx) -> bool {
+    let Some(signer) = signs(state, ctx) else { return false };
+    let Some(identity) = shown.identity() else { return signer.key_id() != &*node.identity_signing_key_id };
+    let its =
+        if *identity.node_id() == *node.id { Some(node) } else { state.node(identity.node_id()).map(Arc::as_ref) };
+    // On an authenticated connection the signature has not been checked yet. A valid one is cached.
+    identity.is_due(its, state, Some(signer), ctx.wall)
+        || !identity.describes(&node.node_pool, &node.node_class, &node.datacenter)
+        || identity.check_for(its, state, Some(signer), ctx.wall) != Checked::Valid
+}
+
+/// Whether a node that registers with this token is issued an identity, because it presents no usable one.
+pub(super) fn registers_for_identity(head: &Head, token: &str, state: &State, ctx: &Ctx) -> bool {
+    let Some(signer) = signs(state, ctx) else { return false };
+    let good = |identity: Identity<'_>| {
+        !identity.is_due(state.node(identity.node_id()).map(Arc::as_ref), state, Some(signer), ctx.wall)
+            && identity.describes(pool_of(head), &head.node_class, &head.datacenter)
+    };
+    knows_identities(&head.attributes.version) && !Identity::parse(token).is_some_and(good)
+}
+
+/// Returns the pool that a registering node joins.
+pub(super) fn pool_of(head: &Head) -> &str {
+    if head.node_pool.is_empty() { "default" } else { &head.node_pool }
+}
+
+/// Signs a new identity if `wanted` is set and a signing key is available.
+pub(super) fn identity_for(node: &Node, wanted: bool, state: &State, ctx: &Ctx) -> Option<String> {
+    let signer = wanted.then(|| signs(state, ctx)).flatten()?;
+    let seconds = pool::identity_seconds(&node.node_pool, state);
+    // Cache the identity, since the node will present it.
+    Some(signer.sign_and_remember(node, &ctx.server.region, ctx.wall, seconds, ctx.seed, state))
+}

@@ -1,0 +1,11 @@
+//! Handlers of the node registry: registration, heartbeats, reads, administration and node pools.
+
+pub(super) mod admin;
+pub(super) mod client;
+pub(super) mod heartbeat;
+pub(super) mod pool;
+pub(crate) mod read;
+mod register_args;
+pub(super) mod registration;
+pub(crate) mod to_node;
+mod version;

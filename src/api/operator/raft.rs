@@ -1,0 +1,167 @@
+//! Operator handlers that list connections, and read and change the raft configuration.
+//!
+//! Source: Nomad `nomad/operator_endpoint.go`.
+
+use crate::state::State;
+use crate::wire::body::operator::{
+    ConnectionsResponse, LeadershipTransferResponse, RaftConfigurationResponse, RaftIdAddress, RaftPeerByIdRequest,
+    RaftPeerRequest, RaftServer, WriteOnly,
+};
+use crate::wire::body::query::GenericRequest;
+use crate::wire::class::NO_LEADER;
+use crate::wire::msgpack::Msg;
+use crate::wire::rpc::EMPTY_BODY;
+
+use crate::api::answer::{Answer, arguments, body, coded};
+use crate::api::auth::access::access;
+use crate::api::outcome::{ClusterChange, Outcome, Reply, ReplyResult};
+use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
+
+/// The raft protocol version that is reported to clients.
+const RAFT_PROTOCOL: &str = "3";
+
+/// Holdfast.Connections (R1.3). The list is the server's own; it comes with the context.
+pub(in crate::api) fn connections(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: GenericRequest = arguments(request)?;
+    let access = access(&args.query.auth_token, request, state, ctx)?;
+    access.require(access.acl.operator_read())?;
+    Ok(match &ctx.connections {
+        Some(connections) => body(&**connections),
+        None => body(&ConnectionsResponse::default()),
+    })
+}
+
+/// Operator.RaftGetConfiguration: who is a member, with a vote or without.
+pub(in crate::api) fn raft_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: GenericRequest = arguments(request)?;
+    access(&args.query.auth_token, request, state, ctx)?.require_management()?;
+    Ok(body(&RaftConfigurationResponse {
+        servers: members(ctx).map(|server| raft_server(server, ctx)).collect(),
+        index: 0,
+    }))
+}
+
+/// Describes a member. One whose name is unknown here is shown as Nomad shows it.
+fn raft_server(server: &ServerEntry, ctx: &Ctx) -> RaftServer {
+    let is_known = !server.name.is_empty();
+    RaftServer {
+        id: server.id.clone(),
+        node: if is_known { full_name(server, ctx) } else { "(unknown)".to_owned() },
+        address: server.rpc_addr.clone(),
+        leader: is_leader(server, ctx),
+        voter: server.voter,
+        raft_protocol: if is_known { RAFT_PROTOCOL } else { "unknown" }.to_owned(),
+    }
+}
+
+/// The servers that raft's configuration names.
+pub(in crate::api) fn members(ctx: &Ctx) -> impl Iterator<Item = &ServerEntry> {
+    ctx.servers.iter().filter(|server| server.is_member)
+}
+
+/// Operator.RaftRemovePeerByID.
+pub(in crate::api) fn raft_remove_peer(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: RaftPeerByIdRequest = arguments(request)?;
+    access(&args.write.auth_token, request, state, ctx)?.require_management()?;
+    let Some(peer) = members(ctx).find(|server| server.id == args.id) else {
+        return Err(not_found("id", &args.id).into());
+    };
+    may_go(peer, ctx).map_err(|why| coded(400, format!("server {:?} cannot be removed: {why}", args.id)))?;
+    let reply = Reply { result: ReplyResult::Body(EMPTY_BODY.into()), effects: Vec::new() };
+    Ok(Outcome::Cluster { change: ClusterChange::RemovePeer { id: args.id }, reply: Box::new(reply) })
+}
+
+/// Holdfast.SecretRotate. The reply never contains the secret, which can be read only on a member's host.
+pub(in crate::api) fn rotate_secret(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: WriteOnly = arguments(request)?;
+    access(&args.write.auth_token, request, state, ctx)?.require_management()?;
+    let reply = Reply { result: ReplyResult::Body(EMPTY_BODY.into()), effects: Vec::new() };
+    Ok(Outcome::Cluster { change: ClusterChange::RotateSecret, reply: Box::new(reply) })
+}
+
+/// Checks that the remaining voters can continue without `peer`. A membership change needs both the old and the new
+/// majority, so one that leaves no live majority would block the cluster until a dead server returns.
+fn may_go(peer: &ServerEntry, ctx: &Ctx) -> Result<(), String> {
+    if !peer.voter {
+        return Ok(());
+    }
+    let staying = || members(ctx).filter(|server| server.voter && server.id != peer.id);
+    let (left, alive) = (staying().count(), staying().filter(|server| server.status == ServerStatus::Alive).count());
+    if left == 0 {
+        return Err("it is the only one with a vote, and all there is would be lost".to_owned());
+    }
+    if alive < left / 2 + 1 {
+        return Err(format!("of the {left} voters that would be left {alive} are alive, too few to agree on anything"));
+    }
+    Ok(())
+}
+
+/// Operator.RaftRemovePeerByAddress. Always fails, since the method has been removed.
+pub(in crate::api) fn raft_remove_peer_by_address(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: WriteOnly = arguments(request)?;
+    access(&args.write.auth_token, request, state, ctx)?.require_management()?;
+    Err(coded(400, "Operator.RaftRemovePeerByAddress has been removed"))
+}
+
+/// Operator.TransferLeadershipToPeer. A transfer to the current leader is a no-op.
+pub(in crate::api) fn transfer_leadership(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: RaftPeerRequest = arguments(request)?;
+    access(&args.write.auth_token, request, state, ctx)?.require_management()?;
+    let Some(leader) = ctx.servers.iter().find(|server| is_leader(server, ctx)) else {
+        return Err(coded(503, NO_LEADER));
+    };
+    if args.id.is_empty() && args.address.is_empty() {
+        return Err(coded(400, "must provide peer id or address"));
+    }
+    let wanted = if args.id.is_empty() {
+        let known = members(ctx).find(|server| server.rpc_addr == args.address);
+        known.ok_or_else(|| coded(400, not_found("address", &args.address)))?
+    } else {
+        let known = members(ctx).find(|server| server.id == args.id);
+        known.ok_or_else(|| coded(400, not_found("id", &args.id)))?
+    };
+    let noop = wanted.id == leader.id;
+    let response = LeadershipTransferResponse {
+        from: named(leader),
+        to: named(wanted),
+        noop,
+        ..LeadershipTransferResponse::default()
+    };
+    if noop {
+        return Ok(body(&response));
+    }
+    may_lead(wanted).map_err(|why| coded(400, format!("server {:?} cannot lead: {why}", wanted.id)))?;
+    let result = ReplyResult::Body(response.to_shared());
+    Ok(Outcome::Cluster {
+        change: ClusterChange::TransferLeadership { to: Some(wanted.id.clone()) },
+        reply: Box::new(Reply { result, effects: Vec::new() }),
+    })
+}
+
+/// Checks in advance that a server can lead, because a failing transfer blocks all writes while it lasts.
+fn may_lead(server: &ServerEntry) -> Result<(), String> {
+    match server.status {
+        _ if !server.voter => Err("it has no vote".to_owned()),
+        ServerStatus::Alive => server.gives_way().map_or(Ok(()), Err),
+        ServerStatus::Failed => Err("it does not answer".to_owned()),
+        ServerStatus::Left => Err("it has left".to_owned()),
+    }
+}
+
+fn named(server: &ServerEntry) -> RaftIdAddress {
+    RaftIdAddress { address: server.rpc_addr.clone(), id: server.id.clone() }
+}
+
+fn not_found(what: &str, value: &str) -> String {
+    format!("{what} {value:?} was not found in the Raft configuration")
+}
+
+/// The name with the region, as members have it.
+pub(super) fn full_name(server: &ServerEntry, ctx: &Ctx) -> String {
+    format!("{}.{}", server.name, ctx.server.region)
+}
+
+/// Whether this is the server that leads.
+pub(in crate::api) fn is_leader(server: &ServerEntry, ctx: &Ctx) -> bool {
+    !ctx.leader_rpc_addr.is_empty() && server.rpc_addr == *ctx.leader_rpc_addr
+}

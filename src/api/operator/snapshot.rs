@@ -1,0 +1,137 @@
+//! Operator.SnapshotSave and Operator.SnapshotRestore: save the whole state to an archive, and restore it (R1.95).
+//!
+//! The archive is built here from a single version of the state, so it is consistent. The server receives an uploaded
+//! archive itself, and the log carries it to every replica. Source: Nomad `nomad/operator_endpoint.go`.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use crate::state::State;
+use crate::state::snapshot::{self, nomad_rows};
+use crate::wire::archive::{self, Configuration, Meta, Server};
+use crate::wire::body::operator::{SnapshotSaveResponse, WriteOnly};
+use crate::wire::body::query::GenericRequest;
+use crate::wire::class::NO_LEADER;
+use crate::wire::msgpack::Msg;
+
+use crate::api::answer::{Failure, PERMISSION_DENIED, arguments, query_meta};
+use crate::api::auth::access::access;
+use crate::api::outcome::StreamOutcome;
+pub use crate::api::stream_error::response;
+use crate::api::{Ctx, Request};
+use crate::state::acl::rules::OperatorCapability;
+
+/// Prefix of the error text of a failed restore.
+pub const RESTORE_FAILED: &str = "failed to restore from snapshot: ";
+
+/// Operator.SnapshotSave.
+pub(in crate::api) fn save(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
+    match pack(request, state, ctx) {
+        Ok(messages) => StreamOutcome::Send(messages),
+        Err(failure) => refuse(&failure),
+    }
+}
+
+fn pack(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>>, Failure> {
+    let args: GenericRequest = arguments(request)?;
+    is_here(&args.query.region, args.query.allow_stale, ctx)?;
+    may_save(&args.query.auth_token, request, state, ctx)?;
+    let packed = archive::write_with(meta(state, ctx), || snapshot::write(state), || nomad_rows::write(state));
+    let packed = packed.map_err(|error| error.to_string())?;
+    let snapshot_checksum = format!("sha-256={}", STANDARD.encode(packed.sha256));
+    let meta = query_meta(ctx, state.index().0);
+    let first = SnapshotSaveResponse { snapshot_checksum, meta, ..SnapshotSaveResponse::default() };
+    Ok([Arc::from(first.to_bytes())].into_iter().chain(packed.pieces).collect())
+}
+
+/// Requires the operator capability `snapshot-save`.
+fn may_save(auth_token: &str, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Failure> {
+    let access = access(auth_token, request, state, ctx)?;
+    access.require(access.acl.operator(OperatorCapability::SnapshotSave))
+}
+
+/// Whether the caller of a download in progress is still authorized.
+pub(in crate::api) fn still_saves(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
+    let args = arguments::<GenericRequest>(request);
+    args.is_ok_and(|args| may_save(&args.query.auth_token, request, state, ctx).is_ok())
+}
+
+/// Returns the metadata for an archive of this state.
+pub fn meta(state: &State, ctx: &Ctx) -> Meta {
+    let servers = ctx.servers.iter().map(|server| Server {
+        suffrage: u64::from(!server.voter),
+        id: server.id.clone(),
+        address: server.rpc_addr.clone(),
+    });
+    let (index, term) = (state.index().0, ctx.raft.last_term);
+    Meta {
+        id: format!("{term}-{index}-{}", state.time_unix_nanos() / 1_000_000),
+        index,
+        term,
+        configuration: Configuration { servers: servers.collect() },
+        ..Meta::default()
+    }
+}
+
+/// Operator.SnapshotRestore. Only validates the request; the server receives and restores the archive.
+pub(in crate::api) fn restore(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
+    let allowed = || -> Result<(), Failure> {
+        let args: WriteOnly = arguments(request)?;
+        is_here(&args.write.region, false, ctx)?;
+        may_restore(&args, request, state, ctx)
+    };
+    match allowed() {
+        Ok(()) => StreamOutcome::Restore,
+        Err(failure) => refuse(&failure),
+    }
+}
+
+/// Requires a management token.
+fn may_restore(args: &WriteOnly, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Failure> {
+    access(&args.write.auth_token, request, state, ctx)?.require_management()
+}
+
+/// Whether the caller of an upload in progress is still authorized.
+pub(in crate::api) fn still_restores(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
+    arguments::<WriteOnly>(request).is_ok_and(|args| may_restore(&args, request, state, ctx).is_ok())
+}
+
+/// Checks that this server may answer: it is in the requested region, and leads unless `allow_stale` is set.
+fn is_here(region: &str, allow_stale: bool, ctx: &Ctx) -> Result<(), Failure> {
+    if region.is_empty() {
+        return Err(crate::api::answer::coded(400, "missing target region"));
+    }
+    if region != ctx.server.region {
+        return Err("No path to region".into());
+    }
+    if !allow_stale && !ctx.is_leader {
+        return Err(NO_LEADER.into());
+    }
+    Ok(())
+}
+
+fn refuse(failure: &Failure) -> StreamOutcome {
+    let text = match failure {
+        Failure::Text(text) => text.clone(),
+        Failure::Arguments(error) => error.to_string(),
+    };
+    let (code, text) = split_code(&text);
+    StreamOutcome::Refuse(response(code, text))
+}
+
+/// Splits an error into its status code and text. An uncoded error gets 403 if it is a denial, and 500 otherwise.
+fn split_code(text: &str) -> (u16, &str) {
+    let coded = text.strip_prefix("RPC Error:: ").and_then(|rest| rest.split_once(','));
+    match coded.and_then(|(code, rest)| Some((code.parse().ok()?, rest))) {
+        Some(coded) => coded,
+        None if text.ends_with(PERMISSION_DENIED) => (403, text),
+        None => (500, text),
+    }
+}
+
+/// Encodes the message that reports a successful restore and its index.
+pub fn restored(ctx: &Ctx, index: u64) -> Vec<u8> {
+    SnapshotSaveResponse { meta: query_meta(ctx, index), ..SnapshotSaveResponse::default() }.to_bytes()
+}

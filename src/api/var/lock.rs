@@ -1,0 +1,177 @@
+//! Lock handlers: Variables.RenewLock, and holdfast's own methods that list, read and break locks.
+//!
+//! A renewal is a write, so that a lock's deadline is the same on every server, but it changes no index. A lock's ID is
+//! returned only to a caller that presented it. Source: Nomad `nomad/variables_endpoint.go`. Rules: R8.3, R8.10.
+
+use std::sync::Arc;
+
+use crate::base::id::Index;
+use crate::state::State;
+use crate::state::acl::rules::{Acl, VarCapability};
+use crate::state::var::Var;
+use crate::state::watch::WatchKey;
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::var::{
+    FencesForgetRequest, LockBreakRequest, LockListResponse, LockReadRequest, LockReadResponse, LockStub,
+    VariablesRenewLockRequest,
+};
+use crate::wire::entry::Command;
+use crate::wire::entry::var::LockName;
+use crate::wire::msgpack::{Encoder, Msg};
+
+use super::check::errors;
+use super::read::{ALL_NAMESPACES, LockView, namespace_or_default, place, place_of, push_metadata, reply, token_of};
+use crate::api::answer::{Answer, Failure, arguments, blocking, body, coded};
+use crate::api::auth::access::access;
+use crate::api::auth::node::same_secret;
+use crate::api::list::filter::Filter;
+use crate::api::list::page;
+use crate::api::outcome::{Finish, Hidden, Outcome};
+use crate::api::{Ctx, Request};
+
+/// Error texts for missing arguments.
+const MISSING_PATH: &str = "missing path";
+const MISSING_LOCK_ID: &str = "missing lock ID";
+
+/// Variables.RenewLock.
+pub(in crate::api) fn renew_lock(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: VariablesRenewLockRequest = arguments(request)?;
+    let namespace = namespace_or_default(&args.write.namespace);
+    let access = access(&args.write.auth_token, request, state, ctx)?;
+    access.require(access.acl.allows_variable(namespace, &args.path, VarCapability::Write))?;
+    let missing = [(args.path.is_empty(), MISSING_PATH), (args.lock_id.is_empty(), MISSING_LOCK_ID)];
+    let missing: Vec<&str> = missing.into_iter().filter(|(is, _)| *is).map(|(_, text)| text).collect();
+    if !missing.is_empty() {
+        return Err(errors(&missing).into());
+    }
+    let (namespace, path): (Arc<str>, Arc<str>) = (namespace.into(), args.path.into());
+    let finish = Finish::LockRenew {
+        namespace: Arc::clone(&namespace),
+        path: Arc::clone(&path),
+        lock_id: Hidden(args.lock_id.clone()),
+    };
+    Ok(Outcome::Propose { command: Command::LockRenew(LockName { namespace, path, lock_id: args.lock_id }), finish })
+}
+
+/// Builds the reply of Variables.RenewLock. If the lock was released or taken over since the renewal, the reply reports
+/// that as if it had happened first.
+pub(in crate::api) fn finish_renew(namespace: &str, path: &str, lock_id: &Hidden, state: &State) -> Answer {
+    let var = state.var(namespace, path).ok_or_else(|| coded(404, "variable doesn't exist"))?;
+    let lock = var.lock.as_deref().ok_or_else(|| coded(409, "variable doesn't hold a lock"))?;
+    if !same_secret(&lock_id.0, &lock.id) {
+        return Err(coded(409, "attempting to modify locked variable"));
+    }
+    let mut e = Encoder::new();
+    e.raw(b"\x82\xa7VarMeta");
+    push_metadata(&mut e, var, LockView::Whole);
+    e.raw(b"\xa5Index");
+    e.u64(var.modify_index);
+    Ok(reply(e))
+}
+
+/// Returns the public description of a variable's lock, or `None` if it never had one.
+fn stub(var: &Var) -> Option<LockStub> {
+    let shown = LockStub {
+        namespace: var.namespace.to_string(),
+        path: var.path.to_string(),
+        fence: var.fence,
+        ..LockStub::default()
+    };
+    match &var.lock {
+        Some(lock) => Some(LockStub {
+            held: true,
+            owner: lock.owner.to_string(),
+            since: lock.since,
+            deadline: lock.deadline,
+            ttl: lock.ttl,
+            lock_delay: lock.delay,
+            ..shown
+        }),
+        None => (var.fence > 0).then_some(shown),
+    }
+}
+
+/// Holdfast.LockList (R8.10): locks that are held.
+pub(in crate::api) fn lock_list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: GenericRequest = arguments(request)?;
+    let query = &args.query;
+    let namespace = namespace_or_default(&query.namespace);
+    let acl = access(&query.auth_token, request, state, ctx)?.acl;
+    let filter = page::filter(query)?;
+    let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
+    blocking(request, ctx, query, state.vars_index(), keys, |mut meta| {
+        let (locks, next) = page_of(state, query, namespace, &acl, filter.as_ref())?;
+        meta.next_token = next;
+        Ok(body(&LockListResponse { locks, meta }))
+    })
+}
+
+/// The locks of a page that the caller may see, and where the next page begins.
+fn page_of(
+    state: &State,
+    query: &QueryOptions,
+    namespace: &str,
+    acl: &Acl,
+    filter: Option<&Filter>,
+) -> Result<(Vec<LockStub>, String), Failure> {
+    let token = place_of(&query.next_token);
+    let all = namespace == ALL_NAMESPACES;
+    let (begun, prefix) = (!query.reverse && !query.next_token.is_empty(), query.prefix.as_str());
+    let rows = state.locked_vars().filter(move |var| {
+        (all || &*var.namespace == namespace) && var.path.starts_with(prefix) && !(begun && place(var) < token)
+    });
+    let rows = page::in_order(query, rows, move |var| place(var) > token);
+    let (vars, next) = page::page(query, rows, |var| {
+        if !acl.allows_variable(&var.namespace, &var.path, VarCapability::LockRead) {
+            return Ok(false);
+        }
+        let Some(filter) = filter else { return Ok(true) };
+        let shown = stub(var).unwrap_or_default().to_bytes();
+        filter.matches_row(&shown).map_err(page::unreadable)
+    })?;
+    let locks = vars.into_iter().filter_map(|var| stub(var)).collect();
+    Ok((locks, next.map_or_else(String::new, |var| token_of(var))))
+}
+
+/// Holdfast.LockRead (R8.10). A blocking query on a missing variable wakes when the variable is created.
+pub(in crate::api) fn lock_read(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: LockReadRequest = arguments(request)?;
+    let namespace = namespace_or_default(&args.query.namespace);
+    let access = access(&args.query.auth_token, request, state, ctx)?;
+    access.require(access.acl.allows_variable(namespace, &args.path, VarCapability::LockRead))?;
+    if args.path.is_empty() {
+        return Err(coded(400, MISSING_PATH));
+    }
+    let var = state.var(namespace, &args.path);
+    let index = var.map_or(state.vars_index(), |var| Index(var.modify_index));
+    let keys = || vec![WatchKey::var(namespace, &args.path)];
+    blocking(request, ctx, &args.query, index, keys, |meta| {
+        let lock = var.and_then(|var| stub(var)).map(|lock| LockStub { waiters: ctx.lock_waiters, ..lock });
+        Ok(body(&LockReadResponse { lock, meta }))
+    })
+}
+
+/// Holdfast.LockBreak (R8.10). Requires the permission to delete the variable.
+pub(in crate::api) fn lock_break(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: LockBreakRequest = arguments(request)?;
+    let namespace = namespace_or_default(&args.write.namespace).to_owned();
+    let access = access(&args.write.auth_token, request, state, ctx)?;
+    access.require(access.acl.allows_variable(&namespace, &args.path, VarCapability::Destroy))?;
+    if args.path.is_empty() {
+        return Err(coded(400, MISSING_PATH));
+    }
+    Ok(Outcome::Propose { command: Command::LockBreak { namespace, path: args.path }, finish: Finish::WriteMeta })
+}
+
+/// Holdfast.FencesForget: drops the fences of deleted variables, once an operator asserts that no older writers remain.
+/// This is the remedy when a fence was written that no lock will ever reach.
+pub(in crate::api) fn fences_forget(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: FencesForgetRequest = arguments(request)?;
+    let access = access(&args.write.auth_token, request, state, ctx)?;
+    access.require(access.acl.operator_write())?;
+    let namespace = namespace_or_default(&args.write.namespace).to_owned();
+    if namespace != ALL_NAMESPACES && state.namespace(&namespace).is_none() {
+        return Err(coded(404, format_args!("namespace {namespace:?} does not exist")));
+    }
+    Ok(Outcome::Propose { command: Command::FencesForget { namespace }, finish: Finish::WriteMeta })
+}

@@ -1,0 +1,234 @@
+//! Variables.Read and Variables.List, and the encoding of a variable in a reply.
+//!
+//! Replies are encoded directly, so that the decrypted items are copied in as one msgpack map and never decoded. A
+//! lock's ID is a bearer secret, so the visible part of a lock depends on the caller. Source: Nomad
+//! `nomad/variables_endpoint.go`. Rules: R8.1, R8.10.
+
+use std::sync::Arc;
+
+use crate::base::id::Index;
+use crate::state::State;
+use crate::state::acl::rules::{Acl, VarCapability};
+use crate::state::var::{Var, VarLock};
+use crate::state::watch::WatchKey;
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::var::VariablesReadRequest;
+use crate::wire::msgpack::{Encoder, Fields};
+
+use super::encryption::NOT_IN_RING;
+use crate::api::answer::{Answer, Failure, arguments, blocking};
+use crate::api::auth::access::access;
+use crate::api::list::filter::Filter;
+use crate::api::list::page;
+use crate::api::outcome::{Outcome, Reply, ReplyResult};
+use crate::api::{Ctx, Request};
+
+/// Error text while this server has none of the key ring's keys.
+pub(super) const NO_KEY_RING: &str = "key ring is not ready";
+
+/// All namespaces.
+pub(super) const ALL_NAMESPACES: &str = "*";
+
+/// An empty msgpack map, for a variable without items.
+pub(super) const NO_ITEMS: &[u8] = b"\x80";
+
+/// nil, for items that are not shown.
+pub(in crate::api) const NIL: &[u8] = b"\xc0";
+
+/// Approximate size of a variable in a reply, without its names and items, in bytes.
+const VAR_BYTES: usize = 160;
+
+/// The part of a lock that a reply shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::api) enum LockView {
+    /// The lock is omitted, as if the variable had none.
+    Hidden,
+    /// The lock without its ID.
+    WithoutId,
+    /// The lock with its ID.
+    Whole,
+}
+
+impl LockView {
+    /// Returns the view for reads: only management tokens see locks.
+    pub(super) fn of_reads(acl: &Acl) -> LockView {
+        if acl.management { LockView::Whole } else { LockView::Hidden }
+    }
+}
+
+/// The namespace that a request means.
+pub(super) fn namespace_or_default(namespace: &str) -> &str {
+    if namespace.is_empty() { "default" } else { namespace }
+}
+
+/// Variables.Read. A blocking query on a missing variable wakes when the variable is created.
+pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: VariablesReadRequest = arguments(request)?;
+    let (namespace, path) = (namespace_or_default(&args.query.namespace), args.path.as_str());
+    let access = access(&args.query.auth_token, request, state, ctx)?;
+    access.require(access.acl.allows_variable(namespace, path, VarCapability::Read))?;
+    let var = state.var(namespace, path);
+    let index = var.map_or(state.vars_index(), |var| Index(var.modify_index));
+    let keys = || vec![WatchKey::var(namespace, path)];
+    blocking(request, ctx, &args.query, index, keys, |meta| {
+        let items = var.map_or(Ok(Vec::new()), |var| open(var, ctx))?;
+        let mut e = Encoder { out: Vec::with_capacity(2 * VAR_BYTES + namespace.len() + path.len() + items.len()) };
+        e.raw(b"\x85\xa4Data");
+        match var {
+            Some(var) => push_var(&mut e, var, LockView::of_reads(&access.acl), &items),
+            None => e.nil(),
+        }
+        meta.encode_fields(&mut e);
+        Ok(reply(e))
+    })
+}
+
+/// Variables.List.
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: GenericRequest = arguments(request)?;
+    let query = &args.query;
+    let namespace = namespace_or_default(&query.namespace);
+    let acl = access(&query.auth_token, request, state, ctx)?.acl;
+    let filter = page::filter(query)?;
+    let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
+    blocking(request, ctx, query, state.vars_index(), keys, |mut meta| {
+        let (vars, next) = page_of(state, query, namespace, &acl, filter.as_ref())?;
+        meta.next_token = next;
+        let mut e = Encoder { out: Vec::with_capacity(VAR_BYTES * (vars.len() + 1)) };
+        e.raw(b"\x85\xa4Data");
+        e.array(vars.len());
+        let lock = LockView::of_reads(&acl);
+        vars.iter().for_each(|var| push_metadata(&mut e, var, lock));
+        meta.encode_fields(&mut e);
+        Ok(reply(e))
+    })
+}
+
+/// The variables of a page that the caller may list, and where the next page begins.
+fn page_of<'a>(
+    state: &'a State,
+    query: &'a QueryOptions,
+    namespace: &'a str,
+    acl: &Acl,
+    filter: Option<&Filter>,
+) -> Result<(Vec<&'a Arc<Var>>, String), Failure> {
+    let token = place_of(&query.next_token);
+    let first = if namespace == ALL_NAMESPACES { ("", "") } else { (namespace, query.prefix.as_str()) };
+    let from = if query.reverse { first } else { first.max(token) };
+    let rows = within(state.vars_from(from.0, from.1), namespace, &query.prefix);
+    let rows = page::in_order(query, rows, move |var| place(var) > token);
+    let lock = LockView::of_reads(acl);
+    let (vars, next) = page::page(query, rows, |var| {
+        if !acl.allows_variable(&var.namespace, &var.path, VarCapability::List) {
+            return Ok(false);
+        }
+        filter.map_or(Ok(true), |filter| filter.matches_row(&filtered(var, lock)).map_err(page::unreadable))
+    })?;
+    Ok((vars, next.map_or_else(String::new, |var| token_of(var))))
+}
+
+/// Filters rows by namespace (`*` for any) and path prefix.
+fn within<'a>(
+    rows: impl Iterator<Item = &'a Arc<Var>> + 'a,
+    namespace: &'a str,
+    prefix: &'a str,
+) -> impl Iterator<Item = &'a Arc<Var>> + 'a {
+    let all = namespace == ALL_NAMESPACES;
+    rows.take_while(move |var| all || (&*var.namespace == namespace && var.path.starts_with(prefix)))
+        .filter(move |var| var.path.starts_with(prefix))
+}
+
+/// Returns a variable's sort key in lists.
+pub(in crate::api) fn place(var: &Var) -> (&str, &str) {
+    (&var.namespace, &var.path)
+}
+
+/// Parses a page token into a sort key. A path has no dots, but a namespace may.
+pub(super) fn place_of(token: &str) -> (&str, &str) {
+    token.rsplit_once('.').unwrap_or((token, ""))
+}
+
+/// The token of a page that begins with this variable.
+pub(in crate::api) fn token_of(var: &Var) -> String {
+    format!("{}.{}", var.namespace, var.path)
+}
+
+/// A variable as a filter sees it: its fields under their own names, and under the name of the struct that holds
+/// them in Go.
+fn filtered(var: &Var, lock: LockView) -> Vec<u8> {
+    let mut metadata = Encoder::new();
+    push_metadata(&mut metadata, var, lock);
+    let mut e = Encoder::new();
+    e.map(METADATA_FIELDS + 1);
+    e.raw(metadata.out.get(1..).unwrap_or_default());
+    e.str("VariableMetadata");
+    e.raw(&metadata.out);
+    e.out
+}
+
+/// Fields of a variable's metadata.
+const METADATA_FIELDS: usize = 7;
+
+/// Writes a variable's metadata, one map.
+pub(in crate::api) fn push_metadata(e: &mut Encoder, var: &Var, lock: LockView) {
+    e.map(METADATA_FIELDS);
+    push_fields(e, var, lock);
+}
+
+/// Writes a variable, one map. `items` is one value.
+pub(in crate::api) fn push_var(e: &mut Encoder, var: &Var, lock: LockView, items: &[u8]) {
+    e.map(METADATA_FIELDS + 1);
+    push_fields(e, var, lock);
+    e.raw(b"\xa5Items");
+    e.raw(items);
+}
+
+/// Writes the metadata fields. Their names are pre-encoded for speed, since long lists repeat them.
+fn push_fields(e: &mut Encoder, var: &Var, lock: LockView) {
+    e.raw(b"\xa9Namespace");
+    e.str(&var.namespace);
+    e.raw(b"\xa4Path");
+    e.str(&var.path);
+    e.raw(b"\xa4Lock");
+    match &var.lock {
+        Some(held) if lock != LockView::Hidden => push_lock(e, held, lock),
+        _ => e.nil(),
+    }
+    e.raw(b"\xabCreateIndex");
+    e.u64(var.create_index);
+    e.raw(b"\xaaCreateTime");
+    e.i64(var.create_time);
+    e.raw(b"\xabModifyIndex");
+    e.u64(var.modify_index);
+    e.raw(b"\xaaModifyTime");
+    e.i64(var.modify_time);
+}
+
+fn push_lock(e: &mut Encoder, lock: &VarLock, view: LockView) {
+    e.raw(b"\x83\xa2ID");
+    e.str(if view == LockView::Whole { &lock.id } else { "" });
+    e.raw(b"\xa3TTL");
+    e.i64(lock.ttl);
+    e.raw(b"\xa9LockDelay");
+    e.i64(lock.delay);
+}
+
+/// Decrypts a variable's items into one msgpack map.
+///
+/// # Errors
+/// The key that encrypted them is missing, or they are damaged.
+pub(in crate::api) fn open(var: &Var, ctx: &Ctx) -> Result<Vec<u8>, Failure> {
+    let Some(sealed) = &var.sealed else { return Ok(NO_ITEMS.to_vec()) };
+    let sealer = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
+    sealer.open(&var.namespace, &var.path, sealed).map_err(|error| error.to_string().into())
+}
+
+/// Whether an error says that a key is missing here, which other servers may have.
+pub fn lacks_a_key(error: &str) -> bool {
+    error == NO_KEY_RING || error.ends_with(NOT_IN_RING)
+}
+
+/// Wraps an already encoded body in a reply.
+pub(in crate::api) fn reply(e: Encoder) -> Outcome {
+    Outcome::Reply(Reply { result: ReplyResult::Body(Arc::from(e.out)), effects: Vec::new() })
+}

@@ -1,0 +1,385 @@
+//! Variables.Apply, and Holdfast.VariablesTxn, which writes several variables atomically.
+//!
+//! Every well-formed write is proposed, even one that will be refused: only the state decides, and a refusal consumes
+//! an index, as in Nomad. Source: Nomad `nomad/variables_endpoint.go`. Rules: R8.1, R8.25, R8.28, R8.29.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::state::acl::rules::VarCapability;
+use crate::state::var::{Var, VarLock, VarOutcome};
+use crate::state::{ApplyResult, State};
+use crate::wire::body::var::{TxnRequest, Variable, VariableLock, VariablesApplyRequest};
+use crate::wire::entry::Command;
+use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
+use crate::wire::msgpack::{Encoder, Msg, owned, shared};
+
+use super::check::{MAX_OWNER_BYTES, check, or_default};
+use super::read::{LockView, NIL, NO_ITEMS, NO_KEY_RING, namespace_or_default, open, push_metadata, push_var, reply};
+use crate::api::answer::{Answer, Failure, PERMISSION_DENIED, arguments, coded};
+use crate::api::auth::access::{Access, access};
+use crate::api::auth::node::same_secret;
+use crate::api::auth::secrets::secret_uuid;
+use crate::api::outcome::{Finish, Outcome, Queue, Reply, ReplyResult, Resolved, VarFinish};
+use crate::api::{Ctx, Request};
+
+/// The longest wait for one's turn at a lock.
+const MAX_LOCK_WAIT: Duration = Duration::from_secs(300);
+
+/// Maximum number of writes in a Holdfast.VariablesTxn.
+pub(super) const MAX_TXN_WRITES: usize = 64;
+
+/// Error text for an apply result that does not match the write.
+const NO_ANSWER: &str = "the write was applied, but its result is not known";
+
+/// Result of a successful write.
+const OK: &str = "ok";
+/// Result of a refused write; the conflicting variable is returned.
+const CONFLICT: &str = "conflict";
+/// Result of a refused write; the conflicting variable is returned without its items.
+const REDACTED: &str = "conflict-redacted";
+/// Result of a valid write that was not applied because another write of the same call was refused.
+const SKIPPED: &str = "skipped";
+
+/// A variable write as the caller requested it.
+struct Asked {
+    /// The operation's name.
+    op: String,
+    var: Option<Variable>,
+    fence: u64,
+    /// Label of the lock's holder; empty selects the caller's accessor.
+    owner: String,
+    /// Maximum time for which a lock-acquire queues.
+    wait: Duration,
+    /// Whether a lock-acquire leaves the items as they are.
+    keep_items: bool,
+    /// Position of the write within the request.
+    nth: u64,
+}
+
+/// Variables.Apply.
+pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: VariablesApplyRequest = arguments(request)?;
+    let access = access(&args.write.auth_token, request, state, ctx)?;
+    let wait = Duration::from_nanos(u64::try_from(args.wait_time).unwrap_or(0)).min(MAX_LOCK_WAIT);
+    let asked = Asked {
+        op: args.op,
+        var: args.var,
+        fence: args.fence,
+        owner: args.owner,
+        wait: if request.last_run { Duration::ZERO } else { wait },
+        keep_items: args.keep_items,
+        nth: 0,
+    };
+    let (op, finish) = prepare(asked, &args.write.namespace, &access, ctx)?;
+    ctx.server.shares.check(std::slice::from_ref(&op), state)?;
+    if let Some(queue) = turn(&finish, state) {
+        return Ok(Outcome::Queue(queue));
+    }
+    Ok(Outcome::Propose {
+        command: Command::VarApply(VarApply { ops: vec![op] }),
+        finish: Finish::VarApply(Box::new(finish)),
+    })
+}
+
+/// Validates a write, and builds the operation to propose and the continuation for its reply.
+fn prepare(asked: Asked, namespace: &str, access: &Access, ctx: &Ctx) -> Result<(VarOp, VarFinish), Failure> {
+    let mut var = asked.var.ok_or("variable must not be nil")?;
+    if var.namespace.is_empty() {
+        var.namespace = namespace_or_default(namespace).to_owned();
+    }
+    let unknown = || format!("svPreApply: unexpected VarOp received: {:?}", asked.op);
+    let kind = VarOpKind::from_word(&asked.op).ok_or_else(unknown)?;
+    let capability = match kind {
+        VarOpKind::Delete | VarOpKind::DeleteCas => VarCapability::Destroy,
+        _ => VarCapability::Write,
+    };
+    let allows = |capability| access.acl.allows_variable(&var.namespace, &var.path, capability);
+    access.require(allows(capability))?;
+    let may_read = allows(VarCapability::Read);
+    check(kind, &var, &ctx.server).map_err(|text| coded(400, text))?;
+    let owner = if kind == VarOpKind::LockAcquire { owner(asked.owner, access)? } else { String::new() };
+    fill_lock(kind, &mut var, || secret_uuid(ctx, asked.nth));
+
+    let given = var.items.as_ref().filter(|items| !items.is_empty());
+    let items: Arc<[u8]> = given.map_or_else(Arc::default, Msg::to_shared);
+    let (namespace, path): (Arc<str>, Arc<str>) = (var.namespace.as_str().into(), var.path.as_str().into());
+    let sealed = match (&ctx.sealer, items.is_empty()) {
+        (_, true) => None,
+        (None, false) => return Err(NO_KEY_RING.into()),
+        (Some(sealer), false) => {
+            Some(sealer.seal(&namespace, &path, ctx.seed, &items).map_err(|error| error.to_string())?)
+        }
+    };
+    let finish = VarFinish {
+        kind,
+        namespace: Arc::clone(&namespace),
+        path: Arc::clone(&path),
+        input: var.to_shared(),
+        items,
+        keep_items: kind == VarOpKind::LockAcquire && asked.keep_items,
+        may_read,
+        management: access.acl.management,
+        lock_id: var.lock.as_ref().map_or_else(String::new, |lock| lock.id.clone()),
+        fence: asked.fence,
+        wait: if kind == VarOpKind::LockAcquire { asked.wait } else { Duration::ZERO },
+    };
+    // A delete never carries a lock: whoever holds it gives it back first.
+    let lock = var.lock.filter(|_| capability == VarCapability::Write).unwrap_or_default();
+    let op = VarOp {
+        kind,
+        namespace,
+        path,
+        sealed,
+        check_index: var.modify_index,
+        lock_id: lock.id,
+        ttl: lock.ttl,
+        lock_delay: lock.lock_delay,
+        owner,
+        fence: asked.fence,
+        keep_items: finish.keep_items,
+    };
+    Ok((op, finish))
+}
+
+/// Returns the label of a lock's holder: the requested one, or the caller's accessor.
+fn owner(asked: String, access: &Access) -> Result<String, Failure> {
+    if asked.is_empty() {
+        return Ok(access.accessor());
+    }
+    if asked.len() > MAX_OWNER_BYTES {
+        return Err(coded(400, format_args!("lock owner is limited to {MAX_OWNER_BYTES} bytes")));
+    }
+    Ok(asked)
+}
+
+/// Fills in the lock fields that the caller left to the server. A lock-acquire needs no lock in the request; in other
+/// writes, a lock without an ID means no lock.
+fn fill_lock(kind: VarOpKind, var: &mut Variable, new_id: impl FnOnce() -> String) {
+    match kind {
+        VarOpKind::LockAcquire => {
+            let lock = var.lock.get_or_insert_with(VariableLock::default);
+            if lock.id.is_empty() {
+                lock.id = new_id();
+            }
+        }
+        VarOpKind::Set | VarOpKind::Cas => var.lock = var.lock.take().filter(|lock| !lock.id.is_empty()),
+        VarOpKind::LockRelease | VarOpKind::Delete | VarOpKind::DeleteCas => return,
+    }
+    if let Some(lock) = &mut var.lock {
+        lock.ttl = or_default(lock.ttl);
+        lock.lock_delay = or_default(lock.lock_delay);
+    }
+}
+
+/// Returns the queue to wait in if another caller holds the lock. A caller whose fence is too low would wait in vain,
+/// and is not queued.
+fn turn(finish: &VarFinish, state: &State) -> Option<Queue> {
+    if finish.wait.is_zero() {
+        return None;
+    }
+    let var = state.var(&finish.namespace, &finish.path)?;
+    let held = var.lock.as_deref()?;
+    let waits = !is_holder(finish, held) && (finish.fence == 0 || finish.fence >= var.fence);
+    waits.then(|| queue(finish))
+}
+
+/// Returns the queue to wait in after the state refused a lock-acquire because another caller was faster. Without a
+/// fence, that is the only possible conflict. With one, the fence may block for ever, so the lock must be seen to be
+/// held.
+fn turn_after(finish: &VarFinish, outcome: &VarOutcome, state: &State) -> Option<Queue> {
+    match outcome {
+        VarOutcome::Conflict(None) if finish.wait.is_zero() => None,
+        VarOutcome::Conflict(None) if finish.fence == 0 => Some(queue(finish)),
+        VarOutcome::Conflict(None) => turn(finish, state),
+        _ => None,
+    }
+}
+
+fn queue(finish: &VarFinish) -> Queue {
+    Queue { namespace: Arc::clone(&finish.namespace), path: Arc::clone(&finish.path), wait: finish.wait }
+}
+
+fn is_holder(finish: &VarFinish, held: &VarLock) -> bool {
+    same_secret(&finish.lock_id, &held.id)
+}
+
+/// The reply of Variables.Apply.
+pub(in crate::api) fn finish_apply(finish: &VarFinish, resolved: &Resolved, state: &State, ctx: &Ctx) -> Answer {
+    let outcome = outcomes(resolved)?.first().ok_or(NO_ANSWER)?;
+    if let VarOutcome::Refused(text) = outcome {
+        return Err(text.as_ref().into());
+    }
+    if let Some(queue) = turn_after(finish, outcome, state) {
+        return Ok(Outcome::Queue(queue));
+    }
+    let written = match outcome {
+        VarOutcome::Ok(written) => written.as_deref(),
+        _ => None,
+    };
+    let fence = written.map_or(0, |var| var.fence);
+    let (result, conflict) = conflict(outcome, finish, ctx);
+    let body = shared(|e| {
+        e.map(if fence > 0 { 8 } else { 7 });
+        e.raw(b"\xa2Op");
+        e.str(finish.kind.as_word());
+        e.raw(b"\xa5Input");
+        e.raw(&finish.input);
+        e.raw(b"\xa6Result");
+        e.str(result);
+        e.raw(b"\xa5Error\xc0\xa8Conflict");
+        e.raw(conflict.as_deref().unwrap_or(NIL));
+        e.raw(b"\xa6Output");
+        match written {
+            Some(var) => {
+                let given = if finish.items.is_empty() { NO_ITEMS } else { &finish.items };
+                // Kept items did not come from this writer, so they are shown only with read permission. The lock is
+                // held even if they cannot be decrypted here.
+                let kept = finish.keep_items.then(|| finish.may_read.then(|| open(var, ctx).ok()).flatten());
+                let items = match &kept {
+                    None => given,
+                    Some(kept) => kept.as_deref().unwrap_or(NIL),
+                };
+                push_var(e, var, output_lock(finish, var), items);
+            }
+            None => e.nil(),
+        }
+        e.raw(b"\xa5Index");
+        e.u64(resolved.index.0);
+        if fence > 0 {
+            e.raw(b"\xa5Fence");
+            e.u64(fence);
+        }
+    });
+    Ok(Outcome::Reply(Reply { result: ReplyResult::Body(body), effects: Vec::new() }))
+}
+
+/// Returns the state's result for each write.
+fn outcomes(resolved: &Resolved) -> Result<&[VarOutcome], Failure> {
+    match &resolved.result {
+        ApplyResult::Vars(outcomes) => Ok(outcomes),
+        _ => Err(NO_ANSWER.into()),
+    }
+}
+
+/// Returns the view of the lock in a write's reply: visible to its holder and to management tokens.
+fn output_lock(finish: &VarFinish, var: &Var) -> LockView {
+    let holds = var.lock.as_deref().is_some_and(|held| is_holder(finish, held));
+    if finish.management || holds { LockView::Whole } else { LockView::Hidden }
+}
+
+/// Returns a write's result name and, if it was refused, the encoded conflicting variable.
+fn conflict(outcome: &VarOutcome, finish: &VarFinish, ctx: &Ctx) -> (&'static str, Option<Vec<u8>>) {
+    let lock = if finish.management { LockView::Whole } else { LockView::WithoutId };
+    match outcome {
+        VarOutcome::Conflict(None) => {
+            let (namespace, path) = (Arc::clone(&finish.namespace), Arc::clone(&finish.path));
+            let place = Var { namespace, path, ..Var::default() };
+            (CONFLICT, Some(owned(|e| push_var(e, &place, lock, NIL))))
+        }
+        // Items that cannot be decrypted here are redacted; the reply is still a conflict.
+        VarOutcome::Conflict(Some(var)) => match finish.may_read.then(|| open(var, ctx)) {
+            Some(Ok(items)) => (CONFLICT, Some(owned(|e| push_var(e, var, lock, &items)))),
+            _ => (REDACTED, Some(owned(|e| push_var(e, var, lock, NIL)))),
+        },
+        VarOutcome::Ok(_) => (OK, None),
+        VarOutcome::Skipped | VarOutcome::Refused(_) => (SKIPPED, None),
+    }
+}
+
+/// Holdfast.VariablesTxn (R8.29).
+pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+    let args: TxnRequest = arguments(request)?;
+    let access = access(&args.write.auth_token, request, state, ctx)?;
+    if args.ops.is_empty() {
+        return Err(coded(400, "no writes were given"));
+    }
+    if args.ops.len() > MAX_TXN_WRITES {
+        let text = format_args!("{} writes were given, {MAX_TXN_WRITES} is the limit", args.ops.len());
+        return Err(coded(400, text));
+    }
+    let (mut ops, mut finishes, mut places) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for (nth, op) in (0..).zip(args.ops) {
+        let asked = Asked {
+            op: op.op,
+            var: op.var,
+            fence: op.fence,
+            owner: String::new(),
+            wait: Duration::ZERO,
+            keep_items: false,
+            nth,
+        };
+        let prepared = prepare_of_txn(asked, &args.write.namespace, &access, ctx);
+        let (op, finish) = prepared.map_err(|failure| numbered(nth, failure))?;
+        if !places.insert((Arc::clone(&op.namespace), Arc::clone(&op.path))) {
+            let text = format!("{} in namespace {} is written twice", op.path, op.namespace);
+            return Err(numbered(nth, coded(400, text)));
+        }
+        ops.push(op);
+        finishes.push(finish);
+    }
+    ctx.server.shares.check(&ops, state)?;
+    Ok(Outcome::Propose {
+        command: Command::VarApply(VarApply { ops }),
+        finish: Finish::VarTxn(finishes.into_boxed_slice()),
+    })
+}
+
+fn prepare_of_txn(asked: Asked, namespace: &str, access: &Access, ctx: &Ctx) -> Result<(VarOp, VarFinish), Failure> {
+    match VarOpKind::from_word(&asked.op) {
+        Some(VarOpKind::LockAcquire | VarOpKind::LockRelease) => {
+            Err(coded(400, format_args!("{} cannot be one write of several", asked.op)))
+        }
+        _ => prepare(asked, namespace, access, ctx),
+    }
+}
+
+/// Prefixes an error with the write's number, counted from 1. A permission error is left as it is, to disclose no more.
+fn numbered(nth: u64, failure: Failure) -> Failure {
+    let Failure::Text(text) = failure else { return failure };
+    if text == PERMISSION_DENIED {
+        return text.into();
+    }
+    let number = nth.saturating_add(1);
+    match text.strip_prefix("RPC Error:: 400,") {
+        Some(text) => coded(400, format_args!("write {number}: {text}")),
+        None => format!("write {number}: {text}").into(),
+    }
+}
+
+/// The reply of Holdfast.VariablesTxn.
+pub(in crate::api) fn finish_txn(finishes: &[VarFinish], resolved: &Resolved, ctx: &Ctx) -> Answer {
+    let outcomes = outcomes(resolved)?;
+    if outcomes.len() != finishes.len() {
+        return Err(NO_ANSWER.into());
+    }
+    for (nth, outcome) in (0..).zip(outcomes) {
+        if let VarOutcome::Refused(text) = outcome {
+            return Err(numbered(nth, text.as_ref().into()));
+        }
+    }
+    let done = outcomes.iter().all(|outcome| matches!(outcome, VarOutcome::Ok(_)));
+    let mut e = Encoder::new();
+    e.map(3);
+    e.str("Result");
+    e.str(if done { OK } else { CONFLICT });
+    e.str("Results");
+    e.array(finishes.len());
+    for (finish, outcome) in finishes.iter().zip(outcomes) {
+        let (result, conflict) = conflict(outcome, finish, ctx);
+        e.map(3);
+        e.str("Result");
+        e.str(result);
+        e.str("Conflict");
+        e.raw(conflict.as_deref().unwrap_or(NIL));
+        e.str("Output");
+        match outcome {
+            VarOutcome::Ok(Some(var)) => push_metadata(&mut e, var, output_lock(finish, var)),
+            _ => e.nil(),
+        }
+    }
+    e.str("Index");
+    e.u64(resolved.index.0);
+    Ok(reply(e))
+}

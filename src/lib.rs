@@ -75,7 +75,7 @@
 //! never a blocked thread. The event that ends the wait arrives as another input, and the call continues from there.
 //!
 //! A relay is the same state machine without a state of its own (`src/edge/relay.rs`): [`forward::route`] sends every
-//! call to another server. `src/server/relay.rs` keeps track of the servers, [`forward::carriage`] moves event streams
+//! call to another server. `src/server/relay.rs` keeps track of the servers, [`forward::resumable`] moves event streams
 //! from one server to the next, and `src/server/stand_ins.rs` keeps a session at a server for each node behind the
 //! relay.
 //!

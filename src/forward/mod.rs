@@ -3,15 +3,19 @@
 //! These are pure tables and state machines. They know connections only by ID, and never interpret a method. Source:
 //! Nomad `helper/pool/pool.go`, `nomad/rpc.go`. Rules: R1.57 to R1.78, R3.5 to R3.12.
 
-pub mod carriage;
+mod compat;
 pub mod outbound;
 pub mod pool;
+pub(crate) mod resumable;
 pub mod retry;
+pub(crate) mod retry_budget;
 pub mod route;
 pub mod servers;
-pub mod tries;
 
 pub use crate::wire::patch;
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use self::compat::*;

@@ -13,7 +13,7 @@ use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
 use crate::forward::outbound::Ticket;
-use crate::forward::tries::Tries;
+use crate::forward::retry_budget::Tries;
 use crate::state::ApplyResult;
 use crate::state::var::VarOutcome;
 use crate::wire::body::query::{RouteFields, route_fields};

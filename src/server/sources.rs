@@ -25,7 +25,7 @@ use crate::base::slab::{Key, Slab};
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
 use crate::conn::report::Cause;
-use crate::forward::carriage::{self, Carriage};
+use crate::forward::resumable::{self, Carriage};
 use crate::wire::body::query::route_fields;
 
 use super::conns::Busy;
@@ -216,7 +216,7 @@ impl Sources {
                 source.granted = (!matches!(outcome, StreamOutcome::Refuse(_))).then(|| Arc::clone(body));
                 // Only a server of this region sets the hop flag; relays and other regions are recognized by the caller
                 // note.
-                (std::mem::take(early), *finished, fields.hop || fields.caller.is_some(), carriage::resumes(&fields))
+                (std::mem::take(early), *finished, fields.hop || fields.caller.is_some(), resumable::resumes(&fields))
             }
             _ => (Vec::new(), false, false, false),
         };
@@ -234,7 +234,7 @@ impl Sources {
                 let (position, gap) = self.events.begin(filter.index);
                 let seen = self.events.index_before(position).unwrap_or_default();
                 let first = match resumes {
-                    true => carriage::beginning(self.events.last_before((position, gap))),
+                    true => resumable::beginning(self.events.last_before((position, gap))),
                     false => events::heartbeat_message(),
                 };
                 source.unsent.push_back((first, 0));

@@ -12,7 +12,7 @@ use crate::conn::report::Cause;
 use crate::forward::outbound::{self, Letter, Ticket};
 use crate::forward::patch::{Patch, patched};
 use crate::forward::retry::{self, Ended, Kind, LOST_AFTER_SENT};
-use crate::forward::tries::Stay;
+use crate::forward::retry_budget::Stay;
 use crate::server::call_table::{Active, Elsewhere, Step, Toward};
 use crate::server::holding::JITTER_FRACTION;
 use crate::server::lock_queue::turn_ends;

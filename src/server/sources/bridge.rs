@@ -10,7 +10,7 @@ use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
-use crate::forward::carriage::Carriage;
+use crate::forward::resumable::Carriage;
 use crate::forward::retry::{LOST_AFTER_SENT, told};
 use crate::wire::body::operator::RelayStream;
 use crate::wire::msgpack::{Bytes, Msg};

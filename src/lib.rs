@@ -42,7 +42,7 @@
 //!
 //! A client calls a method over the RPC port. [`edge::event_loop`] is the single thread that owns every socket. It
 //! reads the bytes in `src/edge/traffic.rs` and passes them to the server state machine as
-//! [`Input::Received`](server::port::Input::Received).
+//! [`Input::Received`](server::io::Input::Received).
 //!
 //! `src/server/dispatch/conns.rs` passes the bytes to the connection table ([`conn::table`]), which has one state machine per
 //! connection, [`conn::Conn`]. There the bytes go up through the protocol layers (`src/conn/layers.rs`): the PROXY
@@ -50,7 +50,7 @@
 //! yamux (`src/conn/streams.rs`, on top of [`mux`]). [`conn::rpc_server`] finds the end of the request and reports the
 //! call to the server.
 //!
-//! `src/server/dispatch/calls.rs` adds the call to the table of calls (`src/server/call_table.rs`) and takes it from
+//! `src/server/dispatch/calls.rs` adds the call to the table of calls (`src/server/tables/calls.rs`) and takes it from
 //! one state machine to the next. First [`forward::route`] says who must answer it: this server, the leader, a server in
 //! another region, or nobody yet.
 //!
@@ -59,24 +59,24 @@
 //! of [`edge::handler_pool`]. A handler returns an [`Outcome`](api::outcome::Outcome): either the answer, or what it
 //! needs before it can answer.
 //!
-//! A write needs a log entry. `src/server/proposing.rs` proposes the entry, and [`edge::proposals`] passes it to
+//! A write needs a log entry. `src/server/calls/proposing.rs` proposes the entry, and [`edge::proposals`] passes it to
 //! [`edge::consensus_thread`]. The replica on that thread ([`consensus::raft`]) agrees on the entry with the other
 //! servers, while [`edge::log_store`] syncs it to disk. The entry is then applied to the state, in the same way for
 //! every consensus engine (`src/consensus/applier.rs`). The consensus thread publishes the new state and notifies the
 //! event loop through [`edge::inbox`]. The second half of the handler, [`api::finish`], builds the answer from the
 //! result.
 //!
-//! `src/server/answers.rs` passes the answer to the connection. The answer goes down through the same layers into
+//! `src/server/calls/reply.rs` passes the answer to the connection. The answer goes down through the same layers into
 //! [`conn::outbox`], and `src/edge/traffic.rs` writes it to the socket.
 //!
-//! A call may have to wait: for a leader (`src/server/holding.rs`), for a change to the data it reads ([`server::park`]),
-//! for its turn at a lock ([`server::lock_queue`]), for another server (`src/server/forwarding`, on top of
+//! A call may have to wait: for a leader (`src/server/waiting/holding.rs`), for a change to the data it reads ([`server::tables::parked`]),
+//! for its turn at a lock ([`server::waiting::lock_queue`]), for another server (`src/server/forwarding`, on top of
 //! [`forward::outbound`]), or for a node (`src/server/forwarding/node_calls.rs`). A waiting call is a table entry with a deadline,
 //! never a blocked thread. The event that ends the wait arrives as another input, and the call continues from there.
 //!
 //! A relay is the same state machine without a state of its own (`src/edge/relay.rs`): [`forward::route`] sends every
-//! call to another server. `src/server/relay.rs` keeps track of the servers, [`forward::resumable`] moves event streams
-//! from one server to the next, and `src/server/stand_ins.rs` keeps a session at a server for each node behind the
+//! call to another server. `src/server/relay/discovery.rs` keeps track of the servers, [`forward::resumable`] moves event streams
+//! from one server to the next, and `src/server/relay/node_sessions.rs` keeps a session at a server for each node behind the
 //! relay.
 //!
 //! HTTP requests differ only at the two ends: [`api::http`] turns a request into the same kind of call, and the result

@@ -17,7 +17,7 @@ use ring::digest::{SHA256, digest};
 use crate::base::time::WallTime;
 use crate::config::Config;
 use crate::server::backups::{Backup, BackupReport, BackupWish};
-use crate::server::restore::look_through;
+use crate::server::tasks::restore::look_through;
 use crate::state::State;
 use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{self, MAX_ARCHIVE_BYTES, Meta};

@@ -61,7 +61,7 @@ impl Expiry {
         self.ends = ends.iter().map(|end| (end.clone(), 0)).collect();
     }
 
-    /// Returns the expiry times in the form of [`crate::server::port::ProcessFacts`].
+    /// Returns the expiry times in the form of [`crate::server::io::ProcessFacts`].
     pub fn facts(&self) -> Vec<(String, i64)> {
         self.ends.iter().map(|(end, _)| (end.name.clone(), end.unix_seconds)).collect()
     }

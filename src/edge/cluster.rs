@@ -3,8 +3,8 @@
 
 use crate::base::time::{Clock, Instant};
 use crate::consensus;
+use crate::server::io::{ClusterOutput, Input};
 use crate::server::machine::Machine;
-use crate::server::port::{ClusterOutput, Input};
 
 use super::event_loop::{Alarm, EventLoop};
 use super::file_worker::Wish;

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::crc32c::crc32c;
 use crate::consensus::Recovered;
-use crate::server::port::ClusterFile;
+use crate::server::io::ClusterFile;
 
 use super::files::{unusable, write_whole};
 use super::from_disk;

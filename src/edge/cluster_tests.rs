@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::consensus::{Input as ConsensusInput, raft};
-use crate::server::port::{ClusterFile, ClusterOutput};
+use crate::server::io::{ClusterFile, ClusterOutput};
 use crate::state::State;
 use crate::state::snapshot;
 use crate::wire::raft::KeyFile;

@@ -19,7 +19,7 @@ use crate::consensus::engine::Beginning;
 use crate::consensus::raft::Log;
 use crate::consensus::{Notice, Recovered};
 use crate::server::Server;
-use crate::server::port::{Belonging, ClusterFile, Listener, Settings, cluster_id_of};
+use crate::server::io::{Belonging, ClusterFile, Listener, Settings, cluster_id_of};
 use crate::state::State;
 use crate::wire::raft::KeyFile;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use socket2::{Domain, Socket, Type};
 
 use crate::base::id::ConnId;
-use crate::server::port::ClusterOutput;
+use crate::server::io::ClusterOutput;
 
 use super::double::Rig;
 

@@ -14,8 +14,8 @@ use socket2::SockRef;
 
 use crate::base::id::ConnId;
 use crate::base::time::{Clock, Instant};
+use crate::server::io::Input;
 use crate::server::machine::Machine;
-use crate::server::port::Input;
 
 use super::doors;
 use super::event_loop::{Alarm, EventLoop};

@@ -19,7 +19,7 @@ use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::base::time::Instant;
 use crate::conn::liveness::{ASKED_AFTER, ASKED_AGAIN, GONE_AFTER};
-use crate::server::port::Listener;
+use crate::server::io::Listener;
 
 /// Requested length of the listen backlog. The kernel may cap it.
 const BACKLOG: i32 = 4096;

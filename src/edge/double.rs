@@ -13,8 +13,8 @@ use mio::Poll;
 
 use crate::base::id::ConnId;
 use crate::base::time::{Instant, WallTime};
+use crate::server::io::{Input, Listener, Output};
 use crate::server::machine::Machine;
-use crate::server::port::{Input, Listener, Output};
 use crate::state::State;
 
 use super::certificates::Expiry;

@@ -20,8 +20,8 @@ use crate::base::id::ConnId;
 use crate::base::time::{Clock, Instant};
 use crate::base::timers::Timers;
 use crate::consensus::Notice;
+use crate::server::io::{ClusterFile, Input, Listener, LogLine};
 use crate::server::machine::Machine;
-use crate::server::port::{ClusterFile, Input, Listener, LogLine};
 use crate::wire::raft::SecretFile;
 
 use super::audit::Audit;

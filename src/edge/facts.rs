@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use crate::base::time::{Clock, Instant};
 pub use crate::edge::files::free_bytes;
+use crate::server::context::space::is_short;
+use crate::server::io::{Input, ProcessFacts};
 use crate::server::machine::Machine;
-use crate::server::port::{Input, ProcessFacts};
-use crate::server::space::is_short;
 
 use super::audit::Audit;
 use super::bootstrap_reset::BootstrapReset;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError};
 
-use crate::server::port::ClusterFile;
+use crate::server::io::ClusterFile;
 use crate::wire::raft::{KeyFile, SecretFile};
 
 use super::cluster_file;

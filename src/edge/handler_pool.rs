@@ -12,8 +12,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use crate::server::port::{Job, JobOutcome};
-use crate::server::run::run_job;
+use crate::server::calls::run::run_job;
+use crate::server::io::{Job, JobOutcome};
 use crate::state::State;
 
 use super::inbox::{Post, Told};
@@ -110,7 +110,7 @@ mod tests {
     use crate::base::id::CallId;
     use crate::base::time::WallTime;
     use crate::edge::inbox::Bell;
-    use crate::server::port::Work;
+    use crate::server::io::Work;
 
     fn ctx() -> Ctx {
         let server = ServerFacts {

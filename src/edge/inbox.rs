@@ -14,7 +14,7 @@ use crate::api::auth::identity::Signer;
 use crate::api::var::encryption::Sealer;
 use crate::base::id::CallId;
 use crate::server::backups::BackupReport;
-use crate::server::port::JobOutcome;
+use crate::server::io::JobOutcome;
 use crate::state::State;
 use crate::wire::raft::KeyFile;
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::config::Config;
-use crate::server::port::Listener;
+use crate::server::io::Listener;
 
 use super::doors::{self, Ear};
 use super::{successor, systemd};

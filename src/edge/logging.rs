@@ -19,7 +19,7 @@ use env_logger::{Builder, Target};
 use log::{Level, LevelFilter, Log, Metadata, Record};
 
 use crate::base::time::{WallTime, format_rfc3339};
-use crate::server::port::LogLine;
+use crate::server::io::LogLine;
 
 use super::clock;
 use super::inbox::Bell;

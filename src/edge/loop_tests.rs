@@ -11,7 +11,7 @@ use rustix::process::{Resource, Rlimit, Signal, getpid, getrlimit, kill_process,
 use socket2::{Domain, SockRef, Socket, Type};
 
 use crate::config::Overrides;
-use crate::server::port::Output;
+use crate::server::io::Output;
 
 use super::double::{Rig, RigParts};
 use super::logging::{Logs, Style};

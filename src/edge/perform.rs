@@ -2,8 +2,8 @@
 
 use crate::base::time::{Clock, Instant};
 use crate::server::backups::BackupReport;
+use crate::server::io::{Input, Output};
 use crate::server::machine::Machine;
-use crate::server::port::{Input, Output};
 
 use super::event_loop::{Alarm, EventLoop};
 use super::logging;

@@ -16,7 +16,7 @@ use crate::base::id::{Index, ReplicaId, Term};
 use crate::base::time::Instant;
 use crate::consensus::raft::{Log, RaftReplica};
 use crate::consensus::{Limits, Recovered, Replica, SnapshotMeta};
-use crate::server::port::ClusterFile;
+use crate::server::io::ClusterFile;
 use crate::state::State;
 use crate::wire::entry::{Command, Entry};
 

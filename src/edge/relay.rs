@@ -15,7 +15,7 @@ use crate::base::rng::Rng;
 use crate::base::time::Clock;
 use crate::config::RelayConfig;
 use crate::server::Server;
-use crate::server::port::{Listener, Relay, Settings, Token};
+use crate::server::io::{Listener, Relay, Settings, Token};
 use crate::state::State;
 
 use super::audit::Audit;

@@ -9,7 +9,7 @@ use rustix::process::geteuid;
 
 use crate::base::encoding;
 use crate::config::{Config, Overrides};
-use crate::server::port::Reload;
+use crate::server::io::Reload;
 
 use super::clock;
 use super::inbox::{Post, Told};

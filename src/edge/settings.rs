@@ -7,7 +7,7 @@ use log::{info, warn};
 use crate::api::auth::secrets::Entropy;
 use crate::base::host::{Host, loopback_names};
 use crate::config::Config;
-use crate::server::port::{Listener, Settings};
+use crate::server::io::{Listener, Settings};
 
 use super::config_json::config_json;
 use super::daemon::host_name;

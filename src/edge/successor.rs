@@ -12,8 +12,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use crate::server::io::{Input, Listener};
 use crate::server::machine::Machine;
-use crate::server::port::{Input, Listener};
 
 use super::doors::Ear;
 use super::event_loop::EventLoop;

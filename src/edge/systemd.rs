@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use sd_notify::NotifyState;
 
-use crate::server::port::Listener;
+use crate::server::io::Listener;
 
 use super::doors::Ear;
 use super::os;

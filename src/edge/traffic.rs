@@ -8,8 +8,8 @@ use mio::net::TcpStream;
 
 use crate::base::id::ConnId;
 use crate::base::time::{Clock, Instant};
+use crate::server::io::{Input, Listener};
 use crate::server::machine::Machine;
-use crate::server::port::{Input, Listener};
 
 use super::doors::Accepted;
 use super::event_loop::{Alarm, EventLoop};

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-use crate::server::port::Job;
+use crate::server::io::Job;
 
 /// One queue per key, served round-robin.
 struct Lines<K, L> {

@@ -5,7 +5,7 @@ use crate::base::metric::Metrics;
 use crate::base::time::{Instant, WallTime};
 
 use super::Server;
-use super::port::{Input, Output};
+use super::io::{Input, Output};
 
 /// A process without its sockets, files, threads and clocks.
 ///

@@ -9,75 +9,33 @@
 //! | about | modules |
 //! |---|---|
 //! | what machines are handed | `reach`, `hands`, `voice`, `writing`, `dials`, `jobs` |
-//! | connections | `conns`, [`admit`], [`nodes`], `rechecks`, `http`, `http_desk` |
-//! | a call | `call_table`, `holding`, `handlers`, [`sessions`], `proposing`, `answers`, `audit` |
-//! | calls that wait | [`park`], `parking`, [`lock_queue`] |
-//! | streams | `sources`, [`events`], `http_stream`, `monitor` |
+//! | connections | `conns`, [`conns::admit`], [`conns::nodes`], `rechecks`, `http`, `http_desk` |
+//! | a call | `call_table`, `holding`, `handlers`, [`calls::sessions`], `proposing`, `answers`, `audit` |
+//! | calls that wait | [`tables::parked`], `parking`, [`waiting::lock_queue`] |
+//! | streams | `sources`, [`streams::events`], `http_stream`, `monitor` |
 //! | other servers | `forwarding`, `peers`, `leader` |
 //! | a relay | `relay`, `relay_calls`, `stand_ins` |
-//! | a leader's work | [`chores`], [`keyring`], [`restore`], `shares`, `old_policies` |
-//! | the process | `listening`, [`space`], `status`, `stats`, `ending` |
+//! | a leader's work | [`tasks`], [`peers::keyring`], [`tasks::restore`], `shares`, `old_policies` |
+//! | the process | `listening`, [`context::space`], `status`, `stats`, `ending` |
 
-pub mod admit;
-mod answers;
-mod audit;
-mod call_table;
-pub mod chores;
+pub(crate) mod calls;
+mod compat;
 mod conns;
-mod dials;
+pub(crate) mod context;
 mod dispatch;
-mod ending;
-pub mod events;
 mod forwarding;
-mod handlers;
-mod hands;
-mod holding;
-mod http;
-mod http_desk;
-mod http_stream;
-#[cfg(test)]
-mod http_tests;
-mod jobs;
-pub mod keyring;
-mod leader;
-mod listening;
-pub mod lock_queue;
-#[cfg(test)]
-mod lock_tests;
+pub(crate) mod io;
 pub mod machine;
-#[cfg(test)]
-mod machine_tests;
-mod monitor;
-pub mod nodes;
-mod old_policies;
-#[cfg(test)]
-mod operator_tests;
-pub mod park;
-mod parking;
+mod outputs;
 mod peers;
-pub mod port;
-mod proposing;
-mod reach;
-#[cfg(test)]
-mod recheck_tests;
-mod rechecks;
 mod relay;
-mod relay_calls;
-pub mod restore;
+mod report;
+mod streams;
+pub(crate) mod tables;
+pub(crate) mod tasks;
 #[cfg(test)]
-mod rig;
-pub mod run;
-#[cfg(test)]
-mod session_tests;
-pub mod sessions;
-mod shares;
-mod sources;
-pub mod space;
-mod stand_ins;
-mod stats;
-mod status;
-mod voice;
-mod writing;
+mod tests;
+pub(crate) mod waiting;
 
 use std::sync::Arc;
 
@@ -89,36 +47,39 @@ use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::state::State;
 
-use self::call_table::Calls;
-use self::chores::Chores;
-use self::chores::backups::Backups;
-use self::chores::heartbeat::Times;
+use self::calls::jobs::Jobs;
+use self::calls::quotas::Watched;
 use self::conns::Connections;
-use self::dials::Dials;
-use self::ending::Ending;
-use self::events::EventBuffer;
+use self::conns::dials::Dials;
+use self::conns::http_cache::HttpDesk;
+use self::context::leader::Leader;
+use self::context::shutdown::Ending;
+use self::context::space::Space;
+use self::context::stalls::Listening;
+use self::context::writing::Writes;
 use self::forwarding::Forwarding;
-use self::http_desk::HttpDesk;
-use self::jobs::Jobs;
-use self::keyring::Keys;
-use self::leader::Leader;
-use self::listening::Listening;
-use self::lock_queue::LockQueue;
-use self::old_policies::OldPolicies;
-use self::parking::Parking;
+use self::io::Settings;
+use self::outputs::Voice;
 use self::peers::Peers;
-use self::port::Settings;
-use self::relay::Scout;
-use self::restore::Restores;
-use self::shares::Watched;
-use self::sources::Sources;
-use self::space::Space;
-use self::stand_ins::StandIns;
-use self::status::UnitStatus;
-use self::voice::Voice;
-use self::writing::Writes;
+use self::peers::keyring::Keys;
+use self::relay::discovery::Scout;
+use self::relay::node_sessions::StandIns;
+use self::report::old_policies::OldPolicies;
+use self::report::status::UnitStatus;
+use self::streams::Sources;
+use self::streams::events::EventBuffer;
+use self::tables::calls::Calls;
+use self::tasks::Chores;
+use self::tasks::backups::Backups;
+use self::tasks::heartbeat::Times;
+use self::tasks::restore::Restores;
+use self::waiting::lock_queue::LockQueue;
+use self::waiting::parking::Parking;
 
-pub use self::chores::{backups, heartbeat};
+pub use self::tasks::{backups, heartbeat};
+
+#[doc(hidden)]
+pub use self::compat::*;
 
 /// The server state machine, which owns all of the event loop's protocol state.
 pub struct Server {
@@ -179,9 +140,9 @@ impl Server {
         };
         Server {
             root,
-            ctx: handlers::first_ctx(&settings, wall),
+            ctx: calls::handlers::first_ctx(&settings, wall),
             rng: Rng::from_seed(settings.seed),
-            voice: Voice::new(http::metrics()),
+            voice: Voice::new(calls::http::metrics()),
             conns: Connections::new(&settings),
             calls: Calls::default(),
             parking: Parking::default(),

@@ -8,7 +8,7 @@ use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::consensus::raft::{self, Persist};
 use crate::consensus::{Input, LEASE_FOR_EVER, Notice, Resolution};
-use crate::server::port::Input as ServerInput;
+use crate::server::io::Input as ServerInput;
 use crate::state::State;
 use crate::state::snapshot;
 use crate::wire::raft::RaftMessage;

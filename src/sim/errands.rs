@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::base::id::ConnId;
 use crate::consensus::{self, raft};
-use crate::server::port::{ClusterFile, ClusterOutput, Input};
+use crate::server::io::{ClusterFile, ClusterOutput, Input};
 use crate::state::State;
 use crate::state::snapshot;
 use crate::wire::raft::{KeyFile, SecretFile};

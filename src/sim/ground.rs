@@ -8,7 +8,7 @@ use crate::base::id::{CallId, Index};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::{self, Notice, Proposal};
-use crate::server::port::JobOutcome;
+use crate::server::io::JobOutcome;
 
 use super::database::{Database, Step};
 use super::errands::Errand;

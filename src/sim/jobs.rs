@@ -7,8 +7,8 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use crate::base::id::CallId;
-use crate::server::port::{Job, JobOutcome};
-use crate::server::run::run_job;
+use crate::server::calls::run::run_job;
+use crate::server::io::{Job, JobOutcome};
 use crate::state::State;
 
 use super::fault::Fault;

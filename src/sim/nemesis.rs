@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::server::port::Input;
+use crate::server::io::Input;
 
 use super::cuts::Slow;
 use super::database::Step;

@@ -10,7 +10,7 @@ use crate::consensus;
 use crate::consensus::engine::Engine;
 use crate::consensus::lease::io::Times;
 use crate::mux::limits::Limits as MuxLimits;
-use crate::server::port::{Belonging, ClusterFile, Relay, Settings, Token};
+use crate::server::io::{Belonging, ClusterFile, Relay, Settings, Token};
 use crate::wire::raft::KeyFile;
 
 use super::drills::Drill;

@@ -20,8 +20,8 @@ use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::consensus::{Notice, Proposal, Resolution};
 use crate::server::Server;
+use crate::server::io::{Belonging, Input, Output, ProcessFacts, Settings};
 use crate::server::machine::Machine;
-use crate::server::port::{Belonging, Input, Output, ProcessFacts, Settings};
 use crate::state::State;
 use crate::wire::entry::Command;
 

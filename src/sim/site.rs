@@ -8,7 +8,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
-use crate::server::port::ClusterFile;
+use crate::server::io::ClusterFile;
 use crate::wire::raft::SecretFile;
 
 use super::disk::Disk;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::base::id::ConnId;
-use crate::server::port::{Input, Listener};
+use crate::server::io::{Input, Listener};
 
 use super::cluster_harm::says_just_heard;
 use super::fault::Fault;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::consensus::Notice;
-use crate::server::port::Input;
+use crate::server::io::Input;
 
 use super::fault::Fault;
 use super::ground::Ground;

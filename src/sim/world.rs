@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::server::port::Input;
+use crate::server::io::Input;
 use crate::wire::first_byte::FirstByte;
 
 use super::check;

@@ -144,7 +144,7 @@ fn imports_within_the_server() -> BTreeMap<String, BTreeSet<String>> {
     let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for file in files {
         let name = file.strip_prefix(&room).expect("in the room").with_extension("").display().to_string();
-        if name.contains("tests") || name.contains("/whole/") || name == "rig" || name == "mod" {
+        if name.contains("tests") || name == "compat" || name == "mod" {
             continue;
         }
         let path: Vec<&str> = name.trim_end_matches("/mod").split('/').collect();

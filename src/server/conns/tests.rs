@@ -12,10 +12,10 @@ use crate::base::network::Network;
 use crate::base::time::Instant;
 use crate::base::time::WallTime;
 use crate::server::Server;
-use crate::server::port::Input;
-use crate::server::port::Listener;
-use crate::server::port::Output;
-use crate::server::rig::settings;
+use crate::server::io::Input;
+use crate::server::io::Listener;
+use crate::server::io::Output;
+use crate::server::tests::rig::settings;
 use crate::state::State;
 
 /// TCP over IPv4, from 192.0.2.7:8080.

@@ -15,22 +15,22 @@ use crate::base::time::Instant;
 use crate::conn::{Answer, RpcCall};
 use crate::consensus::Resolution;
 use crate::server::Server;
-use crate::server::answers;
-use crate::server::call_table::{Due, Origin, Phase, Step};
-use crate::server::chores;
+use crate::server::calls::handlers::{self, is_heavy};
+use crate::server::calls::http::Need;
+use crate::server::calls::jobs::Wanted;
+use crate::server::calls::proposing;
+use crate::server::calls::reply;
+use crate::server::calls::sessions;
 use crate::server::conns::Busy;
+use crate::server::context::writing::Internal;
+use crate::server::context::{Next, reach};
 use crate::server::forwarding::{Opening, is_of_a_server};
-use crate::server::handlers::{self, is_heavy};
-use crate::server::holding;
-use crate::server::http::Need;
-use crate::server::jobs::Wanted;
-use crate::server::park::Query;
-use crate::server::port::{Output, Work};
-use crate::server::proposing;
-use crate::server::reach::{Next, reach};
-use crate::server::relay_calls;
-use crate::server::sessions;
-use crate::server::writing::Internal;
+use crate::server::io::{Output, Work};
+use crate::server::relay;
+use crate::server::tables::calls::{Due, Origin, Phase, Step};
+use crate::server::tables::parked::Query;
+use crate::server::tasks;
+use crate::server::waiting::holding;
 use crate::state::session::results::Answered;
 use crate::wire::class::Class;
 use crate::wire::http::HttpRequest;
@@ -95,7 +95,7 @@ impl Server {
             }
             Next::Answer(Reply { result, effects }) => {
                 self.effects_for(now, id, effects);
-                self.answer(now, id, None, &result, answers::class_of(&result));
+                self.answer(now, id, None, &result, reply::class_of(&result));
             }
             Next::Repeat(answered) => self.answer_again(now, id, &answered),
             Next::Fail(text) => self.answer_error(now, id, &text),
@@ -106,7 +106,7 @@ impl Server {
     /// Decides which server serves a call, then runs, forwards, holds or refuses it.
     pub(super) fn route_call(&mut self, now: Instant, id: CallId) {
         if self.settings.is_relay()
-            && let Some(wish) = self.calls.active(id).and_then(|active| relay_calls::wish_of(&active.query))
+            && let Some(wish) = self.calls.active(id).and_then(|active| relay::calls::wish_of(&active.query))
         {
             return self.on_relay_call(now, id, wish);
         }
@@ -196,7 +196,7 @@ impl Server {
                 ControlFlow::Continue((finish, resolved)) => self.finish(now, id, &finish, &resolved),
                 ControlFlow::Break(next) => self.go_on(now, id, next),
             },
-            Some(Internal::Chore(errand)) => self.do_chores(now, chores::Input::Settled(errand, &resolution)),
+            Some(Internal::Chore(errand)) => self.do_chores(now, tasks::Input::Settled(errand, &resolution)),
             Some(Internal::NewKey) => self.keyring(now, |keys, _| keys.on_settled(resolution)),
             Some(Internal::Restore(id)) => self.restores(now, |restores| restores.on_settled(id, resolution)),
             Some(Internal::ServerWritten) => self.with_peers(now, |peers, _| peers.on_server_written()),
@@ -251,7 +251,7 @@ impl Server {
 
     /// Ends a call with an error of this server.
     pub(super) fn answer_error(&mut self, now: Instant, id: CallId, text: &str) {
-        let text = answers::own_error(reach!(self, now), id, text);
+        let text = reply::own_error(reach!(self, now), id, text);
         let class = Class::of_text(&text);
         self.answer(now, id, None, &ReplyResult::Error(text), class);
     }
@@ -271,7 +271,7 @@ impl Server {
         self.with_lines(now, |lines, r| lines.leave_line(r, id));
         let Some(call) = self.calls.remove(id) else { return };
         self.forwarding.stamps.call_is_over(&call);
-        answers::deliver(reach!(self, now), &call, parked, result, class);
+        reply::deliver(reach!(self, now), &call, parked, result, class);
         let Origin::Http { conn, view } = call.origin else { return };
         let (is_shared, warning) = (matches!(call.phase, Phase::Parked { .. }), self.space.warning());
         if let Some(large) = self.hands(now).1.http_answer(conn, view, result, is_shared, &warning)
@@ -307,7 +307,7 @@ impl Server {
             Effect::Reload => self.voice.output(Output::Reload),
             // The caller is answered before the server stops.
             Effect::Drain => self.voice.output(Output::Stop),
-            Effect::Reseal => self.do_chores(now, chores::Input::Reseal),
+            Effect::Reseal => self.do_chores(now, tasks::Input::Reseal),
             Effect::ForgetKey(key_id) => self.voice.output(Output::ForgetKey { key_id }),
         }
     }

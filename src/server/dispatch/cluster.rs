@@ -9,14 +9,14 @@ use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::consensus::{self, Leadership, lease, raft};
 use crate::server::Server;
-use crate::server::chores;
-use crate::server::handlers::use_keys;
-use crate::server::keyring::Keys;
+use crate::server::calls::handlers::use_keys;
+use crate::server::context::space;
+use crate::server::context::writing::Internal;
+use crate::server::context::{Reach, reach};
+use crate::server::io::Output;
+use crate::server::peers::keyring::Keys;
 use crate::server::peers::{News, Peers};
-use crate::server::port::Output;
-use crate::server::reach::{Reach, reach};
-use crate::server::space;
-use crate::server::writing::Internal;
+use crate::server::tasks;
 use crate::state::node::NodeStatus;
 use crate::wire::entry::Command;
 
@@ -168,7 +168,7 @@ impl Server {
 
     pub(super) fn begin_to_lead(&mut self, now: Instant) {
         // Locks get their grace first: renewals that waited for a leader come behind it in the log.
-        self.do_chores(now, chores::Input::Begins);
+        self.do_chores(now, tasks::Input::Begins);
         let state = self.root.load_full();
         let alive = state.nodes_from("").filter(|node| node.status != NodeStatus::Down);
         self.chores.silence.heartbeats.lead(now, alive.map(|node| &node.id));

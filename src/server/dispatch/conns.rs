@@ -10,10 +10,10 @@ use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::{Conn, Event, Protocol, table};
 use crate::server::Server;
+use crate::server::conns::dials;
 use crate::server::conns::{Busy, Via};
-use crate::server::dials;
-use crate::server::port::{Listener, Output};
-use crate::server::reach::reach;
+use crate::server::context::reach;
+use crate::server::io::{Listener, Output};
 use crate::wire::first_byte::FirstByte;
 
 impl Server {

@@ -11,15 +11,15 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::server::Server;
-use crate::server::audit;
-use crate::server::chores;
-use crate::server::handlers::{self, own_caller};
-use crate::server::jobs::Wanted;
-use crate::server::park::Query;
-use crate::server::port::{JobOutcome, Output, Work};
-use crate::server::reach::reach;
-use crate::server::restore::Unpacked;
-use crate::server::stats;
+use crate::server::calls::audit;
+use crate::server::calls::handlers::{self, own_caller};
+use crate::server::calls::jobs::Wanted;
+use crate::server::context::reach;
+use crate::server::io::{JobOutcome, Output, Work};
+use crate::server::report::stats;
+use crate::server::tables::parked::Query;
+use crate::server::tasks;
+use crate::server::tasks::restore::Unpacked;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::msgpack::Msg;
 
@@ -119,7 +119,7 @@ impl Server {
                 self.hands(now).1.http_send_packed(showing.conn, reply)
             }
             (Wanted::Reseal(run), JobOutcome::Resealed(batch)) => {
-                self.do_chores(now, chores::Input::Resealed { run, batch });
+                self.do_chores(now, tasks::Input::Resealed { run, batch });
             }
             (Wanted::Restore(run), JobOutcome::Unpacked(result)) => {
                 let id = self.rng.next_u64();
@@ -155,7 +155,7 @@ impl Server {
                 self.streams(now, |sources, h| sources.refuse(h, key, &format!("RPC Error:: 500,{text}")))
             }
             Wanted::Show(showing) => self.hands(now).1.http_fail(showing.conn, text),
-            Wanted::Reseal(run) => self.do_chores(now, chores::Input::NotResealed { run }),
+            Wanted::Reseal(run) => self.do_chores(now, tasks::Input::NotResealed { run }),
             Wanted::Restore(run) => self.restores(now, |restores| restores.on_unpacked(0, run, Err(text.to_owned()))),
             Wanted::Digest => self.peers.on_digest_failed(),
         }

@@ -7,16 +7,16 @@
 #![allow(clippy::unnecessary_mut_passed)]
 
 mod calls;
-mod chores;
 mod cluster;
 mod conns;
-mod ending;
-mod figures;
+mod gauges;
 mod jobs;
 mod outbound;
 mod parked;
 mod relay;
+mod shutdown;
 mod streams;
+mod tasks;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,15 +30,15 @@ use crate::consensus::{Notice, raft};
 use crate::state::watch::Touched;
 
 use super::Server;
-use super::chores::Input as Chore;
-use super::holding;
-use super::jobs::Wanted;
+use super::calls::jobs::Wanted;
+use super::conns::rechecks;
+use super::context::reach;
+use super::io::{ClusterOutput, Input, Output, Reload, Work};
 use super::peers::Peers;
-use super::port::{ClusterOutput, Input, Output, Reload, Work};
-use super::reach::reach;
-use super::rechecks;
-use super::sources::Sources;
-use super::stats;
+use super::report::stats;
+use super::streams::Sources;
+use super::tasks::Input as Chore;
+use super::waiting::holding;
 
 impl Server {
     /// Handles one input. Afterwards, call [`Server::poll_output`] until it returns `None`.

@@ -11,8 +11,8 @@ use crate::conn::table::Table;
 use crate::forward::outbound::{self, Ended, Outbound, Ticket};
 use crate::server::Server;
 use crate::server::conns::{Facts, Via};
+use crate::server::context::{Next, Reach, reach};
 use crate::server::forwarding::{Forwarding, Opening, Purpose, Verdict, Who};
-use crate::server::reach::{Next, Reach, reach};
 
 impl Server {
     /// Runs `work` on the forwarding state machine, then carries out the step that it returns for the call.

@@ -7,14 +7,14 @@ use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::server::Server;
-use crate::server::answers;
-use crate::server::call_table::{Call, Phase};
-use crate::server::handlers::{is_heavy, own_caller};
-use crate::server::jobs::Wanted;
-use crate::server::lock_queue::LockQueue;
-use crate::server::parking::{self, Fanout};
-use crate::server::reach::{Reach, reach};
-use crate::server::rechecks;
+use crate::server::calls::handlers::{is_heavy, own_caller};
+use crate::server::calls::jobs::Wanted;
+use crate::server::calls::reply;
+use crate::server::conns::rechecks;
+use crate::server::context::{Reach, reach};
+use crate::server::tables::calls::{Call, Phase};
+use crate::server::waiting::lock_queue::LockQueue;
+use crate::server::waiting::parking::{self, Fanout};
 use crate::state::watch::{Touched, WatchKey};
 
 impl Server {
@@ -40,7 +40,7 @@ impl Server {
             self.run_group(now, group);
         }
         for Fanout { query, result, waiters } in self.parking.take_answers() {
-            let (is_true_now, class) = (parking::is_true_now(reach!(self, now), &query), answers::class_of(&result));
+            let (is_true_now, class) = (parking::is_true_now(reach!(self, now), &query), reply::class_of(&result));
             for id in waiters {
                 if !is_true_now {
                     let next = parking::pass_on(reach!(self, now), id, &query);

@@ -8,12 +8,13 @@ use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
 use crate::conn::{Answer, Refusal, RpcCall};
 use crate::server::Server;
-use crate::server::call_table::Origin;
+use crate::server::calls::handlers;
 use crate::server::conns::Busy;
-use crate::server::handlers;
-use crate::server::reach::{Next, reach};
-use crate::server::relay_calls::{self, Wish};
-use crate::server::stand_ins::NO_PATH;
+use crate::server::context::{Next, reach};
+use crate::server::relay;
+use crate::server::relay::calls::Wish;
+use crate::server::relay::node_sessions::NO_PATH;
+use crate::server::tables::calls::Origin;
 use crate::wire::body::query::GenericResponse;
 use crate::wire::msgpack::Msg;
 
@@ -24,7 +25,7 @@ impl Server {
             Err(text) => return self.answer_error(now, id, &text),
             Ok(Wish::Run) => return self.run_call(now, id),
             Ok(Wish::Table) => {
-                relay_calls::table(&self.forwarding, &self.stand_ins, &self.sources, &self.conns).to_shared()
+                relay::calls::table(&self.forwarding, &self.stand_ins, &self.sources, &self.conns).to_shared()
             }
             Ok(Wish::Leave(server)) => {
                 self.leave(now, &server);

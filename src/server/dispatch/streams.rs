@@ -3,12 +3,12 @@
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::server::Server;
+use crate::server::calls::jobs::Wanted;
+use crate::server::context::{Reach, reach};
 use crate::server::forwarding::{Forwarding, StreamNext, caller_of_stream};
-use crate::server::hands::Hands;
-use crate::server::jobs::Wanted;
-use crate::server::port::Work;
-use crate::server::reach::{Reach, reach};
-use crate::server::sources::{self, Sources};
+use crate::server::io::Work;
+use crate::server::streams::context::Hands;
+use crate::server::streams::{self, Sources};
 
 impl Server {
     /// Borrows the table of served streams together with the context that it works in.
@@ -42,8 +42,8 @@ impl Server {
     fn follow_sources(&mut self, now: Instant) {
         while let Some(act) = self.sources.poll_act() {
             match act {
-                sources::Act::Route(key) => self.route_stream(now, key),
-                sources::Act::NoNode(key, to_node) => self.forward_stream(now, key, |forwarding, r, sources| {
+                streams::Act::Route(key) => self.route_stream(now, key),
+                streams::Act::NoNode(key, to_node) => self.forward_stream(now, key, |forwarding, r, sources| {
                     forwarding.no_node_here(r, sources, key, &to_node)
                 }),
             }

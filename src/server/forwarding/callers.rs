@@ -12,10 +12,10 @@ use crate::api::outcome::Effect;
 use crate::api::{Caller, Ctx, ProvenNode};
 use crate::base::id::ConnId;
 use crate::forward::patch::{Patch, patched, text_at};
-use crate::server::call_table::Active;
-use crate::server::park::Query;
-use crate::server::port::Settings;
-use crate::server::reach::Reach;
+use crate::server::context::Reach;
+use crate::server::io::Settings;
+use crate::server::tables::calls::Active;
+use crate::server::tables::parked::Query;
 use crate::state::State;
 use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
 use crate::wire::body::query::{CallerNote, route_fields};
@@ -174,7 +174,7 @@ pub(super) fn for_client(settings: &Settings, method: &str, body: Box<[u8]>) -> 
 mod tests {
     use super::super::tests::rig_with;
     use super::*;
-    use crate::server::rig::settings;
+    use crate::server::tests::rig::settings;
 
     fn caller(peer: &str, name: &str) -> Caller {
         let tls_names = (!name.is_empty()).then(|| Arc::from([name.to_owned()]));

@@ -1,18 +1,12 @@
 //! Forwards calls and streams to other servers and to nodes: picks the destination, sends through [`Outbound`], and
 //! retries or reroutes after a failure.
 
-mod asks;
 mod callers;
-mod carry;
-#[cfg(test)]
-mod key_tests;
-mod leaders;
-#[cfg(test)]
-mod loss_tests;
+mod calls;
 mod node_calls;
-#[cfg(test)]
-mod stamp_tests;
-mod stamps;
+mod node_search;
+mod own_sessions;
+mod routing;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -30,16 +24,16 @@ use crate::forward::patch::{Patch, patched};
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::msgpack::Msg;
 
-use self::asks::Asks;
+use self::node_search::Asks;
 use self::streams::Streams;
-use super::port::Settings;
-use super::reach::Reach;
+use super::context::Reach;
+use super::io::Settings;
 
-pub(super) use self::asks::{Verdict, Who};
 pub(super) use self::callers::{as_told, caller_of_stream, is_of_a_server};
-pub(super) use self::carry::is_repeatable;
-pub use self::stamps::OWN_TTL;
-pub(super) use self::stamps::{Opening, Stamping, Stamps};
+pub(super) use self::calls::is_repeatable;
+pub(super) use self::node_search::{Verdict, Who};
+pub use self::own_sessions::OWN_TTL;
+pub(super) use self::own_sessions::{Opening, Stamping, Stamps};
 pub(super) use self::streams::StreamNext;
 
 /// Interval at which the server lists of other regions are refreshed.

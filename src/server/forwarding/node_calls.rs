@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::api::outcome::{ReplyResult, ToNode};
 use crate::base::id::{CallId, ConnId};
 use crate::forward::outbound::Ended;
-use crate::server::call_table::Step;
-use crate::server::reach::{Next, Reach};
+use crate::server::context::{Next, Reach};
+use crate::server::tables::calls::Step;
 
 use super::Forwarding;
 use super::Purpose;

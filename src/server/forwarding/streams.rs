@@ -15,18 +15,18 @@ use crate::forward::patch::{Patch, patched, text_at};
 use crate::forward::retry;
 use crate::forward::route::{Decision, Known, route};
 use crate::forward::servers::Servers;
-use crate::server::holding::JITTER_FRACTION;
-use crate::server::reach::Reach;
-use crate::server::sources::Sources;
+use crate::server::context::Reach;
+use crate::server::streams::Sources;
+use crate::server::waiting::holding::JITTER_FRACTION;
 use crate::wire::body::query::{CallerNote, RouteFields, route_fields};
 use crate::wire::class::NO_LEADER;
 
 use super::Forwarding;
 use super::Purpose;
 use super::Who;
-use super::asks::Verdict;
 use super::caller_of_stream;
 use super::callers::note_of;
+use super::node_search::Verdict;
 
 /// Time allowed for opening a stream to another server.
 const OPEN_LIMIT: Duration = Duration::from_secs(11);

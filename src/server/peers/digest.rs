@@ -11,8 +11,8 @@ use log::Level;
 use crate::base::id::Index;
 use crate::base::metric::Id;
 use crate::consensus::{self};
-use crate::server::reach::Reach;
-use crate::server::writing::Internal;
+use crate::server::context::Reach;
+use crate::server::context::writing::Internal;
 use crate::state::snapshot::digests::differing_tables;
 use crate::wire::entry::Command;
 

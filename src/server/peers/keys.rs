@@ -18,9 +18,9 @@ use crate::state::State;
 use crate::wire::entry::Command;
 use crate::wire::raft::{KeyFile, RaftFrame};
 
-use super::super::port::ClusterOutput;
-use super::super::writing::Internal;
-use super::lines::Lines;
+use super::link_sender::Lines;
+use crate::server::context::writing::Internal;
+use crate::server::io::ClusterOutput;
 
 /// Longest interval between requests for missing keys, and the interval for resending a new key.
 const AGAIN: Duration = Duration::from_secs(1);

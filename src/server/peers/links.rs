@@ -491,5 +491,4 @@ impl Links {
 }
 
 #[cfg(test)]
-#[path = "links_tests.rs"]
 mod tests;

@@ -11,13 +11,13 @@ use crate::base::id::{ConnId, ReplicaId};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Membership;
-use crate::server::port::{ClusterFile, Settings};
+use crate::server::io::{ClusterFile, Settings};
 use crate::wire::raft::{Beat, RaftFrame, Rules, SecretFile, ServerHello};
 
-use super::book::Book;
-use super::founding::{Founding, Step, is_majority};
+use super::bootstrap::{Founding, Step, is_majority};
 use super::links::{Kind, Links, Pace, Want};
 use super::proof::Proofs;
+use super::table::Book;
 
 /// Reason that a leader sends to a server that has been removed from the cluster.
 pub(super) const REMOVED: &str = "this server was removed from the cluster";

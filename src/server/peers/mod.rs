@@ -3,14 +3,14 @@
 //! [`machine::Machine`] makes the decisions about links, handshakes and bootstrap. This module connects it to the
 //! connection table and the consensus thread.
 
-mod book;
-mod changing;
+mod bootstrap;
+mod change;
 mod digest;
-mod facts;
-mod founding;
-mod greeting;
+mod entries;
+mod handshake;
+pub(crate) mod keyring;
 mod keys;
-mod lines;
+mod link_sender;
 mod links;
 mod machine;
 mod members;
@@ -18,10 +18,9 @@ mod proof;
 mod rules;
 mod secret;
 mod snapshots;
+mod table;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod whole;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,18 +37,18 @@ use crate::consensus::{self, Leadership, Membership};
 use crate::wire::entry::is_known_to;
 use crate::wire::raft::{Beat, RaftFrame, RaftMessage};
 
-use self::book::Peer;
-use self::changing::Change;
+use self::change::Change;
 use self::digest::Digests;
 use self::keys::{Exchange, Ring};
-use self::lines::ServerLines;
+use self::link_sender::ServerLines;
 use self::machine::{Act, Machine, Passed};
 use self::members::Changes;
 use self::secret::Rotation;
 use self::snapshots::Transfers;
+use self::table::Peer;
 use super::conns::Via;
-use super::port::{ClusterOutput, Output, Settings};
-use super::reach::{Next, Reach};
+use super::context::{Next, Reach};
+use super::io::{ClusterOutput, Output, Settings};
 
 pub(super) use self::keys::Fresh;
 

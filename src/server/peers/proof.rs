@@ -13,7 +13,7 @@ use ring::hmac;
 
 use crate::base::id::ConnId;
 use crate::conn::Security;
-use crate::server::port::{Belonging, Settings};
+use crate::server::io::{Belonging, Settings};
 use crate::wire::raft::{Hello, KeyFile, SecretFile};
 
 /// Bytes of a secret, of a challenge and of a signature.

@@ -8,7 +8,7 @@
 use std::cmp::Reverse;
 
 use crate::api::{ServerEntry, ServerStatus};
-use crate::server::reach::Reach;
+use crate::server::context::Reach;
 use crate::wire::raft::Rules;
 
 use super::Peers;

@@ -12,7 +12,7 @@ use log::Level;
 use crate::api::outcome::Reply;
 use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
-use crate::server::reach::{Next, Reach};
+use crate::server::context::{Next, Reach};
 use crate::wire::raft::{KeyFile, RaftFrame, SecretFile};
 
 use super::News;

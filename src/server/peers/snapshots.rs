@@ -16,8 +16,8 @@ use crate::consensus::raft;
 use crate::state::State;
 use crate::wire::raft::{CHUNK_BYTES_MAX, RaftFrame, RaftMessage};
 
-use super::super::port::ClusterOutput;
-use super::lines::Lines;
+use super::link_sender::Lines;
+use crate::server::io::ClusterOutput;
 
 /// Snapshots that go out at once, at most.
 const SENDING_MAX: usize = 2;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::server::chores::ends::LOCK_LEADER_GRACE;
+use crate::server::tasks::expiry::LOCK_LEADER_GRACE;
 use crate::wire::entry::var::VarOpKind;
 
 use super::super::history::{Answered, Asked, Operation, Outcome};

@@ -1,0 +1,148 @@
+//! The audit log: one line for each write, and for each call or stream that was denied (R8.15).
+//!
+//! Heartbeats and other writes that had nothing to do produce neither a log entry nor a line. The details of a request
+//! are extracted by `api::audit`, which reveals no secrets.
+
+use std::fmt::Write as _;
+
+use crate::api::audit::{self, Subject};
+use crate::api::outcome::ReplyResult;
+use crate::api::{Access, Caller};
+use crate::base::metric::Id;
+use crate::base::slab::Key;
+use crate::wire::class::{LEADERSHIP_LOST, OUTCOME_UNKNOWN};
+
+use crate::server::context::Reach;
+use crate::server::forwarding::caller_of_stream;
+use crate::server::io::Output;
+use crate::server::streams::Sources;
+use crate::server::tables::calls::{Call, Origin, Phase, Written};
+use crate::server::tables::parked::Query;
+
+/// The data for one audit line.
+struct Told<'a> {
+    method: &'a str,
+    via: &'static str,
+    body: &'a [u8],
+    caller: &'a Caller,
+    result: &'static str,
+    error: &'a str,
+    index: u64,
+}
+
+impl<'a> Told<'a> {
+    /// Returns the record for an answered call, or `None` if the call is not audited.
+    fn of(call: &'a Call, parked: Option<&'a Query>, error: &'a str, is_refusal: bool) -> Option<Told<'a>> {
+        let (query, written) = match &call.phase {
+            // The server that served the call has audited it.
+            Phase::Active(active) if active.carried => return None,
+            Phase::Active(active) => (&active.query, active.written),
+            Phase::Parked { .. } => (parked?, None),
+        };
+        // A keepalive does not count as a write.
+        let is_sign = query.method.name == "Session.KeepAlive";
+        let is_write = query.method.access == Access::Write && !is_sign && (written.is_some() || !error.is_empty());
+        if !is_write && !is_refusal {
+            return None;
+        }
+        let result = match (error, written) {
+            ("", Some(Written { conflict: true, .. })) => "conflict",
+            ("", _) => "ok",
+            (text, _) if text == LEADERSHIP_LOST || text.starts_with(OUTCOME_UNKNOWN) => "unknown",
+            _ => "refused",
+        };
+        let via = match call.origin {
+            Origin::Rpc { .. } => "rpc",
+            Origin::Http { .. } => "http",
+        };
+        let index = written.map_or(0, |written| written.index);
+        Some(Told { method: query.method.name, via, body: &query.body, caller: &query.caller, result, error, index })
+    }
+
+    /// Formats the record as one JSON object.
+    fn line(&self, time: &str, region: &str, server: &str, subject: &Subject) -> String {
+        let mut line = String::with_capacity(256);
+        line.push('{');
+        text(&mut line, "time", time);
+        text(&mut line, "region", region);
+        text(&mut line, "server", server);
+        text(&mut line, "method", self.method);
+        text(&mut line, "operation", &subject.operation);
+        text(&mut line, "via", self.via);
+        text(&mut line, "peer", &self.caller.peer.to_string());
+        let tls_name = self.caller.tls_names.as_deref().and_then(|names| names.first());
+        text(&mut line, "tls_name", tls_name.map_or("", String::as_str));
+        text(&mut line, "accessor", &subject.accessor);
+        text(&mut line, "node_id", subject.node_id.as_deref().unwrap_or_default());
+        text(&mut line, "namespace", &subject.namespace);
+        if !subject.objects.is_empty() {
+            let objects = serde_json::Value::from(subject.objects.clone());
+            let _ = write!(line, ",\"objects\":{objects}");
+        }
+        if subject.more > 0 {
+            let _ = write!(line, ",\"more_objects\":{}", subject.more);
+        }
+        text(&mut line, "result", self.result);
+        text(&mut line, "error", &subject.without_secrets(self.error));
+        if self.index > 0 {
+            let _ = write!(line, ",\"index\":{}", self.index);
+        }
+        line.push('}');
+        line
+    }
+}
+
+/// Audits a call that is about to be answered, and counts it if it was denied.
+pub(in crate::server) fn answer(r: &mut Reach<'_>, call: &Call, parked: Option<&Query>, result: &ReplyResult) {
+    let error = match result {
+        ReplyResult::Body(_) => "",
+        ReplyResult::Error(text) | ReplyResult::BadArguments(text) => text.as_str(),
+    };
+    let refusal = audit::refusal(error);
+    if let Some(reason) = refusal {
+        r.voice.metrics.count_labelled(Id::Refused, reason);
+    }
+    if r.settings.audit
+        && let Some(told) = Told::of(call, parked, error, refusal.is_some())
+    {
+        write(r, &told);
+    }
+}
+
+/// Counts and audits a streaming call that is refused with `message`, if that is a denial.
+pub(in crate::server) fn refused_stream(r: &mut Reach<'_>, sources: &Sources, key: Key, message: &[u8]) {
+    // The error text appears verbatim in the message, whatever the wrapper.
+    let message = String::from_utf8_lossy(message);
+    let Some(reason) = audit::refusal(&message) else { return };
+    r.voice.metrics.count_labelled(Id::Refused, reason);
+    if !r.settings.audit {
+        return;
+    }
+    let Some((conn, via, method, body)) = sources.starting(key) else { return };
+    let Some(caller) = caller_of_stream(r, conn, &body) else { return };
+    let error = match reason {
+        "permission denied" => "Permission denied",
+        "token expired" => "ACL token expired",
+        _ => "ACL token not found",
+    };
+    let told = Told { method: method.name, via, body: &body, caller: &caller, result: "refused", error, index: 0 };
+    write(r, &told);
+}
+
+fn write(r: &mut Reach<'_>, told: &Told<'_>) {
+    let subject = audit::subject(told.method, told.body, &r.root.load(), r.ctx, told.caller);
+    let line = told.line(&r.ctx.wall.rfc3339(), &r.settings.region, &r.settings.name, &subject);
+    r.voice.metrics.count(Id::AuditLines);
+    r.voice.output(Output::Audit(line));
+}
+
+/// Adds a field; an empty one is left out.
+fn text(line: &mut String, name: &str, value: &str) {
+    if value.is_empty() {
+        return;
+    }
+    if !line.ends_with('{') {
+        line.push(',');
+    }
+    let _ = write!(line, "\"{name}\":{}", serde_json::Value::from(value));
+}

@@ -1,0 +1,130 @@
+//! Support for running handlers: builds their context, starts calls, and runs light handlers on the event loop.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use log::Level;
+
+use crate::api::auth::identity::Signer;
+use crate::api::outcome::{Outcome, Reply, ReplyResult};
+use crate::api::var::encryption::Sealer;
+use crate::api::{self, Access, Caller, Ctx, Method, Request, ServerEntry, ServerFacts, Weight};
+use crate::base::id::CallId;
+use crate::base::metric::Id;
+use crate::base::time::WallTime;
+use crate::forward::servers::Servers;
+use crate::state::State;
+use crate::wire::body::query::{RouteFields, has_filter, route_fields};
+
+use super::run::panic_text;
+use crate::server::context::Reach;
+use crate::server::forwarding::as_told;
+use crate::server::io::Settings;
+use crate::server::tables::calls::Origin;
+use crate::server::tables::parked::Query;
+
+/// Row count up to which reading the state is faster than handing the work to another thread.
+const SMALL_STATE_ROWS: usize = 64;
+
+/// Returns the handler context of a server that has just started.
+pub(in crate::server) fn first_ctx(settings: &Settings, wall: WallTime) -> Ctx {
+    let facts = ServerFacts {
+        name: settings.name.clone(),
+        id: settings.server_id.clone(),
+        region: settings.region.clone(),
+        datacenter: settings.datacenter.clone(),
+        regions: Servers::new(&settings.region, &settings.regions).names(),
+        rpc_addr: settings.advertise_rpc.clone(),
+        bootstrap_expect: settings.bootstrap_expect,
+        verify_tls_names: settings.verify_tls_names,
+        proxies: settings.proxy_protocol_from.as_slice().into(),
+        acl_enabled: settings.acl_enabled,
+        variables_max_bytes: settings.variables_max_bytes,
+        locks_min_ttl: settings.locks_min_ttl,
+        shares: settings.shares,
+        entropy: settings.entropy.clone(),
+        config_json: settings.config_json.clone(),
+    };
+    let itself = ServerEntry {
+        name: facts.name.clone(),
+        id: facts.id.clone(),
+        rpc_addr: facts.rpc_addr.clone(),
+        datacenter: facts.datacenter.clone(),
+        voter: true,
+        is_member: true,
+        replica: settings.replica.0,
+        http_addr: settings.advertise_http.clone(),
+        build: settings.version.clone(),
+        last_heard: Some(Duration::ZERO),
+        ..ServerEntry::default()
+    };
+    Ctx { servers: Arc::new([itself]), ..Ctx::new(facts, wall) }
+}
+
+/// Installs the keys that handlers sign and encrypt with.
+pub(in crate::server) fn use_keys(ctx: &mut Ctx, state: &State, signer: Arc<Signer>, sealer: Arc<Sealer>) {
+    let before = ctx.signer.replace(signer);
+    let is_another = before.as_ref().map(|key| key.key_id()) != ctx.signer.as_ref().map(|key| key.key_id());
+    // A replaced key that was itself too new to sign does not displace the older signer.
+    let may_sign = before.as_ref().is_some_and(|key| api::auth::identity::is_published(key, state, ctx.wall));
+    if is_another && (may_sign || ctx.older_signer.is_none()) {
+        ctx.older_signer = before;
+    }
+    ctx.sealer = Some(sealer);
+}
+
+/// Returns whether a query must run on the handler pool.
+///
+/// That is the case for a heavy method if the state is large, or if the query has a filter: one with regular
+/// expressions is slow even to parse.
+pub(in crate::server) fn is_heavy(root: &ArcSwap<State>, query: &Query) -> bool {
+    query.method.weight == Weight::Heavy && (root.load().row_count() > SMALL_STATE_ROWS || has_filter(&query.body))
+}
+
+/// Runs a handler on the loop.
+pub(in crate::server) fn run_light(r: &mut Reach<'_>, query: &Query, last_run: bool) -> Outcome {
+    let request =
+        Request { method: query.method.name, body: &query.body, base: query.base, caller: &query.caller, last_run };
+    let state = r.root.load();
+    // Everything is shared and immutable here, so that a panic leaves nothing half done.
+    let run = AssertUnwindSafe(|| (query.method.run)(&request, &state, r.ctx));
+    match catch_unwind(run) {
+        Ok(outcome) => outcome,
+        Err(payload) => {
+            drop(state);
+            r.voice.metrics.count(Id::HandlerPanic);
+            let text = panic_text(payload.as_ref());
+            r.voice.log(Level::Error, format!("a handler failed, please report this: {}: {text}", query.method.name));
+            let result = ReplyResult::Error("internal error".to_owned());
+            Outcome::Reply(Reply { result, effects: Vec::new() })
+        }
+    }
+}
+
+/// Adds a call to the table of calls, with its routing fields and its original caller.
+pub(in crate::server) fn begin(
+    r: &mut Reach<'_>,
+    origin: Origin,
+    method: &'static Method,
+    body: Arc<[u8]>,
+    base: u64,
+    caller: Arc<Caller>,
+) -> CallId {
+    r.voice.metrics.count(Id::RpcRequest);
+    // An undecodable body is routed as a local one, so that its handler refuses it with the decoder's error.
+    let fields = match method.access {
+        Access::Local => RouteFields::default(),
+        _ => route_fields(&body, base)
+            .unwrap_or_else(|_| RouteFields { region: r.settings.region.clone(), ..RouteFields::default() }),
+    };
+    let caller = as_told(caller, fields.caller.as_deref(), &r.root.load(), r.ctx);
+    r.calls.begin(r.now, origin, Query { method, body, base, caller }, fields)
+}
+
+/// Returns the caller identity for work that the server starts itself.
+pub(in crate::server) fn own_caller() -> Arc<Caller> {
+    let peer = ([0, 0, 0, 0], 0).into();
+    Arc::new(Caller { peer, tls_names: None, proven_node: None })
+}

@@ -1,0 +1,51 @@
+//! Tracks the jobs on the handler pool, so that each result reaches the part of the server that asked for it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::api::{Caller, Ctx};
+use crate::base::id::CallId;
+use crate::base::slab::Key;
+
+use super::http::Showing;
+use crate::server::io::{Job, Work};
+
+/// The purpose of a job, which determines where its result goes.
+pub(in crate::server) enum Wanted {
+    /// A call.
+    Call(CallId),
+    /// A group of identical parked queries, and the index up to which they have seen every change.
+    Group(Key, u64),
+    /// A streaming call.
+    Stream(Key),
+    /// Rendering an HTTP response.
+    Show(Showing),
+    /// Re-encrypting variables under a new key, with the number of the run.
+    Reseal(u64),
+    /// Unpacking an archive to restore, with the number of the run.
+    Restore(u64),
+    /// A digest of the state.
+    Digest,
+}
+
+/// The jobs that are on the handler pool.
+#[derive(Default)]
+pub(in crate::server) struct Jobs {
+    wanted: BTreeMap<CallId, Wanted>,
+    last: u64,
+}
+
+impl Jobs {
+    /// Registers a job and returns it, with a copy of `ctx` for its handler.
+    pub(in crate::server) fn begin(&mut self, work: Work, caller: Arc<Caller>, ctx: &Ctx, wanted: Wanted) -> Job {
+        self.last += 1;
+        let id = CallId(self.last);
+        self.wanted.insert(id, wanted);
+        Job { id, work, caller, ctx: Arc::new(ctx.clone()) }
+    }
+
+    /// Removes a finished job and returns its purpose.
+    pub(in crate::server) fn end(&mut self, job: CallId) -> Option<Wanted> {
+        self.wanted.remove(&job)
+    }
+}

@@ -1,0 +1,117 @@
+//! Delivers replies: words and classifies errors, updates metrics and logs, and writes the reply to the connection.
+
+use log::Level;
+
+use crate::api::Access;
+use crate::api::outcome::ReplyResult;
+use crate::base::id::{CallId, StreamId};
+use crate::base::metric::Id;
+use crate::conn::Answer;
+use crate::wire::body::session::WriteStamp;
+use crate::wire::class::{Class, OUTCOME_UNKNOWN};
+
+use super::audit;
+use crate::server::context::Reach;
+use crate::server::tables::calls::{Call, Origin, Phase};
+use crate::server::tables::parked::Query;
+
+/// Returns the text for an error of this server; the text determines the error's class.
+///
+/// If an earlier attempt of the write may have been applied, the error is reported as an unknown outcome, not as a
+/// refusal.
+pub(in crate::server) fn own_error(r: &mut Reach<'_>, id: CallId, text: &str) -> String {
+    let unsure = match r.calls.active(id) {
+        Some(active) if active.unsure && Class::of_text(text) != Class::OutcomeUnknown => {
+            Some(unsure_text(active.stamp.as_deref(), text))
+        }
+        _ => None,
+    };
+    if unsure.is_some() {
+        r.voice.metrics.count(Id::OutcomeUnknown);
+    }
+    unsure.unwrap_or_else(|| text.to_owned())
+}
+
+/// Returns the error text for a write of which an earlier attempt may have been applied.
+fn unsure_text(stamp: Option<&WriteStamp>, text: &str) -> String {
+    let place = stamp.map(|stamp| format!(" (session {}, write {})", stamp.id, stamp.sequence));
+    format!("{OUTCOME_UNKNOWN}: an earlier try may have been applied{}: {text}", place.unwrap_or_default())
+}
+
+/// Returns the class of a handler's error.
+pub(in crate::server) fn class_of(result: &ReplyResult) -> Class {
+    match result {
+        ReplyResult::Error(text) => Class::of_handler(text),
+        _ => Class::Refused,
+    }
+}
+
+/// Audits, counts and answers a call that has been removed from the table. `parked` is its query if it was parked.
+///
+/// Only an RPC's reply is written here. The response to an HTTP request is left to the caller.
+pub(in crate::server) fn deliver(
+    r: &mut Reach<'_>,
+    call: &Call,
+    parked: Option<&Query>,
+    result: &ReplyResult,
+    class: Class,
+) {
+    // A caller that sends one of holdfast's own fields also understands the error class.
+    let knows_us = match &call.phase {
+        Phase::Active(active) => active.fields.hop || active.fields.stamp.is_some(),
+        Phase::Parked { .. } => false,
+    };
+    audit::answer(r, call, parked, result);
+    let mut name = parked.map_or("", |query| query.method.name);
+    if let Phase::Active(active) = &call.phase {
+        name = active.query.method.name;
+        let kind = match active.query.method.access {
+            // The other server may have parked it.
+            _ if active.carried => None,
+            Access::Write => Some("write"),
+            Access::AnyServer => Some("node"),
+            Access::Local | Access::LocalRegion | Access::Read => Some("read"),
+        };
+        if let Some(kind) = kind {
+            r.voice.metrics.observe(Id::CallTime, kind, r.now.since(active.since));
+        }
+    }
+    if matches!(result, ReplyResult::BadArguments(_)) {
+        r.voice.metrics.count(Id::RpcRequestError);
+    }
+    if r.voice.is_heard(Level::Debug) {
+        tell_of_call(r, call, name, result);
+    }
+    match call.origin {
+        Origin::Rpc { conn, stream, seq } => {
+            r.conns.set_busy(conn, stream, None);
+            r.conns.with(r.now, conn, |now, c| {
+                let answer = match result {
+                    ReplyResult::Body(body) => Answer::Body(body),
+                    ReplyResult::Error(text) if knows_us => Answer::Classed(text, class),
+                    ReplyResult::Error(text) => Answer::Error(text),
+                    ReplyResult::BadArguments(text) => Answer::LastError(text),
+                };
+                c.reply(now, stream, seq, name, answer);
+            });
+        }
+        Origin::Http { conn, .. } => r.conns.set_busy(conn, StreamId(0), None),
+    }
+}
+
+/// Logs a completed RPC at debug level. HTTP requests are logged separately.
+fn tell_of_call(r: &mut Reach<'_>, call: &Call, name: &str, result: &ReplyResult) {
+    let Origin::Rpc { conn, .. } = call.origin else { return };
+    let Some(caller) = r.conns.caller_of(conn) else { return };
+    let took = match &call.phase {
+        Phase::Active(active) => format!(" duration={:?}", r.now.since(active.since)),
+        // It waited for a change.
+        Phase::Parked { .. } => String::new(),
+    };
+    let error = match result {
+        ReplyResult::Body(_) => String::new(),
+        ReplyResult::Error(text) | ReplyResult::BadArguments(text) => format!(" error={text:?}"),
+    };
+    let text = format!("rpc: request complete: method={name} remote_addr={}{took}{error}", caller.peer);
+    r.voice.log(Level::Debug, text);
+}

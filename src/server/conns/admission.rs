@@ -1,0 +1,304 @@
+//! Admits connections within the per-client limits.
+//!
+//! A connection is first counted by its source address, then by the client's address once a load balancer has sent it,
+//! and by certificate name and address once TLS has verified a certificate.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use crate::api::Caller;
+use crate::api::http::is_health_check;
+use crate::base::id::ConnId;
+use crate::base::metric::Id;
+use crate::base::time::Instant;
+use crate::conn::Conn;
+use crate::conn::report::Cause;
+use crate::conn::tls::PeerCertificate;
+use crate::server::conns::admit::{CountedBy, Places};
+use crate::server::conns::http_cache::bare_reply;
+use crate::server::io::{Listener, Settings};
+use crate::server::outputs::Voice;
+use crate::wire::http::HttpRequest;
+
+use super::Connections;
+use super::Facts;
+use super::Via;
+
+/// The answer to a connection over a limit, in the words of Nomad's agents.
+const TOO_MANY_TEXT: &str = "Your IP is issuing too many concurrent connections, please rate limit your calls";
+
+/// The option that limits the connections of a listener.
+const fn option_of(listener: Listener) -> &'static str {
+    match listener {
+        Listener::Rpc | Listener::Local => "limits.rpc_max_conns_per_client",
+        Listener::Http => "limits.http_max_conns_per_client",
+    }
+}
+
+impl Connections {
+    fn places(&mut self, listener: Listener) -> &mut Places {
+        match listener {
+            Listener::Rpc | Listener::Local => &mut self.rpc_places,
+            Listener::Http => &mut self.http_places,
+        }
+    }
+
+    fn count_accepted(voice: &mut Voice, listener: Listener) {
+        voice.metrics.count(match listener {
+            Listener::Rpc | Listener::Local => Id::RpcAcceptConn,
+            Listener::Http => Id::HttpAcceptConn,
+        });
+    }
+
+    /// Admits a new connection, or refuses it if its client is at the limit.
+    pub(in crate::server) fn accept(
+        &mut self,
+        now: Instant,
+        settings: &Settings,
+        voice: &mut Voice,
+        (id, listener, peer): (ConnId, Listener, SocketAddr),
+    ) {
+        if listener == Listener::Local {
+            // The socket file's mode controls access, and all local clients share one address.
+            let mut conn = Conn::accept_any(now, self.limits());
+            if self.is_draining {
+                conn.drain(now);
+            }
+            Connections::count_accepted(voice, listener);
+            return self.table.insert(id, conn, Facts::new(Via::Accepted(listener), peer, None));
+        }
+        let proxied = settings.proxy_protocol_from.iter().any(|network| network.contains(peer.ip()));
+        let mut place = if proxied { CountedBy::Unnamed(peer.ip()) } else { CountedBy::Address(peer.ip()) };
+        if !self.places(listener).enter(&place) && !self.enter_crowd(now, voice, id, listener, &mut place) {
+            self.tell_crowded(now, voice, listener, peer, &place);
+            let answer = (listener == Listener::Http).then(|| bare_reply(429, TOO_MANY_TEXT));
+            return self.table.refuse(id, answer);
+        }
+        let limits = self.limits();
+        let mut conn = match (listener, proxied) {
+            (Listener::Rpc | Listener::Local, false) => Conn::accept_rpc(now, limits, &settings.rpc_security),
+            (Listener::Rpc | Listener::Local, true) => Conn::accept_proxied(now, limits, &settings.rpc_security, false),
+            (Listener::Http, false) => Conn::accept_http(now, limits, &settings.http_security),
+            (Listener::Http, true) => Conn::accept_proxied(now, limits, &settings.http_security, true),
+        };
+        if !proxied {
+            Connections::count_accepted(voice, listener);
+        }
+        if self.is_draining {
+            conn.drain(now);
+        }
+        self.table.insert(id, conn, Facts::new(Via::Accepted(listener), peer, Some(place)));
+    }
+
+    /// Handles a load balancer's PROXY header. From here on the connection is attributed to the client that it names.
+    pub(in crate::server) fn on_proxied(
+        &mut self,
+        now: Instant,
+        voice: &mut Voice,
+        id: ConnId,
+        client: Option<SocketAddr>,
+    ) {
+        let Some(facts) = self.facts(id) else { return };
+        let Via::Accepted(listener) = facts.via else { return };
+        let peer = client.unwrap_or(facts.peer);
+        facts.peer = peer;
+        facts.caller = Arc::new(Caller { peer, ..(*facts.caller).clone() });
+        if self.take_place(now, voice, id, listener, CountedBy::Address(peer.ip())) {
+            Connections::count_accepted(voice, listener);
+            self.with(now, id, |now, c| c.admit(now));
+        }
+    }
+
+    /// Handles a completed TLS handshake. A client with a certificate is counted by name and address, so that it does
+    /// not share a limit with others behind the same address.
+    pub(in crate::server) fn on_secured(
+        &mut self,
+        now: Instant,
+        voice: &mut Voice,
+        id: ConnId,
+        certificate: Option<&PeerCertificate>,
+    ) {
+        let Some(facts) = self.facts(id) else { return };
+        let tls_names = certificate.map(|certificate| certificate.names.clone());
+        facts.caller = Arc::new(Caller { tls_names, ..(*facts.caller).clone() });
+        let name = certificate.and_then(|certificate| certificate.counted_name.clone());
+        if let (Via::Accepted(listener), Some(name)) = (&facts.via, name) {
+            let (listener, place) = (*listener, CountedBy::Certificate(facts.peer.ip(), name));
+            self.take_place(now, voice, id, listener, place);
+        }
+    }
+
+    /// Counts a connection under another key. If that key is at its limit, rejects the connection and returns `false`,
+    /// unless it can stay for health checks.
+    fn take_place(
+        &mut self,
+        now: Instant,
+        voice: &mut Voice,
+        id: ConnId,
+        listener: Listener,
+        mut place: CountedBy,
+    ) -> bool {
+        if !self.places(listener).enter(&place) {
+            if self.is_crowded(id) {
+                return true;
+            }
+            if !self.enter_crowd(now, voice, id, listener, &mut place) {
+                self.turn_away(now, voice, id, listener, &place);
+                return false;
+            }
+        }
+        let old = self.facts(id).and_then(|facts| facts.place.replace(place));
+        if let Some(old) = old {
+            self.give_back(id, listener, &old, false);
+            self.unread.forget(&old, id);
+        }
+        true
+    }
+
+    fn turn_away(&mut self, now: Instant, voice: &mut Voice, id: ConnId, listener: Listener, place: &CountedBy) {
+        let Some(peer) = self.facts(id).map(|facts| facts.peer) else { return };
+        self.tell_crowded(now, voice, listener, peer, place);
+        self.with(now, id, |now, c| match listener {
+            Listener::Rpc | Listener::Local => c.close(now),
+            Listener::Http => c.turn_away(now, &bare_reply(429, TOO_MANY_TEXT)),
+        });
+    }
+
+    /// Admits an HTTP connection beyond its client's limit, for health checks only. If necessary, evicts the client's
+    /// oldest idle connection of that kind.
+    fn enter_crowd(
+        &mut self,
+        now: Instant,
+        voice: &mut Voice,
+        id: ConnId,
+        listener: Listener,
+        place: &mut CountedBy,
+    ) -> bool {
+        let (Listener::Http, CountedBy::Address(address) | CountedBy::Certificate(address, _)) = (listener, &*place)
+        else {
+            return false;
+        };
+        let address = *address;
+        if !self.crowd.enter(address, id) {
+            let waiting = self.crowd.of(address).to_vec();
+            let Some(silent) = waiting.into_iter().find(|other| !self.is_busy(*other)) else { return false };
+            self.turn_away(now, voice, silent, listener, place);
+            self.crowd.leave(address, silent);
+            if !self.crowd.enter(address, id) {
+                return false;
+            }
+        }
+        *place = CountedBy::Crowded(address);
+        true
+    }
+
+    fn is_crowded(&mut self, id: ConnId) -> bool {
+        self.facts(id).is_some_and(|facts| matches!(facts.place, Some(CountedBy::Crowded(_))))
+    }
+
+    /// Returns whether to serve an HTTP request.
+    ///
+    /// On an over-limit connection, the request is served if the client is within its limit again or if it is a health
+    /// check. Otherwise the connection is rejected.
+    pub(in crate::server) fn admit_request(
+        &mut self,
+        now: Instant,
+        voice: &mut Voice,
+        id: ConnId,
+        request: &HttpRequest,
+    ) -> bool {
+        if !self.is_crowded(id) {
+            return true;
+        }
+        let Some((conn, facts)) = self.table.get(id) else { return false };
+        let (address, certificate) = (facts.peer.ip(), conn.certificate());
+        let place = match certificate.and_then(|certificate| certificate.counted_name.clone()) {
+            Some(name) => CountedBy::Certificate(address, name),
+            None => CountedBy::Address(address),
+        };
+        if self.http_places.enter(&place) {
+            self.crowd.leave(address, id);
+            if let Some(facts) = self.facts(id) {
+                facts.place = Some(place);
+            }
+            self.unread.forget(&CountedBy::Crowded(address), id);
+            return true;
+        }
+        if is_health_check(request) {
+            return true;
+        }
+        self.turn_away(now, voice, id, Listener::Http, &place);
+        false
+    }
+
+    /// Returns whether a connection is from a loopback address and without TLS. With TLS, the certificate already tells
+    /// a browser which server it has reached.
+    pub(in crate::server) fn is_plain_loopback(&mut self, id: ConnId) -> bool {
+        let facts = self.table.get(id);
+        facts.is_some_and(|(conn, facts)| facts.peer.ip().to_canonical().is_loopback() && !conn.is_tls())
+    }
+
+    fn give_back(&mut self, id: ConnId, listener: Listener, place: &CountedBy, streaming: bool) {
+        match place {
+            CountedBy::Crowded(address) => self.crowd.leave(*address, id),
+            _ => self.places(listener).leave(place, streaming),
+        }
+    }
+
+    /// Releases the counts of a connection that has ended.
+    pub(in crate::server) fn leave_place(&mut self, id: ConnId, facts: &Facts) {
+        if let (Via::Accepted(listener), Some(place)) = (&facts.via, &facts.place) {
+            self.give_back(id, *listener, place, facts.streaming_place);
+            if facts.has_unread {
+                self.unread.forget(place, id);
+            }
+        }
+    }
+
+    /// Counts a streaming connection against the lower streaming limit, or closes it if that limit is reached.
+    pub(in crate::server) fn admit_streaming(&mut self, now: Instant, voice: &mut Voice, id: ConnId) {
+        let Some(facts) = self.facts(id) else { return };
+        let (peer, place) = (facts.peer, facts.place.clone());
+        let Some(place) = place else {
+            self.with(now, id, |now, c| c.admit(now));
+            return;
+        };
+        if self.rpc_places.enter_streaming(&place) {
+            if let Some(facts) = self.facts(id) {
+                facts.streaming_place = true;
+            }
+            self.with(now, id, |now, c| c.admit(now));
+            return;
+        }
+        let limit = self.rpc_places.streaming_limit().unwrap_or_default();
+        let (cause, option, key) = (Cause::StreamingCrowded, option_of(Listener::Rpc), place.to_string());
+        let text = format!("{}: remote_addr={peer} stream_limit={limit} option={option} key={key:?}", cause.text());
+        voice.log_limited(now, cause, cause.level(), text);
+        self.with(now, id, |now, c| c.close(now));
+    }
+
+    /// Logs and counts a rejected connection, naming the limit and the client.
+    fn tell_crowded(
+        &mut self,
+        now: Instant,
+        voice: &mut Voice,
+        listener: Listener,
+        peer: SocketAddr,
+        place: &CountedBy,
+    ) {
+        let (cause, rejected) = match listener {
+            Listener::Rpc | Listener::Local => (Cause::RpcCrowded, Id::RpcRejectConn),
+            Listener::Http => (Cause::HttpCrowded, Id::HttpRejectConn),
+        };
+        voice.metrics.count(rejected);
+        let (limit, key) = (self.places(listener).limit_of(place), place.to_string());
+        let option = match place {
+            CountedBy::Unnamed(_) => String::new(),
+            CountedBy::Address(_) | CountedBy::Certificate(..) | CountedBy::Crowded(_) => {
+                format!(" option={}", option_of(listener))
+            }
+        };
+        let text = format!("{}: remote_addr={peer} limit={limit}{option} key={key:?}", cause.text());
+        voice.log_limited(now, cause, cause.level(), text);
+    }
+}

@@ -1,0 +1,238 @@
+//! Admission limits: connection counts per client address and certificate.
+//!
+//! Rules: R1.2, R1.8 to R1.12, R1.28, R1.102, R8.12.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use crate::base::id::ConnId;
+pub use crate::server::outputs::LogLimiter;
+
+/// Number of a client's connections that streaming may not use, so that plain calls can always connect (R1.2).
+const RESERVED_FROM_STREAMING: usize = 20;
+
+/// Maximum number of connections per load balancer whose PROXY header has not arrived.
+///
+/// A balancer sends the header at once, so there are only as many as arrive within a round trip. They are counted
+/// separately, so that they use up no client's limit.
+const UNNAMED_MAX: usize = 4096;
+
+/// Number of connections that each client may have beyond its limit, for health checks.
+const CROWD_MAX: usize = 4;
+
+/// Maximum number of over-limit connections of all clients together.
+const CROWDS_MAX: usize = 1024;
+
+/// The key under which a connection counts towards a limit.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CountedBy {
+    /// A balancer's address, until its PROXY header is there.
+    Unnamed(IpAddr),
+    /// The client's address.
+    Address(IpAddr),
+    /// The client's address and certificate name. Clients that share an address get separate limits, and a fleet that
+    /// shares a certificate is still counted by address.
+    Certificate(IpAddr, Arc<str>),
+    /// The address of a client that has reached its limit: see [`Crowd`].
+    Crowded(IpAddr),
+}
+
+impl fmt::Display for CountedBy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CountedBy::Unnamed(address) => write!(f, "address {address} before its PROXY headers"),
+            CountedBy::Address(address) => write!(f, "address {address}"),
+            CountedBy::Certificate(address, name) => write!(f, "certificate {name} at {address}"),
+            CountedBy::Crowded(address) => write!(f, "address {address} beyond its places"),
+        }
+    }
+}
+
+/// Connection counts per client, for one listener.
+#[derive(Clone, Debug, Default)]
+pub struct Places {
+    limit: usize,
+    taken: BTreeMap<CountedBy, (usize, usize)>,
+}
+
+impl Places {
+    /// Creates empty counts with a limit of `limit` connections per client; 0 for no limit.
+    pub fn new(limit: usize) -> Places {
+        Places { limit, taken: BTreeMap::new() }
+    }
+
+    /// Changes the limit. Existing connections are not closed (R1.12).
+    pub fn set_limit(&mut self, limit: usize) {
+        self.limit = limit;
+    }
+
+    /// Returns whether no connection is counted.
+    pub fn is_empty(&self) -> bool {
+        self.taken.is_empty()
+    }
+
+    /// Returns the connection limit for a key; 0 for no limit.
+    pub fn limit_of(&self, place: &CountedBy) -> usize {
+        match place {
+            CountedBy::Unnamed(_) => UNNAMED_MAX,
+            CountedBy::Address(_) | CountedBy::Certificate(..) => self.limit,
+            CountedBy::Crowded(_) => CROWD_MAX,
+        }
+    }
+
+    /// The limit of streaming connections, when there is one.
+    pub fn streaming_limit(&self) -> Option<usize> {
+        (self.limit > 0).then(|| self.limit.saturating_sub(RESERVED_FROM_STREAMING))
+    }
+
+    /// Counts a connection. Returns `false`, without counting it, if the key is at its limit.
+    pub fn enter(&mut self, place: &CountedBy) -> bool {
+        let limit = self.limit_of(place);
+        let (all, _) = self.taken.entry(place.clone()).or_default();
+        if limit > 0 && *all >= limit {
+            return false;
+        }
+        *all += 1;
+        true
+    }
+
+    /// Counts an admitted connection as streaming. Returns `false` if the key is at its streaming limit.
+    pub fn enter_streaming(&mut self, place: &CountedBy) -> bool {
+        let limit = self.streaming_limit();
+        let (_, streaming) = self.taken.entry(place.clone()).or_default();
+        if limit.is_some_and(|limit| *streaming >= limit) {
+            return false;
+        }
+        *streaming += 1;
+        true
+    }
+
+    /// Stops counting a connection. `streaming` says whether it was also counted as streaming.
+    pub fn leave(&mut self, place: &CountedBy, streaming: bool) {
+        if let Some((all, of_streaming)) = self.taken.get_mut(place) {
+            *all = all.saturating_sub(1);
+            *of_streaming = of_streaming.saturating_sub(usize::from(streaming));
+            if *all == 0 {
+                self.taken.remove(place);
+            }
+        }
+    }
+}
+
+/// Connections of clients that have reached their limit. They may only make health checks, so that monitoring still
+/// works from a host that has opened too many connections.
+///
+/// Each client gets a few. They are kept in arrival order, because an idle one is evicted to admit the next.
+#[derive(Clone, Debug, Default)]
+pub struct Crowd {
+    waiting: BTreeMap<IpAddr, Vec<ConnId>>,
+    all: usize,
+}
+
+impl Crowd {
+    /// Adds a connection. Returns `false`, without adding it, if the client's or the total limit is reached.
+    pub fn enter(&mut self, address: IpAddr, conn: ConnId) -> bool {
+        if self.all >= CROWDS_MAX || self.of(address).len() >= CROWD_MAX {
+            return false;
+        }
+        self.waiting.entry(address).or_default().push(conn);
+        self.all += 1;
+        true
+    }
+
+    /// The connections of a client, in the order in which they came.
+    pub fn of(&self, address: IpAddr) -> &[ConnId] {
+        self.waiting.get(&address).map_or(&[], Vec::as_slice)
+    }
+
+    /// Removes a connection that has closed or has been admitted within the regular limit.
+    pub fn leave(&mut self, address: IpAddr, conn: ConnId) {
+        let Some(waiting) = self.waiting.get_mut(&address) else { return };
+        let before = waiting.len();
+        waiting.retain(|other| *other != conn);
+        self.all -= before - waiting.len();
+        if waiting.is_empty() {
+            self.waiting.remove(&address);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn address(last: u8) -> CountedBy {
+        CountedBy::Address([127, 0, 0, last].into())
+    }
+
+    #[test]
+    fn an_address_has_its_places_and_no_more() {
+        // R1.8, R1.9, R1.10
+        let (a, b) = (address(1), address(2));
+        let mut places = Places::new(26);
+        assert!((0..26).all(|_| places.enter(&a)));
+        assert!(!places.enter(&a) && places.enter(&b));
+        places.leave(&a, false);
+        assert!(places.enter(&a) && !places.enter(&a));
+        // R1.12
+        places.set_limit(10);
+        assert!(!places.enter(&a));
+        places.set_limit(0);
+        assert!((0..1000).all(|_| places.enter(&a)));
+    }
+
+    #[test]
+    fn names_at_an_address_have_places_of_their_own() {
+        // R8.12
+        let at = |last: u8, name: &str| CountedBy::Certificate([127, 0, 0, last].into(), name.into());
+        let mut places = Places::new(26);
+        for place in [address(1), at(1, "web-1"), at(1, "web-2"), at(2, "web-1")] {
+            assert!((0..26).all(|_| places.enter(&place)) && !places.enter(&place), "{place}");
+        }
+        let unnamed = CountedBy::Unnamed([127, 0, 0, 1].into());
+        assert!((0..UNNAMED_MAX).all(|_| places.enter(&unnamed)) && !places.enter(&unnamed));
+        // They have a limit of their own, also where clients have none.
+        places.set_limit(0);
+        assert!(!places.enter(&unnamed) && places.enter(&address(1)));
+        for (place, text) in [
+            (address(1), "address 127.0.0.1"),
+            (at(1, "web-1"), "certificate web-1 at 127.0.0.1"),
+            (unnamed, "address 127.0.0.1 before its PROXY headers"),
+        ] {
+            assert_eq!(place.to_string(), text);
+        }
+    }
+
+    #[test]
+    fn streaming_leaves_room_for_calls() {
+        // R1.28
+        let a = address(1);
+        let mut places = Places::new(30);
+        assert!((0..11).all(|_| places.enter(&a)));
+        assert!((0..10).all(|_| places.enter_streaming(&a)));
+        assert!(!places.enter_streaming(&a));
+        places.leave(&a, true);
+        assert!(places.enter(&a) && places.enter_streaming(&a));
+    }
+
+    #[test]
+    fn a_crowd_is_bounded_for_each_and_for_all() {
+        let address = |number: u32| IpAddr::from(number.to_be_bytes());
+        let mut crowd = Crowd::default();
+        assert!((0..4).all(|conn| crowd.enter(address(1), ConnId(conn))));
+        assert!(!crowd.enter(address(1), ConnId(4)) && crowd.enter(address(2), ConnId(5)));
+        assert_eq!(crowd.of(address(1)), [0, 1, 2, 3].map(ConnId));
+        crowd.leave(address(1), ConnId(0));
+        crowd.leave(address(1), ConnId(0));
+        assert!(crowd.enter(address(1), ConnId(4)));
+        assert_eq!(crowd.of(address(1)), [1, 2, 3, 4].map(ConnId));
+        let entered = (0..10_000).filter(|number| crowd.enter(address(100 + number), ConnId(6))).count();
+        assert_eq!(entered, CROWDS_MAX - 5);
+        (0..10_000).for_each(|number| crowd.leave(address(100 + number), ConnId(6)));
+        (1..5).for_each(|conn| crowd.leave(address(1), ConnId(conn)));
+        crowd.leave(address(2), ConnId(5));
+        assert!(crowd.waiting.is_empty() && crowd.all == 0);
+    }
+}

@@ -1,0 +1,285 @@
+//! Applies backpressure to large replies, and enforces each client's limit of unread bytes.
+//!
+//! A connection buffers only a few large replies. A further one is dropped, and its call runs again once there is
+//! space. No call therefore waits before the size of its reply is known, and a small reply never waits for a large one.
+
+use crate::api::Access;
+use crate::api::outcome::ReplyResult;
+use crate::base::id::{CallId, ConnId, StreamId};
+use crate::base::time::Instant;
+use crate::conn::report::Cause;
+use crate::server::outputs::Voice;
+use crate::server::tables::calls::{Calls, Origin, Phase};
+use crate::server::tables::parked::Query;
+
+use super::Connections;
+use super::unread::{COUNTED_BYTES_MIN, READING, UNREAD_BYTES_MAX, Verdict};
+
+/// Replies up to this size are always kept.
+const SMALL_BYTES: usize = 64 * 1024;
+
+/// The calls of one connection whose replies were dropped for lack of buffer space.
+#[derive(Debug, Default)]
+pub(super) struct Late {
+    /// The calls, oldest first, each with the size of its dropped reply. The next run's reply may differ in size.
+    waiting: Vec<(CallId, StreamId, usize)>,
+    /// The call that is currently running again.
+    running: Option<CallId>,
+}
+
+impl Connections {
+    /// Drops a read's reply if the connection has no space for it, and queues the call to run again. Returns whether it
+    /// did.
+    ///
+    /// Writes never run twice: their replies are small and always kept. `seen` is the last index that the parked
+    /// queries have been notified of.
+    pub(in crate::server) fn is_too_late(
+        &mut self,
+        now: Instant,
+        calls: &mut Calls,
+        seen: u64,
+        id: CallId,
+        parked: Option<&Query>,
+        result: &ReplyResult,
+    ) -> bool {
+        let ReplyResult::Body(body) = result else { return false };
+        if body.len() <= SMALL_BYTES {
+            return false;
+        }
+        let Some(call) = calls.get(id) else { return false };
+        let Origin::Rpc { conn, stream, .. } = call.origin else { return false };
+        let query = match &call.phase {
+            Phase::Active(active) => &active.query,
+            Phase::Parked { .. } => match parked {
+                Some(query) => query,
+                None => return false,
+            },
+        };
+        if !matches!(query.method.access, Access::Read | Access::LocalRegion) {
+            return false;
+        }
+        let query = query.clone();
+        if self.has_room(now, conn, stream, body.len()) {
+            return false;
+        }
+        // The query has finished blocking, so its next run must not wait.
+        calls.take_up(id, now, query, seen, now);
+        if let Some(facts) = self.facts(conn) {
+            let late = facts.late.get_or_insert_default();
+            late.running = late.running.filter(|running| *running != id);
+            late.waiting.push((id, stream, body.len()));
+        }
+        true
+    }
+
+    /// Returns a deferred call whose reply would fit by now. Only one runs at a time, since each may use all the space.
+    fn make_up(&mut self, now: Instant, calls: &Calls, conn: ConnId) -> Option<CallId> {
+        let mut late = self.facts(conn)?.late.take()?;
+        late.waiting.retain(|(id, _, _)| calls.get(*id).is_some());
+        late.running = late.running.filter(|id| calls.get(*id).is_some());
+        let mut next = None;
+        if late.running.is_none() {
+            let fits = late.waiting.iter().position(|(_, stream, bytes)| self.has_room(now, conn, *stream, *bytes));
+            next = fits.map(|at| late.waiting.remove(at).0);
+            late.running = next;
+        }
+        if (late.running.is_some() || !late.waiting.is_empty())
+            && let Some(facts) = self.facts(conn)
+        {
+            facts.late = Some(late);
+        }
+        next
+    }
+
+    /// Checks a connection's unread bytes once its events have been handled. Returns a deferred call to run again, if
+    /// any.
+    pub(in crate::server) fn on_settled(
+        &mut self,
+        now: Instant,
+        voice: &mut Voice,
+        calls: &Calls,
+        id: ConnId,
+    ) -> Option<CallId> {
+        let (conn, facts) = self.table.get(id)?;
+        if !facts.has_unread && facts.late.is_none() && facts.unread_bytes(conn) < COUNTED_BYTES_MIN {
+            return None;
+        }
+        self.count_unread(now, voice, id);
+        self.make_up(now, calls, id)
+    }
+
+    /// Returns whether a connection accepts a reply of this size.
+    ///
+    /// A connection that is not being read accepts everything, until its client exceeds the limit and loses its
+    /// longest-unread connection. Deferring instead would hold up all of its further requests.
+    fn has_room(&mut self, now: Instant, id: ConnId, stream: StreamId, bytes: usize) -> bool {
+        let Some((conn, facts)) = self.table.get(id) else { return true };
+        // Many calls may come at once: what the first ones got counts for the next.
+        let own = facts.unread_bytes(conn);
+        let spare = |place| self.unread.spare_bytes(place, id, own);
+        if conn.has_room(stream, bytes, facts.place.as_ref().map_or(usize::MAX, spare)) {
+            return true;
+        }
+        let Some(place) = facts.place.clone() else { return false };
+        // The latest data may not have reached the socket yet, so wait longer if the client's whole limit would be
+        // used.
+        let patience = if own.saturating_add(bytes) <= UNREAD_BYTES_MAX { READING } else { READING * 2 };
+        let at = self.unread.unread_since(&place, id).unwrap_or(now) + patience;
+        if at <= now {
+            return true;
+        }
+        // Check the connection again at that time, even if nothing else happens on it.
+        self.table.look_at(at, id);
+        false
+    }
+
+    /// Records that a streaming call's queued bytes, such as those of a snapshot, changed from `before` to `now`.
+    pub(in crate::server) fn count_source_bytes(&mut self, conn: ConnId, before: usize, now: usize) {
+        if before != now
+            && let Some(facts) = self.facts(conn)
+        {
+            facts.source_bytes = facts.source_bytes.saturating_sub(before).saturating_add(now);
+        }
+    }
+
+    /// Records a connection's unread bytes, and closes one of its client's connections if the client is over the limit.
+    pub(super) fn count_unread(&mut self, now: Instant, voice: &mut Voice, id: ConnId) {
+        let Some((conn, facts)) = self.table.get(id) else { return };
+        let (bytes, (_, taken)) = (facts.unread_bytes(conn), conn.unread());
+        if (bytes < COUNTED_BYTES_MIN && !facts.has_unread) || facts.carries_raft(conn) {
+            return;
+        }
+        facts.has_unread = bytes >= COUNTED_BYTES_MIN;
+        let Some(place) = facts.place.clone() else { return };
+        self.unread.note(now, &place, id, bytes, taken);
+        match self.unread.judge(now, &place) {
+            Verdict::Fine => {}
+            Verdict::LookAgain(other, at) => self.table.look_at(at, other),
+            Verdict::Close(other, all) => {
+                self.unread.forget(&place, other);
+                let Some(peer) = self.facts(other).map(|facts| facts.peer) else { return };
+                let (cause, key) = (Cause::Unread, place.to_string());
+                let text = format!(
+                    "{}: remote_addr={peer} unread_bytes={all} limit_bytes={UNREAD_BYTES_MAX} key={key:?}",
+                    cause.text()
+                );
+                voice.log_limited(now, cause, cause.level(), text);
+                self.with(now, other, |now, c| c.close(now));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::time::Duration;
+
+    use super::UNREAD_BYTES_MAX;
+    use crate::base::id::ConnId;
+    use crate::server::io::Input;
+    use crate::server::tests::rig::{Rig, node_id, registration, settings};
+    use crate::state::State;
+    use crate::wire::body::node_call::NodeSpecificRequest;
+    use crate::wire::body::query::QueryOptions;
+    use crate::wire::msgpack::Msg;
+    use crate::wire::rpc::RequestHead;
+    use crate::wire::yamux::{FrameType, HEADER_BYTES, Header, SYN};
+
+    const LARGE: usize = 900_000;
+
+    /// Returns a server that buffers about 2 MiB of replies per connection, and has a node of 0.9 MB.
+    fn rig() -> Rig {
+        let mut settings = settings();
+        settings.conn.max_unsent_bytes = 100_000;
+        let mut rig = Rig::with(settings, State::new(), BTreeMap::new());
+        rig.call("Node.Register", &registration(1, &"n".repeat(LARGE)));
+        rig
+    }
+
+    fn frame(frame_type: FrameType, flags: u16, stream: u32, payload: &[u8], length: usize) -> Vec<u8> {
+        let header = Header { frame_type, flags, stream, length: u32::try_from(length).unwrap() };
+        [&header.encode()[..], payload].concat()
+    }
+
+    fn ask(rig: &mut Rig, conn: ConnId, stream: u32, method: &str) {
+        rig.say(conn, &call(stream, method));
+    }
+
+    fn call(stream: u32, method: &str) -> Vec<u8> {
+        let head = RequestHead { seq: 1, service_method: method.to_owned() };
+        let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+        let body = NodeSpecificRequest { node_id: node_id(1), query, ..NodeSpecificRequest::default() };
+        let call = [head.to_bytes(), body.to_bytes()].concat();
+        frame(FrameType::Data, SYN, stream, &call, call.len())
+    }
+
+    /// Adds the bytes received on each stream to `heard`.
+    fn hear(rig: &mut Rig, conn: ConnId, heard: &mut BTreeMap<u32, usize>) {
+        let bytes = rig.heard(conn);
+        let mut rest = bytes.as_slice();
+        while let Some((head, after)) = rest.split_first_chunk::<HEADER_BYTES>() {
+            let header = Header::decode(head).unwrap();
+            let length = if header.frame_type == FrameType::Data { header.length as usize } else { 0 };
+            *heard.entry(header.stream).or_default() += length;
+            rest = &after[length..];
+        }
+    }
+
+    #[test]
+    fn a_large_reply_without_room_is_made_again() {
+        let mut rig = rig();
+        let (conn, mut heard) = (rig.dial(3), BTreeMap::new());
+        let streams = [1, 3, 5, 7, 9, 11];
+        for stream in streams {
+            ask(&mut rig, conn, stream, "Node.GetNode");
+        }
+        hear(&mut rig, conn, &mut heard);
+        let begun = |heard: &BTreeMap<u32, usize>| streams.map(|stream| heard.get(&stream).is_some_and(|len| *len > 0));
+        assert_eq!(begun(&heard), [true, true, true, false, false, false]);
+        assert_eq!(rig.server.calls.len(), 3);
+        // Small ones pass.
+        ask(&mut rig, conn, 13, "Status.Ping");
+        hear(&mut rig, conn, &mut heard);
+        assert!(heard[&13] > 0);
+        // Each that is read makes room for one.
+        for (round, stream) in streams.into_iter().enumerate() {
+            rig.say(conn, &frame(FrameType::WindowUpdate, 0, stream, &[], LARGE));
+            hear(&mut rig, conn, &mut heard);
+            assert!(heard[&stream] > LARGE, "{heard:?}");
+            assert_eq!(begun(&heard).iter().filter(|begun| **begun).count(), (round + 4).min(6));
+        }
+        assert_eq!(rig.server.calls.len(), 0);
+    }
+
+    #[test]
+    fn calls_that_come_at_once_take_no_more_than_others() {
+        let mut rig = Rig::new();
+        rig.call("Node.Register", &registration(1, &"n".repeat(LARGE)));
+        let conn = rig.dial(3);
+        let calls: Vec<u8> = (0..120).flat_map(|nth| call(2 * nth + 1, "Node.GetNode")).collect();
+        rig.say(conn, &calls);
+        let (unread, _) = rig.server.conns.table.conn(conn).unwrap().unread();
+        assert!((UNREAD_BYTES_MAX / 2..=UNREAD_BYTES_MAX).contains(&unread), "{unread}");
+    }
+
+    #[test]
+    fn a_client_that_reads_nothing_does_not_wait_for_itself() {
+        for gone in [false, true] {
+            let mut rig = rig();
+            let (conn, mut heard) = (rig.dial(3), BTreeMap::new());
+            for nth in 0..20 {
+                ask(&mut rig, conn, 2 * nth + 1, "Node.GetNode");
+            }
+            assert_eq!(rig.server.calls.len(), 17);
+            if gone {
+                rig.feed(Input::Eof { conn });
+            } else {
+                rig.wait(Duration::from_secs(1));
+                hear(&mut rig, conn, &mut heard);
+                assert!((0..20).all(|nth| heard[&(2 * nth + 1)] == 256 * 1024), "{heard:?}");
+            }
+            assert_eq!(rig.server.calls.len(), 0);
+        }
+    }
+}

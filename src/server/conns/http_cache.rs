@@ -1,0 +1,78 @@
+//! State reused across HTTP responses: the formatted date, the compressor, and the last response shared by many calls.
+
+use std::sync::Arc;
+
+use crate::api::http as paths;
+use crate::api::http::{HttpFacts, View, Visitors};
+use crate::api::outcome::ReplyResult;
+use crate::base::time::WallTime;
+use crate::wire::gzip::Packer;
+use crate::wire::http::HttpReply;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+
+/// The settings and caches for serving HTTP.
+pub(in crate::server) struct HttpDesk {
+    pub(in crate::server) facts: HttpFacts,
+    pub(in crate::server) packer: Packer,
+    /// The Unix time in seconds that `date` was formatted for.
+    date_second: i64,
+    date: String,
+    /// The last response that many calls waited for.
+    pub(in crate::server) shared: Option<Shared>,
+}
+
+/// A rendered response, with the reply body and view that it was made from.
+pub(in crate::server) struct Shared {
+    pub(in crate::server) body: Arc<[u8]>,
+    pub(in crate::server) view: View,
+    pub(in crate::server) reply: HttpReply,
+}
+
+impl HttpDesk {
+    pub(in crate::server) fn new(region: &str, visitors: Visitors, ui: bool) -> HttpDesk {
+        HttpDesk {
+            facts: HttpFacts { region: region.into(), visitors: Arc::new(visitors), is_loopback: false, ui },
+            packer: Packer::default(),
+            date_second: i64::MIN,
+            date: String::new(),
+            shared: None,
+        }
+    }
+
+    pub(in crate::server) fn date(&mut self, wall: WallTime) -> String {
+        if self.date_second != wall.unix_seconds() {
+            self.date_second = wall.unix_seconds();
+            self.date = wall.http_date();
+        }
+        self.date.clone()
+    }
+}
+
+/// Renders a call's reply as an HTTP response, compressed if requested. Runs on the handler pool.
+pub(in crate::server) fn show(view: &View, result: &ReplyResult) -> HttpReply {
+    pack(&mut Packer::default(), paths::render(view, result), view.gzip)
+}
+
+/// Compresses the response's body if the client accepts gzip.
+pub(in crate::server) fn pack(packer: &mut Packer, mut reply: HttpReply, gzip: bool) -> HttpReply {
+    if gzip && !reply.body.is_empty() {
+        reply.body = packer.pack(&reply.body);
+        reply.headers.push(("Content-Encoding", "gzip".to_owned()));
+    }
+    reply
+}
+
+pub(in crate::server) fn text_reply(status: u16, text: &str) -> HttpReply {
+    HttpReply { status, headers: vec![("Content-Type", TEXT.to_owned())], body: text.as_bytes().to_vec() }
+}
+
+/// Returns a complete encoded response, for a connection that is rejected without reading its request.
+pub(super) fn bare_reply(status: u16, text: &str) -> Vec<u8> {
+    let reason = if status == 429 { "Too Many Requests" } else { "Error" };
+    format!(
+        "HTTP/1.1 {status} {reason}\r\nContent-Type: {TEXT}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{text}",
+        text.len()
+    )
+    .into_bytes()
+}

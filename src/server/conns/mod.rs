@@ -1,0 +1,454 @@
+//! The server's view of its connections: each one's peer and identity, the calls on its streams, and the limit that it
+//! counts towards. Admission is in `entrance`.
+
+mod admission;
+pub(crate) mod admit;
+mod backpressure;
+pub(super) mod dials;
+pub(super) mod http_cache;
+pub(crate) mod nodes;
+pub(super) mod rechecks;
+#[cfg(test)]
+mod tests;
+pub(super) mod unread;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use log::Level;
+
+use crate::api::{Caller, ProvenNode};
+use crate::base::id::{CallId, ConnId, StreamId};
+use crate::base::metric::{Id, Metrics};
+use crate::base::slab::Key;
+use crate::base::time::{Instant, WallTime};
+use crate::conn::report::{Cause, Report};
+use crate::conn::table::Table;
+use crate::conn::{Conn, Limits, Protocol};
+use crate::wire::body::operator::{ConnectionStub, ConnectionsResponse};
+use crate::wire::first_byte::FirstByte;
+use crate::wire::http::HttpRequest;
+
+use self::admit::{CountedBy, Crowd, Places};
+use self::backpressure::Late;
+use self::nodes::NodeConns;
+use self::unread::Unread;
+use super::io::{Listener, Settings};
+use super::outputs::Voice;
+
+/// The call or streaming call that occupies a stream, and must be notified when the stream ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Busy {
+    /// A call in progress.
+    Call(CallId),
+    /// A streaming call, on either its own stream or the one that it is bridged to.
+    Source(Key),
+}
+
+/// The way in which a connection was established.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Via {
+    /// Accepted on this listener.
+    Accepted(Listener),
+    /// Dialled to this address, for Raft.
+    Raft(Arc<str>),
+    /// Dialled to this address, for forwarded calls and streams.
+    Pool(Arc<str>),
+    /// Dialled by a relay on behalf of a node: the node's ID and the server's address.
+    Node(Arc<str>, Arc<str>),
+}
+
+/// The server's own data about a connection.
+pub(super) struct Facts {
+    pub(super) via: Via,
+    peer: SocketAddr,
+    caller: Arc<Caller>,
+    pub(super) node: Option<Arc<str>>,
+    pub(super) busy: BTreeMap<StreamId, Busy>,
+    /// The key that the connection is counted under; `None` for dialled and local connections.
+    place: Option<CountedBy>,
+    streaming_place: bool,
+    /// Bytes that streaming calls have queued, in addition to those in the connection's own buffers.
+    source_bytes: usize,
+    /// Whether the connection counts towards its client's limit of unread bytes.
+    has_unread: bool,
+    /// Calls whose replies wait for buffer space.
+    late: Option<Box<Late>>,
+    /// The current HTTP request, if requests are being logged.
+    asked: Option<Box<Asked>>,
+}
+
+/// The details of an HTTP request that its log line needs.
+pub(super) struct Asked {
+    since: Instant,
+    method: Box<str>,
+    path: Box<str>,
+}
+
+impl Facts {
+    fn new(via: Via, peer: SocketAddr, place: Option<CountedBy>) -> Facts {
+        Facts {
+            via,
+            peer,
+            caller: Arc::new(Caller { peer, tls_names: None, proven_node: None }),
+            node: None,
+            busy: BTreeMap::new(),
+            place,
+            streaming_place: false,
+            source_bytes: 0,
+            has_unread: false,
+            late: None,
+            asked: None,
+        }
+    }
+
+    /// Returns whether any stream is occupied. This server's own outbound calls do not count.
+    pub(super) fn is_busy(&self) -> bool {
+        !self.busy.is_empty()
+    }
+
+    /// Returns the number of bytes that wait for the client to read them.
+    fn unread_bytes(&self, conn: &Conn) -> usize {
+        conn.unread().0.saturating_add(self.source_bytes)
+    }
+
+    fn carries_raft(&self, conn: &Conn) -> bool {
+        matches!(self.via, Via::Raft(_)) || conn.protocol() == Protocol::Rpc(FirstByte::Raft)
+    }
+
+    /// Frees a stream and returns its occupant.
+    ///
+    /// An empty `BTreeMap` keeps its last node allocated. That is released, since most connections are idle most of the
+    /// time.
+    fn take_busy(&mut self, stream: StreamId) -> Option<Busy> {
+        let taken = self.busy.remove(&stream);
+        if self.busy.is_empty() {
+            self.busy = BTreeMap::new();
+        }
+        taken
+    }
+}
+
+/// Maximum number of connections in a listing.
+const LISTED_MAX: usize = 10_000;
+
+/// All connections of a server, with their per-client limits.
+pub(super) struct Connections {
+    pub(super) table: Table<Facts>,
+    /// Index of the connections that lead to each node.
+    pub(super) nodes: NodeConns,
+    /// Whether the server is shutting down, so that new connections are drained at once.
+    pub(super) is_draining: bool,
+    limits: Arc<Limits>,
+    rpc_places: Places,
+    http_places: Places,
+    crowd: Crowd,
+    unread: Unread,
+}
+
+impl Connections {
+    pub(super) fn new(settings: &Settings) -> Connections {
+        Connections {
+            table: Table::default(),
+            nodes: NodeConns::default(),
+            is_draining: false,
+            limits: Arc::new(settings.conn.clone()),
+            rpc_places: Places::new(settings.rpc_max_conns_per_client),
+            http_places: Places::new(settings.http_max_conns_per_client),
+            crowd: Crowd::default(),
+            unread: Unread::default(),
+        }
+    }
+
+    /// Returns the limits that apply to each connection.
+    pub(super) fn limits(&self) -> Arc<Limits> {
+        Arc::clone(&self.limits)
+    }
+
+    /// Sets the number of connections that a client may have to each listener; 0 for no limit.
+    pub(super) fn set_limits(&mut self, rpc: usize, http: usize) {
+        self.rpc_places.set_limit(rpc);
+        self.http_places.set_limit(http);
+    }
+
+    /// Adds a connection that this server dialled.
+    pub(super) fn adopt(&mut self, id: ConnId, via: Via, peer: SocketAddr, conn: Conn) {
+        self.table.insert(id, conn, Facts::new(via, peer, None));
+    }
+
+    /// Frees a stream that has ended, and returns its occupant.
+    pub(super) fn take_busy(&mut self, id: ConnId, stream: StreamId) -> Option<Busy> {
+        self.facts(id)?.take_busy(stream)
+    }
+
+    /// Makes every HTTP connection close after its current request.
+    pub(super) fn drain_http(&mut self, now: Instant) {
+        for id in self.conn_ids() {
+            self.with(now, id, |now, c| {
+                if c.protocol() == Protocol::Http {
+                    c.drain(now);
+                }
+            });
+        }
+    }
+
+    /// Drains all connections except Raft links, which the remaining calls may need until the process exits.
+    pub(super) fn drain(&mut self, now: Instant) {
+        for id in self.conn_ids() {
+            if !self.carries_raft(id) {
+                self.with(now, id, |now, c| c.drain(now));
+            }
+        }
+    }
+
+    fn facts(&mut self, id: ConnId) -> Option<&mut Facts> {
+        self.table.get(id).map(|(_, facts)| facts)
+    }
+
+    /// Returns the number of accepted connections that do not carry Raft. Dialled connections are left out, as they
+    /// only serve the accepted ones.
+    pub(super) fn accepted(&self) -> usize {
+        let is_of_others =
+            |facts: &Facts, conn: &Conn| matches!(facts.via, Via::Accepted(_)) && !facts.carries_raft(conn);
+        self.table.iter().filter(|(_, conn, facts)| is_of_others(facts, conn)).count()
+    }
+
+    /// Whether a connection carries raft.
+    pub(super) fn carries_raft(&mut self, id: ConnId) -> bool {
+        self.table.get(id).is_some_and(|(conn, facts)| facts.carries_raft(conn))
+    }
+
+    /// All open connections.
+    pub(super) fn conn_ids(&self) -> Vec<ConnId> {
+        self.table.iter().map(|(id, ..)| id).collect()
+    }
+
+    /// Runs `work` on a connection, whose events are handled later. Returns `None` if the connection is gone.
+    pub(super) fn with<R>(
+        &mut self,
+        now: Instant,
+        id: ConnId,
+        work: impl FnOnce(Instant, &mut Conn) -> R,
+    ) -> Option<R> {
+        self.table.work(id, |conn| work(now, conn))
+    }
+
+    /// Returns whether the peer has closed its sending half.
+    pub(super) fn has_peer_finished(&self, id: ConnId) -> bool {
+        self.table.conn(id).is_some_and(Conn::peer_finished)
+    }
+
+    /// Removes a connection that has ended, and releases its count and its node binding.
+    pub(super) fn remove(&mut self, id: ConnId) -> Option<(Conn, Facts)> {
+        let (conn, facts) = self.table.remove(id)?;
+        self.leave_place(id, &facts);
+        if let Some(node) = &facts.node {
+            self.nodes.unbind(node, id);
+        }
+        Some((conn, facts))
+    }
+
+    // Activity on connections.
+
+    /// Returns whether any stream of a connection is occupied.
+    pub(super) fn is_busy(&mut self, id: ConnId) -> bool {
+        self.facts(id).is_some_and(|facts| facts.is_busy())
+    }
+
+    pub(super) fn via(&mut self, id: ConnId) -> Option<Via> {
+        self.facts(id).map(|facts| facts.via.clone())
+    }
+
+    /// Returns a connection's remote address as text, for log lines.
+    pub(super) fn peer_of(&self, id: ConnId) -> String {
+        self.table.own(id).map(|facts| facts.peer.to_string()).unwrap_or_default()
+    }
+
+    /// Returns the server address of a pooled connection, or an empty string for any other connection.
+    pub(super) fn server_of(&self, id: ConnId) -> Arc<str> {
+        match self.table.own(id).map(|facts| &facts.via) {
+            Some(Via::Pool(address)) => Arc::clone(address),
+            _ => "".into(),
+        }
+    }
+
+    /// Returns the ID of the node on whose behalf this relay dialled a connection.
+    pub(super) fn stands_for(&mut self, id: ConnId) -> Option<Arc<str>> {
+        match &self.facts(id)?.via {
+            Via::Node(node_id, _) => Some(Arc::clone(node_id)),
+            _ => None,
+        }
+    }
+
+    /// Returns the remote address of a node's newest connection.
+    pub(super) fn client_of_node(&mut self, node_id: &str) -> Option<SocketAddr> {
+        let (conn, _) = self.nodes.of(node_id).next()?;
+        self.facts(conn).map(|facts| facts.peer)
+    }
+
+    /// Returns the pooled connections whose address matches `is_meant`.
+    pub(super) fn pooled(&self, is_meant: impl Fn(&str) -> bool) -> Vec<ConnId> {
+        let leads_there = |facts: &Facts| matches!(&facts.via, Via::Pool(address) if is_meant(address));
+        self.table.iter().filter(|(.., facts)| leads_there(facts)).map(|(id, ..)| id).collect()
+    }
+
+    pub(super) fn busy(&mut self, id: ConnId, stream: StreamId) -> Option<Busy> {
+        self.facts(id)?.busy.get(&stream).copied()
+    }
+
+    pub(super) fn set_busy(&mut self, id: ConnId, stream: StreamId, busy: Option<Busy>) {
+        if let Some(facts) = self.facts(id) {
+            match busy {
+                Some(busy) => facts.busy.insert(stream, busy),
+                None => facts.take_busy(stream),
+            };
+        }
+    }
+
+    // Caller identity.
+
+    pub(super) fn caller_of(&mut self, id: ConnId) -> Option<Arc<Caller>> {
+        self.facts(id).map(|facts| facts.caller.clone())
+    }
+
+    pub(super) fn prove_node(&mut self, id: ConnId, node: ProvenNode) {
+        if let Some(facts) = self.facts(id)
+            && facts.caller.proven_node.as_ref() != Some(&node)
+        {
+            facts.caller = Arc::new(Caller { proven_node: Some(node), ..(*facts.caller).clone() });
+        }
+    }
+
+    /// Registers a connection as a route to a node. A connection stays bound to its first node.
+    pub(super) fn bind_node(&mut self, id: ConnId, node_id: &Arc<str>, wall: WallTime) {
+        let Some((conn, facts)) = self.table.get(id) else { return };
+        if facts.node.get_or_insert_with(|| node_id.clone()) == node_id && conn.can_open() {
+            self.nodes.bind(node_id, id, wall);
+        }
+    }
+
+    /// Stops using a connection as a route to a node.
+    pub(super) fn unbind_node(&mut self, id: ConnId, node_id: &str) {
+        if let Some(facts) = self.facts(id) {
+            facts.node = None;
+        }
+        self.nodes.unbind(node_id, id);
+    }
+
+    /// Applies new TLS settings. Connections whose certificate is no longer accepted close at once (R8.13). With
+    /// `tls_changed`, all others finish their current work and then close (R1.13).
+    pub(super) fn recheck(
+        &mut self,
+        now: Instant,
+        wall: WallTime,
+        settings: &Settings,
+        voice: &mut Voice,
+        tls_changed: bool,
+    ) {
+        for id in self.conn_ids() {
+            let Some((conn, facts)) = self.table.get(id) else { continue };
+            let certificate = conn.certificate().cloned();
+            let (peer, via) = (facts.peer, facts.via.clone());
+            let security = match via {
+                Via::Accepted(Listener::Http) => &settings.http_security,
+                _ => &settings.rpc_security,
+            };
+            let revoked = match (&certificate, &security.tls) {
+                (Some(certificate), Some(tls)) => tls.refuses(certificate, wall),
+                _ => None,
+            };
+            if let Some(reason) = revoked {
+                let text = format!(
+                    "closing a connection, its certificate is no longer accepted: remote_addr={peer} error={reason:?}"
+                );
+                voice.log(Level::Warn, text);
+                self.with(now, id, |now, c| c.close(now));
+            } else if tls_changed {
+                self.with(now, id, |now, c| c.drain(now));
+            }
+        }
+    }
+
+    // Logging and reporting.
+
+    /// Records the start of an HTTP request, for its log line.
+    pub(super) fn note_request(&mut self, now: Instant, id: ConnId, request: &HttpRequest) {
+        // The query string is left out, as it may contain secrets.
+        let asked = Asked { since: now, method: request.method.as_str().into(), path: request.path.as_str().into() };
+        if let Some(facts) = self.facts(id) {
+            facts.asked = Some(Box::new(asked));
+        }
+    }
+
+    /// Returns the log line for an HTTP request that has been answered, if its start was recorded.
+    pub(super) fn answered_request(&mut self, now: Instant, id: ConnId, status: u16) -> Option<String> {
+        let facts = self.facts(id)?;
+        let asked = facts.asked.take()?;
+        let Asked { since, method, path } = *asked;
+        let (peer, took) = (facts.peer, now.since(since));
+        Some(format!(
+            "http: request complete: method={method} path={path} remote_addr={peer} status={status} duration={took:?}"
+        ))
+    }
+
+    /// Logs and counts a problem that a connection reported.
+    pub(super) fn report(&mut self, now: Instant, voice: &mut Voice, id: ConnId, report: &Report) {
+        match report.cause {
+            Cause::Rpc => voice.metrics.count(Id::RpcRequestError),
+            Cause::StreamingRpc => voice.metrics.count(Id::StreamingRequestError),
+            Cause::Proxy => voice.metrics.count(Id::ProxyReject),
+            _ => {}
+        }
+        let Some(facts) = self.facts(id) else { return };
+        let (peer, space) = (facts.peer, if report.fields.is_empty() { "" } else { " " });
+        let text = format!("{}: remote_addr={peer}{space}{}{}", report.cause.text(), report.fields, report.remark());
+        voice.log_limited(now, report.cause, report.cause.level(), text);
+    }
+
+    /// Lists the open connections (R1.3).
+    pub(super) fn list_conns(&self) -> ConnectionsResponse {
+        let connections = self.table.iter().take(LISTED_MAX).map(|(_, conn, facts)| ConnectionStub {
+            peer: facts.peer.to_string(),
+            protocol: protocol_name(conn.protocol()).to_owned(),
+            tls: conn.is_tls(),
+            certificate_names: facts.caller.tls_names.as_deref().unwrap_or_default().to_vec(),
+            node_id: facts.node.as_deref().unwrap_or_default().to_owned(),
+            streams: conn.streams() as u64,
+            calls: facts.busy.values().filter(|busy| matches!(busy, Busy::Call(_))).count() as u64,
+        });
+        ConnectionsResponse { connections: connections.collect(), total: self.table.len() as u64 }
+    }
+
+    /// Computes the connection and stream gauges.
+    pub(super) fn count(&self, metrics: &mut Metrics) {
+        let mut by_protocol: BTreeMap<&'static str, u64> = BTreeMap::new();
+        let mut streams = 0;
+        for (_, conn, _) in self.table.iter() {
+            streams += match conn.protocol() {
+                Protocol::Rpc(FirstByte::MultiplexV1 | FirstByte::MultiplexV2) => conn.streams(),
+                _ => 0,
+            };
+            *by_protocol.entry(protocol_name(conn.protocol())).or_default() += 1;
+        }
+        metrics.clear_labelled(Id::Connections);
+        for (name, count) in by_protocol {
+            metrics.set_labelled(Id::Connections, name, count as f64);
+        }
+        metrics.set(Id::Streams, streams as f64);
+    }
+}
+
+/// The name of a protocol as metrics have it.
+fn protocol_name(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Unknown => "unknown",
+        Protocol::Http => "http",
+        Protocol::Rpc(FirstByte::Rpc) => "rpc",
+        Protocol::Rpc(FirstByte::Raft) => "raft",
+        Protocol::Rpc(FirstByte::MultiplexV1) => "multiplex_v1",
+        Protocol::Rpc(FirstByte::MultiplexV2) => "multiplex_v2",
+        Protocol::Rpc(FirstByte::Streaming) => "streaming",
+        Protocol::Rpc(FirstByte::Tls) => "tls",
+    }
+}

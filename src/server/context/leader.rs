@@ -1,0 +1,92 @@
+//! Tracks which server leads, and whether this one is ready to serve as leader.
+
+use crate::base::time::{Instant, WallTime};
+use crate::consensus::Leadership;
+use crate::forward::route::LeaderView;
+
+/// This server's view of the leadership.
+#[derive(Clone, Debug, Default)]
+pub(in crate::server) struct Leader {
+    pub(in crate::server) known: Leadership,
+    /// Time at which a leader was last heard from; `None` for never.
+    pub(in crate::server) heard: Option<Instant>,
+    /// Time since which the current leader has been known.
+    pub(in crate::server) since: Option<WallTime>,
+    /// End of this server's lease, before which no other server can lead.
+    pub(in crate::server) lease: Instant,
+    /// Whether the encryption and signing keys for this leadership are loaded.
+    has_keys: bool,
+    /// Whether this server's state differs from that of the others, so that it no longer serves anything.
+    pub(in crate::server) diverged: bool,
+    /// Description of how this server's rules are laxer than the others', if they are. Such a server must not lead.
+    pub(in crate::server) lax: Option<String>,
+    /// Whether others require ACL tokens and this server does not. It then serves nothing and forwards everything.
+    pub(in crate::server) is_barred: bool,
+}
+
+/// The changes that a leadership update brought.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) struct LeaderNews {
+    /// Whether the leader is a different server than before, or there is none any more.
+    pub(in crate::server) is_another: bool,
+    /// Whether this server was elected or deposed.
+    pub(in crate::server) is_about_self: bool,
+    /// Whether this server leads and has just caught up.
+    pub(in crate::server) begins: bool,
+}
+
+impl Leader {
+    /// Applies a leadership update from the consensus thread, and returns the changes.
+    pub(in crate::server) fn on_leadership(&mut self, now: Instant, wall: WallTime, known: Leadership) -> LeaderNews {
+        let known = if self.diverged { Leadership { term: known.term, ..Leadership::default() } } else { known };
+        let news = LeaderNews {
+            is_another: known.leader != self.known.leader,
+            is_about_self: known.is_self != self.known.is_self,
+            begins: known.is_self && known.ready && !self.known.ready,
+        };
+        self.has_keys &= !news.begins;
+        if news.is_another {
+            self.since = Some(wall);
+        }
+        if known.is_self {
+            self.heard = Some(now);
+        }
+        self.known = known;
+        news
+    }
+
+    /// Notes that the keys are loaded. Returns whether this leadership was waiting for them.
+    pub(in crate::server) fn on_keys(&mut self) -> bool {
+        self.known.ready && !std::mem::replace(&mut self.has_keys, true)
+    }
+
+    /// Sets the end of the lease. Returns whether that lets this server serve again after its lease had expired.
+    pub(in crate::server) fn on_lease(&mut self, now: Instant, until: Instant) -> bool {
+        let was_over = now >= std::mem::replace(&mut self.lease, until);
+        was_over && now < until && self.known.is_self
+    }
+
+    /// Returns whether this server leads and is ready to serve.
+    pub(in crate::server) fn serves(&self) -> bool {
+        self.known.is_self && self.view().ready
+    }
+
+    /// Returns whether this server leads, is ready and holds the lease, so that no other server can lead.
+    pub(in crate::server) fn leads_alone(&self, now: Instant) -> bool {
+        self.serves() && now < self.lease
+    }
+
+    /// Whether another server leads.
+    pub(in crate::server) fn is_another(&self) -> bool {
+        !self.known.is_self && self.known.leader.is_some()
+    }
+
+    pub(in crate::server) fn view(&self) -> LeaderView {
+        LeaderView { is_self: self.known.is_self, ready: self.known.ready && self.has_keys && !self.is_barred }
+    }
+
+    /// Returns whether this server leads but still lacks the keys that it needs to serve.
+    pub(in crate::server) fn lacks_keys(&self) -> bool {
+        self.known.is_self && self.known.ready && !self.has_keys
+    }
+}

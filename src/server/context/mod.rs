@@ -1,0 +1,140 @@
+//! The context that the server's state machines share, and the value by which they hand a call on.
+//!
+//! A state machine never calls another one that may call it back. It returns a [`Next`], and `dispatch` takes that
+//! step.
+
+pub(super) mod leader;
+pub(super) mod shutdown;
+pub(crate) mod space;
+pub(super) mod stalls;
+pub(super) mod writing;
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+
+use crate::api::Ctx;
+use crate::api::outcome::{Effect, Reply, ReplyResult};
+use crate::base::id::{CallId, ConnId};
+use crate::base::rng::Rng;
+use crate::base::time::Instant;
+use crate::conn::Conn;
+use crate::state::State;
+use crate::state::session::results::Answered;
+use crate::wire::class::Class;
+
+use self::leader::Leader;
+use self::shutdown::Ending;
+use self::space::Space;
+use self::writing::Writes;
+use super::conns::dials::Dials;
+use super::conns::{Connections, Via};
+use super::io::Settings;
+use super::outputs::Voice;
+use super::tables::calls::{Call, Calls, Origin};
+
+/// The parts of the server that a state machine may read, and the tables and queues it may write, during one input.
+///
+/// None of them calls back into a state machine.
+pub(super) struct Reach<'a> {
+    pub(super) now: Instant,
+    pub(super) settings: &'a Settings,
+    pub(super) root: &'a ArcSwap<State>,
+    pub(super) ctx: &'a Ctx,
+    pub(super) leader: &'a Leader,
+    pub(super) ending: &'a Ending,
+    pub(super) space: &'a Space,
+    /// Index of the last entry whose changes the parked queries have been notified of.
+    pub(super) notified_index: u64,
+    pub(super) calls: &'a mut Calls,
+    pub(super) conns: &'a mut Connections,
+    pub(super) dials: &'a mut Dials,
+    pub(super) writes: &'a mut Writes,
+    pub(super) voice: &'a mut Voice,
+    pub(super) rng: &'a mut Rng,
+}
+
+/// Borrows a [`Reach`] from the fields of its owner. This is a macro because a method would borrow the whole owner,
+/// including its state machines.
+macro_rules! reach {
+    ($owner:expr, $now:expr) => {
+        &mut $crate::server::context::Reach {
+            now: $now,
+            settings: &$owner.settings,
+            root: &$owner.root,
+            ctx: &$owner.ctx,
+            leader: &$owner.leader,
+            ending: &$owner.ending,
+            space: &$owner.space,
+            notified_index: $owner.notified_index,
+            calls: &mut $owner.calls,
+            conns: &mut $owner.conns,
+            dials: &mut $owner.dials,
+            writes: &mut $owner.writes,
+            voice: &mut $owner.voice,
+            rng: &mut $owner.rng,
+        }
+    };
+}
+pub(super) use reach;
+
+impl Reach<'_> {
+    /// Runs `work` on a connection, whose events are handled later. Returns `None` if the connection is gone.
+    pub(super) fn with<R>(&mut self, id: ConnId, work: impl FnOnce(Instant, &mut Conn) -> R) -> Option<R> {
+        self.conns.with(self.now, id, work)
+    }
+
+    /// Requests an outbound connection.
+    pub(super) fn dial(&mut self, via: Via) {
+        self.dials.dial(self.voice, via);
+    }
+
+    /// Returns whether the caller is gone, or closed its sending half before the call began to wait (R1.97). In the
+    /// second case, also closes the connection.
+    pub(super) fn caller_has_gone(&mut self, id: CallId) -> bool {
+        let Some(Call { origin: Origin::Rpc { conn, .. } | Origin::Http { conn, .. }, .. }) = self.calls.get(id) else {
+            return true;
+        };
+        let conn = *conn;
+        if !self.conns.has_peer_finished(conn) {
+            return false;
+        }
+        self.with(conn, |now, c| c.close(now));
+        true
+    }
+}
+
+/// The next step for a call.
+#[derive(Debug)]
+#[must_use]
+pub(super) enum Next {
+    /// Do nothing: the call waits in a table, or its caller is gone.
+    Wait,
+    /// Decide again which server serves the call.
+    Route,
+    /// Run the call's handler on this server.
+    Run,
+    /// Hold the call until there is a leader.
+    Hold,
+    /// The call was forwarded. Apply these effects to the caller's connection without waiting for the reply.
+    Sent(Vec<Effect>),
+    /// Send this reply.
+    Answer(Reply),
+    /// Repeat the original reply to a write that has already been applied.
+    Repeat(Arc<Answered>),
+    /// Fail the call with an error of this server.
+    Fail(String),
+    /// Fail the call with another server's error and its class.
+    FailAs(String, Class),
+}
+
+impl Next {
+    pub(super) fn fail(text: impl Into<String>) -> Next {
+        Next::Fail(text.into())
+    }
+
+    /// Returns a [`Next::Answer`] without effects.
+    pub(super) fn answer(result: ReplyResult) -> Next {
+        Next::Answer(Reply { result, effects: Vec::new() })
+    }
+}

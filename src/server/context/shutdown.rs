@@ -1,0 +1,165 @@
+//! The graceful shutdown state machine: hand over leadership, drain, then exit. A second stop request exits at once.
+//!
+//! It knows neither connections nor other servers. The caller reports their status and performs the returned actions.
+
+use std::time::Duration;
+
+use crate::base::time::Instant;
+
+/// The next stage of shutdown to perform.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Act {
+    /// Leadership is being transferred. Keep serving until the new leader can take over the calls.
+    HandOver,
+    /// Stop accepting work, and answer the calls that wait.
+    Drain,
+    /// Exit the process. `in_time` is false if the drain timed out with work left.
+    Exit { status: u8, in_time: bool },
+}
+
+/// The progress of shutdown.
+#[derive(Debug)]
+pub(in crate::server) struct Ending {
+    /// Timeouts of the leadership transfer and of the drain.
+    limits: (Duration, Duration),
+    /// Leadership is being handed over before the drain, until this time at most.
+    handing_over: Option<Instant>,
+    draining: Option<Instant>,
+    /// Whether the listeners are being closed, so that connections accepted just before may still be reported.
+    closing_doors: bool,
+    ended: bool,
+}
+
+impl Ending {
+    pub(in crate::server) fn new(handing_over: Duration, draining: Duration) -> Ending {
+        let limits = (handing_over, draining);
+        Ending { limits, handing_over: None, draining: None, closing_doors: false, ended: false }
+    }
+
+    /// Whether the process is about to stop.
+    pub(in crate::server) fn is_leaving(&self) -> bool {
+        self.draining.is_some() || self.handing_over.is_some()
+    }
+
+    /// Returns whether the server has stopped accepting work.
+    pub(in crate::server) fn is_draining(&self) -> bool {
+        self.draining.is_some()
+    }
+
+    /// Handles a stop request. `has_heir` is true if another server has been asked to take over leadership.
+    pub(in crate::server) fn on_stop(&mut self, now: Instant, has_heir: bool) -> Option<Act> {
+        if self.is_leaving() {
+            return self.exit(0);
+        }
+        if has_heir {
+            self.handing_over = Some(now + self.limits.0);
+            return Some(Act::HandOver);
+        }
+        Some(self.drain(now))
+    }
+
+    /// Begins the drain once another server leads or the transfer has timed out.
+    pub(in crate::server) fn on_leader(&mut self, now: Instant, is_another: bool) -> Option<Act> {
+        let until = self.handing_over?;
+        if !is_another && now < until {
+            return None;
+        }
+        self.handing_over = None;
+        Some(self.drain(now))
+    }
+
+    fn drain(&mut self, now: Instant) -> Act {
+        self.draining = Some(now + self.limits.1);
+        self.closing_doors = true;
+        Act::Drain
+    }
+
+    /// Notes that every connection accepted before the listeners closed has been reported.
+    pub(in crate::server) fn on_due(&mut self) {
+        self.closing_doors = false;
+    }
+
+    /// Returns the exit action once the drain is complete, as `is_deserted` reports, or has timed out.
+    pub(in crate::server) fn look(&mut self, now: Instant, is_deserted: impl FnOnce() -> bool) -> Option<Act> {
+        let until = self.draining?;
+        if self.ended || self.closing_doors {
+            return None;
+        }
+        if is_deserted() {
+            return self.exit(0);
+        }
+        (now >= until).then(|| {
+            self.ended = true;
+            Act::Exit { status: 0, in_time: false }
+        })
+    }
+
+    /// Returns the action to exit at once, unless the process is already exiting.
+    pub(in crate::server) fn exit(&mut self, status: u8) -> Option<Act> {
+        let is_news = !std::mem::replace(&mut self.ended, true);
+        is_news.then_some(Act::Exit { status, in_time: true })
+    }
+
+    /// Returns the times at which to call [`Ending::on_due`] and [`Ending::on_leader`].
+    pub(in crate::server) fn deadlines(&self) -> [(&'static str, Option<Instant>); 2] {
+        let draining = if self.closing_doors { Some(Instant::ZERO) } else { self.draining };
+        [("draining", draining), ("handing over", self.handing_over)]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EXIT: Option<Act> = Some(Act::Exit { status: 0, in_time: true });
+
+    fn at(seconds: u64) -> Instant {
+        Instant::ZERO + Duration::from_secs(seconds)
+    }
+
+    fn ending() -> Ending {
+        Ending::new(Duration::from_secs(2), Duration::from_secs(10))
+    }
+
+    #[test]
+    fn a_process_goes_when_nobody_is_left_or_time_is_up() {
+        for (deserted_at, gone_at, in_time) in [(3, 3, true), (99, 11, false)] {
+            let mut ending = ending();
+            assert_eq!(ending.look(at(0), || true), None, "nobody wants it to end");
+            assert_eq!(ending.on_stop(at(1), false), Some(Act::Drain));
+            // Somebody may have connected just before.
+            assert_eq!(ending.look(at(1), || true), None);
+            assert_eq!(ending.deadlines()[0].1, Some(Instant::ZERO));
+            ending.on_due();
+            for now in 2..gone_at {
+                assert_eq!(ending.look(at(now), || now >= deserted_at), None);
+            }
+            let act = ending.look(at(gone_at), || gone_at >= deserted_at);
+            assert_eq!(act, Some(Act::Exit { status: 0, in_time }));
+            assert_eq!((ending.look(at(99), || true), ending.exit(3)), (None, None), "it ends once");
+        }
+    }
+
+    #[test]
+    fn a_leader_waits_for_the_next_one_but_not_for_ever() {
+        for (now, is_another) in [(1, true), (2, false)] {
+            let mut ending = ending();
+            assert_eq!(ending.on_leader(at(0), true), None);
+            assert_eq!(ending.on_stop(at(0), true), Some(Act::HandOver));
+            assert!(ending.is_leaving() && !ending.is_draining());
+            assert_eq!(ending.on_leader(at(1), false), None);
+            assert_eq!(ending.on_leader(at(now), is_another), Some(Act::Drain));
+            assert!(ending.is_draining());
+        }
+    }
+
+    #[test]
+    fn the_second_wish_ends_at_once() {
+        for has_heir in [false, true] {
+            let mut ending = ending();
+            ending.on_stop(at(0), has_heir);
+            assert_eq!(ending.on_stop(at(0), has_heir), EXIT);
+            assert_eq!(ending.on_stop(at(0), has_heir), None);
+        }
+    }
+}

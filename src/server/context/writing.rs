@@ -1,0 +1,97 @@
+//! Queues everything bound for the consensus thread: the proposals of calls, the server's own proposals, and other
+//! inputs.
+
+use std::collections::BTreeMap;
+
+use crate::base::id::CallId;
+use crate::consensus::{self, Proposal, raft};
+use crate::wire::body::session::SessionKey;
+use crate::wire::entry::Command;
+use crate::wire::raft::RaftMessage;
+
+use crate::server::tasks::Errand;
+
+/// The purpose of a proposal that the server makes for itself.
+#[derive(Clone, Debug)]
+pub(in crate::server) enum Internal {
+    /// A leader task's write.
+    Chore(Errand),
+    /// Adds a new key to the key ring.
+    NewKey,
+    /// A step of the restore with this ID.
+    Restore(u64),
+    /// Writes a server's record.
+    ServerWritten,
+    /// A change of the cluster rather than of the state.
+    Member,
+    /// Opens this server's own session, with this key.
+    OwnSession(SessionKey),
+    /// A write whose result is not needed.
+    Other,
+}
+
+/// Base of the IDs of the server's own proposals. No key of the call table reaches it.
+const FIRST_OWN: u64 = 1 << 62;
+
+/// The proposals and inputs queued for the consensus thread, and the purposes of the server's unresolved own proposals.
+#[derive(Default)]
+pub(in crate::server) struct Writes {
+    proposals: Vec<Proposal>,
+    own: BTreeMap<CallId, Internal>,
+    last_own: u64,
+    inputs: Vec<consensus::Input>,
+}
+
+impl Writes {
+    /// Queues a call's proposal.
+    pub(in crate::server) fn propose(&mut self, proposal: Proposal) {
+        self.proposals.push(proposal);
+    }
+
+    /// Queues a proposal of the server's own.
+    pub(in crate::server) fn propose_own(&mut self, command: Command, internal: Internal) {
+        let id = self.id_of(internal);
+        self.proposals.push(Proposal { id, session: None, command });
+    }
+
+    /// Allocates an ID for one of the server's own requests that the consensus thread will resolve.
+    pub(in crate::server) fn id_of(&mut self, internal: Internal) -> CallId {
+        self.last_own += 1;
+        let id = CallId(FIRST_OWN + self.last_own);
+        self.own.insert(id, internal);
+        id
+    }
+
+    /// Returns whether the ID belongs to an unresolved request of the server's own.
+    pub(in crate::server) fn is_own(&self, id: CallId) -> bool {
+        self.own.contains_key(&id)
+    }
+
+    /// Removes a resolved request and returns its purpose, or `None` if it was not the server's own.
+    pub(in crate::server) fn settle(&mut self, id: CallId) -> Option<Internal> {
+        self.own.remove(&id)
+    }
+
+    /// Queues an input other than a proposal for the consensus thread.
+    pub(in crate::server) fn tell(&mut self, input: consensus::Input) {
+        self.inputs.push(input);
+    }
+
+    /// Queues a Raft message for the consensus thread. Consecutive messages are batched into one input.
+    pub(in crate::server) fn tell_message(&mut self, message: RaftMessage) {
+        match self.inputs.last_mut() {
+            Some(consensus::Input::Raft(raft::Input::Messages(batch))) => batch.push(message),
+            _ => self.tell(raft::Input::Messages(vec![message]).into()),
+        }
+    }
+
+    /// Takes the queued inputs, if there are any.
+    pub(in crate::server) fn take_inputs(&mut self) -> Option<Vec<consensus::Input>> {
+        (!self.inputs.is_empty()).then(|| std::mem::take(&mut self.inputs))
+    }
+
+    /// Takes the queued proposals, if there are any.
+    pub(in crate::server) fn take(&mut self) -> Option<Vec<Proposal>> {
+        (!self.proposals.is_empty()).then(|| std::mem::take(&mut self.proposals))
+    }
+}

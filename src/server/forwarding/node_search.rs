@@ -1,0 +1,147 @@
+//! Finds the server that a node is connected to, by asking all other servers of the region in parallel (R1.61).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::outcome::ToNode;
+use crate::base::id::CallId;
+use crate::base::slab::Key;
+use crate::base::time::Instant;
+use crate::forward::outbound::Letter;
+use crate::server::context::{Next, Reach};
+use crate::server::tables::calls::{Step, Toward};
+use crate::wire::body::node::go_time_unix_nanos;
+use crate::wire::body::node_call::NodeSpecificRequest;
+use crate::wire::body::query::QueryOptions;
+use crate::wire::body::status::NodeConnQueryResponse;
+use crate::wire::msgpack::Msg;
+
+use super::Forwarding;
+use super::Purpose;
+
+/// Time after which a server that has not answered is assumed to have no connection to the node.
+const ASK_LIMIT: Duration = Duration::from_secs(5);
+/// Maximum number of servers asked in one search.
+const MAX_ASKED: usize = 16;
+
+/// The searches for nodes that are in progress.
+#[derive(Debug, Default)]
+pub(in crate::server) struct Asks {
+    by_id: BTreeMap<u64, Asked>,
+    last: u64,
+}
+
+#[derive(Debug)]
+struct Asked {
+    who: Who,
+    no_path: String,
+    left: usize,
+    /// The newest connection reported so far: when it was established, in Unix nanoseconds, and its server.
+    newest: Option<(i64, Arc<str>)>,
+    errors: Vec<String>,
+    deadline: Instant,
+}
+
+/// The call or stream that waits for a search.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::server) enum Who {
+    Call(CallId),
+    Stream(Key),
+}
+
+/// The result of a search for a node.
+#[derive(Debug)]
+pub(in crate::server) struct Verdict {
+    ask: u64,
+    pub(in crate::server) who: Who,
+    /// The server that the node is connected to; `None` when there is none.
+    pub(super) to: Option<Arc<str>>,
+    no_path: String,
+    /// The error to return if no server has the node.
+    pub(super) error: String,
+}
+
+impl Asks {
+    /// Returns the earliest deadline. All searches have the same time limit, so it is that of the oldest.
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.by_id.values().next().map(|asked| asked.deadline)
+    }
+
+    /// Registers a search that expects `left` replies, and returns its ID.
+    fn begin(&mut self, now: Instant, who: Who, no_path: &str, left: usize) -> u64 {
+        self.last += 1;
+        let deadline = now + ASK_LIMIT;
+        let asked = Asked { who, no_path: no_path.to_owned(), left, newest: None, errors: Vec::new(), deadline };
+        self.by_id.insert(self.last, asked);
+        self.last
+    }
+
+    /// Records a server's reply or failure. Returns the result if that completes the search.
+    pub(in crate::server) fn on_answer(
+        &mut self,
+        now: Instant,
+        ask: u64,
+        address: &Arc<str>,
+        result: Result<Box<[u8]>, String>,
+    ) -> Option<Verdict> {
+        let asked = self.by_id.get_mut(&ask)?;
+        asked.left = asked.left.saturating_sub(1);
+        match result.and_then(|body| NodeConnQueryResponse::from_bytes(&body).map_err(|error| error.to_string())) {
+            Ok(reply) if reply.connected => {
+                let since = go_time_unix_nanos(&reply.established.0).unwrap_or(0);
+                if asked.newest.as_ref().is_none_or(|(other, _)| since > *other) {
+                    asked.newest = Some((since, Arc::clone(address)));
+                }
+            }
+            Ok(_) => {}
+            Err(error) => asked.errors.push(format!("failed querying server {:?}: {error}", &**address)),
+        }
+        self.end(now, ask)
+    }
+
+    /// Ends the oldest search if it has timed out, and returns its result.
+    pub(in crate::server) fn pop_due(&mut self, now: Instant) -> Option<Verdict> {
+        let ask = *self.by_id.first_key_value().filter(|(_, asked)| asked.deadline <= now)?.0;
+        self.end(now, ask)
+    }
+
+    /// Ends a search and returns its result, if all servers have answered or it has timed out.
+    fn end(&mut self, now: Instant, ask: u64) -> Option<Verdict> {
+        self.by_id.get(&ask).filter(|asked| asked.left == 0 || now >= asked.deadline)?;
+        let Asked { who, no_path, newest, errors, .. } = self.by_id.remove(&ask)?;
+        let error = if errors.is_empty() { no_path.clone() } else { errors.join("; ") };
+        Some(Verdict { ask, who, to: newest.map(|(_, to)| to), no_path, error })
+    }
+}
+
+impl Forwarding {
+    /// Asks the other servers for a node that is not connected here. Returns the result at once if there are none to
+    /// ask.
+    pub(super) fn ask_for_node(&mut self, r: &mut Reach<'_>, who: Who, to_node: &ToNode) -> Option<Verdict> {
+        let others: Vec<Arc<str>> = self.servers.alive().take(MAX_ASKED).cloned().collect();
+        let ask = self.asks.begin(r.now, who, &to_node.no_path, others.len());
+        if let Who::Call(id) = who {
+            r.calls.enter(id, Step::Asking { ask });
+        }
+        let query = QueryOptions { region: r.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
+        let request = NodeSpecificRequest { node_id: to_node.node_id.to_string(), query, ..Default::default() };
+        let body: Arc<[u8]> = request.to_shared();
+        for address in &others {
+            let letter = Letter::call("Status.HasNodeConn", Arc::clone(&body));
+            self.call(r, address, Purpose::Ask(ask), letter);
+        }
+        self.asks.end(r.now, ask)
+    }
+
+    /// Forwards a call to the server that the search found, or fails it if there is none.
+    pub(in crate::server) fn on_found_for_call(&mut self, r: &mut Reach<'_>, id: CallId, verdict: Verdict) -> Next {
+        // The call may be gone, or its slot reused.
+        let step = r.calls.active(id).map(|active| active.step());
+        match verdict.to {
+            _ if !matches!(step, Some(Step::Asking { ask }) if *ask == verdict.ask) => Next::Wait,
+            Some(to) => self.carry(r, id, to, Toward::Node { no_path: verdict.no_path }),
+            None => Next::Fail(verdict.error),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Tests of forwarded calls that are lost more than once.
+
+use std::time::Duration;
+
+use super::{SECOND, THIRD, answer, connect, follow, follower, in_flight, lose, read};
+use crate::base::metric::Id;
+use crate::server::io::Input;
+use crate::server::tests::rig::Rig;
+use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
+use crate::wire::body::var::{Variable, VariablesApplyRequest};
+use crate::wire::msgpack::Decoder;
+
+#[test]
+fn a_call_that_was_lost_twice_goes_over_a_connection_made_for_it() {
+    // R3.11, R3.18
+    let mut rig = follower(2);
+    for _ in 0..3 {
+        connect(&mut rig, SECOND);
+    }
+    assert_eq!(rig.server.forwarding.outbound.connections().0, 3);
+    let conn = read(&mut rig, "global", false);
+    for _ in 0..2 {
+        lose(&mut rig, true);
+        // It waits a little, and looks again.
+        (0..4).for_each(|_| rig.wait(Duration::from_millis(100)));
+    }
+    assert!(in_flight(&rig.server.forwarding).is_empty());
+    assert_eq!((rig.server.forwarding.outbound.connections().0, rig.server.forwarding.outbound.waiting()), (0, 1));
+    for (id, expected) in [(Id::PoolRetry, 2), (Id::PoolFresh, 1), (Id::PoolCheck, 2), (Id::PoolCheckDead, 0)] {
+        assert_eq!(rig.server.metrics().counter(id), expected, "{id:?}");
+    }
+    connect(&mut rig, SECOND);
+    answer(&mut rig, Ok(b"\x80".to_vec()));
+    assert!(!rig.heard(conn).is_empty());
+}
+
+#[test]
+fn who_waits_for_a_change_outlives_any_number_of_servers() {
+    // R1.99, R4.14: one that ends each server as soon as it comes is given up.
+    for (stay, rounds, is_told) in [(Duration::from_secs(2), 8, false), (Duration::from_millis(5), 100, true)] {
+        let mut rig = follower(2);
+        let query = QueryOptions {
+            region: "global".to_owned(),
+            min_query_index: 1 << 40,
+            max_query_time: 600_000_000_000,
+            ..QueryOptions::default()
+        };
+        let conn = rig.call("Namespace.ListNamespaces", &GenericRequest { query });
+        for _ in 0..rounds {
+            let there = loop {
+                if let Some((_, there, _)) = in_flight(&rig.server.forwarding).into_iter().next() {
+                    break there;
+                }
+                if !rig.heard(conn).is_empty() {
+                    assert!(is_told);
+                    return;
+                }
+                if rig.server.forwarding.outbound.waiting() > 0 {
+                    connect(&mut rig, SECOND);
+                }
+                rig.wait(Duration::from_millis(50));
+            };
+            rig.wait(stay);
+            rig.feed(Input::Failed { conn: there, error: "connection reset by peer".to_owned() });
+        }
+        assert!(!is_told && rig.heard(conn).is_empty());
+    }
+}
+
+#[test]
+fn calls_that_were_lost_twice_share_the_connection_that_was_made_for_one() {
+    // R3.11
+    let mut rig = follower(2);
+    connect(&mut rig, SECOND);
+    let conns = [(); 4].map(|()| read(&mut rig, "global", false));
+    let look = |rig: &mut Rig| {
+        for _ in 0..16 {
+            rig.wait(Duration::from_millis(25));
+            if rig.server.forwarding.outbound.waiting() > 0 {
+                connect(rig, SECOND);
+            }
+        }
+    };
+    for _ in 0..2 {
+        for (_, conn, stream) in in_flight(&rig.server.forwarding) {
+            let now = rig.now;
+            rig.server.call_out(now, |calls, _| calls.on_lost(now, conn, stream, true));
+        }
+        look(&mut rig);
+    }
+    let flights = in_flight(&rig.server.forwarding);
+    assert_eq!(flights.len(), conns.len());
+    assert!(flights.iter().all(|flight| flight.1 == flights[0].1), "{flights:?}");
+    assert_eq!(rig.server.metrics().counter(Id::PoolFresh), 4);
+}
+
+// R8.28: a lock's waiter that is sent on is sent with what is left of its time, not with all of it again.
+#[test]
+fn who_waits_for_a_lock_waits_no_longer_because_the_leader_changes() {
+    let mut rig = follower(2);
+    let (second, third) = (connect(&mut rig, SECOND), connect(&mut rig, THIRD));
+    let request = VariablesApplyRequest {
+        op: "lock-acquire".to_owned(),
+        var: Some(Variable { path: "lock".to_owned(), ..Variable::default() }),
+        wait_time: 10_000_000_000,
+        write: WriteRequest { region: "global".to_owned(), ..WriteRequest::default() },
+        ..VariablesApplyRequest::default()
+    };
+    rig.call("Variables.Apply", &request);
+    for (leader, conn, left) in [(2, second, 10), (3, third, 6), (2, second, 2), (3, third, 0)] {
+        follow(&mut rig, Some(leader));
+        // Whoever is deposed settles what it has, and says so.
+        if in_flight(&rig.server.forwarding).iter().any(|(_, at, _)| *at != conn) {
+            answer(&mut rig, Err("No cluster leader"));
+            rig.wait(Duration::from_millis(400));
+        }
+        assert_eq!(in_flight(&rig.server.forwarding).len(), 1, "with {left} s left");
+        let sent = rig.heard(conn);
+        let at = sent.windows(8).position(|name| name == b"WaitTime").expect("it says how long it waits");
+        let told = Decoder::new(&sent[at + 8..]).i64().unwrap();
+        assert_eq!((told + 500_000_000) / 1_000_000_000, left, "{told}");
+        rig.wait(Duration::from_millis(3_600));
+    }
+}

@@ -1,0 +1,408 @@
+//! The inputs and outputs of the server state machine: its whole interface to the I/O layer.
+
+mod cluster;
+mod settings;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::Level;
+
+use crate::api::auth::identity::Signer;
+use crate::api::http::View;
+use crate::api::outcome::{Outcome, ReplyResult, StreamOutcome};
+use crate::api::var::encryption::Sealer;
+use crate::api::{Caller, Ctx, Method, StreamingMethod};
+use crate::base::id::{CallId, ConnId};
+use crate::base::network::Network;
+use crate::base::time::Instant;
+use crate::conn::Security;
+use crate::conn::tls::TlsClient;
+use crate::consensus::{Notice, Proposal};
+use crate::state::State;
+use crate::wire::http::HttpReply;
+use crate::wire::raft::KeyFile;
+
+pub use self::cluster::ClusterOutput;
+pub use self::settings::{Belonging, Relay, Settings, Token};
+
+use super::tasks::backups::{BackupReport, BackupWish};
+use super::tasks::reencrypt::Batch;
+use super::tasks::restore::Unpacked;
+
+/// The listener that accepted a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Listener {
+    /// The RPC port, where the first byte selects the protocol.
+    Rpc,
+    /// The HTTP port.
+    Http,
+    /// The Unix domain socket for local programs, where the first byte selects RPC or HTTP.
+    Local,
+}
+
+/// An event that the I/O layer passes to the server.
+#[derive(Debug)]
+pub enum Input<'a> {
+    /// A connection was accepted.
+    Accepted {
+        /// ID of the connection, chosen by the I/O layer.
+        conn: ConnId,
+        /// The listener that accepted it.
+        listener: Listener,
+        /// Address of the peer, with an IPv4-mapped address already converted to IPv4.
+        peer: SocketAddr,
+    },
+    /// Bytes arrived.
+    Received {
+        /// The connection they arrived on.
+        conn: ConnId,
+        /// The bytes, which the call consumes completely.
+        bytes: &'a [u8],
+    },
+    /// The peer has closed its sending half.
+    Eof {
+        /// The connection whose input has ended.
+        conn: ConnId,
+    },
+    /// The socket failed, and is closed already.
+    Failed {
+        /// The connection that failed.
+        conn: ConnId,
+        /// The operating system's error message.
+        error: String,
+    },
+    /// The connection requested by [`ClusterOutput::Dial`] is established. Nothing has been sent on it.
+    Dialled {
+        /// Ticket of the dial.
+        ticket: u64,
+        /// ID of the new connection.
+        conn: ConnId,
+        /// Address of the peer.
+        peer: SocketAddr,
+    },
+    /// A dial failed: the name did not resolve, the connection was refused, or it timed out. No byte was sent.
+    DialFailed {
+        /// Ticket of the dial.
+        ticket: u64,
+        /// The error, worded as in Go (`dial tcp HOST:PORT: connect: connection refused`).
+        error: String,
+    },
+    /// The write requested by [`ClusterOutput::KeepCluster`] is durable.
+    ClusterKept,
+    /// The write requested by [`ClusterOutput::KeepSecret`] is durable.
+    SecretKept,
+    /// A chunk of the snapshot of [`ClusterOutput::ReadSnapshot`].
+    SnapshotChunk {
+        /// Ticket of the snapshot.
+        ticket: u64,
+        /// Number of the chunk, from 0.
+        number: u32,
+        /// The chunk.
+        bytes: Vec<u8>,
+        /// Whether this is the last chunk.
+        last: bool,
+    },
+    /// The snapshot stored with [`ClusterOutput::KeepChunk`] is complete, or has failed.
+    SnapshotWhole {
+        /// Ticket of the snapshot.
+        ticket: u64,
+        /// The decoded state, or an error message.
+        result: Result<Arc<State>, String>,
+    },
+    /// The key files requested by [`ClusterOutput::ReadKeys`]. Missing ones are left out.
+    KeyFiles(Vec<(String, KeyFile)>),
+    /// The result of [`ClusterOutput::KeepKey`].
+    KeyKept {
+        /// ID of the key.
+        key_id: String,
+        /// Error message that names the file, if storing failed.
+        error: Option<String>,
+    },
+    /// The result of [`Output::Backup`].
+    BackedUp(BackupReport),
+    /// A job has run.
+    Ran {
+        /// ID of the job.
+        job: CallId,
+        /// The handler's outcome.
+        outcome: JobOutcome,
+    },
+    /// Notices from the consensus thread. The state they refer to is already published.
+    Notices(Vec<Notice>),
+    /// A proposal could not be handed to the consensus thread in time (R1.81).
+    NotEnqueued {
+        /// ID of the proposal.
+        id: CallId,
+    },
+    /// This server's keys are on disk and loaded. Both fields use the key that was last requested or generated.
+    Keys {
+        /// Signs identities.
+        signer: Arc<Signer>,
+        /// Encrypts and decrypts the items of variables.
+        sealer: Arc<Sealer>,
+    },
+    /// A fresh key could not be put on disk.
+    NoKey {
+        /// Error message that names the file.
+        error: String,
+    },
+    /// A line of the log, for monitors; only while [`Output::Monitor`] asked for its level.
+    LogLine(Arc<LogLine>),
+    /// New settings that can change while running (SIGHUP).
+    Reload(Box<Reload>),
+    /// SIGTERM or SIGINT: drain and stop; the second one ends at once.
+    Stop,
+    /// SIGUSR1: dump the metrics to the log.
+    DumpMetrics,
+    /// All input that arrived up to this time has been passed in. Precedes an [`Input::Timeout`]: a peer that seems
+    /// silent until a later deadline may have unread input. Without this input, everything counts as read.
+    Heard(Instant),
+    /// A deadline may be due.
+    Timeout,
+    /// Gauges that only the I/O layer can sample, every 10 s: memory, descriptors, certificate expiry.
+    Process(ProcessFacts),
+}
+
+/// One line of the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogLine {
+    /// Wall-clock time, in nanoseconds since the Unix epoch.
+    pub unix_nanos: i64,
+    /// Severity of the line.
+    pub level: Level,
+    /// The log target.
+    pub target: String,
+    /// The message.
+    pub text: String,
+    /// File and line.
+    pub location: Option<String>,
+}
+
+/// The settings that SIGHUP reloads.
+#[derive(Debug)]
+pub struct Reload {
+    /// RPC listener.
+    pub rpc_security: Security,
+    /// HTTP listener.
+    pub http_security: Security,
+    /// Whether certificates' names are to be checked.
+    pub verify_tls_names: bool,
+    /// Whether keys, certificates or the CA changed, so that connections made under the old ones end (R1.13).
+    pub tls_changed: bool,
+    /// Maximum number of RPC connections per client address; 0 for no limit.
+    pub rpc_max_conns_per_client: usize,
+    /// Maximum number of HTTP connections per client address; 0 for no limit.
+    pub http_max_conns_per_client: usize,
+    /// Sources whose connections begin with a PROXY header.
+    pub proxy_protocol_from: Vec<Network>,
+    /// TLS configuration for dialling servers; `None` for plaintext.
+    pub dial_tls: Option<TlsClient>,
+    /// Time between two backups; zero: none are taken.
+    pub backup_every: Duration,
+    /// Number of good backups to keep.
+    pub backup_keep: usize,
+}
+
+/// Gauges of the process, sampled by the I/O layer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProcessFacts {
+    /// Resident memory, bytes.
+    pub resident_bytes: u64,
+    /// Open descriptors.
+    pub descriptors: u64,
+    /// File name and expiry time of each certificate and CA, in seconds since the Unix epoch.
+    pub certificates: Vec<(String, i64)>,
+    /// Jobs waiting for the handler pool.
+    pub handler_queue: usize,
+    /// Log lines lost because nobody read them.
+    pub log_lines_lost: u64,
+    /// Audit lines lost because they could not be written.
+    pub audit_lines_lost: u64,
+    /// The number in `acl-bootstrap-reset` of the data folder, when that file is there.
+    pub acl_bootstrap_reset: Option<u64>,
+    /// Bytes available to this process on the data directory's disk; `None` if unknown.
+    pub disk_free_bytes: Option<u64>,
+    /// With the postgres engine: the age of the lease, and the slowest write since the last sample.
+    pub database: Option<(Duration, Duration)>,
+}
+
+/// A unit of work for a handler.
+#[derive(Clone, Debug)]
+pub struct Job {
+    /// Identifies the job in [`Input::Ran`].
+    pub id: CallId,
+    /// The work to do.
+    pub work: Work,
+    /// The client that sent the request.
+    pub caller: Arc<Caller>,
+    /// The server context that the handler may read.
+    pub ctx: Arc<Ctx>,
+}
+
+/// The kinds of jobs.
+#[derive(Clone, Debug)]
+pub enum Work {
+    /// A call.
+    Call {
+        /// The method to run.
+        method: &'static Method,
+        /// The request's body.
+        body: Arc<[u8]>,
+        /// Offset of the body in its stream.
+        base: u64,
+        /// Whether this is the last run of a blocking query, which must then reply.
+        last_run: bool,
+    },
+    /// The argument of a streaming call.
+    Streaming {
+        /// The streaming method to run.
+        method: &'static StreamingMethod,
+        /// The argument.
+        body: Arc<[u8]>,
+        /// Offset of the argument in its stream.
+        base: u64,
+    },
+    /// Renders the large reply of a call as an HTTP response, and compresses it.
+    Show {
+        /// The view that renders the reply.
+        view: View,
+        /// The call's answer.
+        result: ReplyResult,
+    },
+    /// Re-encrypts a batch of variables that are not under the newest key.
+    Reseal {
+        /// Maximum number of variables to examine.
+        most: usize,
+    },
+    /// Takes a digest of each table of a state.
+    Digest {
+        /// Index of the last entry applied to the state.
+        index: u64,
+        /// The state to digest.
+        state: Arc<State>,
+    },
+    /// Decompresses and validates a snapshot archive.
+    Restore {
+        /// The archive.
+        archive: Arc<Vec<u8>>,
+    },
+}
+
+/// The result of a job.
+#[derive(Clone, Debug, PartialEq)]
+pub enum JobOutcome {
+    /// Result of [`Work::Show`].
+    Shown(HttpReply),
+    /// Result of a call, or of the second half of a write.
+    Call(Outcome),
+    /// Result of a streaming call.
+    Streaming(StreamOutcome),
+    /// Result of [`Work::Reseal`].
+    Resealed(Batch),
+    /// Result of [`Work::Digest`].
+    Digested {
+        /// Index of the last entry applied to the digested state.
+        index: u64,
+        /// The tables' digests.
+        digest: Vec<u8>,
+    },
+    /// Result of [`Work::Restore`], or the error message for the caller.
+    Unpacked(Result<Arc<Unpacked>, String>),
+    /// The handler panicked: a fault of ours. The text is for the log; the caller sees `internal error`.
+    Panicked(String),
+    /// The queue of the handler pool is full: nothing was run.
+    Overloaded,
+}
+
+/// An action that the server asks the I/O layer to perform.
+#[derive(Debug)]
+pub enum Output {
+    /// Writes the bytes that [`super::Server::to_send`] has for this connection.
+    Flush(ConnId),
+    /// Closes a connection, either after writing its pending bytes (`linger`) or at once.
+    Close {
+        /// The connection to close.
+        conn: ConnId,
+        /// Whether to write the pending bytes first.
+        linger: bool,
+        /// Whether to close with an RST, for a connection from which nothing was ever read.
+        abort: bool,
+    },
+    /// Pauses or resumes reading from a connection.
+    Read {
+        /// The connection to pause or resume.
+        conn: ConnId,
+        /// Whether to read.
+        on: bool,
+    },
+    /// Runs a job on the handler pool. Answered with [`Input::Ran`]. Cheap jobs are run inline instead.
+    Run(Job),
+    /// Passes proposals to the consensus thread, waiting at most 30 s for space.
+    Propose(Vec<Proposal>),
+    /// Performs I/O that concerns other servers.
+    Cluster(ClusterOutput),
+    /// Loads the keys on disk, and generates one if there is none or `fresh` is set. Answered with [`Input::Keys`].
+    MakeSigningKey {
+        /// ID of the key to sign and encrypt with, instead of the first one found.
+        key_id: Option<String>,
+        /// Whether to generate a new key in any case.
+        fresh: bool,
+    },
+    /// Renames the file of a deleted key, so that it is not used for encryption or decryption after the next start.
+    ForgetKey {
+        /// ID of the deleted key.
+        key_id: String,
+    },
+    /// Writes a line to the audit log.
+    Audit(String),
+    /// Scans the backup directory or takes a backup. Answered with [`Input::BackedUp`].
+    Backup(BackupWish),
+    /// Reloads the configuration, as SIGHUP does.
+    Reload,
+    /// Begins a graceful shutdown, as SIGTERM does. Answered with [`Input::Stop`].
+    Stop,
+    /// Writes a line to the log.
+    Log {
+        /// Severity of the line.
+        level: Level,
+        /// The log target, such as `holdfast::server`.
+        target: &'static str,
+        /// The line.
+        text: String,
+    },
+    /// Subscribes to log lines of this level and above, as [`Input::LogLine`]. `None` unsubscribes.
+    Monitor(Option<Level>),
+    /// Stops accepting connections on all listeners.
+    StopAccepting,
+    /// Sends a changed status text to the service manager (`STATUS=`).
+    Status(String),
+    /// Reports that requests can be served (`READY=1`). Emitted once.
+    Ready,
+    /// Stops the threads and exits, with status 0 after a requested shutdown and 3 after a fatal error.
+    Exit {
+        /// The exit status.
+        status: u8,
+    },
+}
+
+/// Cluster metadata that a server stores outside the Raft log, in its own file in the data directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterFile {
+    /// ID of the server's cluster; empty until it belongs to one.
+    pub cluster_id: String,
+    /// Sorted IDs of the servers with which this one has committed to bootstrap; empty until it has.
+    pub founders: Vec<String>,
+    /// IDs and addresses of servers reached before, for finding them after a restart.
+    pub known: Vec<(String, String)>,
+}
+
+/// Returns the ID of the cluster that `founders` bootstrap: a UUID derived from their IDs, independent of their order.
+pub fn cluster_id_of(founders: &[String]) -> String {
+    let mut sorted: Vec<&str> = founders.iter().map(String::as_str).collect();
+    sorted.sort_unstable();
+    let hash = ring::digest::digest(&ring::digest::SHA256, sorted.join("\n").as_bytes());
+    let digits = hex::encode(&hash.as_ref()[..16]);
+    [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
+}

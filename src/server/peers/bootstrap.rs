@@ -1,0 +1,298 @@
+//! Cluster bootstrap: `bootstrap_expect` servers with empty disks agree on a set of founders.
+//!
+//! Each server promises to bootstrap with one set, and persists the promise before announcing it. A group is
+//! bootstrapped only when all its founders have promised exactly that set, so of two overlapping sets at most one
+//! succeeds. The configuration rules out disjoint sets: [`is_majority`].
+//!
+//! Servers that cannot all reach each other may promise overlapping sets and would then wait forever. A promise may
+//! therefore be replaced, but only by a smaller set in ID order, and only after one of its own founders has announced a
+//! smaller set. That founder can never announce the old set again, so nobody can bootstrap it any more.
+//!
+//! **Invariants:** everything announced in a hello is on disk; a server's promised set only ever gets smaller.
+
+use crate::base::id::ReplicaId;
+use crate::server::io::{ClusterFile, cluster_id_of};
+
+use super::table::Book;
+
+/// Whether `bootstrap_expect` is more than half of the `servers` that the configuration names.
+pub(super) fn is_majority(bootstrap_expect: u64, servers: usize) -> bool {
+    bootstrap_expect * 2 > servers as u64
+}
+
+/// The contents of the replica's disk at startup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Disk {
+    /// Not reported yet.
+    Unread,
+    /// The replica belongs to no group.
+    Empty,
+    /// The replica belongs to a group.
+    Group,
+}
+
+/// The state of cluster bootstrap.
+#[derive(Debug)]
+pub(super) struct Founding {
+    expect: u64,
+    own_id: String,
+    /// The cluster file as it is on disk. Only this version may be announced.
+    kept: ClusterFile,
+    /// The cluster file being written, if any.
+    keeping: Option<ClusterFile>,
+    disk: Disk,
+    /// Whether this process has bootstrapped the group.
+    founded: bool,
+    /// Whether the configuration allows this server to bootstrap.
+    allowed: bool,
+}
+
+/// The next step of bootstrap.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Log the line and persist the file, then call [`Founding::kept`].
+    Keep(ClusterFile, String),
+    /// Bootstrap the group with these voters.
+    Found(Vec<ReplicaId>),
+}
+
+impl Founding {
+    pub(super) fn new(expect: u64, own_id: &str, kept: ClusterFile, allowed: bool) -> Founding {
+        let mut kept = kept;
+        // A server that bootstraps alone needs no promise; the cluster ID derives from its own ID.
+        if expect == 1 && kept.cluster_id.is_empty() {
+            kept.cluster_id = cluster_id_of(&[own_id.to_owned()]);
+        }
+        let own_id = own_id.to_owned();
+        Founding { expect, own_id, kept, keeping: None, disk: Disk::Unread, founded: false, allowed }
+    }
+
+    /// Returns the ID of this server's cluster, or an empty string if it has none.
+    pub(super) fn cluster_id(&self) -> &str {
+        &self.kept.cluster_id
+    }
+
+    /// Returns the set of founders that this server has promised.
+    pub(super) fn founders(&self) -> &[String] {
+        &self.kept.founders
+    }
+
+    /// Whether it still waits to become part of a cluster.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.kept.cluster_id.is_empty()
+    }
+
+    /// Returns the number of servers needed to bootstrap.
+    pub(super) fn expect(&self) -> u64 {
+        self.expect
+    }
+
+    /// Records the voters that the replica reports. The first report comes at startup.
+    pub(super) fn on_members(&mut self, voters: &[ReplicaId], own: ReplicaId) {
+        if voters.is_empty() {
+            if self.disk == Disk::Unread {
+                self.disk = Disk::Empty;
+            }
+            return;
+        }
+        self.disk = Disk::Group;
+        if self.kept.cluster_id.is_empty() && self.keeping.is_none() {
+            // The log was written but the cluster file was not, or the server bootstrapped alone.
+            if !self.kept.founders.is_empty() {
+                self.kept.cluster_id = cluster_id_of(&self.kept.founders);
+            } else if voters == [own] {
+                self.kept.cluster_id = cluster_id_of(std::slice::from_ref(&self.own_id));
+            }
+        }
+    }
+
+    /// Records that the pending cluster file is on disk.
+    pub(super) fn kept(&mut self) {
+        if let Some(kept) = self.keeping.take() {
+            self.kept = kept;
+        }
+    }
+
+    /// Returns a cluster file that lists the `known` servers, to persist for the next start. Returns `None` if the list
+    /// is unchanged or a write is in progress.
+    pub(super) fn remember(&mut self, known: Vec<(String, String)>) -> Option<ClusterFile> {
+        if self.keeping.is_some() || self.kept.known == known {
+            return None;
+        }
+        let file = ClusterFile { known, ..self.kept.clone() };
+        self.keeping = Some(file.clone());
+        Some(file)
+    }
+
+    /// Returns the next step, if any. `is_linked` says whether a server is currently reachable.
+    pub(super) fn step(&mut self, book: &Book, is_linked: impl Fn(&str) -> bool) -> Option<Step> {
+        if self.keeping.is_some() {
+            return None;
+        }
+        if !self.kept.cluster_id.is_empty() {
+            return self.found(book);
+        }
+        if self.disk == Disk::Unread {
+            return None;
+        }
+        if let Some(step) = self.take_over(book) {
+            return Some(step);
+        }
+        if self.disk != Disk::Empty || !self.allowed {
+            return None;
+        }
+        if self.kept.founders.is_empty() {
+            return self.promise(book, is_linked);
+        }
+        self.conclude(book).or_else(|| self.give_way(book))
+    }
+
+    fn keep(&mut self, file: ClusterFile, line: String) -> Option<Step> {
+        self.keeping = Some(file.clone());
+        Some(Step::Keep(file, line))
+    }
+
+    /// Returns the step that bootstraps the group, once the founders have agreed and this replica is still empty.
+    fn found(&mut self, book: &Book) -> Option<Step> {
+        let founders = &self.kept.founders;
+        let is_founder = founders.contains(&self.own_id) && self.kept.cluster_id == cluster_id_of(founders);
+        if self.founded || self.disk != Disk::Empty || !is_founder {
+            return None;
+        }
+        let own = book.own();
+        let replica = |id: &String| match *id == own.id {
+            true => Some(own.replica),
+            false => book.peer(id).map(|peer| peer.server.replica),
+        };
+        let mut voters: Vec<ReplicaId> =
+            founders.iter().map(replica).collect::<Option<Vec<u64>>>()?.into_iter().map(ReplicaId).collect();
+        voters.sort_unstable();
+        self.founded = true;
+        Some(Step::Found(voters))
+    }
+
+    /// Joins the cluster of another server, unless this server has promised a different group that may still form.
+    fn take_over(&mut self, book: &Book) -> Option<Step> {
+        let told = book.peers().filter_map(|(id, peer)| Some((id, peer.told.as_ref()?)));
+        let mut clusters = told.filter(|(_, told)| !told.cluster_id.is_empty() && !told.removed);
+        let promised = !self.kept.founders.is_empty();
+        let own_cluster = promised.then(|| cluster_id_of(&self.kept.founders));
+        let is_void = self.is_void(book);
+        let fits = |cluster: &str| own_cluster.as_deref().is_none_or(|own| own == cluster || is_void);
+        let (from, told) = clusters.find(|(_, told)| fits(&told.cluster_id))?;
+        let cluster_id = told.cluster_id.clone();
+        let line = format!("joining the cluster of another server: cluster_id={cluster_id} server={from}");
+        let founders = if own_cluster.as_ref() == Some(&cluster_id) { self.kept.founders.clone() } else { Vec::new() };
+        let file = ClusterFile { cluster_id, founders, known: self.kept.known.clone() };
+        self.keep(file, line)
+    }
+
+    /// Whether the promised group can never form, because one of its founders belongs to another cluster or has
+    /// promised a smaller set.
+    fn is_void(&self, book: &Book) -> bool {
+        let own = cluster_id_of(&self.kept.founders);
+        self.kept.founders.iter().filter_map(|id| book.peer(id)?.told.as_ref()).any(|told| {
+            let gave_way = !told.founders.is_empty() && told.founders < self.kept.founders;
+            gave_way || !told.cluster_id.is_empty() && told.cluster_id != own
+        })
+    }
+
+    /// Whether a server has no cluster yet and has the same `bootstrap_expect` as this one.
+    fn fits(&self, book: &Book, id: &str) -> bool {
+        let told = book.peer(id).and_then(|peer| peer.told.as_ref());
+        told.is_some_and(|told| told.cluster_id.is_empty() && told.bootstrap_expect == self.expect)
+    }
+
+    /// Returns the smallest set that includes this server and that another server has promised.
+    fn proposed<'a>(&self, book: &'a Book) -> Option<&'a Vec<String>> {
+        let expect = usize::try_from(self.expect).ok()?;
+        let proposed = book.peers().filter(|(id, _)| self.fits(book, id)).filter_map(|(id, peer)| {
+            let founders = &peer.told.as_ref()?.founders;
+            let whole = founders.len() == expect && founders.is_sorted_by(|a, b| a < b);
+            (whole && founders.contains(&self.own_id) && founders.contains(id)).then_some(founders)
+        });
+        proposed.min()
+    }
+
+    /// Replaces the promise with a smaller set, once the promised group can never form.
+    fn give_way(&mut self, book: &Book) -> Option<Step> {
+        let smaller = self.proposed(book).filter(|founders| **founders < self.kept.founders && self.is_void(book))?;
+        let line = format!("founding a cluster together with others instead: servers={}", smaller.join(","));
+        let file = ClusterFile { founders: smaller.clone(), ..self.kept.clone() };
+        self.keep(file, line)
+    }
+
+    /// Makes the first promise: the set that another server proposed or, if enough servers are linked and this one has
+    /// the lowest ID, the servers with the lowest IDs.
+    fn promise(&mut self, book: &Book, is_linked: impl Fn(&str) -> bool) -> Option<Step> {
+        let expect = usize::try_from(self.expect).ok()?;
+        let founders = match self.proposed(book) {
+            Some(founders) => founders.clone(),
+            None => {
+                let linked = |id: &&String| self.fits(book, id) && is_linked(id);
+                let others = book.peers().map(|(id, _)| id).filter(linked).cloned();
+                let mut unfounded: Vec<String> = others.chain([self.own_id.clone()]).collect();
+                unfounded.sort();
+                if unfounded.len() < expect || unfounded.first() != Some(&self.own_id) {
+                    return None;
+                }
+                unfounded.truncate(expect);
+                unfounded
+            }
+        };
+        let line = format!("founding a cluster together with: servers={}", founders.join(","));
+        let file = ClusterFile { founders, ..self.kept.clone() };
+        self.keep(file, line)
+    }
+
+    /// Assigns the cluster ID once all founders have promised the same set.
+    fn conclude(&mut self, book: &Book) -> Option<Step> {
+        let agreed = |id: &String| {
+            *id == self.own_id
+                || book
+                    .peer(id)
+                    .and_then(|peer| peer.told.as_ref())
+                    .is_some_and(|told| told.founders == self.kept.founders)
+        };
+        if !self.kept.founders.iter().all(agreed) {
+            return None;
+        }
+        let cluster_id = cluster_id_of(&self.kept.founders);
+        let line = format!("all founders agree: cluster_id={cluster_id}");
+        self.keep(ClusterFile { cluster_id, ..self.kept.clone() }, line)
+    }
+
+    /// Returns a message that tells operators what bootstrap is waiting for.
+    pub(super) fn missing(&self, book: &Book) -> String {
+        let name = |id: &str| match book.peer(id) {
+            Some(peer) => peer.server.name.clone(),
+            None => id.to_owned(),
+        };
+        if !self.allowed {
+            return "bootstrap_expect is not more than half of the servers that join names: nothing is founded; set it to \
+                    how many of them found the cluster, alike on all"
+                .to_owned();
+        }
+        if self.kept.founders.is_empty() {
+            let known: Vec<&str> = book
+                .peers()
+                .filter(|(_, peer)| peer.told.is_some())
+                .map(|(_, peer)| peer.server.name.as_str())
+                .collect();
+            return format!("waiting for {} servers, know {}: {}", self.expect, known.len() + 1, known.join(","));
+        }
+        let agreed = |id: &&String| {
+            **id != self.own_id
+                && book
+                    .peer(id)
+                    .and_then(|peer| peer.told.as_ref())
+                    .is_none_or(|told| told.founders != self.kept.founders)
+        };
+        let silent: Vec<String> = self.kept.founders.iter().filter(agreed).map(|id| name(id)).collect();
+        format!(
+            "waiting for founders that have not agreed: {}; one that is lost for good, or began anew with an empty data \
+             folder, never will: then stop all of them, empty their data folders and start them together",
+            silent.join(",")
+        )
+    }
+}

@@ -1,0 +1,5 @@
+//! The parts that only a relay uses: server discovery, local calls and upstream sessions for its nodes.
+
+pub(super) mod calls;
+pub(super) mod discovery;
+pub(super) mod node_sessions;

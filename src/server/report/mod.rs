@@ -1,0 +1,5 @@
+//! Reports about this server for operators: statistics, the systemd status line and policy warnings.
+
+pub(super) mod old_policies;
+pub(super) mod stats;
+pub(super) mod status;

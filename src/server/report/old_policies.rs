@@ -1,0 +1,99 @@
+//! Warns about stored ACL policies that current validation would refuse.
+//!
+//! They stay in effect as far as they can be parsed. Each is logged once, and `holdfast acl policy list` marks them.
+
+use std::collections::BTreeSet;
+
+use log::Level;
+
+use crate::base::id::Index;
+use crate::state::State;
+
+use crate::server::outputs::Voice;
+
+/// Maximum number of policies logged by one check, one line each.
+const TOLD_MAX: usize = 20;
+
+/// The progress of the check for outdated policies.
+#[derive(Debug, Default)]
+pub(in crate::server) struct OldPolicies {
+    /// Index of the policy table at the last check.
+    looked_at: Option<Index>,
+    /// Names and modify indexes of the policies already reported.
+    told: BTreeSet<(String, u64)>,
+}
+
+impl OldPolicies {
+    /// Checks the policies if any has changed, and logs those not yet reported.
+    pub(in crate::server) fn look(&mut self, state: &State, voice: &mut Voice) {
+        let index = state.policies_index();
+        if self.looked_at.replace(index) == Some(index) {
+            return;
+        }
+        let old = state.policies_from("").filter_map(|policy| {
+            let key = (policy.body.name.clone(), policy.body.modify_index);
+            Some((key, policy.rules.refused()?.to_owned()))
+        });
+        let (mut old, mut left_out) = (old.collect::<Vec<_>>(), 0);
+        let told = std::mem::replace(&mut self.told, old.iter().map(|(key, _)| key.clone()).collect());
+        old.retain(|(key, _)| !told.contains(key));
+        if old.len() > TOLD_MAX {
+            left_out = old.len() - TOLD_MAX;
+            old.truncate(TOLD_MAX);
+        }
+        for ((name, _), why) in old {
+            let text = format!("a stored policy would be refused if it were written now: name={name:?} error={why:?}");
+            voice.log(Level::Warn, text);
+        }
+        if left_out > 0 {
+            let text = format!("more such policies, see \"holdfast acl policy list\": left_out={left_out}");
+            voice.log(Level::Warn, text);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::server::tests::rig::Rig;
+    use crate::wire::body::acl::AclPolicy;
+    use crate::wire::entry::Command;
+
+    /// Stores policies without validating them.
+    fn store(rig: &mut Rig, policies: &[(&str, &str)]) {
+        let policy = |(name, rules): &(&str, &str)| AclPolicy {
+            name: (*name).to_owned(),
+            rules: (*rules).to_owned(),
+            ..AclPolicy::default()
+        };
+        rig.apply(Command::AclUpsertPolicies { policies: policies.iter().map(policy).collect() });
+        rig.lead(3);
+    }
+
+    fn told(rig: &mut Rig) -> Vec<String> {
+        let lines = std::mem::take(&mut rig.lines);
+        lines.into_iter().filter(|line| line.contains("polic")).collect()
+    }
+
+    #[test]
+    fn a_policy_that_would_be_refused_now_is_told_of_once() {
+        let mut rig = Rig::new();
+        store(
+            &mut rig,
+            &[("good", "node { policy = \"read\" }"), ("old", "node { policy = \"read\" polcy = \"deny\" }")],
+        );
+        let lines = told(&mut rig);
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        assert!(lines[0].contains("name=\"old\" error=\"line 1: "), "{lines:?}");
+        rig.lead(4);
+        assert_eq!(told(&mut rig), Vec::<String>::new());
+        // It has changed, or another one came: only what is new.
+        store(&mut rig, &[("older", "x {}")]);
+        assert_eq!(told(&mut rig).len(), 1);
+        let names: Vec<String> = (0..100).map(|nth| format!("p{nth}")).collect();
+        let many: Vec<(&str, &str)> = names.iter().map(|name| (name.as_str(), "x {}")).collect();
+        store(&mut rig, &many);
+        let lines = told(&mut rig);
+        assert_eq!(lines.len(), 21);
+        assert!(lines[20].ends_with("left_out=80"), "{}", lines[20]);
+    }
+}

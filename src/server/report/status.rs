@@ -1,0 +1,108 @@
+//! Reports the server's readiness and a one-line status to the init system.
+
+use log::Level;
+
+use crate::base::time::WallTime;
+use crate::forward::route::LeaderView;
+
+use crate::server::context::Reach;
+use crate::server::io::Output;
+
+/// Number of days before a certificate's expiry from which the status line warns of it.
+const CERTIFICATE_WARNING_DAYS: i64 = 30;
+
+/// The inputs to the status line.
+struct Facts<'a> {
+    is_relay: bool,
+    leader: LeaderView,
+    has_leader: bool,
+    region: &'a str,
+    /// The reasons, if any, why writes are refused and why this server must not lead.
+    troubles: [Option<&'a str>; 2],
+    wall: WallTime,
+}
+
+/// The status last reported to the init system, and the details that go into the next.
+#[derive(Debug, Default)]
+pub(in crate::server) struct UnitStatus {
+    is_ready: bool,
+    line: String,
+    /// Description of what the cluster is waiting for in order to bootstrap.
+    waits_for: String,
+    /// File name and expiry time, in seconds since the Unix epoch, of the certificate that expires first.
+    certificate: Option<(String, i64)>,
+}
+
+impl UnitStatus {
+    /// Reports, once, that the server is ready. On a relay, the log line gives the number of `servers`.
+    pub(in crate::server) fn say_ready(&mut self, r: &mut Reach<'_>, servers: usize) {
+        if std::mem::replace(&mut self.is_ready, true) {
+            return;
+        }
+        let state = r.root.load_full();
+        let (nodes, variables) = (state.node_count(), state.var_count());
+        let text = if r.settings.is_relay() {
+            format!("serving requests: servers={servers}")
+        } else {
+            format!("serving requests: nodes={nodes} variables={variables} index={}", state.index())
+        };
+        r.voice.log(Level::Info, text);
+        r.voice.output(Output::Ready);
+    }
+
+    /// Sends the status line to the init system if it has changed.
+    pub(in crate::server) fn say(&mut self, r: &mut Reach<'_>) {
+        let space = r.space.status();
+        let facts = Facts {
+            is_relay: r.settings.is_relay(),
+            leader: r.leader.view(),
+            has_leader: r.leader.known.leader.is_some(),
+            region: &r.settings.region,
+            troubles: [space.as_deref(), r.leader.lax.as_deref()],
+            wall: r.ctx.wall,
+        };
+        if let Some(line) = self.news(&facts) {
+            r.voice.output(Output::Status(line));
+        }
+    }
+
+    /// Records why the cluster has not bootstrapped yet.
+    pub(in crate::server) fn waits_for(&mut self, what: &str) {
+        what.clone_into(&mut self.waits_for);
+    }
+
+    /// Records which of these certificate files expires first.
+    pub(in crate::server) fn note_certificates(&mut self, all: &[(String, i64)]) {
+        self.certificate = all.iter().min_by_key(|(_, ends)| *ends).cloned();
+    }
+
+    /// Builds the status line, and returns it if it has changed.
+    fn news(&mut self, facts: &Facts<'_>) -> Option<String> {
+        let role = match (facts.leader.is_self, facts.leader.ready) {
+            _ if facts.is_relay => "relay",
+            (true, true) => "leader",
+            (true, false) => "leader, catching up",
+            _ if facts.has_leader => "follower",
+            _ => "server without a leader",
+        };
+        let mut line = format!("{role}, region {}", facts.region);
+        if !self.is_ready && !facts.has_leader && !self.waits_for.is_empty() {
+            line.push_str(&format!(", {}", self.waits_for));
+        }
+        for trouble in facts.troubles.iter().flatten() {
+            line.push_str(&format!(", {trouble}"));
+        }
+        if let Some((file, ends)) = &self.certificate {
+            // R8.14: an operator who looks at the unit sees it coming.
+            let days = (ends - facts.wall.unix_seconds()).div_euclid(86_400);
+            if days < CERTIFICATE_WARNING_DAYS {
+                line.push_str(&format!(", certificate {file} ends in {days} days"));
+            }
+        }
+        if line == self.line {
+            return None;
+        }
+        self.line.clone_from(&line);
+        Some(line)
+    }
+}

@@ -1,0 +1,51 @@
+//! The context for the state machines that write to clients: served streams and HTTP responses.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::base::id::{ConnId, Index, StreamId};
+use crate::base::time::{Instant, WallTime};
+use crate::conn::Conn;
+
+use crate::server::conns::Connections;
+use crate::server::conns::http_cache::HttpDesk;
+use crate::server::io::Settings;
+use crate::server::outputs::Voice;
+use crate::server::tasks::restore::Restores;
+
+/// The parts of the server that streams and HTTP responses use, borrowed for one input.
+pub(in crate::server) struct Hands<'a> {
+    pub(in crate::server) now: Instant,
+    pub(in crate::server) wall: WallTime,
+    pub(in crate::server) is_leader: bool,
+    pub(in crate::server) settings: &'a Settings,
+    /// Index of the last entry applied to the state.
+    pub(in crate::server) index: Index,
+    pub(in crate::server) conns: &'a mut Connections,
+    pub(in crate::server) voice: &'a mut Voice,
+    pub(in crate::server) http: &'a mut HttpDesk,
+    pub(in crate::server) restores: &'a mut Restores,
+}
+
+impl Hands<'_> {
+    /// Runs `work` on a connection, whose events are handled later. Returns `None` if the connection is gone.
+    pub(in crate::server) fn with<R>(&mut self, id: ConnId, work: impl FnOnce(Instant, &mut Conn) -> R) -> Option<R> {
+        self.conns.with(self.now, id, work)
+    }
+
+    /// Sends as much of a queue as the stream accepts, and returns the number of bytes sent.
+    pub(super) fn send_queue(&mut self, to: (ConnId, StreamId), queue: &mut VecDeque<(Arc<[u8]>, usize)>) -> usize {
+        let mut total = 0;
+        while let Some((bytes, sent)) = queue.front_mut() {
+            let rest = bytes.get(*sent..).unwrap_or(&[]);
+            let taken = self.with(to.0, |now, c| c.send_bytes(now, to.1, rest)).unwrap_or(0);
+            total += taken;
+            *sent += taken;
+            if *sent < bytes.len() {
+                break;
+            }
+            queue.pop_front();
+        }
+        total
+    }
+}

@@ -1,0 +1,441 @@
+//! The streaming calls being served: event streams, log monitors, uploads, and bridges to a node or another server.
+//!
+//! This module works on the connections directly, and asks the server for everything else through actions.
+
+mod bridge;
+mod close;
+pub(super) mod context;
+pub(crate) mod events;
+pub(super) mod http;
+pub(super) mod http_stream;
+mod monitor;
+mod permissions;
+mod subscribers;
+mod timers;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::Level;
+
+use crate::api::operator::snapshot;
+use crate::api::outcome::{EventFilter, MonitorOptions, StreamOutcome, ToNode};
+use crate::api::{self, StreamingMethod};
+use crate::base::bounded::Queue;
+use crate::base::id::{ConnId, StreamId};
+use crate::base::metric::Id;
+use crate::base::slab::{Key, Slab};
+use crate::base::time::Instant;
+use crate::base::timers::Timers;
+use crate::conn::report::Cause;
+use crate::forward::resumable::{self, Carriage};
+use crate::wire::body::query::route_fields;
+
+use self::context::Hands;
+use self::events::{EventBuffer, Next};
+use self::http_stream::HttpStream;
+use super::conns::Busy;
+use super::io::LogLine;
+use super::tasks::restore::{Restores, UPLOAD_IDLE, Upload};
+
+use self::bridge::Bridge;
+use self::subscribers::Telling;
+
+/// Interval between the heartbeats of an event stream (Nomad `nomad/event_endpoint.go`).
+const EVENT_HEARTBEAT: Duration = Duration::from_secs(30);
+/// Time allowed for this server to catch up with a subscriber that has seen a later index on another server.
+const AHEAD_MAX: Duration = Duration::from_secs(5);
+/// Interval between the heartbeats of a monitor.
+const MONITOR_HEARTBEAT: Duration = Duration::from_secs(1);
+/// Time for which log lines are collected into one batch.
+const MONITOR_BATCH: Duration = Duration::from_millis(200);
+/// Error that ends a subscription and invites the client to resubscribe.
+const SUBSCRIPTION_CLOSED: &str = "subscription closed by server, client should resubscribe";
+/// Maximum number of log lines queued for a slow reader. Further ones are dropped, and their number is reported.
+const MONITOR_LINES: usize = 512;
+
+/// A streaming call being served.
+pub(super) struct Source {
+    conn: ConnId,
+    stream: StreamId,
+    method: &'static StreamingMethod,
+    /// Deadline of the stream's own next task: a heartbeat, a batch of log lines or an upload timeout.
+    due: Option<Instant>,
+    /// Time for which the stream's timer is set: the earlier of `due` and the timeout of a blocked HTTP reader.
+    timer: Option<Instant>,
+    /// Set when its messages are the body of an HTTP reply.
+    http: Option<Box<HttpStream>>,
+    /// Bytes of messages that the peer has no credit for yet.
+    unsent: VecDeque<(Arc<[u8]>, usize)>,
+    /// Number of queued bytes last counted towards the client's unread bytes.
+    counted_bytes: usize,
+    /// Whether the stream closes once its queued messages are sent.
+    ending: bool,
+    /// For an event stream from another server, the state needed to resume it elsewhere.
+    carriage: Option<Box<Carriage>>,
+    /// While the stream is moving to another server: when the move began, and the server that it left.
+    moving: Option<(Instant, Arc<str>)>,
+    /// The request that was authorized, kept for rechecking the caller's permission.
+    granted: Option<Arc<[u8]>>,
+    kind: Kind,
+}
+
+impl Source {
+    fn new(conn: ConnId, stream: StreamId, method: &'static StreamingMethod, kind: Kind) -> Source {
+        let unsent = VecDeque::new();
+        Source {
+            conn,
+            stream,
+            method,
+            due: None,
+            timer: None,
+            http: None,
+            unsent,
+            counted_bytes: 0,
+            ending: false,
+            carriage: None,
+            moving: None,
+            granted: None,
+            kind,
+        }
+    }
+}
+
+enum Kind {
+    /// The header was acknowledged.
+    AwaitsArgument,
+    /// The argument has arrived, and the call waits for its handler or for another server to serve it. Bytes that
+    /// arrive meanwhile are kept in `early`; they earn no credit, so they never exceed one window.
+    Starting { body: Arc<[u8]>, base: u64, early: Vec<u8>, finished: bool },
+    Events {
+        filter: EventFilter,
+        position: u64,
+        seen: u64,
+        /// Index of the state when the subscription began.
+        since: u64,
+        heartbeat_at: Instant,
+    },
+    Monitor {
+        options: MonitorOptions,
+        lines: Queue<Arc<LogLine>>,
+        dropped: u64,
+        send_at: Option<Instant>,
+        heartbeat_at: Instant,
+    },
+    /// An archive is being uploaded and restored.
+    Restore(Upload),
+    /// The call is bridged to a node or another server, over another connection.
+    Bridge(Box<Bridge>),
+}
+
+/// Returns whether a subscriber asks to resume after an entry that the state, at `index`, does not have yet.
+fn is_ahead(filter: &EventFilter, index: u64) -> bool {
+    u64::try_from(filter.index).is_ok_and(|wanted| wanted > index + 1)
+}
+
+/// An action that a served stream asks the server to perform.
+pub(super) enum Act {
+    /// Route the call, whose argument has arrived.
+    Route(Key),
+    /// Search other servers for the call's node, which is not connected here.
+    NoNode(Key, ToNode),
+}
+
+/// All streaming calls that are being served.
+pub(super) struct Sources {
+    by_key: Slab<Source>,
+    timers: Timers<Key>,
+    telling: Telling,
+    /// The buffer that event subscribers read from.
+    pub(super) events: EventBuffer,
+    pub(super) monitor_level: Option<Level>,
+    acts: VecDeque<Act>,
+}
+
+impl Sources {
+    /// Creates an empty table that serves events from this buffer.
+    pub(super) fn new(events: EventBuffer) -> Sources {
+        Sources {
+            by_key: Slab::default(),
+            timers: Timers::default(),
+            telling: Telling::default(),
+            events,
+            monitor_level: None,
+            acts: VecDeque::new(),
+        }
+    }
+
+    /// Returns the next action.
+    pub(super) fn poll_act(&mut self) -> Option<Act> {
+        self.acts.pop_front()
+    }
+
+    /// Returns the earliest timer of any stream.
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.timers.next()
+    }
+
+    pub(super) fn on_streaming(&mut self, h: &mut Hands<'_>, conn: ConnId, stream: StreamId, name: &str) {
+        match api::streaming_method(name) {
+            Ok(method) => {
+                h.voice.metrics.count(Id::StreamingRequest);
+                let key = self.by_key.insert(Source::new(conn, stream, method, Kind::AwaitsArgument));
+                h.conns.set_busy(conn, stream, Some(Busy::Source(key)));
+                h.with(conn, |now, c| c.streaming_ack(now, stream, ""));
+            }
+            Err(unknown) => {
+                h.voice.metrics.count(Id::StreamingRequestError);
+                let text = format!("{}: error={:?}", Cause::StreamingRpc.text(), unknown.0);
+                h.voice.log_limited(h.now, Cause::StreamingRpc, Cause::StreamingRpc.level(), text);
+                h.with(conn, |now, c| c.streaming_ack(now, stream, &unknown.0));
+            }
+        }
+    }
+
+    pub(super) fn on_argument(
+        &mut self,
+        h: &mut Hands<'_>,
+        conn: ConnId,
+        stream: StreamId,
+        body: Box<[u8]>,
+        base: u64,
+    ) {
+        let Some(Busy::Source(key)) = h.conns.busy(conn, stream) else { return };
+        let Some(source) = self.by_key.get_mut(key) else { return };
+        let Kind::AwaitsArgument = source.kind else { return };
+        source.kind = Kind::Starting { body: body.into(), base, early: Vec::new(), finished: false };
+        self.acts.push_back(Act::Route(key));
+    }
+
+    /// Starts serving a stream according to its handler's outcome. `since` is the state's index at that time.
+    pub(super) fn on_outcome(&mut self, h: &mut Hands<'_>, key: Key, outcome: StreamOutcome, since: u64) {
+        let end = self.events.end();
+        let Some(source) = self.by_key.get_mut(key) else { return };
+        let (conn, stream) = (source.conn, source.stream);
+        let (early, finished, is_passed_on, resumes) = match &mut source.kind {
+            Kind::Starting { body, base, early, finished } => {
+                let fields = route_fields(body, *base).unwrap_or_default();
+                source.granted = (!matches!(outcome, StreamOutcome::Refuse(_))).then(|| Arc::clone(body));
+                // Only a server of this region sets the hop flag; relays and other regions are recognized by the caller
+                // note.
+                (std::mem::take(early), *finished, fields.hop || fields.caller.is_some(), resumable::resumes(&fields))
+            }
+            _ => (Vec::new(), false, false, false),
+        };
+        if !matches!(outcome, StreamOutcome::Restore | StreamOutcome::ToNode(_)) && !early.is_empty() {
+            let count = early.len();
+            h.with(conn, |now, c| c.consumed(now, stream, count));
+        }
+        let Some(source) = self.by_key.get_mut(key) else { return };
+        match outcome {
+            StreamOutcome::Refuse(message) => {
+                source.unsent.push_back((message.into(), 0));
+                self.end_after_sending(h, key);
+            }
+            StreamOutcome::Events(filter) => {
+                let (position, gap) = self.events.begin(filter.index);
+                let seen = self.events.index_before(position).unwrap_or_default();
+                let first = match resumes {
+                    true => resumable::beginning(self.events.last_before((position, gap))),
+                    false => events::heartbeat_message(),
+                };
+                source.unsent.push_back((first, 0));
+                if let Some((from, to)) = gap {
+                    h.voice.metrics.count(Id::EventsGap);
+                    source.unsent.push_back((events::gap_message(from, to), 0));
+                }
+                debug_assert!(position <= end);
+                let heartbeat_at = h.now + if is_ahead(&filter, since) { AHEAD_MAX } else { EVENT_HEARTBEAT };
+                source.kind = Kind::Events { filter, position, seen, since, heartbeat_at };
+                self.set_source_timer(key, Some(heartbeat_at));
+                self.pump(h, key);
+            }
+            StreamOutcome::Monitor(options) => {
+                let heartbeat_at = h.now + MONITOR_HEARTBEAT;
+                let lines = Queue::new(MONITOR_LINES);
+                if options.plain && is_passed_on {
+                    // A plain monitor has no heartbeats, so tell the forwarder that the stream has begun.
+                    source.unsent.push_back((monitor::begun(), 0));
+                }
+                source.kind = Kind::Monitor { options, lines, dropped: 0, send_at: None, heartbeat_at };
+                self.set_source_timer(key, Some(heartbeat_at));
+                self.update_monitor_level(h);
+                self.begin_reply(h, key);
+                self.pump(h, key);
+            }
+            StreamOutcome::ToNode(to_node) => self.bridge(h, key, &to_node, early),
+            StreamOutcome::Send(messages) => {
+                h.voice.metrics.count(Id::SnapshotSaved);
+                source.unsent.extend(messages.into_iter().map(|message| (message, 0)));
+                self.end_after_sending(h, key);
+            }
+            StreamOutcome::Restore => {
+                let max_frame = source.http.is_none().then_some(h.settings.conn.max_message_bytes);
+                source.kind = Kind::Restore(Upload::new(max_frame));
+                if let Err((code, text)) = h.restores.begin(key, h.is_leader) {
+                    return self.send_last(h, key, snapshot::response(code, &text).into());
+                }
+                self.set_source_timer(key, Some(h.now + UPLOAD_IDLE));
+                h.with(conn, |now, c| c.http_continue(now));
+                self.take_upload(h, key, &early);
+                if finished {
+                    self.on_finished(h, conn, stream);
+                }
+            }
+        }
+    }
+
+    // Uploads.
+
+    /// Runs `work` on a stream's upload, if it has one.
+    fn upload(&mut self, h: &mut Hands<'_>, key: Key, work: impl FnOnce(&mut Restores, &mut Upload)) {
+        if let Some(Source { kind: Kind::Restore(upload), .. }) = self.by_key.get_mut(key) {
+            work(h.restores, upload);
+        }
+    }
+
+    /// Consumes bytes of an upload, and grants the sender credit for as many.
+    fn take_upload(&mut self, h: &mut Hands<'_>, key: Key, bytes: &[u8]) {
+        self.upload(h, key, |restores, upload| restores.on_bytes(key, upload, bytes));
+        let Some(source) = self.by_key.get(key) else { return };
+        let (conn, stream) = (source.conn, source.stream);
+        let idle = !source.ending && !h.restores.is_running(key);
+        self.set_source_timer(key, idle.then(|| h.now + UPLOAD_IDLE));
+        h.with(conn, |now, c| c.consumed(now, stream, bytes.len()));
+    }
+
+    /// Sends a stream's last message.
+    pub(super) fn send_last(&mut self, h: &mut Hands<'_>, key: Key, message: Arc<[u8]>) {
+        if let Some(source) = self.by_key.get_mut(key) {
+            source.unsent.push_back((message, 0));
+        }
+        self.end_after_sending(h, key);
+    }
+
+    /// Ends a stream with an error, in the wrapper of its method.
+    pub(super) fn refuse(&mut self, h: &mut Hands<'_>, key: Key, text: &str) {
+        let Some(source) = self.by_key.get_mut(key) else { return };
+        if let Some((since, from)) = source.moving.take() {
+            h.voice.metrics.count(Id::Migrations);
+            h.voice.metrics.count(Id::MigrationsLost);
+            h.voice.metrics.observe(Id::MigrationTime, "failure", h.now.since(since));
+            let line = bridge::told_move(h, source, since, &from);
+            h.voice.log(Level::Warn, format!("transfer failed: connection closed: {line} error={text:?}"));
+        }
+        let message = api::stream_error(source.method.name, text);
+        self.send_last(h, key, message.into());
+    }
+
+    pub(super) fn on_bytes(&mut self, h: &mut Hands<'_>, conn: ConnId, stream: StreamId, bytes: Vec<u8>) {
+        let Some(Busy::Source(key)) = h.conns.busy(conn, stream) else { return };
+        let Some(source) = self.by_key.get_mut(key) else { return };
+        let from_node = (source.conn, source.stream) != (conn, stream);
+        match &mut source.kind {
+            Kind::Bridge(_) => self.on_bridge_bytes(h, key, from_node, bytes),
+            Kind::Starting { early, .. } => early.extend(bytes),
+            Kind::Restore(_) => self.take_upload(h, key, &bytes),
+            // Nothing is expected from the caller of the other kinds; what comes is dropped.
+            _ => {
+                let count = bytes.len();
+                h.with(conn, |now, c| c.consumed(now, stream, count));
+            }
+        }
+    }
+
+    // Sending to the caller.
+
+    /// Sends a stream's pending data, as far as flow control allows.
+    fn pump(&mut self, h: &mut Hands<'_>, key: Key) {
+        loop {
+            let Some(source) = self.by_key.get_mut(key) else { return };
+            let to = (source.conn, source.stream);
+            let mut unsent = std::mem::take(&mut source.unsent);
+            let mut http = source.http.take();
+            let (sent, over) = match &mut http {
+                Some(http) => self.send_unwrapped(h, to.0, http, &mut unsent),
+                None => (h.send_queue(to, &mut unsent), false),
+            };
+            let Some(source) = self.by_key.get_mut(key) else { return };
+            let blocked = !unsent.is_empty() || http.as_ref().is_some_and(|http| !http.out.is_empty());
+            let queues = unsent.iter().chain(http.iter().flat_map(|http| &http.out));
+            let unsent_bytes = queues.map(|(bytes, sent)| bytes.len() - sent).sum();
+            let before = std::mem::replace(&mut source.counted_bytes, unsent_bytes);
+            (source.unsent, source.http) = (unsent, http);
+            h.conns.count_source_bytes(to.0, before, unsent_bytes);
+            if over {
+                return self.drop_source(h, key);
+            }
+            self.set_timer(key);
+            let Some(source) = self.by_key.get_mut(key) else { return };
+            if source.ending {
+                if !blocked {
+                    self.close_source(h, key);
+                }
+                return;
+            }
+            match &mut source.kind {
+                Kind::Bridge(bridge) => {
+                    let (conn, stream) = bridge.to;
+                    let credit = match &source.carriage {
+                        None => sent,
+                        Some(carriage) => bridge.passed_on(unsent_bytes + carriage.held()),
+                    };
+                    if credit > 0 {
+                        h.with(conn, |now, c| c.consumed(now, stream, credit));
+                    }
+                    return;
+                }
+                Kind::Events { filter, position, seen, .. } if !blocked => {
+                    let message = match self.events.next(*position, *seen, filter) {
+                        Next::Nothing => return,
+                        Next::Skipped(to) => {
+                            *position = to;
+                            continue;
+                        }
+                        Next::Message(message, to) => {
+                            *position = to;
+                            *seen = self.events.index_before(to).unwrap_or(*seen);
+                            message
+                        }
+                        Next::Gap { from, to, position: first } => {
+                            (*position, *seen) = (first, to);
+                            h.voice.metrics.count(Id::EventsGap);
+                            events::gap_message(from, to)
+                        }
+                    };
+                    source.unsent.push_back((message, 0));
+                }
+                _ => return,
+            }
+        }
+    }
+
+    pub(super) fn on_writable(&mut self, h: &mut Hands<'_>, conn: ConnId, stream: StreamId) {
+        let Some(Busy::Source(key)) = h.conns.busy(conn, stream) else { return };
+        let Some(source) = self.by_key.get(key) else { return };
+        if (source.conn, source.stream) == (conn, stream) {
+            self.pump(h, key);
+        } else {
+            self.pump_to_node(h, key);
+        }
+    }
+
+    /// Returns the offset of a streaming call's argument in its stream, for the decoder's error messages.
+    pub(super) fn base_of(&self, key: Key) -> u64 {
+        match self.by_key.get(key).map(|source| &source.kind) {
+            Some(Kind::Starting { base, .. }) => *base,
+            _ => 0,
+        }
+    }
+
+    /// Returns the connection, transport name, method and argument of a stream that is still starting.
+    pub(super) fn starting(&self, key: Key) -> Option<(ConnId, &'static str, &'static StreamingMethod, Arc<[u8]>)> {
+        let source = self.by_key.get(key)?;
+        let via = if source.http.is_some() { "http" } else { "rpc" };
+        match &source.kind {
+            Kind::Starting { body, .. } => Some((source.conn, via, source.method, Arc::clone(body))),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,452 @@
+//! The table of calls in progress, with the current step and the deadline of each.
+//!
+//! **Invariant:** a call has a timer exactly while its step has a pending deadline, and is in the held set exactly
+//! while it waits for a leader. The table maintains both whenever a call changes its step.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::api::http::View;
+use crate::api::outcome::Finish;
+use crate::base::id::{CallId, ConnId, Index, StreamId};
+use crate::base::slab::Slab;
+use crate::base::time::Instant;
+use crate::base::timers::Timers;
+use crate::forward::outbound::Ticket;
+use crate::forward::retry_budget::Tries;
+use crate::state::ApplyResult;
+use crate::state::var::VarOutcome;
+use crate::wire::body::query::{RouteFields, route_fields};
+use crate::wire::body::session::WriteStamp;
+
+use super::parked::{Query, Seat};
+
+/// The connection that a call arrived on, with the details needed to reply.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::server) enum Origin {
+    Rpc { conn: ConnId, stream: StreamId, seq: u64 },
+    Http { conn: ConnId, view: View },
+}
+
+/// A call that has not been answered yet.
+pub(in crate::server) struct Call {
+    pub(in crate::server) origin: Origin,
+    pub(in crate::server) phase: Phase,
+}
+
+/// The state of a call. The parked form is kept small, because very many calls may be parked.
+pub(in crate::server) enum Phase {
+    Active(Box<Active>),
+    Parked { place: Seat, deadline: Instant },
+}
+
+/// A call that is being processed, as opposed to parked.
+pub(in crate::server) struct Active {
+    pub(in crate::server) query: Query,
+    pub(in crate::server) fields: RouteFields,
+    pub(in crate::server) since: Instant,
+    pub(in crate::server) last_run: bool,
+    step: Step,
+    /// The lock that the call is queued for, if any.
+    pub(in crate::server) turn: Option<Box<Turn>>,
+    /// Index of the state that the handler's last run saw.
+    pub(in crate::server) decided_at: u64,
+    /// Outcome of the call's log entry, for the audit log.
+    pub(in crate::server) written: Option<Written>,
+    /// Budget that limits how long the call is held and retried.
+    pub(in crate::server) tries: Tries,
+    /// Deadline of a blocking query, once it has been fixed.
+    pub(in crate::server) until: Option<Instant>,
+    /// Whether another server answered the call.
+    pub(in crate::server) carried: bool,
+    /// Whether this replica caught up with the leader after the call arrived.
+    pub(in crate::server) caught_up: bool,
+    /// Time at which the call began to wait for a missing key of the key ring.
+    pub(in crate::server) keyless_since: Option<Instant>,
+    /// Session ID and sequence number of a write, from the caller's session or from one of this server's own.
+    pub(in crate::server) stamp: Option<Arc<WriteStamp>>,
+    /// Whether an earlier attempt may have been applied.
+    pub(in crate::server) unsure: bool,
+}
+
+impl Active {
+    /// Returns the call's current step.
+    pub(in crate::server) fn step(&self) -> &Step {
+        &self.step
+    }
+
+    /// Takes the continuation of a proposed write once the write is resolved. The call's step is then only a
+    /// placeholder until it enters another.
+    pub(in crate::server) fn take_finish(&mut self) -> Option<Finish> {
+        match std::mem::replace(&mut self.step, Step::Running { seen: 0 }) {
+            Step::Proposing(finish) => Some(finish),
+            other => {
+                self.step = other;
+                None
+            }
+        }
+    }
+
+    /// Returns the forwarding state, if the call is being forwarded. Change its deadline only with [`Calls::put_off`].
+    pub(in crate::server) fn elsewhere(&mut self) -> Option<&mut Elsewhere> {
+        match &mut self.step {
+            Step::Elsewhere(elsewhere) => Some(elsewhere),
+            _ => None,
+        }
+    }
+
+    fn new(since: Instant, query: Query, fields: RouteFields) -> Active {
+        let step = Step::Running { seen: 0 };
+        let stamp = fields.stamp.clone().filter(|_| query.method.takes_stamp());
+        Active {
+            query,
+            fields,
+            since,
+            last_run: false,
+            step,
+            turn: None,
+            decided_at: 0,
+            written: None,
+            tries: Tries::new(since),
+            until: None,
+            carried: false,
+            caught_up: false,
+            keyless_since: None,
+            stamp,
+            unsure: false,
+        }
+    }
+}
+
+/// The current step of an active call.
+pub(in crate::server) enum Step {
+    /// Running in a handler, which sees every change up to index `seen`.
+    Running { seen: u64 },
+    /// Waiting for a leader.
+    Held { next: Instant },
+    /// Waiting for this replica to catch up with the leader.
+    CatchingUp { deadline: Instant },
+    /// Forwarded to another server, or waiting for a connection to it.
+    Elsewhere(Box<Elsewhere>),
+    /// Waiting to learn which server a node is connected to.
+    Asking { ask: u64 },
+    /// Waiting for its entry to be applied.
+    Proposing(Finish),
+    /// Waiting in the queue of a lock.
+    Queued { deadline: Instant },
+    /// Waiting for a key to be on disk, and then in the log.
+    MakingKey,
+    /// Waiting for a node.
+    AtNode { ticket: Ticket, deadline: Instant },
+}
+
+/// The state of a call that is forwarded to another server, or waits for a connection to it.
+pub(in crate::server) struct Elsewhere {
+    pub(in crate::server) ticket: Ticket,
+    pub(in crate::server) since: Instant,
+    pub(in crate::server) to: Arc<str>,
+    pub(in crate::server) toward: Toward,
+    pub(in crate::server) deadline: Instant,
+}
+
+/// The kind of server that a call is forwarded to.
+pub(in crate::server) enum Toward {
+    /// The leader.
+    Leader,
+    /// Any server of this region. `rest` holds the remaining candidates.
+    Any { rest: Vec<Arc<str>> },
+    /// A server of the requested region. `rest` holds the remaining candidates, `causes` the errors of those tried.
+    Region { rest: Vec<Arc<str>>, causes: Vec<String> },
+    /// The server that the target node is connected to.
+    Node { no_path: String },
+}
+
+/// The namespace and path of a lock's variable.
+pub(in crate::server) type LockPlace = (Arc<str>, Arc<str>);
+
+/// The lock that a call is queued for, and its deadline. Kept while the call's handler runs again.
+#[derive(Clone, Debug)]
+pub(in crate::server) struct Turn {
+    pub(in crate::server) place: LockPlace,
+    pub(in crate::server) deadline: Instant,
+}
+
+/// The outcome of a call's log entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) struct Written {
+    pub(in crate::server) index: u64,
+    pub(in crate::server) conflict: bool,
+}
+
+impl Written {
+    /// Returns the outcome of an entry that changed the cluster rather than the state.
+    pub(in crate::server) fn at(index: Index) -> Written {
+        Written { index: index.0, conflict: false }
+    }
+
+    pub(in crate::server) fn of(index: Index, result: &ApplyResult) -> Written {
+        let conflict = match result {
+            ApplyResult::NoMatch => true,
+            ApplyResult::Vars(outcomes) => outcomes.iter().any(|one| matches!(one, VarOutcome::Conflict(_))),
+            _ => false,
+        };
+        Written { index: index.0, conflict }
+    }
+}
+
+impl Call {
+    fn deadline(&self) -> Option<Instant> {
+        match &self.phase {
+            Phase::Parked { deadline, .. } => Some(*deadline),
+            Phase::Active(active) => match &active.step {
+                Step::Held { next } => Some(*next),
+                Step::CatchingUp { deadline } | Step::Queued { deadline } | Step::AtNode { deadline, .. } => {
+                    Some(*deadline)
+                }
+                Step::Elsewhere(elsewhere) => Some(elsewhere.deadline),
+                Step::Running { .. } | Step::Asking { .. } | Step::Proposing(_) | Step::MakingKey => None,
+            },
+        }
+    }
+
+    fn is_held(&self) -> bool {
+        matches!(&self.phase, Phase::Active(active) if matches!(active.step, Step::Held { .. }))
+    }
+}
+
+/// The kind of wait whose deadline has passed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum Due {
+    /// A blocking query's wait for a change.
+    Parked,
+    /// A wait for a leader, or for this replica to catch up.
+    Held,
+    /// A wait in the queue of a lock.
+    Queued,
+    /// A wait for a node's reply.
+    AtNode,
+    /// A wait for another server's reply.
+    Elsewhere,
+}
+
+/// The table of calls in progress.
+#[derive(Default)]
+pub(in crate::server) struct Calls {
+    table: Slab<Call>,
+    timers: Timers<CallId>,
+    held: BTreeSet<CallId>,
+}
+
+impl Calls {
+    /// Adds a call, which must be routed next.
+    pub(in crate::server) fn begin(
+        &mut self,
+        now: Instant,
+        origin: Origin,
+        query: Query,
+        fields: RouteFields,
+    ) -> CallId {
+        let active = Active::new(now, query, fields);
+        CallId(self.table.insert(Call { origin, phase: Phase::Active(Box::new(active)) }))
+    }
+
+    pub(in crate::server) fn get(&self, id: CallId) -> Option<&Call> {
+        self.table.get(id.0)
+    }
+
+    pub(in crate::server) fn len(&self) -> usize {
+        self.table.len()
+    }
+
+    pub(in crate::server) fn held(&self) -> usize {
+        self.held.len()
+    }
+
+    pub(in crate::server) fn ids(&self) -> impl Iterator<Item = CallId> + use<> {
+        self.table.keys().into_iter().map(CallId)
+    }
+
+    /// Returns the call if it is active, or `None` if it is parked or gone.
+    pub(in crate::server) fn active(&mut self, id: CallId) -> Option<&mut Active> {
+        match self.table.get_mut(id.0).map(|call| &mut call.phase) {
+            Some(Phase::Active(active)) => Some(active),
+            _ => None,
+        }
+    }
+
+    /// Applies `change` to a call, then updates its timer and its membership of the held set.
+    fn change<T>(&mut self, id: CallId, change: impl FnOnce(&mut Call) -> T) -> Option<T> {
+        let call = self.table.get_mut(id.0)?;
+        let before = call.deadline();
+        let done = change(call);
+        let (after, is_held) = (call.deadline(), call.is_held());
+        if before != after
+            && let Some(at) = before
+        {
+            self.timers.cancel(at, id);
+        }
+        if let Some(at) = after {
+            self.timers.set(at, id);
+        }
+        if is_held {
+            self.held.insert(id);
+        } else {
+            self.held.remove(&id);
+        }
+        Some(done)
+    }
+
+    /// Moves an active call to `step` and returns its previous step.
+    pub(in crate::server) fn enter(&mut self, id: CallId, step: Step) -> Option<Step> {
+        self.change(id, |call| match &mut call.phase {
+            Phase::Active(active) => Some(std::mem::replace(&mut active.step, step)),
+            Phase::Parked { .. } => None,
+        })?
+    }
+
+    /// Sets a new deadline for a forwarded call.
+    pub(in crate::server) fn put_off(&mut self, id: CallId, deadline: Instant) {
+        self.change(id, |call| {
+            if let Phase::Active(active) = &mut call.phase
+                && let Some(elsewhere) = active.elsewhere()
+            {
+                elsewhere.deadline = deadline;
+            }
+        });
+    }
+
+    /// Marks a call as parked at the given position in its group.
+    pub(in crate::server) fn park(&mut self, id: CallId, place: Seat, deadline: Instant) {
+        self.change(id, |call| call.phase = Phase::Parked { place, deadline });
+    }
+
+    /// Records a parked call's new position in its group.
+    pub(in crate::server) fn moves_to(&mut self, id: CallId, at: u32) {
+        if let Some(Call { phase: Phase::Parked { place, .. }, .. }) = self.table.get_mut(id.0) {
+            place.at = at;
+        }
+    }
+
+    /// Makes a parked call active again, for its last run unless it is forwarded.
+    ///
+    /// `seen` is the index up to which it has seen every change, and `until` is the deadline of the blocking query.
+    pub(in crate::server) fn take_up(&mut self, id: CallId, now: Instant, query: Query, seen: u64, until: Instant) {
+        let fields = route_fields(&query.body, query.base).unwrap_or_default();
+        let active = Active {
+            last_run: true,
+            step: Step::Running { seen },
+            until: Some(until),
+            ..Active::new(now, query, fields)
+        };
+        self.change(id, |call| call.phase = Phase::Active(Box::new(active)));
+    }
+
+    /// Removes a call and cancels its timer.
+    pub(in crate::server) fn remove(&mut self, id: CallId) -> Option<Call> {
+        let call = self.table.remove(id.0)?;
+        if let Some(at) = call.deadline() {
+            self.timers.cancel(at, id);
+        }
+        self.held.remove(&id);
+        Some(call)
+    }
+
+    /// Returns the calls that wait for a leader, in arrival order, because some may compete with each other.
+    pub(in crate::server) fn all_held(&mut self) -> Vec<CallId> {
+        let ids: Vec<CallId> = self.held.iter().copied().collect();
+        let mut held: Vec<_> = ids.into_iter().filter_map(|id| Some((self.active(id)?.since, id))).collect();
+        held.sort_unstable();
+        held.into_iter().map(|(_, id)| id).collect()
+    }
+
+    pub(in crate::server) fn next(&self) -> Option<Instant> {
+        self.timers.next()
+    }
+
+    /// Pops a call whose deadline has passed.
+    pub(in crate::server) fn pop_due(&mut self, now: Instant) -> Option<CallId> {
+        self.timers.pop_due(now).map(|(_, id)| id)
+    }
+
+    /// Returns the kind of wait that a call is in, if its deadline has passed.
+    pub(in crate::server) fn due(&self, now: Instant, id: CallId) -> Option<Due> {
+        let call = self.get(id)?;
+        call.deadline().filter(|deadline| *deadline <= now)?;
+        let Phase::Active(active) = &call.phase else { return Some(Due::Parked) };
+        match active.step {
+            Step::Held { .. } | Step::CatchingUp { .. } => Some(Due::Held),
+            Step::Elsewhere(_) => Some(Due::Elsewhere),
+            Step::Queued { .. } => Some(Due::Queued),
+            Step::AtNode { .. } => Some(Due::AtNode),
+            Step::Running { .. } | Step::Asking { .. } | Step::Proposing(_) | Step::MakingKey => None,
+        }
+    }
+
+    /// Returns whether a call is parked or queued at a lock.
+    pub(in crate::server) fn is_parked(&self, id: CallId) -> bool {
+        match self.get(id).map(|call| &call.phase) {
+            Some(Phase::Parked { .. }) => true,
+            Some(Phase::Active(active)) => matches!(active.step, Step::Queued { .. }),
+            None => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::api::{self, Caller};
+
+    fn at(seconds: u64) -> Instant {
+        Instant::ZERO + Duration::from_secs(seconds)
+    }
+
+    fn query() -> Query {
+        let caller = Caller { peer: ([127, 0, 0, 1], 1).into(), tls_names: None, proven_node: None };
+        Query { method: api::method("Status.Ping").unwrap(), body: [].into(), base: 0, caller: Arc::new(caller) }
+    }
+
+    fn begin(calls: &mut Calls, seconds: u64) -> CallId {
+        let origin = Origin::Rpc { conn: ConnId(1), stream: StreamId(1), seq: 1 };
+        calls.begin(at(seconds), origin, query(), RouteFields::default())
+    }
+
+    #[test]
+    fn a_call_has_a_timer_while_it_has_a_deadline() {
+        let mut calls = Calls::default();
+        let id = begin(&mut calls, 1);
+        assert_eq!(calls.next(), None);
+        for (step, next, held) in [
+            (Step::Held { next: at(5) }, Some(at(5)), 1),
+            (Step::Held { next: at(7) }, Some(at(7)), 1),
+            (Step::Queued { deadline: at(4) }, Some(at(4)), 0),
+            (Step::Running { seen: 0 }, None, 0),
+            (Step::CatchingUp { deadline: at(9) }, Some(at(9)), 0),
+        ] {
+            calls.enter(id, step);
+            assert_eq!((calls.next(), calls.held()), (next, held));
+        }
+        assert_eq!((calls.pop_due(at(8)), calls.pop_due(at(9)), calls.pop_due(at(99))), (None, Some(id), None));
+        // Its time is over, and it goes on waiting.
+        calls.enter(id, Step::CatchingUp { deadline: at(9) });
+        assert_eq!(calls.next(), Some(at(9)));
+        calls.park(id, Seat { group: 0, at: 0 }, at(20));
+        assert!(calls.is_parked(id) && calls.active(id).is_none() && calls.enter(id, Step::MakingKey).is_none());
+        assert_eq!(calls.next(), Some(at(20)));
+        calls.take_up(id, at(12), query(), 3, at(20));
+        assert!(calls.next().is_none() && calls.active(id).unwrap().last_run);
+        calls.enter(id, Step::Held { next: at(30) });
+        assert!(calls.remove(id).is_some() && calls.remove(id).is_none());
+        assert_eq!((calls.next(), calls.held(), calls.len()), (None, 0, 0));
+    }
+
+    #[test]
+    fn what_is_held_comes_in_the_order_of_arrival() {
+        let mut calls = Calls::default();
+        let ids: Vec<CallId> = [3, 1, 2].into_iter().map(|seconds| begin(&mut calls, seconds)).collect();
+        ids.iter().for_each(|id| drop(calls.enter(*id, Step::Held { next: at(9) })));
+        assert_eq!(calls.all_held(), [ids[1], ids[2], ids[0]]);
+    }
+}

@@ -1,0 +1,349 @@
+//! Restores a snapshot: receives the archive, unpacks and validates all of it, and only then replicates it through the
+//! log (R1.95).
+//!
+//! One restore runs at a time. The state changes only with the last entry, so any earlier failure changes nothing. This
+//! module knows no connections: a caller is the key of its served stream, on which it receives the result.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ring::digest::{SHA256, digest};
+
+use crate::api::operator::snapshot::RESTORE_FAILED;
+use crate::base::id::Index;
+use crate::base::slab::Key;
+use crate::consensus::Resolution;
+use crate::state::{ApplyResult, State};
+use crate::wire::archive::{self, MAX_ARCHIVE_BYTES, Meta};
+use crate::wire::class::NO_LEADER;
+use crate::wire::entry::Command;
+use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
+use crate::wire::msgpack::{Bytes, Messages, Msg};
+use crate::wire::streaming::StreamErrWrapper;
+
+/// Bytes of the state per log entry.
+const CHUNK_BYTES: usize = 512 * 1024;
+/// Maximum number of a restore's entries in flight.
+const IN_FLIGHT: usize = 4;
+/// Time without data after which an upload is aborted.
+pub(in crate::server) const UPLOAD_IDLE: Duration = Duration::from_secs(60);
+/// Error text that marks the last frame of an upload.
+const LAST_FRAME: &str = "EOF";
+const LOST: &str = "leadership lost while restoring the snapshot: nothing was changed";
+const UNKNOWN: &str = "leadership lost while restoring the snapshot: whether it was restored is not known";
+
+/// The result of a restore. An error has an HTTP status and a message for the caller.
+pub(in crate::server) type Restored<T> = Result<T, (u16, String)>;
+
+/// A restore that is under way.
+struct Restore {
+    /// The stream that receives the result, unless it is gone.
+    caller: Option<Key>,
+    phase: Phase,
+}
+
+enum Phase {
+    /// The archive is being uploaded.
+    Receiving(Vec<u8>),
+    /// The archive is being unpacked and validated, by the job with this run number.
+    Unpacking(u64),
+    /// The state is being written to the log.
+    Writing(Writing),
+}
+
+struct Writing {
+    id: u64,
+    unpacked: Arc<Unpacked>,
+    begun: bool,
+    offset: usize,
+    in_flight: usize,
+    ending: bool,
+}
+
+/// The encoded state from a snapshot archive.
+#[derive(PartialEq, Eq)]
+pub struct Unpacked {
+    /// The encoded state, which has been decoded once to validate it.
+    pub state: Vec<u8>,
+    /// SHA-256 digest of `state`.
+    pub sha256: [u8; 32],
+    /// Tag of the newest log command that a build must know to read this state.
+    pub newest_command: u64,
+}
+
+impl fmt::Debug for Unpacked {
+    /// Prints only the size, never the contents.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Unpacked({} bytes)", self.state.len())
+    }
+}
+
+/// Validates an archive and the state in it completely, as a restore does. Returns its metadata and the encoded state.
+///
+/// # Errors
+/// Returns the reason why the archive cannot be restored.
+pub fn look_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>), String> {
+    looked_through(bytes).map(|(meta, state, _)| (meta, state))
+}
+
+fn looked_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>, State), String> {
+    if bytes.len() > MAX_ARCHIVE_BYTES {
+        return Err(format!("snapshot is larger than {MAX_ARCHIVE_BYTES} bytes"));
+    }
+    let (meta, state) = archive::read(bytes).map_err(|error| error.to_string())?;
+    let read = crate::state::snapshot::read(&state).map_err(|error| error.to_string())?;
+    if read.index().0 != meta.index {
+        return Err(format!("state is of index {}, not {}", read.index(), meta.index));
+    }
+    Ok((meta, state, read))
+}
+
+/// Unpacks an archive and validates the state in it.
+///
+/// # Errors
+/// Returns the reason why the archive cannot be restored, worded for the caller.
+pub(in crate::server) fn unpack(bytes: &[u8]) -> Result<Unpacked, String> {
+    let (_, state, read) = looked_through(bytes).map_err(|error| format!("{RESTORE_FAILED}{error}"))?;
+    let mut sha256 = [0; 32];
+    sha256.copy_from_slice(digest(&SHA256, &state).as_ref());
+    Ok(Unpacked { state, sha256, newest_command: read.newest_command() })
+}
+
+/// An action that a restore asks the server to perform.
+pub(in crate::server) enum Act {
+    /// Unpack this archive, and report the result to [`Restores::on_unpacked`].
+    Unpack { run: u64, archive: Arc<Vec<u8>> },
+    /// Propose this command, and report the resolution to [`Restores::on_settled`].
+    Propose(Command, u64),
+    /// The restore has ended. Send the result to the caller, if it is still there.
+    Ended(Option<Key>, Restored<Index>),
+    /// Send this result to the caller and do nothing else, since nothing was changed.
+    Tell(Key, Restored<Index>),
+}
+
+/// The restore that is under way, if one is.
+#[derive(Default)]
+pub(in crate::server) struct Restores {
+    current: Option<Restore>,
+    /// Number of the latest unpack job.
+    run: u64,
+    acts: VecDeque<Act>,
+}
+
+impl Restores {
+    /// Returns the next action.
+    pub(in crate::server) fn poll_act(&mut self) -> Option<Act> {
+        self.acts.pop_front()
+    }
+
+    /// Begins to gather an archive.
+    ///
+    /// # Errors
+    /// Another restore is under way, or this server does not lead.
+    pub(in crate::server) fn begin(&mut self, caller: Key, leads: bool) -> Restored<()> {
+        if self.current.is_some() {
+            return Err((429, "another snapshot is being restored".to_owned()));
+        }
+        if !leads {
+            return Err((500, NO_LEADER.to_owned()));
+        }
+        self.current = Some(Restore { caller: Some(caller), phase: Phase::Receiving(Vec::new()) });
+        Ok(())
+    }
+
+    fn of(&mut self, caller: Key) -> Option<&mut Restore> {
+        self.current.as_mut().filter(|restore| restore.caller == Some(caller))
+    }
+
+    /// Appends bytes to the archive, or fails if it grows too large.
+    fn take(&mut self, caller: Key, bytes: &[u8]) -> Restored<()> {
+        let Some(Restore { phase: Phase::Receiving(held), .. }) = self.of(caller) else { return Ok(()) };
+        if held.len() + bytes.len() > MAX_ARCHIVE_BYTES {
+            self.current = None;
+            return Err((413, format!("{RESTORE_FAILED}snapshot is larger than {MAX_ARCHIVE_BYTES} bytes")));
+        }
+        held.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Ends the upload and asks for the archive to be unpacked.
+    fn take_end(&mut self, caller: Key) {
+        let run = self.run + 1;
+        let Some(restore) = self.of(caller) else { return };
+        let Phase::Receiving(bytes) = &mut restore.phase else { return };
+        let archive = Arc::new(std::mem::take(bytes));
+        restore.phase = Phase::Unpacking(run);
+        self.run = run;
+        self.acts.push_back(Act::Unpack { run, archive });
+    }
+
+    /// Detaches a caller that is gone or has given up. A completely uploaded archive is still restored.
+    pub(in crate::server) fn abandon(&mut self, caller: Key) {
+        let Some(restore) = self.of(caller) else { return };
+        restore.caller = None;
+        if matches!(restore.phase, Phase::Receiving(_)) {
+            self.current = None;
+        }
+    }
+
+    /// Returns whether the caller's archive is completely uploaded, so that it only waits for the result.
+    pub(in crate::server) fn is_running(&mut self, caller: Key) -> bool {
+        self.of(caller).is_some_and(|restore| !matches!(restore.phase, Phase::Receiving(_)))
+    }
+
+    /// Starts writing an unpacked archive to the log, or fails the restore. `id` identifies the restore in the log.
+    pub(in crate::server) fn on_unpacked(&mut self, id: u64, run: u64, result: Result<Arc<Unpacked>, String>) {
+        let is_its = |restore: &&mut Restore| matches!(restore.phase, Phase::Unpacking(its) if its == run);
+        let Some(restore) = self.current.as_mut().filter(is_its) else { return };
+        match result {
+            Ok(unpacked) => {
+                restore.phase =
+                    Phase::Writing(Writing { id, unpacked, begun: false, offset: 0, in_flight: 0, ending: false });
+                self.write();
+            }
+            Err(text) => self.end(Err((500, text))),
+        }
+    }
+
+    /// Proposes the next entries, up to the limit in flight.
+    fn write(&mut self) {
+        let Some(Restore { phase: Phase::Writing(writing), .. }) = &mut self.current else { return };
+        let (id, unpacked) = (writing.id, Arc::clone(&writing.unpacked));
+        let mut commands = Vec::new();
+        if !writing.begun {
+            writing.begun = true;
+            commands.push(Command::RestoreBegin(RestoreBegin { id, total_bytes: unpacked.state.len() as u64 }));
+        }
+        while writing.in_flight + commands.len() < IN_FLIGHT && writing.offset < unpacked.state.len() {
+            let end = unpacked.state.len().min(writing.offset + CHUNK_BYTES);
+            let bytes = Bytes(unpacked.state[writing.offset..end].to_vec());
+            commands.push(Command::RestoreChunk(RestoreChunk { id, offset: writing.offset as u64, bytes }));
+            writing.offset = end;
+        }
+        writing.in_flight += commands.len();
+        // Propose the final entry only once all earlier ones are applied.
+        if writing.in_flight == 0 && !writing.ending {
+            writing.ending = true;
+            writing.in_flight = 1;
+            commands.push(Command::RestoreEnd(RestoreEnd { id, sha256: Bytes(unpacked.sha256.to_vec()) }));
+        }
+        self.acts.extend(commands.into_iter().map(|command| Act::Propose(command, id)));
+    }
+
+    /// Continues or ends the restore once one of its entries is resolved.
+    pub(in crate::server) fn on_settled(&mut self, id: u64, resolution: Resolution) {
+        let Some(Restore { phase: Phase::Writing(writing), .. }) = &mut self.current else { return };
+        if writing.id != id {
+            return;
+        }
+        writing.in_flight -= 1;
+        let ending = writing.ending;
+        match resolution {
+            Resolution::Applied { result: ApplyResult::Refused(why), .. } => {
+                self.end(Err((500, format!("{RESTORE_FAILED}{why}"))));
+            }
+            Resolution::Applied { index, .. } if ending => self.end(Ok(index)),
+            Resolution::Applied { .. } => self.write(),
+            Resolution::Unknown if ending => self.end(Err((500, UNKNOWN.to_owned()))),
+            Resolution::NotLeader | Resolution::Unknown => self.end(Err((500, LOST.to_owned()))),
+            Resolution::Rejected(text) => self.end(Err((500, format!("{RESTORE_FAILED}{text}")))),
+        }
+    }
+
+    fn end(&mut self, result: Restored<Index>) {
+        if let Some(restore) = self.current.take() {
+            self.acts.push_back(Act::Ended(restore.caller, result));
+        }
+    }
+
+    // Uploads: with frames, as they come by RPC, and without.
+
+    /// Consumes more bytes of an upload.
+    pub(in crate::server) fn on_bytes(&mut self, caller: Key, upload: &mut Upload, bytes: &[u8]) {
+        if upload.ended {
+            return;
+        }
+        let Some(max_bytes) = upload.max_frame else {
+            if let Err((code, text)) = self.take(caller, bytes) {
+                self.give_up(caller, upload, code, &text);
+            }
+            return;
+        };
+        upload.frames.push(bytes);
+        loop {
+            let frame = match upload.next_frame(max_bytes) {
+                Ok(None) => return,
+                Ok(Some(frame)) => frame,
+                Err(text) => return self.give_up(caller, upload, 400, &text),
+            };
+            match frame.error {
+                Some(error) if error.message == LAST_FRAME => {
+                    upload.ended = true;
+                    upload.frames.clear();
+                    return self.take_end(caller);
+                }
+                Some(error) => return self.give_up(caller, upload, 400, &error.message),
+                None => {
+                    let payload = frame.payload.unwrap_or_default();
+                    if let Err((code, text)) = self.take(caller, &payload.0) {
+                        return self.give_up(caller, upload, code, &text);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Aborts an upload that has been idle for too long.
+    pub(in crate::server) fn on_silence(&mut self, caller: Key, upload: &mut Upload) {
+        if !upload.ended {
+            let text = format!("{RESTORE_FAILED}no data received for {UPLOAD_IDLE:?}");
+            self.give_up(caller, upload, 408, &text);
+        }
+    }
+
+    /// Handles the sender closing its half. This completes an unframed upload, and aborts an unfinished framed one.
+    pub(in crate::server) fn on_finished(&mut self, caller: Key, upload: &mut Upload) {
+        if upload.ended {
+            return;
+        }
+        if upload.max_frame.is_none() {
+            upload.ended = true;
+            return self.take_end(caller);
+        }
+        self.give_up(caller, upload, 400, &format!("{RESTORE_FAILED}unexpected EOF"));
+    }
+
+    /// Aborts an upload and reports the error to the caller. The state is unchanged.
+    fn give_up(&mut self, caller: Key, upload: &mut Upload, code: u16, text: &str) {
+        upload.ended = true;
+        upload.frames.clear();
+        self.abandon(caller);
+        self.acts.push_back(Act::Tell(caller, Err((code, text.to_owned()))));
+    }
+}
+
+/// The framing state of an upload.
+#[derive(Default)]
+pub(in crate::server) struct Upload {
+    /// Maximum frame size in bytes; `None` for an unframed upload.
+    max_frame: Option<usize>,
+    frames: Messages,
+    /// Whether the upload is complete or aborted, so that further bytes are ignored.
+    ended: bool,
+}
+
+impl Upload {
+    /// Creates an upload with frames of up to `max_frame` bytes, or an unframed one for `None`.
+    pub(in crate::server) fn new(max_frame: Option<usize>) -> Upload {
+        Upload { max_frame, ..Upload::default() }
+    }
+
+    /// Returns the next frame, once it is complete.
+    fn next_frame(&mut self, max_bytes: usize) -> Result<Option<StreamErrWrapper>, String> {
+        let wrong = |error: &dyn fmt::Display| format!("{RESTORE_FAILED}{error}");
+        let Some(frame) = self.frames.next(max_bytes).map_err(|error| wrong(&error))? else { return Ok(None) };
+        StreamErrWrapper::from_bytes(frame).map(Some).map_err(|error| wrong(&error))
+    }
+}

@@ -1,0 +1,9 @@
+//! Tests of a whole server whose I/O is simulated in memory.
+
+mod http;
+mod locks;
+mod machines;
+mod operators;
+mod rechecks;
+pub(super) mod rig;
+mod sessions;

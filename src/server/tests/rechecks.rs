@@ -1,0 +1,112 @@
+//! Tests that monitors, parked queries and the connections of replaced hosts end when they lose their permission.
+
+use super::rig::{Rig, START, node_id, registration, settings};
+use crate::api::ProvenNode;
+use crate::base::id::ConnId;
+use crate::base::time::WallTime;
+use crate::consensus::Notice;
+use crate::server::io::Input;
+use crate::state::State;
+use crate::wire::body::acl::{AclPolicy, AclToken};
+use crate::wire::body::agent::MonitorRequest;
+use crate::wire::body::node_call::{NodeListRequest, NodeListResponse};
+use crate::wire::body::query::QueryOptions;
+use crate::wire::entry::Command;
+use crate::wire::msgpack::Raw;
+
+const SECRET: &str = "5ec0de00-0000-4000-8000-000000000001";
+const ACCESSOR: &str = "acce5500-0000-4000-8000-000000000001";
+
+/// Applies an entry, and tells the server as the log does.
+fn write(rig: &mut Rig, command: Command) {
+    let (index, applied) = rig.apply(command);
+    rig.feed(Input::Notices(vec![Notice::Applied { index, touched: applied.touched, events: applied.events }]));
+}
+
+/// A server with ACLs, and a token that may read nodes and logs.
+fn rig() -> Rig {
+    let mut settings = settings();
+    settings.acl_enabled = true;
+    let mut rig = Rig::with(settings, State::new(), Default::default());
+    allow(&mut rig, "agent {\n policy = \"read\"\n}\nnode {\n policy = \"read\"\n}\n");
+    let token = AclToken {
+        accessor_id: ACCESSOR.to_owned(),
+        secret_id: SECRET.to_owned(),
+        name: "reader".to_owned(),
+        kind: "client".to_owned(),
+        policies: Some(vec!["p".to_owned()]),
+        ..AclToken::default()
+    };
+    write(&mut rig, Command::AclUpsertTokens { tokens: vec![token] });
+    rig
+}
+
+fn allow(rig: &mut Rig, rules: &str) {
+    let policy = AclPolicy { name: "p".to_owned(), rules: rules.to_owned(), ..AclPolicy::default() };
+    write(rig, Command::AclUpsertPolicies { policies: vec![policy] });
+}
+
+fn query() -> QueryOptions {
+    QueryOptions { region: "global".to_owned(), auth_token: SECRET.to_owned(), ..QueryOptions::default() }
+}
+
+fn is_denied(rig: &mut Rig, conn: ConnId) -> bool {
+    String::from_utf8_lossy(&rig.heard(conn)).contains("Permission denied")
+}
+
+#[test]
+fn a_monitor_ends_with_the_right_to_it() {
+    let gone = Command::AclDeleteTokens { accessor_ids: vec![ACCESSOR.to_owned()] };
+    for change in [Some(gone), None] {
+        let mut rig = rig();
+        let conn = rig.stream("Agent.Monitor", &MonitorRequest { query: query(), ..MonitorRequest::default() });
+        allow(&mut rig, "agent {\n policy = \"read\"\n}\n");
+        assert!(!is_denied(&mut rig, conn) && rig.server.sources.monitor_level.is_some(), "it goes on");
+        match change {
+            Some(gone) => write(&mut rig, gone),
+            None => allow(&mut rig, ""),
+        }
+        assert!(is_denied(&mut rig, conn) && rig.server.sources.monitor_level.is_none());
+    }
+}
+
+#[test]
+fn a_parked_query_ends_with_the_right_to_it() {
+    let mut rig = rig();
+    let ask = QueryOptions { min_query_index: 1 << 40, ..query() };
+    let conn = rig.call("Node.List", &NodeListRequest { query: ask, ..NodeListRequest::default() });
+    allow(&mut rig, "node {\n policy = \"write\"\n}\n");
+    assert!(rig.heard(conn).is_empty() && rig.server.parking.parked.waiters() == 1, "it waits on");
+    allow(&mut rig, "");
+    assert_eq!(rig.answer::<NodeListResponse>(conn).unwrap_err(), "Permission denied");
+}
+
+#[test]
+fn a_connection_leads_to_the_machine_that_has_the_id() {
+    let mut rig = Rig::new();
+    let id = node_id(1);
+    let register = |secret: &str| {
+        let mut bytes = registration(1, "n1").node.raw.0.to_vec();
+        // Its SecretID is the last text of this form.
+        let at = bytes.windows(36).rposition(|part| part == id.as_bytes()).unwrap();
+        bytes[at..at + 36].copy_from_slice(secret.as_bytes());
+        Command::NodeRegister { node: Raw(bytes.into()) }
+    };
+    let other = "5ec0de00-0000-4000-8000-000000000009";
+    write(&mut rig, register(&id));
+    let conn = rig.dial(6);
+    let proven = ProvenNode::of(rig.root.load().node(&id).unwrap());
+    rig.server.conns.prove_node(conn, proven);
+    rig.server.conns.bind_node(conn, &id.as_str().into(), WallTime::from_unix_nanos(START));
+    write(&mut rig, register(&id));
+    assert_eq!(rig.server.conns.nodes.of(&id).count(), 1, "registered again by the same machine");
+    write(&mut rig, Command::NodeDeregister { node_ids: vec![id.clone()] });
+    assert_eq!(rig.server.conns.nodes.of(&id).count(), 0);
+    // A purge and a registration that come together.
+    write(&mut rig, register(&id));
+    rig.server.conns.bind_node(conn, &id.as_str().into(), WallTime::from_unix_nanos(START));
+    assert_eq!(rig.server.conns.nodes.of(&id).count(), 1);
+    rig.apply(Command::NodeDeregister { node_ids: vec![id.clone()] });
+    write(&mut rig, register(other));
+    assert_eq!(rig.server.conns.nodes.of(&id).count(), 0);
+}

@@ -1,0 +1,331 @@
+//! A test harness that runs a whole server with in-memory I/O: calls go in, entries are applied at once, and replies
+//! come out.
+
+use crate::api::auth::identity::Signer;
+use crate::api::var::encryption::{Sealer, SealingKey};
+use crate::base::id::{ConnId, Index, ReplicaId, Term};
+use crate::base::time::{Instant, WallTime};
+use crate::conn::Limits;
+use crate::consensus::{LEASE_FOR_EVER, Leadership, Notice, Proposal, Resolution};
+use crate::server::Server;
+use crate::server::calls::run::run_job;
+use crate::server::io::{Input, JobOutcome, Listener, Output, Settings};
+use crate::state::State;
+use crate::wire::body::node_call::{NodeArgument, NodeRegisterRequest};
+use crate::wire::body::query::WriteRequest;
+use crate::wire::entry::session::SessionStamp;
+use crate::wire::entry::{Command, Entry};
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw};
+use crate::wire::rpc::{ReplyHead, RequestHead};
+use arc_swap::ArcSwap;
+use ring::signature::{Ed25519KeyPair, KeyPair};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(in crate::server) const START: i64 = 1_795_261_300_000_000_000;
+
+/// The id of a node.
+pub(in crate::server) fn node_id(number: u64) -> String {
+    format!("{number:08x}-0000-4000-8000-000000000000")
+}
+
+/// Returns the registration request of a ready node called `name`.
+pub(in crate::server) fn registration(number: u64, name: &str) -> NodeRegisterRequest {
+    let id = node_id(number);
+    let mut e = Encoder::new();
+    e.map(6);
+    for (key, value) in
+        [("ID", id.as_str()), ("SecretID", &id), ("Datacenter", "dc1"), ("Name", name), ("Status", "ready")]
+    {
+        e.str(key);
+        e.str(value);
+    }
+    e.str("Attributes");
+    e.map(1);
+    e.str("nomad.version");
+    e.str("2.0.5");
+    let write = WriteRequest { region: "global".to_owned(), ..WriteRequest::default() };
+    NodeRegisterRequest { node: NodeArgument { head: None, raw: Raw(e.out.into()) }, write, ..Default::default() }
+}
+
+/// Behaviour of the simulated log for proposals.
+#[derive(Clone, Copy, PartialEq)]
+pub(in crate::server) enum Log {
+    Applies,
+    /// Every proposal has an unknown outcome, as after a loss of leadership.
+    Loses,
+    /// Proposals wait until [`Rig::agree`].
+    Waits,
+}
+
+pub(in crate::server) struct Rig {
+    pub(in crate::server) server: Server,
+    pub(in crate::server) root: Arc<ArcSwap<State>>,
+    pub(in crate::server) now: Instant,
+    pub(in crate::server) keys: BTreeMap<String, [u8; 32]>,
+    /// Whether keys can be made, and whether they are made at once.
+    pub(in crate::server) disk: Result<bool, &'static str>,
+    pub(in crate::server) wanted: VecDeque<(Option<String>, bool)>,
+    pub(in crate::server) log: Log,
+    /// Proposals that wait to be agreed on.
+    pub(in crate::server) waiting: Vec<Proposal>,
+    /// Every command proposed so far.
+    pub(in crate::server) proposed: Vec<Command>,
+    /// Lines of the audit log.
+    pub(super) audited: Vec<String>,
+    /// IDs of the keys that were deleted.
+    pub(in crate::server) forgotten: Vec<String>,
+    pub(in crate::server) lines: Vec<String>,
+    pub(in crate::server) heard: BTreeMap<ConnId, Vec<u8>>,
+    pub(in crate::server) conns: u64,
+    /// Jobs are run at once.
+    pub(in crate::server) runs: bool,
+    /// A peer that takes no bytes.
+    pub(super) deaf: Option<ConnId>,
+}
+
+pub(in crate::server) fn settings() -> Settings {
+    let base = Settings::for_tests();
+    let conn = Limits { handshake_timeout: Duration::ZERO, max_unsent_bytes: 64 * 1024 * 1024, ..base.conn };
+    Settings { conn, ..base }
+}
+
+/// An Ed25519 key in PKCS#8 version 2 form (RFC 8410, section 7; RFC 5958).
+pub(in crate::server) fn pkcs8(seed: &[u8; 32]) -> Vec<u8> {
+    let pair = Ed25519KeyPair::from_seed_unchecked(seed).unwrap();
+    let mut der = vec![0x30, 0x51, 0x02, 0x01, 0x01, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
+    der.extend(seed);
+    der.extend([0x81, 0x21, 0x00]);
+    der.extend(pair.public_key().as_ref());
+    der
+}
+
+impl Rig {
+    /// A server that leads, on a state.
+    pub(in crate::server) fn on(state: State, keys: BTreeMap<String, [u8; 32]>) -> Rig {
+        Rig::with(settings(), state, keys)
+    }
+
+    pub(in crate::server) fn with(settings: Settings, state: State, keys: BTreeMap<String, [u8; 32]>) -> Rig {
+        let root = Arc::new(ArcSwap::from_pointee(state));
+        let now = Instant::ZERO + Duration::from_secs(1);
+        let server = Server::new(settings, Arc::clone(&root), now, WallTime::from_unix_nanos(START));
+        let mut rig = Rig {
+            server,
+            root,
+            now,
+            keys,
+            disk: Ok(true),
+            wanted: VecDeque::new(),
+            log: Log::Applies,
+            waiting: Vec::new(),
+            proposed: Vec::new(),
+            audited: Vec::new(),
+            forgotten: Vec::new(),
+            lines: Vec::new(),
+            heard: BTreeMap::new(),
+            conns: 0,
+            runs: true,
+            deaf: None,
+        };
+        rig.lead(2);
+        rig
+    }
+
+    pub(in crate::server) fn new() -> Rig {
+        Rig::on(State::new(), BTreeMap::new())
+    }
+
+    pub(in crate::server) fn lead(&mut self, term: u64) {
+        let leader = Some(ReplicaId(1));
+        let leadership = Leadership { term: Term(term), leader, is_self: true, ready: true, ..Leadership::default() };
+        self.feed(Input::Notices(vec![Notice::Lease(LEASE_FOR_EVER), Notice::Leadership(leadership)]));
+    }
+
+    pub(in crate::server) fn feed(&mut self, input: Input<'_>) {
+        let wall = WallTime::from_unix_nanos(START);
+        self.server.handle_input(self.now, wall, input);
+        loop {
+            let Some(output) = self.server.poll_output() else {
+                match self.server.poll_timeout() {
+                    Some(at) if at <= self.now => self.server.handle_input(self.now, wall, Input::Timeout),
+                    _ => return,
+                }
+                continue;
+            };
+            for input in self.perform(output) {
+                self.server.handle_input(self.now, wall, input);
+            }
+        }
+    }
+
+    fn perform(&mut self, output: Output) -> Vec<Input<'static>> {
+        match output {
+            Output::Propose(proposals) => vec![Input::Notices(self.propose(proposals))],
+            Output::Run(job) if self.runs => {
+                vec![Input::Ran { job: job.id, outcome: run_job(&job, &self.root.load()) }]
+            }
+            Output::Run(job) => vec![Input::Ran { job: job.id, outcome: JobOutcome::Overloaded }],
+            Output::MakeSigningKey { key_id, fresh } => {
+                self.wanted.push_back((key_id, fresh));
+                match self.disk {
+                    Ok(true) => self.answer_keys(),
+                    _ => Vec::new(),
+                }
+            }
+            Output::ForgetKey { key_id } => {
+                self.keys.remove(&key_id);
+                self.forgotten.push(key_id);
+                Vec::new()
+            }
+            Output::Flush(conn) if self.deaf == Some(conn) => Vec::new(),
+            Output::Flush(conn) => {
+                let bytes = self.server.to_send(conn).to_vec();
+                self.heard.entry(conn).or_default().extend(&bytes);
+                self.server.sent(self.now, conn, bytes.len());
+                Vec::new()
+            }
+            Output::Audit(line) => {
+                self.audited.push(line);
+                Vec::new()
+            }
+            Output::Log { text, .. } => {
+                self.lines.push(text);
+                Vec::new()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Commits and applies the waiting proposals.
+    pub(in crate::server) fn agree(&mut self) {
+        self.log = Log::Applies;
+        let waiting = std::mem::take(&mut self.waiting);
+        let notices = self.propose(waiting);
+        self.feed(Input::Notices(notices));
+    }
+
+    fn propose(&mut self, proposals: Vec<Proposal>) -> Vec<Notice> {
+        if self.log == Log::Waits {
+            self.waiting.extend(proposals);
+            return Vec::new();
+        }
+        let mut notices = Vec::new();
+        for Proposal { id, session, command } in proposals {
+            self.proposed.push(command.clone());
+            if self.log == Log::Loses {
+                notices.push(Notice::Resolved { id, resolution: Resolution::Unknown });
+                continue;
+            }
+            let (index, applied) = self.apply_in(session, command);
+            notices.push(Notice::Applied { index, touched: applied.touched, events: applied.events });
+            let resolution = Resolution::Applied { index, result: applied.result };
+            notices.push(Notice::Resolved { id, resolution });
+        }
+        notices
+    }
+
+    pub(in crate::server) fn apply(&mut self, command: Command) -> (Index, crate::state::Applied) {
+        self.apply_in(None, command)
+    }
+
+    pub(super) fn apply_in(
+        &mut self,
+        session: Option<SessionStamp>,
+        command: Command,
+    ) -> (Index, crate::state::Applied) {
+        let mut state = State::clone(&self.root.load());
+        let index = Index(state.index().0 + 1);
+        let passed = i64::try_from(self.now.since(Instant::ZERO).as_nanos()).unwrap();
+        let entry = Entry { time_unix_nanos: START + passed, session, command };
+        let applied = state.apply(index, Term(2), &entry);
+        self.root.store(Arc::new(state));
+        (index, applied)
+    }
+
+    /// Returns the keyring's reply to the oldest key request.
+    pub(super) fn answer_keys(&mut self) -> Vec<Input<'static>> {
+        let Some((wanted, fresh)) = self.wanted.pop_front() else { return Vec::new() };
+        if let Err(error) = self.disk {
+            return vec![Input::NoKey { error: error.to_owned() }];
+        }
+        let known = wanted.filter(|id| self.keys.contains_key(id)).or_else(|| self.keys.keys().next().cloned());
+        let id = match known.filter(|_| !fresh) {
+            Some(id) => id,
+            None => {
+                let nth = self.keys.len() as u8 + self.forgotten.len() as u8;
+                let id = format!("00000000-0000-4000-8000-0000000000{nth:02}");
+                self.keys.insert(id.clone(), [nth; 32]);
+                id
+            }
+        };
+        let signer = Signer::new(&id, &pkcs8(&self.keys[&id])).unwrap();
+        vec![Input::Keys { signer: Arc::new(signer), sealer: Arc::new(self.sealer(&id)) }]
+    }
+
+    pub(in crate::server) fn sealer(&self, active: &str) -> Sealer {
+        let keys = self.keys.iter().map(|(id, seed)| SealingKey::derive(id, seed).unwrap());
+        Sealer::new(keys.collect(), active).unwrap()
+    }
+
+    /// Passes an input to the server without performing its outputs.
+    pub(in crate::server) fn hand_in(&mut self, input: Input<'_>) {
+        self.server.handle_input(self.now, WallTime::from_unix_nanos(START), input);
+    }
+
+    /// Lets time pass, with every time-out that is wanted.
+    pub(in crate::server) fn wait(&mut self, time: Duration) {
+        let end = self.now + time;
+        while let Some(at) = self.server.poll_timeout().filter(|at| *at < end) {
+            self.now = self.now.max(at);
+            self.feed(Input::Timeout);
+        }
+        self.now = end;
+        self.feed(Input::Timeout);
+    }
+
+    /// A connection that said its first byte.
+    pub(in crate::server) fn dial(&mut self, first: u8) -> ConnId {
+        self.conns += 1;
+        let conn = ConnId(self.conns);
+        let peer = "192.0.2.7:4000".parse().unwrap();
+        self.feed(Input::Accepted { conn, listener: Listener::Rpc, peer });
+        self.feed(Input::Received { conn, bytes: &[first] });
+        conn
+    }
+
+    /// A connection to the HTTP port.
+    pub(super) fn dial_http(&mut self) -> ConnId {
+        self.conns += 1;
+        let conn = ConnId(self.conns);
+        let peer = "192.0.2.7:4000".parse().unwrap();
+        self.feed(Input::Accepted { conn, listener: Listener::Http, peer });
+        conn
+    }
+
+    pub(in crate::server) fn say(&mut self, conn: ConnId, bytes: &[u8]) {
+        self.feed(Input::Received { conn, bytes });
+    }
+
+    /// Takes the bytes that the server has sent on a connection since the last call.
+    pub(in crate::server) fn heard(&mut self, conn: ConnId) -> Vec<u8> {
+        std::mem::take(self.heard.entry(conn).or_default())
+    }
+
+    /// Begins a call on a connection of its own.
+    pub(in crate::server) fn call(&mut self, method: &str, body: &impl Msg) -> ConnId {
+        let conn = self.dial(1);
+        let head = RequestHead { seq: 1, service_method: method.to_owned() };
+        self.say(conn, &[head.to_bytes(), body.to_bytes()].concat());
+        conn
+    }
+
+    /// The answer to a call, or the text of its error.
+    pub(in crate::server) fn answer<T: Msg>(&mut self, conn: ConnId) -> Result<T, String> {
+        let bytes = self.heard(conn);
+        let mut d = Decoder::new(&bytes);
+        let head = ReplyHead::decode(&mut d).unwrap();
+        if head.error.is_empty() { Ok(T::decode(&mut d).unwrap()) } else { Err(head.error) }
+    }
+}

@@ -1,0 +1,453 @@
+//! Queues the callers that wait for a variable's lock, in the order of their arrival at this server (R8.28).
+//!
+//! When the lock becomes free, only the first call in the queue runs again, and the others wait until it is answered. A
+//! released lock is thus requested by one caller, not by all. A caller that finds the lock free also joins the queue,
+//! so that it keeps its position if it still loses the race. Callers that do not ask to wait race without queueing.
+//!
+//! A refusal is a log entry, like every answer to a write (and as in Nomad). A call that is not first at its deadline
+//! is refused in that way. An earlier entry could release the lock and turn the refusal into an acquisition, so the
+//! call is not proposed while such an entry is in flight.
+//!
+//! **Invariant:** a queued call keeps its position until it is answered or gone. Only the first call in a queue ever
+//! runs again before its deadline, and only the first ever gets the lock.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::outcome::{Finish, Queue, VarFinish};
+use crate::base::id::CallId;
+use crate::base::time::Instant;
+use crate::state::State;
+use crate::wire::body::var::LockReadRequest;
+use crate::wire::entry::Command;
+use crate::wire::entry::var::VarOpKind;
+use crate::wire::msgpack::Msg;
+
+use crate::server::context::{Next, Reach};
+use crate::server::tables::calls::{LockPlace, Step, Turn};
+
+/// Maximum number of callers that wait for locks, in total.
+pub const MAX_LOCK_WAITERS: usize = 10_000;
+/// Maximum number of callers that wait for the lock of one variable.
+pub const MAX_LOCK_WAITERS_A_PATH: usize = 1_000;
+
+/// Maximum time for which an expired call waits for the first in the queue to request a lock that is free.
+const OTHERS_TURN: Duration = Duration::from_secs(1);
+/// Interval at which an expired call checks whether it can be refused.
+const OTHERS_LOOK: Duration = Duration::from_millis(20);
+
+/// The wait queues of all locks.
+#[derive(Default)]
+pub(in crate::server) struct LockQueue {
+    /// The queue of each lock: calls with their arrival times.
+    lines: BTreeMap<LockPlace, VecDeque<(Instant, CallId)>>,
+    waiters: usize,
+    /// Queued calls that are idle, and run when their turn comes.
+    resting: BTreeSet<CallId>,
+    /// Calls whose write is in flight.
+    asking: BTreeSet<CallId>,
+    /// Writes in flight that may release a lock, by the ID of their call, which may be gone.
+    freeing: BTreeMap<CallId, LockPlace>,
+    next: VecDeque<(CallId, Next)>,
+}
+
+/// A call that is about to propose acquiring a lock.
+pub(in crate::server) struct Asks<'a> {
+    pub(in crate::server) id: CallId,
+    pub(in crate::server) since: Instant,
+    pub(in crate::server) finish: &'a VarFinish,
+    /// Upper limit of any caller's wait.
+    pub(in crate::server) most: Duration,
+}
+
+/// The decision whether a call may try to acquire a lock.
+#[derive(Debug)]
+pub(in crate::server) enum Ask {
+    /// Propose the write. Holds the call's queue entry if it has just joined the queue.
+    Now(Option<Turn>),
+    /// Wait in the queue.
+    Wait(Queue),
+}
+
+impl LockQueue {
+    /// Inserts a call into a lock's queue, behind all that arrived before it.
+    ///
+    /// # Errors
+    /// Returns the error text for the caller if a limit is reached.
+    pub(in crate::server) fn enter(&mut self, place: &LockPlace, since: Instant, id: CallId) -> Result<(), String> {
+        if self.waiters >= MAX_LOCK_WAITERS {
+            let text = format!("too many callers wait for locks: {MAX_LOCK_WAITERS} is the limit");
+            return Err(format!("RPC Error:: 429,{text}"));
+        }
+        let line = self.lines.entry(place.clone()).or_default();
+        if line.len() >= MAX_LOCK_WAITERS_A_PATH {
+            let text = format!("too many callers wait for this lock: {MAX_LOCK_WAITERS_A_PATH} is the limit");
+            return Err(format!("RPC Error:: 429,{text}"));
+        }
+        let at = line.iter().rposition(|(other, _)| *other <= since).map_or(0, |before| before + 1);
+        line.insert(at, (since, id));
+        self.waiters += 1;
+        Ok(())
+    }
+
+    /// Removes a call from a lock's queue.
+    pub(in crate::server) fn leave(&mut self, place: &LockPlace, id: CallId) {
+        let Some(line) = self.lines.get_mut(place) else { return };
+        if let Some(at) = line.iter().position(|(_, held)| *held == id) {
+            line.remove(at);
+            self.waiters -= 1;
+            self.resting.remove(&id);
+        }
+        if line.is_empty() {
+            self.lines.remove(place);
+        }
+    }
+
+    /// Returns the first call in a lock's queue.
+    pub(in crate::server) fn first(&self, place: &LockPlace) -> Option<CallId> {
+        self.lines.get(place).and_then(|line| line.front()).map(|(_, id)| *id)
+    }
+
+    /// Decides whether a call for a free lock must wait behind earlier callers.
+    ///
+    /// If there are none, the call becomes first in the queue, unless too many wait already. A call that did not ask to
+    /// wait bypasses the queue.
+    pub(in crate::server) fn ask(&mut self, state: &State, asks: &Asks<'_>) -> Ask {
+        let place = (Arc::clone(&asks.finish.namespace), Arc::clone(&asks.finish.path));
+        // The holder renews its lock with the same operation, and must not wait for itself.
+        if asks.finish.kind != VarOpKind::LockAcquire || asks.finish.wait.is_zero() || !is_free(state, &place) {
+            return Ask::Now(None);
+        }
+        match self.first(&place) {
+            Some(first) if first == asks.id => Ask::Now(None),
+            Some(_) => Ask::Wait(Queue { namespace: place.0, path: place.1, wait: asks.finish.wait }),
+            None => {
+                let is_first = self.enter(&place, asks.since, asks.id).is_ok();
+                let deadline = turn_ends(asks.since, asks.finish.wait, asks.most);
+                Ask::Now(is_first.then_some(Turn { place, deadline }))
+            }
+        }
+    }
+
+    /// Returns whether an expired call that is not first in its queue must wait before it can be refused.
+    ///
+    /// Its entry must follow one that gives the lock to the first call, or to another. `told` is the last index that
+    /// waiters were notified of. `may_free` is true if one of this server's own entries in flight may release locks.
+    pub(super) fn lets_the_first_go_first(
+        &self,
+        (now, id): (Instant, CallId),
+        turn: &Turn,
+        state: &State,
+        told: u64,
+        may_free: bool,
+    ) -> bool {
+        let Some(first) = self.first(&turn.place).filter(|first| *first != id) else { return false };
+        let freed = match state.var(&turn.place.0, &turn.place.1) {
+            Some(var) if var.lock.is_some() => None,
+            var => Some(var.map_or(0, |var| var.modify_index)),
+        };
+        match freed {
+            // An entry in flight may release the lock. The first call would follow it, and this one must come later
+            // still.
+            None => may_free || self.freeing.values().any(|place| *place == turn.place),
+            // The first call is about to be notified, and will then request the lock.
+            Some(freed_at) if freed_at > told => true,
+            Some(_) => !self.asking.contains(&first) && now < turn.deadline + OTHERS_TURN,
+        }
+    }
+
+    /// Marks a queued call as idle until its turn, or as running.
+    pub(in crate::server) fn rest(&mut self, id: CallId, rests: bool) {
+        if rests {
+            self.resting.insert(id);
+        } else {
+            self.resting.remove(&id);
+        }
+    }
+
+    /// Returns the call whose turn it is: the first in the queue, if it is idle and the lock is free.
+    pub(in crate::server) fn turn(&self, state: &State, place: &LockPlace) -> Option<CallId> {
+        self.first(place).filter(|first| self.resting.contains(first) && is_free(state, place))
+    }
+
+    /// Records that a call's write has been proposed, and whether it may release a lock.
+    pub(in crate::server) fn note_write(&mut self, id: CallId, command: &Command) {
+        if self.waiters > 0 {
+            self.asking.insert(id);
+        }
+        let place = match command {
+            Command::VarApply(apply) => {
+                let release = apply.ops.iter().find(|op| op.kind == VarOpKind::LockRelease);
+                release.map(|op| (Arc::clone(&op.namespace), Arc::clone(&op.path)))
+            }
+            Command::LockBreak { namespace, path } => Some((namespace.as_str().into(), path.as_str().into())),
+            _ => None,
+        };
+        if let Some(place) = place {
+            self.freeing.insert(id, place);
+        }
+    }
+
+    /// Records that a call's write has been resolved.
+    pub(in crate::server) fn is_settled(&mut self, id: CallId) {
+        self.freeing.remove(&id);
+        self.asking.remove(&id);
+    }
+
+    /// Returns the number of waiters for the lock that an encoded `LockReadRequest` names.
+    pub(in crate::server) fn waiters_of(&self, body: &[u8]) -> u64 {
+        let Ok(request) = LockReadRequest::from_bytes(body) else { return 0 };
+        let namespace = match request.query.namespace.as_str() {
+            "" => "default",
+            other => other,
+        };
+        self.waiters_at(&(namespace.into(), request.path.as_str().into())) as u64
+    }
+
+    fn waiters_at(&self, place: &LockPlace) -> usize {
+        self.lines.get(place).map_or(0, VecDeque::len)
+    }
+
+    /// Returns the total number of waiters.
+    pub(in crate::server) fn len(&self) -> usize {
+        self.waiters
+    }
+
+    /// Returns all waiters, queue by queue and in order.
+    pub(in crate::server) fn all(&self) -> Vec<CallId> {
+        self.lines.values().flatten().map(|(_, id)| *id).collect()
+    }
+
+    /// Returns the locks with a queue among the changed variables, or all of them if `everything` changed.
+    fn lines_of(&self, touched: &[LockPlace], everything: bool) -> Vec<LockPlace> {
+        match everything {
+            true => self.lines.keys().cloned().collect(),
+            false => touched.iter().filter(|place| self.lines.contains_key(place)).cloned().collect(),
+        }
+    }
+}
+
+/// Returns the deadline of a wait for a lock. It counts from the call's arrival, however often the leader changes.
+pub(in crate::server) fn turn_ends(since: Instant, wait: Duration, most: Duration) -> Instant {
+    since + wait.min(most)
+}
+
+fn is_free(state: &State, place: &LockPlace) -> bool {
+    state.var(&place.0, &place.1).is_none_or(|var| var.lock.is_none())
+}
+
+// Driving the queued calls.
+impl LockQueue {
+    /// Returns a call that has stopped waiting, with its next step.
+    pub(in crate::server) fn poll_next(&mut self) -> Option<(CallId, Next)> {
+        self.next.pop_front()
+    }
+
+    /// Makes a call wait for its turn. A call that is already in the queue keeps its position.
+    pub(in crate::server) fn queue(&mut self, r: &mut Reach<'_>, id: CallId, queue: Queue) {
+        let most = r.settings.max_query_time;
+        let draining = r.ending.is_draining();
+        let Some(active) = r.calls.active(id) else { return };
+        if active.last_run {
+            // The handler was told not to wait.
+            return self.next.push_back((id, Next::fail("internal error")));
+        }
+        let (decided_at, since) = (active.decided_at, active.since);
+        if r.caller_has_gone(id) {
+            return;
+        }
+        let Some(active) = r.calls.active(id) else { return };
+        let place = (queue.namespace, queue.path);
+        let turn = match active.turn.as_deref() {
+            Some(turn) if turn.place == place => turn.clone(),
+            _ => {
+                let turn = Turn { place: place.clone(), deadline: turn_ends(since, queue.wait, most) };
+                self.leave_line(r, id);
+                if let Err(text) = self.enter(&place, since, id) {
+                    return self.next.push_back((id, Next::Fail(text)));
+                }
+                turn
+            }
+        };
+        let deadline = turn.deadline;
+        self.wait_in_line(r, id, Some(turn), deadline);
+        if draining || deadline <= r.now {
+            return self.run_turn(r, id, true);
+        }
+        // The lock may have been released since the handler ran. The first call runs again only if the state has
+        // changed.
+        if self.first(&place) != Some(id) || r.root.load().index().0 > decided_at {
+            self.step_line(r, &place);
+        }
+    }
+
+    fn wait_in_line(&mut self, r: &mut Reach<'_>, id: CallId, turn: Option<Turn>, deadline: Instant) {
+        let Some(active) = r.calls.active(id) else { return };
+        if let Some(turn) = turn {
+            active.turn = Some(Box::new(turn));
+        }
+        // The call is being served, so its hold timeout starts afresh.
+        active.tries.start_anew();
+        r.calls.enter(id, Step::Queued { deadline });
+        self.rest(id, true);
+    }
+
+    /// Makes a call that is about to propose an acquisition wait, if it must: behind earlier callers, or until it can
+    /// be refused. Returns whether it waits.
+    pub(in crate::server) fn must_wait(
+        &mut self,
+        r: &mut Reach<'_>,
+        id: CallId,
+        finish: &Finish,
+        may_free: bool,
+    ) -> bool {
+        let Finish::VarApply(finish) = finish else { return false };
+        let most = r.settings.max_query_time;
+        let Some(since) = r.calls.active(id).map(|active| active.since) else { return false };
+        match self.ask(&r.root.load(), &Asks { id, since, finish, most }) {
+            Ask::Wait(queue) => {
+                self.queue(r, id, queue);
+                return true;
+            }
+            Ask::Now(None) => {}
+            Ask::Now(Some(turn)) => {
+                if let Some(active) = r.calls.active(id) {
+                    active.turn = Some(Box::new(turn));
+                }
+            }
+        }
+        let turn = r.calls.active(id).and_then(|active| active.turn.clone());
+        let Some(turn) = turn.filter(|_| finish.kind == VarOpKind::LockAcquire) else { return false };
+        let told = r.notified_index;
+        let waits = self.lets_the_first_go_first((r.now, id), &turn, &r.root.load(), told, may_free);
+        if waits {
+            self.wait_in_line(r, id, None, r.now + OTHERS_LOOK);
+        }
+        waits
+    }
+
+    /// Runs the first call in a lock's queue if the lock is free. Called after the variable or the queue has changed.
+    fn step_line(&mut self, r: &mut Reach<'_>, place: &LockPlace) {
+        let next = self.turn(&r.root.load(), place);
+        if let Some(next) = next {
+            self.run_turn(r, next, false);
+        }
+    }
+
+    /// Advances the queues of the changed variables, or all queues if `everything` changed.
+    pub(in crate::server) fn step_lines(&mut self, r: &mut Reach<'_>, touched: &[LockPlace], everything: bool) {
+        for place in self.lines_of(touched, everything) {
+            self.step_line(r, &place);
+        }
+    }
+
+    /// Routes a queued call again from the start. With `last`, it may not wait any more.
+    pub(in crate::server) fn run_turn(&mut self, r: &mut Reach<'_>, id: CallId, last: bool) {
+        let Some(active) = r.calls.active(id) else { return };
+        if !matches!(active.step(), Step::Queued { .. }) {
+            return;
+        }
+        active.last_run = last;
+        self.rest(id, false);
+        self.next.push_back((id, Next::Route));
+    }
+
+    /// Removes a call that is answered or gone from its queue, and advances that queue.
+    pub(in crate::server) fn leave_line(&mut self, r: &mut Reach<'_>, id: CallId) {
+        let Some(active) = r.calls.active(id) else { return };
+        let Some(turn) = active.turn.take() else { return };
+        self.leave(&turn.place, id);
+        self.step_line(r, &turn.place);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::{Index, Term};
+    use crate::wire::entry::Entry;
+    use crate::wire::entry::var::{VarApply, VarOp};
+
+    fn place(path: &str) -> LockPlace {
+        ("default".into(), path.into())
+    }
+
+    fn at(seconds: u64) -> Instant {
+        Instant::ZERO + Duration::from_secs(seconds)
+    }
+
+    // R8.28
+    #[test]
+    fn a_line_keeps_the_order_of_arrival() {
+        let mut queue = LockQueue::default();
+        // One that was held for a while keeps its place.
+        for id in (1..=50).filter(|id| *id != 20).chain([20]) {
+            queue.enter(&place("a"), at(id / 2), CallId(id)).expect("there is room");
+        }
+        queue.enter(&place("b"), at(0), CallId(99)).expect("there is room");
+        queue.leave(&place("a"), CallId(7));
+        queue.leave(&place("a"), CallId(7));
+        let mut order = Vec::new();
+        while let Some(first) = queue.first(&place("a")) {
+            order.push(first.0);
+            queue.leave(&place("a"), first);
+        }
+        assert_eq!(order, (1..=19).chain([21, 20]).chain(22..=50).filter(|id| *id != 7).collect::<Vec<_>>());
+        assert_eq!((queue.len(), queue.lines.len(), queue.waiters_at(&place("b"))), (1, 1, 1));
+    }
+
+    #[test]
+    fn lines_are_bounded_and_say_so() {
+        let mut queue = LockQueue::default();
+        for id in 0..MAX_LOCK_WAITERS_A_PATH as u64 {
+            queue.enter(&place("a"), at(0), CallId(id)).expect("there is room");
+        }
+        let text = queue.enter(&place("a"), at(0), CallId(u64::MAX)).expect_err("full");
+        assert!(text.contains("1000 is the limit"), "{text}");
+        for id in MAX_LOCK_WAITERS_A_PATH as u64..MAX_LOCK_WAITERS as u64 {
+            queue.enter(&place(&format!("p{}", id % 500)), at(0), CallId(id)).expect("there is room");
+        }
+        let text = queue.enter(&place("other"), at(0), CallId(u64::MAX)).expect_err("full");
+        assert!(text.contains("10000 is the limit"), "{text}");
+        assert_eq!((queue.len(), queue.first(&place("other"))), (MAX_LOCK_WAITERS, None));
+    }
+
+    // R8.28
+    #[test]
+    fn who_is_not_first_is_refused_behind_the_first() {
+        let mut state = State::new();
+        let mut queue = LockQueue::default();
+        for id in [1, 2] {
+            queue.enter(&place("a"), at(id), CallId(id)).expect("there is room");
+        }
+        let turn = Turn { place: place("a"), deadline: at(10) };
+        let waits = |queue: &LockQueue, state: &State, now, id, told, may_free| {
+            queue.lets_the_first_go_first((at(now), CallId(id)), &turn, state, told, may_free)
+        };
+        // It is free, and the first one is to ask soon; not for ever, and not when it has asked.
+        assert!(!waits(&queue, &state, 10, 1, 0, false), "the first one itself");
+        assert!(waits(&queue, &state, 10, 2, 0, false) && !waits(&queue, &state, 11, 2, 0, false));
+        queue.note_write(CallId(1), &Command::Noop);
+        assert!(!waits(&queue, &state, 10, 2, 0, false));
+        queue.is_settled(CallId(1));
+        assert!(waits(&queue, &state, 10, 2, 0, false));
+        // It is held: only an entry on its way may give it back.
+        let taken = VarOp {
+            kind: VarOpKind::LockAcquire,
+            namespace: "default".into(),
+            path: "a".into(),
+            lock_id: "0c5fc1d0-0000-4000-8000-000000000001".to_owned(),
+            ttl: 15_000_000_000,
+            ..VarOp::default()
+        };
+        let command = Command::VarApply(VarApply { ops: vec![taken] });
+        state.apply(Index(5), Term(1), &Entry { time_unix_nanos: 1, session: None, command });
+        assert!(!is_free(&state, &place("a")));
+        assert!(!waits(&queue, &state, 10, 2, 9, false) && waits(&queue, &state, 10, 2, 9, true));
+        queue.note_write(CallId(9), &Command::LockBreak { namespace: "default".to_owned(), path: "a".to_owned() });
+        assert!(waits(&queue, &state, 99, 2, 9, false));
+        queue.is_settled(CallId(9));
+        assert!(!waits(&queue, &state, 10, 2, 9, false));
+    }
+}

@@ -1,0 +1,5 @@
+//! Calls that wait without a thread: for a leader, for a change to their data, or for a lock.
+
+pub(super) mod holding;
+pub(crate) mod lock_queue;
+pub(super) mod parking;

@@ -1,0 +1,268 @@
+//! Schedules blocking queries: parks them, wakes them, runs identical ones once, and sends the replies in batches.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::api::outcome::{Outcome, Park, Reply, ReplyResult};
+use crate::api::{self, Access};
+use crate::base::id::{CallId, Index};
+use crate::base::metric::Id;
+use crate::base::slab::Key;
+use crate::base::time::Instant;
+use crate::state::watch::{Touched, WatchKey};
+use crate::wire::body::query::route_fields;
+use crate::wire::class::NO_LEADER;
+
+use super::holding::JITTER_FRACTION;
+use crate::server::context::{Next, Reach};
+use crate::server::outputs::Voice;
+use crate::server::tables::calls::{Active, Call, Calls, Phase, Step};
+use crate::server::tables::parked::{Parked, Query};
+
+/// Maximum number of replies sent in one step of a wake-up, so that other connections are served in between.
+const ANSWERS_A_STEP: usize = 256;
+
+/// Maximum number of groups run in one step of a wake-up, so that other connections are served in between.
+pub(in crate::server) const RUNS_A_STEP: usize = 64;
+
+/// Maximum number of parked queries rerouted to another leader in one step.
+const MOVED_A_STEP: usize = 256;
+
+/// The parked queries, and the queues of those that are about to be run, answered or rerouted.
+#[derive(Default)]
+pub(in crate::server) struct Parking {
+    pub(in crate::server) parked: Parked,
+    woken: VecDeque<Key>,
+    fanouts: VecDeque<Fanout>,
+    /// Queries that wait to be rerouted, usually to a new leader.
+    moving: VecDeque<CallId>,
+}
+
+/// One reply and the calls that it is to be sent to.
+pub(in crate::server) struct Fanout {
+    pub(in crate::server) query: Query,
+    pub(in crate::server) result: ReplyResult,
+    pub(in crate::server) waiters: std::vec::IntoIter<CallId>,
+}
+
+/// Whether only the leader can answer a query.
+fn needs_leader(query: &Query) -> bool {
+    let fields = route_fields(&query.body, query.base).unwrap_or_default();
+    matches!(query.method.access, Access::Read) && !fields.allow_stale && !fields.consistent
+}
+
+/// Returns whether a local reply to the query is valid: no other server can be leader, or the query needs no leader.
+///
+/// After a stall, replies are processed before the notice that another server leads.
+pub(in crate::server) fn is_true_now(r: &Reach<'_>, query: &Query) -> bool {
+    r.leader.leads_alone(r.now) || !needs_leader(query)
+}
+
+/// Returns the deadline of a blocking query that asks to wait for `asked`, or its next step if it must not wait.
+pub(in crate::server) fn deadline(r: &mut Reach<'_>, id: CallId, asked: Duration) -> Result<Instant, Next> {
+    let (max, default) = (r.settings.max_query_time, r.settings.default_query_time);
+    let wait = if asked.is_zero() { default } else { asked }.min(max);
+    // Jitter comes after the clamp (R1.92).
+    let deadline = r.now + wait + r.rng.jitter(wait / JITTER_FRACTION);
+    let draining = r.ending.is_draining();
+    let Some(active) = r.calls.active(id) else { return Err(Next::Wait) };
+    let Step::Running { .. } = active.step() else { return Err(Next::Wait) };
+    // A query that was rerouted from another leader keeps its original deadline.
+    let deadline = active.until.unwrap_or(deadline);
+    if draining || deadline <= r.now {
+        active.last_run = true;
+        return Err(Next::Run);
+    }
+    if r.caller_has_gone(id) { Err(Next::Wait) } else { Ok(deadline) }
+}
+
+/// Reroutes a parked query whose group's reply may be stale, so that it keeps waiting on the current leader.
+pub(in crate::server) fn pass_on(r: &mut Reach<'_>, id: CallId, query: &Query) -> Next {
+    let Some(&Call { phase: Phase::Parked { deadline, .. }, .. }) = r.calls.get(id) else { return Next::Wait };
+    r.calls.take_up(id, r.now, query.clone(), r.notified_index, deadline);
+    route_anew(r, id)
+}
+
+/// Routes a query that was parked here again, so that it keeps waiting on the server that now serves it.
+fn route_anew(r: &mut Reach<'_>, id: CallId) -> Next {
+    if let Some(active) = r.calls.active(id) {
+        active.last_run = false;
+    }
+    r.voice.metrics.count(Id::ForwardRetry);
+    Next::Route
+}
+
+impl Parking {
+    /// Returns whether work is queued, so that another step is due at once.
+    pub(in crate::server) fn goes_on(&self) -> bool {
+        !self.woken.is_empty() || !self.fanouts.is_empty() || !self.moving.is_empty()
+    }
+
+    /// Parks a call, unless what it reads has changed since its run.
+    pub(in crate::server) fn park(
+        &mut self,
+        calls: &mut Calls,
+        id: CallId,
+        keys: &[WatchKey],
+        deadline: Instant,
+    ) -> Next {
+        let Some(active) = calls.active(id) else { return Next::Wait };
+        let Step::Running { seen } = *active.step() else { return Next::Wait };
+        let Some(seat) = self.parked.park(id, active.query.clone(), keys, seen) else { return Next::Run };
+        calls.park(id, seat, deadline);
+        Next::Wait
+    }
+
+    /// Returns the outcome that parks a call without running its handler, if an identical query is parked and idle.
+    ///
+    /// That query's last run found nothing newer, and nothing that it watches has changed since.
+    pub(in crate::server) fn like_another(&self, active: &Active) -> Option<Park> {
+        let max_query_time = Duration::from_nanos(u64::try_from(active.fields.max_query_time).unwrap_or(0));
+        let waits = !active.last_run && self.parked.has_idle(&active.query);
+        waits.then(|| Park { keys: Vec::new(), max_query_time, effects: Vec::new() })
+    }
+
+    /// Takes a parked call out of its group, to be run alone.
+    pub(in crate::server) fn unpark(&mut self, r: &mut Reach<'_>, id: CallId) -> bool {
+        let Some(Call { phase: Phase::Parked { place, deadline }, .. }) = r.calls.get(id) else { return false };
+        let (place, deadline) = (*place, *deadline);
+        let query = self.parked.query(place.group).cloned();
+        if let Some(moved) = self.parked.leave(place) {
+            r.calls.moves_to(moved, place.at);
+        }
+        let Some(query) = query else { return false };
+        r.calls.take_up(id, r.now, query, r.notified_index, deadline);
+        true
+    }
+
+    /// Wakes the queries that watch anything that the entry at `index` changed.
+    pub(in crate::server) fn touch(&mut self, touched: &Touched, index: Index) {
+        self.woken.extend(self.parked.touch(touched, index.0));
+    }
+
+    /// Wakes the queries that match `concerns`.
+    pub(in crate::server) fn recheck(&mut self, concerns: impl Fn(&Query) -> bool) {
+        self.woken.extend(self.parked.recheck(concerns));
+    }
+
+    /// Wakes the relays' queries for the server table.
+    pub(in crate::server) fn wake_relays(&mut self) {
+        self.recheck(|query| query.method.name == "Holdfast.Servers");
+    }
+
+    /// The next group that was woken.
+    pub(in crate::server) fn pop_woken(&mut self) -> Option<Key> {
+        self.woken.pop_front()
+    }
+
+    /// Marks a group as running and returns its query, or `None` if it is gone or already running.
+    pub(in crate::server) fn start(&mut self, group: Key) -> Option<Query> {
+        self.parked.start(group).then(|| self.parked.query(group).cloned())?
+    }
+
+    /// Handles the outcome of a group's run, which saw all changes up to `seen`. Returns `true` if it must run again.
+    pub(in crate::server) fn on_outcome(&mut self, r: &mut Reach<'_>, group: Key, seen: u64, outcome: Outcome) -> bool {
+        match outcome {
+            Outcome::Park(park) => return self.parked.wait_on(group, &park.keys, seen),
+            // This error is not sent: each waiter is routed again.
+            Outcome::Reply(Reply { result: ReplyResult::Error(text), .. }) if api::lacks_a_key(&text) => {
+                self.moving.extend(self.parked.disband(group));
+            }
+            Outcome::Reply(_) if self.parked.query(group).is_some_and(|query| !is_true_now(r, query)) => {
+                self.moving.extend(self.parked.disband(group));
+            }
+            Outcome::Reply(reply) => self.resolve(r.voice, group, reply.result),
+            Outcome::Propose { .. }
+            | Outcome::ToNode(_)
+            | Outcome::Queue(_)
+            | Outcome::MakeKey { .. }
+            | Outcome::Cluster { .. } => {
+                self.resolve(r.voice, group, ReplyResult::Error("internal error".to_owned()));
+            }
+        }
+        false
+    }
+
+    /// Queues a group's reply. The waiters stay parked until their batch is sent, because updating very many of them at
+    /// once would delay the writer.
+    pub(in crate::server) fn resolve(&mut self, voice: &mut Voice, group: Key, result: ReplyResult) {
+        let Some(query) = self.parked.query(group).cloned() else { return };
+        let waiters = self.parked.resolve(group);
+        voice.metrics.add(Id::RpcQueryShared, waiters.len().saturating_sub(1) as u64);
+        self.fanouts.push_back(Fanout { query, result, waiters: waiters.into_iter() });
+    }
+
+    /// Takes the batch of replies to send in this step. Some of their waiters may have gone in the meantime.
+    pub(in crate::server) fn take_answers(&mut self) -> Vec<Fanout> {
+        let (mut answers, mut left) = (Vec::new(), ANSWERS_A_STEP);
+        while let Some(whole) = self.fanouts.pop_front_if(|fanout| fanout.waiters.len() <= left) {
+            left -= whole.waiters.len();
+            answers.push(whole);
+        }
+        if let Some(Fanout { query, result, waiters }) = self.fanouts.front_mut() {
+            let waiters = waiters.take(left).collect::<Vec<_>>().into_iter();
+            answers.push(Fanout { query: query.clone(), result: result.clone(), waiters });
+        }
+        answers
+    }
+
+    /// Queues the parked queries that need the leader for rerouting, because a former leader's replies may be stale
+    /// (R1.89, R1.99).
+    pub(in crate::server) fn leave_to_leader(&mut self) {
+        for group in self.parked.all() {
+            let Some(query) = self.parked.query(group) else { continue };
+            if needs_leader(query) {
+                self.moving.extend(self.parked.waiters_of(group));
+            }
+        }
+    }
+
+    /// Takes the batch of queries to reroute in this step.
+    pub(in crate::server) fn take_moving(&mut self) -> Vec<CallId> {
+        self.moving.drain(..self.moving.len().min(MOVED_A_STEP)).collect()
+    }
+
+    /// Unparks a query and routes it again.
+    pub(in crate::server) fn move_on(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
+        if self.unpark(r, id) { route_anew(r, id) } else { Next::Wait }
+    }
+
+    /// Ends a parked call's wait for shutdown, so that it is answered with the current state. Returns `None` if the
+    /// call is not parked.
+    pub(in crate::server) fn cut_short(&mut self, r: &mut Reach<'_>, id: CallId) -> Option<Next> {
+        self.unpark(r, id).then(|| match r.calls.active(id) {
+            // The server or relay that forwarded the call retries it elsewhere for the remaining time.
+            Some(active) if active.fields.caller.is_some() => Next::fail(NO_LEADER),
+            _ => Next::Run,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crate::server::tests::rig::Rig;
+    use crate::wire::body::query::{GenericRequest, QueryOptions};
+
+    // R1.92
+    #[test]
+    fn queries_that_begin_together_end_one_after_another() {
+        let mut rig = Rig::new();
+        let query = QueryOptions {
+            region: "global".to_owned(),
+            min_query_index: 1 << 40,
+            max_query_time: 1_600_000_000,
+            ..QueryOptions::default()
+        };
+        for _ in 0..64 {
+            rig.call("Namespace.ListNamespaces", &GenericRequest { query: query.clone() });
+        }
+        rig.wait(Duration::from_millis(1_599));
+        assert_eq!(rig.server.parking.parked.waiters(), 64, "none ends before its time");
+        rig.wait(Duration::from_millis(51));
+        assert!((8..56).contains(&rig.server.parking.parked.waiters()), "{} wait", rig.server.parking.parked.waiters());
+        rig.wait(Duration::from_millis(50));
+        assert_eq!(rig.server.parking.parked.waiters(), 0, "a sixteenth is over");
+    }
+}

@@ -41,7 +41,7 @@
 //! # The path of a request
 //!
 //! A client calls a method over the RPC port. [`edge::event_loop`] is the single thread that owns every socket. It
-//! reads the bytes in `src/edge/traffic.rs` and passes them to the server state machine as
+//! reads the bytes in `src/edge/event_loop/traffic.rs` and passes them to the server state machine as
 //! [`Input::Received`](server::io::Input::Received).
 //!
 //! `src/server/dispatch/conns.rs` passes the bytes to the connection table ([`conn::table`]), which has one state machine per
@@ -56,25 +56,25 @@
 //!
 //! If this server must answer, it runs the method's handler. Handlers are in [`api`]. They are plain functions of the
 //! request and of the [`state`] at the time they start. Quick handlers run on the event loop, the others on the threads
-//! of [`edge::handler_pool`]. A handler returns an [`Outcome`](api::outcome::Outcome): either the answer, or what it
+//! of [`edge::workers::handler_pool`]. A handler returns an [`Outcome`](api::outcome::Outcome): either the answer, or what it
 //! needs before it can answer.
 //!
-//! A write needs a log entry. `src/server/calls/proposing.rs` proposes the entry, and [`edge::proposals`] passes it to
-//! [`edge::consensus_thread`]. The replica on that thread ([`consensus::raft`]) agrees on the entry with the other
-//! servers, while [`edge::log_store`] syncs it to disk. The entry is then applied to the state, in the same way for
+//! A write needs a log entry. `src/server/calls/proposing.rs` proposes the entry, and [`edge::consensus::proposals`] passes it to
+//! [`edge::consensus`]. The replica on that thread ([`consensus::raft`]) agrees on the entry with the other
+//! servers, while [`edge::storage::log_store`] syncs it to disk. The entry is then applied to the state, in the same way for
 //! every consensus engine (`src/consensus/applier.rs`). The consensus thread publishes the new state and notifies the
-//! event loop through [`edge::inbox`]. The second half of the handler, [`api::finish`], builds the answer from the
+//! event loop through [`edge::workers::inbox`]. The second half of the handler, [`api::finish`], builds the answer from the
 //! result.
 //!
 //! `src/server/calls/reply.rs` passes the answer to the connection. The answer goes down through the same layers into
-//! [`conn::outbox`], and `src/edge/traffic.rs` writes it to the socket.
+//! [`conn::outbox`], and `src/edge/event_loop/traffic.rs` writes it to the socket.
 //!
 //! A call may have to wait: for a leader (`src/server/waiting/holding.rs`), for a change to the data it reads ([`server::tables::parked`]),
 //! for its turn at a lock ([`server::waiting::lock_queue`]), for another server (`src/server/forwarding`, on top of
 //! [`forward::outbound`]), or for a node (`src/server/forwarding/node_calls.rs`). A waiting call is a table entry with a deadline,
 //! never a blocked thread. The event that ends the wait arrives as another input, and the call continues from there.
 //!
-//! A relay is the same state machine without a state of its own (`src/edge/relay.rs`): [`forward::route`] sends every
+//! A relay is the same state machine without a state of its own (`src/edge/daemon/relay.rs`): [`forward::route`] sends every
 //! call to another server. `src/server/relay/discovery.rs` keeps track of the servers, [`forward::resumable`] moves event streams
 //! from one server to the next, and `src/server/relay/node_sessions.rs` keeps a session at a server for each node behind the
 //! relay.

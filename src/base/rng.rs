@@ -1,7 +1,7 @@
 //! The seeded random number generator. All randomness in the sans-IO modules comes from here, so that a run replays
 //! from its seed.
 //!
-//! Not for secrets: those come from `edge::entropy`.
+//! Not for secrets: those come from `edge::sys::entropy`.
 
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::output;
 use super::{Context, Exit, Failure};
 use crate::config::{Config, Overrides, PostgresConfig};
-use crate::edge::reload::ConfigSource;
+use crate::edge::workers::reload::ConfigSource;
 use crate::edge::{daemon, database};
 
 /// Reads the database settings from a server's configuration file.

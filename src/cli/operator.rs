@@ -14,7 +14,7 @@ use crate::cli::server;
 use crate::cli::server::yes_no;
 use crate::cli::snapshot;
 use crate::cli::{Context, Exit, Failure};
-use crate::edge::secret_file;
+use crate::edge::storage::secret_file;
 use crate::wire::body::operator::{
     ConnectionStub, ConnectionsResponse, LeadershipTransferResponse, RaftConfigurationResponse, RaftPeerByIdRequest,
     RaftPeerRequest, RelayMoveRequest, RelayResponse, WriteOnly,

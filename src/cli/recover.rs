@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::cli::output;
 use crate::cli::{Context, Exit, Failure};
-use crate::edge::recover;
-use crate::edge::recover::{Dropped, Plan};
+use crate::edge::daemon::recover;
+use crate::edge::daemon::recover::{Dropped, Plan};
 
 /// Prints the recovery plan, and carries it out if `yes` is set.
 ///

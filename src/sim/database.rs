@@ -1,7 +1,7 @@
 //! The simulated database of the lease engine: a lease row, a log table, and transactions that lock the row while they
 //! run. It has its own clock, loses replies, and may commit a transaction of a dead server.
 //!
-//! The statements of `edge::postgres` are modelled step by step, so that any event can occur in between. The mutants
+//! The statements of `edge::database::postgres` are modelled step by step, so that any event can occur in between. The mutants
 //! are bugs that those statements could have.
 
 use std::collections::{BTreeMap, VecDeque};

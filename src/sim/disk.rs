@@ -3,7 +3,7 @@
 //!
 //! As on Linux, a failed sync leaves the data in the page cache and marks it clean: the next process can read it, later
 //! syncs ignore it, and a power cut loses it. A starting process therefore drops the cache before it reads, as
-//! `edge::from_disk` does.
+//! `edge::storage::direct_read` does.
 //!
 //! A record consists of its kind, the payload length, the payload and a CRC-32C of all three. Recovery stops at the
 //! first incomplete record, as a log must after a power cut. Snapshots appear atomically, like files renamed into

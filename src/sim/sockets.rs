@@ -1,4 +1,4 @@
-//! The sockets of a simulated process: the in-memory counterpart of `edge::traffic`.
+//! The sockets of a simulated process: the in-memory counterpart of `edge::event_loop::traffic`.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The simulated consensus thread of a process. It drives the replica and the disk as `edge::consensus_thread` does.
+//! The simulated consensus thread of a process. It drives the replica and the disk as `edge::consensus` does.
 //!
 //! During a sync the thread either blocks or continues with work that needs no disk, depending on the simulation's
 //! options.

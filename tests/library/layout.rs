@@ -259,7 +259,7 @@ fn the_two_words_of_futures_are_nowhere() {
     let (mut files, words) = (Vec::new(), [["as", "ync"].concat(), [".aw", "ait"].concat()]);
     sources(&root().join("src"), &mut files);
     sources(&root().join("tests"), &mut files);
-    let allowed_unsafe = ["src/edge/postgres/libpq.rs", "src/edge/os.rs"];
+    let allowed_unsafe = ["src/edge/database/postgres/libpq.rs", "src/edge/sys/os.rs"];
     for file in files {
         let text = fs::read_to_string(&file).expect("a source file");
         for word in &words {

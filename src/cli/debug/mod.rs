@@ -20,7 +20,7 @@ use crate::cli::private_file::PrivateFile;
 use crate::cli::server::rpc_address;
 use crate::cli::{Context, Exit, Failure};
 use crate::client;
-use crate::edge::clock;
+use crate::edge::sys::clock;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{Member, ServerMembersResponse};
 

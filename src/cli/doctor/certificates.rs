@@ -9,8 +9,9 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::base::time::{WallTime, format_rfc3339};
 use crate::config::TlsConfig;
-use crate::edge::certificates::{CertificateEnd, DAY_SECONDS, FEW_DAYS};
-use crate::edge::{clock, tls_files};
+use crate::edge::sys::clock;
+use crate::edge::tls;
+use crate::edge::tls::expiry::{CertificateEnd, DAY_SECONDS, FEW_DAYS};
 use crate::wire::pem;
 
 use super::Site;
@@ -43,7 +44,7 @@ fn look(tls: &TlsConfig, region: &str, now: WallTime) -> Vec<Finding> {
         }
     }
     // Use the server's own loader, so that the verdict and the wording are the same.
-    let material = match tls_files::load(tls, region, now) {
+    let material = match tls::load::load(tls, region, now) {
         Ok(material) => material,
         Err(faults) => return faults.iter().map(Finding::of_fault).collect(),
     };
@@ -70,7 +71,7 @@ fn chain(tls: &TlsConfig, region: &str, now: WallTime) -> Finding {
         return Finding::ok("chain", "HTTP clients check it against their own authorities");
     }
     let strict = TlsConfig { verify_server_hostname: true, ..tls.clone() };
-    let is_for_name = tls_files::load(&strict, region, now).is_ok_and(|material| material.faults.is_empty());
+    let is_for_name = tls::load::load(&strict, region, now).is_ok_and(|material| material.faults.is_empty());
     if is_for_name {
         return Finding::ok("chain", format!("ends in tls.ca_file, and is good for {name}"));
     }
@@ -96,7 +97,7 @@ fn judge_end(end: &CertificateEnd, now: WallTime) -> Finding {
 
 fn lists(file: &Path, now: WallTime) -> Vec<Finding> {
     // The server's loader has just read this file successfully.
-    let read = tls_files::read_bytes(file).and_then(|bytes| pem::revocations(&bytes)).unwrap_or_default();
+    let read = tls::load::read_bytes(file).and_then(|bytes| pem::revocations(&bytes)).unwrap_or_default();
     read.iter().filter_map(|der| list(file, der, now)).collect()
 }
 

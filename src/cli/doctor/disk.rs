@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use crate::base::time::format_duration;
 use crate::config::Config;
-use crate::edge::files::free_bytes;
-use crate::edge::service_user::ServiceUser;
+use crate::edge::storage::files::free_bytes;
+use crate::edge::sys::service_user::ServiceUser;
 
 use super::finding::Finding;
 

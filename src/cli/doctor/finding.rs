@@ -6,7 +6,7 @@ use std::io::Write;
 use serde_json::{Value, json};
 
 use crate::cli::output::clean;
-use crate::edge::tls_verdict::Fault;
+use crate::edge::tls::validate::Fault;
 
 /// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -23,7 +23,7 @@ use crate::client;
 use crate::client::{Client, ServerName, Settings, Speech, TlsFiles, TlsSettings};
 use crate::config::Config;
 use crate::edge::database;
-use crate::edge::service_user::ServiceUser;
+use crate::edge::sys::service_user::ServiceUser;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::ServerMembersResponse;
 use crate::wire::msgpack::Raw;

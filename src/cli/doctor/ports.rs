@@ -9,7 +9,8 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::cli::web;
-use crate::edge::{own_address, service_user};
+use crate::edge::net::own_address;
+use crate::edge::sys::service_user;
 
 use super::finding::Finding;
 use super::peers::TOKEN_HINT;

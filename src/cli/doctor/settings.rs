@@ -9,8 +9,8 @@ use crate::base::secret;
 use crate::cli::Failure;
 use crate::config::{Config, Overrides};
 use crate::edge::daemon;
-use crate::edge::reload::ConfigSource;
-use crate::edge::service_user::ServiceUser;
+use crate::edge::sys::service_user::ServiceUser;
+use crate::edge::workers::reload::ConfigSource;
 
 use super::finding::Finding;
 

@@ -19,7 +19,7 @@ use rustls_pki_types::{CertificateDer, DnsName};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use crate::base::time::WallTime;
-use crate::edge::certificates::DAY_SECONDS;
+use crate::edge::tls::expiry::DAY_SECONDS;
 use crate::wire::pem::{self, PemError};
 
 /// Backdating of the validity period, for hosts whose clock is behind just after boot.

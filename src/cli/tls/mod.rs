@@ -16,7 +16,8 @@ use crate::cli::args::{CaArgs, CertArgs, CrlArgs, Signer, TlsCommand};
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::{Context, Exit, Failure};
-use crate::edge::{clock, tls_files};
+use crate::edge::sys::clock;
+use crate::edge::tls;
 
 use self::authority::{Authority, AuthorityError, Made, Role, Wanted};
 
@@ -218,7 +219,7 @@ fn is_there(file: &Path) -> bool {
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, Failure> {
-    tls_files::read_bytes(file).map_err(|error| Failure::Usage(error.in_file(file)))
+    tls::load::read_bytes(file).map_err(|error| Failure::Usage(error.in_file(file)))
 }
 
 /// Returns the absolute path, or `file` unchanged if that fails.

@@ -1,0 +1,77 @@
+//! Runs the steps of the consensus thread, either on that thread or, while it is stuck in a log write, on the takeover
+//! thread.
+//!
+//! The consensus thread holds the lock except during such a write. The takeover thread holds it until the completion of
+//! that write has been handled, so ticks and heartbeats continue however slow the disk is (R8.4).
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, Scope};
+
+use super::{ConsensusThread, End};
+use crate::consensus::Notice;
+use crate::edge::consensus::takeover::Deputy;
+use crate::edge::storage::log_store::panic_text;
+
+/// Runs until the thread is stopped or fails.
+pub(super) fn run(consensus: ConsensusThread) {
+    let shared = Mutex::new(consensus);
+    if thread::scope(|scope| take_steps(scope, &shared)).is_none() {
+        // The log is not closed in order: that would sync what already failed, or wait for it. The process ends now.
+        std::mem::forget(shared);
+    }
+}
+
+/// Runs steps until the thread is stopped. Returns `None` after a failure.
+fn take_steps<'s>(scope: &'s Scope<'s, '_>, shared: &'s Mutex<ConsensusThread>) -> Option<()> {
+    let (mut consensus, mut deputy) = (lock(shared), None);
+    consensus.attempt(ConsensusThread::follow_outputs)?;
+    loop {
+        while let Some(write) = consensus.disk.take_own_write() {
+            if deputy.is_none() {
+                let started = Deputy::start(scope, || take_over(shared));
+                let started = started.map_err(|e| End::Failed(format!("starting the deputy thread: {e}")));
+                deputy = Some(consensus.attempt(|_| started)?);
+            }
+            drop(consensus);
+            deputy.iter().for_each(Deputy::on_call);
+            write.perform();
+            consensus = lock(shared);
+            consensus.attempt(ConsensusThread::take_stored)?;
+        }
+        if consensus.has_stopped() {
+            return consensus.attempt(ConsensusThread::finish);
+        }
+        consensus.attempt(ConsensusThread::step)?;
+    }
+}
+
+fn take_over(shared: &Mutex<ConsensusThread>) {
+    let Ok(mut consensus) = shared.try_lock() else { return };
+    while consensus.disk.is_in_own_write() && consensus.attempt(ConsensusThread::step).is_some() {}
+}
+
+fn lock(shared: &Mutex<ConsensusThread>) -> MutexGuard<'_, ConsensusThread> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl ConsensusThread {
+    /// Runs `work` unless an earlier step has failed. Reports the first failure to the server.
+    fn attempt<T>(&mut self, work: impl FnOnce(&mut ConsensusThread) -> Result<T, End>) -> Option<T> {
+        if self.failed {
+            return None;
+        }
+        let why = match catch_unwind(AssertUnwindSafe(|| work(self))) {
+            Ok(Ok(done)) => return Some(done),
+            Ok(Err(End::Told)) => None,
+            Ok(Err(End::Failed(why))) => Some(why),
+            Err(panic) => Some(format!("the consensus thread panicked: {}", panic_text(&*panic))),
+        };
+        self.failed = true;
+        if let Some(why) = why {
+            let _ = self.notices.send(vec![Notice::Fatal(why)]);
+            (self.wake)();
+        }
+        None
+    }
+}

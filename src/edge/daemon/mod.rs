@@ -1,0 +1,412 @@
+//! Assembles the daemon from its settings, threads and event loop, runs it, and shuts it down cleanly.
+
+mod config_json;
+mod engine;
+mod listeners;
+pub(crate) mod recover;
+mod relay;
+mod settings;
+
+use std::panic;
+use std::path::Path;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError};
+use log::{error, info, warn};
+use mio::Poll;
+use ring::digest::{SHA256, digest};
+
+use crate::base::id::ReplicaId;
+use crate::base::time::Clock;
+use crate::config::Config;
+use crate::consensus::engine::Beginning;
+use crate::consensus::raft::Log;
+use crate::consensus::{Notice, Recovered};
+use crate::server::Server;
+use crate::server::io::{Belonging, ClusterFile, Listener, Settings, cluster_id_of};
+use crate::state::State;
+use crate::wire::raft::KeyFile;
+
+use self::listeners::{address_of, open_listeners};
+use self::settings::settings;
+use super::consensus::channel::ConsensusLane;
+use super::consensus::proposals::Proposals;
+use super::consensus::{self, ConsensusCommand, ConsensusParts, SnapshotWriter};
+use super::database;
+use super::database::{Database, Member};
+use super::event_loop::gauges::DiskSpace;
+use super::event_loop::{BELL_TOKEN, Channels, EventLoop, Hands, Parts};
+use super::storage::bootstrap_reset::BootstrapReset;
+use super::storage::cluster_file;
+use super::storage::data_dir::DataDir;
+use super::storage::files::DataFolder;
+use super::storage::members::Members;
+use super::storage::secret_file;
+use super::sys::clock::SystemClock;
+use super::sys::entropy;
+use super::sys::signals::Signals;
+use super::sys::systemd::Notifier;
+use super::tls::expiry;
+use super::workers::audit::Audit;
+use super::workers::backup_folder::BackupFolder;
+use super::workers::file_worker::FileWorker;
+use super::workers::handler_pool::{self, HandlerPool};
+use super::workers::inbox::{Bell, Post};
+use super::workers::keyring::Keyring;
+use super::workers::logging::{self, Logs, Style};
+use super::workers::reload::{ConfigSource, Reloaded, Reloader};
+use super::workers::snapshot_in::SnapshotKeeper;
+
+const LOG_TARGET: &str = "holdfast::edge::daemon";
+
+/// Exit status after a requested shutdown.
+pub const STOPPED: u8 = 0;
+/// Exit status for a bad configuration or command line.
+pub const BAD_CONFIGURATION: u8 = 1;
+/// Exit status when the daemon could not start.
+pub const NO_START: u8 = 2;
+/// Exit status after a fatal error at run time.
+pub const LOST: u8 = 3;
+
+/// Batches of proposals that may wait for the consensus thread.
+const COMMANDS_MAX: usize = 1024;
+/// Batches of notices that may wait for the loop; the consensus thread waits when there are more.
+const NOTICES_MAX: usize = 1024;
+/// Time allowed at shutdown for writing the last log lines.
+const LAST_LINES_WAIT: Duration = Duration::from_secs(1);
+/// Time allowed at shutdown for the consensus thread to resolve its proposals and close its log. A disk that hangs
+/// longer is abandoned.
+const LAST_ENTRIES_WAIT: Duration = Duration::from_secs(10);
+
+/// Runs a server until it is asked to stop. Returns the exit status.
+pub fn run(source: &ConfigSource, signals: Signals) -> u8 {
+    let loaded = match source.read_all() {
+        Ok(loaded) => loaded,
+        Err(errors) => {
+            report(&errors);
+            return BAD_CONFIGURATION;
+        }
+    };
+    let filter = logging::filter_of(loaded.config.log_filter.as_deref());
+    let logs = match Logs::start(&filter, Style::detect(), std::io::stderr()) {
+        Ok(logs) => logs,
+        Err(error) => {
+            report(&[format!("cannot start the log: {error}")]);
+            return NO_START;
+        }
+    };
+    logs.install();
+    // A panic is a line of the log like any other, and never waits for whoever reads standard error.
+    panic::set_hook(Box::new(|panic| error!(target: LOG_TARGET, "panic: {}", panic.to_string().replace('\n', " "))));
+    let status = match serve(source, loaded, signals, logs.clone()) {
+        Ok(status) => status,
+        Err(why) => {
+            error!(target: LOG_TARGET, "could not start: {why}");
+            NO_START
+        }
+    };
+    logs.flush(LAST_LINES_WAIT);
+    status
+}
+
+/// Prints errors to standard error before logging is set up.
+#[allow(clippy::print_stderr)]
+fn report(lines: &[String]) {
+    for line in lines {
+        eprintln!("holdfastd: {line}");
+    }
+}
+
+/// Handle to the consensus thread.
+struct Consensus {
+    commands: Sender<ConsensusCommand>,
+    /// Channel for inputs other than proposals. `None` once the event loop has taken it.
+    lane: Option<ConsensusLane>,
+    replica: ReplicaId,
+    /// ID of the cluster as stored in the database, with the postgres engine.
+    cluster_id: Option<String>,
+    notices: Receiver<Vec<Notice>>,
+    /// `None` once the thread has been joined.
+    thread: Option<thread::JoinHandle<()>>,
+    root: Arc<ArcSwap<State>>,
+    /// Lock on the data directory, held until the log is closed.
+    _lock: super::storage::data_dir::DataDirLock,
+}
+
+fn serve(source: &ConfigSource, loaded: Reloaded, mut signals: Signals, logs: Logs) -> Result<u8, String> {
+    if loaded.config.relay.is_some() {
+        return relay::serve(source, loaded, signals, logs);
+    }
+    let config = &loaded.config;
+    let clock = SystemClock::start();
+    let system = |error: std::io::Error| error.to_string();
+    let folder = match &config.data_dir {
+        Some(path) => DataFolder::open(path)?,
+        None => DataFolder::temporary()?,
+    };
+    let server_id = folder.server_id()?;
+    let remembered = cluster_file::read(folder.path())?;
+    let belonging = belonging(config, folder.path())?;
+    let seed = entropy::seed()?;
+    let poll = Poll::new().map_err(system)?;
+    let bell = Arc::new(Bell::new(poll.registry(), BELL_TOKEN).map_err(system)?);
+    let (post, told) = Post::new(bell.clone());
+    let listeners = open_listeners(config)?;
+    let audit = config.audit_file.as_deref().map(Audit::start).transpose()?;
+    let settings = settings(config, &loaded, server_id, seed, &listeners)?;
+    let Some(mut consensus) = start_consensus(config, &folder, &settings, clock, &bell, &mut signals)? else {
+        return Ok(STOPPED);
+    };
+    let threads = handler_pool::thread_count(config.handler_threads);
+    let pool = HandlerPool::start(threads, handler_pool::QUEUED_JOBS_MAX, &consensus.root, &post).map_err(system)?;
+    let cluster = match consensus.cluster_id.take() {
+        Some(cluster_id) => ClusterFile { cluster_id, ..remembered },
+        None => remembered,
+    };
+    let settings = Settings { replica: consensus.replica, cluster, belonging, ..settings };
+    if config.bootstrap_expect > 1 && config.bootstrap_expect.is_multiple_of(2) {
+        warn!(target: LOG_TARGET, "an even number of servers tolerates no more failures than one server fewer");
+    }
+    let (rpc, http) = (address_of(&listeners, Listener::Rpc)?, address_of(&listeners, Listener::Http)?);
+    info!(
+        target: LOG_TARGET,
+        "starting: name={} region={} datacenter={} id={} engine={} bootstrap_expect={} version={}",
+        settings.name,
+        settings.region,
+        settings.datacenter,
+        settings.server_id,
+        engine::engine(config).name(),
+        settings.bootstrap_expect,
+        settings.version
+    );
+    info!(target: LOG_TARGET, "listening: rpc={rpc} http={http}");
+    for warning in config.warnings() {
+        warn!(target: LOG_TARGET, "{warning}");
+    }
+    for fault in &loaded.tls.faults {
+        error!(target: LOG_TARGET, "others will refuse this server's certificate, replace it and reload: {fault}");
+    }
+    let machine = Server::new(settings, consensus.root.clone(), clock.now(), clock.wall());
+    let mut expiry = expiry::Expiry::default();
+    expiry.watch(&loaded.tls.ends);
+    let channels = Channels { told, notices: consensus.notices.clone(), log_lines: logs.connect_tap(&bell) };
+    let mut hands = Hands {
+        pool,
+        proposals: Proposals::new(hand_over(consensus.commands.clone())),
+        consensus: consensus.lane.take().ok_or("the consensus thread has no lane")?,
+        files: Some(FileWorker::start(folder.path(), &post).map_err(system)?),
+        snapshot_keeper: Some(SnapshotKeeper::start(folder.path(), &post).map_err(system)?),
+        disk: Some(DiskSpace::new(folder.path(), config.min_free_bytes)),
+        logs: Some(logs),
+        audit,
+        backups: Some(BackupFolder::new(config, folder.path())),
+        notifier: Notifier::from_environment(),
+        keyring: Some(Keyring::new(folder.path())),
+        reloader: Some(Reloader::new(source.clone(), loaded.clone())),
+        expiry,
+        succession: None,
+        bootstrap_reset: config.acl_enabled.then(|| BootstrapReset::new(folder.path())),
+        post,
+    };
+    let needs_others = config.bootstrap_expect > 1 || !config.join.is_empty();
+    if needs_others && !loaded.tls.faults.is_empty() {
+        // A server that its peers reject may never become ready, and systemd passes no reload on before that
+        // (`unit_reload`). But a new certificate arrives by a reload.
+        hands.notifier.ready();
+    }
+    let parts = Parts { machine, poll, bell, clock, listeners, signals: Some(signals), channels, hands };
+    let status = run_loop(EventLoop::new(parts).map_err(system)?).map_err(system)?;
+    if status == LOST {
+        // A log that failed is left alone: nothing is synced after a failed sync.
+        std::mem::forget(consensus);
+    } else {
+        drop(consensus);
+    }
+    info!(target: LOG_TARGET, "stopped: status={status}");
+    Ok(status)
+}
+
+/// Loads the stored and the configured cluster secret. A member that has a stored one needs no configured file.
+fn belonging(config: &Config, data_dir: &Path) -> Result<Belonging, String> {
+    let kept = secret_file::read(data_dir)?;
+    let given = match secret_file::given(config.secret_file.as_deref()) {
+        Err(why) if kept.number > 0 => {
+            warn!(target: LOG_TARGET, "{why}");
+            KeyFile::default()
+        }
+        given => given?,
+    };
+    Ok(Belonging { kept, given })
+}
+
+/// Runs the event loop on a named thread, then stops the handler pool and the audit log.
+pub(super) fn run_loop(event_loop: EventLoop<Server>) -> std::io::Result<u8> {
+    let thread = thread::Builder::new().name("event-loop".to_owned()).spawn(|| event_loop.run())?;
+    match thread.join() {
+        Ok(Ok((status, hands))) => {
+            if !hands.pool.stop() {
+                warn!(target: LOG_TARGET, "a request is still being handled: it ends with the process");
+            }
+            if let Some(audit) = hands.audit {
+                audit.finish();
+            }
+            Ok(status)
+        }
+        Ok(Err(error)) => {
+            error!(target: LOG_TARGET, "the event loop ended: error=\"{error}\"");
+            Ok(LOST)
+        }
+        // The panic's own line is in the log.
+        Err(_) => Ok(LOST),
+    }
+}
+
+/// Opens the data directory, recovers the replica from it and starts the consensus thread. Returns `None` if the daemon
+/// is stopped while it waits for the database.
+fn start_consensus(
+    config: &Config,
+    folder: &DataFolder,
+    settings: &Settings,
+    clock: SystemClock,
+    bell: &Arc<Bell>,
+    signals: &mut Signals,
+) -> Result<Option<Consensus>, String> {
+    let dir = DataDir::open(folder.path())?;
+    for warning in &dir.warnings {
+        warn!(target: LOG_TARGET, "{warning}");
+    }
+    engine::check_folder(config, folder.path(), &dir.recovered)?;
+    cluster_file::warn_if_lost(folder.path(), &dir.recovered);
+    let id = replica_of_disk(&settings.server_id, &dir.recovered)?;
+    let cluster_id = cluster_id_of(std::slice::from_ref(&settings.server_id));
+    let member =
+        Member { replica: id, name: &settings.name, address: &settings.advertise_rpc, cluster_id: &cluster_id };
+    let database = match &config.postgres {
+        None => None,
+        Some(postgres) => match database::open(postgres, &member, clock, signals)? {
+            None => return Ok(None),
+            there => there,
+        },
+    };
+    let replica = engine::engine(config).start(Beginning {
+        id,
+        seed: settings.seed,
+        limits: engine::limits(config),
+        recovered: dir.recovered,
+        // Several servers bootstrap once they know each other; the server state machine decides when.
+        founds_alone: config.bootstrap_expect == 1,
+        lease: config.postgres.as_ref().map(database::times).unwrap_or_default(),
+        now: clock.now(),
+    })?;
+    let root = Arc::new(ArcSwap::new(replica.root()));
+    let (commands, receiver) = crossbeam_channel::bounded(COMMANDS_MAX);
+    let (sender, notices) = crossbeam_channel::bounded(NOTICES_MAX);
+    let (lane, inputs) = ConsensusLane::new();
+    let (snapshots, ring) = (dir.snapshots, bell.clone());
+    let on_disk: Arc<SnapshotWriter> = Arc::new(move |meta, state| snapshots.write(meta, state));
+    let (cluster_id, log, write_snapshot, lease): (_, Box<dyn Log + Send>, _, _) = match database {
+        Some(Database { cluster_id, lane, log, write_snapshot }) => (Some(cluster_id), log, write_snapshot, Some(lane)),
+        None => (None, Box::new(dir.log), on_disk, None),
+    };
+    let parts = ConsensusParts {
+        replica,
+        log,
+        write_snapshot,
+        commands: receiver,
+        inputs,
+        root: root.clone(),
+        notices: sender,
+        wake: Box::new(move || ring.ring()),
+        clock: Box::new(clock),
+    };
+    let thread = consensus::spawn_with(parts, lease).map_err(|error| format!("the consensus thread: {error}"))?;
+    Ok(Some(Consensus {
+        commands,
+        lane: Some(lane),
+        replica: id,
+        cluster_id,
+        notices,
+        thread: Some(thread),
+        root,
+        _lock: dir.lock,
+    }))
+}
+
+/// Returns the replica ID for a data directory. A single server that was bootstrapped as replica 1 keeps that ID.
+pub(super) fn replica_of_disk(server_id: &str, recovered: &Recovered) -> Result<ReplicaId, String> {
+    let id = replica_id(server_id);
+    let members = Members::of(recovered)?;
+    let is_first = members.voters.contains(&ReplicaId(1)) && !members.voters.contains(&id);
+    Ok(if is_first { ReplicaId(1) } else { id })
+}
+
+/// Derives the replica ID from the server ID, so that it is stable across restarts. Never 0.
+pub(super) fn replica_id(server_id: &str) -> ReplicaId {
+    let hash = digest(&SHA256, server_id.as_bytes());
+    let number = hash.as_ref().iter().take(8).fold(0u64, |n, byte| n << 8 | u64::from(*byte));
+    ReplicaId(number.max(1))
+}
+
+/// Returns a function that sends proposals to the consensus thread without blocking, and gives them back if the channel
+/// is full.
+fn hand_over(commands: Sender<ConsensusCommand>) -> consensus::proposals::HandOver {
+    Box::new(move |since, proposals| match commands.try_send(ConsensusCommand::Propose(since, proposals)) {
+        Ok(()) => Ok(()),
+        Err(TrySendError::Full(command) | TrySendError::Disconnected(command)) => match command {
+            ConsensusCommand::Propose(_, proposals) => Err(proposals),
+            ConsensusCommand::Stop => Ok(()),
+        },
+    })
+}
+
+impl Drop for Consensus {
+    /// Stops the thread so that the log is closed cleanly, even if startup failed halfway.
+    fn drop(&mut self) {
+        let deadline = std::time::Instant::now() + LAST_ENTRIES_WAIT;
+        let mut stop = Some(ConsensusCommand::Stop);
+        // The thread may be blocked on a full channel of notices, so drain that until it disconnects.
+        loop {
+            if let Some(command) = stop.take()
+                && let Err(TrySendError::Full(command)) = self.commands.try_send(command)
+            {
+                stop = Some(command);
+            }
+            match self.notices.recv_timeout(Duration::from_millis(50)) {
+                Err(RecvTimeoutError::Disconnected) => break,
+                Ok(_) | Err(RecvTimeoutError::Timeout) if std::time::Instant::now() < deadline => {}
+                Ok(_) | Err(RecvTimeoutError::Timeout) => {
+                    warn!(target: LOG_TARGET, "the log was not closed in time; its entries are on disk");
+                    return;
+                }
+            }
+        }
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Returns the host name without its domain: the default name of a server.
+pub fn host_name() -> String {
+    let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    // Up to the first dot: the rest is the domain.
+    name.split('.').next().filter(|name| !name.is_empty()).unwrap_or("holdfast").to_owned()
+}
+
+/// Returns the text that `--version` prints.
+pub fn version_text() -> String {
+    format!(
+        "holdfastd {}\ncommit: {}\nrustc: {}\ntls: rustls with ring, 1.2 and 1.3\nengines: {}\nprotocols: net/rpc over msgpack, \
+         yamux 0, streaming; HTTP/1.1\nentry format: {}\nsnapshot format: {}\ndata directory format: {}\n",
+        env!("CARGO_PKG_VERSION"),
+        option_env!("HOLDFAST_COMMIT").unwrap_or("unknown"),
+        option_env!("HOLDFAST_RUSTC").unwrap_or("unknown"),
+        if cfg!(feature = "postgres") { "raft, postgres" } else { "raft" },
+        crate::wire::entry::ENTRY_VERSION,
+        crate::state::snapshot::SNAPSHOT_VERSION,
+        super::storage::format::DATA_FORMAT,
+    )
+}

@@ -1,0 +1,133 @@
+//! Runs the daemon as a relay: the event loop and the server state machine, without a data directory or consensus.
+
+use std::fs;
+use std::io::Read;
+use std::path::Path;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use log::{error, info, warn};
+use mio::Poll;
+
+use crate::api::quotas::Shares;
+use crate::base::encoding;
+use crate::base::rng::Rng;
+use crate::base::time::Clock;
+use crate::config::RelayConfig;
+use crate::server::Server;
+use crate::server::io::{Listener, Relay, Settings, Token};
+use crate::state::State;
+
+use super::listeners::{address_of, open_listeners};
+use super::run_loop;
+use super::settings::settings as common_settings;
+use crate::edge::consensus::channel::ConsensusLane;
+use crate::edge::consensus::proposals::Proposals;
+use crate::edge::event_loop::upgrade::Succession;
+use crate::edge::event_loop::{BELL_TOKEN, Channels, EventLoop, Hands, Parts};
+use crate::edge::sys::clock::SystemClock;
+use crate::edge::sys::entropy;
+use crate::edge::sys::signals::Signals;
+use crate::edge::sys::systemd::Notifier;
+use crate::edge::tls::expiry;
+use crate::edge::workers::audit::Audit;
+use crate::edge::workers::handler_pool::{self, HandlerPool};
+use crate::edge::workers::inbox::{Bell, Post};
+use crate::edge::workers::logging::Logs;
+use crate::edge::workers::reload::{ConfigSource, Reloaded, Reloader};
+
+const LOG_TARGET: &str = "holdfast::edge::relay";
+
+/// Maximum size of a token file, in bytes.
+const TOKEN_BYTES_MAX: u64 = 1024;
+
+/// Converts `[relay]` into the state machine's settings.
+///
+/// # Errors
+/// The token cannot be read. The message names its file.
+pub(in crate::edge) fn settings(config: &RelayConfig) -> Result<Relay, String> {
+    let token = config.token_file.as_deref().map(read_token).transpose()?.unwrap_or_default();
+    Ok(Relay {
+        servers: config.servers.clone(),
+        token,
+        says_who: config.proxy_protocol,
+        migrates: config.migrate,
+        transfer_timeout: config.transfer_timeout,
+        replay_bytes: config.replay_bytes,
+    })
+}
+
+fn read_token(path: &Path) -> Result<Token, String> {
+    let wrong = |why: &str| format!("relay.token_file = {path:?}: {why}");
+    let mut bytes = Vec::new();
+    let read = fs::File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX + 1).read_to_end(&mut bytes));
+    let length = read.map_err(|error| wrong(&error.to_string()))?;
+    let text = encoding::read(bytes).map_err(|error| wrong(&error.to_string()))?;
+    let token = text.trim();
+    if token.is_empty() || length as u64 > TOKEN_BYTES_MAX || token.contains(char::is_whitespace) {
+        return Err(wrong("must hold a token's secret and nothing else"));
+    }
+    Ok(Token(token.to_owned()))
+}
+
+/// Runs a relay until it is asked to stop. Returns the exit status.
+///
+/// # Errors
+/// The relay cannot start.
+pub(super) fn serve(source: &ConfigSource, loaded: Reloaded, signals: Signals, logs: Logs) -> Result<u8, String> {
+    let config = &loaded.config;
+    let system = |error: std::io::Error| error.to_string();
+    let clock = SystemClock::start();
+    let seed = entropy::seed()?;
+    let poll = Poll::new().map_err(system)?;
+    let bell = Arc::new(Bell::new(poll.registry(), BELL_TOKEN).map_err(system)?);
+    let (post, told) = Post::new(bell.clone());
+    let listeners = open_listeners(config)?;
+    let root = Arc::new(ArcSwap::from_pointee(State::new()));
+    let threads = handler_pool::thread_count(config.handler_threads);
+    let pool = HandlerPool::start(threads, handler_pool::QUEUED_JOBS_MAX, &root, &post).map_err(system)?;
+    // A relay's ID need not survive a restart.
+    let id = Rng::from_seed(seed).uuid();
+    // The servers enforce quotas.
+    let shares = Shares::default();
+    let settings = Settings { shares, ..common_settings(config, &loaded, id, seed, &listeners)? };
+    let (rpc, http) = (address_of(&listeners, Listener::Rpc)?, address_of(&listeners, Listener::Http)?);
+    let (name, region, version) = (&settings.name, &settings.region, &settings.version);
+    info!(
+        target: LOG_TARGET,
+        "starting: role=relay name={name} region={region} version={version} servers={:?}",
+        settings.relay_servers()
+    );
+    info!(target: LOG_TARGET, "listening: rpc={rpc} http={http}");
+    config.warnings().iter().for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
+    for fault in &loaded.tls.faults {
+        error!(target: LOG_TARGET, "others will refuse this relay's certificate, replace it and reload: {fault}");
+    }
+    let machine = Server::new(settings, root, clock.now(), clock.wall());
+    let mut expiry = expiry::Expiry::default();
+    expiry.watch(&loaded.tls.ends);
+    let channels = Channels { told, notices: crossbeam_channel::never(), log_lines: logs.connect_tap(&bell) };
+    let hands = Hands {
+        pool,
+        // A relay never proposes anything.
+        proposals: Proposals::new(Box::new(|_, _| Ok(()))),
+        consensus: ConsensusLane::new().0,
+        files: None,
+        snapshot_keeper: None,
+        disk: None,
+        logs: Some(logs),
+        audit: config.audit_file.as_deref().map(Audit::start).transpose()?,
+        backups: None,
+        notifier: Notifier::from_environment(),
+        keyring: None,
+        reloader: Some(Reloader::new(source.clone(), loaded.clone())),
+        expiry,
+        succession: Some(Succession::new().map_err(system)?),
+        bootstrap_reset: None,
+        post,
+    };
+    let parts = Parts { machine, poll, bell, clock, listeners, signals: Some(signals), channels, hands };
+    let status = run_loop(EventLoop::new(parts).map_err(system)?).map_err(system)?;
+    info!(target: LOG_TARGET, "stopped: status={status}");
+    Ok(status)
+}

@@ -1,0 +1,82 @@
+//! Builds the settings of a server or relay from the configuration, the host and the bound listeners.
+
+use std::io::Read;
+
+use log::{info, warn};
+
+use crate::api::auth::secrets::Entropy;
+use crate::base::host::{Host, loopback_names};
+use crate::config::Config;
+use crate::server::io::{Listener, Settings};
+
+use super::config_json::config_json;
+use super::host_name;
+use super::listeners::address_of;
+use super::relay;
+use crate::edge::net::listener::Ear;
+use crate::edge::net::own_address::dialable;
+use crate::edge::sys::entropy;
+use crate::edge::workers::reload::Reloaded;
+
+const LOG_TARGET: &str = "holdfast::edge::settings";
+
+/// Returns the settings, without those that come from a server's disk.
+///
+/// # Errors
+/// A listener has no address, a token cannot be read, or the system's random number generator fails.
+pub(in crate::edge) fn settings(
+    config: &Config,
+    loaded: &Reloaded,
+    server_id: String,
+    seed: u64,
+    listeners: &[(Listener, Ear)],
+) -> Result<Settings, String> {
+    let advertised = |given: &Option<String>, listener| {
+        if let Some(address) = given {
+            return Ok(address.clone());
+        }
+        let bound = address_of(listeners, listener)?;
+        let told = dialable(bound).unwrap_or_else(|| {
+            warn!(
+                target: LOG_TARGET,
+                "no address to advertise instead of {bound}: set advertise.rpc and advertise.http"
+            );
+            bound
+        });
+        if told != bound {
+            info!(target: LOG_TARGET, "advertising the address of the default route instead of {bound}: {told}");
+        }
+        Ok::<_, String>(told.to_string())
+    };
+    let (rpc, http) =
+        (advertised(&config.advertise_rpc, Listener::Rpc)?, advertised(&config.advertise_http, Listener::Http)?);
+    Ok(Settings {
+        server_id,
+        relay: config.relay.as_ref().map(relay::settings).transpose()?,
+        dial_tls: loaded.tls.dial.clone(),
+        rpc_security: loaded.tls.rpc.clone(),
+        http_security: loaded.tls.http.clone(),
+        http_names: own_names(config, [&rpc, &http]),
+        config_json: config_json(config, &rpc, &http, config.acl_enabled).into(),
+        advertise_rpc: rpc,
+        advertise_http: http,
+        ..Settings::from_config(config, seed, Entropy(entropy::bytes()?))
+    })
+}
+
+/// Bytes that are read of the hosts file, and names that are taken from it: lists of blocked sites make it long.
+const HOSTS_FILE_BYTES_MAX: u64 = 64 * 1024;
+const HOSTS_FILE_NAMES_MAX: usize = 256;
+
+/// Returns the names of this server: its own, the host's, those that the hosts file maps to loopback addresses, and the
+/// advertised hosts.
+fn own_names(config: &Config, advertised: [&str; 2]) -> Vec<Host> {
+    let machine = host_name();
+    let names = [config.name.as_str(), &machine].into_iter().filter_map(Host::parse);
+    let hosts = advertised.into_iter().filter_map(Host::parse_with_port).map(|(host, _)| host);
+    let mut file = Vec::new();
+    // Without it there are only fewer names.
+    let _ = std::fs::File::open("/etc/hosts").and_then(|hosts| hosts.take(HOSTS_FILE_BYTES_MAX).read_to_end(&mut file));
+    let file = String::from_utf8_lossy(&file);
+    names.chain(hosts).chain(loopback_names(&file).take(HOSTS_FILE_NAMES_MAX)).collect()
+}

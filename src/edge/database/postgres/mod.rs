@@ -1,0 +1,147 @@
+//! I/O of the `postgres` engine: a lease and a log in database tables, accessed through libpq.
+//!
+//! libpq blocks, so each connection has its own thread: one renews the lease, one appends entries, one reads the log
+//! and sends and receives notifications, and one occasionally writes a snapshot. `consensus::lease` makes the
+//! decisions.
+
+pub(crate) mod diagnose;
+mod gate;
+mod libpq;
+mod notify_signal;
+mod statements;
+mod table_log;
+mod threads;
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::{info, warn};
+
+use crate::config::PostgresConfig;
+
+use super::{Database, Member, times};
+use crate::edge::sys::clock::SystemClock;
+use crate::edge::sys::entropy;
+use crate::edge::sys::signals::Signals;
+
+use self::gate::Gate;
+use self::libpq::{Connection, Error};
+use self::notify_signal::Bell;
+use self::statements::{Holder, Statements};
+use self::table_log::TableLog;
+use self::threads::Shared;
+
+const LOG_TARGET: &str = "holdfast::edge::postgres";
+
+/// Interval between attempts to reach the database at startup.
+const RETRY: Duration = Duration::from_secs(1);
+/// Timeout of each request to the database at startup.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// The systemd credential that gives the URL, where the configuration has none.
+const CREDENTIAL: &str = "postgres.url";
+
+/// Returns the database URL from the configuration or the systemd credential.
+///
+/// # Errors
+/// Neither provides it, or the credential cannot be read.
+pub(crate) fn url(config: &PostgresConfig) -> Result<String, String> {
+    if let Some(url) = &config.url {
+        return Ok(url.0.clone());
+    }
+    let folder = std::env::var_os("CREDENTIALS_DIRECTORY");
+    let path = folder.map(|folder| PathBuf::from(folder).join(CREDENTIAL));
+    let read = path.as_deref().map(std::fs::read_to_string);
+    match read {
+        Some(Ok(url)) => Ok(url.trim().to_owned()),
+        Some(Err(error)) if error.kind() != ErrorKind::NotFound => Err(format!("the credential {CREDENTIAL}: {error}")),
+        _ => Err(format!(
+            "cluster.postgres.url is needed, or the systemd credential {CREDENTIAL}, since cluster.engine is \"postgres\""
+        )),
+    }
+}
+
+/// Whether an error is permanent, such as a wrong password or a missing privilege.
+fn is_for_good(error: &Error) -> bool {
+    match error {
+        Error::Refused { code, .. } => !code.starts_with("53") && !code.starts_with("57") && !code.starts_with("25006"),
+        // While connecting, libpq reports only text. Messages from the server contain "FATAL".
+        Error::Unreached(text) => {
+            let passes = ["starting up", "shutting down", "recovery", "too many", "remaining connection"];
+            text.contains("FATAL") && !passes.iter().any(|word| text.contains(word))
+        }
+        Error::Lost(_) => false,
+    }
+}
+
+/// Connects to the database, retrying indefinitely, and starts the threads. Returns `None` if the daemon is stopped
+/// first.
+///
+/// # Errors
+/// The database refuses permanently.
+pub(in crate::edge) fn start(
+    config: &PostgresConfig,
+    member: &Member<'_>,
+    clock: SystemClock,
+    signals: &mut Signals,
+) -> Result<Option<Database>, String> {
+    let url = url(config)?;
+    let holder = Holder {
+        // Two processes with one id would both have the lease.
+        client_id: entropy::uuid()?,
+        replica: member.replica,
+        name: member.name.to_owned(),
+        address: member.address.to_owned(),
+    };
+    let statements = Statements { schema: config.schema.clone(), holder, times: times(config) };
+    let mut tries: u64 = 0;
+    let cluster_id = loop {
+        let found = statements.connect(&url, PATIENCE).and_then(|mut connection| {
+            let cluster_id = statements.make_tables(&mut connection, member.cluster_id)?;
+            warn_of_settings(&mut connection);
+            Ok(cluster_id)
+        });
+        match found {
+            Ok(cluster_id) => break cluster_id,
+            Err(why) if is_for_good(&why) => return Err(format!("the database refuses: {why}")),
+            Err(why) if tries.is_multiple_of(10) => {
+                warn!(target: LOG_TARGET, "waiting for the database: tryCount={tries} error=\"{why}\"");
+            }
+            Err(_) => {}
+        }
+        tries += 1;
+        if signals.wait_for_stop(RETRY) {
+            info!(target: LOG_TARGET, "stopped before the database was available");
+            return Ok(None);
+        }
+    };
+    let no_threads = |error| format!("the threads for the database: {error}");
+    let bell = Arc::new(Bell::new().map_err(no_threads)?);
+    let shared = Shared { url: url.into(), statements, clock, gate: Arc::new(Gate::default()), bell };
+    let lane = threads::start(&shared).map_err(no_threads)?;
+    let log = Box::new(TableLog::new(shared.clone()));
+    let write_snapshot = Arc::new(move |meta: &_, state: &_| {
+        table_log::write_snapshot(&shared, meta, state);
+        Ok(())
+    });
+    Ok(Some(Database { cluster_id, lane, log, write_snapshot }))
+}
+
+/// Returns the settings with which the database may lose committed transactions.
+pub(super) fn unsafe_settings(connection: &mut Connection) -> Result<Vec<String>, Error> {
+    let sql = "SELECT name, setting FROM pg_settings WHERE name IN ('synchronous_commit', 'fsync', 'full_page_writes') \
+               AND setting = 'off' ORDER BY name";
+    let rows = connection.run(sql, &[], PATIENCE)?;
+    Ok((0..rows.len()).map(|row| format!("{} = {}", rows.text(row, 0), rows.text(row, 1))).collect())
+}
+
+fn warn_of_settings(connection: &mut Connection) {
+    for setting in unsafe_settings(connection).unwrap_or_default() {
+        warn!(target: LOG_TARGET, "the database may lose confirmed writes: {setting}");
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,236 @@
+//! Tests of concurrent statements on a real database. One session is paused inside its transaction while another
+//! proceeds; then the first commits or rolls back.
+
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use super::diagnose;
+use super::libpq::{Connection, Error};
+use super::statements::{Appended, Holder, Statements};
+use crate::base::id::{Index, ReplicaId, Term};
+use crate::config::{PostgresConfig, Url};
+use crate::consensus::lease::io::{Claim, Times};
+use crate::consensus::{LogEntry, SnapshotMeta};
+
+#[path = "../../../../tests/rig/postgres.rs"]
+#[allow(dead_code, unreachable_pub)]
+mod server;
+
+use self::server::Postgres;
+
+const PATIENCE: Duration = Duration::from_secs(20);
+
+fn statements(replica: u64) -> Statements {
+    let holder = Holder {
+        client_id: format!("00000000-0000-4000-8000-{replica:012}"),
+        replica: ReplicaId(replica),
+        name: format!("s{replica}"),
+        address: format!("10.0.0.{replica}:4647"),
+    };
+    let times = Times { duration: PATIENCE, refresh: Duration::from_secs(1) };
+    Statements { schema: "holdfast".to_owned(), holder, times }
+}
+
+fn entry(index: u64, epoch: u64) -> LogEntry {
+    LogEntry { index: Index(index), term: Term(epoch), kind: 0, data: Vec::new() }
+}
+
+fn connect(server: &Postgres, replica: u64) -> Connection {
+    let mut connection = statements(replica).connect(&server.url(), PATIENCE).unwrap();
+    statements(replica).make_tables(&mut connection, "cluster").unwrap();
+    connection
+}
+
+/// An operation of a database session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    /// The first holder writes entry 2.
+    Append,
+    /// The first holder renews.
+    Refresh,
+    /// Another takes the lease, which has run out.
+    TakeOver,
+}
+
+/// The result of an operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Came {
+    Appended(Appended),
+    Claimed(Claim),
+}
+
+fn perform(step: Step, connection: &mut Connection) -> Result<Came, Error> {
+    match step {
+        Step::Append => statements(1).append(connection, &[entry(2, 1)]).map(Came::Appended),
+        Step::Refresh => statements(1).claim(connection, true, PATIENCE).map(Came::Claimed),
+        Step::TakeOver => statements(2).claim(connection, true, PATIENCE).map(Came::Claimed),
+    }
+}
+
+// R5.4, R5.30
+#[test]
+fn whatever_meets_nothing_of_an_old_epoch_follows_one_of_a_new_one() {
+    let server = Postgres::start();
+    let (mut first, mut second) = (connect(&server, 1), connect(&server, 2));
+    let steps = [Step::Append, Step::Refresh, Step::TakeOver];
+    let pairs = steps.iter().flat_map(|held| steps.iter().map(move |other| (*held, *other)));
+    for (held, other) in pairs.filter(|(held, other)| held != other) {
+        for commits in [true, false] {
+            let case = format!("{held:?} is held, {other:?} comes, commits: {commits}");
+            server.sql(
+                "TRUNCATE holdfast.lease, holdfast.log; UPDATE holdfast.cluster SET last_epoch = 0, held_until = NULL",
+            );
+            assert_eq!(perform(Step::Refresh, &mut first), Ok(Came::Claimed(Claim::Held(Term(1)))), "{case}");
+            assert_eq!(statements(1).append(&mut first, &[entry(1, 1)]), Ok(Appended::Done), "{case}");
+            server.sql("UPDATE holdfast.lease SET expires_at = now() - interval '1 hour'");
+            first.run("BEGIN", &[], PATIENCE).unwrap();
+            let before = perform(held, &mut first).unwrap();
+            let (sender, came) = mpsc::channel();
+            let waits = thread::spawn(move || {
+                sender.send(perform(other, &mut second)).unwrap();
+                second
+            });
+            // The second one waits for the first, as each locks the same row.
+            let blocked = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+            while server.sql(blocked) == "0" {
+                assert!(came.try_recv().is_err(), "{case}: it did not wait");
+            }
+            first.run(if commits { "COMMIT" } else { "ROLLBACK" }, &[], PATIENCE).unwrap();
+            let after = came.recv().unwrap().unwrap();
+            second = waits.join().unwrap();
+            let overtakes = |came: &Came| *came == Came::Claimed(Claim::Held(Term(2)));
+            match (held, other) {
+                (Step::TakeOver, Step::Append) => {
+                    assert!(overtakes(&before), "{case}: {before:?}");
+                    let fenced = if commits { Appended::Fenced } else { Appended::Done };
+                    assert_eq!(after, Came::Appended(fenced), "{case}");
+                }
+                // Whoever is first has it; the other finds that it has not run out, or is another's.
+                (Step::TakeOver, Step::Refresh) | (Step::Refresh, Step::TakeOver) if commits => {
+                    assert!(overtakes(&before), "{case}: {before:?}");
+                    assert!(!matches!(after, Came::Claimed(Claim::Held(_))), "{case}: {after:?}");
+                }
+                (Step::Append, Step::Refresh | Step::TakeOver) => {
+                    assert!(overtakes(&after), "{case}: {after:?}");
+                    let written = server.sql("SELECT count(*) FROM holdfast.log WHERE \"index\" = 2");
+                    assert_eq!(written, if commits { "1" } else { "0" }, "{case}");
+                }
+                _ => {}
+            }
+            // Whoever has lost it writes nothing more.
+            let epoch: u64 = server.sql("SELECT epoch FROM holdfast.lease").parse().unwrap();
+            let late = statements(1).append(&mut first, &[entry(3, 1)]).unwrap();
+            assert_eq!(late, if epoch == 1 { Appended::Done } else { Appended::Fenced }, "{case}");
+        }
+    }
+}
+
+// R5.34
+#[test]
+fn entries_that_are_there_are_not_written_twice() {
+    let server = Postgres::start();
+    let mut connection = connect(&server, 1);
+    let me = statements(1);
+    assert_eq!(me.claim(&mut connection, false, PATIENCE), Ok(Claim::Nobody));
+    assert_eq!(me.append(&mut connection, &[entry(1, 1)]), Ok(Appended::Fenced), "without a lease");
+    assert_eq!(me.claim(&mut connection, true, PATIENCE), Ok(Claim::Held(Term(1))));
+    for entries in [&[entry(1, 1)][..], &[entry(1, 1)], &[entry(1, 1), entry(2, 1)]] {
+        assert_eq!(me.append(&mut connection, entries), Ok(Appended::Done));
+    }
+    let other = LogEntry { data: vec![1], ..entry(2, 1) };
+    assert_eq!(me.append(&mut connection, &[other]), Ok(Appended::Taken));
+    let page = me.read(&mut connection, Index(0), Term(0)).unwrap();
+    assert_eq!((page.entries, page.is_end), (vec![entry(1, 1), entry(2, 1)], true));
+}
+
+// R5.29
+#[test]
+fn a_database_that_lost_entries_is_not_gone_on_with() {
+    let server = Postgres::start();
+    let mut connection = connect(&server, 1);
+    let me = statements(1);
+    me.claim(&mut connection, true, PATIENCE).unwrap();
+    let entries: Vec<LogEntry> = (1..=5).map(|index| entry(index, 1)).collect();
+    assert_eq!(me.append(&mut connection, &entries), Ok(Appended::Done));
+    let mut is_replaced = |after, epoch| me.read(&mut connection, Index(after), Term(epoch)).unwrap().is_replaced;
+    assert_eq!([is_replaced(0, 0), is_replaced(3, 1), is_replaced(5, 1)], [false; 3]);
+    // As after a failover to a standby that had not got all.
+    server.sql("DELETE FROM holdfast.log WHERE \"index\" > 3; UPDATE holdfast.log SET epoch = 2 WHERE \"index\" = 3");
+    assert_eq!([is_replaced(5, 1), is_replaced(3, 1), is_replaced(2, 1)], [true, true, false]);
+    assert_eq!(me.append(&mut connection, &[entry(6, 1)]), Ok(Appended::Taken));
+    assert_eq!(me.append(&mut connection, &[entry(4, 1)]), Ok(Appended::Done));
+}
+
+// R5.1, R5.2, R5.32
+#[test]
+fn tables_are_made_once_and_epochs_never_come_again() {
+    let server = Postgres::start();
+    let url = server.url();
+    let all: Vec<_> = (0..20)
+        .map(|replica| {
+            let url = url.clone();
+            thread::spawn(move || {
+                let me = statements(replica);
+                let mut connection = me.connect(&url, PATIENCE)?;
+                me.make_tables(&mut connection, &format!("cluster {replica}"))
+            })
+        })
+        .collect();
+    let ids: Vec<String> = all.into_iter().map(|one| one.join().unwrap().unwrap()).collect();
+    assert!(ids.iter().all(|id| *id == ids[0]), "one cluster: {ids:?}");
+    let (mut first, mut second) = (connect(&server, 1), connect(&server, 2));
+    assert_eq!(statements(1).claim(&mut first, true, PATIENCE), Ok(Claim::Held(Term(1))));
+    server.sql("DELETE FROM holdfast.lease");
+    // Its time is not over.
+    assert_eq!(statements(2).claim(&mut second, true, PATIENCE), Ok(Claim::Nobody));
+    assert_eq!(statements(1).claim(&mut first, true, PATIENCE), Ok(Claim::Held(Term(2))));
+    statements(1).release(&mut first, Some(ReplicaId(3)), PATIENCE).unwrap();
+    let others = statements(2).claim(&mut second, true, PATIENCE).unwrap();
+    assert!(matches!(others, Claim::Others { is_valid: false, .. }), "it is meant for another: {others:?}");
+    statements(1).release(&mut first, None, PATIENCE).unwrap();
+    server.sql("UPDATE holdfast.lease SET heir = NULL");
+    assert_eq!(statements(2).claim(&mut second, true, PATIENCE), Ok(Claim::Held(Term(3))));
+}
+
+// R5.28, R5.33
+#[test]
+fn a_log_that_was_damaged_by_hand_is_found_out() {
+    let server = Postgres::start();
+    let mut connection = connect(&server, 1);
+    let me = statements(1);
+    me.claim(&mut connection, true, PATIENCE).unwrap();
+    let entries: Vec<LogEntry> = (1..=2500).map(|index| entry(index, 1)).collect();
+    assert_eq!(me.append(&mut connection, &entries), Ok(Appended::Done));
+    let config = PostgresConfig {
+        url: Some(Url(server.url())),
+        schema: "holdfast".to_owned(),
+        lease_duration: Duration::from_secs(10),
+        lease_refresh: Duration::from_secs(1),
+    };
+    let url = server.url();
+    let report = diagnose::check_log(&config, &url).unwrap();
+    assert_eq!((report.first, report.last, report.faults.len()), (1, 2500, 0), "{report:?}");
+    // Nothing goes that no snapshot holds.
+    me.prune(&mut connection, Term(1), Index(2000)).unwrap();
+    assert_eq!(diagnose::check_log(&config, &url).unwrap().first, 1);
+    let meta = SnapshotMeta { index: Index(0), term: Term(1), voters: vec![ReplicaId(1)], learners: Vec::new() };
+    assert_eq!(me.finish_snapshot(&mut connection, &meta, 0), Ok(true));
+    assert_eq!(me.finish_snapshot(&mut connection, &SnapshotMeta { term: Term(9), ..meta }, 0), Ok(false));
+    server
+        .sql("DELETE FROM holdfast.log WHERE \"index\" = 1200; UPDATE holdfast.log SET epoch = 2 WHERE \"index\" = 7");
+    let faults = diagnose::check_log(&config, &url).unwrap().faults.join("\n");
+    for what in ["after entry 1199 comes entry 1201", "entry 8 is of epoch 1, the one before of 2"] {
+        assert!(faults.contains(what), "{faults}");
+    }
+    let seen = diagnose::examine(&config);
+    assert!(seen.iter().all(|one| one.trouble == 0 || one.what == "commit"), "{seen:?}");
+}
+
+#[test]
+fn no_word_repeats_a_password() {
+    for url in ["postgres://u:hunter2@127.0.0.1:1/x", "postgres://u:hunter2@[bad", "postgres://u:hun%zzter2@h:port/x"] {
+        let Err(why) = Connection::open(url, Duration::from_secs(2)) else { panic!("connected") };
+        assert!(!why.to_string().contains("hun"), "{why}");
+    }
+}

@@ -1,0 +1,346 @@
+//! The database threads other than the log writer: one that holds the lease, on a connection used for nothing else, and
+//! one that reads the log and handles notifications.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::Builder;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use log::{debug, error, info, trace, warn};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use crate::base::id::{Index, Term};
+use crate::base::time::{Clock, Instant};
+use crate::consensus::lease::io::{Claim, Input, Output};
+use crate::edge::consensus::LeaseLane;
+use crate::edge::database::DATABASE;
+use crate::edge::sys::clock::SystemClock;
+use crate::state::snapshot;
+
+use super::gate::Gate;
+use super::libpq::{Connection, Error};
+use super::notify_signal::Bell;
+use super::statements::{FREE, Statements};
+
+const LOG_TARGET: &str = "holdfast::edge::postgres::threads";
+
+/// Maximum number of queued requests. There is one of each kind at a time.
+const WISHES_MAX: usize = 16;
+/// Answers that may wait for the consensus thread.
+const ANSWERS_MAX: usize = 64;
+/// Maximum number of attempts for one claim when connections are lost.
+const TRIES: u32 = 3;
+
+/// State shared by the database threads.
+#[derive(Clone)]
+pub(super) struct Shared {
+    pub(super) url: Arc<str>,
+    pub(super) statements: Statements,
+    pub(super) clock: SystemClock,
+    pub(super) gate: Arc<Gate>,
+    pub(super) bell: Arc<Bell>,
+}
+
+impl Shared {
+    /// Returns the connection in `kept`, opening one if there is none.
+    pub(super) fn connected<'a>(
+        &self,
+        kept: &'a mut Option<Connection>,
+        patience: Duration,
+    ) -> Result<&'a mut Connection, Error> {
+        let connection = match kept.take() {
+            Some(connection) => connection,
+            None => self.statements.connect(&self.url, patience)?,
+        };
+        Ok(kept.insert(connection))
+    }
+}
+
+/// Starts both threads. They end when the returned channels are dropped.
+pub(super) fn start(shared: &Shared) -> std::io::Result<LeaseLane> {
+    let (answer, answers) = bounded(ANSWERS_MAX);
+    let (claims, claimed) = bounded(WISHES_MAX);
+    let (reads, asked) = bounded(WISHES_MAX);
+    let holder = LeaseThread { shared: shared.clone(), connection: None, held: None, tries: 0 };
+    let to = answer.clone();
+    Builder::new().name("lease".to_owned()).spawn(move || holder.run(&claimed, &to))?;
+    let reader = ReadThread { shared: shared.clone(), connection: None, teller: None, tells_at: Instant::ZERO, asked };
+    Builder::new().name("log-reader".to_owned()).spawn(move || reader.run(&answer))?;
+    let bell = Arc::clone(&shared.bell);
+    let ask = move |wish: Output| {
+        let sent = match wish {
+            Output::Read { after, epoch } => {
+                let sent = reads.try_send((after, epoch)).is_ok();
+                bell.wake();
+                sent
+            }
+            other => claims.try_send(other).is_ok(),
+        };
+        if !sent {
+            debug!(target: LOG_TARGET, "a thread that speaks with the database is behind: {wish:?}");
+        }
+    };
+    Ok(LeaseLane { ask: Box::new(ask), answers })
+}
+
+struct LeaseThread {
+    shared: Shared,
+    connection: Option<Connection>,
+    /// Epoch of the lease while it is held, and the start time of the last successful claim.
+    held: Option<(Term, Instant)>,
+    /// Number of consecutive claims that failed or found another holder.
+    tries: u64,
+}
+
+/// Whether attempt number `tries` is logged: 0, 1, 2, 4 and so on to 512, then every thousandth.
+fn is_told(tries: u64) -> bool {
+    if tries < 1000 { tries == 0 || tries.is_power_of_two() } else { tries.is_multiple_of(1000) }
+}
+
+impl LeaseThread {
+    fn run(mut self, wishes: &Receiver<Output>, answers: &Sender<Input>) {
+        for wish in wishes {
+            let answer = match wish {
+                Output::Claim { takes } => {
+                    let began = self.shared.clock.now();
+                    let claim = self.claim(takes, began);
+                    Input::Claimed { began, claim }
+                }
+                Output::Release { heir } => {
+                    let Shared { statements, .. } = &self.shared;
+                    let patience = statements.times.duration;
+                    let given = self
+                        .shared
+                        .connected(&mut self.connection, patience)
+                        .and_then(|connection| statements.release(connection, heir, patience));
+                    if let Err(why) = given {
+                        warn!(target: LOG_TARGET, "Error trying to release lease on cancelled ctx: {why}");
+                    }
+                    self.forget();
+                    Input::Released
+                }
+                Output::Read { .. } => continue,
+            };
+            if answers.send(answer).is_err() {
+                return;
+            }
+        }
+    }
+
+    fn forget(&mut self) {
+        self.held = None;
+        DATABASE.renewed.store(0, Ordering::Relaxed);
+    }
+
+    /// Returns the timeout of a claim. For the holder it is the remaining lease time, but at least one refresh
+    /// interval.
+    fn patience(&self, now: Instant) -> Duration {
+        let times = self.shared.statements.times;
+        match self.held {
+            Some((_, began)) => (began + times.duration).since(now).max(times.refresh),
+            None => times.duration,
+        }
+    }
+
+    fn claim(&mut self, takes: bool, began: Instant) -> Claim {
+        let id = self.shared.statements.holder.client_id.clone();
+        match self.held {
+            Some((epoch, _)) => trace!(target: LOG_TARGET, "Refreshing database lease: client_id={id} epoch={epoch}"),
+            None if takes => {
+                debug!(target: LOG_TARGET, "Taking initial lease...: client_id={id} tryCount={}", self.tries)
+            }
+            None => {}
+        }
+        let gate = Arc::clone(&self.shared.gate);
+        let _first = gate.refresh();
+        let mut why = None;
+        for nth in 0..TRIES {
+            let patience = self.patience(self.shared.clock.now());
+            let had = self.connection.is_some();
+            let claimed = self
+                .shared
+                .connected(&mut self.connection, patience)
+                .and_then(|connection| self.shared.statements.claim(connection, takes, patience));
+            match claimed {
+                Ok(claim) => return self.claimed(claim, began),
+                Err(Error::Refused { code, text }) => {
+                    why = Some(format!("{text} (SQLSTATE {code})"));
+                    break;
+                }
+                Err(error) => {
+                    if had {
+                        warn!(
+                            target: LOG_TARGET,
+                            "DB connection was unexpectedly closed; checking out a new one: {error}"
+                        );
+                    }
+                    self.connection = None;
+                    why = Some(error.to_string());
+                    // Reconnect at once the first time; further attempts wait for the next claim.
+                    if !had || nth > 0 {
+                        break;
+                    }
+                }
+            }
+        }
+        let why = why.unwrap_or_default();
+        if self.held.is_some() {
+            error!(target: LOG_TARGET, "Error trying to refresh database lease: {why}");
+        } else {
+            if is_told(self.tries) {
+                warn!(target: LOG_TARGET, "the lease cannot be asked for: tryCount={} error={why:?}", self.tries);
+            }
+            self.tries += 1;
+        }
+        Claim::Failed
+    }
+
+    fn claimed(&mut self, claim: Claim, began: Instant) -> Claim {
+        match &claim {
+            Claim::Held(epoch) => {
+                if self.held.is_none_or(|(held, _)| held != *epoch) {
+                    let id = &self.shared.statements.holder.client_id;
+                    debug!(target: LOG_TARGET, "Got exclusive lease on database: client_id={id} epoch={epoch}");
+                }
+                (self.held, self.tries) = (Some((*epoch, began)), 0);
+                DATABASE.renewed.store(began.as_nanos(), Ordering::Relaxed);
+            }
+            Claim::Others { epoch, address, is_valid, .. } => {
+                if is_told(self.tries) {
+                    let who = if *is_valid { "another server leads" } else { "nobody leads, this server waits" };
+                    info!(target: LOG_TARGET, "{who}: address={address} epoch={epoch} tryCount={}", self.tries);
+                }
+                self.forget();
+                self.tries += 1;
+            }
+            Claim::Nobody | Claim::Failed => {}
+        }
+        claim
+    }
+}
+
+struct ReadThread {
+    shared: Shared,
+    /// Connection for reading the log and receiving notifications.
+    connection: Option<Connection>,
+    /// Connection for sending notifications while this process writes the log.
+    teller: Option<Connection>,
+    /// Earliest time of the next notification.
+    tells_at: Instant,
+    asked: Receiver<(Index, Term)>,
+}
+
+impl ReadThread {
+    fn run(mut self, answers: &Sender<Input>) {
+        loop {
+            let answer = match self.asked.try_recv() {
+                Ok((after, epoch)) => Some(self.read(after, epoch).unwrap_or_else(|why| {
+                    debug!(target: LOG_TARGET, "the log was not read: {why}");
+                    self.connection = None;
+                    Input::NotRead
+                })),
+                Err(crossbeam_channel::TryRecvError::Disconnected) => return,
+                Err(crossbeam_channel::TryRecvError::Empty) => {
+                    self.tell();
+                    self.wait()
+                }
+            };
+            if answer.is_some_and(|answer| answers.send(answer).is_err()) {
+                return;
+            }
+        }
+    }
+
+    /// Tells the other servers of new entries, no more often than they would read them.
+    fn tell(&mut self) {
+        let now = self.shared.clock.now();
+        if now < self.tells_at || !self.shared.bell.is_rung() {
+            return;
+        }
+        let Shared { statements, bell, .. } = &self.shared;
+        self.tells_at = now + statements.times.news_gap();
+        bell.silence();
+        // The writer needs no notifications.
+        self.connection = None;
+        let patience = statements.times.duration;
+        let told = self.shared.connected(&mut self.teller, patience).and_then(|teller| statements.tell(teller));
+        if let Err(why) = told {
+            // The other servers also poll the log.
+            debug!(target: LOG_TARGET, "the other servers were not told of new entries: {why}");
+            self.teller = None;
+        }
+    }
+
+    /// Sleeps until a read is requested, a notification is due, or one arrives from the database.
+    fn wait(&mut self) -> Option<Input> {
+        let Shared { bell, clock, .. } = &self.shared;
+        let until = bell.is_rung().then(|| Timespec::try_from(self.tells_at.since(clock.now())).ok()).flatten();
+        let socket = self.connection.as_ref().and_then(Connection::socket);
+        let woken = bell.woken();
+        let mut polled = vec![PollFd::new(&woken, PollFlags::IN)];
+        polled.extend(socket.as_ref().map(|socket| PollFd::new(socket, PollFlags::IN)));
+        let _ = poll(&mut polled, until.as_ref());
+        let has_news = polled.get(1).is_some_and(|socket| !socket.revents().is_empty());
+        drop(polled);
+        bell.rest();
+        if !has_news {
+            return None;
+        }
+        match self.connection.as_mut().map(Connection::notifications) {
+            Some(Ok(all)) if all.is_empty() => None,
+            Some(Ok(all)) => Some(Input::News { is_free: all.iter().any(|word| word == FREE) }),
+            // The next read makes another one.
+            _ => {
+                self.connection = None;
+                None
+            }
+        }
+    }
+
+    fn read(&mut self, after: Index, epoch: Term) -> Result<Input, Error> {
+        let began = self.shared.clock.now();
+        let statements = &self.shared.statements;
+        let patience = statements.times.duration;
+        let connection = match &mut self.connection {
+            Some(connection) => connection,
+            None => {
+                let mut connection = statements.connect(&self.shared.url, patience)?;
+                connection.run(&format!("LISTEN {}", super::statements::quoted(&statements.schema)), &[], patience)?;
+                self.connection.insert(connection)
+            }
+        };
+        let page = statements.read(connection, after, epoch)?;
+        if page.is_replaced {
+            return Ok(Input::Replaced);
+        }
+        let is_whole = page.entries.first().map_or(after.0 > 0, |first| first.index.0 == after.0 + 1);
+        if is_whole {
+            return Ok(Input::Read { began, entries: page.entries, is_end: page.is_end });
+        }
+        let Some((meta, parts)) = statements.newest_snapshot(connection)?.filter(|(meta, _)| meta.index > after) else {
+            // An empty log, or one that is damaged: the replica says so.
+            return Ok(Input::Read { began, entries: page.entries, is_end: page.is_end });
+        };
+        match snapshot::read(&statements.snapshot_bytes(connection, meta.index, parts)?) {
+            Ok(state) => Ok(Input::Snapshot(meta, Arc::new(state))),
+            // A newer one took its place meanwhile, or it is damaged: it is read again.
+            Err(why) => {
+                warn!(target: LOG_TARGET, "the snapshot at {} cannot be read: {why}", meta.index);
+                Ok(Input::NotRead)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // R5.15
+    #[test]
+    fn waiting_is_told_ever_more_seldom() {
+        let told: Vec<u64> = (0..2500).filter(|tries| is_told(*tries)).collect();
+        assert_eq!(told, [0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1000, 2000]);
+    }
+}

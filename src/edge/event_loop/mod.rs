@@ -1,0 +1,552 @@
+//! The event loop: one thread that owns every socket. It turns mio's events into inputs of the server state machine,
+//! and the outputs of that into system calls.
+//!
+//! It blocks only in the poll, and only until the next deadline of the state machine or of its own timers. An idle
+//! daemon is woken by its peers, by the watchdog and, if it has certificates, once an hour. All work in a turn is
+//! bounded: the remainder is done in the next turn, after every other source has been served.
+//!
+//! This file is slightly over 500 lines. It holds the loop's state and the order of a turn; the steps are in the files
+//! beside it.
+
+mod cluster;
+mod dialer;
+pub(crate) mod gauges;
+mod perform;
+mod read_progress;
+#[cfg(test)]
+mod tests;
+mod traffic;
+pub(super) mod upgrade;
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, TryRecvError};
+use mio::{Events, Poll, Token};
+
+use crate::base::id::ConnId;
+use crate::base::time::{Clock, Instant};
+use crate::base::timers::Timers;
+use crate::consensus::Notice;
+use crate::server::io::{ClusterFile, Input, Listener, LogLine};
+use crate::server::machine::Machine;
+use crate::wire::raft::SecretFile;
+
+use self::dialer::Dials;
+use self::gauges::DiskSpace;
+use self::read_progress::Listening;
+use self::upgrade::Succession;
+use super::consensus::channel::ConsensusLane;
+use super::consensus::proposals::Proposals;
+use super::net::connections::Connections;
+use super::net::listener::{Door, Ear};
+use super::storage::bootstrap_reset::BootstrapReset;
+use super::sys::clock::SystemClock;
+use super::sys::signals::Signals;
+use super::sys::systemd::Notifier;
+use super::tls::expiry::Expiry;
+use super::workers::audit::Audit;
+use super::workers::backup_folder::BackupFolder;
+use super::workers::file_worker::FileWorker;
+use super::workers::handler_pool::HandlerPool;
+use super::workers::inbox::{Bell, Post, Told};
+use super::workers::keyring::Keyring;
+use super::workers::logging::Logs;
+use super::workers::reload::Reloader;
+use super::workers::snapshot_in::SnapshotKeeper;
+use super::workers::snapshot_out::SnapshotReaders;
+
+const LOG_TARGET: &str = "holdfast::edge::event_loop";
+
+/// Poll token of the loop's waker. The owner of the poll creates the waker with it.
+pub const BELL_TOKEN: Token = Token(0);
+const SIGNALS_TOKEN: Token = Token(1);
+/// Poll token of the first listener; the others follow.
+const FIRST_DOOR_TOKEN: usize = 2;
+
+/// Events taken from the poll at once.
+const EVENTS_MAX: usize = 1024;
+/// Messages of each channel in a turn.
+const MESSAGES_PER_TURN: usize = 1024;
+/// Bytes read with one call, into a buffer that all connections share.
+const READ_BUFFER_BYTES: usize = 64 * 1024;
+/// Maximum interval between checks of certificate expiry, because the wall clock may be set in between.
+const CERTIFICATES_LOOK: Duration = Duration::from_secs(3600);
+/// Interval between retries when the service manager's socket is full.
+const NOTIFY_RETRY: Duration = Duration::from_millis(100);
+/// Interval between retries after loading the signing key has failed.
+const SIGNING_KEY_RETRY: Duration = Duration::from_secs(10);
+/// Time allowed at shutdown for closed connections to write their remaining bytes.
+const LAST_BYTES_WAIT: Duration = Duration::from_secs(1);
+
+/// The event loop's own timers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Alarm {
+    /// Resumes accepting on a listener after a failure.
+    Door(usize),
+    /// Ends the lingering close of a connection.
+    Parting(ConnId),
+    /// Feeds the service manager's watchdog.
+    Watchdog,
+    /// Retries proposals that did not fit into the consensus thread's channel.
+    Proposals,
+    /// Retries notifications to the service manager.
+    Notify,
+    /// Checks certificate expiry.
+    Certificates,
+    /// Retries loading the signing key.
+    SigningKey,
+    /// Times out a dial or one of its addresses.
+    Dial(u64),
+    /// Retries inputs that did not fit into the consensus thread's channel.
+    Consensus,
+    /// Rechecks free space while the disk is low on it.
+    Facts,
+}
+
+/// The services with which the loop performs outputs, apart from its sockets.
+#[derive(Debug)]
+pub struct Hands {
+    /// Runs jobs.
+    pub pool: HandlerPool,
+    /// Sender of proposals to the consensus thread.
+    pub proposals: Proposals,
+    /// Sender of all other input to the consensus thread.
+    pub consensus: ConsensusLane,
+    /// Worker that reads and writes small files; `None` if they cannot be stored.
+    pub files: Option<FileWorker>,
+    /// Worker that stores incoming snapshots; `None` if they cannot be received.
+    pub snapshot_keeper: Option<SnapshotKeeper>,
+    /// The disk that is watched, if any.
+    pub disk: Option<DiskSpace>,
+    /// The log, for monitors and the filter; `None`: monitors see nothing.
+    pub logs: Option<Logs>,
+    /// The audit log, where there is one.
+    pub audit: Option<Audit>,
+    /// The backup directory; `None` if backups cannot be taken.
+    pub backups: Option<BackupFolder>,
+    /// The service manager.
+    pub notifier: Notifier,
+    /// Signing keys; `None`: none can be made.
+    pub keyring: Option<Keyring>,
+    /// Reloader of the configuration; `None` if it cannot be reloaded.
+    pub reloader: Option<Reloader>,
+    /// Starts a successor process; `None` if this process cannot hand over.
+    pub succession: Option<Succession>,
+    /// Tracker of certificate expiry.
+    pub expiry: Expiry,
+    /// Reader of the file that allows a lost management token to be replaced; `None` disables that.
+    pub bootstrap_reset: Option<BootstrapReset>,
+    /// Inbox sender for threads that the loop starts.
+    pub post: Post,
+}
+
+/// Channels from other threads. Use `crossbeam_channel::never()` for a thread that does not exist.
+#[derive(Debug)]
+pub struct Channels {
+    /// The inbox, for messages that have no channel of their own.
+    pub told: Receiver<Told>,
+    /// Notices from the consensus thread. The daemon exits if this channel disconnects unexpectedly.
+    pub notices: Receiver<Vec<Notice>>,
+    /// Log lines for monitors.
+    pub log_lines: Receiver<Arc<LogLine>>,
+}
+
+/// The components of an event loop.
+#[derive(Debug)]
+pub struct Parts<M> {
+    /// The state machine to drive.
+    pub machine: M,
+    /// The poll, with which `bell` is registered.
+    pub poll: Poll,
+    /// Waker with which other threads interrupt the poll.
+    pub bell: Arc<Bell>,
+    /// Source of time.
+    pub clock: SystemClock,
+    /// Open listening sockets.
+    pub listeners: Vec<(Listener, Ear)>,
+    /// Signals, when this loop is the process's own.
+    pub signals: Option<Signals>,
+    /// Channels from other threads.
+    pub channels: Channels,
+    /// Services that perform outputs.
+    pub hands: Hands,
+}
+
+/// The event loop, which drives the state machine `M`.
+pub struct EventLoop<M> {
+    pub(super) machine: M,
+    pub(super) poll: Poll,
+    bell: Arc<Bell>,
+    pub(super) clock: SystemClock,
+    pub(super) doors: Vec<Door>,
+    signals: Option<Signals>,
+    channels: Channels,
+    pub(super) hands: Hands,
+    pub(super) connections: Connections,
+    pub(super) dials: Dials,
+    pub(super) timers: Timers<Alarm>,
+    listening: Listening,
+    /// Inputs that result from performing outputs. They are fed in later in the turn.
+    pub(super) follow_ups: VecDeque<Input<'static>>,
+    /// Expiry time of the single [`Alarm::Proposals`] timer.
+    pub(super) proposals_alarm: Option<Instant>,
+    /// Expiry time of the single [`Alarm::Consensus`] timer.
+    pub(super) consensus_alarm: Option<Instant>,
+    /// Snapshots being sent to other servers.
+    pub(super) snapshot_readers: SnapshotReaders,
+    /// A write of the cluster file that did not fit into the file worker's queue.
+    pub(super) cluster_to_keep: Option<ClusterFile>,
+    /// A write of the cluster secret that did not fit into the file worker's queue.
+    pub(super) secret_to_keep: Option<SecretFile>,
+    /// Whether the disk is low on free space.
+    pub(super) disk_is_short: bool,
+    /// ID of the signing key that failed to load.
+    wanted_key: Option<String>,
+    /// Whether the single [`Alarm::SigningKey`] timer is set.
+    key_alarm: bool,
+    /// Whether a channel may hold more messages than the last turn took.
+    more_messages: bool,
+    /// Whether the server has reported that it is ready.
+    pub(super) ready: bool,
+    /// Whether a reload has been requested and not yet started.
+    pub(super) reload_wanted: bool,
+    pub(super) stopping: bool,
+    pub(super) facts_at: Option<Instant>,
+    pub(super) exit: Option<u8>,
+    pub(super) buffer: Vec<u8>,
+}
+
+impl<M: Machine> EventLoop<M> {
+    /// Builds a loop. No connection is accepted before [`EventLoop::run`].
+    ///
+    /// # Errors
+    /// A socket cannot be registered with the poll.
+    pub fn new(mut parts: Parts<M>) -> io::Result<EventLoop<M>> {
+        let mut doors = Vec::new();
+        for (number, (listener, socket)) in parts.listeners.into_iter().enumerate() {
+            let mut door = Door::new(listener, socket)?;
+            let token = Token(FIRST_DOOR_TOKEN + number);
+            door.register(parts.poll.registry(), token)?;
+            doors.push(door);
+        }
+        if let Some(signals) = &mut parts.signals {
+            signals.register(parts.poll.registry(), SIGNALS_TOKEN)?;
+        }
+        let mut timers = Timers::default();
+        timers.set(Instant::ZERO, Alarm::Certificates);
+        if parts.hands.notifier.watchdog_interval().is_some() {
+            timers.set(Instant::ZERO, Alarm::Watchdog);
+        }
+        let snapshot_readers = SnapshotReaders::new(&parts.hands.post);
+        Ok(EventLoop {
+            machine: parts.machine,
+            poll: parts.poll,
+            bell: parts.bell,
+            clock: parts.clock,
+            doors,
+            signals: parts.signals,
+            channels: parts.channels,
+            hands: parts.hands,
+            connections: Connections::default(),
+            dials: Dials::default(),
+            timers,
+            listening: Listening::default(),
+            follow_ups: VecDeque::new(),
+            proposals_alarm: None,
+            consensus_alarm: None,
+            snapshot_readers,
+            cluster_to_keep: None,
+            secret_to_keep: None,
+            disk_is_short: false,
+            wanted_key: None,
+            key_alarm: false,
+            more_messages: false,
+            ready: false,
+            reload_wanted: false,
+            stopping: false,
+            facts_at: None,
+            exit: None,
+            buffer: vec![0; READ_BUFFER_BYTES],
+        })
+    }
+
+    /// Runs until the state machine asks to exit. Returns the exit status and the services to shut down.
+    ///
+    /// # Errors
+    /// Polling failed, so the daemon can no longer receive events.
+    pub fn run(mut self) -> io::Result<(u8, Hands)> {
+        let mut events = Events::with_capacity(EVENTS_MAX);
+        self.drain_outputs();
+        while self.exit.is_none() {
+            self.wait(&mut events)?;
+            self.turn(&events);
+        }
+        self.write_last_bytes(&mut events)?;
+        Ok((self.exit.unwrap_or(3), self.hands))
+    }
+
+    fn wait(&mut self, events: &mut Events) -> io::Result<()> {
+        let now = self.clock.now();
+        self.listening.before_poll(now, self.connections.len());
+        let busy = self.more_messages
+            || !self.follow_ups.is_empty()
+            || self.connections.has_reads()
+            || self.connections.has_writes()
+            || self.is_knocked_at();
+        let timeout = if busy {
+            Some(Duration::ZERO)
+        } else {
+            let next = [self.machine.poll_timeout(), self.timers.next()].into_iter().flatten().min();
+            next.map(|at| at.since(now))
+        };
+        match self.poll.poll(events, timeout) {
+            // Interrupted by a signal or because the process was stopped: events since then are not reported yet.
+            Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(()),
+            polled => polled?,
+        }
+        self.listening.after_poll(events.iter().count(), EVENTS_MAX);
+        // The poll may return early, because the kernel caps the timeout.
+        let end = timeout.filter(|_| events.is_empty()).map(|timeout| now + timeout);
+        if let Some(end) = end.filter(|end| *end <= self.clock.now()) {
+            self.listening.was_quiet(end);
+        }
+        Ok(())
+    }
+
+    fn is_knocked_at(&self) -> bool {
+        self.doors.iter().any(|door| door.ready && door.shut_until.is_none())
+    }
+
+    fn turn(&mut self, events: &Events) {
+        let mut signals = false;
+        let mut broken = Vec::new();
+        for event in events {
+            match event.token() {
+                BELL_TOKEN => {}
+                SIGNALS_TOKEN => signals = true,
+                Token(number) => match number.checked_sub(FIRST_DOOR_TOKEN).and_then(|at| self.doors.get_mut(at)) {
+                    Some(door) => door.ready = true,
+                    None => broken.extend(self.connections.note(event)),
+                },
+            }
+        }
+        self.tell_facts();
+        for conn in broken {
+            self.check_broken(conn);
+        }
+        if signals {
+            self.hear_signals();
+        }
+        self.hear_threads();
+        self.go_on_dialling();
+        // A connection accepted in this turn may already have sent data, which the next poll reports.
+        let knocks = self.is_knocked_at();
+        self.accept();
+        if self.read_sockets() {
+            self.listening.after_reads(knocks || self.connections.has_reads());
+        }
+        self.ring_alarms();
+        for _ in 0..self.follow_ups.len() {
+            if let Some(input) = self.follow_ups.pop_front() {
+                self.feed(input);
+            }
+        }
+        self.write_sockets();
+    }
+
+    /// Passes an input to the state machine and performs the resulting outputs.
+    pub(super) fn feed(&mut self, input: Input<'_>) {
+        self.machine.handle_input(self.clock.now(), self.clock.wall(), input);
+        self.drain_outputs();
+    }
+
+    pub(super) fn drain_outputs(&mut self) {
+        while let Some(output) = self.machine.poll_output() {
+            self.perform(output);
+        }
+    }
+
+    fn hear_signals(&mut self) {
+        let Some(caught) = self.signals.as_mut().map(Signals::take) else { return };
+        for _ in 0..caught.stop {
+            self.begin_to_stop();
+            self.feed(Input::Stop);
+        }
+        if caught.dump_metrics {
+            self.feed(Input::DumpMetrics);
+        }
+        if caught.hand_over {
+            self.hand_over();
+        }
+        if caught.reload {
+            self.reopen_audit();
+        }
+        if caught.reload && !self.stopping {
+            self.reload_wanted = true;
+            self.start_reload();
+        }
+    }
+
+    /// Notifies the service manager of the shutdown, once.
+    pub(super) fn begin_to_stop(&mut self) {
+        if !std::mem::replace(&mut self.stopping, true) {
+            self.hands.notifier.stopping();
+            self.notify_waiting();
+        }
+    }
+
+    fn hear_threads(&mut self) {
+        self.bell.hush();
+        let mut taken = 0;
+        while taken < MESSAGES_PER_TURN {
+            let Ok(told) = self.channels.told.try_recv() else { break };
+            taken += 1;
+            self.hear(told);
+        }
+        self.more_messages = taken == MESSAGES_PER_TURN;
+        self.hear_notices();
+        for _ in 0..MESSAGES_PER_TURN {
+            let Ok(line) = self.channels.log_lines.try_recv() else { return };
+            self.feed(Input::LogLine(line));
+        }
+        self.more_messages = true;
+    }
+
+    fn hear_notices(&mut self) {
+        for _ in 0..MESSAGES_PER_TURN {
+            match self.channels.notices.try_recv() {
+                Ok(notices) => self.feed(Input::Notices(notices)),
+                Err(TryRecvError::Empty) => return,
+                Err(TryRecvError::Disconnected) => {
+                    if self.exit.is_none() && !self.stopping {
+                        log::error!(
+                            target: LOG_TARGET,
+                            "the consensus thread has ended: this server cannot write any more"
+                        );
+                        self.exit = Some(3);
+                    }
+                    self.channels.notices = crossbeam_channel::never();
+                    return;
+                }
+            }
+        }
+        self.more_messages = true;
+    }
+
+    fn hear(&mut self, told: Told) {
+        match told {
+            Told::Ran { job, outcome } => self.feed(Input::Ran { job, outcome: *outcome }),
+            Told::SigningKey { result: Ok((signer, sealer)), .. } => self.feed(Input::Keys { signer, sealer }),
+            Told::SigningKey { fresh: true, result: Err(error), .. } => {
+                log::error!(target: LOG_TARGET, "cannot make a new key: error=\"{error}\"");
+                self.feed(Input::NoKey { error });
+            }
+            Told::SigningKey { wanted, result: Err(error), .. } => self.fetch_again(wanted, &error),
+            Told::Reloaded(result) => self.end_reload(result),
+            Told::Succeeded(result) => self.end_succession(result),
+            Told::BackedUp(report) => self.feed(Input::BackedUp(*report)),
+            other => self.hear_for_cluster(other),
+        }
+    }
+
+    /// Logs that a key failed to load and schedules a retry. Repeated failures share one timer.
+    pub(super) fn fetch_again(&mut self, wanted: Option<String>, error: &str) {
+        log::error!(
+            target: LOG_TARGET,
+            "cannot read or make the signing key: error=\"{error}\" retry={SIGNING_KEY_RETRY:?}"
+        );
+        self.wanted_key = wanted;
+        if !std::mem::replace(&mut self.key_alarm, true) {
+            self.timers.set(self.clock.now() + SIGNING_KEY_RETRY, Alarm::SigningKey);
+        }
+    }
+
+    fn ring_alarms(&mut self) {
+        // Later deadlines wait for the next turn, which follows at once: unread input may still cancel them.
+        let (now, heard) = (self.clock.now(), self.listening.heard());
+        while let Some((_, alarm)) = self.timers.pop_due(heard) {
+            self.ring(now, alarm);
+        }
+        if self.machine.poll_timeout().is_some_and(|at| at <= heard) {
+            self.feed(Input::Heard(heard));
+            self.feed(Input::Timeout);
+        }
+        // The consensus thread may have drained its channels meanwhile.
+        self.retry_consensus(now);
+        self.retry_proposals(now);
+    }
+
+    fn ring(&mut self, now: Instant, alarm: Alarm) {
+        match alarm {
+            Alarm::Door(number) => {
+                if let Some(door) = self.doors.get_mut(number) {
+                    door.shut_until = None;
+                }
+            }
+            Alarm::Parting(conn) => self.go_on_parting(conn),
+            Alarm::Dial(ticket) => self.dial_is_late(now, ticket),
+            Alarm::Watchdog => {
+                // Killing a server that is waiting for bootstrap or for a majority would not help it.
+                if !self.ready {
+                    self.hands.notifier.still_starting();
+                }
+                self.hands.notifier.feed_watchdog();
+                self.notify_waiting();
+                if let Some(interval) = self.hands.notifier.watchdog_interval() {
+                    self.timers.set(now + interval, Alarm::Watchdog);
+                }
+            }
+            // Every turn retries; the timer only ensures that a turn happens.
+            Alarm::Proposals => self.proposals_alarm = None,
+            Alarm::Consensus => self.consensus_alarm = None,
+            Alarm::Facts => {}
+            Alarm::Notify => self.notify_waiting(),
+            Alarm::Certificates => self.look_at_certificates(),
+            Alarm::SigningKey => {
+                self.key_alarm = false;
+                let wanted = self.wanted_key.take();
+                self.fetch_signing_key(wanted, false);
+            }
+        }
+    }
+
+    fn look_at_certificates(&mut self) {
+        let wall = self.clock.wall();
+        for (level, text) in self.hands.expiry.due(wall) {
+            log::log!(target: LOG_TARGET, level, "{text}");
+        }
+        if let Some(wait) = self.hands.expiry.next(wall) {
+            self.timers.set(self.clock.now() + wait.min(CERTIFICATES_LOOK), Alarm::Certificates);
+        }
+    }
+
+    /// Sends queued notifications to the service manager, and schedules a retry if some remain.
+    pub(super) fn notify_waiting(&mut self) {
+        if self.hands.notifier.send_waiting() {
+            self.timers.set(self.clock.now() + NOTIFY_RETRY, Alarm::Notify);
+        }
+    }
+
+    fn write_last_bytes(&mut self, events: &mut Events) -> io::Result<()> {
+        self.give_up_dials();
+        self.write_sockets();
+        self.connections.keep_tails();
+        let deadline = self.clock.now() + LAST_BYTES_WAIT;
+        while self.connections.tails() > 0 && self.clock.now() < deadline {
+            match self.poll.poll(events, Some(deadline.since(self.clock.now()))) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                polled => polled?,
+            }
+            for event in &*events {
+                self.connections.note(event);
+            }
+            self.read_sockets();
+            self.write_sockets();
+            self.connections.keep_tails();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,183 @@
+//! Performs the server's outputs other than socket I/O, and handles the replies of other threads to them.
+
+use crate::base::time::{Clock, Instant};
+use crate::server::backups::BackupReport;
+use crate::server::io::{Input, Output};
+use crate::server::machine::Machine;
+
+use super::upgrade;
+use super::{Alarm, EventLoop};
+use crate::edge::workers::logging;
+use crate::edge::workers::reload::Reloaded;
+
+const LOG_TARGET: &str = "holdfast::edge::perform";
+
+impl<M: Machine> EventLoop<M> {
+    pub(in crate::edge) fn perform(&mut self, output: Output) {
+        match output {
+            Output::Flush(conn) => self.connections.queue_write(conn),
+            Output::Close { conn, linger, abort } => self.close(conn, linger, abort),
+            Output::Read { conn, on } => self.set_reading(conn, on),
+            Output::Cluster(output) => self.perform_for_cluster(output),
+            Output::Run(job) => {
+                if let Some((job, outcome)) = self.hands.pool.run(job) {
+                    self.follow_ups.push_back(Input::Ran { job: job.id, outcome });
+                }
+            }
+            Output::Propose(proposals) => {
+                let refused = self.hands.proposals.propose(self.clock.now(), proposals);
+                self.follow_ups.extend(refused.into_iter().map(|id| Input::NotEnqueued { id }));
+                self.set_proposals_alarm(self.clock.now());
+            }
+            Output::Audit(line) => {
+                if let Some(audit) = &self.hands.audit {
+                    audit.line(line);
+                }
+            }
+            Output::Backup(wish) => {
+                let started = match &self.hands.backups {
+                    Some(backups) => backups.start(wish, &self.hands.post),
+                    None => Err("there is no folder for backups".to_owned()),
+                };
+                if let Err(error) = started {
+                    let report = BackupReport { error: Some(error), ..BackupReport::default() };
+                    self.follow_ups.push_back(Input::BackedUp(report));
+                }
+            }
+            Output::MakeSigningKey { key_id, fresh } => self.fetch_signing_key(key_id, fresh),
+            Output::ForgetKey { key_id } => self.lay_key_aside(key_id),
+            Output::Reload => {
+                self.reopen_audit();
+                self.reload_wanted = true;
+                self.start_reload();
+            }
+            Output::Stop => {
+                self.begin_to_stop();
+                self.follow_ups.push_back(Input::Stop);
+            }
+            Output::Log { level, target, text } => log::log!(target: target, level, "{text}"),
+            Output::Monitor(level) => {
+                if let Some(logs) = &self.hands.logs {
+                    logs.monitor(level);
+                }
+            }
+            Output::StopAccepting => self.close_doors(),
+            Output::Status(text) => {
+                self.hands.notifier.status(&text);
+                self.notify_waiting();
+            }
+            Output::Ready => self.become_ready(),
+            Output::Exit { status } => self.exit = Some(status),
+        }
+    }
+
+    pub(super) fn retry_proposals(&mut self, now: Instant) {
+        let late = self.hands.proposals.retry(now);
+        self.follow_ups.extend(late.into_iter().map(|id| Input::NotEnqueued { id }));
+        self.set_proposals_alarm(now);
+    }
+
+    /// Resets the retry timer. One is enough, because every turn retries all waiting proposals.
+    fn set_proposals_alarm(&mut self, now: Instant) {
+        if let Some(old) = self.proposals_alarm.take() {
+            self.timers.cancel(old, Alarm::Proposals);
+        }
+        self.proposals_alarm = self.hands.proposals.next_retry(now);
+        if let Some(at) = self.proposals_alarm {
+            self.timers.set(at, Alarm::Proposals);
+        }
+    }
+
+    pub(super) fn fetch_signing_key(&mut self, key_id: Option<String>, fresh: bool) {
+        let Some(keyring) = &self.hands.keyring else { return };
+        if let Err(error) = keyring.fetch(key_id.clone(), fresh, &self.hands.post) {
+            if fresh {
+                log::error!(target: LOG_TARGET, "cannot make a new key: error=\"{error}\"");
+                self.follow_ups.push_back(Input::NoKey { error: error.to_string() });
+            } else {
+                self.fetch_again(key_id, &error.to_string());
+            }
+        }
+    }
+
+    fn lay_key_aside(&self, key_id: String) {
+        let Some(keyring) = &self.hands.keyring else { return };
+        if let Err(error) = keyring.lay_aside(key_id) {
+            log::error!(target: LOG_TARGET, "deleted key is still on disk: error=\"{error}\"");
+        }
+    }
+
+    /// Stops accepting and drops the listening sockets. The state machine logs this itself (R1.4).
+    fn close_doors(&mut self) {
+        self.accept_last();
+        for mut door in self.doors.drain(..) {
+            // One that the service manager opened stays open with it, and would go on to wake us.
+            if let Err(error) = door.deregister(self.poll.registry()) {
+                log::debug!(target: LOG_TARGET, "listener is watched no more: error=\"{error}\"");
+            }
+        }
+    }
+
+    fn become_ready(&mut self) {
+        self.ready = true;
+        self.hands.notifier.ready();
+        self.notify_waiting();
+        upgrade::tell_predecessor();
+        log::info!(target: LOG_TARGET, "ready");
+    }
+
+    /// Starts a pending reload, even before the server is ready: it may be waiting for a new certificate.
+    pub(super) fn start_reload(&mut self) {
+        if !self.reload_wanted {
+            return;
+        }
+        self.reload_wanted = false;
+        let Some(reloader) = &mut self.hands.reloader else { return };
+        match reloader.start(&self.hands.post) {
+            Ok(true) => {
+                log::info!(target: LOG_TARGET, "reloading the configuration");
+                self.hands.notifier.reloading();
+            }
+            Ok(false) => {}
+            Err(error) => log::error!(target: LOG_TARGET, "configuration not reloaded: error=\"{error}\""),
+        }
+        self.notify_waiting();
+    }
+
+    /// Reopens the audit log, which may have been rotated.
+    pub(super) fn reopen_audit(&self) {
+        if let Some(audit) = &self.hands.audit {
+            audit.reopen();
+        }
+    }
+
+    pub(super) fn end_reload(&mut self, result: Result<Box<Reloaded>, Vec<String>>) {
+        let Some(reloader) = &mut self.hands.reloader else { return };
+        self.reload_wanted |= reloader.ended();
+        match result {
+            Ok(new) => {
+                if let Some(logs) = &self.hands.logs {
+                    logs.set_filter(&logging::filter_of(new.config.log_filter.as_deref()));
+                }
+                self.hands.expiry.watch(&new.tls.ends);
+                self.timers.set(self.clock.now(), Alarm::Certificates);
+                let (reload, needs_restart) = reloader.take(*new);
+                self.feed(Input::Reload(Box::new(reload)));
+                log::info!(target: LOG_TARGET, "configuration reloaded");
+                if needs_restart {
+                    log::warn!(target: LOG_TARGET, "some settings that changed need a restart");
+                }
+            }
+            Err(errors) => {
+                log::error!(
+                    target: LOG_TARGET,
+                    "configuration not reloaded, the old one stays in force: {}",
+                    errors.join("; ")
+                );
+            }
+        }
+        self.hands.notifier.reloaded();
+        self.notify_waiting();
+        self.start_reload();
+    }
+}

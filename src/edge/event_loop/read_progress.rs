@@ -1,0 +1,139 @@
+//! Tracks the event loop's read progress: the time up to which all received input has been passed to the state machine.
+//!
+//! A stalled process wakes up to full sockets and to timers that are all due. A peer may only be considered silent at
+//! some time if it really was silent until then, so a deadline takes effect only once the loop has read everything that
+//! arrived before it.
+//!
+//! Progress advances in rounds. A round begins before a poll, and ends once a poll has no more events to report and
+//! every socket has been drained. Peers that send without pause cannot prolong it indefinitely.
+
+use crate::base::time::Instant;
+
+/// Number of passes over all sockets after which a round ends even if some still have data. By then each socket has
+/// delivered more than the kernel usually buffers for it.
+const PASSES_MAX: u32 = 16;
+
+/// Read progress of one event loop.
+#[derive(Debug, Default)]
+pub(in crate::edge) struct Listening {
+    heard: Instant,
+    round: Option<Round>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    /// Start of the round. Input that had arrived by this time is read in it.
+    began: Instant,
+    /// Number of sockets that may have been ready at the start and have not been reported yet.
+    unreported: usize,
+    /// Number of passes since all sockets were reported.
+    passes: u32,
+}
+
+impl Listening {
+    /// Starts a round, if none is in progress, before polling `sockets` sockets.
+    pub(super) fn before_poll(&mut self, now: Instant, sockets: usize) {
+        self.round.get_or_insert(Round { began: now, unreported: sockets.max(1), passes: 0 });
+    }
+
+    /// Records a poll that returned `events` of at most `most` events. A reported socket is reported again only after
+    /// all others. Must not be called for an interrupted poll.
+    pub(super) fn after_poll(&mut self, events: usize, most: usize) {
+        if let Some(round) = &mut self.round {
+            round.unreported = if events < most { 0 } else { round.unreported.saturating_sub(events) };
+        }
+    }
+
+    /// Records that the poll had no events up to `until`.
+    pub(super) fn was_quiet(&mut self, until: Instant) {
+        if let Some(round) = &mut self.round {
+            round.began = round.began.max(until);
+        }
+    }
+
+    /// Records a pass in which every waiting socket was read once. `left` is whether there may be more to read.
+    pub(super) fn after_reads(&mut self, left: bool) {
+        let Some(round) = self.round.as_mut().filter(|round| round.unreported == 0) else { return };
+        round.passes += 1;
+        if !left || round.passes >= PASSES_MAX {
+            self.heard = self.heard.max(round.began);
+            self.round = None;
+        }
+    }
+
+    /// Returns the time up to which all received input has been passed to the state machine.
+    pub(in crate::edge) fn heard(&self) -> Instant {
+        self.heard
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::from_nanos(seconds * 1_000_000_000)
+    }
+
+    #[test]
+    fn what_came_before_a_poll_is_heard_once_all_is_read() {
+        let mut listening = Listening::default();
+        listening.before_poll(at(1), 10);
+        listening.after_poll(3, 1024);
+        listening.after_reads(true);
+        listening.before_poll(at(2), 10);
+        listening.after_poll(1, 1024);
+        assert_eq!(listening.heard(), at(0), "a socket has more still");
+        listening.after_reads(false);
+        assert_eq!(listening.heard(), at(1), "later things may have come after the poll");
+    }
+
+    #[test]
+    fn more_sockets_than_a_poll_reports_are_all_waited_for() {
+        let mut listening = Listening::default();
+        for turn in 1..=3 {
+            assert_eq!(listening.heard(), at(0));
+            listening.before_poll(at(turn), 2_500);
+            listening.after_poll(1024, 1024);
+            listening.after_reads(false);
+        }
+        assert_eq!(listening.heard(), at(1));
+    }
+
+    #[test]
+    fn a_poll_that_a_stop_interrupted_says_nothing() {
+        let mut listening = Listening::default();
+        listening.before_poll(at(1), 10);
+        listening.after_reads(false);
+        assert_eq!(listening.heard(), at(0));
+        // What came during the stop is reported and read now.
+        for turn in [30, 31] {
+            listening.before_poll(at(turn), 10);
+            listening.after_poll(5, 1024);
+            listening.after_reads(false);
+        }
+        assert_eq!(listening.heard(), at(31));
+    }
+
+    #[test]
+    fn a_quiet_time_is_heard_to_its_end() {
+        let mut listening = Listening::default();
+        listening.before_poll(at(1), 10);
+        listening.after_poll(0, 1024);
+        listening.was_quiet(at(9));
+        listening.after_reads(false);
+        assert_eq!(listening.heard(), at(9));
+    }
+
+    #[test]
+    fn a_peer_that_sends_without_end_holds_nobody_up_for_ever() {
+        let mut listening = Listening::default();
+        for turn in 1..=u64::from(PASSES_MAX) {
+            assert_eq!(listening.heard(), at(0));
+            listening.before_poll(at(turn), 10);
+            listening.after_poll(1, 1024);
+            listening.after_reads(true);
+        }
+        assert_eq!(listening.heard(), at(1));
+    }
+}

@@ -1,0 +1,6 @@
+//! Tests of the event loop over loopback sockets, with a test double for the server.
+
+mod cluster;
+mod dials;
+mod double;
+mod sockets;

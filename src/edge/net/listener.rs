@@ -1,0 +1,299 @@
+//! Listening sockets: opening them, accepting connections, and backing off when `accept` fails (R1.4 to R1.7).
+//!
+//! Never sleeps. A failure sets a delay, and a timer of the event loop retries, because connections already in the
+//! backlog produce no further event.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::time::Duration;
+
+use mio::net::{TcpListener, TcpStream};
+use mio::unix::SourceFd;
+use mio::{Interest, Registry, Token};
+use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+
+use crate::base::time::Instant;
+use crate::conn::liveness::{ASKED_AFTER, ASKED_AGAIN, GONE_AFTER};
+use crate::server::io::Listener;
+
+/// Requested length of the listen backlog. The kernel may cap it.
+const BACKLOG: i32 = 4096;
+/// The first delay after a failed accept.
+const DELAY_FIRST: Duration = Duration::from_millis(5);
+/// The longest delay after a transient error (out of descriptors or memory).
+const DELAY_PASSING_MAX: Duration = Duration::from_secs(1);
+/// The longest delay after any other error.
+const DELAY_OTHER_MAX: Duration = Duration::from_secs(5);
+
+/// Opens a listening TCP socket.
+///
+/// `[::]` accepts IPv4 too. The event loop makes the socket non-blocking when it takes it over.
+///
+/// # Errors
+/// Any I/O error. The caller adds the address and its configuration key.
+pub fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    socket.set_reuse_address(true)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(!address.ip().is_unspecified())?;
+    }
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
+}
+
+/// A listening socket, ours or the service manager's.
+#[derive(Debug)]
+pub enum Ear {
+    /// A TCP socket.
+    Tcp(std::net::TcpListener),
+    /// A Unix domain socket.
+    Unix(UnixListener),
+}
+
+impl From<std::net::TcpListener> for Ear {
+    fn from(socket: std::net::TcpListener) -> Ear {
+        Ear::Tcp(socket)
+    }
+}
+
+/// Opens a Unix domain socket that anyone who can reach its path may connect to. A stale socket file is replaced; one
+/// that is in use is not.
+///
+/// # Errors
+/// Another process listens on the path, another kind of file is there, or an I/O error occurs.
+pub fn listen_at(path: &Path) -> io::Result<UnixListener> {
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
+    if is_socket && UnixStream::connect(path).is_err() {
+        fs::remove_file(path)?;
+    }
+    let socket = UnixListener::bind(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o666))?;
+    Ok(socket)
+}
+
+/// Sets the options that every connection has: no send delay, keepalive probes, and a timeout for dead peers.
+///
+/// # Errors
+/// An option cannot be set.
+pub(in crate::edge) fn set_options(socket: &SockRef<'_>) -> io::Result<()> {
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(ASKED_AFTER).with_interval(ASKED_AGAIN))?;
+    socket.set_tcp_user_timeout(Some(GONE_AFTER))
+}
+
+/// Converts an IPv4-mapped IPv6 address to IPv4, the form that the server expects.
+pub(in crate::edge) fn plain_address(address: SocketAddr) -> SocketAddr {
+    match address.ip() {
+        IpAddr::V6(ip) => match ip.to_ipv4_mapped() {
+            Some(ip) => SocketAddr::new(IpAddr::V4(ip), address.port()),
+            None => address,
+        },
+        IpAddr::V4(_) => address,
+    }
+}
+
+/// The result of one call to `accept`.
+#[derive(Debug)]
+pub(in crate::edge) enum Accepted {
+    /// A connection.
+    Connection(TcpStream, SocketAddr),
+    /// No connection is pending.
+    Nobody,
+    /// The call failed and should be retried after `delay`.
+    Refused {
+        /// The error from `accept`.
+        error: io::Error,
+        /// Time to wait before retrying.
+        delay: Duration,
+    },
+}
+
+/// A listening socket in the form that the poll needs.
+#[derive(Debug)]
+enum Watched {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+/// A listening socket of the event loop, with its readiness and backoff state.
+#[derive(Debug)]
+pub(in crate::edge) struct Door {
+    pub(in crate::edge) listener: Listener,
+    socket: Watched,
+    /// Whether a connection may be pending.
+    pub(in crate::edge) ready: bool,
+    /// Time until which accepting is paused after a failure.
+    pub(in crate::edge) shut_until: Option<Instant>,
+    /// Delay after the last failure; zero after a success.
+    delay: Duration,
+}
+
+impl Door {
+    /// Takes over a listening socket, opened by this process or by the service manager.
+    ///
+    /// # Errors
+    /// The socket's options cannot be set.
+    pub(in crate::edge) fn new(listener: Listener, socket: impl Into<Ear>) -> io::Result<Door> {
+        let socket = match socket.into() {
+            Ear::Tcp(socket) => {
+                socket.set_nonblocking(true)?;
+                // Connections inherit these from the socket they came to, which saves the calls on each.
+                set_options(&SockRef::from(&socket))?;
+                Watched::Tcp(TcpListener::from_std(socket))
+            }
+            Ear::Unix(socket) => {
+                socket.set_nonblocking(true)?;
+                Watched::Unix(socket)
+            }
+        };
+        Ok(Door { listener, socket, ready: false, shut_until: None, delay: Duration::ZERO })
+    }
+
+    /// Duplicates the socket's descriptor so that a child process inherits it.
+    pub(in crate::edge) fn duplicate(&self) -> io::Result<OwnedFd> {
+        Ok(match &self.socket {
+            Watched::Tcp(socket) => rustix::io::dup(socket)?,
+            Watched::Unix(socket) => rustix::io::dup(socket)?,
+        })
+    }
+
+    /// Registers the socket with the poll.
+    pub(in crate::edge) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+        match &mut self.socket {
+            Watched::Tcp(socket) => registry.register(socket, token, Interest::READABLE),
+            Watched::Unix(socket) => registry.register(&mut SourceFd(&socket.as_raw_fd()), token, Interest::READABLE),
+        }
+    }
+
+    /// Stops polling the socket, which may stay open in other processes.
+    pub(in crate::edge) fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
+        match &mut self.socket {
+            Watched::Tcp(socket) => registry.deregister(socket),
+            Watched::Unix(socket) => registry.deregister(&mut SourceFd(&socket.as_raw_fd())),
+        }
+    }
+
+    fn accept_once(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        match &self.socket {
+            Watched::Tcp(socket) => socket.accept(),
+            Watched::Unix(socket) => {
+                let (stream, _) = socket.accept()?;
+                stream.set_nonblocking(true)?;
+                // Reading, writing and closing are the same for both.
+                let stream = std::net::TcpStream::from(OwnedFd::from(stream));
+                Ok((TcpStream::from_std(stream), SocketAddr::from(([127, 0, 0, 1], 0))))
+            }
+        }
+    }
+
+    /// Accepts one connection, if one is pending.
+    pub(in crate::edge) fn accept(&mut self) -> Accepted {
+        loop {
+            return match self.accept_once() {
+                Ok((stream, peer)) => {
+                    self.delay = Duration::ZERO;
+                    Accepted::Connection(stream, plain_address(peer))
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.ready = false;
+                    Accepted::Nobody
+                }
+                // The peer was gone before it was accepted: it has left the backlog, and the next one is as good.
+                Err(error) if is_of_one_peer(&error) => continue,
+                Err(error) => {
+                    self.delay = next_delay(self.delay, &error);
+                    Accepted::Refused { error, delay: self.delay }
+                }
+            };
+        }
+    }
+
+    /// The name that log lines use.
+    pub(in crate::edge) fn name(&self) -> &'static str {
+        match self.listener {
+            Listener::Rpc => "RPC",
+            Listener::Http => "HTTP",
+            Listener::Local => "local",
+        }
+    }
+}
+
+fn is_of_one_peer(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset | ErrorKind::Interrupted)
+}
+
+/// Whether an error from `accept` is transient: out of descriptors or memory (R1.5).
+fn is_passing(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    let passing = [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM];
+    Errno::from_io_error(error).is_some_and(|errno| passing.contains(&errno))
+}
+
+fn next_delay(last: Duration, error: &io::Error) -> Duration {
+    let max = if is_passing(error) { DELAY_PASSING_MAX } else { DELAY_OTHER_MAX };
+    if last.is_zero() { DELAY_FIRST } else { (last * 2).min(max) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::io::Errno;
+
+    // R1.5
+    #[test]
+    fn delays_double_up_to_a_cap_that_the_error_sets() {
+        for (errno, max_ms) in [(Errno::MFILE, 1000), (Errno::NFILE, 1000), (Errno::INVAL, 5000)] {
+            let error = io::Error::from(errno);
+            let mut delay = Duration::ZERO;
+            let mut seen = Vec::new();
+            for _ in 0..12 {
+                delay = next_delay(delay, &error);
+                seen.push(delay.as_millis());
+            }
+            assert_eq!(&seen[..4], [5, 10, 20, 40], "{errno:?}");
+            assert_eq!(&seen[10..], [max_ms, max_ms], "{errno:?}");
+        }
+    }
+
+    #[test]
+    fn ipv4_that_came_by_ipv6_is_ipv4() {
+        for (given, wanted) in
+            [("[::ffff:10.0.0.7]:80", "10.0.0.7:80"), ("[::1]:80", "[::1]:80"), ("10.0.0.7:80", "10.0.0.7:80")]
+        {
+            assert_eq!(plain_address(given.parse().unwrap()), wanted.parse().unwrap());
+        }
+    }
+
+    #[test]
+    fn accepted_connections_inherit_their_options() {
+        let socket = listen("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = socket.local_addr().unwrap();
+        let mut door = Door::new(Listener::Rpc, socket).unwrap();
+        let peer = std::net::TcpStream::connect(address).unwrap();
+        let Accepted::Connection(stream, from) = door.accept() else { panic!("nobody came") };
+        assert_eq!(from, peer.local_addr().unwrap());
+        let options = SockRef::from(&stream);
+        assert!(options.tcp_nodelay().unwrap());
+        assert!(options.keepalive().unwrap());
+        assert_eq!(options.tcp_keepalive_time().unwrap(), ASKED_AFTER);
+        assert_eq!(options.tcp_user_timeout().unwrap(), Some(GONE_AFTER));
+        assert!(matches!(door.accept(), Accepted::Nobody));
+    }
+
+    #[test]
+    fn the_unspecified_ipv6_address_takes_both() {
+        std::net::TcpListener::bind("[::]:0").expect("SKIP: this host has no IPv6");
+        let socket = listen("[::]:0".parse().unwrap()).unwrap();
+        let port = socket.local_addr().unwrap().port();
+        let mut door = Door::new(Listener::Http, socket).unwrap();
+        let _peer = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
+        let Accepted::Connection(_, from) = door.accept() else { panic!("nobody came") };
+        assert!(from.is_ipv4());
+    }
+}

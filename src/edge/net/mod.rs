@@ -1,0 +1,7 @@
+//! Listening and connected sockets.
+
+pub(super) mod connections;
+pub(crate) mod listener;
+pub(crate) mod own_address;
+mod read_order;
+pub(super) mod socket;

@@ -1,0 +1,218 @@
+//! One connection's socket: non-blocking reads and writes, and the lingering close that lets the last bytes arrive.
+//!
+//! Does not interpret the bytes.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::Shutdown;
+use std::time::Duration;
+
+use mio::net::TcpStream;
+use socket2::SockRef;
+
+use crate::base::time::Instant;
+
+/// Time allowed after a close for writing the remaining bytes. The rest is then dropped.
+pub(super) const PARTING_WRITE_MAX: Duration = Duration::from_secs(10);
+/// Time that a closed connection waits for the peer's FIN, so that a reset does not destroy the last bytes written.
+pub(super) const PARTING_DRAIN_MAX: Duration = Duration::from_secs(1);
+/// Maximum number of bytes read and discarded during that wait. A peer that sends more is cut off.
+const PARTING_DRAIN_BYTES_MAX: usize = 1024 * 1024;
+
+/// The result of one read.
+#[derive(Debug)]
+pub(in crate::edge) enum ReadStep {
+    /// This many bytes were read.
+    Bytes(usize),
+    /// The read would block until the next readiness event.
+    Blocked,
+    /// The peer sends no more.
+    Eof,
+    /// The socket is broken.
+    Failed(io::Error),
+}
+
+/// The result of one write.
+#[derive(Debug)]
+pub(in crate::edge) enum WriteStep {
+    /// This many bytes were written.
+    Took(usize),
+    /// The write would block until the next readiness event.
+    Blocked,
+    /// The socket is broken.
+    Failed(io::Error),
+}
+
+/// State of a lingering close.
+#[derive(Debug)]
+pub(in crate::edge) struct Parting {
+    /// The last bytes to send.
+    tail: Vec<u8>,
+    /// Number of bytes of `tail` written so far.
+    written: usize,
+    /// Whether the write half has been shut down.
+    ended: bool,
+    /// Number of bytes that may still be discarded.
+    drain_left: usize,
+    /// Time at which the socket is closed regardless.
+    deadline: Instant,
+}
+
+/// A connection's socket, and what is known of its readiness.
+#[derive(Debug)]
+pub(in crate::edge) struct Socket {
+    pub(in crate::edge) stream: TcpStream,
+    /// Whether an event reported the socket readable and no read has drained it since.
+    pub(in crate::edge) readable: bool,
+    /// Whether the socket may accept a write without blocking.
+    pub(in crate::edge) writable: bool,
+    /// Whether an event reported that the peer closed its half. A short read then does not mean that the socket is
+    /// drained.
+    pub(super) peer_ended: bool,
+    /// Whether the server wants input from this connection.
+    pub(in crate::edge) reading: bool,
+    /// Whether the end of the stream was read.
+    pub(super) eof: bool,
+    /// Whether the socket is in the read queue.
+    pub(in crate::edge) queued: bool,
+    /// Whether the socket is in the write queue.
+    pub(super) dirty: bool,
+    /// Ticket of the dial, while the socket is still connecting.
+    pub(in crate::edge) dialling: Option<u64>,
+    /// State of the lingering close, once the server has closed the connection.
+    pub(in crate::edge) parting: Option<Parting>,
+}
+
+impl Socket {
+    pub(in crate::edge) fn new(stream: TcpStream) -> Socket {
+        Socket {
+            stream,
+            // The registration reports what is there; writing can be tried at once.
+            readable: false,
+            writable: true,
+            peer_ended: false,
+            reading: true,
+            eof: false,
+            queued: false,
+            dirty: false,
+            dialling: None,
+            parting: None,
+        }
+    }
+
+    /// Reads once.
+    pub(in crate::edge) fn read(&mut self, buffer: &mut [u8]) -> ReadStep {
+        loop {
+            return match self.stream.read(buffer) {
+                Ok(0) => {
+                    self.readable = false;
+                    self.eof = true;
+                    ReadStep::Eof
+                }
+                Ok(count) => {
+                    // A short read emptied the socket, and the next byte brings a new event (epoll(7), question 9);
+                    // it saves the read that would only say so.
+                    if count < buffer.len() && !self.peer_ended {
+                        self.readable = false;
+                    }
+                    ReadStep::Bytes(count)
+                }
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.readable = false;
+                    ReadStep::Blocked
+                }
+                Err(error) => ReadStep::Failed(error),
+            };
+        }
+    }
+
+    /// Writes once.
+    pub(in crate::edge) fn write(&mut self, bytes: &[u8]) -> WriteStep {
+        loop {
+            return match self.stream.write(bytes) {
+                Ok(count) => WriteStep::Took(count),
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.writable = false;
+                    WriteStep::Blocked
+                }
+                Err(error) => WriteStep::Failed(error),
+            };
+        }
+    }
+
+    /// Makes the close that follows send an RST instead of a FIN.
+    pub(in crate::edge) fn abort_on_close(&self) {
+        // Fails only on a socket that is broken already.
+        let _ = SockRef::from(&self.stream).set_linger(Some(Duration::ZERO));
+    }
+
+    /// Starts a lingering close: the socket only writes `tail`, then waits for the peer's FIN.
+    pub(in crate::edge) fn part(&mut self, now: Instant, tail: Vec<u8>) {
+        self.reading = false;
+        self.parting = Some(Parting {
+            tail,
+            written: 0,
+            ended: false,
+            drain_left: PARTING_DRAIN_BYTES_MAX,
+            deadline: now + PARTING_WRITE_MAX,
+        });
+    }
+
+    /// Returns the time by which [`Socket::go_on_parting`] must be called during a lingering close.
+    pub(in crate::edge) fn parting_deadline(&self) -> Option<Instant> {
+        self.parting.as_ref().map(|parting| parting.deadline)
+    }
+
+    /// Whether a lingering close still has bytes to write.
+    pub(super) fn has_tail(&self) -> bool {
+        self.parting.as_ref().is_some_and(|parting| !parting.ended)
+    }
+
+    /// Advances a lingering close. Returns `true` when the socket should be closed.
+    pub(in crate::edge) fn go_on_parting(&mut self, now: Instant, buffer: &mut [u8]) -> bool {
+        let Some(mut parting) = self.parting.take() else { return false };
+        let over = now >= parting.deadline
+            || self.write_tail(now, &mut parting).is_err()
+            || self.drain(&mut parting, buffer).is_err()
+            || (parting.ended && self.eof);
+        self.parting = Some(parting);
+        over
+    }
+
+    fn write_tail(&mut self, now: Instant, parting: &mut Parting) -> io::Result<()> {
+        while !parting.ended {
+            let rest = parting.tail.get(parting.written..).unwrap_or_default();
+            if rest.is_empty() {
+                self.stream.shutdown(Shutdown::Write)?;
+                parting.tail = Vec::new();
+                parting.ended = true;
+                parting.deadline = now + PARTING_DRAIN_MAX;
+                return Ok(());
+            }
+            if !self.writable {
+                return Ok(());
+            }
+            match self.write(rest) {
+                WriteStep::Took(count) => parting.written += count,
+                WriteStep::Blocked => return Ok(()),
+                WriteStep::Failed(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Discards what the peer still sends. Unread bytes would turn the close into a reset, which could destroy the last
+    /// reply at the peer.
+    fn drain(&mut self, parting: &mut Parting, buffer: &mut [u8]) -> io::Result<()> {
+        while self.readable && !self.eof {
+            match self.read(buffer) {
+                ReadStep::Bytes(count) if count < parting.drain_left => parting.drain_left -= count,
+                ReadStep::Bytes(_) => return Err(ErrorKind::FileTooLarge.into()),
+                ReadStep::Blocked | ReadStep::Eof => return Ok(()),
+                ReadStep::Failed(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}

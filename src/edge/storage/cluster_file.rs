@@ -1,0 +1,208 @@
+//! Reads and writes `<data_dir>/cluster.json`, a server's persistent cluster metadata. The file is small, and is
+//! written rarely and atomically.
+//!
+//! It records which cluster the server may join and which bootstrap set it has committed to. A damaged file is
+//! therefore rejected: a guess could split one cluster into two. The checksum catches damage that is still valid JSON.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::crc32c::crc32c;
+use crate::consensus::Recovered;
+use crate::server::io::ClusterFile;
+
+use super::direct_read;
+use super::files::{unusable, write_whole};
+use super::members::Members;
+
+const LOG_TARGET: &str = "holdfast::edge::cluster_file";
+
+/// The file's name.
+const FILE: &str = "cluster.json";
+/// Version of the format.
+const VERSION: u64 = 1;
+/// Maximum size of a valid file, in bytes.
+const BYTES_MAX: u64 = 1024 * 1024;
+
+/// The file's content.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Content {
+    version: u64,
+    cluster_id: String,
+    founders: Vec<String>,
+    known: BTreeMap<String, String>,
+    /// CRC-32C of the other fields, as computed by [`sum`].
+    sum: u32,
+}
+
+fn path_of(data_dir: &Path) -> PathBuf {
+    data_dir.join(FILE)
+}
+
+/// Computes the checksum. Each string is prefixed with its length, so that bytes cannot move between fields unnoticed.
+fn sum(content: &Content) -> u32 {
+    let mut bytes = Vec::new();
+    let mut add = |text: &str| {
+        bytes.extend_from_slice(&(text.len() as u64).to_be_bytes());
+        bytes.extend_from_slice(text.as_bytes());
+    };
+    add(&content.version.to_string());
+    add(&content.cluster_id);
+    add(&content.founders.len().to_string());
+    content.founders.iter().for_each(|id| add(id));
+    for (id, address) in &content.known {
+        add(id);
+        add(address);
+    }
+    crc32c(&bytes)
+}
+
+/// Logs a warning if the file is missing although the cluster has other members. A single server never has it.
+pub fn warn_if_lost(data_dir: &Path, recovered: &Recovered) {
+    if is_lost(data_dir, recovered) {
+        // The other servers supply the cluster ID. This one will not bootstrap, because its log is not empty.
+        let path = path_of(data_dir);
+        log::warn!(target: LOG_TARGET, "{} is missing: this server restores it from the other servers", path.display());
+    }
+}
+
+fn is_lost(data_dir: &Path, recovered: &Recovered) -> bool {
+    // An unreadable log is reported when the replica starts.
+    let members = Members::of(recovered).unwrap_or_default();
+    members.voters.len() + members.learners.len() > 1 && !path_of(data_dir).exists()
+}
+
+/// Reads the file. Returns empty metadata if it does not exist.
+///
+/// # Errors
+/// The file is damaged or unreadable. The message names the file and the remedy.
+pub fn read(data_dir: &Path) -> Result<ClusterFile, String> {
+    let path = path_of(data_dir);
+    let damaged = |what: &str| {
+        format!(
+            "{} is damaged: {what}. Put back a copy of it; or, if the other servers are well, have them remove this one, \
+             move the data folder away and start it again as a new server",
+            path.display()
+        )
+    };
+    let wrong = |error: std::io::Error| unusable("reading", &path, &error);
+    match fs::metadata(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(ClusterFile::default()),
+        Err(error) => return Err(wrong(error)),
+        Ok(found) if found.len() > BYTES_MAX => return Err(damaged("it is too large")),
+        Ok(_) => {}
+    }
+    let bytes = direct_read::read(&path).map_err(wrong)?;
+    let content: Content = serde_json::from_slice(&bytes).map_err(|error| damaged(&error.to_string()))?;
+    if content.version != VERSION {
+        return Err(damaged(&format!("its version {} is unknown to this build", content.version)));
+    }
+    if content.sum != sum(&content) {
+        return Err(damaged("its checksum is another"));
+    }
+    Ok(ClusterFile {
+        cluster_id: content.cluster_id,
+        founders: content.founders,
+        known: content.known.into_iter().collect(),
+    })
+}
+
+/// Writes the file atomically and durably.
+///
+/// # Errors
+/// The write failed. The message names the file.
+pub fn keep(data_dir: &Path, file: &ClusterFile) -> Result<(), String> {
+    let path = path_of(data_dir);
+    let mut content = Content {
+        version: VERSION,
+        cluster_id: file.cluster_id.clone(),
+        founders: file.founders.clone(),
+        known: file.known.iter().cloned().collect(),
+        sum: 0,
+    };
+    content.sum = sum(&content);
+    let mut text = serde_json::to_string_pretty(&content).map_err(|error| format!("{}: {error}", path.display()))?;
+    text.push('\n');
+    write_whole(&path, text.as_bytes()).map_err(|error| unusable("writing", &path, &error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::ReplicaId;
+    use crate::consensus::SnapshotMeta;
+    use crate::state::State;
+
+    fn sample() -> ClusterFile {
+        ClusterFile {
+            cluster_id: "0a-1b".to_owned(),
+            founders: vec!["a".to_owned(), "b".to_owned(), "c".to_owned()],
+            known: vec![("a".to_owned(), "10.0.0.1:4647".to_owned()), ("b".to_owned(), "hf2:4647".to_owned())],
+        }
+    }
+
+    #[test]
+    fn what_is_kept_is_read_back() {
+        let folder = tempfile::tempdir().unwrap();
+        assert_eq!(read(folder.path()), Ok(ClusterFile::default()));
+        for file in [sample(), ClusterFile::default(), sample()] {
+            keep(folder.path(), &file).unwrap();
+            assert_eq!(read(folder.path()), Ok(file));
+        }
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing is left beside it");
+    }
+
+    // R8.20 and the rules of founding rest on this file.
+    #[test]
+    fn no_damage_passes() {
+        // In memory: each read syncs first.
+        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        keep(folder.path(), &sample()).unwrap();
+        let path = folder.path().join("cluster.json");
+        let whole = fs::read(&path).unwrap();
+        for at in 0..whole.len() {
+            let mut damaged = whole.clone();
+            damaged[at] ^= 1;
+            fs::write(&path, &damaged).unwrap();
+            // White space may become other white space; what it says may not change.
+            match read(folder.path()) {
+                Ok(file) => assert_eq!(file, sample(), "byte {at}"),
+                Err(why) => assert!(why.contains("cluster.json is damaged") && why.contains("Put back"), "{why}"),
+            }
+            fs::write(&path, &whole[..at]).unwrap();
+            if at + 1 < whole.len() {
+                assert!(read(folder.path()).is_err(), "{at} bytes");
+            }
+        }
+    }
+
+    #[test]
+    fn only_who_has_others_can_miss_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let with = |voters: &[u64], learners: &[u64]| {
+            let ids = |ids: &[u64]| ids.iter().copied().map(ReplicaId).collect();
+            let meta = SnapshotMeta { voters: ids(voters), learners: ids(learners), ..SnapshotMeta::default() };
+            Recovered { snapshot: Some((meta, State::new())), ..Recovered::default() }
+        };
+        assert!(!is_lost(folder.path(), &Recovered::default()));
+        assert!(!is_lost(folder.path(), &with(&[7], &[])));
+        for members in [with(&[7, 8], &[]), with(&[7], &[8])] {
+            assert!(is_lost(folder.path(), &members));
+        }
+        keep(folder.path(), &sample()).unwrap();
+        assert!(!is_lost(folder.path(), &with(&[7, 8], &[])));
+    }
+
+    #[test]
+    fn an_unknown_version_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let text = r#"{"version":2,"cluster_id":"","founders":[],"known":{},"sum":0}"#;
+        fs::write(folder.path().join("cluster.json"), text).unwrap();
+        assert!(read(folder.path()).unwrap_err().contains("version 2 is unknown"));
+    }
+}

@@ -1,0 +1,275 @@
+//! Basic operations on the data directory: creating it, the server ID, atomic writes, and error messages for files that
+//! are inaccessible, missing or damaged.
+//!
+//! Everything in it is private to its owner (0700 and 0600). The directory is locked where the log is opened.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use super::log_store::FOLDER;
+use super::{direct_read, format};
+use crate::edge::sys::entropy;
+
+const LOG_TARGET: &str = "holdfast::edge::files";
+
+/// The file with the server's id.
+const SERVER_ID_FILE: &str = "server-id";
+/// A server's id is a UUID.
+const SERVER_ID_BYTES: usize = 36;
+/// Remedy for a data directory that has lost data. An old copy will not do: it may lack what the server has promised
+/// since.
+pub(crate) const START_ANEW: &str = "If the other servers of the cluster are well, have them remove this one, move the \
+     data folder away and start it again as a new server; if it is the only one, move the data folder away and restore \
+     a backup: see holdfast-backup(7)";
+
+/// The data folder.
+#[derive(Debug)]
+pub struct DataFolder {
+    path: PathBuf,
+    /// Whether the directory is removed on drop (`--dev`).
+    temporary: bool,
+}
+
+impl DataFolder {
+    /// Opens a directory, creating it and its parents if necessary.
+    ///
+    /// # Errors
+    /// The directory cannot be created, or its format is newer than this build knows. The message names the path.
+    pub fn open(path: &Path) -> Result<DataFolder, String> {
+        make_private_folder(path).map_err(|error| unusable("data_dir", path, &error))?;
+        // Make the directory's entries durable before anything depends on them.
+        sync_folder(path)?;
+        format::check(path)?;
+        Ok(DataFolder { path: path.to_owned(), temporary: false })
+    }
+
+    /// Creates a temporary directory, which is removed on drop.
+    ///
+    /// # Errors
+    /// As [`DataFolder::open`].
+    pub fn temporary() -> Result<DataFolder, String> {
+        let path = std::env::temp_dir().join(format!("holdfast-dev-{}", entropy::uuid()?));
+        // Not recursive: a folder that is there already is somebody else's.
+        let made = DirBuilder::new().mode(0o700).create(&path);
+        made.map_err(|error| format!("temporary data folder {}: {error}", path.display()))?;
+        Ok(DataFolder { path, temporary: true })
+    }
+
+    /// Returns the directory's path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns this server's ID, which is generated and stored at the first start.
+    ///
+    /// # Errors
+    /// The file is damaged, inaccessible, or missing beside an existing log. The message names it.
+    pub fn server_id(&self) -> Result<String, String> {
+        let path = self.path.join(SERVER_ID_FILE);
+        match direct_read::read_text(&path) {
+            Ok(text) => {
+                let id = text.trim();
+                let fits = id.len() == SERVER_ID_BYTES && id.bytes().all(|b| b.is_ascii_hexdigit() || b == b'-');
+                if fits { Ok(id.to_owned()) } else { Err(damaged_id(&path, "it holds no UUID")) }
+            }
+            Err(error) if error.kind() == ErrorKind::InvalidData => Err(damaged_id(&path, "it holds no UUID")),
+            // With another id it would be a stranger to the group that its own log knows.
+            Err(error) if error.kind() == ErrorKind::NotFound && self.path.join(FOLDER).exists() => Err(format!(
+                "{} is missing, but the folder has the data of a server: {PUT_ID_BACK}. {START_ANEW}",
+                path.display()
+            )),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let id = entropy::uuid()?;
+                write_whole(&path, format!("{id}\n").as_bytes()).map_err(|error| unusable("writing", &path, &error))?;
+                Ok(id)
+            }
+            Err(error) => Err(unusable("reading", &path, &error)),
+        }
+    }
+}
+
+/// Remedy for a lost server ID. The ID never changes, so a copy of any age will do.
+const PUT_ID_BACK: &str = "put back a copy of the file, of any age";
+
+fn damaged_id(path: &Path, what: &str) -> String {
+    format!("{} is damaged: {what}; {PUT_ID_BACK}. {START_ANEW}", path.display())
+}
+
+impl Drop for DataFolder {
+    fn drop(&mut self) {
+        if self.temporary
+            && let Err(error) = fs::remove_dir_all(&self.path)
+        {
+            log::warn!(
+                target: LOG_TARGET,
+                "temporary data directory not removed: path={} error=\"{error}\"",
+                self.path.display()
+            );
+        }
+    }
+}
+
+/// Formats an I/O error for an operator: the operation, the path, the cause and, for a permission error, the remedy.
+/// Missing files are reported by callers, which know what their absence means.
+pub(crate) fn unusable(doing: &str, path: &Path, error: &io::Error) -> String {
+    if error.kind() != ErrorKind::PermissionDenied {
+        return format!("{doing} {}: {error}", path.display());
+    }
+    let user = rustix::process::geteuid().as_raw();
+    let folder = if path.is_dir() { path } else { path.parent().unwrap_or(path) };
+    format!(
+        "{doing} {}: {error}. This process runs as user {user}: give that user the folder and all that is in it (chown -R \
+         {user} {}); if they are that user's, look in the system's log for a denial by AppArmor or SELinux",
+        path.display(),
+        folder.display()
+    )
+}
+
+/// Creates a directory and its parents with mode 0700, unless they exist. The directory entry of each is durable on
+/// return.
+///
+/// # Errors
+/// Any I/O error.
+pub fn make_private_folder(path: &Path) -> io::Result<()> {
+    let missing = path.ancestors().take_while(|folder| !folder.as_os_str().is_empty() && !folder.exists()).count();
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    // Also of one that was there: the process that made it may have ended before it was synced.
+    path.ancestors().take(missing.max(1)).try_for_each(sync_name)
+}
+
+/// Makes a directory's own entry durable by syncing its parent.
+///
+/// # Errors
+/// Any I/O error.
+pub(crate) fn sync_name(folder: &Path) -> io::Result<()> {
+    let Some(above) = folder.parent() else { return Ok(()) };
+    match File::open(if above.as_os_str().is_empty() { Path::new(".") } else { above }) {
+        Ok(above) => sync(&above),
+        // The parent may be searchable but not readable. File systems sync a new directory's entry with the directory.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => sync(&File::open(folder)?),
+        Err(error) => Err(error),
+    }
+}
+
+/// Syncs an open file. Succeeds on read-only file systems, such as images, which neither support nor need a sync.
+///
+/// # Errors
+/// Any other I/O error.
+pub(crate) fn sync(file: &File) -> io::Result<()> {
+    match file.sync_all() {
+        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
+        done => done,
+    }
+}
+
+/// Syncs a directory, which makes its entries durable.
+///
+/// # Errors
+/// Any I/O error. The message names the directory.
+pub(crate) fn sync_folder(folder: &Path) -> Result<(), String> {
+    let synced = File::open(folder).and_then(|open| sync(&open));
+    synced.map_err(|error| unusable("syncing the folder", folder, &error))
+}
+
+/// Replaces a file atomically and durably: writes a temporary file with mode 0600, syncs and renames it, then syncs the
+/// directory.
+///
+/// # Errors
+/// Any I/O error. The file is unchanged unless only the last sync failed.
+pub fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let folder = path.parent().ok_or(ErrorKind::InvalidInput)?;
+    let beside = path.with_extension("new");
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
+    let written = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&beside, path));
+    if let Err(error) = written {
+        // The error to tell is the first one; a file that is left beside is overwritten by the next try.
+        let _ = fs::remove_file(&beside);
+        return Err(error);
+    }
+    File::open(folder)?.sync_all()
+}
+
+/// Returns the bytes available to this process on the file system of `path`, or `None` if that is unknown.
+pub fn free_bytes(path: &Path) -> Option<u64> {
+    let found = rustix::fs::statvfs(path).ok()?;
+    Some(found.f_bavail.saturating_mul(found.f_frsize))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    fn mode(path: &Path) -> u32 {
+        fs::metadata(path).unwrap().permissions().mode() & 0o777
+    }
+
+    #[test]
+    fn a_folder_is_made_for_its_owner() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("a/b");
+        DataFolder::open(&path).unwrap();
+        assert_eq!(mode(&path), 0o700);
+        fs::write(path.join("file"), "").unwrap();
+        let error = DataFolder::open(&path.join("file/c")).unwrap_err();
+        assert!(error.starts_with(&format!("data_dir {}/file/c: ", path.display())), "{error}");
+    }
+
+    #[test]
+    fn the_id_is_made_once() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = DataFolder::open(parent.path()).unwrap();
+        let id = folder.server_id().unwrap();
+        assert_eq!(folder.server_id().unwrap(), id);
+        assert_eq!(mode(&parent.path().join("server-id")), 0o600);
+        fs::write(parent.path().join("server-id"), "no id").unwrap();
+        let error = folder.server_id().unwrap_err();
+        assert!(error.contains("server-id is damaged: it holds no UUID; put back a copy"), "{error}");
+    }
+
+    #[test]
+    fn a_server_never_gets_another_id_beside_its_log() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = DataFolder::open(parent.path()).unwrap();
+        folder.server_id().unwrap();
+        fs::create_dir(parent.path().join("raft")).unwrap();
+        folder.server_id().unwrap();
+        let file = parent.path().join("server-id");
+        fs::remove_file(&file).unwrap();
+        let error = folder.server_id().unwrap_err();
+        assert!(error.starts_with(&format!("{} is missing, but", file.display())), "{error}");
+        assert!(!file.exists());
+    }
+
+    #[test]
+    fn what_may_not_be_used_is_told_with_what_to_do() {
+        let said = |kind: ErrorKind| unusable("reading", Path::new("/data/file"), &io::Error::from(kind));
+        let denied = said(ErrorKind::PermissionDenied);
+        assert!(denied.starts_with("reading /data/file: permission denied. This process runs as user "), "{denied}");
+        assert!(denied.contains(" /data); if they are that user's"), "{denied}");
+        assert_eq!(said(ErrorKind::StorageFull), "reading /data/file: no storage space");
+    }
+
+    #[test]
+    fn a_temporary_folder_goes_with_its_value() {
+        let folder = DataFolder::temporary().unwrap();
+        let path = folder.path().to_owned();
+        fs::write(path.join("file"), "x").unwrap();
+        assert_eq!(mode(&path), 0o700);
+        drop(folder);
+        assert!(!path.exists());
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_written_stays_as_it_was() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("file");
+        write_whole(&path, b"one").unwrap();
+        fs::create_dir(path.with_extension("new")).unwrap();
+        assert!(write_whole(&path, b"two").is_err());
+        assert_eq!(fs::read(&path).unwrap(), b"one");
+        assert_eq!(mode(&path), 0o600);
+    }
+}

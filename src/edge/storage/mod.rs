@@ -1,0 +1,15 @@
+//! The data directory: its format, the Raft log, snapshots and the small files beside them.
+
+pub(crate) mod bootstrap_reset;
+pub(crate) mod cluster_file;
+pub(crate) mod data_dir;
+pub(super) mod direct_read;
+pub(crate) mod files;
+pub(crate) mod format;
+pub(crate) mod log_files;
+pub(crate) mod log_store;
+pub(super) mod members;
+mod prealloc;
+pub(crate) mod secret_file;
+mod snapshot_file;
+pub(crate) mod snapshots;

@@ -1,0 +1,258 @@
+//! Snapshots on disk: `<data_dir>/snapshots/<term>-<index>.snap`, the newest two.
+//!
+//! A file is written under another name, synced, renamed, and its folder synced, so that a name that ends in `.snap`
+//! stands for a whole file. An older one is removed only when the new one is in place.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use rustix::io::Errno;
+
+use crate::consensus::SnapshotMeta;
+use crate::edge::storage::direct_read::{Pieces, Space};
+use crate::edge::storage::files::{make_private_folder, sync_folder, unusable};
+use crate::edge::storage::snapshot_file::{FileReader, head};
+use crate::state::State;
+use crate::state::snapshot;
+
+/// Number of snapshots kept.
+const KEPT: usize = 2;
+
+/// Bytes that are read at once.
+const PIECE_BYTES: usize = 4 * 1024 * 1024;
+
+/// Maximum number of bytes written between syncs.
+const SYNCED_BYTES: usize = 4 * 1024 * 1024;
+
+/// An error reading a snapshot file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unread {
+    /// The file is damaged; the message says where. An older snapshot and the log may make up for it.
+    Damaged(String),
+    /// The system refused to read the file, so its condition is unknown.
+    Refused(String),
+}
+
+/// The snapshots of one server.
+#[derive(Clone, Debug)]
+pub struct SnapshotFiles {
+    folder: PathBuf,
+}
+
+impl SnapshotFiles {
+    /// Opens the directory, creating it if necessary, and removes partly written files.
+    ///
+    /// # Errors
+    /// Any I/O error, with the path.
+    pub fn open(data_dir: &Path) -> Result<SnapshotFiles, String> {
+        let folder = data_dir.join("snapshots");
+        make_private_folder(&folder).map_err(|error| unusable("making the folder", &folder, &error))?;
+        // An unsynced rename could still be undone by a crash, but the log is compacted up to the snapshots found here.
+        sync_folder(&folder)?;
+        let files = SnapshotFiles { folder };
+        for path in files.list_paths()? {
+            if path.extension().is_some_and(|kind| kind == "tmp") {
+                fs::remove_file(&path).map_err(|e| unusable("removing", &path, &e))?;
+            }
+        }
+        Ok(files)
+    }
+
+    /// Lists the snapshot files, newest first.
+    ///
+    /// # Errors
+    /// Any I/O error, with the path.
+    pub fn list(&self) -> Result<Vec<PathBuf>, String> {
+        let mut found: Vec<(u64, u64, PathBuf)> = Vec::new();
+        for path in self.list_paths()? {
+            if let Some((term, index)) = parse_name(&path) {
+                found.push((index, term, path));
+            }
+        }
+        found.sort_unstable();
+        Ok(found.into_iter().rev().map(|(_, _, path)| path).collect())
+    }
+
+    /// Writes a snapshot durably, and removes all but the newest two.
+    ///
+    /// # Errors
+    /// Any I/O error, with the path. Existing snapshots are kept.
+    pub fn write(&self, meta: &SnapshotMeta, state: &State) -> Result<(), String> {
+        let path = self.folder.join(format!("{}-{}.snap", meta.term, meta.index));
+        let temporary = path.with_extension("tmp");
+        let written = write_file(&temporary, meta, state);
+        if let Err(e) = written {
+            // A full disk gets its space back; the error that counts is the first.
+            let _ = fs::remove_file(&temporary);
+            return Err(unusable("writing", &temporary, &e));
+        }
+        fs::rename(&temporary, &path).map_err(|e| unusable("renaming", &temporary, &e))?;
+        sync_folder(&self.folder)?;
+        for old in self.list()?.into_iter().skip(KEPT) {
+            match fs::remove_file(&old) {
+                // A leader's snapshot and one of this server's own may be written at the same time.
+                Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(unusable("removing", &old, &e)),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a snapshot. A second thread reads the file while this one decodes it.
+    ///
+    /// # Errors
+    /// The file is damaged or unreadable.
+    pub fn read(&self, path: &Path) -> Result<(SnapshotMeta, State), Unread> {
+        let refused = |error: io::Error| {
+            let said = unusable("reading", path, &error);
+            // A disk that has lost a block says so with this number.
+            let is_lost = error.raw_os_error() == Some(Errno::IO.raw_os_error());
+            if is_lost { Unread::Damaged(said) } else { Unread::Refused(said) }
+        };
+        let (read, pieces) = bounded(1);
+        let (give_back, spare) = bounded(2);
+        thread::scope(|scope| {
+            let disk = thread::Builder::new().name("snapshot-read".to_owned());
+            disk.spawn_scoped(scope, move || read_pieces(path, &spare, &read)).map_err(refused)?;
+            let mut reader = FileReader::default();
+            for piece in pieces {
+                let (space, len) = piece.map_err(refused)?;
+                reader.take(space.start(len)).map_err(|why| Unread::Damaged(why.say(path)))?;
+                // The send fails once the reader has reached the end of the file.
+                let _ = give_back.send(space);
+            }
+            reader.finish(parse_name(path)).map_err(|why| Unread::Damaged(why.say(path)))
+        })
+    }
+
+    fn list_paths(&self) -> Result<Vec<PathBuf>, String> {
+        let listing = fs::read_dir(&self.folder).map_err(|e| unusable("listing", &self.folder, &e))?;
+        listing.map(|entry| entry.map(|e| e.path()).map_err(|e| unusable("listing", &self.folder, &e))).collect()
+    }
+}
+
+/// Term and index of the snapshot that a file is named after.
+pub(crate) fn parse_name(path: &Path) -> Option<(u64, u64)> {
+    if path.extension()? != "snap" {
+        return None;
+    }
+    let (term, index) = path.file_stem()?.to_str()?.split_once('-')?;
+    Some((term.parse().ok()?, index.parse().ok()?))
+}
+
+fn write_file(path: &Path, meta: &SnapshotMeta, state: &State) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    file.write_all(&head(meta))?;
+    let mut not_synced = 0;
+    for chunk in snapshot::write(state) {
+        file.write_all(&chunk)?;
+        not_synced += chunk.len();
+        // Otherwise the log, whose syncs writers wait for, would stand behind all of it.
+        if not_synced >= SYNCED_BYTES {
+            file.sync_data()?;
+            not_synced = 0;
+        }
+    }
+    file.sync_all()
+}
+
+/// Sends a file's chunks until the end of the file, an error, or until the receiver is dropped.
+fn read_pieces(path: &Path, spare: &Receiver<Space>, read: &Sender<io::Result<(Space, usize)>>) {
+    let mut pieces = match Pieces::open(path) {
+        Ok(pieces) => pieces,
+        Err(error) => return drop(read.send(Err(error))),
+    };
+    loop {
+        let mut space = spare.try_recv().unwrap_or_else(|_| Space::new(PIECE_BYTES));
+        let piece = pieces.read(&mut space);
+        if matches!(piece, Ok(0)) || read.send(piece.map(|len| (space, len))).is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::{Index, ReplicaId, Term};
+    use crate::wire::entry::{Command, Entry};
+
+    fn state(index: u64) -> State {
+        let mut state = State::new();
+        for at in 1..=index {
+            let command =
+                Command::SigningKeyAdd { key_id: format!("key-{at}"), public_key: vec![7; 32], create_time: 1 };
+            state.apply(Index(at), Term(2), &Entry { time_unix_nanos: 5, session: None, command });
+        }
+        state
+    }
+
+    fn meta(index: u64) -> SnapshotMeta {
+        let ids = |ids: &[u64]| ids.iter().copied().map(ReplicaId).collect();
+        SnapshotMeta { index: Index(index), term: Term(2), voters: ids(&[1, 2]), learners: ids(&[9]) }
+    }
+
+    #[test]
+    fn the_newest_two_are_kept_and_read_back() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = SnapshotFiles::open(folder.path()).unwrap();
+        assert!(files.list().unwrap().is_empty());
+        for index in [1, 2, 10] {
+            files.write(&meta(index), &state(index)).unwrap();
+        }
+        fs::write(folder.path().join("snapshots/3-11.tmp"), b"cut short").unwrap();
+        let files = SnapshotFiles::open(folder.path()).unwrap();
+        let names: Vec<_> = files.list().unwrap().iter().map(|p| p.file_name().unwrap().to_owned()).collect();
+        assert_eq!(names, ["2-10.snap", "2-2.snap"]);
+        assert_eq!(fs::read_dir(folder.path().join("snapshots")).unwrap().count(), 2);
+        let (found, root) = files.read(&files.list().unwrap()[0]).unwrap();
+        assert_eq!((found, root.digest()), (meta(10), state(10).digest()));
+    }
+
+    // R7.15
+    #[test]
+    fn every_flipped_byte_and_every_missing_end_is_found() {
+        // In memory: each read syncs first.
+        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        let files = SnapshotFiles::open(folder.path()).unwrap();
+        files.write(&meta(3), &state(3)).unwrap();
+        let path = files.list().unwrap().remove(0);
+        let whole = fs::read(&path).unwrap();
+        for at in 0..whole.len() {
+            let mut damaged = whole.clone();
+            damaged[at] ^= 0x10;
+            fs::write(&path, &damaged).unwrap();
+            let Unread::Damaged(why) = files.read(&path).map(|_| ()).unwrap_err() else { panic!("byte {at}") };
+            assert!(why.contains("2-3.snap is damaged at byte ") || why.contains("is of version"), "{at}: {why}");
+            fs::write(&path, &whole[..at]).unwrap();
+            assert!(files.read(&path).is_err(), "{at} bytes of {}", whole.len());
+        }
+        fs::write(&path, [&whole[..], &[0]].concat()).unwrap();
+        assert!(files.read(&path).is_err(), "nothing follows the end");
+    }
+
+    #[test]
+    fn a_snapshot_under_another_name_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = SnapshotFiles::open(folder.path()).unwrap();
+        files.write(&meta(3), &state(3)).unwrap();
+        let other = folder.path().join("snapshots/2-4.snap");
+        fs::rename(files.list().unwrap().remove(0), &other).unwrap();
+        assert!(files.read(&other).is_err());
+    }
+
+    #[test]
+    fn a_disk_that_refuses_leaves_what_was_there() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = SnapshotFiles::open(folder.path()).unwrap();
+        files.write(&meta(3), &state(3)).unwrap();
+        // A folder where the temporary file is to be.
+        fs::create_dir(folder.path().join("snapshots/2-4.tmp")).unwrap();
+        let why = files.write(&meta(4), &state(4)).unwrap_err();
+        assert!(why.contains("2-4.tmp"), "{why}");
+        assert!(files.read(&files.list().unwrap()[0]).is_ok());
+    }
+}

@@ -1,0 +1,11 @@
+//! Operating system services: clocks, randomness, signals, the process and systemd.
+
+pub(crate) mod clock;
+pub(crate) mod entropy;
+pub(crate) mod exit;
+pub(super) mod os;
+pub(super) mod procfs;
+pub(super) mod receive;
+pub(crate) mod service_user;
+pub(crate) mod signals;
+pub(crate) mod systemd;

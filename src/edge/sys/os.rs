@@ -1,0 +1,131 @@
+//! System interfaces that need `unsafe`: descriptors inherited from a parent process, and the extent map of a file.
+
+#![allow(unsafe_code)]
+
+use std::fs::File;
+use std::io;
+use std::net::TcpListener;
+use std::ops::Range;
+use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixListener;
+
+use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
+use rustix::net::sockopt;
+use rustix::net::{AddressFamily, SocketType};
+
+/// Returns the listening TCP socket that a service manager passed as descriptor `number` (3 and up,
+/// `sd_listen_fds(3)`).
+///
+/// The original descriptor stays open for the life of the process. The returned one is a close-on-exec duplicate.
+///
+/// # Errors
+/// The descriptor is not open, or is not a listening IPv4 or IPv6 stream socket.
+pub(super) fn inherited_listener(number: RawFd) -> io::Result<TcpListener> {
+    let is_inet = |family| matches!(family, AddressFamily::INET | AddressFamily::INET6);
+    inherited(number, is_inet, "it is no listening TCP socket").map(TcpListener::from)
+}
+
+/// Returns the listening Unix domain socket that was passed as descriptor `number`.
+///
+/// # Errors
+/// The descriptor is not open, or is not a listening Unix stream socket.
+pub(super) fn inherited_unix_listener(number: RawFd) -> io::Result<UnixListener> {
+    let is_unix = |family| family == AddressFamily::UNIX;
+    inherited(number, is_unix, "it is no listening Unix socket").map(UnixListener::from)
+}
+
+fn inherited(number: RawFd, is_wanted: fn(AddressFamily) -> bool, wrong: &str) -> io::Result<OwnedFd> {
+    if number < 3 {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is a standard stream"));
+    }
+    // SAFETY: the number is not -1. Nothing in this process closes numbers that it did not open, so that it stays what
+    // it is for the length of the borrow; a number that is not open gives EBADF in the call below and nothing worse.
+    let borrowed = unsafe { BorrowedFd::borrow_raw(number) };
+    let owned = borrowed.try_clone_to_owned()?;
+    // Programs that this one starts are given their own.
+    rustix::io::fcntl_setfd(borrowed, rustix::io::FdFlags::CLOEXEC)?;
+    if !is_wanted(sockopt::socket_domain(&owned)?)
+        || sockopt::socket_type(&owned)? != SocketType::STREAM
+        || !sockopt::socket_acceptconn(&owned)?
+    {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, wrong));
+    }
+    Ok(owned)
+}
+
+/// `struct fiemap` of `linux/fiemap.h`, without its extents.
+#[derive(Default)]
+#[repr(C)]
+struct MapHead {
+    start: u64,
+    length: u64,
+    flags: u32,
+    mapped: u32,
+    room: u32,
+    reserved: u32,
+}
+
+/// `struct fiemap` followed by one `struct fiemap_extent`.
+#[derive(Default)]
+#[repr(C)]
+struct Map {
+    head: MapHead,
+    start: u64,
+    physical: u64,
+    length: u64,
+    reserved: [u64; 2],
+    flags: u32,
+    more_reserved: [u32; 3],
+}
+
+/// Returns the ranges of a file that were written but have no blocks allocated on disk, even after a sync.
+///
+/// # Errors
+/// The file system has no extent map, or the sync fails.
+pub(in crate::edge) fn ranges_without_place(file: &File) -> io::Result<Vec<Range<u64>>> {
+    const FS_IOC_FIEMAP: Opcode = opcode::read_write::<MapHead>(b'f', 11);
+    const FIEMAP_FLAG_SYNC: u32 = 1;
+    const FIEMAP_EXTENT_DELALLOC: u32 = 4;
+    let (mut ranges, mut start, end) = (Vec::new(), 0, file.metadata()?.len());
+    while start < end {
+        let head = MapHead { start, length: end - start, flags: FIEMAP_FLAG_SYNC, room: 1, ..MapHead::default() };
+        let mut map = Map { head, ..Map::default() };
+        // SAFETY: the request takes a `struct fiemap` with as many extents behind it as its head says, which `Map` is.
+        // Any bits are a value of it.
+        unsafe { ioctl(file, Updater::<FS_IOC_FIEMAP, Map>::new(&mut map)) }?;
+        let extent = map.start..map.start.saturating_add(map.length);
+        if map.head.mapped == 0 || extent.end <= start {
+            break;
+        }
+        start = extent.end;
+        if map.flags & FIEMAP_EXTENT_DELALLOC != 0 {
+            ranges.push(extent);
+        }
+    }
+    Ok(ranges)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::fd::AsRawFd;
+
+    #[test]
+    fn what_can_be_synced_has_a_place() {
+        let mut file = tempfile::tempfile().unwrap();
+        io::Write::write_all(&mut file, &[1; 100_000]).unwrap();
+        assert_eq!(ranges_without_place(&file).unwrap_or_default(), []);
+        assert_eq!((size_of::<MapHead>(), size_of::<Map>()), (32, 32 + 56));
+    }
+
+    #[test]
+    fn only_a_listening_socket_is_taken() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let taken = inherited_listener(listener.as_raw_fd()).unwrap();
+        assert_eq!(taken.local_addr().unwrap(), listener.local_addr().unwrap());
+        let peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        assert!(inherited_listener(peer.as_raw_fd()).is_err());
+        assert!(inherited_listener(1_000_000).is_err());
+        assert!(inherited_listener(0).is_err());
+    }
+}

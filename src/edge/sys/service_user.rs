@@ -1,0 +1,212 @@
+//! Finds the user that runs the server and checks that user's file permissions, so that `-t` and `holdfast doctor`, run
+//! as root, report what the server would encounter.
+//!
+//! Only owner, group and mode are considered, not file system ACLs. Changes nothing.
+
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use crate::base::secret;
+use crate::config::Config;
+
+use crate::edge::tls::validate::Fault;
+
+/// The name of the packaged unit (`systemd.unit(5)`).
+const UNIT: &str = "holdfastd.service";
+/// Directories of systemd units, in order of precedence.
+const UNIT_FOLDERS: [&str; 4] =
+    ["/etc/systemd/system", "/run/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
+
+/// Mode bits for reading, writing and searching, in the position for "others".
+const READ: u32 = 0o4;
+const WRITE: u32 = 0o2;
+const ENTER: u32 = 0o1;
+
+/// The user that the server runs as.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceUser {
+    /// The user's name, or the UID if it has none.
+    pub name: String,
+    /// The user ID.
+    pub uid: u32,
+    /// The user's group IDs, primary group first.
+    pub gids: Vec<u32>,
+}
+
+impl ServiceUser {
+    /// Returns the user of the running server, else that of the unit that starts it with this configuration, else the
+    /// owner of the data directory. Returns `None` if none of these exists.
+    pub fn find(config_file: Option<&Path>, data_dir: Option<&Path>) -> Option<ServiceUser> {
+        let folders = UNIT_FOLDERS.map(PathBuf::from);
+        let named = || config_file.and_then(|file| unit_user(&folders, file)).and_then(|name| by_name(&name));
+        let owner = || data_dir.and_then(|dir| fs::metadata(dir).ok()).map(|meta| of_owner(&meta));
+        data_dir.and_then(running).or_else(named).or_else(owner)
+    }
+
+    /// Whether the user may read `file` and search all directories above it. Paths that cannot be inspected count as
+    /// readable.
+    pub fn may_read(&self, file: &Path) -> bool {
+        let whole = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+        let may = |path: &Path, bits| fs::metadata(path).map_or(true, |meta| self.may(&meta, bits));
+        may(&whole, READ) && whole.ancestors().skip(1).all(|folder| may(folder, ENTER))
+    }
+
+    /// Whether the user may read and write a file, or read, write and search a directory.
+    pub fn may_use(&self, meta: &Metadata) -> bool {
+        self.may(meta, if meta.is_dir() { READ | WRITE | ENTER } else { READ | WRITE })
+    }
+
+    fn may(&self, meta: &Metadata, bits: u32) -> bool {
+        let shift = match () {
+            () if self.uid == 0 => return true,
+            () if meta.uid() == self.uid => 6,
+            () if self.gids.contains(&meta.gid()) => 3,
+            () => 0,
+        };
+        meta.mode() >> shift & bits == bits
+    }
+
+    /// Returns a fault for each configured file that the user may not read.
+    pub fn cannot_read(&self, config: &Config) -> Vec<Fault> {
+        let tls = &config.tls;
+        let named = [
+            ("tls.ca_file", &tls.ca_file),
+            ("tls.cert_file", &tls.cert_file),
+            ("tls.key_file", &tls.key_file),
+            ("tls.crl_file", &tls.crl_file),
+        ];
+        let used = named.iter().filter(|_| tls.rpc || tls.http || tls.dials);
+        let secret = ("cluster.secret_file", &config.secret_file);
+        let files = used.chain([&secret]).filter_map(|(key, file)| Some((*key, file.as_deref()?)));
+        files.filter(|(_, file)| !self.may_read(file)).map(|(key, file)| self.refused(key, file)).collect()
+    }
+
+    fn refused(&self, key: &'static str, file: &Path) -> Fault {
+        let (name, path) = (&self.name, secret::path(file));
+        let group = self.gids.first().map_or_else(|| name.clone(), |gid| named("/etc/group", *gid));
+        let remedy = format!("chgrp {group} {path} && chmod 0640 {path}, and let {name} enter the folders above it");
+        Fault::new(key, file, format!("the user {name}, who runs the server, may not read it"), remedy)
+    }
+}
+
+/// Whether a server uses this data folder now, as far as its processes can be seen.
+pub fn is_in_use(data_dir: &Path) -> bool {
+    running(data_dir).is_some()
+}
+
+/// Returns the user of the process that holds a data directory's lock.
+fn running(data_dir: &Path) -> Option<ServiceUser> {
+    let pid: u32 = fs::read_to_string(data_dir.join("lock")).ok()?.trim().parse().ok()?;
+    // The file stays when a server ends, and the number may be another program's by now.
+    let comm = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok().filter(|_| comm.trim() == "holdfastd")?;
+    let numbers = |key: &str| -> Vec<u32> {
+        let line = status.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
+        line.split_whitespace().filter_map(|number| number.parse().ok()).collect()
+    };
+    // Real, effective, saved, of the file system.
+    let uid = *numbers("Uid:").get(1)?;
+    let gids = numbers("Gid:").into_iter().skip(1).take(1).chain(numbers("Groups:")).collect();
+    Some(ServiceUser { name: named("/etc/passwd", uid), uid, gids })
+}
+
+fn of_owner(meta: &Metadata) -> ServiceUser {
+    let name = named("/etc/passwd", meta.uid());
+    by_name(&name).unwrap_or(ServiceUser { name, uid: meta.uid(), gids: vec![meta.gid()] })
+}
+
+/// A user of `/etc/passwd`, with its groups (`passwd(5)`, `group(5)`).
+fn by_name(name: &str) -> Option<ServiceUser> {
+    let users = fs::read_to_string("/etc/passwd").ok()?;
+    let fields = users.lines().map(|line| line.split(':').collect::<Vec<_>>());
+    let user = fields.into_iter().find(|user| user.first() == Some(&name) || user.get(2) == Some(&name))?;
+    let (uid, gid) = (user.get(2)?.parse().ok()?, user.get(3)?.parse().ok()?);
+    let groups = fs::read_to_string("/etc/group").unwrap_or_default();
+    let of_it = groups.lines().filter_map(|line| {
+        let group: Vec<&str> = line.split(':').collect();
+        let is_member = group.get(3)?.split(',').any(|member| Some(&member) == user.first());
+        is_member.then(|| group.get(2)?.parse().ok()).flatten()
+    });
+    Some(ServiceUser { name: (*user.first()?).to_owned(), uid, gids: std::iter::once(gid).chain(of_it).collect() })
+}
+
+/// The name of a user or a group, or its number.
+fn named(table: &str, id: u32) -> String {
+    let (text, id) = (fs::read_to_string(table).unwrap_or_default(), id.to_string());
+    let line = text.lines().find(|line| line.split(':').nth(2) == Some(&id));
+    line.and_then(|line| line.split(':').next()).map_or(id.clone(), str::to_owned)
+}
+
+/// Returns `User=` of the unit and its drop-ins, if the unit starts a server with this configuration file.
+fn unit_user(folders: &[PathBuf], config_file: &Path) -> Option<String> {
+    let unit = folders.iter().find_map(|folder| fs::read_to_string(folder.join(UNIT)).ok())?;
+    let mut added: Vec<PathBuf> = folders
+        .iter()
+        .rev()
+        .filter_map(|folder| fs::read_dir(folder.join(format!("{UNIT}.d"))).ok())
+        .flat_map(|entries| entries.filter_map(|entry| Some(entry.ok()?.path())))
+        .filter(|path| path.extension().is_some_and(|end| end == "conf"))
+        .collect();
+    added.sort_by_key(|path| path.file_name().map(ToOwned::to_owned));
+    let texts = std::iter::once(unit).chain(added.iter().filter_map(|path| fs::read_to_string(path).ok()));
+    let lines: Vec<String> = texts.flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>()).collect();
+    let last = |key: &str| lines.iter().rev().find_map(|line| line.trim().strip_prefix(key)).map(str::trim);
+    let whole = std::path::absolute(config_file).ok()?;
+    let starts = last("ExecStart=")?.split_whitespace().any(|word| Path::new(word) == whole);
+    // Without the line it is root.
+    starts.then(|| last("User=").filter(|user| !user.is_empty()).unwrap_or("root").to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn the_unit_names_its_user_for_its_own_configuration() {
+        let parent = tempfile::tempdir().unwrap();
+        let [etc, lib] = ["etc", "lib"].map(|name| parent.path().join(name));
+        let folders = [etc.clone(), lib.clone()];
+        let file = Path::new("/etc/holdfast/holdfastd.toml");
+        assert_eq!(unit_user(&folders, file), None);
+        fs::create_dir_all(&lib).unwrap();
+        let exec = "ExecStart=/usr/sbin/holdfastd -c /etc/holdfast/holdfastd.toml\n";
+        fs::write(lib.join(UNIT), format!("[Service]\n{exec}")).unwrap();
+        assert_eq!(unit_user(&folders, file).as_deref(), Some("root"));
+        fs::write(lib.join(UNIT), format!("[Service]\n{exec}User=holdfast\n")).unwrap();
+        assert_eq!(unit_user(&folders, file).as_deref(), Some("holdfast"));
+        assert_eq!(unit_user(&folders, Path::new("/srv/other.toml")), None, "another server's");
+        let added = etc.join(format!("{UNIT}.d"));
+        fs::create_dir_all(&added).unwrap();
+        fs::write(added.join("override.conf"), "[Service]\nUser=keeper\n").unwrap();
+        assert_eq!(unit_user(&folders, file).as_deref(), Some("keeper"));
+    }
+
+    #[test]
+    fn a_user_is_judged_by_owner_group_and_mode() {
+        let parent = tempfile::tempdir().unwrap();
+        let (folder, file) = (parent.path().join("inner"), parent.path().join("inner/key"));
+        fs::create_dir(&folder).unwrap();
+        fs::write(&file, "").unwrap();
+        let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        set(parent.path(), 0o755);
+        let meta = fs::metadata(&file).unwrap();
+        let user = |uid, gid| ServiceUser { name: "one".to_owned(), uid, gids: vec![gid] };
+        let (stranger, member) = (user(54_321, 54_321), user(54_321, meta.gid()));
+        for (mode, of_folder, by_stranger, by_member) in [
+            (0o600, 0o755, false, false),
+            (0o640, 0o755, false, true),
+            (0o644, 0o755, true, true),
+            (0o644, 0o700, false, false),
+            (0o640, 0o750, false, true),
+        ] {
+            set(&file, mode);
+            set(&folder, of_folder);
+            assert_eq!((stranger.may_read(&file), member.may_read(&file)), (by_stranger, by_member), "{mode:o}");
+        }
+        assert!(user(0, 0).may_read(&file));
+        set(&file, 0o660);
+        assert!(member.may_use(&fs::metadata(&file).unwrap()) && !stranger.may_use(&fs::metadata(&file).unwrap()));
+    }
+}

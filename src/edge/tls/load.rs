@@ -1,0 +1,304 @@
+//! Builds rustls configurations from files of certificates, keys, CAs and revocation lists. Every error names its file.
+//!
+//! Outgoing connections verify servers against the same CAs and revocation list, and present our certificate. The RPC
+//! listener always requires and verifies a client certificate (R1.24). The HTTP listener requests one to count clients
+//! by (R8.12), but it is optional; if presented, it is verified.
+//!
+//! Handshakes use TLS 1.2 or 1.3 with `ring`. Sessions are resumed from a small in-memory cache, never from
+//! self-contained tickets. A reload creates a new cache, so that no session survives a change of CA or a revocation.
+
+use std::fs;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use ring::digest::{Context, SHA256};
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::CryptoProvider;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ServerSessionMemoryCache, WebPkiClientVerifier};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+
+use crate::base::secret;
+use crate::base::time::WallTime;
+use crate::config::TlsConfig;
+use crate::conn::Security;
+use crate::conn::tls::{TlsClient, TlsServer};
+use crate::wire::chain_only::ChainOnly;
+use crate::wire::pem::{self, PemError};
+
+use super::expiry::{self, CertificateEnd};
+use super::validate::{self, Fault, Shown, ShownTo};
+
+/// Size of each listener's session cache. The oldest session is evicted first.
+const RESUMABLE_SESSIONS_MAX: usize = 1024;
+/// Tickets after a TLS 1.3 handshake, each a key into that cache.
+const TICKETS: usize = 1;
+
+/// The TLS configurations built from the configured files.
+#[derive(Clone, Debug, Default)]
+pub struct TlsMaterial {
+    /// For the RPC listener.
+    pub rpc: Security,
+    /// For the HTTP listener.
+    pub http: Security,
+    /// Client configuration for dialling other servers; set together with [`TlsMaterial::rpc`].
+    pub dial: Option<TlsClient>,
+    /// Reasons why peers will reject the certificate, although it can be loaded.
+    pub faults: Vec<Fault>,
+    /// Expiry times of all certificates and CAs.
+    pub ends: Vec<CertificateEnd>,
+    /// Changes with the keys, the certificates and the authorities, not with the revocation list (R1.13, R8.13).
+    pub fingerprint: [u8; 32],
+}
+
+/// Reads all configured TLS files and validates their contents at the time `now`.
+///
+/// # Errors
+/// Every fault that prevents building a TLS configuration.
+pub fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<TlsMaterial, Vec<Fault>> {
+    let mut material = TlsMaterial::default();
+    let mut digest = Context::new(&SHA256);
+    digest.update(&[u8::from(config.rpc), u8::from(config.http), u8::from(config.rpc_upgrade_mode)]);
+    if config.rpc || config.http || config.dials {
+        let (identity, trust) = read_all(config, &mut digest)?;
+        let one = |fault| vec![fault];
+        material.ends.extend(expiry::ends(&identity.cert_file, &identity.chain));
+        if let Some(trust) = &trust {
+            material.ends.extend(expiry::ends(trust.ca_file, &trust.authorities));
+        }
+        let name = config.verify_server_hostname.then(|| format!("server.{region}.nomad"));
+        let mut shown = Shown { cert_file: &identity.cert_file, chain: &identity.chain, trust: None, name };
+        if config.rpc || config.dials {
+            let trust = trust.as_ref().ok_or_else(|| one(missing("tls.ca_file")))?;
+            let of_servers = trust.of_servers().map_err(one)?;
+            shown.trust = Some(ShownTo {
+                ca_file: trust.ca_file,
+                crl_file: config.crl_file.as_deref(),
+                authorities: &trust.authorities,
+                verifier: &of_servers,
+            });
+            material.faults = validate::judge(&shown, now);
+            material.dial = Some(identity.client(Arc::clone(&of_servers), config.verify_server_hostname).map_err(one)?);
+            if config.rpc {
+                let verifier = trust.of_clients(Demand::Always).map_err(one)?;
+                material.rpc = Security {
+                    tls: Some(Arc::new(identity.server(Some(verifier)).map_err(one)?)),
+                    require_tls: !config.rpc_upgrade_mode,
+                    raft_name: shown.name.filter(|_| !config.rpc_upgrade_mode).map(Arc::from),
+                };
+            }
+        } else {
+            material.faults = validate::judge(&shown, now);
+        }
+        if config.http {
+            let verifier = trust.as_ref().map(|trust| trust.of_clients(Demand::WhereShown)).transpose().map_err(one)?;
+            let tls = identity.server(verifier).map_err(one)?;
+            material.http = Security { tls: Some(Arc::new(tls)), require_tls: true, raft_name: None };
+        }
+    }
+    material.fingerprint.copy_from_slice(digest.finish().as_ref());
+    Ok(material)
+}
+
+/// Reads every file, collecting the faults of all of them.
+fn read_all<'a>(config: &'a TlsConfig, digest: &mut Context) -> Result<(Identity, Option<Trust<'a>>), Vec<Fault>> {
+    let mut faults = Vec::new();
+    let identity = Identity::read(config, digest, &mut faults);
+    let trust = config.ca_file.as_deref().map(|ca_file| {
+        let authorities = read("tls.ca_file", ca_file, Some(digest), pem::authorities);
+        let revoked = match config.crl_file.as_deref() {
+            Some(crl_file) => read("tls.crl_file", crl_file, None, pem::revocations),
+            None => Ok(Vec::new()),
+        };
+        (ca_file, authorities, revoked)
+    });
+    let trust = match trust {
+        Some((ca_file, Ok(authorities), Ok(revoked))) => {
+            let trust = Trust::new(ca_file, authorities, revoked, config.crl_file.as_deref());
+            trust.map_err(|fault| faults.push(fault)).ok()
+        }
+        Some((_, authorities, revoked)) => {
+            faults.extend(authorities.err());
+            faults.extend(revoked.err());
+            None
+        }
+        None => None,
+    };
+    match identity {
+        Some(identity) if faults.is_empty() => Ok((identity, trust)),
+        _ => Err(faults),
+    }
+}
+
+/// This server's certificate chain and private key.
+struct Identity {
+    cert_file: PathBuf,
+    key_file: PathBuf,
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+}
+
+impl Identity {
+    /// Reads the certificate and key. On failure, adds to `faults` and returns `None`.
+    fn read(config: &TlsConfig, digest: &mut Context, faults: &mut Vec<Fault>) -> Option<Identity> {
+        let mut named = |key, file: &Option<PathBuf>| {
+            let file = file.clone();
+            faults.extend(file.is_none().then(|| missing(key)));
+            file
+        };
+        let (cert_file, key_file) =
+            (named("tls.cert_file", &config.cert_file), named("tls.key_file", &config.key_file));
+        let (cert_file, key_file) = cert_file.zip(key_file)?;
+        let chain = read("tls.cert_file", &cert_file, Some(&mut *digest), pem::certificates);
+        let key = read("tls.key_file", &key_file, Some(digest), pem::private_key);
+        match (chain, key) {
+            (Ok(chain), Ok(key)) => Some(Identity { cert_file, key_file, chain, key }),
+            (chain, key) => {
+                faults.extend(chain.err());
+                faults.extend(key.err());
+                None
+            }
+        }
+    }
+
+    /// Converts a rustls error into a fault. Reveals nothing about a key except that it does not match.
+    fn wrong(&self, error: &rustls::Error) -> Fault {
+        let fault = |cause: String, remedy: &str| Fault::new("tls.cert_file", &self.cert_file, cause, remedy);
+        match error {
+            rustls::Error::InconsistentKeys(_) => fault(
+                format!("the certificate does not match the key in tls.key_file = {}", secret::path(&self.key_file)),
+                "name the two files that were made together",
+            ),
+            rustls::Error::InvalidCertificate(error) => {
+                fault(format!("the certificate cannot be used: {error}"), "copy the file again from where it was made")
+            }
+            _ => fault("TLS cannot be made of the certificate and its key".to_owned(), "have new ones made"),
+        }
+    }
+
+    /// Builds the configuration for outgoing connections. It presents our certificate, and resumes only sessions that
+    /// it has verified itself.
+    fn client(&self, verifier: Arc<WebPkiServerVerifier>, verify_names: bool) -> Result<TlsClient, Fault> {
+        let wrong = |error: rustls::Error| self.wrong(&error);
+        let verifier: Arc<dyn ServerCertVerifier> =
+            if verify_names { verifier } else { Arc::new(ChainOnly { chain: verifier }) };
+        let config = ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
+            .map_err(wrong)?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier)
+            .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
+            .map_err(wrong)?;
+        Ok(TlsClient { config: Arc::new(config), verify_names })
+    }
+
+    fn server(&self, verifier: Option<Arc<dyn ClientCertVerifier>>) -> Result<TlsServer, Fault> {
+        let wrong = |error: rustls::Error| self.wrong(&error);
+        let builder = ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
+            .map_err(wrong)?;
+        let builder = match &verifier {
+            Some(verifier) => builder.with_client_cert_verifier(Arc::clone(verifier)),
+            None => builder.with_no_client_auth(),
+        };
+        let mut config = builder.with_single_cert(self.chain.clone(), self.key.clone_key()).map_err(wrong)?;
+        config.session_storage = ServerSessionMemoryCache::new(RESUMABLE_SESSIONS_MAX);
+        config.send_tls13_tickets = TICKETS;
+        Ok(TlsServer { config: Arc::new(config), verifier })
+    }
+}
+
+/// Whether a client certificate is required.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Demand {
+    /// A certificate is required.
+    Always,
+    /// A certificate is optional, but must be valid if presented.
+    WhereShown,
+}
+
+/// The CAs and the optional revocation list that chains are verified against. If there is a list, it must cover every
+/// certificate of a chain.
+struct Trust<'a> {
+    ca_file: &'a Path,
+    authorities: Vec<CertificateDer<'static>>,
+    roots: Arc<RootCertStore>,
+    revoked: Vec<CertificateRevocationListDer<'static>>,
+    /// Configuration key and file to name in an error if no verifier can be built from them.
+    blamed: (&'static str, &'a Path),
+}
+
+impl<'a> Trust<'a> {
+    fn new(
+        ca_file: &'a Path,
+        authorities: Vec<CertificateDer<'static>>,
+        revoked: Vec<CertificateRevocationListDer<'static>>,
+        crl_file: Option<&'a Path>,
+    ) -> Result<Trust<'a>, Fault> {
+        let mut roots = RootCertStore::empty();
+        for (at, authority) in authorities.iter().enumerate() {
+            roots.add(authority.clone()).map_err(|error| {
+                let cause = format!("certificate {} cannot be an authority's: {error}", at + 1);
+                Fault::new("tls.ca_file", ca_file, cause, "take it out of the file, or copy it again")
+            })?;
+        }
+        let blamed = crl_file.map_or(("tls.ca_file", ca_file), |file| ("tls.crl_file", file));
+        Ok(Trust { ca_file, authorities, roots: Arc::new(roots), revoked, blamed })
+    }
+
+    fn of_clients(&self, demand: Demand) -> Result<Arc<dyn ClientCertVerifier>, Fault> {
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
+        let builder = match demand {
+            Demand::Always => builder,
+            Demand::WhereShown => builder.allow_unauthenticated(),
+        };
+        builder.with_crls(self.revoked.clone()).build().map_err(|error| self.wrong(&error))
+    }
+
+    fn of_servers(&self) -> Result<Arc<WebPkiServerVerifier>, Fault> {
+        let builder = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
+        builder.with_crls(self.revoked.clone()).build().map_err(|error| self.wrong(&error))
+    }
+
+    fn wrong(&self, error: &dyn std::fmt::Display) -> Fault {
+        Fault::new(self.blamed.0, self.blamed.1, error.to_string(), "copy the file again from where it was made")
+    }
+}
+
+/// Reads a file, parses it with `take` and adds its bytes to `digest`.
+fn read<T>(
+    key: &'static str,
+    file: &Path,
+    digest: Option<&mut Context>,
+    take: impl Fn(&[u8]) -> Result<T, PemError>,
+) -> Result<T, Fault> {
+    let bytes = read_bytes(file).and_then(|bytes| take(&bytes).map(|taken| (bytes, taken)));
+    let (bytes, taken) = bytes.map_err(|error| Fault::of_pem(key, file, &error))?;
+    if let Some(digest) = digest {
+        digest.update(&bytes);
+    }
+    Ok(taken)
+}
+
+/// Reads a certificate, key or revocation list file.
+///
+/// # Errors
+/// The file is unreadable or too large.
+pub fn read_bytes(file: &Path) -> Result<Vec<u8>, PemError> {
+    let mut bytes = Vec::new();
+    // A pipe has no length, and is read to the same limit.
+    let read = fs::File::open(file).and_then(|open| open.take(pem::FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    read.map_err(|error| pem::unread(file, &error))?;
+    if bytes.len() as u64 > pem::FILE_BYTES_MAX { Err(pem::too_long()) } else { Ok(bytes) }
+}
+
+fn missing(key: &'static str) -> Fault {
+    Fault { key, file: String::new(), cause: "is missing".to_owned(), remedy: "TLS needs it".to_owned() }
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}

@@ -1,0 +1,7 @@
+//! Loading and validation of TLS certificates, keys and revocation lists.
+
+pub(crate) mod expiry;
+pub(crate) mod load;
+#[cfg(test)]
+mod tests;
+pub(crate) mod validate;

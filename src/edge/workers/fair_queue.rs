@@ -1,0 +1,165 @@
+//! The fair queue of jobs for the handler threads. Client addresses are served round-robin, and so are the connections
+//! of each address, so a busy client delays only itself. No address may occupy all threads, because a running job
+//! cannot be preempted.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+
+use crate::server::io::Job;
+
+/// One queue per key, served round-robin.
+struct Lines<K, L> {
+    lines: BTreeMap<K, L>,
+    /// Keys whose line is not empty, the next one first.
+    turns: VecDeque<K>,
+}
+
+impl<K, L> Default for Lines<K, L> {
+    fn default() -> Lines<K, L> {
+        Lines { lines: BTreeMap::new(), turns: VecDeque::new() }
+    }
+}
+
+impl<K: Ord + Copy, L: Default> Lines<K, L> {
+    /// Returns the queue of `key`, creating it if necessary. The caller must add an item.
+    fn line(&mut self, key: K) -> &mut L {
+        self.lines.entry(key).or_insert_with(|| {
+            self.turns.push_back(key);
+            L::default()
+        })
+    }
+
+    /// Takes from the next queue whose key `may` accepts. `take` returns the item and whether the queue has more.
+    fn next<T>(&mut self, may: impl Fn(&K) -> bool, take: impl FnOnce(&mut L) -> (Option<T>, bool)) -> Option<T> {
+        let at = self.turns.iter().position(may)?;
+        let key = self.turns.remove(at)?;
+        let (taken, is_left) = take(self.lines.get_mut(&key)?);
+        if is_left {
+            self.turns.push_back(key);
+        } else {
+            self.lines.remove(&key);
+        }
+        taken
+    }
+}
+
+/// The jobs of one address, by the ports of its connections.
+#[derive(Default)]
+struct OfAddress {
+    by_port: Lines<u16, VecDeque<Job>>,
+    count: usize,
+}
+
+impl OfAddress {
+    fn pop(&mut self) -> Option<Job> {
+        let job = self.by_port.next(|_| true, |line| (line.pop_front(), !line.is_empty()))?;
+        self.count -= 1;
+        Some(job)
+    }
+}
+
+#[derive(Default)]
+struct Waiting {
+    by_address: Lines<IpAddr, OfAddress>,
+    count: usize,
+    /// Jobs that were taken and are not done, by address.
+    running: BTreeMap<IpAddr, usize>,
+    closed: bool,
+}
+
+/// A bounded queue between the loop and the threads.
+pub(in crate::edge) struct Turns {
+    waiting: Mutex<Waiting>,
+    filled: Condvar,
+    most: usize,
+    /// Jobs of one address that run at once.
+    at_once: usize,
+}
+
+impl std::fmt::Debug for Turns {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Turns").field("waiting", &self.len()).finish_non_exhaustive()
+    }
+}
+
+impl Turns {
+    /// Creates a queue that holds `most` jobs and lets `at_once` jobs of one address run concurrently.
+    pub(in crate::edge) fn new(most: usize, at_once: usize) -> Turns {
+        Turns { waiting: Mutex::default(), filled: Condvar::new(), most, at_once }
+    }
+
+    /// Queues a job, or returns it if there is no space. An address may hold only as many slots as remain free, so that
+    /// no address can take them all.
+    pub(in crate::edge) fn push(&self, job: Job) -> Result<(), Job> {
+        let (address, port) = (address_of(&job), job.caller.peer.port());
+        let mut waiting = self.lock();
+        let own = waiting.by_address.lines.get(&address).map_or(0, |line| line.count);
+        if waiting.closed || own >= self.most.saturating_sub(waiting.count) {
+            return Err(job);
+        }
+        let line = waiting.by_address.line(address);
+        line.count += 1;
+        line.by_port.line(port).push_back(job);
+        waiting.count += 1;
+        drop(waiting);
+        self.filled.notify_one();
+        Ok(())
+    }
+
+    /// Blocks until a job is available, or returns `None` once the queue is closed. Call [`Turns::done`] after the job.
+    pub(in crate::edge) fn pop(&self) -> Option<Job> {
+        let mut waiting = self.lock();
+        loop {
+            if waiting.closed {
+                return None;
+            }
+            let Waiting { by_address, running, .. } = &mut *waiting;
+            let may = |address: &IpAddr| running.get(address).is_none_or(|count| *count < self.at_once);
+            if let Some(job) = by_address.next(may, |line| (line.pop(), line.count > 0)) {
+                *running.entry(address_of(&job)).or_default() += 1;
+                waiting.count -= 1;
+                return Some(job);
+            }
+            waiting = self.filled.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+        }
+    }
+
+    /// Records that a job of `address` has finished.
+    pub(in crate::edge) fn done(&self, address: IpAddr) {
+        let mut waiting = self.lock();
+        if let Some(count) = waiting.running.get_mut(&address) {
+            *count -= 1;
+            if *count == 0 {
+                waiting.running.remove(&address);
+            }
+        }
+        let others = waiting.count > 0;
+        drop(waiting);
+        if others {
+            self.filled.notify_one();
+        }
+    }
+
+    /// Returns the number of queued jobs.
+    pub(in crate::edge) fn len(&self) -> usize {
+        self.lock().count
+    }
+
+    /// Drops all queued jobs and wakes all waiting threads.
+    pub(in crate::edge) fn close(&self) {
+        let mut waiting = self.lock();
+        *waiting = Waiting { closed: true, ..Waiting::default() };
+        drop(waiting);
+        self.filled.notify_all();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the address of the client that sent a job.
+pub(in crate::edge) fn address_of(job: &Job) -> IpAddr {
+    job.caller.peer.ip().to_canonical()
+}

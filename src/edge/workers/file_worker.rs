@@ -1,0 +1,138 @@
+//! A thread that reads and writes small files in the data directory: the cluster file, the cluster secret and keys. It
+//! handles requests in order, so that a slow disk never blocks the event loop.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError};
+
+use crate::server::io::ClusterFile;
+use crate::wire::raft::{KeyFile, SecretFile};
+
+use super::inbox::{Post, Told};
+use super::keyring::Keyring;
+use crate::edge::storage::cluster_file;
+use crate::edge::storage::secret_file;
+
+const LOG_TARGET: &str = "holdfast::edge::file_worker";
+
+/// Maximum number of queued requests.
+const WAITING_MAX: usize = 256;
+/// Interval between retries of a write that the server is waiting for.
+const RETRY: Duration = Duration::from_secs(1);
+/// Maximum number of keys read for one request.
+const KEYS_MAX: usize = 64;
+
+/// A request to the file worker.
+#[derive(Debug)]
+pub(in crate::edge) enum Wish {
+    /// Writes the cluster file. Answered with [`Told::ClusterKept`] only once the file is durable, so possibly never.
+    KeepCluster(ClusterFile),
+    /// Writes the cluster secret. Answered with [`Told::SecretKept`] only once the file is durable.
+    KeepSecret(SecretFile),
+    /// Answered with [`Told::KeyFiles`].
+    ReadKeys(Vec<String>),
+    /// Answered with [`Told::KeyKept`].
+    KeepKey(String, KeyFile),
+}
+
+/// Handle to the file worker thread, which ends when this is dropped.
+#[derive(Debug)]
+pub struct FileWorker {
+    wishes: Sender<Wish>,
+    /// Dropping this interrupts the thread's wait between retries.
+    _stop: Sender<()>,
+}
+
+impl FileWorker {
+    /// Starts the thread.
+    ///
+    /// # Errors
+    /// The thread cannot be spawned.
+    pub fn start(data_dir: &Path, post: &Post) -> io::Result<FileWorker> {
+        let (wishes, receiver) = crossbeam_channel::bounded(WAITING_MAX);
+        let (stop, stopped) = crossbeam_channel::bounded(0);
+        let worker =
+            Worker { data_dir: data_dir.to_owned(), keyring: Keyring::new(data_dir), post: post.clone(), stopped };
+        thread::Builder::new().name("files".to_owned()).spawn(move || worker.run(&receiver))?;
+        Ok(FileWorker { wishes, _stop: stop })
+    }
+
+    /// Queues a request. Returns it if the queue is full.
+    pub(in crate::edge) fn ask(&self, wish: Wish) -> Result<(), Wish> {
+        self.wishes.try_send(wish).map_err(|error| match error {
+            TrySendError::Full(wish) | TrySendError::Disconnected(wish) => wish,
+        })
+    }
+}
+
+struct Worker {
+    data_dir: PathBuf,
+    keyring: Keyring,
+    post: Post,
+    stopped: Receiver<()>,
+}
+
+impl Worker {
+    fn run(&self, wishes: &Receiver<Wish>) {
+        for wish in wishes {
+            let Some(told) = self.perform(wish) else { return };
+            if !self.post.tell(told) {
+                return;
+            }
+        }
+    }
+
+    fn perform(&self, wish: Wish) -> Option<Told> {
+        Some(match wish {
+            Wish::KeepCluster(file) => {
+                self.keep(|| cluster_file::keep(&self.data_dir, &file))?;
+                Told::ClusterKept
+            }
+            Wish::KeepSecret(file) => {
+                self.keep(|| secret_file::keep(&self.data_dir, &file))?;
+                Told::SecretKept
+            }
+            Wish::ReadKeys(key_ids) => Told::KeyFiles(self.read_keys(key_ids)),
+            Wish::KeepKey(key_id, secret) => {
+                let error = self.keyring.keep(&key_id, &secret.0).err();
+                if let Some(error) = &error {
+                    log::error!(target: LOG_TARGET, "key not saved: key_id={key_id} error=\"{error}\"");
+                }
+                Told::KeyKept { key_id, error }
+            }
+        })
+    }
+
+    /// Retries `write` until it succeeds. Returns `None` if the daemon stops first.
+    fn keep(&self, write: impl Fn() -> Result<(), String>) -> Option<()> {
+        loop {
+            match write() {
+                Ok(()) => return Some(()),
+                Err(error) => {
+                    log::error!(
+                        target: LOG_TARGET,
+                        "cannot save what this server knows about the cluster: error=\"{error}\" retry={RETRY:?}"
+                    )
+                }
+            }
+            if self.stopped.recv_timeout(RETRY) != Err(RecvTimeoutError::Timeout) {
+                return None;
+            }
+        }
+    }
+
+    fn read_keys(&self, key_ids: Vec<String>) -> Vec<(String, KeyFile)> {
+        let mut files = Vec::new();
+        for key_id in key_ids.into_iter().take(KEYS_MAX) {
+            match self.keyring.read(&key_id) {
+                Ok(Some(bytes)) => files.push((key_id, KeyFile(bytes))),
+                Ok(None) => {}
+                Err(error) => log::error!(target: LOG_TARGET, "key cannot be read: key_id={key_id} error=\"{error}\""),
+            }
+        }
+        files
+    }
+}

@@ -1,0 +1,250 @@
+//! The handler threads and their bounded queue. Expensive requests run here, against the state that is current when
+//! they start.
+//!
+//! A handler never blocks; it returns what it needs to wait for. Clients are served round-robin (`turns.rs`). A job is
+//! rejected at once if the queue is full.
+
+use std::io;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use crossbeam_channel::{Receiver, RecvTimeoutError};
+
+use crate::server::calls::run::run_job;
+use crate::server::io::{Job, JobOutcome};
+use crate::state::State;
+
+use super::fair_queue::{Turns, address_of};
+use super::inbox::{Post, Told};
+
+/// Maximum number of queued jobs of one client, which is half the total capacity. A further job gets
+/// [`JobOutcome::Overloaded`].
+pub const QUEUED_JOBS_MAX: usize = 4096;
+/// Time allowed at shutdown for running handlers to finish.
+const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// Threads that run jobs.
+#[derive(Debug)]
+pub struct HandlerPool {
+    queue: Arc<Turns>,
+    threads: Vec<JoinHandle<()>>,
+    /// Channel that carries no messages and disconnects when the last thread has ended.
+    all_ended: Receiver<()>,
+}
+
+/// Returns how many jobs of one client may run at once, given `rpc.handler_threads`. 0 means one per core.
+pub fn thread_count(setting: usize) -> usize {
+    match setting {
+        0 => thread::available_parallelism().map_or(1, std::num::NonZero::get),
+        count => count,
+    }
+}
+
+impl HandlerPool {
+    /// Starts `threads` threads that any one client may occupy, plus one for the other clients. The queue holds
+    /// `queued_max` jobs of one client and twice as many in total.
+    ///
+    /// # Errors
+    /// A thread cannot be spawned.
+    pub fn start(
+        threads: usize,
+        queued_max: usize,
+        root: &Arc<ArcSwap<State>>,
+        post: &Post,
+    ) -> io::Result<HandlerPool> {
+        let queue = Arc::new(Turns::new(2 * queued_max, threads));
+        let (ended, all_ended) = crossbeam_channel::bounded::<()>(0);
+        let mut pool = HandlerPool { queue, threads: Vec::new(), all_ended };
+        for number in 0..=threads {
+            let (jobs, root, post, ended) = (Arc::clone(&pool.queue), Arc::clone(root), post.clone(), ended.clone());
+            let thread = thread::Builder::new().name(format!("handler-{number}")).spawn(move || {
+                work(&jobs, &root, &post);
+                drop(ended);
+            })?;
+            pool.threads.push(thread);
+        }
+        Ok(pool)
+    }
+
+    /// Queues a job, whose outcome then arrives in the inbox. If the queue is full, returns the job and its outcome
+    /// instead.
+    pub fn run(&self, job: Job) -> Option<(Job, JobOutcome)> {
+        self.queue.push(job).err().map(|job| (job, JobOutcome::Overloaded))
+    }
+
+    /// Returns the number of queued jobs.
+    pub fn queued(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Drops queued jobs and waits up to two seconds for running ones. Returns `false` if a handler is still running
+    /// then; its thread ends with the process.
+    pub fn stop(self) -> bool {
+        self.queue.close();
+        if self.all_ended.recv_timeout(STOP_WAIT_MAX) == Err(RecvTimeoutError::Timeout) {
+            return false;
+        }
+        self.threads.into_iter().all(|thread| thread.join().is_ok())
+    }
+}
+
+fn work(jobs: &Turns, root: &ArcSwap<State>, post: &Post) {
+    while let Some(job) = jobs.pop() {
+        let outcome = run_job(&job, &root.load());
+        jobs.done(address_of(&job));
+        if !post.tell(Told::Ran { job: job.id, outcome: Box::new(outcome) }) {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Mutex;
+
+    use crate::api::outcome::{Outcome, Reply, ReplyResult};
+    use crate::api::{Access, Caller, Ctx, Method, Request, ServerFacts, Weight};
+    use crate::base::id::CallId;
+    use crate::base::time::WallTime;
+    use crate::edge::workers::inbox::Bell;
+    use crate::server::io::Work;
+
+    fn ctx() -> Ctx {
+        let server = ServerFacts {
+            name: "hf1".to_owned(),
+            id: String::new(),
+            region: "global".to_owned(),
+            datacenter: "dc1".to_owned(),
+            regions: Vec::new(),
+            rpc_addr: String::new(),
+            bootstrap_expect: 1,
+            verify_tls_names: false,
+            proxies: Arc::new([]),
+            acl_enabled: false,
+            variables_max_bytes: 65_536,
+            locks_min_ttl: Duration::from_secs(10),
+            shares: crate::api::quotas::Shares::default(),
+            entropy: crate::api::auth::secrets::Entropy([7; 32]),
+            config_json: "{}".into(),
+        };
+        Ctx {
+            is_leader: true,
+            last_contact: Duration::ZERO,
+            known_leader: true,
+            ..Ctx::new(server, WallTime::default())
+        }
+    }
+
+    fn job(id: u64, method: &'static Method) -> Job {
+        job_of("127.0.0.1:1", id, method)
+    }
+
+    fn job_of(peer: &str, id: u64, method: &'static Method) -> Job {
+        let caller = Caller { peer: peer.parse().unwrap(), tls_names: None, proven_node: None };
+        let work = Work::Call { method, body: Arc::from([]), base: 0, last_run: false };
+        Job { id: CallId(id), work, caller: Arc::new(caller), ctx: Arc::new(ctx()) }
+    }
+
+    const fn method(name: &'static str, run: fn(&Request<'_>, &State, &Ctx) -> Outcome) -> Method {
+        Method { name, access: Access::Local, weight: Weight::Heavy, heartbeat: false, run }
+    }
+
+    /// A handler is held up while this is locked.
+    static GATE: Mutex<()> = Mutex::new(());
+    static WAITS: Method = method("Test.Waits", |request, _, _| {
+        drop(GATE.lock());
+        Outcome::Reply(Reply { result: ReplyResult::Error(request.method.to_owned()), effects: Vec::new() })
+    });
+    static PANICS: Method = method("Test.Panics", |_, _, _| panic!("a fault of ours"));
+
+    fn answer() -> JobOutcome {
+        let result = ReplyResult::Error("Test.Waits".to_owned());
+        JobOutcome::Call(Outcome::Reply(Reply { result, effects: Vec::new() }))
+    }
+
+    #[test]
+    fn clients_take_turns_and_none_takes_all_places() {
+        let turns = Turns::new(100, 100);
+        let (busy, other, third) = ("10.0.0.1:1", "10.0.0.1:2", "10.0.0.2:1");
+        let pushed = (0..100).filter(|id| turns.push(job_of(busy, *id, &WAITS)).is_ok()).count();
+        assert_eq!(pushed, 50);
+        for (peer, id) in [(third, 200), (third, 201), (third, 202)] {
+            assert!(turns.push(job_of(peer, id, &WAITS)).is_ok());
+        }
+        assert_eq!(turns.push(job_of(other, 300, &WAITS)).unwrap_err().id, CallId(300));
+        let next = || turns.pop().unwrap().id.0;
+        let first: Vec<u64> = (0..5).map(|_| next()).collect();
+        assert_eq!(first, [0, 200, 1, 201, 2]);
+        // Connections of one address take turns too.
+        assert!(turns.push(job_of(other, 300, &WAITS)).is_ok());
+        let rest: Vec<u64> = (0..4).map(|_| next()).collect();
+        assert_eq!(rest, [202, 3, 300, 4]);
+        assert_eq!(turns.len(), 45);
+        turns.close();
+        assert!(turns.pop().is_none() && turns.push(job_of(busy, 1, &WAITS)).is_err());
+    }
+
+    #[test]
+    fn no_client_has_all_threads() {
+        let turns = Turns::new(100, 2);
+        let (busy, other) = ("10.0.0.1:1", "10.0.0.2:1");
+        for (peer, id) in [(busy, 1), (busy, 2), (busy, 3), (busy, 4), (other, 5)] {
+            assert!(turns.push(job_of(peer, id, &WAITS)).is_ok());
+        }
+        let next = || turns.pop().unwrap().id.0;
+        // The other's comes second by turn; then the busy one's second, and no third while two run.
+        assert_eq!([next(), next(), next()], [1, 5, 2]);
+        assert!(turns.push(job_of(other, 6, &WAITS)).is_ok());
+        assert_eq!(next(), 6);
+        turns.done(busy.parse::<std::net::SocketAddr>().unwrap().ip());
+        assert_eq!(next(), 3);
+        assert_eq!(turns.len(), 1);
+    }
+
+    // R6.7, R6.9
+    #[test]
+    fn a_full_queue_answers_at_once_and_a_panic_harms_only_its_own() {
+        let poll = mio::Poll::new().unwrap();
+        let bell = Arc::new(Bell::new(poll.registry(), mio::Token(0)).unwrap());
+        let (post, inbox) = Post::new(bell);
+        let root = Arc::new(ArcSwap::from_pointee(State::default()));
+        let pool = HandlerPool::start(2, 3, &root, &post).unwrap();
+        let gate = GATE.lock().unwrap();
+        // Two run, three wait; which of the first two a thread takes when is the system's choice, so all are offered
+        // until one comes back.
+        let mut taken = 0;
+        let refused = loop {
+            match pool.run(job(taken, &WAITS)) {
+                None => taken += 1,
+                Some((job, outcome)) => {
+                    assert_eq!(outcome, JobOutcome::Overloaded);
+                    break job.id;
+                }
+            }
+        };
+        assert!((3..=5).contains(&taken) && refused == CallId(taken));
+        assert!(inbox.is_empty());
+        drop(gate);
+        let told = |inbox: &Receiver<Told>| match inbox.recv_timeout(Duration::from_secs(60)).unwrap() {
+            Told::Ran { job, outcome } => (job.0, *outcome),
+            other => panic!("{other:?}"),
+        };
+        let mut done: Vec<u64> = (0..taken)
+            .map(|_| {
+                let (job, outcome) = told(&inbox);
+                assert_eq!(outcome, answer());
+                job
+            })
+            .collect();
+        done.sort_unstable();
+        assert_eq!(done, (0..taken).collect::<Vec<_>>());
+        assert!(pool.run(job(100, &PANICS)).is_none());
+        assert_eq!(told(&inbox), (100, JobOutcome::Panicked("a fault of ours".to_owned())));
+        assert!(pool.run(job(101, &WAITS)).is_none());
+        assert_eq!(told(&inbox), (101, answer()));
+        assert!(pool.stop());
+    }
+}

@@ -1,0 +1,147 @@
+//! Messages from other threads to the event loop: a bounded channel, and the waker that interrupts the poll.
+//!
+//! The loop never blocks on a channel. It drains each one in every turn, up to a limit.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crossbeam_channel::{Receiver, Sender};
+use mio::{Registry, Token, Waker};
+
+use crate::api::auth::identity::Signer;
+use crate::api::var::encryption::Sealer;
+use crate::base::id::CallId;
+use crate::server::backups::BackupReport;
+use crate::server::io::JobOutcome;
+use crate::state::State;
+use crate::wire::raft::KeyFile;
+
+use super::reload::Reloaded;
+
+/// Capacity of the inbox; further senders block. It is small because a message may hold a large reply, and one handler
+/// per core is enough to keep the loop busy.
+pub const INBOX_MESSAGES_MAX: usize = 16;
+
+/// Wakes the event loop, with one system call for any number of wake-ups in a turn.
+#[derive(Debug)]
+pub struct Bell {
+    waker: Waker,
+    rung: AtomicBool,
+}
+
+impl Bell {
+    /// Creates the waker of a poll. A poll may have only one.
+    ///
+    /// # Errors
+    /// The process is out of descriptors.
+    pub fn new(registry: &Registry, token: Token) -> io::Result<Bell> {
+        Ok(Bell { waker: Waker::new(registry, token)?, rung: AtomicBool::new(false) })
+    }
+
+    /// Makes the loop check its channels. Call it after sending.
+    pub fn ring(&self) {
+        if !self.rung.swap(true, Ordering::SeqCst) {
+            // It fails only when the poll is gone, and then nobody is left to be woken.
+            let _ = self.waker.wake();
+        }
+    }
+
+    /// Rearms the waker. The loop calls this before it drains its channels, so that any later send wakes it again.
+    pub(in crate::edge) fn hush(&self) {
+        self.rung.store(false, Ordering::SeqCst);
+    }
+}
+
+/// A message from another thread to the event loop.
+#[derive(Debug)]
+pub enum Told {
+    /// A job has run.
+    Ran {
+        /// ID of the job.
+        job: CallId,
+        /// Outcome of the job.
+        outcome: Box<JobOutcome>,
+    },
+    /// A signing key was loaded or generated, or that failed.
+    SigningKey {
+        /// ID of the requested key.
+        wanted: Option<String>,
+        /// Whether a new key was requested.
+        fresh: bool,
+        /// The signer and the encryption keys, or an error message.
+        result: Result<(Arc<Signer>, Arc<Sealer>), String>,
+    },
+    /// The system's resolver has answered for a host name that is being dialled.
+    Resolved {
+        /// Ticket of the dial.
+        ticket: u64,
+        /// At least one address, or an error worded as in Go.
+        result: Result<Vec<SocketAddr>, String>,
+    },
+    /// The cluster file is durable.
+    ClusterKept,
+    /// The cluster's secret is on disk.
+    SecretKept,
+    /// Contents of the requested key files.
+    KeyFiles(Vec<(String, KeyFile)>),
+    /// A key from another server was stored, or that failed.
+    KeyKept {
+        /// ID of the key.
+        key_id: String,
+        /// Error message, if storing failed.
+        error: Option<String>,
+    },
+    /// A chunk of an outgoing snapshot is ready.
+    SnapshotChunk {
+        /// Ticket of the snapshot.
+        ticket: u64,
+        /// Number of the chunk, from 0.
+        number: u32,
+        /// The chunk.
+        bytes: Vec<u8>,
+        /// Whether this is the last chunk.
+        last: bool,
+    },
+    /// An incoming snapshot is complete, or has failed.
+    SnapshotWhole {
+        /// Ticket of the snapshot.
+        ticket: u64,
+        /// The decoded state, or an error message.
+        result: Result<Arc<State>, String>,
+    },
+    /// The successor process is ready and has this PID, or it failed.
+    Succeeded(Result<u32, String>),
+    /// A backup request has finished.
+    BackedUp(Box<BackupReport>),
+    /// The configuration was reloaded, or had these errors, one per line.
+    Reloaded(Result<Box<Reloaded>, Vec<String>>),
+}
+
+/// Sender to the event loop's inbox. Each thread has its own clone.
+#[derive(Clone, Debug)]
+pub struct Post {
+    sender: Sender<Told>,
+    bell: Arc<Bell>,
+}
+
+impl Post {
+    /// Creates an inbox and returns its sender and receiver.
+    pub fn new(bell: Arc<Bell>) -> (Post, Receiver<Told>) {
+        let (sender, receiver) = crossbeam_channel::bounded(INBOX_MESSAGES_MAX);
+        (Post { sender, bell }, receiver)
+    }
+
+    /// Sends a message and wakes the loop, blocking while the inbox is full. Returns `false` if the loop has ended.
+    pub fn tell(&self, what: Told) -> bool {
+        let told = self.sender.send(what).is_ok();
+        self.bell.ring();
+        told
+    }
+
+    /// Returns the loop's waker, for use with other channels.
+    pub fn bell(&self) -> &Arc<Bell> {
+        &self.bell
+    }
+}

@@ -1,0 +1,14 @@
+//! Worker threads that do blocking or slow work for the event loop, and the inbox for their results.
+
+pub(super) mod audit;
+pub(crate) mod backup_folder;
+mod fair_queue;
+pub(crate) mod file_worker;
+pub(crate) mod handler_pool;
+pub(crate) mod inbox;
+pub(crate) mod keyring;
+pub(crate) mod logging;
+pub(crate) mod reload;
+pub(super) mod resolver;
+pub(crate) mod snapshot_in;
+pub(super) mod snapshot_out;

@@ -117,7 +117,7 @@ mod tests {
     // R2.12: what became of a write can be asked from a shell; the list shows no key.
     #[test]
     fn sessions_and_outcomes_are_shown() {
-        use crate::client::fake::{reply, serve};
+        use crate::client::tests::fake::{reply, serve};
         let address = serve(None, |method, body| match method {
             "Session.List" => {
                 let name = "billing".to_owned();

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::{Exit, run};
 use crate::client::body::Node;
-use crate::client::fake::{Act, reply, serve};
+use crate::client::tests::fake::{Act, reply, serve};
 use crate::wire::body::node::{NodeEvent, go_time};
 use crate::wire::body::node_call::{NodeListItem, NodeListResponse, NodeSpecificRequest, SingleNodeResponse};
 use crate::wire::body::query::{GenericRequest, QueryMeta};

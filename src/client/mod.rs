@@ -29,26 +29,22 @@
 //! Source: Nomad `helper/pool/pool.go`. Rules: R2.1 to R2.13, R2.21 to R2.30, R2.35 to R2.38, R3.1 to R3.18.
 
 pub mod body;
-mod book;
-mod call;
 mod clock;
 mod counters;
 mod error;
 mod events;
 mod happened;
-mod keeper;
-mod known;
-mod link;
+mod keepalive;
 pub(crate) mod lock;
-mod mux_link;
-mod pool;
+mod methods;
 mod retry;
 mod scope;
+mod sequence;
 mod session;
-mod socket;
 mod stamp;
 mod stream;
 mod tls;
+mod transport;
 mod vars;
 mod watch;
 
@@ -63,11 +59,11 @@ pub use crate::client::error::{Class, Error, Place};
 pub use crate::client::events::{Events, Heard};
 pub use crate::client::happened::{Happened, Thing};
 pub use crate::client::lock::{LockGuard, LockOptions};
-pub use crate::client::pool::PoolLimits;
 pub use crate::client::scope::{Caller, Scope};
 pub use crate::client::session::{Outcome, Session, SessionOptions};
 pub use crate::client::stream::Stream;
 pub use crate::client::tls::{ServerName, TlsError, TlsFiles, TlsSettings, load_tls};
+pub use crate::client::transport::pool::PoolLimits;
 pub use crate::client::vars::{Demands, Nodes, Variables, Written};
 pub use crate::client::watch::Watch;
 use crate::wire::first_byte::FirstByte;
@@ -76,13 +72,13 @@ use crate::wire::msgpack::Msg;
 #[cfg(feature = "server")]
 pub(crate) use crate::client::clock::boot_now;
 #[cfg(feature = "server")]
-pub(crate) use crate::client::pool::connect;
+pub(crate) use crate::client::transport::pool::connect;
 
 use crate::client::counters::Counting;
-use crate::client::keeper::Keeper;
-use crate::client::known::{is_read, takes_stamp};
-use crate::client::pool::{Pool, unreachable};
+use crate::client::keepalive::Keeper;
+use crate::client::methods::{is_read, takes_stamp};
 use crate::client::retry::Kind;
+use crate::client::transport::pool::{Pool, unreachable};
 
 /// The maximum size of a reply in bytes. The client closes a connection that delivers a longer one.
 pub const MAX_REPLY_BYTES: usize = 64 * 1024 * 1024;
@@ -297,6 +293,4 @@ impl Client {
 }
 
 #[cfg(test)]
-pub(crate) mod fake;
-#[cfg(test)]
-mod tests;
+pub(crate) mod tests;

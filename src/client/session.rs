@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::client::book::Book;
 use crate::client::error::{Class, Error, Place};
 use crate::client::retry::{Failed, Kind};
+use crate::client::sequence::Book;
 use crate::client::stamp::{seeing, stamped};
 use crate::client::{Client, is_read, takes_stamp};
 use crate::wire::body::query::{QueryOptions, WriteMeta, WriteRequest};

@@ -6,9 +6,9 @@ use std::io;
 use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
-use crate::client::call::{Incoming, classify};
 use crate::client::error::Error;
-use crate::client::socket::Channel;
+use crate::client::transport::call::{Incoming, classify};
+use crate::client::transport::socket::Channel;
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{StreamingAck, StreamingHeader};
 

@@ -187,7 +187,7 @@ fn pem_is_read_in_one_place() {
     for file in files {
         let name = file.strip_prefix(&src).expect("below src").display().to_string();
         // Those of tests read what they have made.
-        let is_test = name.contains("test") || name == "client/fake.rs";
+        let is_test = name.contains("test") || name == "client/tests/fake.rs";
         let text = code(&fs::read_to_string(&file).expect("a source file"));
         let reads = ["PemObject", "KeyPair::from_pem", "from_pem_file"].iter().any(|way| text.contains(way));
         assert!(!reads || is_test || name.starts_with("wire/pem"), "{name}: read PEM by `wire::pem`");

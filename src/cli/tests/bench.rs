@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::nodes as fake;
 use crate::cli::{Exit, run};
-use crate::client::fake as plain;
+use crate::client::tests::fake as plain;
 
 /// Runs `holdfast bench ...` against an address; gives exit status, standard output and standard error.
 fn bench(address: &str, line: &str) -> (Exit, String, String) {
@@ -182,7 +182,7 @@ fn silence_and_absence_are_no_answer() {
 
 /// Starts a check-and-set server that injects the fault `planted` at the third write and at every twentieth.
 fn variables(planted: Harm) -> String {
-    use crate::client::fake::Act;
+    use crate::client::tests::fake::Act;
     use crate::wire::body::var::*;
     use crate::wire::msgpack::Msg;
     type Held = std::collections::BTreeMap<String, Variable>;
@@ -260,7 +260,7 @@ fn failover_tells_broken_promises_from_bad_luck() {
 // R3.16: with the look and without, side by side.
 #[test]
 fn pool_measures_with_the_check_and_without() {
-    use crate::client::fake::Act;
+    use crate::client::tests::fake::Act;
     for plain in ["", "--plain"] {
         let address = plain::serve(None, |_, _| Act::Reply(vec![0x80]));
         let results = results(&address, &format!("pool --connections 2 --duration 100ms --warmup 1ms {plain}"));

@@ -1,6 +1,7 @@
 //! Tests of the client against a fake server: every class of failure, and which calls are retried.
 
 mod endings;
+pub(crate) mod fake;
 mod sessions;
 
 use std::fs;
@@ -10,8 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use super::fake::{Act, Ending, certificates, reply, serve, server_tls};
-use super::link::Link;
+use self::fake::{Act, Ending, certificates, reply, serve, server_tls};
+use super::transport::link::Link;
 use super::*;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::msgpack::Raw;

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use crate::client::MAX_REPLY_BYTES;
 use crate::client::error::{Class, Error};
-use crate::client::socket::Channel;
+use crate::client::transport::socket::Channel;
 use crate::wire::msgpack::{Encoder, Scan, Scanner};
 use crate::wire::rpc;
 

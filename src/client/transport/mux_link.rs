@@ -8,10 +8,10 @@ use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
 use crate::base::id::StreamId;
-use crate::client::call::{Ended, Incoming, READ_BYTES, read_reply};
 use crate::client::clock;
 use crate::client::error::Error;
-use crate::client::socket::Channel;
+use crate::client::transport::call::{Ended, Incoming, READ_BYTES, read_reply};
+use crate::client::transport::socket::Channel;
 use crate::mux::liveness::Meant;
 use crate::mux::session::{Event, Limits, MuxSession, Side};
 use crate::wire::first_byte::FirstByte;

@@ -2,10 +2,10 @@
 
 use std::time::Instant;
 
-use crate::client::call;
-use crate::client::call::Ended;
-use crate::client::mux_link::MuxLink;
-use crate::client::socket::{Channel, Seen};
+use crate::client::transport::call;
+use crate::client::transport::call::Ended;
+use crate::client::transport::mux_link::MuxLink;
+use crate::client::transport::socket::{Channel, Seen};
 use crate::mux::liveness;
 use crate::mux::liveness::{Dead, Look, Meant};
 

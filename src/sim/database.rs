@@ -14,9 +14,9 @@ use crate::consensus::lease::io::{Claim, Input as LeaseInput, Output as LeaseOut
 use crate::consensus::{Append, AppendError, Input, LogEntry, SnapshotMeta};
 use crate::state::snapshot;
 
-use super::fault::Fault;
-use super::ground::{Event, Ground, Inner};
-use super::site::{SiteNumber, address, replica_id};
+use super::context::{Event, Ground, Inner};
+use super::host::site::{SiteNumber, address, replica_id};
+use super::mutants::fault::Fault;
 
 /// Entries that are read at once.
 const PAGE: usize = 16;

@@ -8,10 +8,10 @@ use crate::base::time::Instant;
 use crate::state::node::NodeStatus;
 use crate::wire::body::session::SessionKey;
 
-use super::sessions::{SessionAsked, Stamped};
-use super::site::SiteNumber;
-use super::variables::{VarAnswered, VarAsked};
-use super::watch::Reign;
+use super::clients::sessions::{SessionAsked, Stamped};
+use super::clients::variables::{VarAnswered, VarAsked};
+use super::host::site::SiteNumber;
+use super::invariants::Reign;
 
 /// Index of a node in the simulated fleet.
 pub type NodeNumber = usize;

@@ -10,53 +10,39 @@
 //!
 //! | Part | Modules |
 //! |---|---|
-//! | Main loop, shared state, parameters | [`world`], [`ground`], [`options`] |
-//! | A server's host, event loop, threads and disk | [`site`], [`process`], [`writer`], [`jobs`], [`disk`] |
-//! | Network, and the lease engine's database | [`network`], [`cuts`], [`database`] |
-//! | Clients and their protocol | [`client`], [`transport`], [`requests`], [`variables`] |
-//! | Workloads | [`workload`], [`keepers`], [`sessions`] |
-//! | Fault injection and repeated scenarios | [`nemesis`], [`drills`] |
-//! | Recorded requests and replies, and the reference log | [`history`], [`truth`] |
-//! | Invariants during the run, and checkers after it | [`watch`], [`check`] |
-//! | Mutants, which prove that the checkers can fail | [`fault`] |
+//! | Main loop, shared state, parameters | [`world`], [`context`], [`options`] |
+//! | A server's host, event loop, threads and disk | [`host::site`], [`host::process`], [`host::writer`], [`host::jobs`], [`host::disk`] |
+//! | Network, and the lease engine's database | [`network`], [`partitions`], [`database`] |
+//! | Clients and their protocol | [`clients::client`], [`clients::transport`], [`clients::requests`], [`clients::variables`] |
+//! | Workloads | [`clients::workload`], [`clients::keepers`], [`clients::sessions`] |
+//! | Fault injection and repeated scenarios | [`nemesis`], [`scenarios`] |
+//! | Recorded requests and replies, and the reference log | [`history`], [`oracle`] |
+//! | Invariants during the run, and checkers after it | [`invariants`], [`check`] |
+//! | Mutants, which prove that the checkers can fail | [`mutants::fault`] |
 
 pub mod check;
-pub mod client;
-mod cluster_harm;
-pub mod cuts;
+pub(crate) mod clients;
+mod compat;
+pub(crate) mod context;
 pub mod database;
-pub mod disk;
-pub mod drills;
-pub mod errands;
-pub mod fault;
-pub mod ground;
-mod harm;
+mod final_checks;
 pub mod history;
-pub mod jobs;
-pub mod keepers;
+pub(crate) mod host;
+pub(crate) mod invariants;
+pub(crate) mod mutants;
 pub mod nemesis;
 pub mod network;
-mod once_harm;
 pub mod options;
-pub mod process;
-mod relay_harm;
+pub(crate) mod oracle;
+pub(crate) mod partitions;
 mod report;
-pub mod requests;
-mod rest;
-pub mod sessions;
-pub mod site;
-mod sockets;
-mod subscriber;
-mod timeouts;
+pub(crate) mod scenarios;
 pub mod trace;
-pub mod transport;
-pub mod truth;
-pub mod variables;
-pub mod watch;
-pub mod workload;
 pub mod world;
-pub mod writer;
 
-pub use fault::Fault;
+pub use mutants::fault::Fault;
 pub use options::Options;
 pub use world::{Report, World};
+
+#[doc(hidden)]
+pub use self::compat::*;

@@ -6,14 +6,14 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::server::io::Input;
 
-use super::cuts::Slow;
+use super::context::{Event, Ground, Nemesis};
 use super::database::Step;
-use super::drills::{self, Drill};
-use super::fault::Fault;
-use super::ground::{Event, Ground, Nemesis};
 use super::history::Asked;
+use super::host::site::SiteNumber;
+use super::mutants::fault::Fault;
 use super::network::Party;
-use super::site::SiteNumber;
+use super::partitions::Slow;
+use super::scenarios::{self, Drill};
 use super::world::World;
 
 /// Time that the cluster is allowed for recovery after a fault.
@@ -65,7 +65,7 @@ pub(super) fn plan(ground: &mut Ground) {
         let site = ground.options.servers + spare;
         ground.queue.push(at, Event::Nemesis(site, Nemesis::Start));
     }
-    drills::plan(ground);
+    scenarios::plan(ground);
     if ground.options.has_database() {
         plan_database(ground);
     }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use crate::base::sorted::SortedMap;
 use crate::base::time::Instant;
 
-use super::cuts::{Held, Slow};
-use super::ground::{Event, Ground, Net};
-use super::site::SiteNumber;
+use super::context::{Event, Ground, Net};
+use super::host::site::SiteNumber;
+use super::partitions::{Held, Slow};
 
 /// ID of a link; never reused.
 pub type LinkId = u64;

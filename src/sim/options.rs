@@ -13,9 +13,9 @@ use crate::mux::limits::Limits as MuxLimits;
 use crate::server::io::{Belonging, ClusterFile, Relay, Settings, Token};
 use crate::wire::raft::KeyFile;
 
-use super::drills::Drill;
-use super::fault::Fault;
-use super::site::{SiteNumber, address, replica_id, server_id};
+use super::host::site::{SiteNumber, address, replica_id, server_id};
+use super::mutants::fault::Fault;
+use super::scenarios::Drill;
 
 /// What a world is like.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 
 use super::check;
-use super::ground::Ground;
+use super::context::Ground;
 use super::history::{Answered, Asked, Operation, Outcome, SERVER};
 use super::options::HOLD_TIMEOUT;
 

@@ -10,18 +10,18 @@ use crate::server::io::Input;
 use crate::wire::first_byte::FirstByte;
 
 use super::check;
-use super::client::{Client, PATIENCE};
-use super::ground::{Event, Ground, Nemesis, Net};
+use super::clients::client::{Client, PATIENCE};
+use super::clients::keepers::{Follower, Keeper, Locker, lock_path};
+use super::clients::sessions::{Holder, Once};
+use super::clients::workload::{Administrator, Role};
+use super::context::{Event, Ground, Nemesis, Net};
 use super::history::{Asked, Life, Outcome};
-use super::keepers::{Follower, Keeper, Locker, lock_path};
+use super::host::process::Process;
+use super::host::site::SiteNumber;
 use super::nemesis;
 use super::network::{LinkId, Party, Side};
 use super::options::{FAILOVER_TTL, GRACE, MIN_TTL, Options};
-use super::process::Process;
 pub use super::report::Report;
-use super::sessions::{Holder, Once};
-use super::site::SiteNumber;
-use super::workload::{Administrator, Role};
 
 /// The longest wait of a query, with its jitter.
 const LONGEST_WAIT: Duration = Duration::from_secs(22);

@@ -9,9 +9,9 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::{Decoder, Msg};
 
 use super::super::history::{Answered, Asked, Operation, Outcome};
-use super::super::requests::NONCE;
-use super::super::truth::Step;
 use super::{Case, is_unsure};
+use crate::sim::clients::requests::NONCE;
+use crate::sim::oracle::Step;
 
 /// An additional error after which a write may still have taken effect.
 const UNSURE: &str = "node not found";

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::super::history::{Document, Subscription};
-use super::super::subscriber::hash_of;
 use super::{Case, SLACK};
+use crate::sim::clients::subscriber::hash_of;
 
 /// The events of each log index: kind, key and payload hash.
 type Told = BTreeMap<u64, Vec<(String, String, u64)>>;

@@ -160,8 +160,8 @@ fn check_downs(case: &Case<'_>, life: usize, node: NodeNumber, resets: &[Reset],
 #[cfg(test)]
 mod tests {
     use super::super::super::history::History;
-    use super::super::super::watch::Reign;
     use super::*;
+    use crate::sim::invariants::Reign;
     use crate::state::node::NodeStatus;
 
     fn at(seconds: u64) -> Instant {

@@ -8,9 +8,9 @@ use crate::server::tasks::expiry::LOCK_LEADER_GRACE;
 use crate::wire::entry::var::VarOpKind;
 
 use super::super::history::{Answered, Asked, Operation, Outcome};
-use super::super::variables::{PATHS, PathNumber, VarAnswered, VarAsked, VarWrite};
 use super::rules::{Hold, Replay};
 use super::{Case, SLACK, WRITE_SLACK};
+use crate::sim::clients::variables::{PATHS, PathNumber, VarAnswered, VarAsked, VarWrite};
 
 /// An acknowledged lock acquisition.
 struct Held<'a> {

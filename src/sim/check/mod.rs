@@ -17,7 +17,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 
 use super::history::{History, Operation, Outcome};
-use super::truth::{Step, Truth};
+use super::oracle::{Step, Truth};
 
 /// Upper bound on the delays without faults: network, threads and a process pause.
 pub(crate) const SLACK: Duration = Duration::from_secs(5);

@@ -8,10 +8,10 @@ use crate::base::time::Instant;
 
 use super::super::history::{Answered, Asked, Operation, Outcome};
 use super::super::options::HOLD_TIMEOUT;
-use super::super::truth::Step;
-use super::super::variables::{VarAnswered, VarAsked};
-use super::super::watch::Reign;
 use super::{Case, SLACK};
+use crate::sim::clients::variables::{VarAnswered, VarAsked};
+use crate::sim::invariants::Reign;
+use crate::sim::oracle::Step;
 
 /// Tolerance for rounding before a reply counts as early.
 const EARLY: Duration = Duration::from_millis(1);

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::{VarOp, VarOpKind};
 
-use super::super::truth::Step;
-use super::super::variables::{PATHS, PathNumber, sealed_nonce};
+use crate::sim::clients::variables::{PATHS, PathNumber, sealed_nonce};
+use crate::sim::oracle::Step;
 
 /// A lock that is held.
 #[derive(Clone, Debug, PartialEq, Eq)]

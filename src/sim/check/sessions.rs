@@ -15,12 +15,12 @@ use crate::wire::class::Class;
 use crate::wire::entry::Command;
 
 use super::super::history::{Answered, Asked, Operation, Outcome};
-use super::super::sessions::{SessionAsked, Stamped};
-use super::super::truth::Step;
-use super::super::variables::VarAnswered;
 use super::Case;
 use super::rules::Replay;
 use super::vars::check_written;
+use crate::sim::clients::sessions::{SessionAsked, Stamped};
+use crate::sim::clients::variables::VarAnswered;
+use crate::sim::oracle::Step;
 
 /// The modelled state of a session.
 #[derive(Debug, Default)]

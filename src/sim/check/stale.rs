@@ -7,10 +7,10 @@ use std::time::Duration;
 use crate::base::time::Instant;
 
 use super::super::history::{Answered, Asked, Life, Operation, Outcome};
-use super::super::variables::{SeenVar, VarAnswered, VarAsked};
 use super::Case;
 use super::rules::Replay;
 use super::vars::{check_index, meet};
+use crate::sim::clients::variables::{SeenVar, VarAnswered, VarAsked};
 
 pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
     // For each process and path, the time and index of every reply.

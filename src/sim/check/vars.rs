@@ -13,10 +13,10 @@ use crate::wire::entry::Command;
 use crate::wire::entry::var::{VarOp, VarOpKind};
 
 use super::super::history::{Answered, Asked, Operation, Outcome};
-use super::super::truth::Step;
-use super::super::variables::{PATHS, SeenVar, VarAnswered, VarAsked, VarWrite, sealed_nonce};
 use super::rules::Replay;
 use super::{Case, is_unsure};
+use crate::sim::clients::variables::{PATHS, SeenVar, VarAnswered, VarAsked, VarWrite, sealed_nonce};
+use crate::sim::oracle::Step;
 
 pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
     check_state(case, replay, wrongs);

@@ -12,7 +12,7 @@ use crate::server::io::ClusterFile;
 use crate::wire::raft::SecretFile;
 
 use super::disk::Disk;
-use super::truth::Truth;
+use crate::sim::oracle::Truth;
 
 /// Index of a host.
 pub type SiteNumber = usize;

@@ -13,12 +13,12 @@ use crate::state::State;
 use crate::state::snapshot;
 use crate::wire::raft::RaftMessage;
 
-use super::disk::snapshot_bytes;
 use super::fault::Fault;
-use super::ground::Ground;
-use super::process::Process;
-use super::rest::sum;
-use super::site::{SiteNumber, replica_id};
+use crate::sim::context::Ground;
+use crate::sim::final_checks::sum;
+use crate::sim::host::disk::snapshot_bytes;
+use crate::sim::host::process::Process;
+use crate::sim::host::site::{SiteNumber, replica_id};
 
 /// `MsgAppend` of the raft crate.
 const APPEND: u8 = 3;
@@ -40,7 +40,7 @@ const INTEGERS: [(u8, usize); 4] = [(0xce, 4), (0xcf, 8), (0xd2, 4), (0xd3, 8)];
 
 /// Per-process state of the cluster mutants.
 #[derive(Debug, Default)]
-pub(super) struct ClusterHarm {
+pub(in crate::sim) struct ClusterHarm {
     /// Index of a membership change that is being written.
     change: Option<u64>,
     /// Whether the server was falsely told that it is the leader.
@@ -51,7 +51,7 @@ pub(super) struct ClusterHarm {
 
 impl ClusterHarm {
     /// Mutates inputs on their way to the replica.
-    pub(super) fn inputs(&mut self, ground: &mut Ground, site: SiteNumber, inputs: &mut [Input]) {
+    pub(in crate::sim) fn inputs(&mut self, ground: &mut Ground, site: SiteNumber, inputs: &mut [Input]) {
         for input in inputs {
             match input {
                 Input::Raft(raft::Input::Bootstrap(voters)) if ground.fault(Fault::FoundAlone, 30) => {
@@ -81,7 +81,7 @@ impl ClusterHarm {
     }
 
     /// Mutates notices on their way to the event loop.
-    pub(super) fn notices(&mut self, ground: &mut Ground, notices: &mut Vec<Notice>) {
+    pub(in crate::sim) fn notices(&mut self, ground: &mut Ground, notices: &mut Vec<Notice>) {
         let mut more = Vec::new();
         for notice in notices.iter_mut() {
             match notice {
@@ -121,13 +121,13 @@ impl ClusterHarm {
     }
 
     /// Takes the pending forged responses as an input for the replica.
-    pub(super) fn forged(&mut self) -> Option<Input> {
+    pub(in crate::sim) fn forged(&mut self) -> Option<Input> {
         let forged = std::mem::take(&mut self.forged);
         if forged.is_empty() { None } else { Some(Input::Raft(raft::Input::Messages(forged))) }
     }
 
     /// Mutates a write on its way to the log.
-    pub(super) fn persist(&mut self, ground: &mut Ground, written: &mut Persist) {
+    pub(in crate::sim) fn persist(&mut self, ground: &mut Ground, written: &mut Persist) {
         let change = written.entries.iter().rev().find(|entry| entry.kind != NORMAL);
         if let Some(change) = change
             && ground.fault(Fault::ChangeAtOnce, 100)
@@ -146,12 +146,12 @@ impl ClusterHarm {
     }
 
     /// Mutates the state in a received snapshot.
-    pub(super) fn snapshot(&mut self, ground: &mut Ground, state: State) -> State {
+    pub(in crate::sim) fn snapshot(&mut self, ground: &mut Ground, state: State) -> State {
         if ground.fault(Fault::SnapshotWithoutTail, 100) { harmed(state) } else { state }
     }
 
     /// Mutates a state that is about to be published.
-    pub(super) fn root(&mut self, ground: &mut Ground, root: Arc<State>) -> Arc<State> {
+    pub(in crate::sim) fn root(&mut self, ground: &mut Ground, root: Arc<State>) -> Arc<State> {
         if ground.fault(Fault::FlipState, 2) { Arc::new(harmed((*root).clone())) } else { root }
     }
 }
@@ -186,7 +186,7 @@ fn damaged(state: &State) -> Option<Vec<u8>> {
 }
 
 /// Sets `LastContact` in outgoing replies to zero. Returns `None` if nothing changed.
-pub(super) fn says_just_heard(ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
+pub(in crate::sim) fn says_just_heard(ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
     if ground.options.fault != Some(Fault::SayJustHeard) {
         return None;
     }
@@ -208,7 +208,7 @@ pub(super) fn says_just_heard(ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u
 impl Process {
     /// Mutant: tells a leader whose lease has expired that the lease is unlimited, while it handles its timers. Returns
     /// the real lease, to be restored afterwards. Acts only when nothing but parked queries waits for the lease.
-    pub(super) fn lease_at_deadline(&mut self, ground: &mut Ground) -> Option<Instant> {
+    pub(in crate::sim) fn lease_at_deadline(&mut self, ground: &mut Ground) -> Option<Instant> {
         let planted = ground.options.fault == Some(Fault::StaleAtDeadline) && ground.is_past_its_lease(self.site);
         if !planted || sum(self, Id::Held) > 0.0 || sum(self, Id::Parked) == 0.0 {
             return None;
@@ -220,7 +220,7 @@ impl Process {
 
     /// Reports bytes whose write a mutant had concealed from the server. If the connection ends first, the server
     /// believes that they were never sent.
-    pub(super) fn tell_written(&mut self, ground: &mut Ground, conn: ConnId) {
+    pub(in crate::sim) fn tell_written(&mut self, ground: &mut Ground, conn: ConnId) {
         let untold = self.sockets.get_mut(&conn).map_or(0, |socket| std::mem::take(&mut socket.untold));
         if untold > 0 {
             let now = self.loop_now(ground);
@@ -230,7 +230,7 @@ impl Process {
     }
 
     /// Mutant: forges append responses from all followers once a leader's entries are on its own disk.
-    pub(super) fn commit_early(&mut self, ground: &mut Ground) -> Option<Input> {
+    pub(in crate::sim) fn commit_early(&mut self, ground: &mut Ground) -> Option<Input> {
         let known = self.writer.leadership().clone();
         let change = self.cluster_harm.change.take();
         if ground.options.servers < 2 || !known.is_self {

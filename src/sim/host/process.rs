@@ -25,20 +25,20 @@ use crate::server::machine::Machine;
 use crate::state::State;
 use crate::wire::entry::Command;
 
-use super::cluster_harm::ClusterHarm;
-use super::errands::Errands;
-use super::fault::Fault;
-use super::ground::{Event, Ground, Inner};
-use super::harm::Harm;
-use super::history::{Answered, Asked, OperationId, Outcome, SERVER};
+use super::background::Errands;
 use super::jobs::Jobs;
-use super::network::{LinkId, Side};
-use super::once_harm::OnceHarm;
-use super::options::ELECTION_TIMEOUT;
-use super::relay_harm::RelayHarm;
 use super::site::{SiteNumber, replica_id};
 use super::sockets::Socket;
 use super::writer::Writer;
+use crate::sim::context::{Event, Ground, Inner};
+use crate::sim::history::{Answered, Asked, OperationId, Outcome, SERVER};
+use crate::sim::mutants::cluster::ClusterHarm;
+use crate::sim::mutants::fault::Fault;
+use crate::sim::mutants::relay::RelayHarm;
+use crate::sim::mutants::sessions::OnceHarm;
+use crate::sim::mutants::vars::Harm;
+use crate::sim::network::{LinkId, Side};
+use crate::sim::options::ELECTION_TIMEOUT;
 
 /// Time a proposal may wait for space in the channel to the consensus thread.
 const ENQUEUE_WAIT: Duration = Duration::from_secs(30);
@@ -65,11 +65,11 @@ pub struct Process {
     pub site: SiteNumber,
     /// The state machine of the server or relay.
     pub server: Box<dyn Machine>,
-    pub(super) root: Arc<ArcSwap<State>>,
-    pub(super) writer: Writer,
-    pub(super) jobs: Jobs,
-    pub(super) sockets: BTreeMap<ConnId, Socket>,
-    pub(super) ids: Slab<()>,
+    pub(in crate::sim) root: Arc<ArcSwap<State>>,
+    pub(in crate::sim) writer: Writer,
+    pub(in crate::sim) jobs: Jobs,
+    pub(in crate::sim) sockets: BTreeMap<ConnId, Socket>,
+    pub(in crate::sim) ids: Slab<()>,
     pub(super) by_link: BTreeMap<(LinkId, Side), ConnId>,
     pub(super) dirty: BTreeSet<ConnId>,
     pub(super) flush_queued: bool,
@@ -85,15 +85,15 @@ pub struct Process {
     /// The process is paused until this time.
     pub paused_until: Instant,
     /// Start of the current one-second window, and the number of timeouts in it.
-    pub(super) timeouts: (Instant, u32),
+    pub(in crate::sim) timeouts: (Instant, u32),
     last_commands_at: Instant,
     pub(super) last_lane_at: Instant,
     pub(super) last_notices_at: Instant,
-    pub(super) errands: Errands,
-    pub(super) harm: Harm,
-    pub(super) cluster_harm: ClusterHarm,
-    pub(super) once_harm: OnceHarm,
-    pub(super) relay_harm: RelayHarm,
+    pub(in crate::sim) errands: Errands,
+    pub(in crate::sim) harm: Harm,
+    pub(in crate::sim) cluster_harm: ClusterHarm,
+    pub(in crate::sim) once_harm: OnceHarm,
+    pub(in crate::sim) relay_harm: RelayHarm,
     /// A state whose publication a mutant has delayed.
     pub(super) late_root: Option<Arc<State>>,
     /// The leader last reported to the event loop.
@@ -174,7 +174,7 @@ impl Process {
     }
 
     /// Reads the event loop's clock, which one mutant makes jump with the wall clock.
-    pub(super) fn loop_now(&self, ground: &Ground) -> Instant {
+    pub(in crate::sim) fn loop_now(&self, ground: &Ground) -> Instant {
         let shown = ground.clock(self.site);
         match ground.options.fault {
             Some(Fault::SkewedTimers) => {
@@ -193,7 +193,7 @@ impl Process {
     }
 
     /// Returns the time up to which all input has been read, on the event loop's clock.
-    pub(super) fn heard(&self, ground: &Ground) -> Instant {
+    pub(in crate::sim) fn heard(&self, ground: &Ground) -> Instant {
         let unread = ground.now.since(ground.heard_at(self.site));
         let shown = self.loop_now(ground).as_nanos();
         Instant::from_nanos(shown.saturating_sub(u64::try_from(unread.as_nanos()).unwrap_or(u64::MAX)))
@@ -214,7 +214,7 @@ impl Process {
         self.drain_outputs(ground);
     }
 
-    pub(super) fn drain_outputs(&mut self, ground: &mut Ground) {
+    pub(in crate::sim) fn drain_outputs(&mut self, ground: &mut Ground) {
         while let Some(output) = self.server.poll_output() {
             self.perform(ground, output);
         }

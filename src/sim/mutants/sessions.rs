@@ -12,8 +12,8 @@ use crate::wire::entry::Entry;
 use crate::wire::msgpack::{Decoder, Msg};
 
 use super::fault::Fault;
-use super::ground::Ground;
-use super::site::SiteNumber;
+use crate::sim::context::Ground;
+use crate::sim::host::site::SiteNumber;
 
 /// Session ID and sequence number.
 type Stamp = (u64, u64);
@@ -23,7 +23,7 @@ const SEQUENCE: &[u8] = b"Sequence";
 
 /// Per-process state of the session mutants.
 #[derive(Debug, Default)]
-pub(super) struct OnceHarm {
+pub(in crate::sim) struct OnceHarm {
     /// Session writes that this process has proposed, with their results once known.
     places: BTreeMap<Stamp, Option<Resolution>>,
     proposed: BTreeMap<CallId, Stamp>,
@@ -39,7 +39,7 @@ pub(super) struct OnceHarm {
 
 impl OnceHarm {
     /// Mutates proposals as they leave the server.
-    pub(super) fn proposals(
+    pub(in crate::sim) fn proposals(
         &mut self,
         ground: &mut Ground,
         site: SiteNumber,
@@ -83,7 +83,7 @@ impl OnceHarm {
     }
 
     /// Records the results of proposals, and adds results for those that a mutant withheld.
-    pub(super) fn notices(&mut self, notices: &mut Vec<Notice>) {
+    pub(in crate::sim) fn notices(&mut self, notices: &mut Vec<Notice>) {
         for notice in notices.iter() {
             let Notice::Resolved { id, resolution } = notice else { continue };
             let Some(place) = self.proposed.remove(id) else { continue };
@@ -106,7 +106,7 @@ impl OnceHarm {
 
     /// Changes the sequence number of a session write that is forwarded a second time. Returns `None` if nothing
     /// changed.
-    pub(super) fn restamped(&mut self, ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
+    pub(in crate::sim) fn restamped(&mut self, ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
         if ground.options.fault != Some(Fault::Restamp) {
             return None;
         }
@@ -133,7 +133,7 @@ impl OnceHarm {
     }
 
     /// Mutates a state before it is published: expiry entries are evaluated with this server's wall clock.
-    pub(super) fn root(&mut self, ground: &mut Ground, site: SiteNumber, root: Arc<State>) -> Arc<State> {
+    pub(in crate::sim) fn root(&mut self, ground: &mut Ground, site: SiteNumber, root: Arc<State>) -> Arc<State> {
         if ground.options.fault != Some(Fault::LocalExpiry) {
             return root;
         }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use crate::base::rng::Rng;
 use crate::state::node::NodeStatus;
 
-use super::ground::Ground;
-use super::history::{Answered, Asked, NodeNumber, Outcome};
 use super::keepers::{Follower, Keeper, Locker};
-use super::options::{GRACE, MIN_TTL};
 use super::sessions::Once;
+use crate::sim::context::Ground;
+use crate::sim::history::{Answered, Asked, NodeNumber, Outcome};
+use crate::sim::options::{GRACE, MIN_TTL};
 
 /// The workload of a lane.
 #[derive(Clone, Debug)]

@@ -6,9 +6,9 @@ use std::time::Duration;
 use crate::consensus::Notice;
 use crate::server::io::Input;
 
-use super::fault::Fault;
-use super::ground::Ground;
 use super::process::Process;
+use crate::sim::context::Ground;
+use crate::sim::mutants::fault::Fault;
 
 /// More timeouts than this in one virtual second indicate a busy loop.
 const MOST_TIMEOUTS: u32 = 10_000;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
-use super::ground::{Event, Ground, Nemesis};
+use super::context::{Event, Ground, Nemesis};
+use super::host::site::SiteNumber;
 use super::nemesis::ClusterNemesis;
 use super::network::Party;
-use super::site::SiteNumber;
 use super::world::World;
 
 /// Minimum interval between repetitions of a scenario.

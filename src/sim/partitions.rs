@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::ground::{Event, Ground, Net};
+use super::context::{Event, Ground, Net};
 use super::network::{LinkId, Network, Party, Side};
 
 /// Minimum time for which TCP retransmits before it gives up.

@@ -17,14 +17,14 @@ use crate::consensus::{
 use crate::state::State;
 use crate::state::watch::Touched;
 
-use super::database::Asker;
 use super::disk::snapshot_bytes;
-use super::fault::Fault;
-use super::ground::{Event, Ground, Inner, Nemesis};
-use super::harm;
-use super::options::Options;
 use super::process::Process;
 use super::site::SiteNumber;
+use crate::sim::context::{Event, Ground, Inner, Nemesis};
+use crate::sim::database::Asker;
+use crate::sim::mutants;
+use crate::sim::mutants::fault::Fault;
+use crate::sim::options::Options;
 
 /// The bit set in the IDs of proposals that a mutant duplicates.
 const DOUBLED: u64 = 1 << 63;
@@ -61,7 +61,7 @@ struct Installing {
 }
 
 impl Writer {
-    pub(super) fn new(
+    pub(in crate::sim) fn new(
         options: &Options,
         site: SiteNumber,
         seed: u64,
@@ -87,7 +87,7 @@ impl Writer {
         })
     }
 
-    pub(super) fn replica_root(&self) -> Arc<State> {
+    pub(in crate::sim) fn replica_root(&self) -> Arc<State> {
         self.replica.root()
     }
 
@@ -100,17 +100,17 @@ impl Writer {
         self.expected += 1;
     }
 
-    pub(super) fn command(&mut self, since: Instant, proposals: Vec<Proposal>) {
+    pub(in crate::sim) fn command(&mut self, since: Instant, proposals: Vec<Proposal>) {
         self.expected = self.expected.saturating_sub(1);
         self.commands.push((since, proposals));
     }
 
-    pub(super) fn lane(&mut self, inputs: Vec<Input>) {
+    pub(in crate::sim) fn lane(&mut self, inputs: Vec<Input>) {
         self.lane.extend(inputs);
     }
 
     /// Returns the replica's view of the leadership.
-    pub(super) fn leadership(&self) -> &Leadership {
+    pub(in crate::sim) fn leadership(&self) -> &Leadership {
         self.replica.leadership()
     }
 
@@ -124,7 +124,7 @@ impl Writer {
     }
 
     /// Returns the replica's next deadline, or `None` if the thread is blocked or has ended.
-    pub(super) fn next_at(&self) -> Option<Instant> {
+    pub(in crate::sim) fn next_at(&self) -> Option<Instant> {
         if self.waits() || self.ended { None } else { self.replica.poll_timeout() }
     }
 }
@@ -332,7 +332,7 @@ impl Process {
         }
     }
 
-    pub(super) fn synced(&mut self, ground: &mut Ground) {
+    pub(in crate::sim) fn synced(&mut self, ground: &mut Ground) {
         let Some((ticket, early)) = self.writer.syncing.take() else { return };
         if let Some(installing) = self.writer.installing.take() {
             if !ground.fault(Fault::ForgetInstall, 100) {
@@ -447,7 +447,7 @@ fn harm_notices(ground: &mut Ground, notices: &mut Vec<Notice>) {
                 if ground.fault(Fault::LoseTouchedKey, 50) {
                     touched.keys.truncate(1);
                 }
-                harm::touched(ground, touched);
+                mutants::vars::touched(ground, touched);
                 if !events.is_empty() && ground.fault(Fault::DropEvent, 10) {
                     events.clear();
                 }

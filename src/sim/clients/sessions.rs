@@ -13,13 +13,13 @@ use crate::wire::class::Class;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::msgpack::Msg;
 
-use super::fault::Fault;
-use super::ground::Ground;
-use super::history::{Answered, Asked, Outcome};
 use super::keepers::write;
-use super::options::REGION;
 use super::variables::{self, FIRST_LOCK, VarAsked, VarWrite};
 use super::workload::Next;
+use crate::sim::context::Ground;
+use crate::sim::history::{Answered, Asked, Outcome};
+use crate::sim::mutants::fault::Fault;
+use crate::sim::options::REGION;
 
 /// Number of recent writes kept for clients that replay them.
 const SENT_KEPT: usize = 24;

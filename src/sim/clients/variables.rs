@@ -14,7 +14,7 @@ use crate::wire::body::var::{
 use crate::wire::entry::var::{Sealed, VarOpKind};
 use crate::wire::msgpack::Msg;
 
-use super::options::REGION;
+use crate::sim::options::REGION;
 
 /// The variable paths used in a simulation; locks are taken on the last two.
 pub const PATHS: [&str; 6] = ["app/a", "app/b", "app", "web", "lock/x", "lock/y"];

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::wire::entry::var::VarOpKind;
 
-use super::ground::Ground;
-use super::history::{Answered, Asked, Outcome};
 use super::variables::{FIRST_LOCK, PATHS, PREFIXES, PathNumber, VarAnswered, VarAsked, VarWrite};
 use super::workload::Next;
+use crate::sim::context::Ground;
+use crate::sim::history::{Answered, Asked, Outcome};
 
 /// Writes and reads any variable.
 #[derive(Clone, Debug, Default)]
@@ -52,7 +52,7 @@ fn pick<T: Copy>(ground: &mut Ground, from: &[T], or: T) -> T {
 }
 
 /// Builds a write without conditions, with a nonce if its kind has items.
-pub(super) fn write(ground: &mut Ground, kind: VarOpKind, path: PathNumber) -> VarWrite {
+pub(in crate::sim) fn write(ground: &mut Ground, kind: VarOpKind, path: PathNumber) -> VarWrite {
     let has_items = !matches!(kind, VarOpKind::Delete | VarOpKind::DeleteCas | VarOpKind::LockRelease);
     VarWrite {
         kind,

@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use super::fault::Fault;
-use super::ground::Ground;
-use super::site::SiteNumber;
+use crate::sim::context::Ground;
+use crate::sim::host::site::SiteNumber;
 
 /// Number of entries that a resumed stream skips.
 const SKIPPED: u8 = 3;
@@ -13,7 +13,7 @@ const HEADER: usize = 12;
 
 /// Per-process state of the relay mutants.
 #[derive(Debug, Default)]
-pub(super) struct RelayHarm {
+pub(in crate::sim) struct RelayHarm {
     /// Number of event streams requested so far; the first ones come from clients and are not resumptions.
     streams: usize,
     /// Whether a connection to a server has ended and no mutant has acted on that yet.
@@ -22,7 +22,7 @@ pub(super) struct RelayHarm {
 
 impl RelayHarm {
     /// Mutates bytes that a relay sends to a server. Returns `None` if nothing changed.
-    pub(super) fn altered(&mut self, ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
+    pub(in crate::sim) fn altered(&mut self, ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut said = bytes.to_vec();
         match ground.options.fault? {
             Fault::SkipEntries => {
@@ -59,13 +59,13 @@ impl RelayHarm {
     }
 
     /// Notes that an outgoing connection has ended, which at a relay means that it lost a server.
-    pub(super) fn server_lost(&mut self, ground: &Ground, site: SiteNumber) {
+    pub(in crate::sim) fn server_lost(&mut self, ground: &Ground, site: SiteNumber) {
         self.moves = ground.options.is_relay(site);
     }
 
     /// Mutates bytes that a relay sends to a client: half of an event is followed by the same event from its start.
     /// Returns `None` if nothing changed.
-    pub(super) fn torn(&mut self, ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
+    pub(in crate::sim) fn torn(&mut self, ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
         if !self.moves || ground.options.fault != Some(Fault::TearMessage) {
             return None;
         }
@@ -83,7 +83,7 @@ impl RelayHarm {
     }
 
     /// Returns whether to drop bytes from a client. Only data frames on open streams are dropped.
-    pub(super) fn loses(&mut self, ground: &mut Ground, bytes: &[u8]) -> bool {
+    pub(in crate::sim) fn loses(&mut self, ground: &mut Ground, bytes: &[u8]) -> bool {
         let lost = self.moves
             && ground.options.fault == Some(Fault::LoseWhileMoving)
             && payloads(bytes).is_some_and(|payloads| !payloads.is_empty())

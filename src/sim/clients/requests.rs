@@ -15,11 +15,11 @@ use crate::wire::body::operator::{LeadershipTransferResponse, RaftPeerByIdReques
 use crate::wire::body::query::{GenericResponse, QueryOptions, WriteRequest};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result};
 
-use super::ground::FleetNode;
-use super::history::{Answered, Asked, NodeNumber, Seen};
-use super::options::REGION;
-use super::site::server_id;
 use super::{sessions, variables};
+use crate::sim::context::FleetNode;
+use crate::sim::history::{Answered, Asked, NodeNumber, Seen};
+use crate::sim::host::site::server_id;
+use crate::sim::options::REGION;
 
 /// The metadata key, or event message prefix, that carries a write's nonce.
 pub const NONCE: &str = "sim.nonce";

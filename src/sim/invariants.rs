@@ -9,8 +9,8 @@ use crate::consensus::engine::Engine;
 use crate::consensus::{Leadership, Notice};
 use crate::state::State;
 
-use super::ground::Ground;
-use super::site::SiteNumber;
+use super::context::Ground;
+use super::host::site::SiteNumber;
 
 /// The servers' states are compared at every index that is a multiple of this.
 const DIGEST_EVERY: u64 = 4;

@@ -6,28 +6,28 @@ use std::time::Duration;
 use crate::base::id::ConnId;
 use crate::server::io::{Input, Listener};
 
-use super::cluster_harm::says_just_heard;
-use super::fault::Fault;
-use super::ground::{Event, Ground, Inner, Net};
-use super::network::{Got, LinkId, Party, Side, Written};
 use super::process::Process;
+use crate::sim::context::{Event, Ground, Inner, Net};
+use crate::sim::mutants::cluster::says_just_heard;
+use crate::sim::mutants::fault::Fault;
+use crate::sim::network::{Got, LinkId, Party, Side, Written};
 
 /// Time limit for a lingering close to send its remaining bytes.
 const PARTING_WAIT: Duration = Duration::from_secs(5);
 
 /// One socket.
-pub(super) struct Socket {
-    pub(super) link: LinkId,
+pub(in crate::sim) struct Socket {
+    pub(in crate::sim) link: LinkId,
     /// The process's end of the link.
-    pub(super) side: Side,
+    pub(in crate::sim) side: Side,
     /// The bytes left to send in a lingering close.
     pub(super) parting: Option<VecDeque<u8>>,
     /// Number of bytes whose write a mutant has concealed from the server.
-    pub(super) untold: usize,
+    pub(in crate::sim) untold: usize,
 }
 
 impl Socket {
-    pub(super) fn new(link: LinkId, side: Side) -> Socket {
+    pub(in crate::sim) fn new(link: LinkId, side: Side) -> Socket {
         Socket { link, side, parting: None, untold: 0 }
     }
 }
@@ -116,7 +116,7 @@ impl Process {
         }
     }
 
-    pub(super) fn flush(&mut self, ground: &mut Ground) {
+    pub(in crate::sim) fn flush(&mut self, ground: &mut Ground) {
         self.flush_queued = false;
         for conn in std::mem::take(&mut self.dirty) {
             self.write(ground, conn);
@@ -172,7 +172,7 @@ impl Process {
         }
     }
 
-    pub(super) fn close(&mut self, ground: &mut Ground, conn: ConnId, linger: bool, abort: bool) {
+    pub(in crate::sim) fn close(&mut self, ground: &mut Ground, conn: ConnId, linger: bool, abort: bool) {
         ground.trace.step("close", &[conn.0, u64::from(linger), u64::from(abort)]);
         let tail = if linger && !abort { self.take_tail(ground, conn) } else { VecDeque::new() };
         if ground.fault(Fault::LeakSocket, 30) {

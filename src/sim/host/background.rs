@@ -13,12 +13,12 @@ use crate::state::snapshot;
 use crate::wire::raft::{KeyFile, SecretFile};
 
 use super::disk::snapshot_bytes;
-use super::fault::Fault;
-use super::ground::{Event, Ground, Inner};
-use super::network::{Fate, LinkId, Party, Side};
 use super::process::Process;
 use super::site::{address, site_of};
 use super::sockets::Socket;
+use crate::sim::context::{Event, Ground, Inner};
+use crate::sim::mutants::fault::Fault;
+use crate::sim::network::{Fate, LinkId, Party, Side};
 
 /// A background operation that completes after a delay.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub enum Errand {
 
 /// The dials and snapshot transfers in progress.
 #[derive(Debug, Default)]
-pub(super) struct Errands {
+pub(in crate::sim) struct Errands {
     /// Ticket and target host of each pending dial, by link.
     dials: BTreeMap<LinkId, (u64, usize)>,
     /// Outgoing snapshots by ticket: the chunks and the position of the next one.
@@ -181,7 +181,7 @@ impl Process {
     }
 
     /// Reports a successful dial to the server.
-    pub(super) fn connected(&mut self, ground: &mut Ground, link: LinkId) {
+    pub(in crate::sim) fn connected(&mut self, ground: &mut Ground, link: LinkId) {
         let Some((ticket, to)) = self.errands.dials.remove(&link) else { return };
         let conn = ConnId(self.ids.insert(()));
         self.sockets.insert(conn, Socket::new(link, Side::Client));

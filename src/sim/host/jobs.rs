@@ -11,8 +11,8 @@ use crate::server::calls::run::run_job;
 use crate::server::io::{Job, JobOutcome};
 use crate::state::State;
 
-use super::fault::Fault;
-use super::ground::{Event, Ground, Inner};
+use crate::sim::context::{Event, Ground, Inner};
+use crate::sim::mutants::fault::Fault;
 
 /// Number of past states kept for the mutant that reads old ones.
 const OLD_ROOTS: usize = 4;

@@ -8,20 +8,20 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::wire::first_byte::FirstByte;
 
-use super::ground::{Event, Ground};
-use super::history::{Asked, OperationId, Outcome};
-use super::network::{Fate, Got, LinkId, Party, Side, Written};
 use super::requests;
-use super::site::SiteNumber;
 use super::transport::{Heard, Transport};
 use super::workload::{Next, Role};
+use crate::sim::context::{Event, Ground};
+use crate::sim::history::{Asked, OperationId, Outcome};
+use crate::sim::host::site::SiteNumber;
+use crate::sim::network::{Fate, Got, LinkId, Party, Side, Written};
 
 /// Time a client waits for a reply, on top of the wait that the request asks for.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The call or event stream in progress on a lane.
 #[derive(Debug)]
-pub(super) enum Busy {
+pub(in crate::sim) enum Busy {
     Call { operation: OperationId, asked: Asked, stream: u32, seq: u64 },
     Events { subscription: usize, stream: u32, acked: bool },
 }
@@ -35,28 +35,28 @@ impl Busy {
 }
 
 #[derive(Debug)]
-pub(super) struct Lane {
+pub(in crate::sim) struct Lane {
     pub(super) role: Role,
-    pub(super) busy: Option<Busy>,
+    pub(in crate::sim) busy: Option<Busy>,
     /// An idle stream kept for the next call.
     stream: Option<u32>,
 }
 
-pub(super) struct Connection {
+pub(in crate::sim) struct Connection {
     link: LinkId,
     /// Serial number among this client's connections.
     number: u64,
-    pub(super) transport: Transport,
+    pub(in crate::sim) transport: Transport,
 }
 
 /// One client.
 pub struct Client {
-    pub(super) number: usize,
+    pub(in crate::sim) number: usize,
     /// The server that it calls, or called last.
-    pub(super) site: SiteNumber,
+    pub(in crate::sim) site: SiteNumber,
     kinds: Vec<FirstByte>,
-    pub(super) lanes: Vec<Lane>,
-    pub(super) connection: Option<Connection>,
+    pub(in crate::sim) lanes: Vec<Lane>,
+    pub(in crate::sim) connection: Option<Connection>,
     connections: u64,
     timer: Option<Instant>,
     seq: u64,
@@ -125,7 +125,7 @@ impl Client {
         ground.after(wait, Event::Lane(self.number, lane));
     }
 
-    pub(super) fn dial(&mut self, ground: &mut Ground) {
+    pub(in crate::sim) fn dial(&mut self, ground: &mut Ground) {
         if self.connection.is_some() {
             return;
         }

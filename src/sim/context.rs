@@ -10,18 +10,18 @@ use crate::base::time::{Instant, WallTime};
 use crate::consensus::{self, Notice, Proposal};
 use crate::server::io::JobOutcome;
 
+use super::clients::sessions::Holder;
 use super::database::{Database, Step};
-use super::errands::Errand;
-use super::fault::Fault;
 use super::history::History;
+use super::host::background::Errand;
+use super::host::site::{Site, SiteNumber};
+use super::invariants::Watch;
+use super::mutants::fault::Fault;
 use super::nemesis::ClusterNemesis;
 use super::network::{LinkId, Network, Side};
 use super::options::Options;
-use super::sessions::Holder;
-use super::site::{Site, SiteNumber};
+use super::oracle::Truth;
 use super::trace::Trace;
-use super::truth::Truth;
-use super::watch::Watch;
 
 /// Wall-clock time at the start of a simulation: 2026-01-01T00:00:00Z.
 const EPOCH_UNIX_NANOS: i64 = 1_767_225_600_000_000_000;

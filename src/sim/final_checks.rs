@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::base::metric::{Id, Value};
 use crate::state::session::Session;
 
-use super::process::Process;
-use super::site::SiteNumber;
+use super::host::process::Process;
+use super::host::site::SiteNumber;
 use super::world::World;
 
 /// Metrics that must be zero on an idle server.

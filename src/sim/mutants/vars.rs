@@ -14,12 +14,12 @@ use crate::wire::entry::Command;
 use crate::wire::entry::var::{LockName, VarOp, VarOpKind};
 
 use super::fault::Fault;
-use super::ground::Ground;
-use super::site::SiteNumber;
+use crate::sim::context::Ground;
+use crate::sim::host::site::SiteNumber;
 
 /// Per-process state of the variable and lock mutants.
 #[derive(Debug, Default)]
-pub(super) struct Harm {
+pub(in crate::sim) struct Harm {
     /// Transactions truncated to their first write, with their original length.
     halved: BTreeMap<CallId, usize>,
     /// Proposals that were replaced by no-ops and are reported as applied.
@@ -30,7 +30,7 @@ pub(super) struct Harm {
 
 impl Harm {
     /// Mutates proposals as they leave the server.
-    pub(super) fn proposals(
+    pub(in crate::sim) fn proposals(
         &mut self,
         ground: &mut Ground,
         site: SiteNumber,
@@ -118,7 +118,7 @@ impl Harm {
     }
 
     /// Pads the result of a truncated transaction to its original length.
-    pub(super) fn resolution(&mut self, id: CallId, resolution: &mut Resolution) {
+    pub(in crate::sim) fn resolution(&mut self, id: CallId, resolution: &mut Resolution) {
         if let Resolution::Applied { result: ApplyResult::Vars(outcomes), .. } = resolution
             && let Some(count) = self.halved.remove(&id)
             && outcomes.iter().all(|one| matches!(one, VarOutcome::Ok(_)))
@@ -141,7 +141,7 @@ fn lock_in_delay(ground: &mut Ground, site: SiteNumber, state: &State, op: &VarO
 }
 
 /// Mutates the set of keys that an applied entry touched.
-pub(super) fn touched(ground: &mut Ground, touched: &mut Touched) {
+pub(in crate::sim) fn touched(ground: &mut Ground, touched: &mut Touched) {
     if touched.vars.is_empty() {
         return;
     }

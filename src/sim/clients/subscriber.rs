@@ -7,10 +7,10 @@ use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamingAck};
 
 use super::client::{Busy, Client};
-use super::ground::Ground;
-use super::history::{Document, Subscription};
 use super::requests;
 use super::workload::Role;
+use crate::sim::context::Ground;
+use crate::sim::history::{Document, Subscription};
 
 impl Client {
     /// Opens an event stream.
@@ -98,8 +98,8 @@ fn document(at: Instant, json: &serde_json::Value) -> Option<Document> {
 }
 
 /// A hash of a JSON value, the same for equal values.
-pub(super) fn hash_of(value: Option<&serde_json::Value>) -> u64 {
-    let mut trace = super::trace::Trace::default();
+pub(in crate::sim) fn hash_of(value: Option<&serde_json::Value>) -> u64 {
+    let mut trace = crate::sim::trace::Trace::default();
     if let Some(value) = value {
         trace.bytes(value.to_string().as_bytes());
     }

@@ -1,0 +1,10 @@
+//! Simulated clients and their workloads.
+
+pub(crate) mod client;
+pub(crate) mod keepers;
+pub(crate) mod requests;
+pub(crate) mod sessions;
+pub(super) mod subscriber;
+pub(crate) mod transport;
+pub(crate) mod variables;
+pub(crate) mod workload;

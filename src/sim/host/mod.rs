@@ -1,0 +1,10 @@
+//! A simulated host: the server process with its threads, sockets and disk.
+
+pub(crate) mod background;
+pub(crate) mod disk;
+pub(crate) mod jobs;
+pub(crate) mod process;
+pub(crate) mod site;
+mod sockets;
+mod timeouts;
+pub(crate) mod writer;

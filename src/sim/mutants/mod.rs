@@ -1,0 +1,7 @@
+//! Mutants: deliberate faults in the simulated I/O, which prove that each checker can fail.
+
+pub(super) mod cluster;
+pub(crate) mod fault;
+pub(super) mod relay;
+pub(super) mod sessions;
+pub(super) mod vars;

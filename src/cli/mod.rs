@@ -6,28 +6,19 @@
 mod acl;
 pub mod args;
 pub mod completion;
-mod database;
 mod debug;
 mod doctor;
 mod follow;
-mod hold;
-mod keyring;
-mod lock;
 mod namespace;
 mod node;
 mod operator;
 mod private_file;
-mod recover;
 mod server;
 mod session;
-mod snapshot;
 mod status;
 mod tls;
 mod ui;
-mod under_lock;
 mod var;
-mod var_path;
-mod var_spec;
 mod web;
 
 use std::ffi::OsString;
@@ -52,8 +43,8 @@ pub(crate) use crate::console::{Context, Failure, output};
 pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &mut dyn Write) -> Exit {
     let line: Vec<OsString> = line.into_iter().collect();
     // `var lock` runs this program again, as its watchdog and as the wrapper of its command.
-    if let Some(rest) = under_lock::wanted(&line) {
-        return under_lock::become_one(rest, err);
+    if let Some(rest) = var::under_lock::wanted(&line) {
+        return var::under_lock::become_one(rest, err);
     }
     let (outcome, as_json) = match Cli::try_parse_from(&line) {
         Ok(cli) => {

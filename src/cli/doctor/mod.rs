@@ -6,7 +6,7 @@
 mod certificates;
 mod disk;
 mod finding;
-mod machine;
+mod host;
 mod peers;
 mod ports;
 mod settings;
@@ -121,8 +121,8 @@ const CHECKS: [(&str, Check); 9] = [
     ("database", check_database),
     ("ports", ports::check),
     ("certificates", certificates::check),
-    ("clock", |_| machine::check_clock()),
-    ("limits", |site| machine::check_limits(&site.config)),
+    ("clock", |_| host::check_clock()),
+    ("limits", |site| host::check_limits(&site.config)),
     ("peers", peers::check_peers),
     ("cluster", peers::check_cluster),
 ];

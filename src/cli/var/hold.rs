@@ -14,8 +14,9 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 
 use crate::base::time::{Instant, format_duration};
 use crate::cli::args::LockArgs;
-use crate::cli::under_lock::{self, Guard, HANDED_ON};
-use crate::cli::{Context, Exit, Failure, var_path};
+use crate::cli::var::path;
+use crate::cli::var::under_lock::{self, Guard, HANDED_ON};
+use crate::cli::{Context, Exit, Failure};
 use crate::client::lock::{AcquireError, AcquirePolicy, Claim, Grant, RENEWALS_A_TTL, RETRY, says_lost};
 use crate::client::{self, LockOptions, Scope, boot_now as now};
 use crate::console::log_line;
@@ -61,7 +62,7 @@ pub(crate) fn run(context: &Context, args: &LockArgs) -> Result<Exit, Failure> {
 }
 
 fn new_claim(context: &Context, args: &LockArgs) -> Result<Claim, Failure> {
-    let path = var_path::meant(context, &args.namespace, args.path.as_deref().unwrap_or_default());
+    let path = path::meant(context, &args.namespace, args.path.as_deref().unwrap_or_default());
     let scope =
         Scope { region: context.region.clone(), namespace: args.namespace.clone(), token: context.token.clone() };
     let owner = args.owner.clone().unwrap_or_else(default_owner);

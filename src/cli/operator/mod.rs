@@ -1,18 +1,19 @@
 //! `holdfast operator`: connections, health, raft. Snapshots and the key ring have files of their own.
 
+mod database;
+mod keyring;
+mod recover;
+mod snapshot;
+
 use std::io::Write;
 
 use serde_json::{Value, json};
 
 use crate::cli::args::{OperatorCommand, RaftCommand, RelayCommand, SecretCommand};
-use crate::cli::database;
 use crate::cli::debug;
-use crate::cli::keyring;
 use crate::cli::output;
-use crate::cli::recover;
 use crate::cli::server;
 use crate::cli::server::yes_no;
-use crate::cli::snapshot;
 use crate::cli::{Context, Exit, Failure};
 use crate::edge::storage::secret_file;
 use crate::wire::body::operator::{

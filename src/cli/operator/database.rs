@@ -5,8 +5,8 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::output;
-use super::{Context, Exit, Failure};
+use crate::cli::output;
+use crate::cli::{Context, Exit, Failure};
 use crate::config::{Config, Overrides, PostgresConfig};
 use crate::edge::workers::reload::ConfigSource;
 use crate::edge::{daemon, database};

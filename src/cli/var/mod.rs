@@ -1,4 +1,10 @@
-//! `holdfast var`: reads and writes variables. Locks are in [`super::lock`].
+//! `holdfast var`: reads and writes variables. Locks are in [`self::lock`].
+
+mod hold;
+mod lock;
+mod path;
+mod spec;
+pub(super) mod under_lock;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -9,11 +15,11 @@ use serde_json::{Value, json};
 use crate::api::http::read_ops;
 use crate::base::time::format_rfc3339;
 use crate::cli::args::{PutArgs, VarCommand};
+use crate::cli::namespace;
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
-use crate::cli::var_spec::Spec;
+use crate::cli::var::spec::Spec;
 use crate::cli::{Context, Exit, Failure, read_input, read_value};
-use crate::cli::{lock, namespace, var_path, var_spec};
 use crate::config::VARIABLE_BYTES_MAX as BYTES_MAX;
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::body::var::{
@@ -56,7 +62,7 @@ pub(crate) fn write(context: &Context, namespace: &str) -> WriteRequest {
 
 fn put(context: &Context, out: &mut dyn Write, args: &PutArgs) -> Result<Exit, Failure> {
     let Wanted { namespace, path, items, check_index } = wanted(args)?;
-    let path = var_path::meant(context, &namespace, &path);
+    let path = path::meant(context, &namespace, &path);
     let lock = lock_id(args, &namespace, &path)?.map(|id| VariableLock { id, ..VariableLock::default() });
     let var = Variable {
         namespace: namespace.clone(),
@@ -112,7 +118,7 @@ fn wanted(args: &PutArgs) -> Result<Wanted, Failure> {
     let mut spec = match &file {
         None => Spec::default(),
         Some(file) => {
-            var_spec::read(&read_input(file)?).map_err(|why| Failure::Usage(format!("{}: {why}", file.display())))?
+            spec::read(&read_input(file)?).map_err(|why| Failure::Usage(format!("{}: {why}", file.display())))?
         }
     };
     for (at, pair) in pairs.iter().enumerate() {
@@ -205,7 +211,7 @@ fn get(
     item: Option<&str>,
     file: Option<&Path>,
 ) -> Result<Exit, Failure> {
-    let path = &var_path::meant(context, namespace, path);
+    let path = &path::meant(context, namespace, path);
     let request = VariablesReadRequest { path: path.clone(), query: query(context, namespace) };
     let reply: VariablesReadResponse = context.client().call("Variables.Read", &request)?;
     let var = reply
@@ -328,7 +334,7 @@ fn purge(
     check_index: Option<u64>,
     path: &str,
 ) -> Result<Exit, Failure> {
-    let path = &var_path::meant(context, namespace, path);
+    let path = &path::meant(context, namespace, path);
     let var = Variable {
         namespace: namespace.to_owned(),
         path: path.clone(),

@@ -1,4 +1,4 @@
-//! What a world is like: everything follows from its seed, so that a seed alone replays it.
+//! The parameters of a simulation. All of them derive from the seed, so the seed alone reproduces a run.
 
 use std::time::Duration;
 
@@ -17,36 +17,36 @@ use super::host::site::{SiteNumber, address, replica_id, server_id};
 use super::mutants::fault::Fault;
 use super::scenarios::Drill;
 
-/// What a world is like.
+/// The parameters of a simulation.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// All chance.
+    /// The seed of all randomness.
     pub seed: u64,
-    /// How servers agree.
+    /// The consensus engine.
     pub engine: Engine,
     /// Times of the lease, where the engine has one.
     pub lease: Times,
-    /// A mistake of the edge.
+    /// The mutant to inject, if any.
     pub fault: Option<Fault>,
-    /// Keeps the last lines of what happened.
+    /// Whether to keep the last log lines for the report.
     pub keep_log: bool,
-    /// How long clients are busy.
+    /// Time for which clients start new operations.
     pub busy: Duration,
     /// Nodes of the fleet.
     pub nodes: usize,
-    /// More nodes, that are registered once and never heard again: a list of so many is run on a handler thread.
+    /// Additional nodes that register once and then stay silent. A list of this many runs on a handler thread.
     pub silent_nodes: usize,
     /// Clients beside the nodes.
     pub others: usize,
-    /// Servers that the world begins with.
+    /// Number of initial servers.
     pub servers: usize,
-    /// More machines, whose servers join later.
+    /// Number of additional hosts, whose servers join later.
     pub spares: usize,
-    /// Relays, behind which all clients are.
+    /// Number of relays. If there are any, all clients connect through a relay.
     pub relays: usize,
     /// The consensus thread does nothing else while it syncs.
     pub disk_blocks: bool,
-    /// How wrong the monotonic clocks of machines go at most, millionths.
+    /// Maximum drift of a host's monotonic clock, in parts per million.
     pub skew_ppm: i64,
     /// Bytes of a snapshot's chunk between servers.
     pub chunk_bytes: usize,
@@ -56,30 +56,30 @@ pub struct Options {
     pub keepers: usize,
     /// Clients that write in sessions.
     pub sessions: usize,
-    /// Of one way over a wire, about.
+    /// Approximate one-way latency of a link.
     pub latency: Duration,
-    /// What a sync takes, about.
+    /// Approximate duration of a sync.
     pub sync_time: Duration,
-    /// Between the threads of the server, at most.
+    /// Maximum delay of a message between the threads of a server.
     pub thread_delay: Duration,
-    /// Of a hundred wires, how many come to a bad end.
+    /// Percentage of client links that are reset or go silent.
     pub bad_wires: u64,
-    /// Things done to the server.
+    /// Number of random faults to inject.
     pub nemeses: u64,
-    /// One kind of trouble that comes beside them, again and again.
+    /// A scenario that repeats in addition to the random faults.
     pub drill: Option<Drill>,
     /// Entries between snapshots.
     pub snapshot_entries: u64,
     /// Bytes of a yamux window.
     pub window_bytes: u32,
-    /// Of a hundred jobs, how many find the queue of the handler threads full.
+    /// Percentage of jobs that find the handler queue full.
     pub pool_full: u64,
     /// Batches of proposals that may wait for the consensus thread.
     pub commands_max: usize,
 }
 
 impl Options {
-    /// The world of a seed.
+    /// Derives the options of a single-server simulation from a seed.
     pub fn from_seed(seed: u64) -> Options {
         let mut rng = Rng::from_seed(seed ^ 0x7369_6d00);
         let pick = |rng: &mut Rng, from: &[u64]| from[rng.below(from.len() as u64) as usize];
@@ -116,7 +116,7 @@ impl Options {
         }
     }
 
-    /// The world of a seed with several servers.
+    /// Derives the options of a cluster simulation from a seed.
     pub fn cluster(seed: u64) -> Options {
         let mut rng = Rng::from_seed(seed ^ 0x636c_7573_7465_7200);
         let pick = |rng: &mut Rng, from: &[u64]| from[rng.below(from.len() as u64) as usize];
@@ -156,12 +156,12 @@ impl Options {
         }
     }
 
-    /// The world of a seed whose clients are behind a relay.
+    /// Derives the options of a cluster whose clients connect through a relay.
     pub fn relayed(seed: u64) -> Options {
         Options { relays: 1, spares: 0, ..Options::cluster(seed) }
     }
 
-    /// The same with a mistake in it.
+    /// Derives the options of a cluster with a relay and a mutant.
     pub fn planted_behind_a_relay(seed: u64, fault: Fault) -> Options {
         let planted = Options { relays: 1, spares: 0, ..Options::planted(seed, fault) };
         match fault {
@@ -173,7 +173,7 @@ impl Options {
         }
     }
 
-    /// The world of a seed whose servers lead by a lease in a database.
+    /// Derives the options of a cluster that uses the database lease engine.
     pub fn with_database(seed: u64) -> Options {
         let mut rng = Rng::from_seed(seed ^ 0x6c65_6173_6500);
         let usual = Options::cluster(seed);
@@ -183,13 +183,13 @@ impl Options {
         Options { engine: Engine::Postgres, lease, servers: 2 + rng.below(2) as usize, spares: 0, drill, ..usual }
     }
 
-    /// The same with a mistake in it.
+    /// Derives the options of a cluster with the database lease engine and a mutant.
     pub fn planted_in_database(seed: u64, fault: Fault) -> Options {
         let usual = Options { fault: Some(fault), nemeses: 8, ..Options::with_database(seed) };
         let drill = |drill| Options { drill: Some(drill), nemeses: 4, keepers: 3, ..usual.clone() };
         match fault {
             Fault::OwnClock => drill(Drill::Calendars),
-            // Long enough to be overtaken in between: a dead leader's last entries are on their way.
+            // Slow enough for a takeover while a dead leader's last entries are still in flight.
             Fault::ShareKeyOnly => {
                 Options { sync_time: Duration::from_millis(200), nemeses: 0, ..drill(Drill::KillLeader) }
             }
@@ -203,22 +203,22 @@ impl Options {
         self.engine == Engine::Postgres
     }
 
-    /// All machines: servers, then those that join later, then relays.
+    /// Returns the number of hosts. They are numbered in this order: initial servers, spares, relays.
     pub fn machines(&self) -> usize {
         self.servers + self.spares + self.relays
     }
 
-    /// The name of the server or relay of a machine.
+    /// Returns the name of the server or relay on a host.
     pub fn name(&self, site: SiteNumber) -> String {
         format!("hf{}", site + 1)
     }
 
-    /// Whether a machine has a relay on it.
+    /// Returns whether a host runs a relay.
     pub fn is_relay(&self, site: SiteNumber) -> bool {
         site >= self.servers + self.spares
     }
 
-    /// The world of a seed with several servers and a mistake in it: much happens, so that the mistake shows soon.
+    /// Derives the options of a cluster with a mutant, with enough faults to expose it quickly.
     pub fn planted(seed: u64, fault: Fault) -> Options {
         let usual = Options::cluster(seed);
         let usual = Options { fault: Some(fault), nemeses: usual.nemeses.max(8), ..usual };
@@ -236,7 +236,7 @@ impl Options {
             }
             // Long enough for the power to go in between.
             Fault::AckBeforeSync => Options { sync_time: Duration::from_millis(50), ..drill(Drill::Blackout) },
-            // Of three, two are a majority whatever is counted.
+            // With three servers, any two are a majority, whichever follower is counted.
             Fault::SwapSender => Options { servers: 5, ..drill(Drill::Minority) },
             Fault::ChangeAtOnce => Options { servers: 5, ..drill(Drill::ChangeAlone) },
             Fault::VoteAtOnce => Options { servers: 3, ..drill(Drill::Restart) },
@@ -252,32 +252,32 @@ impl Options {
         }
     }
 
-    /// The world of a seed with one server and a mistake in it.
+    /// Derives the options of a single server with a mutant.
     pub fn planted_in_one(seed: u64, fault: Fault) -> Options {
         Options { fault: Some(fault), ..Options::from_seed(seed) }
     }
 
-    /// As raft names the server of a machine.
+    /// Returns the raft ID of a host's server.
     pub fn replica_id(&self, site: SiteNumber) -> ReplicaId {
         if self.servers == 1 && !self.has_database() { ReplicaId(1) } else { replica_id(site) }
     }
 
-    /// When clients stop to begin new things.
+    /// Returns the time at which clients stop starting new operations.
     pub fn quiet_at(&self) -> Instant {
         Instant::ZERO + self.busy
     }
 
-    /// A world that does more than this has run away.
+    /// Returns the number of steps beyond which a run is considered a runaway.
     pub fn max_steps(&self) -> u64 {
         if self.servers == 1 { 3_000_000 } else { 30_000_000 }
     }
 
-    /// Yamux, of both sides.
+    /// Returns the yamux limits of both clients and servers.
     pub fn mux(&self) -> MuxLimits {
         MuxLimits { window_bytes: self.window_bytes, ..MuxLimits::default() }
     }
 
-    /// Of the replica.
+    /// Returns the limits of a replica.
     pub fn replica(&self) -> consensus::Limits {
         let alone = self.servers == 1;
         consensus::Limits {
@@ -293,13 +293,15 @@ impl Options {
         }
     }
 
-    /// What an operator gives all servers, where some join later: those that are founded alone make their own secret.
+    /// Returns the cluster secret that an operator gives all servers if some join later or they share a database.
+    /// Otherwise the servers generate their own at bootstrap.
     pub fn belonging(&self) -> Belonging {
         let given = if self.spares > 0 || self.has_database() { vec![5; 32] } else { Vec::new() };
         Belonging { given: KeyFile(given), ..Belonging::default() }
     }
 
-    /// Of the server of a machine. `life` numbers its processes, `cluster` is what the last one kept.
+    /// Returns the settings of a host's server. `life` is the number of the process, and `cluster` is the file that the
+    /// previous one stored.
     pub fn settings(&self, site: SiteNumber, life: usize, cluster: ClusterFile) -> Settings {
         let founders = (0..self.servers).filter(|other| *other != site).map(address);
         let (join, relay) = match self.is_relay(site) {
@@ -307,7 +309,7 @@ impl Options {
             false if self.has_database() => (Vec::new(), None),
             false => (founders.collect(), None),
         };
-        // Who shares a database is of one cluster, whoever comes first.
+        // Servers that share a database belong to one cluster, whichever starts first.
         let (bootstrap_expect, cluster) = match self.has_database() {
             true => (1, ClusterFile { cluster_id: "shared".to_owned(), ..cluster }),
             false => (self.servers as u64, cluster),
@@ -343,7 +345,7 @@ impl Options {
     }
 }
 
-/// What all relays have.
+/// The settings common to all relays.
 const RELAY: Relay = Relay {
     servers: Vec::new(),
     token: Token(String::new()),
@@ -353,15 +355,15 @@ const RELAY: Relay = Relay {
     replay_bytes: 1024 * 1024,
 };
 
-/// The region of the world.
+/// The region of all simulated servers.
 pub const REGION: &str = "global";
-/// Without a word for so long, a leader is elected anew.
+/// Time without contact with the leader after which an election starts.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a request waits for a leader.
+/// Time for which a request waits for a leader.
 pub const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least TTL of a heartbeat.
 pub const MIN_TTL: Duration = Duration::from_secs(10);
-/// Added to it before a node is down.
+/// Grace period added to the TTL before a node is marked down.
 pub const GRACE: Duration = Duration::from_secs(5);
-/// What nodes get from a process that has just begun to lead.
+/// The TTL that a new leader gives all nodes.
 pub const FAILOVER_TTL: Duration = Duration::from_secs(30);

@@ -9,7 +9,7 @@ use crate::wire::body::operator::AgentSelfResponse;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::NO_LEADER;
 
-use super::answer::{Answer, Failure, PERMISSION_DENIED, arguments, body, coded};
+use super::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, body, coded};
 use super::auth::access::access;
 use super::node::to_node::{NO_PATH, agent_node, call, may_ask_about, unknown_alloc};
 use super::outcome::{Effect, MonitorOptions, Outcome, Reply, StreamOutcome};
@@ -30,8 +30,8 @@ pub(super) fn monitor(request: &Request<'_>, state: &State, ctx: &Ctx) -> Stream
     if !args.node_id.is_empty() {
         return match agent_node(&args.node_id, state) {
             Ok(node) => StreamOutcome::ToNode(call(node, request, format!("RPC Error:: 404,{NO_PATH}"))),
-            Err(Failure::Text(text)) => StreamOutcome::Refuse(stream_error(request.method, &text)),
-            Err(Failure::Arguments(error)) => no(500, &error.to_string()),
+            Err(HandlerError::Text(text)) => StreamOutcome::Refuse(stream_error(request.method, &text)),
+            Err(HandlerError::Arguments(error)) => no(500, &error.to_string()),
         };
     }
     if args.query.region.is_empty() {
@@ -52,7 +52,7 @@ pub(super) fn monitor(request: &Request<'_>, state: &State, ctx: &Ctx) -> Stream
 }
 
 /// Whether the caller of an open monitor stream is still authorized.
-pub(super) fn still_listens(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
+pub(super) fn monitor_still_allowed(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
     arguments::<MonitorRequest>(request).is_ok_and(|args| may_listen(&args, request, state, ctx).is_ok())
 }
 
@@ -65,7 +65,7 @@ fn may_listen(args: &MonitorRequest, request: &Request<'_>, state: &State, ctx: 
 }
 
 /// Holdfast.AgentSelf: the effective configuration, without secrets, and statistics.
-pub(super) fn agent_self(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn agent_self(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.agent_read())?;
@@ -76,39 +76,39 @@ pub(super) fn agent_self(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ans
 }
 
 /// Holdfast.Join: servers join by their configuration.
-pub(super) fn join(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn join(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     may_change(request, state, ctx)?;
     let error = "servers join by their configuration: cluster.join".to_owned();
     Ok(body(&JoinResponse { error, ..JoinResponse::default() }))
 }
 
 /// Holdfast.ForceLeave: there is no gossip that could remember a server that left.
-pub(super) fn force_leave(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn force_leave(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     may_change(request, state, ctx)?;
     Ok(Outcome::Reply(Reply::default()))
 }
 
 /// Requires `agent:write`.
-fn may_change(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Failure> {
+fn may_change(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.agent_write())
 }
 
 /// Holdfast.Reload: as SIGHUP does.
-pub(super) fn reload(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn reload(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     may_change(request, state, ctx)?;
     Ok(Outcome::Reply(Reply { effects: vec![Effect::Reload], ..Reply::default() }))
 }
 
 /// Holdfast.Drain: as SIGTERM does.
-pub(super) fn drain(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn drain(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     may_change(request, state, ctx)?;
     Ok(Outcome::Reply(Reply { effects: vec![Effect::Drain], ..Reply::default() }))
 }
 
 /// Holdfast.Relay and Holdfast.RelayMove, which a relay answers itself.
-pub(super) fn no_relay(request: &Request<'_>, _: &State, _: &Ctx) -> Answer {
+pub(super) fn no_relay(request: &Request<'_>, _: &State, _: &Ctx) -> HandlerResult {
     arguments::<GenericRequest>(request)?;
     Err(coded(400, format_args!("this is a server and no relay")))
 }

@@ -18,40 +18,40 @@ pub(super) const PERMISSION_DENIED: &str = "Permission denied";
 
 /// A handler's error.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Failure {
+pub(super) enum HandlerError {
     /// The method's own error; the stream stays usable.
     Text(String),
     /// The arguments could not be read; the stream is closed after the answer.
     Arguments(DecodeError),
 }
 
-impl From<DecodeError> for Failure {
-    fn from(error: DecodeError) -> Failure {
-        Failure::Arguments(error)
+impl From<DecodeError> for HandlerError {
+    fn from(error: DecodeError) -> HandlerError {
+        HandlerError::Arguments(error)
     }
 }
 
-impl From<String> for Failure {
-    fn from(text: String) -> Failure {
-        Failure::Text(text)
+impl From<String> for HandlerError {
+    fn from(text: String) -> HandlerError {
+        HandlerError::Text(text)
     }
 }
 
-impl From<&str> for Failure {
-    fn from(text: &str) -> Failure {
-        Failure::Text(text.to_owned())
+impl From<&str> for HandlerError {
+    fn from(text: &str) -> HandlerError {
+        HandlerError::Text(text.to_owned())
     }
 }
 
 /// A handler's result.
-pub(super) type Answer = Result<Outcome, Failure>;
+pub(super) type HandlerResult = Result<Outcome, HandlerError>;
 
 /// Converts a handler's result to an outcome; an error becomes an error reply.
-pub(super) fn settle(answer: Answer) -> Outcome {
+pub(super) fn into_outcome(answer: HandlerResult) -> Outcome {
     let result = match answer {
         Ok(outcome) => return outcome,
-        Err(Failure::Text(text)) => ReplyResult::Error(text),
-        Err(Failure::Arguments(error)) => ReplyResult::BadArguments(error.to_string()),
+        Err(HandlerError::Text(text)) => ReplyResult::Error(text),
+        Err(HandlerError::Arguments(error)) => ReplyResult::BadArguments(error.to_string()),
     };
     Outcome::Reply(Reply { result, effects: Vec::new() })
 }
@@ -62,8 +62,8 @@ pub(super) fn arguments<T: Msg>(request: &Request<'_>) -> Result<T, DecodeError>
 }
 
 /// An error with an HTTP status in its text, as `structs.NewErrRPCCoded` of Nomad writes it.
-pub(super) fn coded(code: u16, text: impl fmt::Display) -> Failure {
-    Failure::Text(format!("RPC Error:: {code},{text}"))
+pub(super) fn coded(code: u16, text: impl fmt::Display) -> HandlerError {
+    HandlerError::Text(format!("RPC Error:: {code},{text}"))
 }
 
 /// An answer with a body.
@@ -99,8 +99,8 @@ pub(super) fn blocking(
     query: &QueryOptions,
     index: Index,
     keys: impl FnOnce() -> Vec<WatchKey>,
-    answer: impl FnOnce(QueryMeta) -> Answer,
-) -> Answer {
+    answer: impl FnOnce(QueryMeta) -> HandlerResult,
+) -> HandlerResult {
     let index = index.0.max(1);
     if query.min_query_index >= index && !request.last_run {
         let wait = Duration::from_nanos(u64::try_from(query.max_query_time).unwrap_or(0));

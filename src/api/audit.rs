@@ -6,7 +6,7 @@
 use crate::state::State;
 use crate::wire::msgpack::{Decoder, Kind, Result};
 
-use super::auth::identity::{Checked, Identity};
+use super::auth::identity::{Identity, Verification};
 use super::auth::node::is_of_nodes;
 use super::{Caller, Ctx, methods};
 
@@ -214,7 +214,7 @@ fn who(method: &str, token: &str, state: &State, ctx: &Ctx, caller: &Caller) -> 
             return (String::new(), Some(node.id.to_string()));
         }
         if let Some(identity) = Identity::parse(token)
-            && identity.check(state, ctx.signer.as_deref(), ctx.wall) == Checked::Valid
+            && identity.check(state, ctx.signer.as_deref(), ctx.wall) == Verification::Valid
         {
             return (String::new(), Some(identity.node_id().to_owned()));
         }

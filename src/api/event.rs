@@ -7,8 +7,8 @@ use crate::state::events::{TOPIC_NODE, TOPIC_VARIABLE};
 use crate::wire::body::event::EventStreamRequest;
 
 use super::answer::{PERMISSION_DENIED, arguments};
-use super::auth::access::{Access, NotKnown, identify};
-use super::outcome::{EventFilter, StreamOutcome, VariableRights};
+use super::auth::access::{AuthError, Authorization, identify};
+use super::outcome::{EventFilter, StreamOutcome, VariablePermissions};
 use super::stream_error::refuse;
 use super::{Ctx, Request};
 
@@ -39,7 +39,7 @@ pub(super) fn stream(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamO
         auth_token: args.query.auth_token,
         variables: None,
     };
-    let found = identify(&filter.auth_token, state, ctx).ok().and_then(|access| rights(&filter, &access));
+    let found = identify(&filter.auth_token, state, ctx).ok().and_then(|access| authorize(&filter, &access));
     let Some(variables) = found else { return refuse(request.method, 403, PERMISSION_DENIED) };
     filter.variables = variables;
     StreamOutcome::Events(filter)
@@ -47,7 +47,7 @@ pub(super) fn stream(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamO
 
 /// Authorizes a subscription. Returns `None` if the caller may not read one of its topics. The inner value restricts
 /// the variables that the caller sees, and is `None` if no restriction is needed.
-fn rights(filter: &EventFilter, access: &Access) -> Option<Option<VariableRights>> {
+fn authorize(filter: &EventFilter, access: &Authorization) -> Option<Option<VariablePermissions>> {
     let acl = &access.acl;
     if acl.management {
         return Some(None);
@@ -67,7 +67,7 @@ fn rights(filter: &EventFilter, access: &Access) -> Option<Option<VariableRights
         return None;
     }
     let of_variables = filter.topics.iter().any(|(topic, _)| topic == TOPIC_VARIABLE);
-    Some(of_variables.then(|| VariableRights::of(access.acl.clone())))
+    Some(of_variables.then(|| VariablePermissions::of(access.acl.clone())))
 }
 
 /// Authorizes an open subscription again. Called when tokens, policies or roles change, and when its token may have
@@ -77,8 +77,8 @@ fn rights(filter: &EventFilter, access: &Access) -> Option<Option<VariableRights
 /// The text that the stream ends with.
 pub fn still_allowed(filter: &EventFilter, state: &State, ctx: &Ctx) -> Result<(), String> {
     match identify(&filter.auth_token, state, ctx) {
-        Ok(access) if rights(filter, &access).is_some_and(|now| now == filter.variables) => Ok(()),
-        Err(why @ NotKnown::Expired) => Err(why.reason().to_owned()),
+        Ok(access) if authorize(filter, &access).is_some_and(|now| now == filter.variables) => Ok(()),
+        Err(why @ AuthError::Expired) => Err(why.reason().to_owned()),
         _ => Err(RESUBSCRIBE.to_owned()),
     }
 }

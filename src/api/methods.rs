@@ -7,7 +7,7 @@
 use super::Access::{AnyServer, Read, Write};
 use super::Weight::{Heavy, Light};
 use super::acl::{self, one_time, token_write};
-use super::answer::settle;
+use super::answer::into_outcome;
 use super::audit::Field::{MapKeys, Name};
 use super::audit::{Audit, COMMON, NAMESPACED, SESSION};
 use super::node::{self, heartbeat, registration, to_node};
@@ -58,7 +58,7 @@ macro_rules! methods {
             access: protocol::find($name).expect(concat!($name, " has no row in src/wire/methods.rs")).access,
             weight: $weight,
             heartbeat: Row { $($flag: true,)* ..Row::new($name, "", "", COMMON) }.heartbeat,
-            run: |request, state, ctx| settle($run(request, state, ctx)),
+            run: |request, state, ctx| into_outcome($run(request, state, ctx)),
         },)*];
 
         /// The rows of [`METHODS`], in the same order.
@@ -225,7 +225,7 @@ macro_rules! streaming_methods {
 }
 
 streaming_methods! {
-    "Agent.Monitor" AnyServer => agent::monitor, agent::still_listens, "agent:read", COMMON;
+    "Agent.Monitor" AnyServer => agent::monitor, agent::monitor_still_allowed, "agent:read", COMMON;
     "Allocations.Exec" AnyServer => agent::about_alloc, never_open, "namespace" (nomad "namespace:alloc-exec"), COMMON;
     // An open subscription is authorized by `event::still_allowed` instead.
     "Event.Stream" AnyServer => event::stream, |_, _, _| true, "node:read and others", COMMON;

@@ -22,7 +22,7 @@ pub(crate) mod quotas;
 pub(crate) mod replay;
 mod search;
 pub mod session;
-mod stream_error;
+pub(crate) mod stream_error;
 mod stubs;
 #[cfg(test)]
 mod tests;
@@ -45,9 +45,9 @@ use crate::state::{ApplyResult, State};
 use crate::wire::body::operator::ConnectionsResponse;
 use crate::wire::body::query::{GenericResponse, WriteMeta};
 use crate::wire::body::session::{SessionKey, WriteStamp};
-use crate::wire::raft::DiskRoom;
+use crate::wire::raft::DiskStatus;
 
-use self::answer::{body, settle};
+use self::answer::{body, into_outcome};
 use self::outcome::{Finish, Outcome, Reply, Resolved};
 
 #[doc(hidden)]
@@ -162,12 +162,12 @@ pub fn run_streaming(
 pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) -> Outcome {
     let index = resolved.index;
     if let ApplyResult::Refused(text) = &resolved.result {
-        return settle(Err(match finish {
+        return into_outcome(Err(match finish {
             Finish::NamespaceDelete => namespace::refused(text, ctx).into(),
             _ => text.as_str().into(),
         }));
     }
-    settle(match finish {
+    into_outcome(match finish {
         Finish::Nothing => Ok(Outcome::Reply(Reply::default())),
         Finish::NodeRegister { node_id, direct, sign } => {
             node::registration::finish(node_id, *direct, *sign, index, state, ctx)
@@ -271,7 +271,7 @@ pub struct ServerEntry {
     /// Time of the last change in the server's health, as seen by the leader.
     pub stable_since: Option<WallTime>,
     /// Free space on the server's disk, as last reported; `None` if unknown.
-    pub disk: Option<DiskRoom>,
+    pub disk: Option<DiskStatus>,
     /// Set if the server accepts more than the others and so must not lead: a sentence that names it and says how.
     pub lax: Option<String>,
 }
@@ -284,7 +284,7 @@ impl ServerEntry {
 
     /// Returns the reason why this server refuses writes and must not lead, if any, as a sentence that names it.
     pub fn refuses_writes(&self) -> Option<String> {
-        let DiskRoom { free_bytes, floor_bytes, .. } = self.disk.filter(|disk| disk.is_short)?;
+        let DiskStatus { free_bytes, floor_bytes, .. } = self.disk.filter(|disk| disk.is_short)?;
         let name = &self.name;
         Some(format!("{name} refuses writes: its disk has {free_bytes} bytes free and needs {floor_bytes}"))
     }
@@ -295,13 +295,13 @@ impl ServerEntry {
 #[derive(Clone, Debug)]
 pub struct Ctx {
     /// Facts that are fixed while the server runs.
-    pub server: Arc<ServerFacts>,
+    pub server: Arc<ServerInfo>,
     /// The leader's `ip:port`; empty if unknown.
     pub leader_rpc_addr: Arc<str>,
     /// Whether this server leads and is ready for consistent reads.
     pub is_leader: bool,
     /// Raft's last term, index and applied index, for Status.RaftStats.
-    pub raft: RaftFacts,
+    pub raft: RaftStatus,
     /// All servers of this region, this one included.
     pub servers: Arc<[ServerEntry]>,
     /// Time since the leader was heard; zero on the leader, [`Duration::MAX`] when never.
@@ -326,7 +326,7 @@ pub struct Ctx {
     /// The previous signing key.
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
-    pub sealer: Option<Arc<var::encryption::Sealer>>,
+    pub sealer: Option<Arc<var::encryption::VariableCipher>>,
     /// The number in `acl-bootstrap-reset` of the data folder, when that file is there.
     pub acl_bootstrap_reset: Option<u64>,
     /// Number of callers waiting for the requested variable's lock. The server sets it for Holdfast.LockRead.
@@ -345,12 +345,12 @@ pub struct Ctx {
 
 impl Ctx {
     /// The context of a server that knows no leader, no other server and no key.
-    pub fn new(server: ServerFacts, wall: WallTime) -> Ctx {
+    pub fn new(server: ServerInfo, wall: WallTime) -> Ctx {
         Ctx {
             server: Arc::new(server),
             leader_rpc_addr: "".into(),
             is_leader: false,
-            raft: RaftFacts::default(),
+            raft: RaftStatus::default(),
             servers: Arc::new([]),
             last_contact: Duration::MAX,
             known_leader: false,
@@ -375,7 +375,7 @@ impl Ctx {
 
 /// The status of the local raft replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RaftFacts {
+pub struct RaftStatus {
     /// The last term.
     pub last_term: u64,
     /// The last index in the log.
@@ -394,7 +394,7 @@ pub struct RaftFacts {
 
 /// Facts that are fixed while a server runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServerFacts {
+pub struct ServerInfo {
     /// Name without the region.
     pub name: String,
     /// A UUID.
@@ -420,7 +420,7 @@ pub struct ServerFacts {
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
     /// Quotas per namespace and per client address.
-    pub shares: quotas::Shares,
+    pub shares: quotas::Quotas,
     /// Key material for the secrets that this server generates.
     pub entropy: auth::secrets::Entropy,
     /// The effective configuration as JSON, without secrets; for Holdfast.AgentSelf.

@@ -13,8 +13,8 @@ use crate::wire::body::query::GenericRequest;
 use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
-use super::acl::policies::{description_fault, is_name};
-use super::answer::{Answer, arguments, blocking, body};
+use super::acl::policies::{description_error, is_name};
+use super::answer::{HandlerResult, arguments, blocking, body};
 use super::auth::access::access;
 use super::list::page;
 use super::outcome::{Finish, Outcome};
@@ -28,7 +28,7 @@ const DEFAULT: &str = "default";
 const HAS_VARIABLES: &str = "has variables associated with it";
 
 /// Namespace.ListNamespaces: those that the caller may see.
-pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     let filter = page::filter(&args.query)?;
@@ -56,7 +56,7 @@ pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
 }
 
 /// Namespace.GetNamespace.
-pub(super) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NamespaceSpecificRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.sees_namespace(&args.name))?;
@@ -76,7 +76,7 @@ pub(super) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
 }
 
 /// Namespace.GetNamespaces.
-pub(super) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NamespaceSetRequest = arguments(request)?;
     access(&args.query.auth_token, request, state, ctx)?.require_management()?;
     blocking(
@@ -94,7 +94,7 @@ pub(super) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer
 }
 
 /// Namespace.UpsertNamespaces.
-pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NamespaceUpsertRequest = arguments(request)?;
     access(&args.write.auth_token, request, state, ctx)?.require_management()?;
     if args.namespaces.is_empty() {
@@ -106,7 +106,7 @@ pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
         if !is_name(name) {
             faults.push(format!("invalid name {shown:?}. Must match regex ^[a-zA-Z0-9-]{{1,128}}$"));
         }
-        faults.extend(description_fault(description));
+        faults.extend(description_error(description));
         if !faults.is_empty() {
             return Err(format!("Invalid namespace {shown:?}: {}", errors(&faults)).into());
         }
@@ -116,7 +116,7 @@ pub(super) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
 }
 
 /// Namespace.DeleteNamespaces: all or none. One that does not exist uses up an entry, as in Nomad.
-pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NamespaceDeleteRequest = arguments(request)?;
     access(&args.write.auth_token, request, state, ctx)?.require_management()?;
     if args.namespaces.is_empty() {

@@ -15,6 +15,9 @@ use crate::wire::entry::var::VarOpKind;
 
 use super::ProvenNode;
 
+#[doc(hidden)]
+pub use crate::api::compat::outcome::*;
+
 /// The action that a handler asks the server to take for its request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
@@ -184,7 +187,7 @@ pub enum Finish {
         /// The variable's path.
         path: Arc<str>,
         /// The lock ID that the caller presented.
-        lock_id: Hidden,
+        lock_id: Redacted,
     },
     /// Holdfast.VariablesTxn.
     VarTxn(Box<[VarFinish]>),
@@ -230,9 +233,9 @@ pub enum Finish {
 
 /// A secret that `Debug` does not print.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Hidden(pub String);
+pub struct Redacted(pub String);
 
-impl fmt::Debug for Hidden {
+impl fmt::Debug for Redacted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Hidden")
     }
@@ -323,7 +326,7 @@ pub struct EventFilter {
     /// The token that authorized the subscription. It is checked again when tokens or policies change.
     pub auth_token: String,
     /// Limits events to the variables that the subscriber may list; `None` for no limit.
-    pub variables: Option<VariableRights>,
+    pub variables: Option<VariablePermissions>,
 }
 
 impl fmt::Debug for EventFilter {
@@ -335,11 +338,11 @@ impl fmt::Debug for EventFilter {
 
 /// A subscriber's permissions on variables at the time of subscribing.
 #[derive(Clone)]
-pub struct VariableRights(Acl);
+pub struct VariablePermissions(Acl);
 
-impl VariableRights {
-    pub(super) fn of(acl: Acl) -> VariableRights {
-        VariableRights(acl)
+impl VariablePermissions {
+    pub(super) fn of(acl: Acl) -> VariablePermissions {
+        VariablePermissions(acl)
     }
 
     pub(super) fn may_list(&self, namespace: &str, path: &str) -> bool {
@@ -347,16 +350,16 @@ impl VariableRights {
     }
 }
 
-impl PartialEq for VariableRights {
+impl PartialEq for VariablePermissions {
     /// Compares the policies and their rules.
-    fn eq(&self, other: &VariableRights) -> bool {
+    fn eq(&self, other: &VariablePermissions) -> bool {
         self.0.management == other.0.management && self.0.policies == other.0.policies
     }
 }
 
-impl Eq for VariableRights {}
+impl Eq for VariablePermissions {}
 
-impl fmt::Debug for VariableRights {
+impl fmt::Debug for VariablePermissions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "VariableRights({} policies)", self.0.policies.len())
     }
@@ -369,7 +372,7 @@ impl EventFilter {
         if !namespace.is_empty() && self.namespace != "*" && self.namespace != namespace {
             return false;
         }
-        let hidden = |rights: &VariableRights| !rights.may_list(namespace, &event.key);
+        let hidden = |rights: &VariablePermissions| !rights.may_list(namespace, &event.key);
         if event.topic == TOPIC_VARIABLE && self.variables.as_ref().is_some_and(hidden) {
             return false;
         }

@@ -3,14 +3,14 @@
 use smallvec::SmallVec;
 
 use crate::state::State;
-use crate::state::var::usage::Used;
+use crate::state::var::usage::VarUsage;
 use crate::wire::entry::var::{VarOp, VarOpKind};
 
-use super::answer::{Failure, coded};
+use super::answer::{HandlerError, coded};
 
 /// The quotas; 0 means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Shares {
+pub struct Quotas {
     /// Maximum number of variables in a namespace.
     pub variables: u64,
     /// Maximum stored size of a namespace's variable paths and items, in bytes.
@@ -19,9 +19,9 @@ pub struct Shares {
     pub new_nodes: u64,
 }
 
-impl Shares {
+impl Quotas {
     /// Returns the fraction of its quota that a namespace uses; 1 means all of it.
-    pub fn taken(&self, used: Used) -> f64 {
+    pub fn taken(&self, used: VarUsage) -> f64 {
         let part = |used: u64, most: u64| if most == 0 { 0.0 } else { used as f64 / most as f64 };
         part(used.variables, self.variables).max(part(used.bytes, self.variable_bytes))
     }
@@ -30,7 +30,7 @@ impl Shares {
     ///
     /// # Errors
     /// A message that names the namespace and the limit.
-    pub(super) fn check(&self, ops: &[VarOp], state: &State) -> Result<(), Failure> {
+    pub(super) fn check(&self, ops: &[VarOp], state: &State) -> Result<(), HandlerError> {
         // A write that fits on top of the current usage need not look up the variable that it replaces.
         if let [op] = ops {
             let mut at_most = state.used_by(&op.namespace);
@@ -39,19 +39,19 @@ impl Shares {
                 return Ok(());
             }
         }
-        let mut namespaces: SmallVec<[(&str, Used, Used); 1]> = SmallVec::new();
+        let mut namespaces: SmallVec<[(&str, VarUsage, VarUsage); 1]> = SmallVec::new();
         for op in ops {
             let stored = state.var(&op.namespace, &op.path);
             let known = namespaces.iter().position(|(namespace, ..)| *namespace == &*op.namespace);
             let place = known.unwrap_or(namespaces.len());
             if known.is_none() {
-                namespaces.push((&op.namespace, Used::default(), Used::default()));
+                namespaces.push((&op.namespace, VarUsage::default(), VarUsage::default()));
             }
             let Some((_, less, more)) = namespaces.get_mut(place) else { continue };
-            let old = stored.map(|var| Used::of(var)).unwrap_or_default();
+            let old = stored.map(|var| VarUsage::of(var)).unwrap_or_default();
             *less += old;
             *more += match op.kind {
-                VarOpKind::Delete | VarOpKind::DeleteCas => Used::default(),
+                VarOpKind::Delete | VarOpKind::DeleteCas => VarUsage::default(),
                 VarOpKind::LockRelease => old,
                 VarOpKind::LockAcquire if op.keep_items && stored.is_some() => old,
                 VarOpKind::Set | VarOpKind::Cas | VarOpKind::LockAcquire => written_by(op),
@@ -77,7 +77,7 @@ impl Shares {
 }
 
 /// Returns the usage of the variable that a write stores.
-fn written_by(op: &VarOp) -> Used {
+fn written_by(op: &VarOp) -> VarUsage {
     let items = op.sealed.as_ref().map_or(0, |sealed| sealed.bytes.0.len());
-    Used { variables: 1, bytes: (op.path.len() + items) as u64 }
+    VarUsage { variables: 1, bytes: (op.path.len() + items) as u64 }
 }

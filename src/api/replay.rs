@@ -7,14 +7,14 @@
 use std::sync::Arc;
 
 use crate::state::State;
-use crate::state::session::Place;
-use crate::state::session::results::Answered;
+use crate::state::session::SequenceStatus;
+use crate::state::session::results::StoredResult;
 use crate::wire::body::session::WriteStamp;
 use crate::wire::class::OUTCOME_UNKNOWN;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
-use super::answer::settle;
-use super::outcome::{Finish, Hidden, Outcome, Resolved};
+use super::answer::into_outcome;
+use super::outcome::{Finish, Outcome, Redacted, Resolved};
 use super::session::owned;
 use super::{Ctx, Method, Request, finish};
 
@@ -143,7 +143,7 @@ fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
         Kind::WriteMeta => Finish::WriteMeta,
         Kind::LockRenew => {
             let (namespace, path) = (Msg::decode(d)?, Msg::decode(d)?);
-            Finish::LockRenew { namespace, path, lock_id: Hidden(Msg::decode(d)?) }
+            Finish::LockRenew { namespace, path, lock_id: Redacted(Msg::decode(d)?) }
         }
         Kind::AclTokens => Finish::AclTokens(Msg::decode(d)?),
         Kind::AclRoles => Finish::AclRoles(Msg::decode(d)?),
@@ -161,12 +161,12 @@ fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
 ///
 /// # Errors
 /// The session has expired, or does not belong to the caller.
-pub fn place(stamp: &WriteStamp, state: &State) -> Result<Place, &'static str> {
+pub fn place(stamp: &WriteStamp, state: &State) -> Result<SequenceStatus, &'static str> {
     owned(stamp.id, &stamp.key, state).map(|session| session.place(stamp.sequence, None))
 }
 
 /// Rebuilds the reply that an already applied write received, or would have received.
-pub fn repeat(method: &Method, request: &Request<'_>, answered: &Answered, state: &State, ctx: &Ctx) -> Outcome {
+pub fn repeat(method: &Method, request: &Request<'_>, answered: &StoredResult, state: &State, ctx: &Ctx) -> Outcome {
     let resolved = Resolved { index: answered.index, result: answered.result.clone() };
     match read(&answered.finish) {
         Ok(Some(kept)) => finish(&kept, &resolved, state, ctx),
@@ -180,8 +180,8 @@ pub fn repeat(method: &Method, request: &Request<'_>, answered: &Answered, state
 }
 
 /// Returns the error for a write that was applied but whose reply cannot be rebuilt.
-fn lost(answered: &Answered) -> Outcome {
-    settle(Err(format!("{OUTCOME_UNKNOWN}: applied at index {}, its answer is lost", answered.index).into()))
+fn lost(answered: &StoredResult) -> Outcome {
+    into_outcome(Err(format!("{OUTCOME_UNKNOWN}: applied at index {}, its answer is lost", answered.index).into()))
 }
 
 #[cfg(test)]
@@ -202,7 +202,7 @@ mod tests {
             Finish::NodeUpdateDrain { node_id: text() },
             Finish::NodeUpdateEligibility,
             Finish::WriteMeta,
-            Finish::LockRenew { namespace: text(), path: text(), lock_id: Hidden("secret".to_owned()) },
+            Finish::LockRenew { namespace: text(), path: text(), lock_id: Redacted("secret".to_owned()) },
             Finish::AclTokens(vec!["a".to_owned()]),
             Finish::AclRoles(Vec::new()),
             Finish::OneTimeToken("a".to_owned()),

@@ -10,8 +10,8 @@ use crate::state::acl::rules::VarCapability;
 use crate::state::watch::WatchKey;
 use crate::wire::body::search::{SearchRequest, SearchResponse};
 
-use super::answer::{Answer, PERMISSION_DENIED, arguments, blocking, body};
-use super::auth::access::{Access, access};
+use super::answer::{HandlerResult, PERMISSION_DENIED, arguments, blocking, body};
+use super::auth::access::{Authorization, access};
 use super::{Ctx, Request};
 
 /// Maximum number of matches per context; a longer result is cut and flagged as truncated.
@@ -30,7 +30,7 @@ const CONTEXTS: [(&str, Context); 3] =
     [("namespaces", Context::Namespaces), ("nodes", Context::Nodes), ("vars", Context::Vars)];
 
 /// Search.PrefixSearch. Only the contexts that the caller may see are searched.
-pub(super) fn prefix(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn prefix(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SearchRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     let namespace = match args.query.namespace.as_str() {
@@ -58,7 +58,7 @@ pub(super) fn prefix(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer 
     })
 }
 
-fn may_search(access: &Access, context: Context, namespace: &str) -> bool {
+fn may_search(access: &Authorization, context: Context, namespace: &str) -> bool {
     match context {
         Context::Nodes => access.acl.node_read(),
         Context::Vars => namespace == "*" || access.acl.has_variable_rules(namespace),
@@ -84,7 +84,7 @@ fn watched(context: Context, namespace: &str, prefix: &str) -> WatchKey {
 }
 
 /// Returns the names with this prefix, at most [`MATCHES_MAX`] plus one so that truncation can be detected.
-fn search(context: Context, namespace: &str, prefix: &str, state: &State, access: &Access) -> Vec<String> {
+fn search(context: Context, namespace: &str, prefix: &str, state: &State, access: &Authorization) -> Vec<String> {
     let most = MATCHES_MAX + 1;
     match context {
         Context::Nodes => {

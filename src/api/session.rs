@@ -11,7 +11,7 @@ use crate::base::time::format_duration;
 use crate::state::ApplyResult;
 use crate::state::State;
 use crate::state::same_secret_bytes;
-use crate::state::session::{MAX_SESSIONS_OF_ONE, Place, Session};
+use crate::state::session::{MAX_SESSIONS_OF_ONE, SequenceStatus, Session};
 use crate::state::var::VarOutcome;
 use crate::wire::body::query::{GenericRequest, WriteMeta};
 use crate::wire::body::session::{
@@ -22,7 +22,7 @@ use crate::wire::class::{SESSION_EXPIRED, WRONG_SESSION_KEY};
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionOpen;
 
-use super::answer::{Answer, PERMISSION_DENIED, arguments, body, coded, nanos, query_meta};
+use super::answer::{HandlerResult, PERMISSION_DENIED, arguments, body, coded, nanos, query_meta};
 use super::auth::access::{Identity, access};
 use super::auth::secrets::secret_bits;
 use super::outcome::{Finish, Outcome};
@@ -36,7 +36,7 @@ pub const MIN_TTL: Duration = Duration::from_secs(5);
 pub const MAX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Session.Open.
-pub(super) fn open(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn open(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SessionOpenRequest = arguments(request)?;
     let accessor_id = if args.server_id.is_empty() {
         let access = access(&args.write.auth_token, request, state, ctx)?;
@@ -91,12 +91,12 @@ pub fn session_key(ctx: &Ctx) -> SessionKey {
 }
 
 /// The reply of Session.Open.
-pub(super) fn finish_open(key: &SessionKey, ttl: i64, index: Index) -> Answer {
+pub(super) fn finish_open(key: &SessionKey, ttl: i64, index: Index) -> HandlerResult {
     Ok(body(&SessionReply { id: index.0, key: key.clone(), ttl, meta: WriteMeta { index: index.0 } }))
 }
 
 /// Session.KeepAlive.
-pub(super) fn keep_alive(request: &Request<'_>, state: &State, _ctx: &Ctx) -> Answer {
+pub(super) fn keep_alive(request: &Request<'_>, state: &State, _ctx: &Ctx) -> HandlerResult {
     let args: SessionRequest = arguments(request)?;
     let session = owned(args.id, &args.key, state)?;
     let finish = Finish::SessionKept { id: session.id, ttl: session.open.ttl };
@@ -104,12 +104,12 @@ pub(super) fn keep_alive(request: &Request<'_>, state: &State, _ctx: &Ctx) -> An
 }
 
 /// The reply of Session.KeepAlive.
-pub(super) fn finish_keep_alive(id: u64, ttl: i64, index: Index) -> Answer {
+pub(super) fn finish_keep_alive(id: u64, ttl: i64, index: Index) -> HandlerResult {
     Ok(body(&SessionReply { id, key: SessionKey::default(), ttl, meta: WriteMeta { index: index.0 } }))
 }
 
 /// Session.Close. Without the session's key, the caller needs `operator:write`.
-pub(super) fn close(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn close(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SessionRequest = arguments(request)?;
     if args.key.0.is_empty() {
         let access = access(&args.write.auth_token, request, state, ctx)?;
@@ -122,7 +122,7 @@ pub(super) fn close(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
 }
 
 /// Session.Outcome.
-pub(super) fn outcome(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn outcome(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SessionOutcomeRequest = arguments(request)?;
     let meta = query_meta(ctx, state.index().0.max(1));
     let told = |outcome: &str, write_index, error: String| {
@@ -136,9 +136,9 @@ pub(super) fn outcome(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer
         return told("acknowledged", 0, String::new());
     }
     match session.place(args.sequence, None) {
-        Place::Free => told("not-applied", 0, String::new()),
-        Place::Refused(text) => Err(coded(400, text)),
-        Place::Answered(answered) => match refusal(&answered.result) {
+        SequenceStatus::Free => told("not-applied", 0, String::new()),
+        SequenceStatus::Refused(text) => Err(coded(400, text)),
+        SequenceStatus::Answered(answered) => match refusal(&answered.result) {
             None => told("applied", answered.index.0, String::new()),
             Some(text) => told("refused", answered.index.0, text),
         },
@@ -162,7 +162,7 @@ fn refusal(result: &ApplyResult) -> Option<String> {
 }
 
 /// Session.List.
-pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.operator_read())?;
@@ -198,7 +198,7 @@ pub(super) fn owned<'a>(id: u64, key: &SessionKey, state: &'a State) -> Result<&
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::tests::{Came, World};
+    use crate::api::tests::{CallResult, World};
     use crate::wire::msgpack::Msg;
 
     #[test]
@@ -220,7 +220,7 @@ mod tests {
             let (server_id, cluster_id) = (server_id.to_owned(), cluster_id.to_owned());
             let request = SessionOpenRequest { server_id, cluster_id, pass, ..SessionOpenRequest::default() };
             let came = world.call_bytes("Session.Open", &request.to_bytes());
-            assert_eq!(matches!(came, Came::Body(_)), opens, "{request:?}");
+            assert_eq!(matches!(came, CallResult::Body(_)), opens, "{request:?}");
         }
     }
 }

@@ -6,17 +6,17 @@
 
 use crate::state::State;
 use crate::state::acl::rules::JobCapability;
-use crate::wire::body::absent::NoneOfThem;
+use crate::wire::body::absent::EmptyListResponse;
 use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::GenericRequest;
 
-use super::answer::{Answer, arguments, body, query_meta};
+use super::answer::{HandlerResult, arguments, body, query_meta};
 use super::auth::access::access;
 use super::outcome::{Outcome, Reply};
 use super::{Ctx, Request};
 
 /// Handles Job.List and similar methods. The namespace `*` needs no permission: the result is filtered, and empty.
-pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     let wanted = match request.method {
@@ -26,11 +26,11 @@ pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
     };
     let namespace = if args.query.namespace.is_empty() { "default" } else { &args.query.namespace };
     access.require(wanted.is_none_or(|wanted| namespace == "*" || access.acl.allows_jobs(namespace, wanted)))?;
-    Ok(body(&NoneOfThem { meta: query_meta(ctx, 0), ..NoneOfThem::default() }))
+    Ok(body(&EmptyListResponse { meta: query_meta(ctx, 0), ..EmptyListResponse::default() }))
 }
 
 /// System.GarbageCollect: there is nothing to collect.
-pub(super) fn collect_garbage(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn collect_garbage(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: WriteOnly = arguments(request)?;
     access(&args.write.auth_token, request, state, ctx)?.require_management()?;
     Ok(Outcome::Reply(Reply::default()))

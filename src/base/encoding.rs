@@ -4,12 +4,12 @@ use std::fmt;
 
 /// An error for a file that is neither UTF-8 nor UTF-16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NotText {
+pub struct EncodingError {
     /// Line of the first invalid character, counted from 1.
     pub line: usize,
 }
 
-impl fmt::Display for NotText {
+impl fmt::Display for EncodingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a character is not in UTF-8: save the file in that encoding")
     }
@@ -19,7 +19,7 @@ impl fmt::Display for NotText {
 ///
 /// # Errors
 /// It is neither in UTF-8 nor in UTF-16.
-pub fn read(bytes: Vec<u8>) -> Result<String, NotText> {
+pub fn read(bytes: Vec<u8>) -> Result<String, EncodingError> {
     let unit: fn([u8; 2]) -> u16 = match bytes.as_slice() {
         // A byte-order mark, or a zero byte in the first character, indicates UTF-16.
         [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => u16::from_le_bytes,
@@ -28,13 +28,13 @@ pub fn read(bytes: Vec<u8>) -> Result<String, NotText> {
     };
     let (mut text, (pairs, rest)) = (String::new(), bytes.as_chunks::<2>());
     let whole = char::decode_utf16(pairs.iter().copied().map(unit)).all(|c| c.map(|c| text.push(c)).is_ok());
-    if whole && rest.is_empty() { Ok(unmarked(text)) } else { Err(NotText { line: 1 + lines(text.as_bytes()) }) }
+    if whole && rest.is_empty() { Ok(unmarked(text)) } else { Err(EncodingError { line: 1 + lines(text.as_bytes()) }) }
 }
 
-fn narrow(bytes: Vec<u8>) -> Result<String, NotText> {
+fn narrow(bytes: Vec<u8>) -> Result<String, EncodingError> {
     String::from_utf8(bytes).map(unmarked).map_err(|error| {
         let good = error.as_bytes().get(..error.utf8_error().valid_up_to()).unwrap_or_default();
-        NotText { line: 1 + lines(good) }
+        EncodingError { line: 1 + lines(good) }
     })
 }
 
@@ -73,8 +73,8 @@ mod tests {
         }
         assert_eq!(read(Vec::new()), Ok(String::new()));
         assert_eq!(read(b"# a\rb\r".to_vec()), Ok("# a\nb\n".to_owned()));
-        assert_eq!(read(b"a\nb\ngr\xfcn\n".to_vec()), Err(NotText { line: 3 }));
-        assert_eq!(read(le[..le.len() - 1].to_vec()), Err(NotText { line: 2 }), "half a character");
-        assert_eq!(read(vec![0xff, 0xfe, b'a', 0, 0, 0xdc, b'b', 0]), Err(NotText { line: 1 }), "half a pair");
+        assert_eq!(read(b"a\nb\ngr\xfcn\n".to_vec()), Err(EncodingError { line: 3 }));
+        assert_eq!(read(le[..le.len() - 1].to_vec()), Err(EncodingError { line: 2 }), "half a character");
+        assert_eq!(read(vec![0xff, 0xfe, b'a', 0, 0, 0xdc, b'b', 0]), Err(EncodingError { line: 1 }), "half a pair");
     }
 }

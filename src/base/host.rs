@@ -7,6 +7,9 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use super::secret::quoted;
 
+#[doc(hidden)]
+pub use crate::base::compat::host::*;
+
 /// The longest name of a host, bytes (RFC 1035 section 2.3.4, with the root's dot).
 const MAX_NAME_BYTES: usize = 254;
 
@@ -146,38 +149,42 @@ impl fmt::Display for Origin {
 
 /// An origin or additional host name that a server without ACL tokens trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trusted {
+pub enum TrustedOrigin {
     /// Pages of this origin; its host is a name of the server too.
     Page(Origin),
     /// A name alone.
     Name(Host),
 }
 
-impl Trusted {
+impl TrustedOrigin {
     /// Reads `https://a.example:8443` or `a.example`.
-    pub fn parse(text: &str) -> Option<Trusted> {
-        if text.contains("://") { Origin::parse(text).map(Trusted::Page) } else { Host::parse(text).map(Trusted::Name) }
+    pub fn parse(text: &str) -> Option<TrustedOrigin> {
+        if text.contains("://") {
+            Origin::parse(text).map(TrustedOrigin::Page)
+        } else {
+            Host::parse(text).map(TrustedOrigin::Name)
+        }
     }
 
     /// The host.
     pub fn host(&self) -> &Host {
         match self {
-            Trusted::Page(origin) => &origin.host,
-            Trusted::Name(host) => host,
+            TrustedOrigin::Page(origin) => &origin.host,
+            TrustedOrigin::Name(host) => host,
         }
     }
 
     /// Whether this entry trusts pages of the origin `page`.
     pub fn is_page(&self, page: &Origin) -> bool {
-        matches!(self, Trusted::Page(origin) if origin == page)
+        matches!(self, TrustedOrigin::Page(origin) if origin == page)
     }
 }
 
-impl fmt::Display for Trusted {
+impl fmt::Display for TrustedOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Trusted::Page(origin) => write!(f, "{origin}"),
-            Trusted::Name(host) => write!(f, "{host}"),
+            TrustedOrigin::Page(origin) => write!(f, "{origin}"),
+            TrustedOrigin::Name(host) => write!(f, "{host}"),
         }
     }
 }

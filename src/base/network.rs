@@ -7,6 +7,9 @@ use std::net::IpAddr;
 use std::net::Ipv4Addr;
 use std::net::Ipv6Addr;
 
+#[doc(hidden)]
+pub use crate::base::compat::network::*;
+
 /// Prefix length of the IPv4-mapped range of IPv6, in bits.
 const MAPPED_BITS: u8 = 96;
 
@@ -19,7 +22,7 @@ pub struct Network {
 
 /// An error from parsing a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NotANetwork {
+pub enum ParseNetworkError {
     /// The part before the slash is not an IP address.
     Address,
     /// The prefix length is not a number, or exceeds this many bits.
@@ -33,23 +36,23 @@ impl Network {
     ///
     /// # Errors
     /// What is wrong with the text.
-    pub fn parse(text: &str) -> Result<Network, NotANetwork> {
+    pub fn parse(text: &str) -> Result<Network, ParseNetworkError> {
         let (address, bits) = match text.split_once('/') {
             Some((address, bits)) => (address, Some(bits)),
             None => (text, None),
         };
-        let address: IpAddr = address.parse().map_err(|_| NotANetwork::Address)?;
+        let address: IpAddr = address.parse().map_err(|_| ParseNetworkError::Address)?;
         let width = width(address);
         let bits = match bits {
             None => width,
             // Reject a sign or a leading zero, which other programs interpret inconsistently.
             Some(bits) if bits.starts_with('+') || (bits.len() > 1 && bits.starts_with('0')) => {
-                return Err(NotANetwork::Bits(width));
+                return Err(ParseNetworkError::Bits(width));
             }
-            Some(bits) => bits.parse().ok().filter(|bits| *bits <= width).ok_or(NotANetwork::Bits(width))?,
+            Some(bits) => bits.parse().ok().filter(|bits| *bits <= width).ok_or(ParseNetworkError::Bits(width))?,
         };
         let first = Network { address: masked(address, bits), bits };
-        if first.address == address { Ok(first.plain()) } else { Err(NotANetwork::HostBits(first)) }
+        if first.address == address { Ok(first.plain()) } else { Err(ParseNetworkError::HostBits(first)) }
     }
 
     /// A network of IPv4-mapped addresses as the IPv4 network.
@@ -126,11 +129,11 @@ mod tests {
             assert!(Network::parse(text).is_err(), "{text}");
         }
         for (text, bits) in [("10.0.0.0/33", 32), ("10.0.0.0/", 32), ("10.0.0.0/+8", 32), ("10.0.0.0/08", 32)] {
-            assert_eq!(Network::parse(text), Err(NotANetwork::Bits(bits)), "{text}");
+            assert_eq!(Network::parse(text), Err(ParseNetworkError::Bits(bits)), "{text}");
         }
-        assert_eq!(Network::parse("::/129"), Err(NotANetwork::Bits(128)));
-        assert_eq!(Network::parse("0.0.0.0/-1"), Err(NotANetwork::Bits(32)));
-        let Err(NotANetwork::HostBits(meant)) = Network::parse("10.0.0.1/8") else { panic!("taken") };
+        assert_eq!(Network::parse("::/129"), Err(ParseNetworkError::Bits(128)));
+        assert_eq!(Network::parse("0.0.0.0/-1"), Err(ParseNetworkError::Bits(32)));
+        let Err(ParseNetworkError::HostBits(meant)) = Network::parse("10.0.0.1/8") else { panic!("taken") };
         assert_eq!(meant.to_string(), "10.0.0.0/8");
     }
 

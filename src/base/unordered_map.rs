@@ -10,21 +10,21 @@ use std::hash::Hash;
 
 /// A hash map without iteration.
 #[derive(Clone)]
-pub(crate) struct Lookup<K, V>(HashMap<K, V>);
+pub(crate) struct UnorderedMap<K, V>(HashMap<K, V>);
 
-impl<K, V> Default for Lookup<K, V> {
-    fn default() -> Lookup<K, V> {
-        Lookup(HashMap::new())
+impl<K, V> Default for UnorderedMap<K, V> {
+    fn default() -> UnorderedMap<K, V> {
+        UnorderedMap(HashMap::new())
     }
 }
 
-impl<K, V> fmt::Debug for Lookup<K, V> {
+impl<K, V> fmt::Debug for UnorderedMap<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Lookup({} keys)", self.0.len())
     }
 }
 
-impl<K: Hash + Eq, V> Lookup<K, V> {
+impl<K: Hash + Eq, V> UnorderedMap<K, V> {
     pub(crate) fn get<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn it_shrinks_with_its_contents() {
-        let mut all = Lookup::default();
+        let mut all = UnorderedMap::default();
         (0..10_000).for_each(|n| all.insert(n, n));
         assert!((10..10_000).all(|n| all.remove(&n) == Some(n)));
         assert!((0..10).all(|n| all.get(&n) == Some(&n)));

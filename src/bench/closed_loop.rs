@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::base::time::Instant;
-use crate::bench::link::{After, Answer, Link, Load};
+use crate::bench::link::{Answer, ConnAction, Link, Load};
 use crate::bench::meter::{Meter, Usage};
 use crate::bench::net::Net;
 use crate::bench::report::Latencies;
@@ -13,7 +13,7 @@ use crate::console::Failure;
 const OPENING_MAX: usize = 100;
 
 /// A generator of requests.
-pub(crate) trait Source {
+pub(crate) trait RequestSource {
     /// Writes the next request's body into the empty `body`. Returns its method and a tag that is passed back with the
     /// reply, or `None` if there are no more requests.
     fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)>;
@@ -35,7 +35,7 @@ pub(crate) struct Repeat {
     pub(crate) body: Vec<u8>,
 }
 
-impl Source for Repeat {
+impl RequestSource for Repeat {
     fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
         body.extend_from_slice(&self.body);
         Some((self.method, 0))
@@ -44,7 +44,7 @@ impl Source for Repeat {
 
 /// Limits on the length of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stretch {
+pub(crate) struct RunLimits {
     /// Time before the measurement starts.
     pub(crate) warmup: Duration,
     /// Length of the measurement; `None` runs until the source is exhausted.
@@ -87,7 +87,7 @@ struct ClosedLoop<'a, S> {
     body: Vec<u8>,
 }
 
-impl<S: Source> ClosedLoop<'_, S> {
+impl<S: RequestSource> ClosedLoop<'_, S> {
     /// Fills the body of a channel's next request.
     fn next(&mut self, link: usize, channel: usize) -> Option<&'static str> {
         self.body.clear();
@@ -108,12 +108,12 @@ impl<S: Source> ClosedLoop<'_, S> {
     }
 }
 
-impl<S: Source> Load for ClosedLoop<'_, S> {
+impl<S: RequestSource> Load for ClosedLoop<'_, S> {
     fn up(&mut self, _link: &mut Link, _now: Instant) -> Result<(), Failure> {
         Ok(())
     }
 
-    fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<After, Failure> {
+    fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<ConnAction, Failure> {
         self.under_way -= 1;
         self.answers += 1;
         if self.phase == Phase::Counting {
@@ -127,7 +127,7 @@ impl<S: Source> Load for ClosedLoop<'_, S> {
         if let Some(method) = self.next(link.id, answer.channel) {
             link.call(answer.channel, method, &self.body, answer.now)?;
         }
-        Ok(After::Keep)
+        Ok(ConnAction::Keep)
     }
 }
 
@@ -144,8 +144,8 @@ pub(crate) fn connect(net: &mut Net, connections: usize, patience: Duration) -> 
             self.up += 1;
             Ok(())
         }
-        fn answer(&mut self, _link: &mut Link, _answer: Answer<'_>) -> Result<After, Failure> {
-            Ok(After::Keep)
+        fn answer(&mut self, _link: &mut Link, _answer: Answer<'_>) -> Result<ConnAction, Failure> {
+            Ok(ConnAction::Keep)
         }
     }
     let mut opening = Opening { up: 0 };
@@ -165,8 +165,8 @@ pub(crate) fn connect(net: &mut Net, connections: usize, patience: Duration) -> 
 pub(crate) fn run(
     net: &mut Net,
     streams: usize,
-    source: &mut impl Source,
-    stretch: &Stretch,
+    source: &mut impl RequestSource,
+    stretch: &RunLimits,
     meter: &Meter,
 ) -> Result<Outcome, Failure> {
     let mut load = ClosedLoop {
@@ -206,7 +206,7 @@ pub(crate) fn run(
 }
 
 /// Runs the event loop until the deadline, the count or the end of the source. Fails if the server stops replying.
-fn turn_until<S: Source>(
+fn turn_until<S: RequestSource>(
     net: &mut Net,
     load: &mut ClosedLoop<'_, S>,
     until: Instant,

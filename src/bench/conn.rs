@@ -2,13 +2,13 @@
 
 use crate::base::time::Instant;
 use crate::bench::args::Span;
-use crate::bench::link::{After, Answer, Link, Load, Speech};
+use crate::bench::link::{Answer, ConnAction, Link, LinkProtocol, Load};
 use crate::bench::report::{Latencies, Report};
 use crate::bench::{Bench, PING, span_parameters};
 use crate::console::Failure;
 
 /// Counts the connections that completed their ping.
-struct Visits {
+struct ConnLoad {
     ping: Vec<u8>,
     latencies: Latencies,
     /// Connections that ended since they were last replaced.
@@ -16,17 +16,17 @@ struct Visits {
     counting: bool,
 }
 
-impl Load for Visits {
+impl Load for ConnLoad {
     fn up(&mut self, link: &mut Link, now: Instant) -> Result<(), Failure> {
         link.call(0, PING, &self.ping, now)
     }
 
-    fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<After, Failure> {
+    fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<ConnAction, Failure> {
         if self.counting {
             self.latencies.record(answer.now - link.since);
         }
         self.ended += 1;
-        Ok(After::Close)
+        Ok(ConnAction::Close)
     }
 }
 
@@ -38,8 +38,8 @@ pub(crate) fn run(bench: &Bench<'_>, concurrency: usize, span: &Span) -> Result<
     let mut report = bench.report("conn");
     report.parameter("concurrency", concurrency);
     span_parameters(&mut report, span);
-    let mut net = bench.net(Speech::Multiplex, 1, concurrency)?;
-    let mut visits = Visits { ping: bench.ping_body(), latencies: Latencies::new()?, ended: 0, counting: false };
+    let mut net = bench.net(LinkProtocol::Multiplex, 1, concurrency)?;
+    let mut visits = ConnLoad { ping: bench.ping_body(), latencies: Latencies::new()?, ended: 0, counting: false };
     for _ in 0..concurrency {
         net.open()?;
     }
@@ -59,14 +59,14 @@ pub(crate) fn run(bench: &Bench<'_>, concurrency: usize, span: &Span) -> Result<
         }
         if visits.ended > 0 {
             heard = now;
-        } else if now >= heard + bench.patience() {
+        } else if now >= heard + bench.reply_timeout() {
             return Err(Failure::Lost("no answer in time".to_owned()));
         }
         for _ in 0..std::mem::take(&mut visits.ended) {
             net.open()?;
         }
         let pause = if visits.counting { end } else { warm_until };
-        net.turn(&mut visits, pause.min(heard + bench.patience()))?;
+        net.turn(&mut visits, pause.min(heard + bench.reply_timeout()))?;
     }
     let usage = bench.meter.since(&start)?;
     report.calls("", "connection", visits.latencies.len(), &visits.latencies, &usage);

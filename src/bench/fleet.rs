@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use crate::base::rng::Rng;
-use crate::bench::closed_loop::Source;
+use crate::bench::closed_loop::RequestSource;
 use crate::client;
 use crate::client::Client;
 use crate::console::{Context, Failure};
@@ -33,7 +33,7 @@ pub(crate) struct BenchNode {
 }
 
 /// Generates `count` nodes, with different IDs in every run.
-pub(crate) fn invent(count: usize) -> Vec<BenchNode> {
+pub(crate) fn generate(count: usize) -> Vec<BenchNode> {
     let nanos = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_nanos());
     let seed = u64::try_from(nanos & u128::from(u64::MAX)).unwrap_or(0) ^ u64::from(std::process::id()) << 40;
     let mut rng = Rng::from_seed(seed);
@@ -169,7 +169,7 @@ impl<'a> Registrations<'a> {
     }
 }
 
-impl Source for Registrations<'_> {
+impl RequestSource for Registrations<'_> {
     fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
         let node = self.nodes.get(self.begun)?;
         self.begun += 1;
@@ -203,7 +203,7 @@ impl<'a> StatusChanges<'a> {
     }
 }
 
-impl Source for StatusChanges<'_> {
+impl RequestSource for StatusChanges<'_> {
     fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
         let node = self.nodes.get(self.begun)?;
         self.begun += 1;
@@ -238,7 +238,7 @@ impl Heartbeats {
     }
 }
 
-impl Source for Heartbeats {
+impl RequestSource for Heartbeats {
     fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
         let beat = self.bodies.get(self.next)?;
         body.extend_from_slice(beat);
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn nodes_differ_and_are_as_large_as_real_ones() {
-        let nodes = invent(3);
+        let nodes = generate(3);
         assert!(nodes[0].id != nodes[1].id && nodes[0].id != nodes[0].secret);
         assert_eq!(nodes[0].id.len(), 36);
         let bytes = nodes[0].registration("global").to_bytes();
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn each_node_registers_once_and_heartbeats_go_round() {
-        let nodes = invent(2);
+        let nodes = generate(2);
         let mut registrations = Registrations::new(&nodes, "global");
         let mut body = Vec::new();
         let tags: Vec<_> = std::iter::from_fn(|| registrations.next(&mut body)).map(|(_, tag)| tag).collect();

@@ -3,7 +3,7 @@
 use crate::bench::args::{Shape, Span};
 use crate::bench::closed_loop::{self, Outcome};
 use crate::bench::fleet::{self, BenchNode, Heartbeats, Registrations, StatusChanges};
-use crate::bench::link::Speech;
+use crate::bench::link::LinkProtocol;
 use crate::bench::report::Report;
 use crate::bench::{Bench, shape_parameters, span_parameters};
 use crate::console::Failure;
@@ -17,7 +17,7 @@ pub(crate) fn run(bench: &Bench<'_>, count: usize, shape: Shape, span: &Span, ke
     report.parameter("nodes", count);
     shape_parameters(&mut report, shape);
     span_parameters(&mut report, span);
-    let nodes = fleet::invent(count);
+    let nodes = fleet::generate(count);
     let outcome = load(bench, &nodes, shape, span);
     let removed = if keep { Ok(()) } else { fleet::deregister(bench.context, &mut bench.context.client(), &nodes) };
     let (registered, beaten) = outcome?;
@@ -32,8 +32,8 @@ pub(crate) fn run(bench: &Bench<'_>, count: usize, shape: Shape, span: &Span, ke
 /// Registers the nodes, then sends their heartbeats. Returns the measurements of both phases.
 fn load(bench: &Bench<'_>, nodes: &[BenchNode], shape: Shape, span: &Span) -> Result<(Outcome, Outcome), Failure> {
     let region = &bench.context.region;
-    let mut net = bench.net(Speech::Multiplex, shape.streams, shape.connections)?;
-    closed_loop::connect(&mut net, shape.connections, bench.patience())?;
+    let mut net = bench.net(LinkProtocol::Multiplex, shape.streams, shape.connections)?;
+    closed_loop::connect(&mut net, shape.connections, bench.reply_timeout())?;
     let to_the_end = bench.to_the_end();
     let mut source = Registrations::new(nodes, region);
     let registered = closed_loop::run(&mut net, shape.streams, &mut source, &to_the_end, &bench.meter)?;

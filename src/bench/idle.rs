@@ -2,7 +2,7 @@
 
 use crate::base::time::Instant;
 use crate::bench::args::{Open, Waiting};
-use crate::bench::link::{After, Answer, Link, Load, Speech};
+use crate::bench::link::{Answer, ConnAction, Link, LinkProtocol, Load};
 use crate::bench::report::{Latencies, Report};
 use crate::bench::{Bench, PING};
 use crate::console::Failure;
@@ -34,10 +34,10 @@ impl Load for Idlers {
         }
     }
 
-    fn answer(&mut self, _link: &mut Link, answer: Answer<'_>) -> Result<After, Failure> {
+    fn answer(&mut self, _link: &mut Link, answer: Answer<'_>) -> Result<ConnAction, Failure> {
         self.arrived += 1;
         self.latencies.record(answer.now - answer.sent);
-        Ok(After::Keep)
+        Ok(ConnAction::Keep)
     }
 
     fn lost(&mut self, cause: &str) -> Result<(), Failure> {
@@ -60,7 +60,7 @@ pub(crate) fn run(bench: &Bench<'_>, count: usize, open: Open, waiting: &Waiting
     report.parameter("open", if open == Open::Byte { "byte" } else { "stream" });
     report.parameter("hold", format!("{:?}", waiting.hold));
     report.parameter("settle", format!("{:?}", waiting.settle));
-    let mut net = bench.net(Speech::Multiplex, 1, count)?;
+    let mut net = bench.net(LinkProtocol::Multiplex, 1, count)?;
     let mut idlers = Idlers {
         ping_first: (open == Open::Stream).then(|| bench.ping_body()),
         arrived: 0,
@@ -72,7 +72,7 @@ pub(crate) fn run(bench: &Bench<'_>, count: usize, open: Open, waiting: &Waiting
     let empty = bench.meter.memory()?;
     for begun in 1..=count {
         net.open()?;
-        let until = net.now() + bench.patience();
+        let until = net.now() + bench.reply_timeout();
         let allowed = if begun == count { 0 } else { AT_ONCE };
         net.turn_while(&mut idlers, until, "connecting", |idlers| begun - idlers.arrived > allowed)?;
     }
@@ -98,10 +98,10 @@ pub(crate) fn run(bench: &Bench<'_>, count: usize, open: Open, waiting: &Waiting
     let alive = net.ids();
     for (asked, link) in alive.iter().enumerate() {
         net.call(*link, 0, PING, &ping)?;
-        let until = net.now() + bench.patience();
+        let until = net.now() + bench.reply_timeout();
         net.turn_while(&mut idlers, until, "pinging", |idlers| asked + 1 - idlers.arrived > AT_ONCE)?;
     }
-    let until = net.now() + bench.patience();
+    let until = net.now() + bench.reply_timeout();
     net.turn_while(&mut idlers, until, "pinging", |idlers| idlers.arrived < alive.len())?;
 
     report.row("connections", "connections", count as f64, "");

@@ -7,7 +7,7 @@ use std::io;
 use crate::base::id::StreamId;
 use crate::base::time::Instant;
 use crate::bench::net::Plan;
-use crate::bench::pipe::{Pipe, Took};
+use crate::bench::pipe::{Pipe, Transfer};
 use crate::bench::reply::{Found, find};
 use crate::client::MAX_REPLY_BYTES;
 use crate::console::Failure;
@@ -19,7 +19,7 @@ use crate::wire::streaming::StreamingHeader;
 
 /// The protocol of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Speech {
+pub(crate) enum LinkProtocol {
     /// First byte 01: calls straight on the connection. One channel.
     Plain,
     /// First byte 06: a stream for each channel.
@@ -28,7 +28,7 @@ pub(crate) enum Speech {
 
 /// The action to take on a connection after a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum After {
+pub(crate) enum ConnAction {
     /// Keep the connection open.
     Keep,
     /// Close the connection at once, without notice, as Go clients do.
@@ -60,7 +60,7 @@ pub(crate) trait Load {
     ///
     /// # Errors
     /// An error ends the run.
-    fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<After, Failure>;
+    fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<ConnAction, Failure>;
 
     /// Handles a connection that broke or that the server closed.
     ///
@@ -103,7 +103,7 @@ pub(crate) struct Link {
     pub(crate) since: Instant,
     pub(crate) pipe: Pipe,
     pub(crate) is_up: bool,
-    speech: Speech,
+    speech: LinkProtocol,
     mux: Option<Box<Mux>>,
     channels: Vec<Channel>,
     batch: bool,
@@ -113,7 +113,7 @@ impl Link {
     /// Creates a connection that is not established yet.
     pub(crate) fn new(id: usize, pipe: Pipe, plan: &Plan, limits: Limits, now: Instant) -> Link {
         let channels = (0..plan.streams).map(|_| Channel::default()).collect();
-        let mux = (plan.speech == Speech::Multiplex).then(|| {
+        let mux = (plan.speech == LinkProtocol::Multiplex).then(|| {
             let session = MuxSession::new(Side::Client, limits, now);
             Box::new(Mux { session, by_stream: Vec::new(), to_open: VecDeque::new() })
         });
@@ -124,11 +124,11 @@ impl Link {
     ///
     /// # Errors
     /// Returns socket errors.
-    pub(crate) fn greet(&mut self) -> io::Result<()> {
+    pub(crate) fn send_first_byte(&mut self) -> io::Result<()> {
         self.is_up = true;
         let byte = match self.speech {
-            Speech::Plain => FirstByte::Rpc,
-            Speech::Multiplex => FirstByte::MultiplexV2,
+            LinkProtocol::Plain => FirstByte::Rpc,
+            LinkProtocol::Multiplex => FirstByte::MultiplexV2,
         };
         self.pipe.send(&[byte.byte()])?;
         self.flush()
@@ -266,26 +266,26 @@ impl Link {
         after_end: bool,
         clock: &impl Fn() -> Instant,
         load: &mut impl Load,
-    ) -> Result<After, Failure> {
+    ) -> Result<ConnAction, Failure> {
         loop {
             let len = match self.pipe.read(buffer).map_err(broken)? {
-                Took::Bytes(len) => len,
-                Took::Nothing => return Ok(After::Keep),
-                Took::End => return Err(Failure::Lost("closed by the server".to_owned())),
+                Transfer::Bytes(len) => len,
+                Transfer::Nothing => return Ok(ConnAction::Keep),
+                Transfer::End => return Err(Failure::Lost("closed by the server".to_owned())),
             };
             let bytes = buffer.get(..len).unwrap_or_default();
-            if self.take(bytes, clock(), load)? == After::Close {
-                return Ok(After::Close);
+            if self.take(bytes, clock(), load)? == ConnAction::Close {
+                return Ok(ConnAction::Close);
             }
             // What arrives later makes a new event (epoll(7), edge-triggered), so a short read needs no second one.
             if len < buffer.len() && !after_end && !self.pipe.is_secure() {
-                return Ok(After::Keep);
+                return Ok(ConnAction::Keep);
             }
         }
     }
 
     /// Processes bytes received from the server.
-    fn take(&mut self, bytes: &[u8], now: Instant, load: &mut impl Load) -> Result<After, Failure> {
+    fn take(&mut self, bytes: &[u8], now: Instant, load: &mut impl Load) -> Result<ConnAction, Failure> {
         let Some(mux) = &mut self.mux else { return self.arrive(0, bytes, now, load) };
         mux.session.handle_bytes(now, bytes);
         while let Some(event) = self.mux.as_mut().and_then(|mux| mux.session.poll_event()) {
@@ -297,8 +297,8 @@ impl Link {
                         mux.session.consume(stream, data.len());
                     }
                     let Some(channel) = channel else { continue };
-                    if self.arrive(channel, data, now, load)? == After::Close {
-                        return Ok(After::Close);
+                    if self.arrive(channel, data, now, load)? == ConnAction::Close {
+                        return Ok(ConnAction::Close);
                     }
                 }
                 Event::Writable(stream) => {
@@ -322,7 +322,7 @@ impl Link {
             }
         }
         self.open_streams(now)?;
-        Ok(After::Keep)
+        Ok(ConnAction::Keep)
     }
 
     fn channel_of(&self, stream: StreamId) -> Option<usize> {
@@ -334,8 +334,14 @@ impl Link {
     }
 
     /// Handles reply bytes received on a channel.
-    fn arrive(&mut self, channel: usize, bytes: &[u8], now: Instant, load: &mut impl Load) -> Result<After, Failure> {
-        let Some(slot) = self.channels.get_mut(channel) else { return Ok(After::Keep) };
+    fn arrive(
+        &mut self,
+        channel: usize,
+        bytes: &[u8],
+        now: Instant,
+        load: &mut impl Load,
+    ) -> Result<ConnAction, Failure> {
+        let Some(slot) = self.channels.get_mut(channel) else { return Ok(ConnAction::Keep) };
         if !slot.busy {
             return Err(Failure::Other("the server sent bytes that nobody asked for".to_owned()));
         }
@@ -352,12 +358,12 @@ impl Link {
             if let Some(slot) = self.channels.get_mut(channel) {
                 slot.partial = partial;
             }
-            return Ok(After::Keep);
+            return Ok(ConnAction::Keep);
         }
         let found = find(message).map_err(|error| Failure::Other(format!("answer cannot be read: {error}")))?;
         let Found::Whole { len, seq, error, body } = found else {
             slot.partial = if whole.is_empty() { bytes.to_vec() } else { whole };
-            return Ok(After::Keep);
+            return Ok(ConnAction::Keep);
         };
         if !error.is_empty() {
             return Err(Failure::Other(error));

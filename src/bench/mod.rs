@@ -28,8 +28,8 @@ use std::io::Write;
 use std::time::Duration;
 
 use crate::bench::args::{BenchCommand, Common, Shape, Span, Variables};
-use crate::bench::closed_loop::Stretch;
-use crate::bench::link::Speech;
+use crate::bench::closed_loop::RunLimits;
+use crate::bench::link::LinkProtocol;
 use crate::bench::meter::Meter;
 use crate::bench::net::{Net, Plan};
 use crate::bench::report::Report;
@@ -56,7 +56,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &BenchCommand
             idle::run(&bench(context, common)?, *count, *open, waiting)
         }
         BenchCommand::Park { query, shape, waiting, wakes, keep, common } => {
-            let ask = park::Ask { query: *query, shape: *shape, waiting: *waiting, wakes: *wakes, keep: *keep };
+            let ask = park::ParkParams { query: *query, shape: *shape, waiting: *waiting, wakes: *wakes, keep: *keep };
             park::run(&bench(context, common)?, &ask)
         }
         BenchCommand::Heartbeat { nodes, shape, span, keep, common } => {
@@ -90,8 +90,8 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &BenchCommand
 }
 
 impl Variables {
-    fn ask<'a>(&self, shape: Shape, span: &'a Span) -> vars::Ask<'a> {
-        vars::Ask { count: self.vars, bytes: self.size, shape, span }
+    fn ask<'a>(&self, shape: Shape, span: &'a Span) -> vars::VarParams<'a> {
+        vars::VarParams { count: self.vars, bytes: self.size, shape, span }
     }
 }
 
@@ -108,23 +108,28 @@ fn bench<'a>(context: &'a Context, common: &Common) -> Result<Bench<'a>, Failure
 
 impl Bench<'_> {
     /// Creates an event loop for connections of one protocol.
-    fn net(&self, speech: Speech, streams: usize, connections: usize) -> Result<Net, Failure> {
+    fn net(&self, speech: LinkProtocol, streams: usize, connections: usize) -> Result<Net, Failure> {
         let plan = Plan { speech, streams, batch: !self.common.no_batch, sources: self.common.sources };
         Net::new(&self.context.settings, plan, connections)
     }
 
     /// Returns the timeout for one reply.
-    fn patience(&self) -> Duration {
+    fn reply_timeout(&self) -> Duration {
         self.context.settings.timeout
     }
 
-    fn stretch(&self, span: &Span) -> Stretch {
-        Stretch { warmup: span.warmup, duration: Some(span.duration), count: span.count, patience: self.patience() }
+    fn stretch(&self, span: &Span) -> RunLimits {
+        RunLimits {
+            warmup: span.warmup,
+            duration: Some(span.duration),
+            count: span.count,
+            patience: self.reply_timeout(),
+        }
     }
 
     /// Returns limits for a run without warm-up that lasts until the source is exhausted.
-    fn to_the_end(&self) -> Stretch {
-        Stretch { warmup: Duration::ZERO, duration: None, count: None, patience: self.patience() }
+    fn to_the_end(&self) -> RunLimits {
+        RunLimits { warmup: Duration::ZERO, duration: None, count: None, patience: self.reply_timeout() }
     }
 
     /// Options of a read that any server may answer.

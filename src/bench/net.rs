@@ -8,7 +8,7 @@ use mio::{Events, Interest, Poll, Token};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::base::time::Instant;
-use crate::bench::link::{After, Link, Load, Speech, broken};
+use crate::bench::link::{ConnAction, Link, LinkProtocol, Load, broken};
 use crate::bench::pipe::Pipe;
 use crate::client::Settings;
 use crate::console::Failure;
@@ -27,7 +27,7 @@ const OTHER_FILES: u64 = 64;
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     /// The protocol of each connection.
-    pub(crate) speech: Speech,
+    pub(crate) speech: LinkProtocol,
     /// Number of channels on each connection.
     pub(crate) streams: usize,
     /// Whether the requests triggered by one read are written together.
@@ -224,9 +224,9 @@ impl Net {
         let origin = self.origin;
         let Some(Some(link)) = self.links.get_mut(id) else { return Ok(()) };
         let after_end = event.is_read_closed() || event.is_error();
-        match attend(link, &mut self.buffer, after_end, &|| since(origin), load) {
-            Ok(After::Keep) => Ok(()),
-            Ok(After::Close) => {
+        match handle_ready(link, &mut self.buffer, after_end, &|| since(origin), load) {
+            Ok(ConnAction::Keep) => Ok(()),
+            Ok(ConnAction::Close) => {
                 self.drop_link(id);
                 Ok(())
             }
@@ -271,22 +271,22 @@ fn resolve(name: &str) -> Result<SocketAddr, Failure> {
 }
 
 /// Handles a readiness event for one connection.
-fn attend(
+fn handle_ready(
     link: &mut Link,
     buffer: &mut [u8],
     after_end: bool,
     clock: &impl Fn() -> Instant,
     load: &mut impl Load,
-) -> Result<After, Failure> {
+) -> Result<ConnAction, Failure> {
     if !link.is_up {
         if !link.pipe.is_connected().map_err(broken)? {
-            return Ok(After::Keep);
+            return Ok(ConnAction::Keep);
         }
-        link.greet().map_err(broken)?;
+        link.send_first_byte().map_err(broken)?;
         load.up(link, clock())?;
     }
     let after = link.receive(buffer, after_end, clock, load)?;
-    if after == After::Keep {
+    if after == ConnAction::Keep {
         link.flush().map_err(broken)?;
     }
     Ok(after)

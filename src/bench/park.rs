@@ -11,7 +11,7 @@ use crate::bench::args::{Query, Shape, Waiting};
 use crate::bench::closed_loop;
 use crate::bench::fleet::{self, BenchNode, Registrations, StatusChanges};
 use crate::bench::idle::memory_rows;
-use crate::bench::link::{After, Answer, Link, Load, Speech};
+use crate::bench::link::{Answer, ConnAction, Link, LinkProtocol, Load};
 use crate::bench::meter::Usage;
 use crate::bench::net::Net;
 use crate::bench::report::{Latencies, Report};
@@ -35,7 +35,7 @@ const EARLY_MAX: u64 = 10;
 
 /// Parameters of the bench.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct ParkParams {
     pub(crate) query: Query,
     pub(crate) shape: Shape,
     pub(crate) waiting: Waiting,
@@ -43,7 +43,7 @@ pub(crate) struct Ask {
     pub(crate) keep: bool,
 }
 
-impl Ask {
+impl ParkParams {
     fn queries(&self) -> usize {
         self.shape.connections * self.shape.streams
     }
@@ -84,10 +84,12 @@ enum Subjects {
 }
 
 impl Subjects {
-    fn new(bench: &Bench<'_>, ask: &Ask) -> Subjects {
+    fn new(bench: &Bench<'_>, ask: &ParkParams) -> Subjects {
         match ask.query {
             Query::Var | Query::Vars => Subjects::Vars(BenchVars::new(bench, ask.subjects(), VALUE_BYTES)),
-            Query::List | Query::Node | Query::Nodes | Query::Allocs => Subjects::Nodes(fleet::invent(ask.subjects())),
+            Query::List | Query::Node | Query::Nodes | Query::Allocs => {
+                Subjects::Nodes(fleet::generate(ask.subjects()))
+            }
         }
     }
 
@@ -130,7 +132,7 @@ impl Subjects {
 ///
 /// # Errors
 /// Fails on an error reply, a lost connection or a timeout, or if the server does not block the queries.
-pub(crate) fn run(bench: &Bench<'_>, ask: &Ask) -> Result<Report, Failure> {
+pub(crate) fn run(bench: &Bench<'_>, ask: &ParkParams) -> Result<Report, Failure> {
     let mut report = bench.report("park");
     report.parameter("query", ask.name());
     shape_parameters(&mut report, ask.shape);
@@ -147,13 +149,13 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &Ask) -> Result<Report, Failure> {
     Ok(report)
 }
 
-fn load(bench: &Bench<'_>, ask: &Ask, subjects: &Subjects, report: &mut Report) -> Result<(), Failure> {
+fn load(bench: &Bench<'_>, ask: &ParkParams, subjects: &Subjects, report: &mut Report) -> Result<(), Failure> {
     let indexes = subjects.make(bench)?;
     let mut writer = bench.context.client();
     writer.call::<_, Raw>(PING, &GenericRequest { query: bench.query() })?;
     let mut parked = Parked::new(bench, ask, subjects, indexes);
-    let mut net = bench.net(Speech::Multiplex, ask.shape.streams, ask.shape.connections)?;
-    closed_loop::connect(&mut net, ask.shape.connections, bench.patience())?;
+    let mut net = bench.net(LinkProtocol::Multiplex, ask.shape.streams, ask.shape.connections)?;
+    closed_loop::connect(&mut net, ask.shape.connections, bench.reply_timeout())?;
     wait(&mut net, &mut parked, ask.waiting.settle)?;
     let empty = bench.meter.memory()?;
 
@@ -165,7 +167,7 @@ fn load(bench: &Bench<'_>, ask: &Ask, subjects: &Subjects, report: &mut Report) 
     }
     while net.opening() > 0 {
         let now = net.now();
-        net.turn(&mut parked, now + bench.patience())?;
+        net.turn(&mut parked, now + bench.reply_timeout())?;
     }
     wait(&mut net, &mut parked, ask.waiting.settle)?;
     let full = bench.meter.memory()?;
@@ -185,8 +187,8 @@ fn load(bench: &Bench<'_>, ask: &Ask, subjects: &Subjects, report: &mut Report) 
 /// Registers the nodes and reports them down; gives the index of each one's last change.
 fn make_nodes(bench: &Bench<'_>, nodes: &[BenchNode]) -> Result<Vec<u64>, Failure> {
     let region = &bench.context.region;
-    let mut net = bench.net(Speech::Multiplex, PREPARING.streams, PREPARING.connections)?;
-    closed_loop::connect(&mut net, PREPARING.connections, bench.patience())?;
+    let mut net = bench.net(LinkProtocol::Multiplex, PREPARING.streams, PREPARING.connections)?;
+    closed_loop::connect(&mut net, PREPARING.connections, bench.reply_timeout())?;
     let to_the_end = bench.to_the_end();
     let mut source = Registrations::new(nodes, region);
     closed_loop::run(&mut net, PREPARING.streams, &mut source, &to_the_end, &bench.meter)?;
@@ -207,7 +209,7 @@ fn wait(net: &mut Net, parked: &mut Parked<'_>, time: Duration) -> Result<(), Fa
 /// The queries and their answers.
 struct Parked<'a> {
     bench: &'a Bench<'a>,
-    ask: &'a Ask,
+    ask: &'a ParkParams,
     subjects: &'a Subjects,
     /// Index that each query has seen; equal queries share the first.
     indexes: Vec<u64>,
@@ -220,7 +222,7 @@ struct Parked<'a> {
 }
 
 impl<'a> Parked<'a> {
-    fn new(bench: &'a Bench<'a>, ask: &'a Ask, subjects: &'a Subjects, mut indexes: Vec<u64>) -> Parked<'a> {
+    fn new(bench: &'a Bench<'a>, ask: &'a ParkParams, subjects: &'a Subjects, mut indexes: Vec<u64>) -> Parked<'a> {
         if ask.query == Query::Allocs {
             // Index of a table that nothing was ever written to.
             indexes.fill(1);
@@ -278,7 +280,7 @@ impl Load for Parked<'_> {
         Ok(())
     }
 
-    fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<After, Failure> {
+    fn answer(&mut self, link: &mut Link, answer: Answer<'_>) -> Result<ConnAction, Failure> {
         let slot = link.id * self.ask.shape.streams + answer.channel;
         if self.awaited > 0 {
             // Equal queries have equal answers: one is enough to learn the index, and the rest is not held up by it.
@@ -287,7 +289,7 @@ impl Load for Parked<'_> {
             }
             self.awaited -= 1;
             self.came.push((answer.now, link.id, answer.channel));
-            return Ok(After::Keep);
+            return Ok(ConnAction::Keep);
         }
         self.early += 1;
         if self.early > EARLY_MAX * self.ask.queries() as u64 + EARLY_MAX {
@@ -296,7 +298,7 @@ impl Load for Parked<'_> {
         self.note_index(slot, answer.body)?;
         let (method, body) = self.request(slot);
         link.call(answer.channel, method, &body, answer.now)?;
-        Ok(After::Keep)
+        Ok(ConnAction::Keep)
     }
 }
 
@@ -312,7 +314,7 @@ struct Wakes {
 /// Makes the writes and reports on them.
 fn wake_all(
     bench: &Bench<'_>,
-    ask: &Ask,
+    ask: &ParkParams,
     subjects: &Subjects,
     net: &mut Net,
     parked: &mut Parked<'_>,
@@ -355,7 +357,7 @@ fn wake_all(
 /// Makes one write and waits for all the replies it triggers.
 fn wake_once(
     bench: &Bench<'_>,
-    ask: &Ask,
+    ask: &ParkParams,
     (method, request): &(&'static str, Raw),
     net: &mut Net,
     parked: &mut Parked<'_>,
@@ -365,7 +367,7 @@ fn wake_once(
     parked.came.clear();
     parked.awaited = ask.woken();
     let start = bench.meter.read()?;
-    let until = net.now() + bench.patience();
+    let until = net.now() + bench.reply_timeout();
     let (written, answered) = std::thread::scope(|scope| {
         let write = scope.spawn(|| {
             let begun = std::time::Instant::now();
@@ -387,7 +389,7 @@ fn wake_once(
     Ok(usage)
 }
 
-fn wake_rows(ask: &Ask, wakes: usize, times: &Wakes, report: &mut Report) {
+fn wake_rows(ask: &ParkParams, wakes: usize, times: &Wakes, report: &mut Report) {
     let all: [(&str, &str, &Latencies); 4] = [
         ("write_latency", "writer's own answer", &times.write),
         ("first_answer", "first answer", &times.first),

@@ -2,7 +2,7 @@
 
 use crate::bench::args::{Shape, Span};
 use crate::bench::closed_loop::{self, Repeat};
-use crate::bench::link::Speech;
+use crate::bench::link::LinkProtocol;
 use crate::bench::report::Report;
 use crate::bench::{Bench, PING, shape_parameters, span_parameters};
 use crate::console::Failure;
@@ -14,7 +14,7 @@ use crate::console::Failure;
 pub(crate) fn run(bench: &Bench<'_>, shape: Shape, span: &Span) -> Result<Report, Failure> {
     let mut report = bench.report("ping");
     shape_parameters(&mut report, shape);
-    ping(bench, Speech::Multiplex, shape, span, report)
+    ping(bench, LinkProtocol::Multiplex, shape, span, report)
 }
 
 /// Runs `bench raw`, on plain connections.
@@ -24,13 +24,19 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, span: &Span) -> Result<Report
 pub(crate) fn run_raw(bench: &Bench<'_>, connections: usize, span: &Span) -> Result<Report, Failure> {
     let mut report = bench.report("raw");
     report.parameter("connections", connections);
-    ping(bench, Speech::Plain, Shape { connections, streams: 1 }, span, report)
+    ping(bench, LinkProtocol::Plain, Shape { connections, streams: 1 }, span, report)
 }
 
-fn ping(bench: &Bench<'_>, speech: Speech, shape: Shape, span: &Span, mut report: Report) -> Result<Report, Failure> {
+fn ping(
+    bench: &Bench<'_>,
+    speech: LinkProtocol,
+    shape: Shape,
+    span: &Span,
+    mut report: Report,
+) -> Result<Report, Failure> {
     span_parameters(&mut report, span);
     let mut net = bench.net(speech, shape.streams, shape.connections)?;
-    closed_loop::connect(&mut net, shape.connections, bench.patience())?;
+    closed_loop::connect(&mut net, shape.connections, bench.reply_timeout())?;
     let mut source = Repeat { method: PING, body: bench.ping_body() };
     let outcome = closed_loop::run(&mut net, shape.streams, &mut source, &bench.stretch(span), &bench.meter)?;
     report.calls("", "call", outcome.count, &outcome.latencies, &outcome.usage);

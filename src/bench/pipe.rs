@@ -11,7 +11,7 @@ use crate::wire::first_byte::FirstByte;
 
 /// The result of a non-blocking read or write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Took {
+pub(crate) enum Transfer {
     /// This many bytes were transferred.
     Bytes(usize),
     /// The operation would block.
@@ -72,18 +72,18 @@ impl Pipe {
     ///
     /// # Errors
     /// Returns socket and TLS errors.
-    pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<Took> {
+    pub(crate) fn read(&mut self, into: &mut [u8]) -> io::Result<Transfer> {
         let Some(tls) = self.tls.as_mut() else { return took(|| self.socket.read(into)) };
         loop {
             match tls.reader().read(into) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(Took::End),
-                Ok(0) => return Ok(Took::End),
-                Ok(len) => return Ok(Took::Bytes(len)),
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(Transfer::End),
+                Ok(0) => return Ok(Transfer::End),
+                Ok(len) => return Ok(Transfer::Bytes(len)),
                 Err(error) => return Err(error),
             }
             match took(|| tls.read_tls(&mut self.socket))? {
-                Took::Bytes(_) => tls.process_new_packets().map_err(io::Error::other)?,
+                Transfer::Bytes(_) => tls.process_new_packets().map_err(io::Error::other)?,
                 other => return Ok(other),
             };
         }
@@ -113,9 +113,9 @@ impl Pipe {
         }
         while let Some(rest) = self.out.get(self.sent..).filter(|rest| !rest.is_empty()) {
             match took(|| self.socket.write(rest))? {
-                Took::Bytes(len) => self.sent += len,
-                Took::Nothing => return Ok(()),
-                Took::End => return Err(io::ErrorKind::WriteZero.into()),
+                Transfer::Bytes(len) => self.sent += len,
+                Transfer::Nothing => return Ok(()),
+                Transfer::End => return Err(io::ErrorKind::WriteZero.into()),
             }
         }
         self.out.clear();
@@ -130,12 +130,12 @@ impl Pipe {
 }
 
 /// Runs a transfer, retrying if a signal interrupts it, and separates would-block and end of stream from errors.
-fn took(mut transfer: impl FnMut() -> io::Result<usize>) -> io::Result<Took> {
+fn took(mut transfer: impl FnMut() -> io::Result<usize>) -> io::Result<Transfer> {
     loop {
         return match transfer() {
-            Ok(0) => Ok(Took::End),
-            Ok(len) => Ok(Took::Bytes(len)),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Took::Nothing),
+            Ok(0) => Ok(Transfer::End),
+            Ok(len) => Ok(Transfer::Bytes(len)),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Transfer::Nothing),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => Err(error),
         };

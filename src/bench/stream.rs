@@ -9,7 +9,7 @@ use crate::base::time::Instant;
 use crate::bench::args::Shape;
 use crate::bench::closed_loop;
 use crate::bench::idle::memory_rows;
-use crate::bench::link::{After, Answer, Link, Load, Speech};
+use crate::bench::link::{Answer, ConnAction, Link, LinkProtocol, Load};
 use crate::bench::net::Net;
 use crate::bench::report::{Latencies, Report};
 use crate::bench::vars::BenchVars;
@@ -37,8 +37,8 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, writes: usize, settle: Durati
     let vars = BenchVars::new(bench, PATHS, 100);
     let writer = bench.context.client();
     writer.call::<_, Raw>(PING, &GenericRequest { query: bench.query() })?;
-    let mut net = bench.net(Speech::Multiplex, shape.streams, shape.connections)?;
-    closed_loop::connect(&mut net, shape.connections, bench.patience())?;
+    let mut net = bench.net(LinkProtocol::Multiplex, shape.streams, shape.connections)?;
+    closed_loop::connect(&mut net, shape.connections, bench.reply_timeout())?;
     let mut told = Subscribers { began: 0, told: 0 };
     rest(&mut net, &mut told, settle)?;
     let empty = bench.meter.memory()?;
@@ -55,7 +55,7 @@ pub(crate) fn run(bench: &Bench<'_>, shape: Shape, writes: usize, settle: Durati
     for nth in 0..writes {
         told.told = 0;
         let request = vars.set(nth % PATHS);
-        let until = net.now() + bench.patience();
+        let until = net.now() + bench.reply_timeout();
         let (written, heard) = std::thread::scope(|scope| {
             let write = scope.spawn(|| {
                 let begun = std::time::Instant::now();
@@ -92,7 +92,7 @@ fn subscribe(bench: &Bench<'_>, shape: Shape, net: &mut Net, told: &mut Subscrib
             begun += 1;
         }
         // A server queues few streams that it has not taken yet.
-        let until = net.now() + bench.patience();
+        let until = net.now() + bench.reply_timeout();
         net.turn_while(told, until, "subscribing", |told| told.began < begun)?;
     }
     Ok(())
@@ -120,10 +120,10 @@ impl Load for Subscribers {
         Ok(())
     }
 
-    fn answer(&mut self, _link: &mut Link, answer: Answer<'_>) -> Result<After, Failure> {
+    fn answer(&mut self, _link: &mut Link, answer: Answer<'_>) -> Result<ConnAction, Failure> {
         if answer.body.len() >= EVENT_BYTES_MIN {
             self.told += 1;
-            return Ok(After::Keep);
+            return Ok(ConnAction::Keep);
         }
         let malformed = |error: crate::wire::msgpack::DecodeError| Failure::Other(error.to_string());
         let ack = StreamingAck::from_bytes(answer.body).map_err(malformed)?;
@@ -135,6 +135,6 @@ impl Load for Subscribers {
             return Err(Failure::Other(error.message));
         }
         self.began += usize::from(message.event.is_some());
-        Ok(After::Keep)
+        Ok(ConnAction::Keep)
     }
 }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use crate::bench::args::{Shape, Span};
-use crate::bench::closed_loop::{self, Repeat, Source};
-use crate::bench::link::Speech;
+use crate::bench::closed_loop::{self, Repeat, RequestSource};
+use crate::bench::link::LinkProtocol;
 use crate::bench::report::Report;
 use crate::bench::{Bench, fleet, shape_parameters, span_parameters};
 use crate::console::Failure;
@@ -80,8 +80,8 @@ impl BenchVars {
     }
 
     fn once(&self, bench: &Bench<'_>, request: impl Fn(usize) -> VariablesApplyRequest) -> Result<Vec<u64>, Failure> {
-        let mut net = bench.net(Speech::Multiplex, PREPARING.streams, PREPARING.connections)?;
-        closed_loop::connect(&mut net, PREPARING.connections, bench.patience())?;
+        let mut net = bench.net(LinkProtocol::Multiplex, PREPARING.streams, PREPARING.connections)?;
+        closed_loop::connect(&mut net, PREPARING.connections, bench.reply_timeout())?;
         let mut source = Once { indexes: vec![0; self.count], begun: 0, request };
         closed_loop::run(&mut net, PREPARING.streams, &mut source, &bench.to_the_end(), &bench.meter)?;
         Ok(source.indexes)
@@ -96,7 +96,7 @@ struct Once<F> {
     request: F,
 }
 
-impl<F: Fn(usize) -> VariablesApplyRequest> Source for Once<F> {
+impl<F: Fn(usize) -> VariablesApplyRequest> RequestSource for Once<F> {
     fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
         if self.begun == self.indexes.len() {
             return None;
@@ -122,7 +122,7 @@ struct Rounds {
     next: usize,
 }
 
-impl Source for Rounds {
+impl RequestSource for Rounds {
     fn next(&mut self, body: &mut Vec<u8>) -> Option<(&'static str, usize)> {
         body.extend_from_slice(self.bodies.get(self.next)?);
         self.next = (self.next + 1) % self.bodies.len();
@@ -132,7 +132,7 @@ impl Source for Rounds {
 
 /// Parameters of the bench.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ask<'a> {
+pub(crate) struct VarParams<'a> {
     /// Number of variables.
     pub(crate) count: usize,
     /// Bytes of the value of each.
@@ -147,7 +147,7 @@ pub(crate) struct Ask<'a> {
 ///
 /// # Errors
 /// See [`closed_loop::run`].
-pub(crate) fn read(bench: &Bench<'_>, ask: &Ask<'_>) -> Result<Report, Failure> {
+pub(crate) fn read(bench: &Bench<'_>, ask: &VarParams<'_>) -> Result<Report, Failure> {
     let vars = BenchVars::new(bench, ask.count, ask.bytes);
     let query = QueryOptions { allow_stale: false, ..bench.query() };
     let body = |nth| VariablesReadRequest { path: vars.path(nth), query: query.clone() }.to_bytes();
@@ -159,7 +159,7 @@ pub(crate) fn read(bench: &Bench<'_>, ask: &Ask<'_>) -> Result<Report, Failure> 
 ///
 /// # Errors
 /// See [`closed_loop::run`].
-pub(crate) fn list(bench: &Bench<'_>, ask: &Ask<'_>) -> Result<Report, Failure> {
+pub(crate) fn list(bench: &Bench<'_>, ask: &VarParams<'_>) -> Result<Report, Failure> {
     let vars = BenchVars::new(bench, ask.count, ask.bytes);
     let query = QueryOptions { allow_stale: false, prefix: vars.folder.clone(), ..bench.query() };
     let body = GenericRequest { query }.to_bytes();
@@ -170,7 +170,7 @@ pub(crate) fn list(bench: &Bench<'_>, ask: &Ask<'_>) -> Result<Report, Failure> 
 ///
 /// # Errors
 /// See [`closed_loop::run`].
-pub(crate) fn write(bench: &Bench<'_>, ask: &Ask<'_>) -> Result<Report, Failure> {
+pub(crate) fn write(bench: &Bench<'_>, ask: &VarParams<'_>) -> Result<Report, Failure> {
     let vars = BenchVars::new(bench, ask.count, ask.bytes);
     let bodies = (0..ask.count).map(|nth| vars.set(nth).to_bytes()).collect();
     let mut report = load(bench, "write", ask, &mut Rounds { method: "Variables.Apply", bodies, next: 0 })?;
@@ -196,14 +196,19 @@ fn with_vars(
     Ok(report)
 }
 
-fn load(bench: &Bench<'_>, name: &'static str, ask: &Ask<'_>, source: &mut impl Source) -> Result<Report, Failure> {
+fn load(
+    bench: &Bench<'_>,
+    name: &'static str,
+    ask: &VarParams<'_>,
+    source: &mut impl RequestSource,
+) -> Result<Report, Failure> {
     let mut report = bench.report(name);
     report.parameter("vars", ask.count);
     report.parameter("size", ask.bytes);
     shape_parameters(&mut report, ask.shape);
     span_parameters(&mut report, ask.span);
-    let mut net = bench.net(Speech::Multiplex, ask.shape.streams, ask.shape.connections)?;
-    closed_loop::connect(&mut net, ask.shape.connections, bench.patience())?;
+    let mut net = bench.net(LinkProtocol::Multiplex, ask.shape.streams, ask.shape.connections)?;
+    closed_loop::connect(&mut net, ask.shape.connections, bench.reply_timeout())?;
     let outcome = closed_loop::run(&mut net, ask.shape.streams, source, &bench.stretch(ask.span), &bench.meter)?;
     report.calls("", "call", outcome.count, &outcome.latencies, &outcome.usage);
     Ok(report)

@@ -23,7 +23,7 @@ const VARIABLE: &str = "HOLDFAST_COMPLETE";
 /// The programs that the completion script covers.
 const PROGRAMS: [&str; 2] = ["holdfast", "holdfastd"];
 /// Time limit for a call, kept short because a user is waiting at the prompt.
-const PATIENCE: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of names to fetch.
 const NAMES_MAX: i32 = 1000;
 
@@ -119,7 +119,7 @@ fn context(line: &[String]) -> Result<Context, Failure> {
         tls_server_name: text("--tls-server-name"),
         // Standard input is the terminal.
         token_file: file("--token-file").filter(|file| file.as_os_str() != "-"),
-        timeout: PATIENCE,
+        timeout: CALL_TIMEOUT,
         json: false,
     };
     Ok(Context {
@@ -128,7 +128,7 @@ fn context(line: &[String]) -> Result<Context, Failure> {
         region: global.region,
         json: false,
         is_terminal: false,
-        tells_progress: false,
+        shows_progress: false,
     })
 }
 
@@ -137,7 +137,7 @@ fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result
     let query = QueryOptions { prefix: word.to_owned(), per_page: NAMES_MAX, ..context.query() };
     let described = |name: &str, what: &str| CompletionCandidate::new(name).help(Some(what.to_owned().into()));
     let mut all: Vec<CompletionCandidate> = match names {
-        Names::Topics => follow::TOLD.iter().map(CompletionCandidate::new).collect(),
+        Names::Topics => follow::PUBLISHED_TOPICS.iter().map(CompletionCandidate::new).collect(),
         Names::Namespaces => {
             let reply: NamespaceListResponse = client.call("Namespace.ListNamespaces", &GenericRequest { query })?;
             reply.namespaces.iter().map(|one| described(&one.name, &one.description)).collect()

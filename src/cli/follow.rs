@@ -49,9 +49,9 @@ pub(crate) fn events(context: &Context, out: &mut dyn Write, args: &EventsArgs) 
 }
 
 /// Topics for which holdfast servers publish events.
-pub(crate) const TOLD: [&str; 5] = ["*", TOPIC_NODE, TOPIC_VARIABLE, TOPIC_ACL_TOKEN, TOPIC_ACL_POLICY];
+pub(crate) const PUBLISHED_TOPICS: [&str; 5] = ["*", TOPIC_NODE, TOPIC_VARIABLE, TOPIC_ACL_TOKEN, TOPIC_ACL_POLICY];
 /// Topics that only Nomad servers publish.
-const SILENT: [&str; 13] = [
+const NOMAD_ONLY_TOPICS: [&str; 13] = [
     "ACLAuthMethod",
     "ACLBindingRule",
     "ACLRole",
@@ -70,14 +70,14 @@ const SILENT: [&str; 13] = [
 /// Returns the canonical spelling of a topic, which may be given in any letter case.
 fn known(name: &str) -> Result<&'static str, Failure> {
     let is_it = |topic: &&&str| topic.eq_ignore_ascii_case(name);
-    if let Some(topic) = TOLD.iter().find(is_it) {
+    if let Some(topic) = PUBLISHED_TOPICS.iter().find(is_it) {
         return Ok(topic);
     }
-    if let Some(topic) = SILENT.iter().find(is_it) {
+    if let Some(topic) = NOMAD_ONLY_TOPICS.iter().find(is_it) {
         log_line(&format!("warning: holdfast servers have no events for the topic {topic}"));
         return Ok(topic);
     }
-    Err(Failure::Usage(format!("--topic: there is no topic {name:?}, but {}", TOLD.join(", "))))
+    Err(Failure::Usage(format!("--topic: there is no topic {name:?}, but {}", PUBLISHED_TOPICS.join(", "))))
 }
 
 /// Prints lines of a log.

@@ -43,8 +43,8 @@ pub(crate) use crate::console::{Context, Failure, output};
 pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &mut dyn Write) -> Exit {
     let line: Vec<OsString> = line.into_iter().collect();
     // `var lock` runs this program again, as its watchdog and as the wrapper of its command.
-    if let Some(rest) = var::under_lock::wanted(&line) {
-        return var::under_lock::become_one(rest, err);
+    if let Some(rest) = var::under_lock::internal_args(&line) {
+        return var::under_lock::run_internal(rest, err);
     }
     let (outcome, as_json) = match Cli::try_parse_from(&line) {
         Ok(cli) => {
@@ -83,7 +83,7 @@ fn execute(cli: Cli, out: &mut dyn Write) -> Result<Exit, Failure> {
         region: cli.global.region,
         json: cli.global.json,
         is_terminal: io::stdout().is_terminal(),
-        tells_progress: io::stderr().is_terminal(),
+        shows_progress: io::stderr().is_terminal(),
     };
     match cli.command {
         Command::Status => status::run(&context, out),

@@ -21,7 +21,7 @@ use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::msgpack::{Bytes, Msg};
 
 /// Time limit for asking the leader for a node's last heartbeat. After it, the node is shown without one.
-const HEARD_PATIENCE: Duration = Duration::from_secs(1);
+const HEARTBEAT_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a `node` subcommand.
 ///
@@ -89,7 +89,7 @@ fn status(context: &Context, out: &mut dyn Write, id: &str) -> Result<Exit, Fail
     let node =
         Node::from_bytes(&reply.node.0).map_err(|error| Failure::Other(format!("the node cannot be read: {error}")))?;
     // Only the leader knows the last heartbeat, and there may be no leader.
-    let patience = context.settings.timeout.min(HEARD_PATIENCE);
+    let patience = context.settings.timeout.min(HEARTBEAT_QUERY_TIMEOUT);
     let leader = Client::new(Settings { timeout: patience, ..context.settings.clone() });
     let request = NodeSpecificRequest { node_id: id, secret_id: String::new(), query: context.fresh_query() };
     let heard: NodeHeardResponse = leader.call("Holdfast.NodeHeard", &request).unwrap_or_default();

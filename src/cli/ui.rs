@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::cli::output;
 use crate::cli::server::{asked, tag};
-use crate::cli::web::{self, Site};
+use crate::cli::web::{self, Endpoint};
 use crate::cli::{Context, Exit, Failure};
 use crate::client;
 use crate::wire::body::acl::OneTimeTokenUpsertResponse;
@@ -29,7 +29,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
     }
     // A TLS port answers plain HTTP with status 400. If the port is unreachable from here, assume that it uses TLS if
     // the RPC port does.
-    let site = Site { address, tls: None, token: "" };
+    let site = Endpoint { address, tls: None, token: "" };
     let speaks_tls = match web::get(site, "/livez", context.settings.timeout, ANSWER_BYTES) {
         Ok(answer) => answer.status == 400,
         Err(_) => context.settings.tls.is_some(),

@@ -14,7 +14,7 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// An HTTP response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     /// The value of the `Date` header.
     pub(crate) date: String,
@@ -25,7 +25,7 @@ pub(crate) struct Answer {
 
 /// The server to query, with the TLS settings and the token to use.
 #[derive(Clone, Copy)]
-pub(crate) struct Site<'a> {
+pub(crate) struct Endpoint<'a> {
     pub(crate) address: &'a str,
     pub(crate) tls: Option<&'a TlsSettings>,
     pub(crate) token: &'a str,
@@ -35,9 +35,9 @@ pub(crate) struct Site<'a> {
 ///
 /// # Errors
 /// Returns a message if resolving or connecting fails, the request times out, or the response is invalid.
-pub(crate) fn get(site: Site<'_>, path: &str, limit: Duration, bytes_max: usize) -> Result<Answer, String> {
+pub(crate) fn get(site: Endpoint<'_>, path: &str, limit: Duration, bytes_max: usize) -> Result<HttpResponse, String> {
     let deadline = Instant::now() + limit;
-    let mut socket = client::connect(site.address, deadline).map_err(|error| said(&error))?;
+    let mut socket = client::connect(site.address, deadline).map_err(|error| describe_error(&error))?;
     let token = if site.token.is_empty() { String::new() } else { format!("X-Nomad-Token: {}\r\n", site.token) };
     let address = site.address;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{token}\r\n");
@@ -48,11 +48,11 @@ pub(crate) fn get(site: Site<'_>, path: &str, limit: Duration, bytes_max: usize)
             exchange(&mut rustls::StreamOwned::new(session, socket), request.as_bytes(), bytes_max)
         }
     };
-    parse(&bytes.map_err(|error| said(&error))?, bytes_max)
+    parse(&bytes.map_err(|error| describe_error(&error))?, bytes_max)
 }
 
 /// Returns a short description of an I/O error.
-pub(crate) fn said(error: &io::Error) -> String {
+pub(crate) fn describe_error(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => "no answer in time".to_owned(),
         io::ErrorKind::ConnectionRefused => "connection refused: no program listens there".to_owned(),
@@ -74,7 +74,7 @@ fn exchange<S: Read + Write>(stream: &mut S, request: &[u8], bytes_max: usize) -
     }
 }
 
-fn parse(bytes: &[u8], bytes_max: usize) -> Result<Answer, String> {
+fn parse(bytes: &[u8], bytes_max: usize) -> Result<HttpResponse, String> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut headers);
     let len = match head.parse(bytes) {
@@ -96,7 +96,7 @@ fn parse(bytes: &[u8], bytes_max: usize) -> Result<Answer, String> {
         return Err(format!("the answer ended after {} of {whole} bytes", body.len()));
     }
     let (status, date) = (head.code.unwrap_or(0), value("Date").to_owned());
-    Ok(Answer { status, date, is_cut: body.len() < whole, body })
+    Ok(HttpResponse { status, date, is_cut: body.len() < whole, body })
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use crate::wire::class::Class;
 
 /// The live counters, shared by all clones of a client.
 #[derive(Debug, Default)]
-pub(crate) struct Counting {
+pub(crate) struct LiveCounters {
     pub(crate) open: AtomicU64,
     pub(crate) idle: AtomicU64,
     pub(crate) check: AtomicU64,
@@ -27,7 +27,7 @@ pub(crate) fn subtract(counter: &AtomicU64) {
     counter.fetch_sub(1, Ordering::Relaxed);
 }
 
-impl Counting {
+impl LiveCounters {
     /// Counts an attempt or a call that failed with an error of `class`.
     pub(crate) fn error(&self, class: Class) {
         self.named(format!("holdfast.client.error.{class}"));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::client::error::{Class, Error};
-use crate::client::retry::Pauses;
+use crate::client::retry::Backoff;
 use crate::client::scope::Scope;
 use crate::client::{Client, Stream};
 use crate::wire::body::event::EventStreamRequest;
@@ -16,7 +16,7 @@ use crate::wire::streaming::EventStreamWrapper;
 /// Maximum time without a message before the stream is reopened. Servers send a heartbeat every 30 s.
 const SILENCE_MAX: Duration = Duration::from_secs(75);
 /// Time for which the iterator retries temporary errors before it returns one.
-const TROUBLE: Duration = Duration::from_secs(60);
+const RETRY_LIMIT: Duration = Duration::from_secs(60);
 /// Suffix of the error with which a server asks the client to reopen the stream.
 const RESUBSCRIBE: &str = "client should resubscribe";
 
@@ -87,13 +87,13 @@ impl Events {
     pub fn next_within(&mut self, limit: Duration) -> Result<Option<Heard>, Error> {
         let deadline = Instant::now() + limit;
         let client = self.client.clone();
-        let mut pauses = Pauses::new(&client.core.rng);
+        let mut pauses = Backoff::new(&client.core.rng);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Ok(None);
             }
-            match self.hear(left.min(SILENCE_MAX)) {
+            match self.read_message(left.min(SILENCE_MAX)) {
                 Ok(Some(heard)) => return Ok(Some(heard)),
                 // A heartbeat, or a duplicate.
                 Ok(None) => {}
@@ -101,7 +101,7 @@ impl Events {
                 Err(Error::Deadline { .. }) if left < SILENCE_MAX && self.stream.is_some() => return Ok(None),
                 Err(error) => {
                     self.stream = None;
-                    if !passes(&error) || !pauses.wait(deadline) {
+                    if !is_temporary(&error) || !pauses.wait(deadline) {
                         return Err(error);
                     }
                     log::debug!("the event stream goes on at {} after: {error}", self.next);
@@ -111,7 +111,7 @@ impl Events {
     }
 
     /// Reads one message, opening the stream first if necessary. Returns `None` for a heartbeat or a duplicate.
-    fn hear(&mut self, limit: Duration) -> Result<Option<Heard>, Error> {
+    fn read_message(&mut self, limit: Duration) -> Result<Option<Heard>, Error> {
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
             None => self.open()?,
@@ -159,7 +159,7 @@ impl Iterator for Events {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            match self.next_within(TROUBLE) {
+            match self.next_within(RETRY_LIMIT) {
                 Ok(None) => {}
                 Ok(Some(heard)) => return Some(Ok(heard)),
                 Err(error) => return Some(Err(error)),
@@ -182,7 +182,7 @@ fn read(document: &[u8]) -> Result<Option<Heard>, Error> {
 }
 
 /// Returns whether the stream may be reopened after `error`: the error is temporary, or the server asks for it.
-fn passes(error: &Error) -> bool {
+fn is_temporary(error: &Error) -> bool {
     error.class().may_try_again(true)
         || error.class() == Class::Broken
         || error.answer().is_some_and(|text| text.ends_with(RESUBSCRIBE))

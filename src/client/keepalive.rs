@@ -14,7 +14,7 @@ const RETRY: Duration = Duration::from_millis(250);
 
 /// A handle to the keep-alive thread and its list of sessions.
 #[derive(Debug, Default)]
-pub(crate) struct Keeper {
+pub(crate) struct KeepAliveThread {
     inner: Arc<Inner>,
 }
 
@@ -30,7 +30,7 @@ struct List {
     runs: bool,
 }
 
-impl Keeper {
+impl KeepAliveThread {
     /// Keeps a session alive for as long as it has handles.
     ///
     /// # Errors

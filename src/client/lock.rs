@@ -32,7 +32,7 @@ pub(crate) const RENEWALS_A_TTL: u32 = 3;
 /// Delay before a failed acquisition or renewal is retried.
 pub(crate) const RETRY: Duration = Duration::from_millis(250);
 /// The longest wait that servers allow for one acquisition request.
-const TURN_MAX: Duration = Duration::from_secs(300);
+const WAIT_MAX: Duration = Duration::from_secs(300);
 /// Time limit for releasing a lock when its guard is dropped or its acquisition is abandoned.
 const RELEASE_LIMIT: Duration = Duration::from_secs(1);
 
@@ -112,7 +112,7 @@ impl<C: Caller> Variables<C> {
         let policy = AcquirePolicy {
             clock: clock::now,
             always_renews: false,
-            should_retry: &mut passes,
+            should_retry: &mut is_temporary,
             abandon: &|| drop(claim.release(self.caller.client(), RELEASE_LIMIT)),
         };
         let grant = claim.acquire(&self.caller, policy);
@@ -184,7 +184,7 @@ impl Claim {
         let give_up = clock() + self.options.wait;
         loop {
             let since = boot_now();
-            let wait = give_up.since(clock()).min(TURN_MAX);
+            let wait = give_up.since(clock()).min(WAIT_MAX);
             let failure = match self.ask(caller, wait) {
                 Ok(Some(fence)) if wait.is_zero() && !always_renews => return Ok(Some(Grant { fence, since })),
                 // The time of the grant within the wait is unknown. A renewal gives the TTL a known start.
@@ -437,7 +437,7 @@ pub(crate) fn says_lost(error: &Error) -> bool {
 }
 
 /// Returns whether to retry an acquisition. A retry with the same ID is safe, whatever the outcome of the last attempt.
-fn passes(error: &Error) -> bool {
+fn is_temporary(error: &Error) -> bool {
     error.class() == Class::OutcomeUnknown || error.class().may_try_again(true)
 }
 

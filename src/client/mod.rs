@@ -74,10 +74,10 @@ pub(crate) use crate::client::clock::boot_now;
 #[cfg(feature = "server")]
 pub(crate) use crate::client::transport::pool::connect;
 
-use crate::client::counters::Counting;
-use crate::client::keepalive::Keeper;
+use crate::client::counters::LiveCounters;
+use crate::client::keepalive::KeepAliveThread;
 use crate::client::methods::{is_read, takes_stamp};
-use crate::client::retry::Kind;
+use crate::client::retry::CallKind;
 use crate::client::transport::pool::{Pool, unreachable};
 
 /// The maximum size of a reply in bytes. The client closes a connection that delivers a longer one.
@@ -150,7 +150,7 @@ impl Settings {
 #[derive(Debug)]
 pub(crate) struct Core {
     settings: Arc<Settings>,
-    counters: Arc<Counting>,
+    counters: Arc<LiveCounters>,
     pool: Pool,
     /// Index of the address that is tried first: the one that answered last.
     preferred: AtomicUsize,
@@ -158,7 +158,7 @@ pub(crate) struct Core {
     last_seq: AtomicU64,
     /// Source of jitter for the backoff between retries.
     rng: Mutex<Rng>,
-    keeper: Keeper,
+    keeper: KeepAliveThread,
 }
 
 /// A client of one server, or of several servers that form a cluster. Clones share connections and counters.
@@ -181,7 +181,7 @@ impl Client {
     /// Creates a client. It does not connect until the first call.
     pub fn new(settings: Settings) -> Client {
         let settings = Arc::new(settings);
-        let counters = Arc::new(Counting::default());
+        let counters = Arc::new(LiveCounters::default());
         let pool = Pool::new(Arc::clone(&settings), Arc::clone(&counters));
         Client {
             core: Arc::new(Core {
@@ -191,7 +191,7 @@ impl Client {
                 preferred: AtomicUsize::new(0),
                 last_seq: AtomicU64::new(0),
                 rng: Mutex::new(Rng::from_seed(RandomState::new().hash_one(0))),
-                keeper: Keeper::default(),
+                keeper: KeepAliveThread::default(),
             }),
         }
     }
@@ -235,33 +235,34 @@ impl Client {
     /// # Errors
     /// Returns the same errors as [`Client::call`].
     pub fn call_bytes(&self, method: &str, body: Vec<u8>, limit: Duration) -> Result<Vec<u8>, Error> {
-        self.made(method, Instant::now() + limit, &mut || Some(body.clone()))
+        self.call_without_session(method, Instant::now() + limit, &mut || Some(body.clone()))
     }
 
     /// Makes a call with a single attempt, whatever its result. This shows what a program without this library sees.
     #[cfg(feature = "server")]
     pub(crate) fn call_once<Q: Msg, R: Msg>(&self, method: &str, request: &Q) -> Result<R, Error> {
         let mut body = Some(request.to_bytes());
-        let reply = self.made(method, Instant::now() + self.core.settings.timeout, &mut || body.take())?;
+        let reply =
+            self.call_without_session(method, Instant::now() + self.core.settings.timeout, &mut || body.take())?;
         R::from_bytes(&reply).map_err(|error| Error::Malformed(format!("{method}: {error}")))
     }
 
     /// Makes a call outside of any session. `body` is the same as for [`Core::perform`].
-    fn made(
+    fn call_without_session(
         &self,
         method: &str,
         deadline: Instant,
         body: &mut dyn FnMut() -> Option<Vec<u8>>,
     ) -> Result<Vec<u8>, Error> {
-        let kind = if is_read(method) { Kind::Read } else { Kind::Write };
+        let kind = if is_read(method) { CallKind::Read } else { CallKind::Write };
         self.core.perform(method, kind, deadline, body).map_err(|failed| match kind {
-            Kind::Write => self.told(failed.error.of_write(None)),
+            CallKind::Write => self.count_unknown(failed.error.of_write(None)),
             _ => failed.error,
         })
     }
 
     /// Counts an unknown outcome when it is reported to the caller.
-    fn told(&self, error: Error) -> Error {
+    fn count_unknown(&self, error: Error) -> Error {
         if matches!(&error, Error::OutcomeUnknown { cause, .. } if cause.class() != Class::OutcomeUnknown) {
             self.core.counters.error(Class::OutcomeUnknown);
         }

@@ -32,7 +32,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// The kind of a call, which determines whether a retry is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum CallKind {
     /// A call that changes nothing.
     Read,
     /// A call that must not be repeated once it may have been applied.
@@ -50,14 +50,14 @@ pub(crate) struct Failed {
 }
 
 /// Exponential backoff with jitter: each pause lasts between half and all of its nominal length.
-pub(crate) struct Pauses<'a> {
+pub(crate) struct Backoff<'a> {
     rng: &'a Mutex<Rng>,
     next: Duration,
 }
 
-impl<'a> Pauses<'a> {
-    pub(crate) fn new(rng: &'a Mutex<Rng>) -> Pauses<'a> {
-        Pauses { rng, next: FIRST_PAUSE }
+impl<'a> Backoff<'a> {
+    pub(crate) fn new(rng: &'a Mutex<Rng>) -> Backoff<'a> {
+        Backoff { rng, next: FIRST_PAUSE }
     }
 
     /// Sleeps for the next pause. Returns false, without sleeping, if the pause would reach the deadline.
@@ -74,9 +74,9 @@ impl<'a> Pauses<'a> {
 }
 
 /// The retry state of one call.
-struct Course<'a> {
+struct RetryState<'a> {
     core: &'a Core,
-    kind: Kind,
+    kind: CallKind,
     deadline: Instant,
     /// Index of the address to try next.
     at: usize,
@@ -84,7 +84,7 @@ struct Course<'a> {
     lost: u32,
     /// Number of attempts that failed for lack of a leader.
     leaderless: usize,
-    pauses: Pauses<'a>,
+    pauses: Backoff<'a>,
 }
 
 impl Core {
@@ -95,22 +95,22 @@ impl Core {
     pub(crate) fn perform(
         &self,
         method: &str,
-        kind: Kind,
+        kind: CallKind,
         deadline: Instant,
         body: &mut dyn FnMut() -> Option<Vec<u8>>,
     ) -> Result<Vec<u8>, Failed> {
         let at = self.preferred.load(Ordering::Relaxed);
-        let pauses = Pauses::new(&self.rng);
-        let mut course = Course { core: self, kind, deadline, at, lost: 0, leaderless: 0, pauses };
+        let pauses = Backoff::new(&self.rng);
+        let mut retry_state = RetryState { core: self, kind, deadline, at, lost: 0, leaderless: 0, pauses };
         let mut failed = Failed { error: Error::Deadline { sent: false }, may_be_done: false };
         while let Some(body) = body() {
-            match course.attempt(method, &body) {
+            match retry_state.attempt(method, &body) {
                 Ok(body) => return Ok(body),
                 Err((error, reached)) => {
                     self.counters.error(error.class());
                     let may_be_done = failed.may_be_done || !error.class().surely_not_applied();
                     failed = Failed { error, may_be_done };
-                    if !course.goes_on(&failed.error, reached) {
+                    if !retry_state.should_retry(&failed.error, reached) {
                         break;
                     }
                 }
@@ -124,7 +124,7 @@ impl Core {
 /// connection.
 type Reached = Option<(usize, bool)>;
 
-impl Course<'_> {
+impl RetryState<'_> {
     /// Makes one attempt on one connection.
     fn attempt(&mut self, method: &str, body: &[u8]) -> Result<Vec<u8>, (Error, Reached)> {
         let fresh = self.lost >= TRIES - 1;
@@ -147,15 +147,15 @@ impl Course<'_> {
     }
 
     /// Returns whether to make another attempt, after sleeping for any backoff that is due.
-    fn goes_on(&mut self, error: &Error, reached: Reached) -> bool {
+    fn should_retry(&mut self, error: &Error, reached: Reached) -> bool {
         let class = error.class();
-        if !class.may_try_again(self.kind != Kind::Write) || Instant::now() >= self.deadline {
+        if !class.may_try_again(self.kind != CallKind::Write) || Instant::now() >= self.deadline {
             return false;
         }
         log::debug!("trying again: {class}: {error}");
         match (error, class) {
             (Error::Deadline { .. } | Error::System(_), _) => false,
-            (Error::Connect { .. }, _) => self.kind == Kind::Repeatable && self.pauses.wait(self.deadline),
+            (Error::Connect { .. }, _) => self.kind == CallKind::Repeatable && self.pauses.wait(self.deadline),
             (_, Class::NotSent | Class::Broken) => self.on_lost(reached),
             _ => self.on_leaderless(reached),
         }
@@ -172,7 +172,7 @@ impl Course<'_> {
             return true;
         }
         self.lost = 0;
-        self.kind == Kind::Repeatable && self.pauses.wait(self.deadline)
+        self.kind == CallKind::Repeatable && self.pauses.wait(self.deadline)
     }
 
     fn on_leaderless(&mut self, reached: Reached) -> bool {
@@ -183,7 +183,7 @@ impl Course<'_> {
         if !self.leaderless.is_multiple_of(self.core.pool.addresses().len().max(1)) {
             return true;
         }
-        let patient = self.core.settings.waits_for_leader || self.kind == Kind::Repeatable;
+        let patient = self.core.settings.waits_for_leader || self.kind == CallKind::Repeatable;
         patient && self.pauses.wait(self.deadline)
     }
 

@@ -12,7 +12,7 @@ const MAX_PAST: usize = 8;
 
 /// The sequence state of one handle: its current session, and the keys of its earlier ones.
 #[derive(Debug, Default)]
-pub(crate) struct Book {
+pub(crate) struct SequenceTracker {
     id: u64,
     key: SessionKey,
     /// Whether there is no open session: none was opened yet, or the last one has ended.
@@ -24,9 +24,9 @@ pub(crate) struct Book {
     past: VecDeque<(u64, SessionKey)>,
 }
 
-impl Book {
-    pub(crate) fn new() -> Book {
-        Book { is_over: true, ..Book::default() }
+impl SequenceTracker {
+    pub(crate) fn new() -> SequenceTracker {
+        SequenceTracker { is_over: true, ..SequenceTracker::default() }
     }
 
     /// Makes the newly opened session `id` the current one.
@@ -88,7 +88,7 @@ impl Book {
 
     /// Frees a slot after the session was full for a write that acknowledged everything below `lowest`: gives up write
     /// `lowest` if its outcome is unknown. Returns whether a retry would acknowledge more.
-    pub(crate) fn make_room(&mut self, id: u64, lowest: u64) -> bool {
+    pub(crate) fn free_slot(&mut self, id: u64, lowest: u64) -> bool {
         if self.unknown.contains(&lowest) {
             self.settle(id, lowest);
         }
@@ -97,7 +97,7 @@ impl Book {
 
     /// Records that a write's outcome is unknown. The write stays unacknowledged, so that the server remembers its
     /// result, until [`MAX_UNKNOWN`] newer ones displace it.
-    pub(crate) fn forget_later(&mut self, id: u64, sequence: u64) {
+    pub(crate) fn mark_unknown(&mut self, id: u64, sequence: u64) {
         if id != self.id {
             return;
         }
@@ -117,12 +117,12 @@ mod tests {
     // R2.25: the lowest number that may be asked for again is told with each write.
     #[test]
     fn what_is_answered_is_acknowledged_in_order() {
-        let mut book = Book::new();
+        let mut book = SequenceTracker::new();
         assert_eq!((book.begin(), book.current()), (None, None));
         book.open(9, SessionKey(vec![1]));
         let numbers: Vec<u64> = (0..4).map(|_| book.begin().unwrap().1).collect();
         assert_eq!(numbers, [1, 2, 3, 4]);
-        let below = |book: &Book| book.stamp(9, 4).unwrap().acknowledged_below;
+        let below = |book: &SequenceTracker| book.stamp(9, 4).unwrap().acknowledged_below;
         book.settle(9, 2);
         assert_eq!(below(&book), 1);
         book.settle(9, 1);
@@ -135,7 +135,7 @@ mod tests {
     // R2.28: a session that is over stamps nothing more, and can be asked about.
     #[test]
     fn a_session_that_is_over_is_left_behind() {
-        let mut book = Book::new();
+        let mut book = SequenceTracker::new();
         book.open(9, SessionKey(vec![1]));
         let (id, sequence) = book.begin().unwrap();
         book.end(9);
@@ -152,11 +152,11 @@ mod tests {
 
     #[test]
     fn writes_of_unknown_outcome_are_given_up_at_last() {
-        let mut book = Book::new();
+        let mut book = SequenceTracker::new();
         book.open(9, SessionKey(vec![1]));
         for _ in 0..=MAX_UNKNOWN {
             let (id, sequence) = book.begin().unwrap();
-            book.forget_later(id, sequence);
+            book.mark_unknown(id, sequence);
         }
         assert_eq!(book.stamp(9, 1).unwrap().acknowledged_below, 2);
     }

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::client::error::{Class, Error, Place};
-use crate::client::retry::{Failed, Kind};
-use crate::client::sequence::Book;
-use crate::client::stamp::{seeing, stamped};
+use crate::client::retry::{CallKind, Failed};
+use crate::client::sequence::SequenceTracker;
+use crate::client::stamp::{stamped, with_min_index};
 use crate::client::{Client, is_read, takes_stamp};
 use crate::wire::body::query::{QueryOptions, WriteMeta, WriteRequest};
 use crate::wire::body::session::{
@@ -113,7 +113,7 @@ pub struct Session {
 pub(crate) struct SessionCore {
     client: Client,
     options: SessionOptions,
-    book: Mutex<Book>,
+    book: Mutex<SequenceTracker>,
     times: Mutex<Times>,
     /// Held while a session is opened, so that concurrent writers open only one.
     opening: Mutex<()>,
@@ -137,7 +137,7 @@ impl Client {
         let core = Arc::new(SessionCore {
             client: self.clone(),
             options,
-            book: Mutex::new(Book::new()),
+            book: Mutex::new(SequenceTracker::new()),
             times: Mutex::new(Times { ttl: FALLBACK_TTL, renewed: Instant::now() }),
             opening: Mutex::new(()),
             seen: AtomicU64::new(0),
@@ -185,7 +185,7 @@ impl Session {
         let reply = if is_read(method) {
             let body = match self.seen() {
                 0 => body,
-                index => seeing(&body, index).ok_or_else(nameless)?,
+                index => with_min_index(&body, index).ok_or_else(nameless)?,
             };
             self.core.client.call_bytes(method, body, limit)?
         } else if !takes_stamp(method) {
@@ -222,7 +222,7 @@ impl Session {
         let client = &self.core.client;
         let deadline = Instant::now() + client.core.settings.timeout;
         let body = request.to_bytes();
-        let reply = client.core.perform("Session.Outcome", Kind::Read, deadline, &mut || Some(body.clone()));
+        let reply = client.core.perform("Session.Outcome", CallKind::Read, deadline, &mut || Some(body.clone()));
         let reply = match reply {
             Ok(reply) => {
                 SessionOutcomeReply::from_bytes(&reply).map_err(|error| Error::Malformed(error.to_string()))?
@@ -264,7 +264,7 @@ fn read_outcome(reply: SessionOutcomeReply) -> Result<Outcome, Error> {
 }
 
 impl SessionCore {
-    fn book(&self) -> MutexGuard<'_, Book> {
+    fn book(&self) -> MutexGuard<'_, SequenceTracker> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -327,7 +327,7 @@ impl SessionCore {
     }
 
     fn repeat(&self, method: &str, body: &[u8], deadline: Instant) -> Result<Vec<u8>, Error> {
-        let answer = self.client.core.perform(method, Kind::Repeatable, deadline, &mut || Some(body.to_vec()));
+        let answer = self.client.core.perform(method, CallKind::Repeatable, deadline, &mut || Some(body.to_vec()));
         answer.map_err(|failed| failed.error)
     }
 
@@ -356,7 +356,7 @@ impl SessionCore {
         let mut is_nameless = false;
         let (mut lowest, mut may_be_done) = (sequence, false);
         let answer = loop {
-            let answer = self.client.core.perform(method, Kind::Repeatable, deadline, &mut || {
+            let answer = self.client.core.perform(method, CallKind::Repeatable, deadline, &mut || {
                 let stamp = self.book().stamp(session, sequence)?;
                 lowest = stamp.acknowledged_below;
                 let stamped = stamped(body, &stamp);
@@ -368,7 +368,7 @@ impl SessionCore {
             may_be_done |= failed.may_be_done;
             // An unknown outcome that is never queried would keep the session full for ever.
             let is_full = matches!(&failed.error, Error::Answered { text, .. } if text.contains(SESSION_FULL));
-            if !(is_full && self.book().make_room(session, lowest)) {
+            if !(is_full && self.book().free_slot(session, lowest)) {
                 break Err(Failed { may_be_done, ..failed });
             }
         };
@@ -385,12 +385,12 @@ impl SessionCore {
                 self.book().settle(session, sequence);
                 is_nameless.then(|| Err(nameless()))
             }
-            (Err(failed), Some(_)) => Some(Err(self.told(place, failed))),
+            (Err(failed), Some(_)) => Some(Err(self.record_failure(place, failed))),
         }
     }
 
     /// Records the failure of a write, and returns the error for its caller.
-    fn told(&self, place: Place, failed: Failed) -> Error {
+    fn record_failure(&self, place: Place, failed: Failed) -> Error {
         let mut book = self.book();
         let is_over = failed.error.class() == Class::SessionExpired;
         if is_over {
@@ -398,10 +398,10 @@ impl SessionCore {
         }
         // An earlier attempt may have been applied before the session ended (R2.28).
         if is_over || failed.may_be_done {
-            book.forget_later(place.session, place.sequence);
+            book.mark_unknown(place.session, place.sequence);
             drop(book);
             let cause = Box::new(failed.error);
-            return self.client.told(Error::OutcomeUnknown { place: Some(place), cause });
+            return self.client.count_unknown(Error::OutcomeUnknown { place: Some(place), cause });
         }
         book.settle(place.session, place.sequence);
         failed.error

@@ -10,7 +10,7 @@ pub(crate) fn stamped(body: &[u8], stamp: &WriteStamp) -> Option<Vec<u8>> {
 }
 
 /// Returns `body` with the minimum index for a read added, or `None` if its fields have no names.
-pub(crate) fn seeing(body: &[u8], index: u64) -> Option<Vec<u8>> {
+pub(crate) fn with_min_index(body: &[u8], index: u64) -> Option<Vec<u8>> {
     patched(body, &Patch { seen: Some(index), ..Patch::default() })
 }
 
@@ -36,17 +36,17 @@ mod tests {
         let mut d = Decoder::new(&once[at + STAMP.len()..]);
         assert_eq!(WriteStamp::from_bytes(d.raw().unwrap()), Ok(stamp));
         for none in [&b""[..], b"\xc0", b"\x80"] {
-            assert!(seeing(none, 9).is_some());
+            assert!(with_min_index(none, 9).is_some());
         }
-        assert_eq!(seeing(b"\x91\x01", 9), None);
+        assert_eq!(with_min_index(b"\x91\x01", 9), None);
     }
 
     proptest! {
         #[test]
         fn any_body_gives_a_verdict(body in prop::collection::vec(any::<u8>(), 0..60), index: u64) {
-            if let Some(out) = seeing(&body, index) {
+            if let Some(out) = with_min_index(&body, index) {
                 prop_assert!(Decoder::new(&out).raw().is_ok());
-                prop_assert_eq!(seeing(&out, index), Some(out.clone()));
+                prop_assert_eq!(with_min_index(&out, index), Some(out.clone()));
                 if let Ok(before) = QueryOptions::from_bytes(&body) {
                     prop_assert_eq!(QueryOptions::from_bytes(&out), Ok(before));
                 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::client::Client;
 use crate::client::error::{Class, Error};
-use crate::client::retry::Pauses;
+use crate::client::retry::Backoff;
 use crate::wire::body::query::QueryOptions;
 
 /// Maximum wait that a blocking query asks for. The server adds up to a sixteenth as jitter.
@@ -12,7 +12,7 @@ const WAIT: Duration = Duration::from_secs(60);
 /// Time allowed for the reply beyond the wait.
 const GRACE: Duration = Duration::from_secs(15);
 /// Time for which the iterator retries temporary errors before it returns one.
-const TROUBLE: Duration = Duration::from_secs(60);
+const RETRY_LIMIT: Duration = Duration::from_secs(60);
 
 type Ask<T> = Box<dyn FnMut(QueryOptions, Duration) -> Result<(T, u64), Error> + Send>;
 
@@ -51,7 +51,7 @@ impl<T: Clone + PartialEq> Watch<T> {
     pub fn next_within(&mut self, limit: Duration) -> Result<Option<T>, Error> {
         let deadline = Instant::now() + limit;
         let client = self.client.clone();
-        let mut pauses = Pauses::new(&client.core.rng);
+        let mut pauses = Backoff::new(&client.core.rng);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -59,9 +59,9 @@ impl<T: Clone + PartialEq> Watch<T> {
             }
             match self.ask_once(left) {
                 Ok(Some(state)) => return Ok(Some(state)),
-                Ok(None) => pauses = Pauses::new(&client.core.rng),
+                Ok(None) => pauses = Backoff::new(&client.core.rng),
                 Err(Error::Deadline { .. }) if Instant::now() >= deadline => return Ok(None),
-                Err(error) if !passes(error.class()) || !pauses.wait(deadline) => return Err(error),
+                Err(error) if !is_temporary(error.class()) || !pauses.wait(deadline) => return Err(error),
                 Err(error) => log::debug!("watching goes on after: {error}"),
             }
         }
@@ -94,7 +94,7 @@ impl<T: Clone + PartialEq> Iterator for Watch<T> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            match self.next_within(TROUBLE) {
+            match self.next_within(RETRY_LIMIT) {
                 Ok(None) => {}
                 Ok(Some(state)) => return Some(Ok(state)),
                 Err(error) => return Some(Err(error)),
@@ -110,6 +110,6 @@ impl<T> std::fmt::Debug for Watch<T> {
 }
 
 /// Returns whether an error of this class is temporary.
-fn passes(class: Class) -> bool {
+fn is_temporary(class: Class) -> bool {
     class.may_try_again(true)
 }

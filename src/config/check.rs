@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use toml::de::{DeArray, DeFloat, DeInteger, DeValue};
 
-use super::keys::{Key, Kind, Later};
-use crate::base::host::{Trusted, not_an_address, split_address};
-use crate::base::network::{Network, NotANetwork};
+use super::keys::{Key, Kind, Unsupported};
+use crate::base::host::{TrustedOrigin, not_an_address, split_address};
+use crate::base::network::{Network, ParseNetworkError};
 use crate::base::secret::quoted;
 use crate::base::time::parse_duration;
 
@@ -31,7 +31,7 @@ pub(super) enum Checked {
     Listen(SocketAddr),
     List(Vec<String>),
     Networks(Vec<Network>),
-    Origins(Vec<Trusted>),
+    Origins(Vec<TrustedOrigin>),
     Flag(bool),
     /// Counts, and sizes in bytes.
     Number(u64),
@@ -109,8 +109,8 @@ pub(super) fn check_text(kind: Kind, text: &str) -> Result<Checked, String> {
 /// Returns the feature that a validated value needs and this build lacks, if any.
 pub(super) fn refused(key: &Key, value: &Checked) -> Option<&'static str> {
     match (key.later, value) {
-        (Later::Set(what), _) => Some(what),
-        (Later::Word(word, what), Checked::Text(text)) if text == word => Some(what),
+        (Unsupported::Set(what), _) => Some(what),
+        (Unsupported::Word(word, what), Checked::Text(text)) if text == word => Some(what),
         _ => None,
     }
 }
@@ -230,7 +230,7 @@ fn origins(list: &DeArray<'_>) -> Result<Checked, String> {
         return Err(format!("must not name more than {ORIGINS_MAX} origins; found: {}", list.len()));
     }
     let origins = list.iter().map(|item| match item.get_ref() {
-        DeValue::String(text) => Trusted::parse(text).ok_or_else(|| {
+        DeValue::String(text) => TrustedOrigin::parse(text).ok_or_else(|| {
             let shown = quoted(text);
             format!("{shown} is no origin and no name: write for example \"https://tools.example.org\", without a path")
         }),
@@ -242,11 +242,11 @@ fn origins(list: &DeArray<'_>) -> Result<Checked, String> {
 fn network(text: &str) -> Result<Network, String> {
     let shown = quoted(text);
     Network::parse(text).map_err(|wrong| match wrong {
-        NotANetwork::Address => {
+        ParseNetworkError::Address => {
             format!("{shown} is not an address or network: write for example \"10.0.0.10\" or \"fd00:1::/64\"")
         }
-        NotANetwork::Bits(most) => format!("{shown} is not a network: write 0 to {most} after the slash"),
-        NotANetwork::HostBits(meant) => {
+        ParseNetworkError::Bits(most) => format!("{shown} is not a network: write 0 to {most} after the slash"),
+        ParseNetworkError::HostBits(meant) => {
             format!("{shown} has bits set after the first ones that count: write {:?}", meant.to_string())
         }
     })

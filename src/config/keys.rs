@@ -9,6 +9,9 @@ use crate::base::time::format_duration;
 
 use super::VARIABLE_BYTES_MAX;
 
+#[doc(hidden)]
+pub use crate::config::compat::keys::*;
+
 /// The definition of a configuration key.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Key {
@@ -21,7 +24,7 @@ pub struct Key {
     /// Description: one sentence, without a full stop.
     pub meaning: &'static str,
     /// Uses of the key that this build rejects.
-    pub later: Later,
+    pub later: Unsupported,
 }
 
 /// The type of a value, with its bounds.
@@ -122,7 +125,7 @@ pub enum WhenUnset {
 
 /// Uses of a key that this build refuses: `not in this build: ...`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Later {
+pub enum Unsupported {
     /// The key is fully supported.
     No,
     /// Setting the key at all is rejected. The text names the missing feature.
@@ -142,17 +145,17 @@ const fn secs(seconds: u64) -> Duration {
 const DAY: Duration = secs(86_400);
 
 const fn key(name: &'static str, kind: Kind, default: &'static str, meaning: &'static str) -> Key {
-    Key { name, kind, default: WhenUnset::Value(default), meaning, later: Later::No }
+    Key { name, kind, default: WhenUnset::Value(default), meaning, later: Unsupported::No }
 }
 
 const fn unset(name: &'static str, kind: Kind, words: &'static str, meaning: &'static str) -> Key {
-    Key { name, kind, default: WhenUnset::Words(words), meaning, later: Later::No }
+    Key { name, kind, default: WhenUnset::Words(words), meaning, later: Unsupported::No }
 }
 
-const LEASE: Later = Later::Set("[cluster.postgres]");
+const LEASE: Unsupported = Unsupported::Set("[cluster.postgres]");
 
 /// Marks a key of the postgres engine as unsupported in builds without that engine.
-const fn postgres(key: Key, later: Later) -> Key {
+const fn postgres(key: Key, later: Unsupported) -> Key {
     if cfg!(feature = "postgres") { key } else { Key { later, ..key } }
 }
 
@@ -193,7 +196,7 @@ pub const KEYS: &[Key] = &[
     unset("advertise.http", Kind::Address, "what listen.http is", "The HTTP address that the server advertises"),
     postgres(
         key("cluster.engine", Kind::Choice(&["raft", "postgres"]), "\"raft\"", "How servers agree"),
-        Later::Word("postgres", "engine \"postgres\""),
+        Unsupported::Word("postgres", "engine \"postgres\""),
     ),
     key("cluster.bootstrap_expect", Kind::Count(1, 7), "1", "How many servers found the cluster"),
     key("cluster.join", Kind::Addresses, "[]", "RPC addresses of other servers of the region"),

@@ -22,12 +22,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 mod check;
+mod compat;
 pub mod keys;
 mod reader;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use crate::base::host::Trusted;
+use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
 use crate::base::time::format_duration;
 use reader::{Reader, Values};
@@ -57,7 +58,7 @@ pub struct Config {
     /// `listen.proxy_protocol_from`
     pub proxy_protocol_from: Vec<Network>,
     /// `listen.http_origins`
-    pub http_origins: Vec<Trusted>,
+    pub http_origins: Vec<TrustedOrigin>,
     /// `listen.ui`
     pub ui: bool,
     /// `advertise.rpc`; `None`: the address of the listener.
@@ -284,11 +285,11 @@ impl Config {
 
     /// Returns warnings about settings that are valid but risky.
     pub fn warnings(&self) -> Vec<String> {
-        let doors = [
+        let listeners = [
             ("listen.rpc", self.listen_rpc, "tls.rpc", self.tls.rpc && !self.tls.rpc_upgrade_mode),
             ("listen.http", self.listen_http, "tls.http", self.tls.http),
         ];
-        let open = doors.iter().filter(|(_, address, _, has_tls)| !has_tls && !address.ip().is_loopback());
+        let open = listeners.iter().filter(|(_, address, _, has_tls)| !has_tls && !address.ip().is_loopback());
         open.map(|(key, address, switch, _)| {
             format!(
                 "{key} = \"{address}\" is reached by other machines, and without {switch} whoever is between them reads \

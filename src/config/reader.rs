@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue};
 use super::check::{Checked, check, check_text, refused};
 use super::keys::{self, KEYS, Key, Kind, WhenUnset};
 use super::{ConfigError, Overrides};
-use crate::base::host::Trusted;
+use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
 use crate::base::secret;
 
@@ -98,7 +98,7 @@ impl Reader {
     fn read_key(&mut self, key: &Key, name: &str, line: usize, value: &DeValue<'_>) {
         match check(key, value) {
             Ok(value) => {
-                self.refuse_later(key, name, line, &value);
+                self.reject_unsupported(key, name, line, &value);
                 self.values.set.insert(name.to_owned(), Set { value, line });
             }
             Err(what) => {
@@ -109,7 +109,7 @@ impl Reader {
     }
 
     /// Reports a feature that this build lacks, once per feature.
-    fn refuse_later(&mut self, key: &Key, name: &str, line: usize, value: &Checked) {
+    fn reject_unsupported(&mut self, key: &Key, name: &str, line: usize, value: &Checked) {
         let Some(lacking) = refused(key, value) else { return };
         let what = format!("not in this build: {lacking}");
         let said = self.errors.iter_mut().find(|error| error.what == what);
@@ -162,7 +162,7 @@ impl Reader {
         }
         self.check_needed(dev, host_name);
         self.check_listen();
-        self.check_founders();
+        self.check_bootstrap_majority();
         self.check_regions();
         self.check_query_times();
         self.check_lease();
@@ -206,7 +206,7 @@ impl Reader {
 
     /// Checks that `bootstrap_expect` is a majority of the named servers, so that two disjoint sets of them cannot both
     /// bootstrap a cluster.
-    fn check_founders(&mut self) {
+    fn check_bootstrap_majority(&mut self) {
         let names = ["cluster.bootstrap_expect", "cluster.join", "advertise.rpc"];
         if self.is_refused(&names) {
             return;
@@ -363,7 +363,7 @@ impl Values {
         }
     }
 
-    pub(super) fn origins(&self, name: &str) -> Vec<Trusted> {
+    pub(super) fn origins(&self, name: &str) -> Vec<TrustedOrigin> {
         match self.value(name) {
             Some(Checked::Origins(origins)) => origins,
             _ => Vec::new(),

@@ -15,7 +15,7 @@ use super::Protocol;
 use super::Security;
 use super::layers::Layer;
 use super::liveness;
-use super::liveness::Look;
+use super::liveness::CheckResult;
 use super::raft_link::RaftLink;
 use super::report::Cause;
 use super::streams::Streams;
@@ -27,7 +27,7 @@ pub const DIAL_HANDSHAKE: Duration = Duration::from_secs(10);
 
 /// Purpose of an outbound connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Dialled {
+pub(super) enum DialPurpose {
     /// Raft's frames.
     Raft,
     /// Calls and streams to the peer.
@@ -40,22 +40,22 @@ impl Conn {
     /// Creates an outbound connection for calls and streams. Sends 0x04 and performs a handshake if `tls` is set, then
     /// sends 0x06. [`Event::Ready`] reports when it is usable. The peer cannot make calls on it.
     pub fn dial_mux(now: Instant, limits: Arc<Limits>, tls: Option<(&TlsClient, &str)>) -> Conn {
-        Conn::dial(now, limits, tls, Dialled::Calls)
+        Conn::dial(now, limits, tls, DialPurpose::Calls)
     }
 
     /// Like [`Conn::dial_mux`], but on behalf of a node: the peer's calls to the node are reported as [`Event::Call`]
     /// and [`Event::Streaming`].
     pub fn dial_for_node(now: Instant, limits: Arc<Limits>, tls: Option<(&TlsClient, &str)>) -> Conn {
-        Conn::dial(now, limits, tls, Dialled::Node)
+        Conn::dial(now, limits, tls, DialPurpose::Node)
     }
 
     /// Creates an outbound raft link. Sends 0x04 and performs a handshake if `tls` is set, then sends 0x02.
     /// [`Event::Ready`] reports when frames can be sent.
     pub fn dial_raft(now: Instant, limits: Arc<Limits>, tls: Option<(&TlsClient, &str)>) -> Conn {
-        Conn::dial(now, limits, tls, Dialled::Raft)
+        Conn::dial(now, limits, tls, DialPurpose::Raft)
     }
 
-    fn dial(now: Instant, limits: Arc<Limits>, tls: Option<(&TlsClient, &str)>, dialled: Dialled) -> Conn {
+    fn dial(now: Instant, limits: Arc<Limits>, tls: Option<(&TlsClient, &str)>, dialled: DialPurpose) -> Conn {
         let mut conn = Conn::new(limits, &Security::default(), false);
         match tls {
             None => conn.begin_dialled(now, dialled),
@@ -82,14 +82,14 @@ impl Conn {
     }
 
     /// Sends the protocol byte and switches to that protocol's layer.
-    pub(super) fn begin_dialled(&mut self, now: Instant, dialled: Dialled) {
-        let speaks = if dialled == Dialled::Raft { FirstByte::Raft } else { FirstByte::MultiplexV2 };
+    pub(super) fn begin_dialled(&mut self, now: Instant, dialled: DialPurpose) {
+        let speaks = if dialled == DialPurpose::Raft { FirstByte::Raft } else { FirstByte::MultiplexV2 };
         self.protocol = Protocol::Rpc(speaks);
-        let (world, layer) = self.parts(now);
-        world.out.push(speaks.byte());
+        let (layer_cx, layer) = self.parts(now);
+        layer_cx.out.push(speaks.byte());
         *layer = match dialled {
-            Dialled::Raft => Layer::Raft(Box::new(RaftLink::new(now))),
-            _ => Layer::Streams(Box::new(Streams::dialled(now, &world.limits.mux, dialled == Dialled::Node))),
+            DialPurpose::Raft => Layer::Raft(Box::new(RaftLink::new(now))),
+            _ => Layer::Streams(Box::new(Streams::dialled(now, &layer_cx.limits.mux, dialled == DialPurpose::Node))),
         };
         self.events.push_back(Event::Ready);
     }
@@ -99,8 +99,8 @@ impl Conn {
     /// Returns false and sends nothing if the connection is not a live raft link, or while more than
     /// [`Limits::max_raft_unsent_bytes`] are queued. Raft retransmits to a peer that has fallen behind.
     pub fn send_raft(&mut self, now: Instant, frame: &RaftFrame) -> bool {
-        let (mut world, Layer::Raft(link)) = self.parts(now) else { return false };
-        let sent = link.send(&mut world, frame);
+        let (mut layer_cx, Layer::Raft(link)) = self.parts(now) else { return false };
+        let sent = link.send(&mut layer_cx, frame);
         self.settle(now);
         sent
     }
@@ -110,12 +110,12 @@ impl Conn {
     /// drain it; in the others it closes itself once no call is in progress.
     pub fn unusable(&self) -> Option<&'static str> {
         let look = match &self.layer {
-            Layer::Over => Look::End,
-            _ if self.peer_finished => Look::End,
+            Layer::Over => CheckResult::End,
+            _ if self.peer_finished => CheckResult::End,
             Layer::Streams(streams) if !streams.has_ids() => return Some("ids_used"),
-            Layer::Streams(streams) => Look::Bytes(streams.meant()),
-            _ => Look::Nothing,
+            Layer::Streams(streams) => CheckResult::Bytes(streams.liveness_state()),
+            _ => CheckResult::Nothing,
         };
-        liveness::verdict(look).err().map(liveness::Dead::text)
+        liveness::verdict(look).err().map(liveness::DeadReason::text)
     }
 }

@@ -16,7 +16,7 @@ use super::Event;
 use super::linger::LINGER;
 use super::outbox::OUTBOX_BYTES;
 use super::single::STREAM;
-use super::stream::World;
+use super::stream::LayerContext;
 
 use self::reply::Framing;
 
@@ -82,16 +82,16 @@ pub(super) struct Http {
     /// Whether the owner is waiting for space in the outbox.
     starved: bool,
     /// Whether input is discarded, because an upload was answered before its end.
-    deaf: bool,
+    discards_input: bool,
     peer_finished: bool,
     draining: bool,
 }
 
 impl Http {
-    pub(super) fn new(world: &World<'_>) -> Http {
+    pub(super) fn new(layer_cx: &LayerContext<'_>) -> Http {
         Http {
             stage: Stage::Idle,
-            deadline: Some(world.now + SILENT_MAX),
+            deadline: Some(layer_cx.now + SILENT_MAX),
             input: Vec::new(),
             searched: 0,
             is_head: false,
@@ -101,39 +101,39 @@ impl Http {
             unused_bytes: 0,
             answering: None,
             starved: false,
-            deaf: false,
+            discards_input: false,
             peer_finished: false,
             draining: false,
         }
     }
 
-    pub(super) fn bytes(&mut self, world: &mut World<'_>, bytes: &[u8]) {
-        if !matches!(self.stage, Stage::Over) && !self.peer_finished && !self.deaf {
+    pub(super) fn bytes(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) {
+        if !matches!(self.stage, Stage::Over) && !self.peer_finished && !self.discards_input {
             self.input.extend_from_slice(bytes);
-            self.advance(world);
+            self.advance(layer_cx);
         }
     }
 
     /// Handles the end of input. The current request is still answered; the owner can check
     /// [`super::Conn::peer_finished`] to decide whether that is worthwhile.
-    pub(super) fn eof(&mut self, world: &mut World<'_>) {
+    pub(super) fn eof(&mut self, layer_cx: &mut LayerContext<'_>) {
         self.peer_finished = true;
-        self.advance(world);
+        self.advance(layer_cx);
     }
 
-    pub(super) fn failure(&mut self, world: &mut World<'_>) {
+    pub(super) fn failure(&mut self, layer_cx: &mut LayerContext<'_>) {
         if self.is_with_owner() {
-            world.events.push_back(Event::Gone(STREAM));
+            layer_cx.events.push_back(Event::Gone(STREAM));
         }
         self.over();
     }
 
     /// Replies 408 if a head or body is overdue. Closes an idle connection silently.
-    pub(super) fn timeout(&mut self, world: &mut World<'_>) {
-        if self.deadline.is_some_and(|deadline| deadline <= world.now) {
+    pub(super) fn timeout(&mut self, layer_cx: &mut LayerContext<'_>) {
+        if self.deadline.is_some_and(|deadline| deadline <= layer_cx.now) {
             match self.stage {
                 Stage::Idle => self.over(),
-                _ => self.refuse(world, 408, "request timed out"),
+                _ => self.refuse(layer_cx, 408, "request timed out"),
             }
         }
     }
@@ -143,28 +143,28 @@ impl Http {
     }
 
     /// Resumes work after the socket has accepted bytes.
-    pub(super) fn sent(&mut self, world: &mut World<'_>) {
+    pub(super) fn sent(&mut self, layer_cx: &mut LayerContext<'_>) {
         if matches!(self.stage, Stage::Idle) {
-            if world.waiting_bytes > 0 && !self.draining {
+            if layer_cx.waiting_bytes > 0 && !self.draining {
                 // A client that reads a long reply is not idle.
-                self.deadline = after(world.now, world.limits.http_idle_timeout);
+                self.deadline = after(layer_cx.now, layer_cx.limits.http_idle_timeout);
             }
             if !self.input.is_empty() {
-                self.advance(world);
+                self.advance(layer_cx);
             }
         }
-        if self.starved && world.waiting_bytes <= OUTBOX_BYTES / 2 {
+        if self.starved && layer_cx.waiting_bytes <= OUTBOX_BYTES / 2 {
             self.starved = false;
             if self.can_send() {
-                world.events.push_back(Event::Writable(STREAM));
+                layer_cx.events.push_back(Event::Writable(STREAM));
             }
         }
     }
 
     /// Records that the owner has consumed `count` bytes of an upload.
-    pub(super) fn consumed(&mut self, world: &mut World<'_>, count: usize) {
+    pub(super) fn consumed(&mut self, layer_cx: &mut LayerContext<'_>, count: usize) {
         self.unused_bytes = self.unused_bytes.saturating_sub(count);
-        self.advance(world);
+        self.advance(layer_cx);
     }
 
     /// Closes the connection after the current request. If it is idle, waits briefly for one more request, which a
@@ -204,10 +204,10 @@ impl Http {
         matches!(self.stage, Stage::InHand | Stage::Upload(_))
     }
 
-    fn advance(&mut self, world: &mut World<'_>) {
-        while self.step(world) == Progress::Made {}
+    fn advance(&mut self, layer_cx: &mut LayerContext<'_>) {
+        while self.step(layer_cx) == Progress::Made {}
         if self.peer_finished {
-            self.end_of_input(world);
+            self.end_of_input(layer_cx);
         }
         if self.input.is_empty() {
             self.input = Vec::new();
@@ -216,22 +216,22 @@ impl Http {
 
     /// Ends the connection at the end of input, unless progress is still possible: a buffered upload may be waiting for
     /// the owner, and a buffered request for the client to read.
-    fn end_of_input(&mut self, world: &mut World<'_>) {
+    fn end_of_input(&mut self, layer_cx: &mut LayerContext<'_>) {
         match self.stage {
             Stage::InHand => {}
-            Stage::Idle if !self.input.is_empty() && !world.takes_calls() => {}
+            Stage::Idle if !self.input.is_empty() && !layer_cx.takes_calls() => {}
             Stage::Upload(_) if self.unused_bytes >= UPLOAD_WINDOW_BYTES && !self.input.is_empty() => {}
-            Stage::Upload(_) => self.failure(world),
+            Stage::Upload(_) => self.failure(layer_cx),
             Stage::Idle | Stage::Head | Stage::Body(_) | Stage::Over => self.over(),
         }
     }
 
-    fn step(&mut self, world: &mut World<'_>) -> Progress {
+    fn step(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
         match &mut self.stage {
-            Stage::Idle => self.begin(world),
-            Stage::Head => self.read_head(world),
-            Stage::Body(_) => self.read_body(world),
-            Stage::Upload(_) => self.read_upload(world),
+            Stage::Idle => self.begin(layer_cx),
+            Stage::Head => self.read_head(layer_cx),
+            Stage::Body(_) => self.read_body(layer_cx),
+            Stage::Upload(_) => self.read_upload(layer_cx),
             Stage::InHand | Stage::Over => Progress::Waits,
         }
     }

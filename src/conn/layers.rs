@@ -7,19 +7,19 @@ use crate::wire::first_byte::FirstByte;
 use super::Conn;
 use super::Event;
 use super::Protocol;
-use super::dial::Dialled;
+use super::dial::DialPurpose;
 use super::http::Http;
 use super::linger::LINGER;
-use super::proxied::Awaited;
+use super::proxied::PendingHeader;
 use super::raft_link::LINK_IDLE;
 use super::raft_link::RaftLink;
 use super::report::Cause;
 use super::single::Single;
 use super::sniff;
+use super::sniff::Transport;
 use super::sniff::Verdict;
-use super::sniff::Within;
+use super::stream::LayerContext;
 use super::stream::TIMEOUT;
-use super::stream::World;
 use super::stream::report;
 use super::streams::Streams;
 use super::tls::Tls;
@@ -32,15 +32,15 @@ const IN_CLEAR: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; 
 /// The layer that currently interprets a connection's bytes, after any TLS decryption.
 pub(super) enum Layer {
     /// Reading the PROXY header, which precedes everything else.
-    Proxied(Box<Awaited>),
+    Proxied(Box<PendingHeader>),
     /// The PROXY header is complete and the owner must admit the connection. Holds the bytes received meanwhile.
-    Introduced(Vec<u8>),
+    AwaitingAdmission(Vec<u8>),
     /// Waiting for the protocol byte, with an optional deadline.
     Sniff(Option<Instant>),
     /// In the TLS handshake of an accepted connection, with an optional deadline.
     Handshake(Option<Instant>),
     /// In the TLS handshake of an outbound connection. `dialled` selects the protocol that follows.
-    Dialling { deadline: Instant, dialled: Dialled },
+    Dialling { deadline: Instant, dialled: DialPurpose },
     /// Waiting for the owner to admit the connection; `held` buffers the bytes received meanwhile. A raft link has a
     /// deadline, because its peer may not be a holdfast server.
     Waiting { byte: FirstByte, held: Vec<u8>, deadline: Option<Instant> },
@@ -58,14 +58,15 @@ pub(super) enum Layer {
 
 impl Conn {
     /// Splits the connection into the current layer and the context that the layer needs.
-    pub(super) fn parts(&mut self, now: Instant) -> (World<'_>, &mut Layer) {
+    pub(super) fn parts(&mut self, now: Instant) -> (LayerContext<'_>, &mut Layer) {
         let (waiting_bytes, sent_bytes) = (self.outbox.len(), self.outbox.total_sent());
         let out = match &mut self.tls {
             Some(tls) => &mut tls.plain,
             None => self.outbox.tail(),
         };
-        let world = World { now, limits: &self.limits, events: &mut self.events, out, waiting_bytes, sent_bytes };
-        (world, &mut self.layer)
+        let layer_cx =
+            LayerContext { now, limits: &self.limits, events: &mut self.events, out, waiting_bytes, sent_bytes };
+        (layer_cx, &mut self.layer)
     }
 
     pub(super) fn handshake_deadline(&self, now: Instant) -> Option<Instant> {
@@ -83,7 +84,7 @@ impl Conn {
 
     /// Processes the bytes that follow the PROXY header, if there is one.
     pub(super) fn take_plain_bytes(&mut self, now: Instant, bytes: &[u8]) {
-        if self.tls.is_some() { self.decrypt(now, bytes) } else { self.understand(now, bytes) }
+        if self.tls.is_some() { self.decrypt(now, bytes) } else { self.dispatch_bytes(now, bytes) }
     }
 
     /// Selects the first layer of an accepted connection from the listener's settings.
@@ -93,8 +94,8 @@ impl Conn {
             (true, Some(server)) => self.begin_tls(now, &server),
             (true, None) => self.begin_http(now),
         }
-        if self.leaves {
-            self.hurry(now);
+        if self.drain_requested {
+            self.drain_when_identified(now);
         }
     }
 
@@ -110,7 +111,7 @@ impl Conn {
                 self.secured(now);
             }
             if !plain.is_empty() {
-                self.understand(now, &plain);
+                self.dispatch_bytes(now, &plain);
                 plain.clear();
             }
             if received.finished {
@@ -120,7 +121,7 @@ impl Conn {
     }
 
     /// Passes plaintext bytes to the current layer.
-    fn understand(&mut self, now: Instant, bytes: &[u8]) {
+    fn dispatch_bytes(&mut self, now: Instant, bytes: &[u8]) {
         // No RPC protocol byte is a letter, and every HTTP request begins with one.
         if self.takes_http
             && matches!(self.layer, Layer::Sniff(_))
@@ -143,24 +144,26 @@ impl Conn {
             return;
         }
         let max_held_bytes = self.limits.max_partial_bytes;
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         match layer {
-            Layer::Waiting { held, .. } | Layer::Introduced(held) if held.len() + bytes.len() > max_held_bytes => {
+            Layer::Waiting { held, .. } | Layer::AwaitingAdmission(held)
+                if held.len() + bytes.len() > max_held_bytes =>
+            {
                 self.end();
             }
-            Layer::Waiting { held, .. } | Layer::Introduced(held) => held.extend_from_slice(bytes),
-            Layer::Single(single) => single.bytes(&mut world, bytes),
-            Layer::Streams(streams) => streams.bytes(&mut world, bytes),
-            Layer::Raft(link) => link.bytes(&mut world, bytes),
-            Layer::Http(http) => http.bytes(&mut world, bytes),
+            Layer::Waiting { held, .. } | Layer::AwaitingAdmission(held) => held.extend_from_slice(bytes),
+            Layer::Single(single) => single.bytes(&mut layer_cx, bytes),
+            Layer::Streams(streams) => streams.bytes(&mut layer_cx, bytes),
+            Layer::Raft(link) => link.bytes(&mut layer_cx, bytes),
+            Layer::Http(http) => http.bytes(&mut layer_cx, bytes),
             Layer::Sniff(_) | Layer::Handshake(_) | Layer::Dialling { .. } | Layer::Proxied(_) | Layer::Over => {}
         }
     }
 
     fn first_byte(&mut self, now: Instant, byte: u8) {
         let within = match &self.tls {
-            Some(tls) => Within::Tls(tls.certificate.as_deref()),
-            None => Within::Plain,
+            Some(tls) => Transport::Tls(tls.certificate.as_deref()),
+            None => Transport::Plain,
         };
         match (sniff::judge(byte, within, &self.security), self.security.tls.clone()) {
             (Verdict::Refused(report), _) => {
@@ -174,7 +177,7 @@ impl Conn {
     }
 
     fn begin(&mut self, now: Instant, byte: FirstByte) {
-        self.speaks(Protocol::Rpc(byte));
+        self.set_protocol(Protocol::Rpc(byte));
         let deadline = (byte == FirstByte::Raft).then(|| self.handshake_deadline(now).unwrap_or(now + LINK_IDLE));
         let mux = &self.limits.mux;
         self.layer = match byte {
@@ -185,15 +188,15 @@ impl Conn {
                 Layer::Waiting { byte, held: Vec::new(), deadline }
             }
         };
-        if self.leaves {
+        if self.drain_requested {
             self.drain(now);
         }
     }
 
     /// Starts draining a connection whose protocol is not known yet. Shortens its deadline instead of closing it, so
     /// that a call already in flight still gets a reply.
-    pub(super) fn hurry(&mut self, now: Instant) {
-        self.leaves = true;
+    pub(super) fn drain_when_identified(&mut self, now: Instant) {
+        self.drain_requested = true;
         let soon = now + LINGER;
         match &mut self.layer {
             Layer::Sniff(deadline) | Layer::Handshake(deadline) => {
@@ -205,34 +208,34 @@ impl Conn {
     }
 
     pub(super) fn admitted(&mut self, now: Instant) {
-        if matches!(self.layer, Layer::Introduced(_)) {
-            return self.introduced(now);
+        if matches!(self.layer, Layer::AwaitingAdmission(_)) {
+            return self.admit_proxied(now);
         }
         let Layer::Waiting { byte: byte @ (FirstByte::Streaming | FirstByte::Raft), held, .. } = &mut self.layer else {
             return;
         };
         let (byte, held) = (*byte, std::mem::take(held));
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         *layer = match byte {
             FirstByte::Raft => Layer::Raft(Box::new(RaftLink::new(now))),
-            _ => Layer::Single(Box::new(Single::streaming(&mut world))),
+            _ => Layer::Single(Box::new(Single::streaming(&mut layer_cx))),
         };
-        self.understand(now, &held);
+        self.dispatch_bytes(now, &held);
         if self.peer_finished {
             self.pass_eof(now);
         }
     }
 
     pub(super) fn begin_http(&mut self, now: Instant) {
-        self.speaks(Protocol::Http);
-        let (world, layer) = self.parts(now);
-        *layer = Layer::Http(Box::new(Http::new(&world)));
-        if self.leaves {
+        self.set_protocol(Protocol::Http);
+        let (layer_cx, layer) = self.parts(now);
+        *layer = Layer::Http(Box::new(Http::new(&layer_cx)));
+        if self.drain_requested {
             self.drain(now);
         }
     }
 
-    fn speaks(&mut self, protocol: Protocol) {
+    fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.events.push_back(Event::Protocol(protocol));
     }
@@ -258,7 +261,7 @@ impl Conn {
             return self.begin_dialled(now, dialled);
         }
         let Layer::Handshake(deadline) = self.layer else { return };
-        self.layer = Layer::Sniff(deadline.filter(|_| !verified || self.leaves));
+        self.layer = Layer::Sniff(deadline.filter(|_| !verified || self.drain_requested));
     }
 
     /// Handles a TLS error. The alert from rustls is sent only to a peer that speaks TLS (R1.23).
@@ -295,40 +298,40 @@ impl Conn {
 
     pub(super) fn pass_eof(&mut self, now: Instant) {
         let untouched = self.tls.as_ref().is_none_or(|tls| tls.is_untouched());
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         match layer {
-            Layer::Single(single) => single.eof(&mut world),
-            Layer::Streams(streams) => streams.eof(&mut world),
-            Layer::Raft(link) => link.eof(&mut world),
-            Layer::Http(http) => http.eof(&mut world),
+            Layer::Single(single) => single.eof(&mut layer_cx),
+            Layer::Streams(streams) => streams.eof(&mut layer_cx),
+            Layer::Raft(link) => link.eof(&mut layer_cx),
+            Layer::Http(http) => http.eof(&mut layer_cx),
             Layer::Proxied(_) => self.proxied_ended("EOF"),
             Layer::Dialling { .. } => self.refuse(Cause::Handshake, "EOF"),
             Layer::Handshake(_) if !untouched => self.refuse(Cause::Handshake, "EOF"),
             Layer::Sniff(_) | Layer::Handshake(_) => self.end(),
             Layer::Waiting { byte: FirstByte::Raft, .. } => self.end(),
             // The call may still be acknowledged and answered.
-            Layer::Waiting { .. } | Layer::Introduced(_) | Layer::Over => {}
+            Layer::Waiting { .. } | Layer::AwaitingAdmission(_) | Layer::Over => {}
         }
     }
 
     pub(super) fn failure(&mut self, now: Instant, error: &str) {
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         match layer {
             Layer::Sniff(_) => self.refuse(Cause::FirstByte, error),
             Layer::Handshake(_) | Layer::Dialling { .. } => self.refuse(Cause::Handshake, error),
-            Layer::Raft(link) => link.fail(&mut world, error),
+            Layer::Raft(link) => link.fail(&mut layer_cx, error),
             Layer::Proxied(_) => self.proxied_ended(error),
-            Layer::Waiting { .. } | Layer::Introduced(_) => self.end(),
-            Layer::Single(single) => single.failure(&mut world, error),
-            Layer::Streams(streams) => streams.failure(&mut world, error),
-            Layer::Http(http) => http.failure(&mut world),
+            Layer::Waiting { .. } | Layer::AwaitingAdmission(_) => self.end(),
+            Layer::Single(single) => single.failure(&mut layer_cx, error),
+            Layer::Streams(streams) => streams.failure(&mut layer_cx, error),
+            Layer::Http(http) => http.failure(&mut layer_cx),
             Layer::Over => {}
         }
     }
 
     pub(super) fn timeout(&mut self, now: Instant) {
-        let leaves = self.leaves;
-        let (mut world, layer) = self.parts(now);
+        let leaves = self.drain_requested;
+        let (mut layer_cx, layer) = self.parts(now);
         match layer {
             // The connection was draining, and no request arrived.
             Layer::Sniff(Some(deadline)) | Layer::Handshake(Some(deadline)) if leaves && *deadline <= now => self.end(),
@@ -337,21 +340,21 @@ impl Conn {
             Layer::Dialling { deadline, .. } if *deadline <= now => self.refuse(Cause::Handshake, TIMEOUT),
             Layer::Waiting { deadline: Some(deadline), .. } if *deadline <= now => self.end(),
             Layer::Proxied(_) => self.proxied_timeout(now),
-            Layer::Raft(link) => link.timeout(&mut world),
-            Layer::Single(single) => single.timeout(&mut world),
-            Layer::Streams(streams) => streams.timeout(&mut world),
-            Layer::Http(http) => http.timeout(&mut world),
+            Layer::Raft(link) => link.timeout(&mut layer_cx),
+            Layer::Single(single) => single.timeout(&mut layer_cx),
+            Layer::Streams(streams) => streams.timeout(&mut layer_cx),
+            Layer::Http(http) => http.timeout(&mut layer_cx),
             Layer::Sniff(_) | Layer::Handshake(_) | Layer::Dialling { .. } | Layer::Waiting { .. } => {}
-            Layer::Introduced(_) | Layer::Over => {}
+            Layer::AwaitingAdmission(_) | Layer::Over => {}
         }
     }
 
     /// Moves the layer's output to the outbox, and closes the connection if the layer has ended. Runs after every step.
     pub(super) fn settle(&mut self, now: Instant) {
-        let (world, layer) = self.parts(now);
+        let (layer_cx, layer) = self.parts(now);
         if let Layer::Streams(streams) = layer {
-            streams.watch_farewell(now);
-            streams.take_output(world.out);
+            streams.update_linger(now);
+            streams.take_output(layer_cx.out);
         }
         let (over, drops_unsent) = match layer {
             Layer::Single(single) => (single.is_over(), false),
@@ -363,7 +366,7 @@ impl Conn {
         if let Some(tls) = &mut self.tls
             && !matches!(self.layer, Layer::Over)
         {
-            tls.seal(self.outbox.tail());
+            tls.encrypt(self.outbox.tail());
         }
         if over {
             self.end();
@@ -384,10 +387,10 @@ impl Conn {
             return;
         }
         self.events.retain(|event| matches!(event, Event::Report(_)));
-        let (world, _) = self.parts(now);
-        world.out.extend_from_slice(bytes);
+        let (layer_cx, _) = self.parts(now);
+        layer_cx.out.extend_from_slice(bytes);
         if let Some(tls) = &mut self.tls {
-            tls.seal(self.outbox.tail());
+            tls.encrypt(self.outbox.tail());
         }
         self.end();
     }
@@ -396,7 +399,7 @@ impl Conn {
     #[cfg(test)]
     pub(super) fn held_bytes(&self) -> usize {
         match &self.layer {
-            Layer::Waiting { held, .. } | Layer::Introduced(held) => held.len(),
+            Layer::Waiting { held, .. } | Layer::AwaitingAdmission(held) => held.len(),
             Layer::Proxied(awaited) => awaited.held_bytes(),
             Layer::Single(single) => single.held_bytes(),
             Layer::Raft(link) => link.held_bytes(),

@@ -11,7 +11,7 @@ use crate::base::time::Instant;
 use crate::wire::class::NO_LEADER;
 
 /// Error returned for a late call. Agents retry it immediately on another server.
-pub(super) const LAST_WORD: &str = NO_LEADER;
+pub(super) const DRAINING_ERROR: &str = NO_LEADER;
 
 /// Time without a call after which a draining connection is closed.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
@@ -21,16 +21,16 @@ const LINGER_MAX: Duration = Duration::from_secs(5);
 
 /// The period in which a draining session answers new calls with an error.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Farewell {
+pub(super) struct Linger {
     quiet_at: Instant,
     end: Instant,
     /// Whether calls are in progress. The peer may reuse their streams once they are answered.
     waits: bool,
 }
 
-impl Farewell {
-    pub(super) fn new(now: Instant) -> Farewell {
-        Farewell { quiet_at: now + LINGER, end: now + LINGER_MAX, waits: false }
+impl Linger {
+    pub(super) fn new(now: Instant) -> Linger {
+        Linger { quiet_at: now + LINGER, end: now + LINGER_MAX, waits: false }
     }
 
     /// Extends the period after a call from the peer, up to its limit.
@@ -41,7 +41,7 @@ impl Farewell {
     /// Records whether calls are in progress, and restarts the period when the last one ends.
     pub(super) fn watch(&mut self, now: Instant, is_busy: bool) {
         if self.waits && !is_busy {
-            *self = Farewell::new(now);
+            *self = Linger::new(now);
         }
         self.waits = is_busy;
     }

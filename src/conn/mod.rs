@@ -59,7 +59,7 @@ use self::tls::TlsServer;
 const REPLY_HEAD_BYTES: usize = 256;
 
 /// Largest backlog of unsent bytes at which a peer still counts as keeping up.
-pub(crate) const HARDLY_ANY_BYTES: usize = 256 * 1024;
+pub(crate) const NEGLIGIBLE_BACKLOG_BYTES: usize = 256 * 1024;
 
 /// Size limits and timeouts of a connection.
 #[derive(Clone, Debug)]
@@ -298,7 +298,7 @@ pub struct Conn {
     /// Whether the peer has finished sending.
     peer_finished: bool,
     /// Whether to drain the connection as soon as its protocol is known.
-    leaves: bool,
+    drain_requested: bool,
 }
 
 impl Conn {
@@ -335,7 +335,7 @@ impl Conn {
             is_http,
             takes_http: false,
             peer_finished: false,
-            leaves: false,
+            drain_requested: false,
         }
     }
 
@@ -380,7 +380,7 @@ impl Conn {
     pub fn poll_timeout(&self) -> Option<Instant> {
         match &self.layer {
             Layer::Sniff(deadline) | Layer::Handshake(deadline) => *deadline,
-            Layer::Introduced(_) | Layer::Over => None,
+            Layer::AwaitingAdmission(_) | Layer::Over => None,
             Layer::Proxied(awaited) => Some(awaited.deadline),
             Layer::Waiting { deadline, .. } => *deadline,
             Layer::Dialling { deadline, .. } => Some(*deadline),
@@ -399,11 +399,11 @@ impl Conn {
     /// Records that the socket accepted the first `bytes` bytes of [`Conn::to_send`].
     pub fn sent(&mut self, now: Instant, bytes: usize) {
         self.outbox.sent(bytes);
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         match layer {
-            Layer::Single(single) => single.sent(&mut world),
-            Layer::Streams(streams) => streams.sent(&mut world),
-            Layer::Http(http) => http.sent(&mut world),
+            Layer::Single(single) => single.sent(&mut layer_cx),
+            Layer::Streams(streams) => streams.sent(&mut layer_cx),
+            Layer::Http(http) => http.sent(&mut layer_cx),
             _ => return,
         }
         self.settle(now);
@@ -419,7 +419,7 @@ impl Conn {
             && match &self.layer {
                 Layer::Proxied(_) | Layer::Sniff(_) | Layer::Handshake(_) | Layer::Dialling { .. } => true,
                 Layer::Raft(_) | Layer::Streams(_) => true,
-                Layer::Waiting { .. } | Layer::Introduced(_) | Layer::Over => false,
+                Layer::Waiting { .. } | Layer::AwaitingAdmission(_) | Layer::Over => false,
                 Layer::Single(single) => {
                     single.is_reading() || single.held_bytes() < self.limits.mux.window_bytes as usize
                 }
@@ -462,17 +462,17 @@ impl Conn {
         // Calls that were taken together may all have large replies.
         let most = self.limits.max_unsent_bytes.saturating_add(self.limits.max_message_bytes.saturating_mul(2));
         let (unread, _) = self.unread();
-        unread <= HARDLY_ANY_BYTES
+        unread <= NEGLIGIBLE_BACKLOG_BYTES
             || (unread.saturating_add(body_bytes) <= most && body_bytes <= spare_bytes)
             || (passes && self.outbox.len() <= self.limits.max_unsent_bytes)
     }
 
     /// Answers a call.
     pub fn reply(&mut self, now: Instant, stream: StreamId, seq: u64, method: &str, answer: Answer<'_>) {
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         match layer {
-            Layer::Single(single) if stream == STREAM => single.reply(&mut world, seq, method, answer),
-            Layer::Streams(streams) => streams.reply(&mut world, stream, seq, method, answer),
+            Layer::Single(single) if stream == STREAM => single.reply(&mut layer_cx, seq, method, answer),
+            Layer::Streams(streams) => streams.reply(&mut layer_cx, stream, seq, method, answer),
             _ => return,
         }
         self.settle(now);
@@ -480,10 +480,10 @@ impl Conn {
 
     /// Acknowledges a streaming call; with an error, its stream is closed after it.
     pub fn streaming_ack(&mut self, now: Instant, stream: StreamId, error: &str) {
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         match layer {
-            Layer::Single(single) if stream == STREAM => single.ack(&mut world, error),
-            Layer::Streams(streams) => streams.ack(&mut world, stream, error),
+            Layer::Single(single) if stream == STREAM => single.ack(&mut layer_cx, error),
+            Layer::Streams(streams) => streams.ack(&mut layer_cx, stream, error),
             _ => return,
         }
         self.settle(now);
@@ -503,11 +503,11 @@ impl Conn {
     /// Sends bytes on a streaming call, or as part of a streamed HTTP reply ([`StreamId`] 0). Returns the number of
     /// bytes accepted, which is 0 if the stream has ended.
     pub fn send_bytes(&mut self, now: Instant, stream: StreamId, bytes: &[u8]) -> usize {
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         let taken = match layer {
-            Layer::Single(single) if stream == STREAM => single.send_bytes(&mut world, bytes),
-            Layer::Streams(streams) => streams.send_bytes(&world, stream, bytes),
-            Layer::Http(http) if stream == STREAM => http.send_bytes(&mut world, bytes),
+            Layer::Single(single) if stream == STREAM => single.send_bytes(&mut layer_cx, bytes),
+            Layer::Streams(streams) => streams.send_bytes(&layer_cx, stream, bytes),
+            Layer::Http(http) if stream == STREAM => http.send_bytes(&mut layer_cx, bytes),
             _ => return 0,
         };
         self.settle(now);
@@ -516,11 +516,11 @@ impl Conn {
 
     /// Records that the owner has consumed `bytes` bytes from [`Event::Bytes`], so the peer may send that many more.
     pub fn consumed(&mut self, now: Instant, stream: StreamId, bytes: usize) {
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         match layer {
-            Layer::Single(single) if stream == STREAM => single.consumed(&mut world, bytes),
-            Layer::Streams(streams) => streams.consumed(&mut world, stream, bytes),
-            Layer::Http(http) if stream == STREAM => http.consumed(&mut world, bytes),
+            Layer::Single(single) if stream == STREAM => single.consumed(&mut layer_cx, bytes),
+            Layer::Streams(streams) => streams.consumed(&mut layer_cx, stream, bytes),
+            Layer::Http(http) if stream == STREAM => http.consumed(&mut layer_cx, bytes),
             _ => return,
         }
         self.settle(now);
@@ -529,11 +529,11 @@ impl Conn {
     /// Closes the sending side of a streaming call; data from the peer is still delivered. A connection that carries a
     /// single streaming call is closed instead. For HTTP, completes the streamed reply.
     pub fn finish(&mut self, now: Instant, stream: StreamId) {
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         match layer {
             Layer::Single(single) if stream == STREAM => single.finish(),
-            Layer::Streams(streams) => streams.finish(&mut world, stream),
-            Layer::Http(http) if stream == STREAM => http.end_reply(&mut world),
+            Layer::Streams(streams) => streams.finish(&mut layer_cx, stream),
+            Layer::Http(http) if stream == STREAM => http.end_reply(&mut layer_cx),
             _ => return,
         }
         self.settle(now);
@@ -541,11 +541,11 @@ impl Conn {
 
     /// Resets a stream. No further events are reported for it.
     pub fn reset(&mut self, now: Instant, stream: StreamId) {
-        let (mut world, layer) = self.parts(now);
-        world.events.retain(|event| event.stream() != Some(stream));
+        let (mut layer_cx, layer) = self.parts(now);
+        layer_cx.events.retain(|event| event.stream() != Some(stream));
         match layer {
             Layer::Single(_) | Layer::Http(_) if stream == STREAM => return self.close(now),
-            Layer::Streams(streams) => streams.reset(&mut world, stream),
+            Layer::Streams(streams) => streams.reset(&mut layer_cx, stream),
             _ => return,
         }
         self.settle(now);
@@ -562,9 +562,9 @@ impl Conn {
     /// # Errors
     /// Fails if the connection is not a yamux session, is closing, or has too large a backlog. Nothing was sent.
     pub fn call(&mut self, now: Instant, method: &str, body: &[u8]) -> Result<StreamId, CannotOpen> {
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         let Layer::Streams(streams) = layer else { return Err(CannotOpen) };
-        let stream = streams.call(&mut world, method, body)?;
+        let stream = streams.call(&mut layer_cx, method, body)?;
         self.settle(now);
         Ok(stream)
     }
@@ -574,9 +574,9 @@ impl Conn {
     /// # Errors
     /// When no stream can be opened.
     pub fn open_streaming(&mut self, now: Instant, method: &str) -> Result<StreamId, CannotOpen> {
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         let Layer::Streams(streams) = layer else { return Err(CannotOpen) };
-        let stream = streams.open_streaming(&mut world, method)?;
+        let stream = streams.open_streaming(&mut layer_cx, method)?;
         self.settle(now);
         Ok(stream)
     }
@@ -589,9 +589,9 @@ impl Conn {
     /// Starts a streamed HTTP reply. Continue it with [`Conn::send_bytes`] and [`Conn::finish`] on [`StreamId`] 0;
     /// [`Event::Writable`] reports when more can be sent.
     pub fn http_begin(&mut self, now: Instant, status: u16, headers: &[(&'static str, String)]) {
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         if let Layer::Http(http) = layer {
-            http.begin_reply(&mut world, status, headers);
+            http.begin_reply(&mut layer_cx, status, headers);
             self.settle(now);
         }
     }
@@ -606,18 +606,18 @@ impl Conn {
 
     /// Accepts the current upload by sending `100 Continue`, if the client is waiting for it.
     pub fn http_continue(&mut self, now: Instant) {
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         if let Layer::Http(http) = layer {
-            http.go_on(&mut world);
+            http.send_continue(&mut layer_cx);
             self.settle(now);
         }
     }
 
     /// Answers an HTTP request.
     pub fn http_reply(&mut self, now: Instant, reply: HttpReply) {
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         if let Layer::Http(http) = layer {
-            http.reply(&mut world, &reply);
+            http.reply(&mut layer_cx, &reply);
             self.settle(now);
         }
     }
@@ -627,13 +627,15 @@ impl Conn {
     /// A request that the peer still sends on the connection gets a reply: an HTTP request is served normally, and a
     /// call gets an error that sends the peer to another server. [`Event::Closed`] follows once the peer is quiet.
     pub fn drain(&mut self, now: Instant) {
-        let (mut world, layer) = self.parts(now);
+        let (mut layer_cx, layer) = self.parts(now);
         match layer {
             Layer::Dialling { .. } | Layer::Waiting { .. } => self.end(),
-            Layer::Proxied(_) | Layer::Introduced(_) | Layer::Sniff(_) | Layer::Handshake(_) => self.hurry(now),
+            Layer::Proxied(_) | Layer::AwaitingAdmission(_) | Layer::Sniff(_) | Layer::Handshake(_) => {
+                self.drain_when_identified(now)
+            }
             Layer::Raft(link) => link.end(),
             Layer::Single(single) => single.drain(now),
-            Layer::Streams(streams) => streams.drain(&mut world),
+            Layer::Streams(streams) => streams.drain(&mut layer_cx),
             Layer::Http(http) => http.drain(now),
             Layer::Over => {}
         }

@@ -22,12 +22,12 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A partly received PROXY header and its deadline.
 #[derive(Debug)]
-pub(super) struct Awaited {
+pub(super) struct PendingHeader {
     reader: ProxyReader,
     pub(super) deadline: Instant,
 }
 
-impl Awaited {
+impl PendingHeader {
     /// Bytes that are held.
     #[cfg(test)]
     pub(super) fn held_bytes(&self) -> usize {
@@ -41,7 +41,7 @@ impl Conn {
     pub fn accept_proxied(now: Instant, limits: Arc<Limits>, security: &Security, is_http: bool) -> Conn {
         let mut conn = Conn::new(limits, security, is_http);
         let deadline = conn.handshake_deadline(now).unwrap_or(now + HEADER_TIMEOUT);
-        conn.layer = Layer::Proxied(Box::new(Awaited { reader: ProxyReader::default(), deadline }));
+        conn.layer = Layer::Proxied(Box::new(PendingHeader { reader: ProxyReader::default(), deadline }));
         conn
     }
 
@@ -51,7 +51,7 @@ impl Conn {
         match awaited.reader.take(&mut bytes) {
             Ok(None) => {}
             Ok(Some(header)) => {
-                self.layer = Layer::Introduced(bytes.to_vec());
+                self.layer = Layer::AwaitingAdmission(bytes.to_vec());
                 self.events.push_back(Event::Proxied(header.client));
             }
             Err(error) => self.refuse(Cause::Proxy, &error.to_string()),
@@ -59,8 +59,8 @@ impl Conn {
     }
 
     /// Processes the bytes after the header, once the owner has admitted the connection.
-    pub(super) fn introduced(&mut self, now: Instant) {
-        let Layer::Introduced(held) = &mut self.layer else { return };
+    pub(super) fn admit_proxied(&mut self, now: Instant) {
+        let Layer::AwaitingAdmission(held) = &mut self.layer else { return };
         let held = std::mem::take(held);
         self.begin_accepted(now);
         self.take_plain_bytes(now, &held);
@@ -82,7 +82,7 @@ impl Conn {
     /// Closes the connection if the header is overdue.
     pub(super) fn proxied_timeout(&mut self, now: Instant) {
         if matches!(&self.layer, Layer::Proxied(awaited) if awaited.deadline <= now) {
-            if self.leaves { self.end() } else { self.refuse(Cause::Proxy, TIMEOUT) }
+            if self.drain_requested { self.end() } else { self.refuse(Cause::Proxy, TIMEOUT) }
         }
     }
 }

@@ -13,8 +13,8 @@ use crate::wire::raft::RaftFrame;
 
 use super::Event;
 use super::report::Cause;
+use super::stream::LayerContext;
 use super::stream::TIMEOUT;
-use super::stream::World;
 use super::stream::report;
 
 /// Time without an incoming frame after which a link is closed, whichever side dialled it.
@@ -34,36 +34,36 @@ impl RaftLink {
         RaftLink { frames: Frames::default(), deadline: now + LINK_IDLE, over: false }
     }
 
-    pub(super) fn bytes(&mut self, world: &mut World<'_>, mut bytes: &[u8]) {
+    pub(super) fn bytes(&mut self, layer_cx: &mut LayerContext<'_>, mut bytes: &[u8]) {
         let stranger = stranger(bytes);
         while !self.over {
             match self.frames.next_frame(&mut bytes) {
                 Ok(Some(frame)) => {
-                    self.deadline = world.now + LINK_IDLE;
-                    world.events.push_back(Event::Raft(Box::new(frame)));
+                    self.deadline = layer_cx.now + LINK_IDLE;
+                    layer_cx.events.push_back(Event::Raft(Box::new(frame)));
                 }
                 Ok(None) => break,
-                Err(error) => self.fail(world, stranger.unwrap_or(&error.to_string())),
+                Err(error) => self.fail(layer_cx, stranger.unwrap_or(&error.to_string())),
             }
         }
     }
 
     /// Ends the link. Reports an error only if the input ended within a frame.
-    pub(super) fn eof(&mut self, world: &mut World<'_>) {
+    pub(super) fn eof(&mut self, layer_cx: &mut LayerContext<'_>) {
         if self.frames.is_within_frame() {
-            self.fail(world, "unexpected EOF");
+            self.fail(layer_cx, "unexpected EOF");
         }
         self.over = true;
     }
 
-    pub(super) fn fail(&mut self, world: &mut World<'_>, error: &str) {
-        world.events.push_back(report(Cause::RaftLink, error));
+    pub(super) fn fail(&mut self, layer_cx: &mut LayerContext<'_>, error: &str) {
+        layer_cx.events.push_back(report(Cause::RaftLink, error));
         self.over = true;
     }
 
-    pub(super) fn timeout(&mut self, world: &mut World<'_>) {
-        if self.deadline <= world.now {
-            self.fail(world, TIMEOUT);
+    pub(super) fn timeout(&mut self, layer_cx: &mut LayerContext<'_>) {
+        if self.deadline <= layer_cx.now {
+            self.fail(layer_cx, TIMEOUT);
         }
     }
 
@@ -72,13 +72,13 @@ impl RaftLink {
     }
 
     /// Queues a frame. Returns false if the link has ended, too many bytes are queued, or the frame is too large.
-    pub(super) fn send(&mut self, world: &mut World<'_>, frame: &RaftFrame) -> bool {
-        if self.over || world.waiting_bytes > world.limits.max_raft_unsent_bytes {
+    pub(super) fn send(&mut self, layer_cx: &mut LayerContext<'_>, frame: &RaftFrame) -> bool {
+        if self.over || layer_cx.waiting_bytes > layer_cx.limits.max_raft_unsent_bytes {
             return false;
         }
-        let sent = raft::encode(frame, world.out);
+        let sent = raft::encode(frame, layer_cx.out);
         if !sent {
-            self.fail(world, "a frame to be sent is too large");
+            self.fail(layer_cx, "a frame to be sent is too large");
         }
         sent
     }

@@ -15,7 +15,7 @@ use super::message::MessageScan;
 use super::message::Output;
 use super::report::Cause;
 use super::stream::Context;
-use super::stream::Fate;
+use super::stream::Disposition;
 use super::{Event, Refusal};
 
 /// Error text for a stream that received bytes beyond its answer.
@@ -39,7 +39,7 @@ pub(super) struct RpcClient {
     keeps: bool,
     seq: u64,
     /// Lower bound on the offset of the call's first byte in the socket's output. `None` until that byte is queued.
-    place: Option<u64>,
+    start_offset: Option<u64>,
     input: Input,
     scan: MessageScan<ReplyHead>,
     output: Option<Output>,
@@ -82,39 +82,39 @@ impl RpcClient {
 
     fn new(stage: Stage, seq: u64, keeps: bool) -> RpcClient {
         let (input, scan) = Default::default();
-        RpcClient { stage, keeps, seq, place: None, input, scan, output: None }
+        RpcClient { stage, keeps, seq, start_offset: None, input, scan, output: None }
     }
 
     /// Starts sending the waiting call once its stream is open.
-    pub(super) fn opened(&mut self, cx: &mut Context<'_>) -> Fate {
+    pub(super) fn opened(&mut self, cx: &mut Context<'_>) -> Disposition {
         self.stage = Stage::Calling;
         self.writable(cx)
     }
 
     /// Sends another call on a stream that was kept.
-    pub(super) fn next(&mut self, cx: &mut Context<'_>, request: &Request<'_>) -> Fate {
+    pub(super) fn next(&mut self, cx: &mut Context<'_>, request: &Request<'_>) -> Disposition {
         cx.tally.kept = cx.tally.kept.saturating_sub(1);
         *self = RpcClient::new(Stage::Calling, request.seq, self.keeps);
         self.send(cx, request.bytes(false));
-        Fate::Open
+        Disposition::Open
     }
 
     fn send(&mut self, cx: &mut Context<'_>, message: Vec<u8>) {
         let place = cx.position();
         self.output = Output::send(cx, message);
         if !self.output.as_ref().is_some_and(Output::is_whole) {
-            self.place = Some(place);
+            self.start_offset = Some(place);
         }
     }
 
-    pub(super) fn data(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Fate {
+    pub(super) fn data(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Disposition {
         if bytes.is_empty() {
-            return Fate::Open;
+            return Disposition::Open;
         }
         match self.stage {
             Stage::Calling => {}
             Stage::Kept => return stray(cx),
-            Stage::Waiting => return Fate::Open,
+            Stage::Waiting => return Disposition::Open,
         }
         if self.input.is_empty() {
             // An answer that came whole is never buffered.
@@ -141,13 +141,19 @@ impl RpcClient {
                 input.take(cx, held);
                 fate
             }
-            Ok(None) => Fate::Open,
+            Ok(None) => Disposition::Open,
             Err(_) => self.broken(cx),
         }
     }
 
     /// Handles a complete answer, which occupies the first `end` bytes of `bytes`.
-    fn answered(&mut self, cx: &mut Context<'_>, head: Option<(ReplyHead, usize)>, bytes: &[u8], end: usize) -> Fate {
+    fn answered(
+        &mut self,
+        cx: &mut Context<'_>,
+        head: Option<(ReplyHead, usize)>,
+        bytes: &[u8],
+        end: usize,
+    ) -> Disposition {
         let Some((head, head_len)) = head.filter(|(head, _)| head.seq == self.seq) else { return self.broken(cx) };
         let failed = !head.error.is_empty();
         let result = if failed {
@@ -161,59 +167,59 @@ impl RpcClient {
             // The call is over, but the stream is of no further use.
             cx.report(Cause::Stray, STRAY);
             cx.tally.stray = true;
-            return Fate::Reset;
+            return Disposition::Reset;
         }
         // A call that was answered before it was read whole is not sent to its end.
         if self.output.is_some() {
-            return Fate::Reset;
+            return Disposition::Reset;
         }
         if !self.keeps || cx.tally.kept >= cx.limits.idle_streams {
-            return Fate::Finish;
+            return Disposition::Finish;
         }
         cx.tally.kept += 1;
         self.stage = Stage::Kept;
-        Fate::Open
+        Disposition::Open
     }
 
-    pub(super) fn finished(&mut self, cx: &mut Context<'_>) -> Fate {
+    pub(super) fn finished(&mut self, cx: &mut Context<'_>) -> Disposition {
         if self.stage == Stage::Kept {
-            return Fate::Finish;
+            return Disposition::Finish;
         }
         self.lost(cx);
-        Fate::Reset
+        Disposition::Reset
     }
 
-    pub(super) fn writable(&mut self, cx: &mut Context<'_>) -> Fate {
+    pub(super) fn writable(&mut self, cx: &mut Context<'_>) -> Disposition {
         if self.stage != Stage::Calling {
-            return Fate::Open;
+            return Disposition::Open;
         }
         let place = cx.position();
-        let Some(output) = &mut self.output else { return Fate::Open };
+        let Some(output) = &mut self.output else { return Disposition::Open };
         let done = output.send_more(cx);
-        if self.place.is_none() && (done || !output.is_whole()) {
-            self.place = Some(place);
+        if self.start_offset.is_none() && (done || !output.is_whole()) {
+            self.start_offset = Some(place);
         }
         if done {
             self.output = None;
         }
-        Fate::Open
+        Disposition::Open
     }
 
     /// Reports the call as lost. It counts as written if any byte was queued, since that may still reach the peer.
     pub(super) fn lost(&mut self, cx: &mut Context<'_>) {
-        self.tell_lost(cx, self.place.is_some());
+        self.report_lost(cx, self.start_offset.is_some());
     }
 
     /// Reports the call as lost and not written, because the peer refused the stream without reading it.
-    pub(super) fn refused(&mut self, cx: &mut Context<'_>) -> Fate {
-        self.tell_lost(cx, false);
-        Fate::Open
+    pub(super) fn refused(&mut self, cx: &mut Context<'_>) -> Disposition {
+        self.report_lost(cx, false);
+        Disposition::Open
     }
 
     /// Reports the call as lost when the connection ends. The socket accepted `sent` bytes in total and the rest is
     /// dropped, so the call counts as written only if it began before that offset.
     pub(super) fn cut(&mut self, cx: &mut Context<'_>, sent: u64) {
-        self.tell_lost(cx, self.place.is_some_and(|place| place < sent));
+        self.report_lost(cx, self.start_offset.is_some_and(|place| place < sent));
     }
 
     /// The stream is kept for another call, and none is under way.
@@ -237,20 +243,20 @@ impl RpcClient {
     }
 
     /// Fails the call and resets the stream after input that is not a valid answer to it.
-    fn broken(&mut self, cx: &mut Context<'_>) -> Fate {
-        self.tell_lost(cx, true);
-        Fate::Reset
+    fn broken(&mut self, cx: &mut Context<'_>) -> Disposition {
+        self.report_lost(cx, true);
+        Disposition::Reset
     }
 
-    fn tell_lost(&mut self, cx: &mut Context<'_>, written: bool) {
+    fn report_lost(&mut self, cx: &mut Context<'_>, written: bool) {
         if self.is_busy() {
             cx.event(Event::Lost { stream: cx.stream, written });
         }
     }
 }
 
-fn stray(cx: &mut Context<'_>) -> Fate {
+fn stray(cx: &mut Context<'_>) -> Disposition {
     cx.report(Cause::Stray, STRAY);
     cx.tally.stray = true;
-    Fate::Reset
+    Disposition::Reset
 }

@@ -10,7 +10,7 @@ use crate::wire::rpc::RequestHead;
 use super::Answer;
 use super::Event;
 use super::RpcCall;
-use super::linger::LAST_WORD;
+use super::linger::DRAINING_ERROR;
 use super::message::Input;
 use super::message::Malformed;
 use super::message::MessageScan;
@@ -18,7 +18,7 @@ use super::message::Output;
 use super::message::TOO_MUCH;
 use super::report::Cause;
 use super::stream::Context;
-use super::stream::Fate;
+use super::stream::Disposition;
 
 /// Largest reply body that is copied into one buffer with its head. Larger bodies are sent separately.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
@@ -28,27 +28,27 @@ const COPIED_BYTES_MAX: usize = 16 * 1024;
 pub(super) struct RpcServer {
     /// Bytes of the stream consumed since this codec started.
     position: u64,
-    in_hand: bool,
+    is_serving: bool,
     peer_finished: bool,
     /// The stream ends once the reply is out.
     last: bool,
-    more: Option<Box<More>>,
+    more: Option<Box<Buffers>>,
 }
 
 /// Buffers that most streams rarely need, allocated on demand.
 #[derive(Debug, Default)]
-struct More {
+struct Buffers {
     input: Input,
     scan: MessageScan<RequestHead>,
     output: Option<Output>,
 }
 
 impl RpcServer {
-    pub(super) fn data(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Fate {
+    pub(super) fn data(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Disposition {
         if bytes.is_empty() || self.last || self.peer_finished {
-            return Fate::Open;
+            return Disposition::Open;
         }
-        if self.more.is_some() || self.in_hand || !cx.takes_calls || cx.refuses {
+        if self.more.is_some() || self.is_serving || !cx.takes_calls || cx.refuses {
             return if self.hold(cx, bytes) { self.advance(cx) } else { self.overflow(cx) };
         }
         // A message that came whole is never buffered.
@@ -58,7 +58,7 @@ impl RpcServer {
                 let (message, rest) = bytes.split_at(end.min(bytes.len()));
                 cx.consume(message.len());
                 self.emit(cx, scan.take(), message);
-                if rest.is_empty() || self.hold(cx, rest) { Fate::Open } else { self.overflow(cx) }
+                if rest.is_empty() || self.hold(cx, rest) { Disposition::Open } else { self.overflow(cx) }
             }
             Ok(None) => {
                 if !self.hold(cx, bytes) {
@@ -68,35 +68,35 @@ impl RpcServer {
                     more.input.consume_all(cx);
                     more.scan = scan;
                 }
-                Fate::Open
+                Disposition::Open
             }
             Err(wrong) => self.refuse(cx, &wrong, scan.head.map(|(head, _)| head)),
         }
     }
 
     /// Handles the end of input. The current call and any complete buffered calls are still answered (R1.42).
-    pub(super) fn finished(&mut self, cx: &mut Context<'_>) -> Fate {
+    pub(super) fn finished(&mut self, cx: &mut Context<'_>) -> Disposition {
         self.peer_finished = true;
         self.advance(cx)
     }
 
     /// Sends more of a blocked reply, then resumes accepting calls.
-    pub(super) fn writable(&mut self, cx: &mut Context<'_>) -> Fate {
+    pub(super) fn writable(&mut self, cx: &mut Context<'_>) -> Disposition {
         let more = self.more.as_deref_mut();
         if let Some(more) = more.filter(|more| more.output.is_some()) {
             if !more.output.as_mut().is_none_or(|output| output.send_more(cx)) {
-                return Fate::Open;
+                return Disposition::Open;
             }
             more.output = None;
         }
         self.advance(cx)
     }
 
-    pub(super) fn reply(&mut self, cx: &mut Context<'_>, seq: u64, method: &str, answer: Answer<'_>) -> Fate {
-        if !self.in_hand {
-            return Fate::Open;
+    pub(super) fn reply(&mut self, cx: &mut Context<'_>, seq: u64, method: &str, answer: Answer<'_>) -> Disposition {
+        if !self.is_serving {
+            return Disposition::Open;
         }
-        self.in_hand = false;
+        self.is_serving = false;
         self.send(cx, seq, method, answer);
         self.advance(cx)
     }
@@ -104,11 +104,11 @@ impl RpcServer {
     /// Sends an error reply before the next call arrives, and ends the stream. A peer that still sends a call reads
     /// this reply, and the call is not served. Nomad takes the first reply on a stream as the answer to its call,
     /// whatever the sequence number (`CallWithCodec` in net-rpc-msgpackrpc).
-    pub(super) fn say_last(&mut self, cx: &mut Context<'_>) -> Fate {
+    pub(super) fn send_draining_error(&mut self, cx: &mut Context<'_>) -> Disposition {
         if self.is_busy() {
-            return Fate::Open;
+            return Disposition::Open;
         }
-        self.send(cx, 0, "", Answer::LastError(LAST_WORD));
+        self.send(cx, 0, "", Answer::LastError(DRAINING_ERROR));
         self.advance(cx)
     }
 
@@ -116,14 +116,14 @@ impl RpcServer {
         if let Some(error) = error {
             cx.report(Cause::Rpc, error);
         }
-        if std::mem::take(&mut self.in_hand) {
+        if std::mem::take(&mut self.is_serving) {
             cx.event(Event::Gone(cx.stream));
         }
     }
 
     /// Whether a call is being served or its reply is not fully sent.
     pub(super) fn is_busy(&self) -> bool {
-        self.in_hand || self.is_sending()
+        self.is_serving || self.is_sending()
     }
 
     /// Whether buffered calls are waiting for [`Context::takes_calls`] to become true.
@@ -147,15 +147,15 @@ impl RpcServer {
     }
 
     /// Starts the next call if none is in progress, and ends the stream when no more can follow.
-    fn advance(&mut self, cx: &mut Context<'_>) -> Fate {
+    fn advance(&mut self, cx: &mut Context<'_>) -> Disposition {
         if self.is_busy() {
-            return Fate::Open;
+            return Disposition::Open;
         }
         if self.last {
-            return Fate::Finish;
+            return Disposition::Finish;
         }
         if !cx.takes_calls && self.is_stalled() {
-            return Fate::Open;
+            return Disposition::Open;
         }
         if let Some(mut more) = self.more.take() {
             match more.scan.scan(more.input.bytes(), cx.limits.max_message_bytes, self.position) {
@@ -165,7 +165,7 @@ impl RpcServer {
                     // What follows it goes with the stream.
                     self.more = Some(more);
                     if let Some((head, _)) = head {
-                        self.send(cx, head.seq, &head.service_method, Answer::LastError(LAST_WORD));
+                        self.send(cx, head.seq, &head.service_method, Answer::LastError(DRAINING_ERROR));
                     }
                     return self.advance(cx);
                 }
@@ -185,14 +185,14 @@ impl RpcServer {
             }
         }
         // A request that was cut short by the peer's end is dropped without a word (R1.45).
-        if self.peer_finished && !self.in_hand { Fate::Finish } else { Fate::Open }
+        if self.peer_finished && !self.is_serving { Disposition::Finish } else { Disposition::Open }
     }
 
     fn emit(&mut self, cx: &mut Context<'_>, head: Option<(RequestHead, usize)>, message: &[u8]) {
         let Some((head, head_len)) = head else { return };
         let base = self.position.saturating_add(head_len as u64);
         self.position = self.position.saturating_add(message.len() as u64);
-        self.in_hand = true;
+        self.is_serving = true;
         cx.event(Event::Call(RpcCall {
             stream: cx.stream,
             seq: head.seq,
@@ -233,11 +233,11 @@ impl RpcServer {
 
     /// Rejects a malformed request. An invalid head ends the stream without a reply; an invalid body gets an error
     /// reply first (R1.45).
-    fn refuse(&mut self, cx: &mut Context<'_>, wrong: &Malformed, head: Option<RequestHead>) -> Fate {
+    fn refuse(&mut self, cx: &mut Context<'_>, wrong: &Malformed, head: Option<RequestHead>) -> Disposition {
         cx.report(Cause::Rpc, &wrong.text());
         match (wrong, head) {
-            (Malformed::TooLarge, _) => Fate::Reset,
-            (Malformed::Value(_), None) => Fate::Finish,
+            (Malformed::TooLarge, _) => Disposition::Reset,
+            (Malformed::Value(_), None) => Disposition::Finish,
             (Malformed::Value(_), Some(head)) => {
                 self.send(cx, head.seq, &head.service_method, Answer::LastError(&wrong.text()));
                 self.advance(cx)
@@ -245,8 +245,8 @@ impl RpcServer {
         }
     }
 
-    fn overflow(&mut self, cx: &mut Context<'_>) -> Fate {
+    fn overflow(&mut self, cx: &mut Context<'_>) -> Disposition {
         self.lost(cx, Some(TOO_MUCH));
-        Fate::Reset
+        Disposition::Reset
     }
 }

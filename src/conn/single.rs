@@ -9,11 +9,11 @@ use super::linger::LINGER;
 use super::outbox::OUTBOX_BYTES;
 use super::rpc_server::RpcServer;
 use super::stream::Context;
-use super::stream::Fate;
+use super::stream::Disposition;
+use super::stream::LayerContext;
 use super::stream::Pipe;
 use super::stream::Stream;
 use super::stream::Tally;
-use super::stream::World;
 use super::streaming::Streaming;
 
 /// Stream ID used in the events of a connection without yamux.
@@ -38,11 +38,11 @@ impl Single {
         Single::new(Stream::Rpc(RpcServer::default()))
     }
 
-    pub(super) fn streaming(world: &mut World<'_>) -> Single {
+    pub(super) fn streaming(layer_cx: &mut LayerContext<'_>) -> Single {
         let mut single = Single::new(Stream::Spent);
-        single.act(world, |stream, cx| {
+        single.act(layer_cx, |stream, cx| {
             *stream = Stream::Streaming(Box::new(Streaming::accept(cx)));
-            Fate::Open
+            Disposition::Open
         });
         single
     }
@@ -51,26 +51,26 @@ impl Single {
         Single { stream, tally: Tally::default(), draining: false, quiet_at: None, over: false, starved: false }
     }
 
-    pub(super) fn bytes(&mut self, world: &mut World<'_>, bytes: &[u8]) {
-        self.act(world, |stream, cx| stream.data(cx, bytes));
+    pub(super) fn bytes(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) {
+        self.act(layer_cx, |stream, cx| stream.data(cx, bytes));
     }
 
-    pub(super) fn eof(&mut self, world: &mut World<'_>) {
-        self.act(world, Stream::finished);
+    pub(super) fn eof(&mut self, layer_cx: &mut LayerContext<'_>) {
+        self.act(layer_cx, Stream::finished);
     }
 
-    pub(super) fn failure(&mut self, world: &mut World<'_>, error: &str) {
-        self.act(world, |stream, cx| {
+    pub(super) fn failure(&mut self, layer_cx: &mut LayerContext<'_>, error: &str) {
+        self.act(layer_cx, |stream, cx| {
             stream.lost(cx, Some(error));
-            Fate::Reset
+            Disposition::Reset
         });
     }
 
-    pub(super) fn timeout(&mut self, world: &mut World<'_>) {
-        if self.stream.deadline().is_some_and(|deadline| deadline <= world.now) {
-            self.act(world, Stream::timeout);
+    pub(super) fn timeout(&mut self, layer_cx: &mut LayerContext<'_>) {
+        if self.stream.deadline().is_some_and(|deadline| deadline <= layer_cx.now) {
+            self.act(layer_cx, Stream::timeout);
         }
-        self.over |= self.quiet_at.is_some_and(|at| at <= world.now);
+        self.over |= self.quiet_at.is_some_and(|at| at <= layer_cx.now);
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -78,27 +78,27 @@ impl Single {
     }
 
     /// Resumes work after the socket has accepted bytes.
-    pub(super) fn sent(&mut self, world: &mut World<'_>) {
-        if self.starved && world.waiting_bytes <= OUTBOX_BYTES / 2 {
+    pub(super) fn sent(&mut self, layer_cx: &mut LayerContext<'_>) {
+        if self.starved && layer_cx.waiting_bytes <= OUTBOX_BYTES / 2 {
             self.starved = false;
-            world.events.push_back(Event::Writable(STREAM));
+            layer_cx.events.push_back(Event::Writable(STREAM));
         }
         if matches!(&self.stream, Stream::Rpc(rpc) if rpc.is_stalled()) {
-            self.act(world, Stream::writable);
+            self.act(layer_cx, Stream::writable);
         }
     }
 
-    pub(super) fn reply(&mut self, world: &mut World<'_>, seq: u64, method: &str, answer: Answer<'_>) {
-        self.act(world, |stream, cx| match stream {
+    pub(super) fn reply(&mut self, layer_cx: &mut LayerContext<'_>, seq: u64, method: &str, answer: Answer<'_>) {
+        self.act(layer_cx, |stream, cx| match stream {
             Stream::Rpc(rpc) => rpc.reply(cx, seq, method, answer),
-            _ => Fate::Open,
+            _ => Disposition::Open,
         });
     }
 
-    pub(super) fn ack(&mut self, world: &mut World<'_>, error: &str) {
-        self.act(world, |stream, cx| match stream {
+    pub(super) fn ack(&mut self, layer_cx: &mut LayerContext<'_>, error: &str) {
+        self.act(layer_cx, |stream, cx| match stream {
             Stream::Streaming(streaming) => streaming.ack(cx, error),
-            _ => Fate::Open,
+            _ => Disposition::Open,
         });
     }
 
@@ -106,22 +106,22 @@ impl Single {
         !self.over && matches!(&self.stream, Stream::Streaming(streaming) if streaming.can_send())
     }
 
-    pub(super) fn send_bytes(&mut self, world: &mut World<'_>, bytes: &[u8]) -> usize {
+    pub(super) fn send_bytes(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) -> usize {
         if !self.can_send() {
             return 0;
         }
-        let (now, later) = bytes.split_at(bytes.len().min(world.room()));
+        let (now, later) = bytes.split_at(bytes.len().min(layer_cx.room()));
         self.starved |= !later.is_empty();
-        world.out.extend_from_slice(now);
+        layer_cx.out.extend_from_slice(now);
         now.len()
     }
 
-    pub(super) fn consumed(&mut self, world: &mut World<'_>, count: usize) {
-        self.act(world, |stream, cx| {
+    pub(super) fn consumed(&mut self, layer_cx: &mut LayerContext<'_>, count: usize) {
+        self.act(layer_cx, |stream, cx| {
             if let Stream::Streaming(streaming) = stream {
                 streaming.consumed(cx, count);
             }
-            Fate::Open
+            Disposition::Open
         });
     }
 
@@ -133,11 +133,11 @@ impl Single {
     /// Starts draining. The current call is still answered; the next one is refused and ends the connection.
     pub(super) fn drain(&mut self, now: Instant) {
         self.draining = true;
-        self.listen_on(now);
+        self.restart_linger(now);
     }
 
     /// Restarts the linger timer of a draining, idle connection, because the peer may be sending its next call.
-    fn listen_on(&mut self, now: Instant) {
+    fn restart_linger(&mut self, now: Instant) {
         let waits = self.draining && !self.over && !self.stream.is_busy();
         self.quiet_at = waits.then(|| now + LINGER);
     }
@@ -165,25 +165,25 @@ impl Single {
         }
     }
 
-    fn act(&mut self, world: &mut World<'_>, act: impl FnOnce(&mut Stream, &mut Context<'_>) -> Fate) {
+    fn act(&mut self, layer_cx: &mut LayerContext<'_>, act: impl FnOnce(&mut Stream, &mut Context<'_>) -> Disposition) {
         if self.over {
             return;
         }
         let mut cx = Context {
-            now: world.now,
+            now: layer_cx.now,
             stream: STREAM,
-            limits: world.limits,
-            takes_calls: world.takes_calls(),
+            limits: layer_cx.limits,
+            takes_calls: layer_cx.takes_calls(),
             refuses: self.draining,
             tally: &mut self.tally,
-            events: world.events,
-            queued: world.sent_bytes.saturating_add(world.waiting_bytes as u64),
-            pipe: Pipe::Outbox(world.out),
+            events: layer_cx.events,
+            queued: layer_cx.sent_bytes.saturating_add(layer_cx.waiting_bytes as u64),
+            pipe: Pipe::Outbox(layer_cx.out),
         };
-        if act(&mut self.stream, &mut cx) != Fate::Open {
+        if act(&mut self.stream, &mut cx) != Disposition::Open {
             self.stream.release(&mut self.tally);
             self.over = true;
         }
-        self.listen_on(world.now);
+        self.restart_linger(layer_cx.now);
     }
 }

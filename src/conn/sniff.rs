@@ -24,7 +24,7 @@ pub(super) enum Verdict {
 
 /// The transport that carried a first byte.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Within<'a> {
+pub(super) enum Transport<'a> {
     /// Plaintext.
     Plain,
     /// TLS, with the certificate that was verified.
@@ -32,9 +32,9 @@ pub(super) enum Within<'a> {
 }
 
 /// Decides on a first byte.
-pub(super) fn judge(byte: u8, within: Within<'_>, security: &Security) -> Verdict {
+pub(super) fn judge(byte: u8, within: Transport<'_>, security: &Security) -> Verdict {
     let refused = |cause, fields| Verdict::Refused(Report { cause, fields });
-    let plain = matches!(within, Within::Plain);
+    let plain = matches!(within, Transport::Plain);
     match FirstByte::from_byte(byte) {
         Some(FirstByte::Tls) if !plain => refused(Cause::InnerTls, String::new()),
         Some(FirstByte::Tls) if security.tls.is_none() => refused(Cause::TlsNotConfigured, String::new()),
@@ -47,10 +47,10 @@ pub(super) fn judge(byte: u8, within: Within<'_>, security: &Security) -> Verdic
 }
 
 /// Whether the peer may open a raft link. If names are verified, its certificate must carry the server name (R1.26).
-fn is_server(within: Within<'_>, security: &Security) -> bool {
+fn is_server(within: Transport<'_>, security: &Security) -> bool {
     let Some(wanted) = &security.raft_name else { return true };
     match within {
-        Within::Tls(Some(certificate)) => certificate.names.iter().any(|name| name.eq_ignore_ascii_case(wanted)),
+        Transport::Tls(Some(certificate)) => certificate.names.iter().any(|name| name.eq_ignore_ascii_case(wanted)),
         _ => false,
     }
 }

@@ -21,7 +21,7 @@ pub(super) const TIMEOUT: &str = "i/o timeout";
 
 /// A codec's decision about its stream after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Disposition {
     /// Keep the stream open.
     Open,
     /// Close the sending side and discard further input.
@@ -107,7 +107,7 @@ impl Context<'_> {
 }
 
 /// The parts of a connection that a protocol layer uses.
-pub(super) struct World<'a> {
+pub(super) struct LayerContext<'a> {
     pub(super) now: Instant,
     pub(super) limits: &'a Limits,
     pub(super) events: &'a mut VecDeque<Event>,
@@ -119,7 +119,7 @@ pub(super) struct World<'a> {
     pub(super) sent_bytes: u64,
 }
 
-impl World<'_> {
+impl LayerContext<'_> {
     /// Bytes that were queued for the socket since the connection began.
     pub(super) fn queued(&self) -> u64 {
         self.sent_bytes.saturating_add(self.waiting_bytes as u64)
@@ -158,36 +158,36 @@ pub(super) enum Stream {
 }
 
 impl Stream {
-    pub(super) fn data(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Fate {
+    pub(super) fn data(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Disposition {
         match self {
             Stream::Rpc(rpc) => rpc.data(cx, bytes),
             Stream::Streaming(streaming) => streaming.data(cx, bytes),
             Stream::Client(client) => client.data(cx, bytes),
-            Stream::Fresh(_) | Stream::Spent => Fate::Open,
+            Stream::Fresh(_) | Stream::Spent => Disposition::Open,
         }
     }
 
     /// Handles the end of the peer's input on this stream.
-    pub(super) fn finished(&mut self, cx: &mut Context<'_>) -> Fate {
+    pub(super) fn finished(&mut self, cx: &mut Context<'_>) -> Disposition {
         match self {
-            Stream::Fresh(_) => Fate::Finish,
+            Stream::Fresh(_) => Disposition::Finish,
             Stream::Rpc(rpc) => rpc.finished(cx),
             Stream::Streaming(streaming) => streaming.finished(cx),
             Stream::Client(client) => client.finished(cx),
-            Stream::Spent => Fate::Open,
+            Stream::Spent => Disposition::Open,
         }
     }
 
     /// Handles new window credit from the peer.
-    pub(super) fn writable(&mut self, cx: &mut Context<'_>) -> Fate {
+    pub(super) fn writable(&mut self, cx: &mut Context<'_>) -> Disposition {
         match self {
             Stream::Rpc(rpc) => rpc.writable(cx),
             Stream::Streaming(_) => {
                 cx.event(Event::Writable(cx.stream));
-                Fate::Open
+                Disposition::Open
             }
             Stream::Client(client) => client.writable(cx),
-            Stream::Fresh(_) | Stream::Spent => Fate::Open,
+            Stream::Fresh(_) | Stream::Spent => Disposition::Open,
         }
     }
 
@@ -203,12 +203,12 @@ impl Stream {
     }
 
     /// Handles the peer's refusal of a stream that we opened.
-    pub(super) fn refused(&mut self, cx: &mut Context<'_>) -> Fate {
+    pub(super) fn refused(&mut self, cx: &mut Context<'_>) -> Disposition {
         match self {
             Stream::Client(client) => client.refused(cx),
             _ => {
                 self.lost(cx, None);
-                Fate::Open
+                Disposition::Open
             }
         }
     }
@@ -223,11 +223,11 @@ impl Stream {
     }
 
     /// Fails the stream because its deadline has passed.
-    pub(super) fn timeout(&mut self, cx: &mut Context<'_>) -> Fate {
+    pub(super) fn timeout(&mut self, cx: &mut Context<'_>) -> Disposition {
         if let Stream::Streaming(streaming) = self {
             streaming.failed(cx, TIMEOUT);
         }
-        Fate::Reset
+        Disposition::Reset
     }
 
     /// Whether a call is in progress that a draining connection must wait for.

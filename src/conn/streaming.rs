@@ -17,7 +17,7 @@ use super::message::TOO_MUCH;
 use super::message::scan_value;
 use super::report::Cause;
 use super::stream::Context;
-use super::stream::Fate;
+use super::stream::Disposition;
 
 /// Maximum size of a header or an ack.
 pub(super) const MAX_HEADER_BYTES: usize = 64 * 1024;
@@ -78,22 +78,22 @@ impl Streaming {
         }
     }
 
-    pub(super) fn data(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Fate {
+    pub(super) fn data(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Disposition {
         if bytes.is_empty() || self.peer_finished {
-            return Fate::Open;
+            return Disposition::Open;
         }
         if self.stage == Stage::Open {
             self.pass_on(cx, bytes);
-            return Fate::Open;
+            return Disposition::Open;
         }
         if self.input.hold(cx, bytes).is_err() {
             self.failed(cx, TOO_MUCH);
-            return Fate::Reset;
+            return Disposition::Reset;
         }
         self.advance(cx)
     }
 
-    pub(super) fn finished(&mut self, cx: &mut Context<'_>) -> Fate {
+    pub(super) fn finished(&mut self, cx: &mut Context<'_>) -> Disposition {
         if self.stage == Stage::Open && !self.peer_finished {
             cx.event(Event::Finished(cx.stream));
         }
@@ -102,17 +102,17 @@ impl Streaming {
     }
 
     /// Acknowledges the call. With an error the stream ends after it.
-    pub(super) fn ack(&mut self, cx: &mut Context<'_>, error: &str) -> Fate {
+    pub(super) fn ack(&mut self, cx: &mut Context<'_>, error: &str) -> Disposition {
         if self.stage != Stage::Acking {
-            return Fate::Open;
+            return Disposition::Open;
         }
         let ack = StreamingAck { error: error.to_owned() }.to_bytes();
         if cx.send(&ack) < ack.len() {
             self.failed(cx, "the acknowledgement does not fit the window");
-            return Fate::Reset;
+            return Disposition::Reset;
         }
         if !error.is_empty() {
-            return Fate::Finish;
+            return Disposition::Finish;
         }
         self.stage = Stage::Argument;
         self.deadline = deadline(cx);
@@ -141,7 +141,7 @@ impl Streaming {
         if let Some(error) = error.filter(|_| matches!(self.stage, Stage::Header | Stage::Acking)) {
             cx.report(Cause::StreamingRpc, error);
         }
-        self.tell_gone(cx);
+        self.report_gone(cx);
     }
 
     /// Reports that the peer sent invalid data or missed a deadline.
@@ -149,7 +149,7 @@ impl Streaming {
         if !self.ours {
             cx.report(Cause::StreamingRpc, error);
         }
-        self.tell_gone(cx);
+        self.report_gone(cx);
     }
 
     /// Whether the call is running. An incoming call runs until we have finished, an outgoing one until both sides
@@ -173,31 +173,31 @@ impl Streaming {
     }
 
     /// Parses as much of the buffered input as possible.
-    fn advance(&mut self, cx: &mut Context<'_>) -> Fate {
+    fn advance(&mut self, cx: &mut Context<'_>) -> Disposition {
         loop {
             let max_bytes = match self.stage {
                 Stage::Header | Stage::Opening => MAX_HEADER_BYTES,
                 Stage::Argument => cx.limits.max_message_bytes,
-                Stage::Acking | Stage::Open => return Fate::Open,
+                Stage::Acking | Stage::Open => return Disposition::Open,
             };
             let len = match scan_value(&mut self.scanner, self.input.bytes(), max_bytes, self.position) {
                 Ok(Some(len)) => len,
                 Ok(None) if self.peer_finished => return self.cut_short(cx),
                 Ok(None) => {
                     self.input.consume_all(cx);
-                    return Fate::Open;
+                    return Disposition::Open;
                 }
                 Err(wrong) => return self.refuse(cx, &wrong),
             };
             let fate = self.value(cx, len);
-            if fate != Fate::Open {
+            if fate != Disposition::Open {
                 return fate;
             }
         }
     }
 
     /// Handles the complete value of the current stage, which occupies the first `len` buffered bytes.
-    fn value(&mut self, cx: &mut Context<'_>, len: usize) -> Fate {
+    fn value(&mut self, cx: &mut Context<'_>, len: usize) -> Disposition {
         let stream = cx.stream;
         let value = self.input.bytes().get(..len).unwrap_or_default();
         let wrong = match self.stage {
@@ -214,7 +214,7 @@ impl Streaming {
                     let refused = !error.is_empty();
                     cx.event(Event::Acked { stream, error });
                     if refused {
-                        return Fate::Finish;
+                        return Disposition::Finish;
                     }
                     self.stage = Stage::Open;
                     None
@@ -238,7 +238,7 @@ impl Streaming {
         if self.stage == Stage::Open {
             self.open(cx);
         }
-        Fate::Open
+        Disposition::Open
     }
 
     /// Delivers to the handler any bytes that arrived together with the argument or the ack (R1.52).
@@ -260,18 +260,18 @@ impl Streaming {
 
     /// Handles input that ends within a value. Nothing is logged (R1.49), but the owner is notified if it knows the
     /// call.
-    fn cut_short(&mut self, cx: &mut Context<'_>) -> Fate {
-        self.tell_gone(cx);
-        Fate::Finish
+    fn cut_short(&mut self, cx: &mut Context<'_>) -> Disposition {
+        self.report_gone(cx);
+        Disposition::Finish
     }
 
-    fn refuse(&mut self, cx: &mut Context<'_>, wrong: &Malformed) -> Fate {
+    fn refuse(&mut self, cx: &mut Context<'_>, wrong: &Malformed) -> Disposition {
         self.failed(cx, &wrong.text());
-        if *wrong == Malformed::TooLarge { Fate::Reset } else { Fate::Finish }
+        if *wrong == Malformed::TooLarge { Disposition::Reset } else { Disposition::Finish }
     }
 
     /// Tells the owner, if it knows of the call.
-    fn tell_gone(&mut self, cx: &mut Context<'_>) {
+    fn report_gone(&mut self, cx: &mut Context<'_>) {
         if self.stage != Stage::Header {
             cx.event(Event::Gone(cx.stream));
         }

@@ -22,17 +22,17 @@ use crate::wire::first_byte::FirstByte;
 use super::Answer;
 use super::CannotOpen;
 use super::Event;
-use super::linger::Farewell;
+use super::linger::Linger;
 use super::outbox::OUTBOX_BYTES;
 use super::report::Cause;
 use super::report::Report;
 use super::rpc_server::RpcServer;
 use super::stream::Context;
-use super::stream::Fate;
+use super::stream::Disposition;
+use super::stream::LayerContext;
 use super::stream::Pipe;
 use super::stream::Stream;
 use super::stream::Tally;
-use super::stream::World;
 use super::stream::report;
 use super::streaming::Streaming;
 
@@ -56,7 +56,7 @@ pub(super) struct Streams {
     /// GoAway.
     grace: Option<Instant>,
     /// The period after the grace period, in which calls are refused.
-    farewell: Option<Farewell>,
+    linger: Option<Linger>,
     peer_gone: bool,
     over: bool,
     blocked: bool,
@@ -96,7 +96,7 @@ impl Streams {
             next_seq: 1,
             draining: false,
             grace: None,
-            farewell: None,
+            linger: None,
             peer_gone: false,
             over: false,
             blocked: false,
@@ -108,37 +108,37 @@ impl Streams {
         }
     }
 
-    pub(super) fn bytes(&mut self, world: &mut World<'_>, bytes: &[u8]) {
-        let blocked = world.waiting_bytes > 0;
+    pub(super) fn bytes(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) {
+        let blocked = layer_cx.waiting_bytes > 0;
         if blocked != self.blocked {
             self.blocked = blocked;
             self.mux.set_blocked(blocked);
         }
-        self.mux.handle_bytes(world.now, bytes);
-        self.settle(world, bytes);
+        self.mux.handle_bytes(layer_cx.now, bytes);
+        self.settle(layer_cx, bytes);
     }
 
     /// Ends the session. Reports an error only if the input ended within a frame (R1.36).
-    pub(super) fn eof(&mut self, world: &mut World<'_>) {
+    pub(super) fn eof(&mut self, layer_cx: &mut LayerContext<'_>) {
         let cut = self.mux.is_within_frame().then_some("unexpected EOF");
-        self.end(world, cut);
+        self.end(layer_cx, cut);
     }
 
-    pub(super) fn failure(&mut self, world: &mut World<'_>, error: &str) {
-        self.end(world, Some(error));
+    pub(super) fn failure(&mut self, layer_cx: &mut LayerContext<'_>, error: &str) {
+        self.end(layer_cx, Some(error));
     }
 
-    pub(super) fn timeout(&mut self, world: &mut World<'_>) {
-        if self.grace.is_some_and(|grace| grace <= world.now) {
-            self.end_grace(world.now);
+    pub(super) fn timeout(&mut self, layer_cx: &mut LayerContext<'_>) {
+        if self.grace.is_some_and(|grace| grace <= layer_cx.now) {
+            self.end_grace(layer_cx.now);
         }
-        self.mux.handle_timeout(world.now);
-        self.settle(world, &[]);
-        while let Some((_, stream)) = self.timers.pop_due(world.now) {
-            self.act(world, stream, Stream::timeout);
+        self.mux.handle_timeout(layer_cx.now);
+        self.settle(layer_cx, &[]);
+        while let Some((_, stream)) = self.timers.pop_due(layer_cx.now) {
+            self.act(layer_cx, stream, Stream::timeout);
         }
-        self.settle(world, &[]);
-        self.end_farewell(world);
+        self.settle(layer_cx, &[]);
+        self.end_linger(layer_cx);
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -146,49 +146,49 @@ impl Streams {
     }
 
     /// Resumes work after the socket has accepted bytes.
-    pub(super) fn sent(&mut self, world: &mut World<'_>) {
-        if world.waiting_bytes <= OUTBOX_BYTES / 2 {
+    pub(super) fn sent(&mut self, layer_cx: &mut LayerContext<'_>) {
+        if layer_cx.waiting_bytes <= OUTBOX_BYTES / 2 {
             for stream in std::mem::take(&mut self.starved) {
                 if self.can_send(stream) {
-                    world.events.push_back(Event::Writable(stream));
+                    layer_cx.events.push_back(Event::Writable(stream));
                 }
             }
         }
-        self.settle(world, &[]);
+        self.settle(layer_cx, &[]);
     }
 
     pub(super) fn reply(
         &mut self,
-        world: &mut World<'_>,
+        layer_cx: &mut LayerContext<'_>,
         stream: StreamId,
         seq: u64,
         method: &str,
         answer: Answer<'_>,
     ) {
-        self.act(world, stream, |stream, cx| match stream {
+        self.act(layer_cx, stream, |stream, cx| match stream {
             Stream::Rpc(rpc) => rpc.reply(cx, seq, method, answer),
-            _ => Fate::Open,
+            _ => Disposition::Open,
         });
-        self.settle(world, &[]);
+        self.settle(layer_cx, &[]);
     }
 
-    pub(super) fn ack(&mut self, world: &mut World<'_>, stream: StreamId, error: &str) {
-        self.act(world, stream, |stream, cx| match stream {
+    pub(super) fn ack(&mut self, layer_cx: &mut LayerContext<'_>, stream: StreamId, error: &str) {
+        self.act(layer_cx, stream, |stream, cx| match stream {
             Stream::Streaming(streaming) => streaming.ack(cx, error),
-            _ => Fate::Open,
+            _ => Disposition::Open,
         });
-        self.settle(world, &[]);
+        self.settle(layer_cx, &[]);
     }
 
     pub(super) fn credit(&self, stream: StreamId) -> usize {
         if self.can_send(stream) { self.mux.credit(stream) } else { 0 }
     }
 
-    pub(super) fn send_bytes(&mut self, world: &World<'_>, stream: StreamId, bytes: &[u8]) -> usize {
+    pub(super) fn send_bytes(&mut self, layer_cx: &LayerContext<'_>, stream: StreamId, bytes: &[u8]) -> usize {
         if !self.can_send(stream) {
             return 0;
         }
-        let (now, later) = bytes.split_at(bytes.len().min(world.room()));
+        let (now, later) = bytes.split_at(bytes.len().min(layer_cx.room()));
         let sent = self.mux.send(stream, now).unwrap_or(0);
         // If the window was the limit, the session emits `Writable` itself.
         if sent == now.len() && !later.is_empty() {
@@ -197,32 +197,36 @@ impl Streams {
         sent
     }
 
-    pub(super) fn consumed(&mut self, world: &mut World<'_>, stream: StreamId, count: usize) {
-        self.act(world, stream, |stream, cx| {
+    pub(super) fn consumed(&mut self, layer_cx: &mut LayerContext<'_>, stream: StreamId, count: usize) {
+        self.act(layer_cx, stream, |stream, cx| {
             if let Stream::Streaming(streaming) = stream {
                 streaming.consumed(cx, count);
             }
-            Fate::Open
+            Disposition::Open
         });
     }
 
     /// Closes the sending side of a streaming call.
-    pub(super) fn finish(&mut self, world: &mut World<'_>, stream: StreamId) {
+    pub(super) fn finish(&mut self, layer_cx: &mut LayerContext<'_>, stream: StreamId) {
         let Some(Stream::Streaming(streaming)) = self.streams.get_mut(stream) else { return };
         if streaming.finish() {
-            self.mux.finish(world.now, stream);
-            self.settle(world, &[]);
+            self.mux.finish(layer_cx.now, stream);
+            self.settle(layer_cx, &[]);
         }
     }
 
-    pub(super) fn reset(&mut self, world: &mut World<'_>, stream: StreamId) {
+    pub(super) fn reset(&mut self, layer_cx: &mut LayerContext<'_>, stream: StreamId) {
         self.mux.reset(stream);
         self.forget(stream);
-        self.settle(world, &[]);
+        self.settle(layer_cx, &[]);
     }
 
-    pub(super) fn open_streaming(&mut self, world: &mut World<'_>, method: &str) -> Result<StreamId, CannotOpen> {
-        self.open(world, |cx| Streaming::start(cx, method).map(|streaming| Stream::Streaming(Box::new(streaming))))
+    pub(super) fn open_streaming(
+        &mut self,
+        layer_cx: &mut LayerContext<'_>,
+        method: &str,
+    ) -> Result<StreamId, CannotOpen> {
+        self.open(layer_cx, |cx| Streaming::start(cx, method).map(|streaming| Stream::Streaming(Box::new(streaming))))
     }
 
     /// Returns the bytes of replies blocked on windows, and the total of such bytes sent so far.
@@ -265,22 +269,22 @@ impl Streams {
 
     fn open(
         &mut self,
-        world: &mut World<'_>,
+        layer_cx: &mut LayerContext<'_>,
         start: impl FnOnce(&mut Context<'_>) -> Option<Stream>,
     ) -> Result<StreamId, CannotOpen> {
         if !self.can_open() {
             return Err(CannotOpen);
         }
-        let stream = self.mux.open(world.now).map_err(|_| CannotOpen)?;
+        let stream = self.mux.open(layer_cx.now).map_err(|_| CannotOpen)?;
         let mut cx = Context {
-            now: world.now,
+            now: layer_cx.now,
             stream,
-            limits: world.limits,
+            limits: layer_cx.limits,
             takes_calls: false,
             refuses: false,
             tally: &mut self.tally,
-            queued: world.queued(),
-            events: world.events,
+            queued: layer_cx.queued(),
+            events: layer_cx.events,
             pipe: Pipe::Mux(&mut self.mux),
         };
         let Some(started) = start(&mut cx) else {
@@ -292,92 +296,92 @@ impl Streams {
     }
 
     /// Handles the session's events, stalled calls and waiting calls until none can make progress.
-    fn settle(&mut self, world: &mut World<'_>, bytes: &[u8]) {
+    fn settle(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) {
         while !self.over {
             let Some(event) = self.mux.poll_event() else {
-                if !self.resume(world) && !self.open_waiting(world) {
+                if !self.resume(layer_cx) && !self.open_waiting(layer_cx) {
                     break;
                 }
                 continue;
             };
-            self.serve(world, event, bytes);
+            self.serve(layer_cx, event, bytes);
         }
         // Checked last, so that calls that arrived together with the probe's answer are still served.
         if self.grace.is_some() && self.mux.is_probe_answered() {
-            self.end_grace(world.now);
+            self.end_grace(layer_cx.now);
         }
     }
 
     /// Resumes stalled calls. Returns false if there are none or the backlog is still too large.
-    fn resume(&mut self, world: &mut World<'_>) -> bool {
-        if !self.stalled || !world.takes_calls() {
+    fn resume(&mut self, layer_cx: &mut LayerContext<'_>) -> bool {
+        if !self.stalled || !layer_cx.takes_calls() {
             return false;
         }
         self.stalled = false;
         let stalled = self.streams.iter().filter(|(_, stream)| is_stalled(stream)).map(|(stream, _)| stream);
         for stream in stalled.collect::<Vec<_>>() {
-            self.act(world, stream, Stream::writable);
+            self.act(layer_cx, stream, Stream::writable);
         }
         true
     }
 
-    fn serve(&mut self, world: &mut World<'_>, event: session::Event, bytes: &[u8]) {
+    fn serve(&mut self, layer_cx: &mut LayerContext<'_>, event: session::Event, bytes: &[u8]) {
         match event {
             session::Event::Opened(stream) if !self.serves => self.mux.reset(stream),
-            session::Event::Opened(stream) => self.opened(world, stream),
+            session::Event::Opened(stream) => self.opened(layer_cx, stream),
             session::Event::Data(stream, range) => {
                 let data = bytes.get(range).unwrap_or_default();
                 if matches!(self.streams.get(stream), Some(Stream::Fresh(_))) {
-                    self.first_data(world, stream, data);
+                    self.first_data(layer_cx, stream, data);
                 } else if self.peer_gone && self.is_kept(stream) {
                     // A server that is shutting down sends an error on idle streams, for peers that ignore GoAway.
                     self.mux.reset(stream);
                     self.forget(stream);
                 } else {
-                    self.act(world, stream, |stream, cx| stream.data(cx, data));
+                    self.act(layer_cx, stream, |stream, cx| stream.data(cx, data));
                 }
             }
             session::Event::Finished(stream) => {
                 self.mux.accept(stream);
-                self.act(world, stream, Stream::finished);
+                self.act(layer_cx, stream, Stream::finished);
             }
             session::Event::Reset(stream) => {
-                self.act(world, stream, |stream, cx| {
+                self.act(layer_cx, stream, |stream, cx| {
                     stream.lost(cx, Some("connection reset"));
-                    Fate::Open
+                    Disposition::Open
                 });
                 self.forget(stream);
             }
             session::Event::Refused(stream) => {
-                self.act(world, stream, Stream::refused);
+                self.act(layer_cx, stream, Stream::refused);
                 self.forget(stream);
             }
             session::Event::Closed(stream) => self.forget(stream),
-            session::Event::Writable(stream) => self.act(world, stream, Stream::writable),
+            session::Event::Writable(stream) => self.act(layer_cx, stream, Stream::writable),
             session::Event::GoAway => {
                 self.peer_gone = true;
-                world.events.push_back(Event::GoesAway);
-                self.give_up_waiting(world);
+                layer_cx.events.push_back(Event::GoesAway);
+                self.give_up_waiting(layer_cx);
             }
-            session::Event::Ended(reason) => self.end(world, Some(text(&reason))),
+            session::Event::Ended(reason) => self.end(layer_cx, Some(text(&reason))),
         }
     }
 
     /// Registers a stream that the peer opened. It stays in the accept backlog until data arrives on it.
-    fn opened(&mut self, world: &World<'_>, stream: StreamId) {
-        let limited = self.first_bytes && !world.limits.handshake_timeout.is_zero();
-        let deadline = limited.then(|| world.now + world.limits.handshake_timeout);
+    fn opened(&mut self, layer_cx: &LayerContext<'_>, stream: StreamId) {
+        let limited = self.first_bytes && !layer_cx.limits.handshake_timeout.is_zero();
+        let deadline = limited.then(|| layer_cx.now + layer_cx.limits.handshake_timeout);
         if let Some(at) = deadline {
             self.timers.set(at, stream);
         }
         self.streams.insert(stream, Stream::Fresh(deadline));
     }
 
-    fn first_data(&mut self, world: &mut World<'_>, stream: StreamId, bytes: &[u8]) {
+    fn first_data(&mut self, layer_cx: &mut LayerContext<'_>, stream: StreamId, bytes: &[u8]) {
         let Some((&byte, rest)) = bytes.split_first() else { return };
         self.mux.accept(stream);
         if !self.first_bytes {
-            self.act(world, stream, |stream, cx| {
+            self.act(layer_cx, stream, |stream, cx| {
                 *stream = Stream::Rpc(RpcServer::default());
                 stream.data(cx, bytes)
             });
@@ -386,12 +390,12 @@ impl Streams {
         let speaks = FirstByte::from_byte(byte);
         if !matches!(speaks, Some(FirstByte::Rpc | FirstByte::Streaming)) {
             let fields = format!("byte={byte:#04x}");
-            world.events.push_back(Event::Report(Report { cause: Cause::V2UnknownByte, fields }));
-            self.end(world, None);
+            layer_cx.events.push_back(Event::Report(Report { cause: Cause::V2UnknownByte, fields }));
+            self.end(layer_cx, None);
             return;
         }
         self.mux.consume(stream, 1);
-        self.act(world, stream, |stream, cx| {
+        self.act(layer_cx, stream, |stream, cx| {
             *stream = match speaks {
                 Some(FirstByte::Streaming) => Stream::Streaming(Box::new(Streaming::accept(cx))),
                 _ => Stream::Rpc(RpcServer::default()),
@@ -400,29 +404,34 @@ impl Streams {
         });
     }
 
-    /// Runs `act` on a stream's codec, then applies the resulting [`Fate`].
-    fn act(&mut self, world: &mut World<'_>, id: StreamId, act: impl FnOnce(&mut Stream, &mut Context<'_>) -> Fate) {
+    /// Runs `act` on a stream's codec, then applies the resulting [`Disposition`].
+    fn act(
+        &mut self,
+        layer_cx: &mut LayerContext<'_>,
+        id: StreamId,
+        act: impl FnOnce(&mut Stream, &mut Context<'_>) -> Disposition,
+    ) {
         let Some(stream) = self.streams.get_mut(id) else { return };
         // A request whose first part came in time is served.
-        let refuses = self.farewell.is_some() && !draining::is_partial(stream);
+        let refuses = self.linger.is_some() && !draining::is_partial(stream);
         let before = stream.deadline();
         let mut cx = Context {
-            now: world.now,
+            now: layer_cx.now,
             stream: id,
-            limits: world.limits,
-            takes_calls: world.takes_calls(),
+            limits: layer_cx.limits,
+            takes_calls: layer_cx.takes_calls(),
             refuses,
             tally: &mut self.tally,
-            queued: world.queued(),
-            events: world.events,
+            queued: layer_cx.queued(),
+            events: layer_cx.events,
             pipe: Pipe::Mux(&mut self.mux),
         };
         let fate = act(stream, &mut cx);
         self.stalled |= is_stalled(stream);
-        if let Some(farewell) = self.farewell.as_mut().filter(|_| refuses && fate == Fate::Finish) {
-            farewell.heard(world.now);
+        if let Some(farewell) = self.linger.as_mut().filter(|_| refuses && fate == Disposition::Finish) {
+            farewell.heard(layer_cx.now);
         }
-        if fate == Fate::Finish {
+        if fate == Disposition::Finish {
             stream.release(&mut self.tally);
             self.idle.retain(|idle| *idle != id);
         }
@@ -432,9 +441,9 @@ impl Streams {
             after.into_iter().for_each(|at| self.timers.set(at, id));
         }
         match fate {
-            Fate::Open => {}
-            Fate::Finish => self.mux.finish(world.now, id),
-            Fate::Reset => {
+            Disposition::Open => {}
+            Disposition::Finish => self.mux.finish(layer_cx.now, id),
+            Disposition::Reset => {
                 self.mux.reset(id);
                 self.forget(id);
             }
@@ -452,25 +461,25 @@ impl Streams {
     }
 
     /// Ends the session and all its streams, and reports `error` if there is one.
-    fn end(&mut self, world: &mut World<'_>, error: Option<&str>) {
+    fn end(&mut self, layer_cx: &mut LayerContext<'_>, error: Option<&str>) {
         if let Some(error) = error {
             let cause = match (self.dialled, self.first_bytes) {
                 (true, _) => Cause::Dialled,
                 (false, true) => Cause::MultiplexV2Accept,
                 (false, false) => Cause::MultiplexAccept,
             };
-            world.events.push_back(report(cause, error));
+            layer_cx.events.push_back(report(cause, error));
         }
-        let (sent, dialled) = (world.sent_bytes, self.dialled);
+        let (sent, dialled) = (layer_cx.sent_bytes, self.dialled);
         self.drops_unsent |= dialled && self.streams.values().any(Stream::is_busy);
         let streams = self.streams.keys().collect::<Vec<_>>();
         for stream in streams {
-            self.act(world, stream, |stream, cx| {
+            self.act(layer_cx, stream, |stream, cx| {
                 match stream {
                     Stream::Client(client) if dialled => client.cut(cx, sent),
                     _ => stream.lost(cx, None),
                 }
-                Fate::Open
+                Disposition::Open
             });
         }
         self.streams.clear();

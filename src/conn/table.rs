@@ -47,23 +47,23 @@ struct Entry<T> {
 }
 
 /// The unsent bytes of a connection in lingering close.
-enum Parting {
+enum LingeringClose {
     Bytes(Vec<u8>, usize),
     Conn(Box<Conn>),
 }
 
-impl Parting {
+impl LingeringClose {
     fn to_send(&self) -> &[u8] {
         match self {
-            Parting::Bytes(bytes, sent) => bytes.get(*sent..).unwrap_or(&[]),
-            Parting::Conn(conn) => conn.to_send(),
+            LingeringClose::Bytes(bytes, sent) => bytes.get(*sent..).unwrap_or(&[]),
+            LingeringClose::Conn(conn) => conn.to_send(),
         }
     }
 
     fn sent(&mut self, now: Instant, count: usize) {
         match self {
-            Parting::Bytes(_, sent) => *sent += count,
-            Parting::Conn(conn) => conn.sent(now, count),
+            LingeringClose::Bytes(_, sent) => *sent += count,
+            LingeringClose::Conn(conn) => conn.sent(now, count),
         }
     }
 }
@@ -73,7 +73,7 @@ pub struct Table<T> {
     /// Entries, indexed by the low 32 bits of the ID.
     slots: Vec<Option<Box<Entry<T>>>>,
     open: usize,
-    parting: BTreeMap<ConnId, Parting>,
+    lingering: BTreeMap<ConnId, LingeringClose>,
     touched: Vec<ConnId>,
     /// Connection whose events are being polled.
     current: Option<ConnId>,
@@ -86,7 +86,7 @@ impl<T> Default for Table<T> {
         Table {
             slots: Vec::new(),
             open: 0,
-            parting: BTreeMap::new(),
+            lingering: BTreeMap::new(),
             touched: Vec::new(),
             current: None,
             timers: Timers::default(),
@@ -136,7 +136,7 @@ impl<T> Table<T> {
     /// Sends the remaining bytes of a removed connection, then closes it.
     pub fn part(&mut self, id: ConnId, conn: Conn) {
         if !conn.to_send().is_empty() {
-            self.parting.insert(id, Parting::Conn(Box::new(conn)));
+            self.lingering.insert(id, LingeringClose::Conn(Box::new(conn)));
             self.outputs.push_back(Output::Flush(id));
         }
         self.outputs.push_back(Output::Close { conn: id, linger: true });
@@ -146,7 +146,7 @@ impl<T> Table<T> {
     pub fn refuse(&mut self, id: ConnId, bytes: Option<Vec<u8>>) {
         let linger = bytes.is_some();
         if let Some(bytes) = bytes {
-            self.parting.insert(id, Parting::Bytes(bytes, 0));
+            self.lingering.insert(id, LingeringClose::Bytes(bytes, 0));
             self.outputs.push_back(Output::Flush(id));
         }
         self.outputs.push_back(Output::Close { conn: id, linger });
@@ -154,7 +154,7 @@ impl<T> Table<T> {
 
     /// Drops the unsent bytes of a closing connection whose socket has failed.
     pub fn forget(&mut self, id: ConnId) {
-        self.parting.remove(&id);
+        self.lingering.remove(&id);
     }
 
     // Accessors.
@@ -171,7 +171,7 @@ impl<T> Table<T> {
 
     /// Whether closed connections have bytes to send.
     pub fn has_parting(&self) -> bool {
-        !self.parting.is_empty()
+        !self.lingering.is_empty()
     }
 
     /// All open connections.
@@ -283,18 +283,18 @@ impl<T> Table<T> {
     pub fn to_send(&self, id: ConnId) -> &[u8] {
         match self.entry(id) {
             Some(entry) => entry.conn.to_send(),
-            None => self.parting.get(&id).map_or(&[], Parting::to_send),
+            None => self.lingering.get(&id).map_or(&[], LingeringClose::to_send),
         }
     }
 
     /// Records that the socket accepted the first `bytes` bytes of [`Table::to_send`].
     pub fn sent(&mut self, now: Instant, id: ConnId, bytes: usize) {
         if self.work(id, |conn| conn.sent(now, bytes)).is_none()
-            && let Some(parting) = self.parting.get_mut(&id)
+            && let Some(parting) = self.lingering.get_mut(&id)
         {
             parting.sent(now, bytes);
             if parting.to_send().is_empty() {
-                self.parting.remove(&id);
+                self.lingering.remove(&id);
             }
         }
     }

@@ -205,7 +205,7 @@ impl Tls {
     }
 
     /// Encrypts the pending plaintext, and appends it and any handshake messages to `out`.
-    pub(super) fn seal(&mut self, out: &mut Vec<u8>) {
+    pub(super) fn encrypt(&mut self, out: &mut Vec<u8>) {
         let plain = std::mem::take(&mut self.plain);
         let mut rest = plain.as_slice();
         loop {

@@ -3,13 +3,13 @@
 //! and the same answers.
 //!
 //! The engine decides what is committed and passes it in by index and term. This module emits no output itself: the
-//! engine calls [`Applying::publish`] once per input.
+//! engine calls [`Applier::publish`] once per input.
 
 use std::sync::Arc;
 
 use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::time::{Instant, SteadyTime, WallTime};
-use crate::consensus::proposals::{Proposals, Waiting, resolved};
+use crate::consensus::proposals::{PendingProposal, Proposals, resolved};
 use crate::consensus::{Limits, Notice, Output, Proposal, Resolution};
 use crate::state::State;
 use crate::wire::entry::{Command, Entry};
@@ -28,7 +28,7 @@ const SMALL_STATE_BYTES: u64 = 4 * 1024 * 1024;
 const NOTICES_KEPT: usize = 128;
 
 /// The replicated state, with its pending proposals and unpublished notices.
-pub(crate) struct Applying {
+pub(crate) struct Applier {
     state: State,
     /// The time of the last entry stamped or applied.
     last_time_unix_nanos: i64,
@@ -93,10 +93,10 @@ struct Round {
     others: Vec<Notice>,
 }
 
-impl Applying {
+impl Applier {
     /// Starts from `state`, which is empty or comes from a snapshot.
-    pub(crate) fn new(state: State, limits: &Limits) -> Applying {
-        Applying {
+    pub(crate) fn new(state: State, limits: &Limits) -> Applier {
+        Applier {
             last_time_unix_nanos: state.time_unix_nanos(),
             time: SteadyTime::default(),
             waiting: Proposals::new(limits.max_waiting_proposals),
@@ -154,7 +154,7 @@ impl Applying {
                 continue;
             }
             if bytes > self.limits.warn_entry_bytes {
-                self.tell(Notice::LargeEntry { kind, bytes });
+                self.notify(Notice::LargeEntry { kind, bytes });
             }
             self.last_time_unix_nanos = time_unix_nanos;
             taken_bytes += bytes;
@@ -164,7 +164,7 @@ impl Applying {
     }
 
     /// Resolves all the proposals as [`Resolution::NotLeader`].
-    pub(crate) fn turn_away(&mut self, batches: &[(Instant, Vec<Proposal>)]) {
+    pub(crate) fn reject_not_leader(&mut self, batches: &[(Instant, Vec<Proposal>)]) {
         for proposal in batches.iter().flat_map(|(_, proposals)| proposals) {
             self.resolve(proposal.id, Resolution::NotLeader);
         }
@@ -178,7 +178,7 @@ impl Applying {
     }
 
     /// Registers a proposal at its index and term. The entry applied at that index decides its outcome.
-    pub(crate) fn wait(&mut self, index: Index, term: Term, waiting: Waiting) {
+    pub(crate) fn wait(&mut self, index: Index, term: Term, waiting: PendingProposal) {
         self.waiting.insert(index, term, waiting);
     }
 
@@ -202,7 +202,7 @@ impl Applying {
         self.round.resolved.extend(self.waiting.expire(now));
     }
 
-    /// Returns the time at which [`Applying::expire`] must be called.
+    /// Returns the time at which [`Applier::expire`] must be called.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.waiting.poll_timeout()
     }
@@ -220,7 +220,7 @@ impl Applying {
     /// Fails if the entry cannot be decoded. This breaks an invariant, and no later entry may be applied.
     pub(crate) fn apply(&mut self, index: Index, term: Term, data: &[u8]) -> Result<(), String> {
         if data.is_empty() {
-            self.pass(index, term, 0);
+            self.apply_internal(index, term, 0);
             return Ok(());
         }
         let read = || Entry::decode(data).map_err(|error| error.to_string());
@@ -236,7 +236,7 @@ impl Applying {
     }
 
     /// Applies an engine-internal entry of `bytes` bytes as a no-op: advances the index but not the state's clock.
-    pub(crate) fn pass(&mut self, index: Index, term: Term, bytes: usize) {
+    pub(crate) fn apply_internal(&mut self, index: Index, term: Term, bytes: usize) {
         let entry = Entry { time_unix_nanos: self.state.time_unix_nanos(), session: None, command: Command::Noop };
         self.apply_entry(index, term, &entry, bytes);
     }
@@ -271,12 +271,12 @@ impl Applying {
     }
 
     /// Queues a notice, to be published after the applied entries and resolutions.
-    pub(crate) fn tell(&mut self, notice: Notice) {
+    pub(crate) fn notify(&mut self, notice: Notice) {
         self.round.others.push(notice);
     }
 
     /// Queues the lease's new expiry time.
-    pub(crate) fn tell_lease(&mut self, until: Instant) {
+    pub(crate) fn notify_lease(&mut self, until: Instant) {
         self.round.lease = Some(until);
     }
 

@@ -4,8 +4,13 @@
 
 #![allow(missing_docs)]
 
+pub(crate) mod engine {
+    pub use crate::consensus::engine::StartParams as Beginning;
+}
+
 pub(crate) mod lease {
     pub mod port {
+        pub use crate::consensus::lease::io::LeaseTimes as Times;
         pub use crate::consensus::lease::io::*;
     }
 }

@@ -3,10 +3,13 @@
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::consensus::lease::LeaseReplica;
-use crate::consensus::lease::io::Times;
+use crate::consensus::lease::io::LeaseTimes;
 use crate::consensus::memory::MemoryReplica;
 use crate::consensus::raft::RaftReplica;
 use crate::consensus::{Limits, Recovered, Replica};
+
+#[doc(hidden)]
+pub use crate::consensus::compat::engine::*;
 
 /// The available consensus engines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,7 +25,7 @@ pub enum Engine {
 }
 
 /// Parameters for starting a replica, common to all engines.
-pub struct Beginning {
+pub struct StartParams {
     /// ID of the replica.
     pub id: ReplicaId,
     /// Seed of all randomness. Must differ between processes.
@@ -34,7 +37,7 @@ pub struct Beginning {
     /// Whether the server bootstraps a single-server cluster if nothing was recovered.
     pub founds_alone: bool,
     /// Lease timing, for the engine that uses a lease.
-    pub lease: Times,
+    pub lease: LeaseTimes,
     /// The time.
     pub now: Instant,
 }
@@ -53,8 +56,8 @@ impl Engine {
     ///
     /// # Errors
     /// Fails with a description if the recovered data is inconsistent or belongs to another engine.
-    pub fn start(self, beginning: Beginning) -> Result<Box<dyn Replica + Send>, String> {
-        let Beginning { id, seed, limits, recovered, founds_alone, lease, now } = beginning;
+    pub fn start(self, beginning: StartParams) -> Result<Box<dyn Replica + Send>, String> {
+        let StartParams { id, seed, limits, recovered, founds_alone, lease, now } = beginning;
         match self {
             Engine::Raft => {
                 let founders = founds_alone.then(|| vec![id]);

@@ -19,8 +19,8 @@ use std::sync::Arc;
 use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
-use crate::consensus::applier::Applying;
-use crate::consensus::proposals::Waiting;
+use crate::consensus::applier::Applier;
+use crate::consensus::proposals::PendingProposal;
 use crate::consensus::raft::{self, MemberChange};
 use crate::consensus::tail::Tail;
 use crate::consensus::{
@@ -31,7 +31,7 @@ use crate::state::{ApplyResult, State};
 use crate::wire::entry::server::Voters;
 use crate::wire::msgpack::Msg;
 
-use self::io::{Claim, MEMBERS, Times};
+use self::io::{Claim, LeaseTimes, MEMBERS};
 use self::reads::Reads;
 
 #[doc(hidden)]
@@ -49,14 +49,14 @@ enum Role {
     /// Had the lease, and may have lost it by now.
     Lapsed,
     /// Releases the lease once no append is in flight and the server has stopped serving.
-    Yielding(Yield),
+    Yielding(Handover),
     /// Another process has taken the lease. Appends in flight are resolved until this deadline, then the process exits.
     Overtaken(Instant),
 }
 
 /// Progress of releasing the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Yield {
+struct Handover {
     /// Transfer request to resolve once another replica leads.
     call: Option<CallId>,
     heir: Option<ReplicaId>,
@@ -71,9 +71,9 @@ struct Yield {
 /// A replica of the lease engine: one of two or more servers that share a database.
 pub struct LeaseReplica {
     id: ReplicaId,
-    times: Times,
+    times: LeaseTimes,
     rng: Rng,
-    applying: Applying,
+    applier: Applier,
     /// The term of the last entry applied.
     applied_term: Term,
     members: Vec<ReplicaId>,
@@ -95,12 +95,12 @@ pub struct LeaseReplica {
 impl LeaseReplica {
     /// Creates an empty replica, which loads everything from the database. The caller must poll its outputs
     /// immediately.
-    pub fn new(id: ReplicaId, seed: u64, limits: &Limits, times: Times, now: Instant) -> LeaseReplica {
+    pub fn new(id: ReplicaId, seed: u64, limits: &Limits, times: LeaseTimes, now: Instant) -> LeaseReplica {
         let mut replica = LeaseReplica {
             id,
             times,
             rng: Rng::from_seed(seed),
-            applying: Applying::new(State::default(), limits),
+            applier: Applier::new(State::default(), limits),
             applied_term: Term(0),
             members: Vec::new(),
             leadership: Leadership::default(),
@@ -115,7 +115,7 @@ impl LeaseReplica {
             stopping: false,
             ended: false,
         };
-        replica.applying.tell(Notice::Members(Membership::default()));
+        replica.applier.notify(Notice::Members(Membership::default()));
         replica.reads.want();
         replica.finish_round(now);
         replica
@@ -178,7 +178,7 @@ impl LeaseReplica {
             Role::Winning if epoch == self.epoch => {}
             Role::Leading if epoch == self.epoch => {
                 if self.leadership.ready {
-                    self.applying.tell_lease(until);
+                    self.applier.notify_lease(until);
                 }
             }
             _ => {
@@ -200,8 +200,8 @@ impl LeaseReplica {
         if now >= self.until {
             return self.lapse(now);
         }
-        let end = self.applying.index();
-        self.applying.withdraw(Index(end.0 + 1), &Resolution::NotLeader);
+        let end = self.applier.index();
+        self.applier.withdraw(Index(end.0 + 1), &Resolution::NotLeader);
         self.tail = Tail::new(end);
         self.role = Role::Leading;
         if !self.members.contains(&self.id) {
@@ -218,15 +218,15 @@ impl LeaseReplica {
 
     /// Stops serving as leader. Proposals in flight are resolved by the log, or else become unknown.
     fn stand_down(&mut self, now: Instant) {
-        self.applying.tell_lease(Instant::ZERO);
+        self.applier.notify_lease(Instant::ZERO);
         self.give_up_unsent();
-        self.applying.settle_until(now + self.times.duration);
+        self.applier.settle_until(now + self.times.duration);
         self.follow(Leadership { term: self.leadership.term, ..Leadership::default() });
     }
 
     fn give_up_unsent(&mut self) {
         if let Some(first) = self.tail.drop_unsent() {
-            self.applying.withdraw(first, &Resolution::NotLeader);
+            self.applier.withdraw(first, &Resolution::NotLeader);
         }
     }
 
@@ -244,19 +244,19 @@ impl LeaseReplica {
         let Role::Overtaken(until) = self.role else { return };
         let is_settled = self.reads.is_up_to_date() && self.tail.is_idle();
         if is_settled {
-            let end = self.applying.index();
-            self.applying.withdraw(Index(end.0 + 1), &Resolution::NotLeader);
+            let end = self.applier.index();
+            self.applier.withdraw(Index(end.0 + 1), &Resolution::NotLeader);
         }
         if is_settled || now >= until {
             self.ended = true;
-            self.applying.tell(Notice::Overtaken);
+            self.applier.notify(Notice::Overtaken);
         }
     }
 
     fn follow(&mut self, leadership: Leadership) {
         if leadership != self.leadership {
             self.leadership = leadership;
-            self.applying.tell(Notice::Leadership(self.leadership.clone()));
+            self.applier.notify(Notice::Leadership(self.leadership.clone()));
         }
     }
 
@@ -265,14 +265,14 @@ impl LeaseReplica {
     fn transfer(&mut self, now: Instant, call: CallId, to: Option<ReplicaId>) {
         let why = match to {
             _ if self.role != Role::Leading || self.stopping => {
-                return self.applying.resolve(call, Resolution::NotLeader);
+                return self.applier.resolve(call, Resolution::NotLeader);
             }
             Some(to) if to == self.id => "it leads already".to_owned(),
             Some(to) if !self.members.contains(&to) => format!("replica {to} is not a member"),
             None if self.members.len() < 2 => "no other member can be reached".to_owned(),
             heir => return self.give_back(now, Some(call), heir),
         };
-        self.applying.resolve(call, Resolution::Rejected(why));
+        self.applier.resolve(call, Resolution::Rejected(why));
     }
 
     fn give_back(&mut self, now: Instant, call: Option<CallId>, heir: Option<ReplicaId>) {
@@ -280,7 +280,7 @@ impl LeaseReplica {
         self.stand_down(now);
         // A server that has ended answers nothing.
         let stood_down = self.stopping;
-        self.role = Role::Yielding(Yield { call, heir, stood_down, asked: false, released: false, until });
+        self.role = Role::Yielding(Handover { call, heir, stood_down, asked: false, released: false, until });
     }
 
     fn go_on_yielding(&mut self, now: Instant) {
@@ -294,13 +294,13 @@ impl LeaseReplica {
         if self.role == Role::Standby
             && let Some(call) = giving.call
         {
-            let done = Resolution::Applied { index: self.applying.index(), result: ApplyResult::Done };
+            let done = Resolution::Applied { index: self.applier.index(), result: ApplyResult::Done };
             let late = || Resolution::Rejected("leadership was not handed over in time".to_owned());
-            self.applying.resolve(call, if is_done { done } else { late() });
+            self.applier.resolve(call, if is_done { done } else { late() });
         }
     }
 
-    fn yielding(&mut self, change: impl FnOnce(&mut Yield)) {
+    fn yielding(&mut self, change: impl FnOnce(&mut Handover)) {
         if let Role::Yielding(giving) = &mut self.role {
             change(giving);
         }
@@ -310,10 +310,10 @@ impl LeaseReplica {
 
     fn propose(&mut self, now: Instant, wall: WallTime, batches: Vec<(Instant, Vec<Proposal>)>) {
         if self.role != Role::Leading || self.stopping {
-            return self.applying.turn_away(&batches);
+            return self.applier.reject_not_leader(&batches);
         }
-        let stamped = self.applying.stamp(now, wall, batches);
-        self.tail.enter(self.epoch, stamped, &mut self.applying);
+        let stamped = self.applier.stamp(now, wall, batches);
+        self.tail.enter(self.epoch, stamped, &mut self.applier);
     }
 
     fn push_members(&mut self, voters: Vec<ReplicaId>) -> (Index, usize) {
@@ -324,7 +324,7 @@ impl LeaseReplica {
 
     fn change_member(&mut self, id: CallId, change: MemberChange) {
         if self.role != Role::Leading || !self.leadership.ready || self.stopping {
-            return self.applying.resolve(id, Resolution::NotLeader);
+            return self.applier.resolve(id, Resolution::NotLeader);
         }
         let mut voters = self.members.clone();
         match change {
@@ -340,14 +340,14 @@ impl LeaseReplica {
         voters.dedup();
         if !voters.contains(&self.id) {
             let why = "a leader is not removed: hand leadership over first".to_owned();
-            return self.applying.resolve(id, Resolution::Rejected(why));
+            return self.applier.resolve(id, Resolution::Rejected(why));
         }
         let (index, bytes) = self.push_members(voters);
-        self.applying.wait(index, self.epoch, Waiting { id, bytes, entry: None });
+        self.applier.wait(index, self.epoch, PendingProposal { id, bytes, entry: None });
     }
 
     fn apply(&mut self, entry: &LogEntry) -> Result<(), String> {
-        let next = self.applying.index().0 + 1;
+        let next = self.applier.index().0 + 1;
         if entry.index.0 < next {
             return Ok(());
         }
@@ -356,18 +356,18 @@ impl LeaseReplica {
         }
         self.applied_term = entry.term;
         if entry.kind != MEMBERS {
-            let applied = self.applying.apply(entry.index, entry.term, &entry.data);
+            let applied = self.applier.apply(entry.index, entry.term, &entry.data);
             return applied.map_err(|why| format!("entry {} of the log cannot be applied: {why}", entry.index));
         }
         let members = Voters::from_bytes(&entry.data).map_err(|why| format!("entry {}: {why}", entry.index))?;
-        self.applying.pass(entry.index, entry.term, entry.data.len());
+        self.applier.apply_internal(entry.index, entry.term, entry.data.len());
         self.set_members(members.voters.into_iter().map(ReplicaId).collect());
         Ok(())
     }
 
     fn set_members(&mut self, voters: Vec<ReplicaId>) {
         self.members = voters;
-        self.applying.tell(Notice::Members(Membership { voters: self.members.clone(), ..Membership::default() }));
+        self.applier.notify(Notice::Members(Membership { voters: self.members.clone(), ..Membership::default() }));
     }
 
     fn apply_all(&mut self, entries: &[LogEntry]) {
@@ -378,14 +378,14 @@ impl LeaseReplica {
 
     fn persisted(&mut self, now: Instant, ticket: u64) {
         let Some(entries) = self.tail.persisted(ticket) else { return };
-        let follows_on = entries.first().is_some_and(|first| first.index.0 <= self.applying.index().0 + 1);
+        let follows_on = entries.first().is_some_and(|first| first.index.0 <= self.applier.index().0 + 1);
         if self.role != Role::Leading && !follows_on || self.role == Role::Winning {
             // They are read with all that came before them.
             return self.reads.want_anew(now);
         }
         self.apply_all(&entries);
         if self.role == Role::Leading && !self.leadership.ready && self.applied_term == self.epoch {
-            self.applying.tell_lease(self.until);
+            self.applier.notify_lease(self.until);
             self.follow(Leadership { ready: true, ..self.leadership.clone() });
         }
     }
@@ -393,19 +393,19 @@ impl LeaseReplica {
     fn append_failed(&mut self, now: Instant, ticket: u64, error: AppendError) {
         match error {
             AppendError::Unsent(_) => {
-                self.tail.put_off(ticket, now + self.times.refresh / 4, false);
+                self.tail.retry_at(ticket, now + self.times.refresh / 4, false);
             }
             // After an attempt with an unknown outcome, a refused retry does not prove that nothing was written.
             AppendError::Refused(_) | AppendError::Unknown(_)
                 if self.tail.is_unsure() || matches!(error, AppendError::Unknown(_)) =>
             {
-                self.tail.put_off(ticket, now + self.times.refresh / 4, true);
+                self.tail.retry_at(ticket, now + self.times.refresh / 4, true);
             }
             AppendError::Fenced => {
                 let is_unsure = self.tail.is_unsure();
                 let Some(first) = self.tail.refused(ticket) else { return };
                 if !is_unsure {
-                    self.applying.withdraw(first, &Resolution::NotLeader);
+                    self.applier.withdraw(first, &Resolution::NotLeader);
                 }
                 match self.role {
                     Role::Leading => self.overtaken(now),
@@ -415,7 +415,7 @@ impl LeaseReplica {
             }
             AppendError::Refused(why) | AppendError::Unknown(why) => {
                 let Some(first) = self.tail.refused(ticket) else { return };
-                self.applying.withdraw(first, &Resolution::Rejected(why));
+                self.applier.withdraw(first, &Resolution::Rejected(why));
                 if self.role == Role::Leading && !self.leadership.ready {
                     // Without a first entry nobody can lead: all of it is tried again.
                     self.role = Role::Winning;
@@ -428,7 +428,7 @@ impl LeaseReplica {
 
     fn fail(&mut self, why: String) {
         self.ended = true;
-        self.applying.tell(Notice::Fatal(why));
+        self.applier.notify(Notice::Fatal(why));
     }
 
     // Reading.
@@ -444,26 +444,26 @@ impl LeaseReplica {
             self.claim_at = now;
         }
         for id in self.reads.ended(now, poll_at) {
-            self.applying.tell(Notice::ReadReady { id, ok: true });
+            self.applier.notify(Notice::ReadReady { id, ok: true });
         }
         if self.leadership.leader.is_some() && !self.leadership.is_self {
-            self.applying.tell(Notice::Heard(began));
+            self.applier.notify(Notice::Heard(began));
         }
     }
 
     fn on_snapshot(&mut self, meta: &SnapshotMeta, state: &State) {
-        if meta.index > self.applying.index() {
-            self.applying.install(state);
+        if meta.index > self.applier.index() {
+            self.applier.install(state);
             self.applied_term = meta.term;
             self.set_members(meta.voters.clone());
-            self.applying.tell(Notice::Installed { index: meta.index });
+            self.applier.notify(Notice::Installed { index: meta.index });
         }
         self.reads.go_on();
     }
 
     fn read_index(&mut self, now: Instant, id: CallId) {
         if self.role == Role::Leading && self.leadership.ready {
-            return self.applying.tell(Notice::ReadReady { id, ok: now < self.until });
+            return self.applier.notify(Notice::ReadReady { id, ok: now < self.until });
         }
         self.reads.wait(id);
     }
@@ -480,13 +480,13 @@ impl LeaseReplica {
             io::Input::Snapshot(meta, state) => self.on_snapshot(&meta, &state),
             io::Input::NotRead => {
                 for id in self.reads.failed(now + self.times.refresh) {
-                    self.applying.tell(Notice::ReadReady { id, ok: false });
+                    self.applier.notify(Notice::ReadReady { id, ok: false });
                 }
             }
             io::Input::Replaced => self.fail(format!(
                 "the database has lost entry {} or put another in its place, as after a failover to a standby that lacked \
                  it: this server begins anew with what is there",
-                self.applying.index()
+                self.applier.index()
             )),
             io::Input::News { is_free } => {
                 if is_free && self.role == Role::Standby {
@@ -502,7 +502,7 @@ impl LeaseReplica {
 
     fn on_timeout(&mut self, now: Instant) {
         self.tail.on_due(now);
-        self.applying.expire(now);
+        self.applier.expire(now);
         if now < self.until {
             return;
         }
@@ -518,7 +518,7 @@ impl LeaseReplica {
 
     fn stop(&mut self, now: Instant) {
         self.stopping = true;
-        self.applying.settle_until(now + self.times.duration);
+        self.applier.settle_until(now + self.times.duration);
         match self.role {
             Role::Winning | Role::Leading => self.give_back(now, None, None),
             _ => self.yielding(|giving| giving.stood_down = true),
@@ -531,21 +531,21 @@ impl LeaseReplica {
             self.go_on_yielding(now);
             self.end_overtaken(now);
         }
-        self.outputs.extend(self.applying.publish());
+        self.outputs.extend(self.applier.publish());
         if self.ended {
             return;
         }
         self.outputs.extend(self.tail.next_append().map(Output::Append));
         let follows = self.role != Role::Leading && !self.stopping;
         if self.reads.begin(now, follows) {
-            let (after, epoch) = (self.applying.index(), self.applied_term);
+            let (after, epoch) = (self.applier.index(), self.applied_term);
             self.outputs.push_back(Output::Lease(io::Output::Read { after, epoch }));
         }
         self.claim(now);
-        if self.role == Role::Leading && self.leadership.ready && !self.stopping && self.applying.is_snapshot_due() {
-            let (index, term, voters) = (self.applying.index(), self.applied_term, self.members.clone());
+        if self.role == Role::Leading && self.leadership.ready && !self.stopping && self.applier.is_snapshot_due() {
+            let (index, term, voters) = (self.applier.index(), self.applied_term, self.members.clone());
             let meta = SnapshotMeta { index, term, voters, learners: Vec::new() };
-            self.outputs.push_back(Output::WriteSnapshot(meta, self.applying.begin_snapshot()));
+            self.outputs.push_back(Output::WriteSnapshot(meta, self.applier.begin_snapshot()));
         }
     }
 }
@@ -561,7 +561,7 @@ impl Replica for LeaseReplica {
             Input::Persisted { ticket } => self.persisted(now, ticket),
             Input::AppendFailed { ticket, error } => self.append_failed(now, ticket, error),
             Input::SnapshotWritten { index } => {
-                let before = self.applying.snapshot_written(index);
+                let before = self.applier.snapshot_written(index);
                 self.outputs.extend(before.filter(|before| before.0 > 0).map(Output::Compact));
             }
             Input::ReadIndex { id } => self.read_index(now, id),
@@ -584,7 +584,7 @@ impl Replica for LeaseReplica {
             return None;
         }
         let role = match self.role {
-            Role::Yielding(Yield { until, .. }) | Role::Overtaken(until) => Some(until),
+            Role::Yielding(Handover { until, .. }) | Role::Overtaken(until) => Some(until),
             Role::Winning | Role::Leading => Some(self.until),
             Role::Standby => self.leadership.leader.map(|_| self.until),
             Role::Lapsed => None,
@@ -593,12 +593,12 @@ impl Replica for LeaseReplica {
         let claim = (asks && !self.claiming).then_some(self.claim_at);
         let follows = self.role != Role::Leading && !self.stopping;
         let role = role.filter(|_| !self.stopping || matches!(self.role, Role::Yielding(_)));
-        let all = [role, claim, self.reads.next(follows), self.tail.next(), self.applying.poll_timeout()];
+        let all = [role, claim, self.reads.next(follows), self.tail.next(), self.applier.poll_timeout()];
         all.into_iter().flatten().min()
     }
 
     fn root(&self) -> Arc<State> {
-        self.applying.root()
+        self.applier.root()
     }
 
     fn leadership(&self) -> &Leadership {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
-use crate::consensus::applier::Applying;
+use crate::consensus::applier::Applier;
 use crate::consensus::raft::HardState;
 use crate::consensus::tail::Tail;
 use crate::consensus::{
@@ -28,7 +28,7 @@ const UNKNOWN_MAX: u32 = 10;
 /// The only replica of the memory engine.
 pub struct MemoryReplica {
     id: ReplicaId,
-    applying: Applying,
+    applier: Applier,
     leadership: Leadership,
     tail: Tail,
     /// The term of the last entry applied.
@@ -54,7 +54,7 @@ impl MemoryReplica {
         let (meta, state) = snapshot.unwrap_or_default();
         let mut replica = MemoryReplica {
             id,
-            applying: Applying::new(state, limits),
+            applier: Applier::new(state, limits),
             leadership: Leadership { leader: Some(id), is_self: true, ..Leadership::default() },
             tail: Tail::new(entries.last().map_or(meta.index, |entry| entry.index)),
             applied_term: meta.term,
@@ -64,16 +64,16 @@ impl MemoryReplica {
             failed: false,
         };
         for entry in &entries {
-            let before = replica.applying.index();
+            let before = replica.applier.index();
             if entry.index.0 != before.0 + 1 {
                 return Err(format!("entry {} follows entry {before}", entry.index));
             }
             replica.apply(entry)?;
         }
         replica.leadership.term = Term(replica.applied_term.0 + 1);
-        replica.applying.tell_lease(LEASE_FOR_EVER);
-        replica.applying.tell(Notice::Members(Membership { voters: vec![id], ..Membership::default() }));
-        replica.applying.tell(Notice::Leadership(replica.leadership.clone()));
+        replica.applier.notify_lease(LEASE_FOR_EVER);
+        replica.applier.notify(Notice::Members(Membership { voters: vec![id], ..Membership::default() }));
+        replica.applier.notify(Notice::Leadership(replica.leadership.clone()));
         replica.push(Vec::new());
         replica.finish_round();
         Ok(replica)
@@ -81,7 +81,7 @@ impl MemoryReplica {
 
     fn apply(&mut self, entry: &LogEntry) -> Result<(), String> {
         self.applied_term = entry.term;
-        let applied = self.applying.apply(entry.index, entry.term, &entry.data);
+        let applied = self.applier.apply(entry.index, entry.term, &entry.data);
         applied.map_err(|why| format!("entry {} of the log cannot be applied: {why}", entry.index))
     }
 
@@ -92,10 +92,10 @@ impl MemoryReplica {
 
     fn propose(&mut self, now: Instant, wall: WallTime, batches: Vec<(Instant, Vec<Proposal>)>) {
         if self.stopping {
-            return self.applying.turn_away(&batches);
+            return self.applier.reject_not_leader(&batches);
         }
-        let stamped = self.applying.stamp(now, wall, batches);
-        self.tail.enter(self.leadership.term, stamped, &mut self.applying);
+        let stamped = self.applier.stamp(now, wall, batches);
+        self.tail.enter(self.leadership.term, stamped, &mut self.applier);
     }
 
     fn persisted(&mut self, ticket: u64) {
@@ -107,7 +107,7 @@ impl MemoryReplica {
         }
         if !self.leadership.ready {
             self.leadership.ready = true;
-            self.applying.tell(Notice::Leadership(self.leadership.clone()));
+            self.applier.notify(Notice::Leadership(self.leadership.clone()));
         }
     }
 
@@ -115,14 +115,14 @@ impl MemoryReplica {
         match error {
             AppendError::Refused(why) => {
                 let Some(first) = self.tail.refused(ticket) else { return };
-                self.applying.withdraw(first, &Resolution::Rejected(why));
+                self.applier.withdraw(first, &Resolution::Rejected(why));
                 if !self.leadership.ready {
                     self.push(Vec::new());
                 }
                 self.tail.rest_until(now + self.wait);
             }
             AppendError::Unknown(why) | AppendError::Unsent(why) => {
-                let times = self.tail.put_off(ticket, now + self.wait, true);
+                let times = self.tail.retry_at(ticket, now + self.wait, true);
                 if times.is_some_and(|times| times > UNKNOWN_MAX) {
                     self.fail(why);
                 }
@@ -132,29 +132,29 @@ impl MemoryReplica {
     }
 
     fn snapshot_written(&mut self, index: Index) {
-        let before = self.applying.snapshot_written(index);
+        let before = self.applier.snapshot_written(index);
         self.outputs.extend(before.filter(|before| before.0 > 0).map(Output::Compact));
     }
 
     fn reject(&mut self, id: CallId) {
-        self.applying.resolve(id, Resolution::Rejected("no other member can be reached".to_owned()));
+        self.applier.resolve(id, Resolution::Rejected("no other member can be reached".to_owned()));
     }
 
     fn fail(&mut self, why: String) {
         self.failed = true;
-        self.applying.tell(Notice::Fatal(why));
+        self.applier.notify(Notice::Fatal(why));
     }
 
     fn finish_round(&mut self) {
-        self.outputs.extend(self.applying.publish());
+        self.outputs.extend(self.applier.publish());
         if self.failed {
             return;
         }
         self.outputs.extend(self.tail.next_append().map(Output::Append));
-        if !self.stopping && self.applying.is_snapshot_due() {
-            let (index, term, voters) = (self.applying.index(), self.applied_term, vec![self.id]);
+        if !self.stopping && self.applier.is_snapshot_due() {
+            let (index, term, voters) = (self.applier.index(), self.applied_term, vec![self.id]);
             let meta = SnapshotMeta { index, term, voters, learners: Vec::new() };
-            self.outputs.push_back(Output::WriteSnapshot(meta, self.applying.begin_snapshot()));
+            self.outputs.push_back(Output::WriteSnapshot(meta, self.applier.begin_snapshot()));
         }
     }
 }
@@ -170,15 +170,15 @@ impl Replica for MemoryReplica {
             Input::Persisted { ticket } => self.persisted(ticket),
             Input::AppendFailed { ticket, error } => self.append_failed(now, ticket, error),
             Input::SnapshotWritten { index } => self.snapshot_written(index),
-            Input::ReadIndex { id } => self.applying.tell(Notice::ReadReady { id, ok: self.leadership.ready }),
+            Input::ReadIndex { id } => self.applier.notify(Notice::ReadReady { id, ok: self.leadership.ready }),
             Input::Transfer { id, .. } => self.reject(id),
             Input::Timeout => {
                 self.tail.on_due(now);
-                self.applying.expire(now);
+                self.applier.expire(now);
             }
             Input::Stop => {
                 self.stopping = true;
-                self.applying.settle_until(now + SETTLE_WAIT);
+                self.applier.settle_until(now + SETTLE_WAIT);
             }
             Input::Raft(_) | Input::Lease(_) => {}
         }
@@ -190,12 +190,12 @@ impl Replica for MemoryReplica {
     }
 
     fn poll_timeout(&self) -> Option<Instant> {
-        let all = [self.tail.next(), self.applying.poll_timeout()];
+        let all = [self.tail.next(), self.applier.poll_timeout()];
         all.into_iter().flatten().min().filter(|_| !self.failed)
     }
 
     fn root(&self) -> Arc<State> {
-        self.applying.root()
+        self.applier.root()
     }
 
     fn leadership(&self) -> &Leadership {

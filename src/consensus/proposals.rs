@@ -18,7 +18,7 @@ pub(crate) const MAX_WAITING_BYTES: usize = 64 * 1024 * 1024;
 /// The waiting proposals.
 pub(crate) struct Proposals {
     /// Proposals by index and term. An index can be assigned twice if leadership is lost and regained.
-    by_place: BTreeMap<(Index, Term), Waiting>,
+    by_place: BTreeMap<(Index, Term), PendingProposal>,
     bytes: usize,
     max_waiting: usize,
     /// Time at which the remaining proposals become unknown. Set when leadership is lost.
@@ -26,7 +26,7 @@ pub(crate) struct Proposals {
 }
 
 /// A proposal that has been assigned a log index.
-pub(crate) struct Waiting {
+pub(crate) struct PendingProposal {
     pub(crate) id: CallId,
     /// Encoded size of the entry.
     pub(crate) bytes: usize,
@@ -58,7 +58,7 @@ impl Proposals {
     }
 
     /// Takes in a proposal that was appended.
-    pub(crate) fn insert(&mut self, index: Index, term: Term, waiting: Waiting) {
+    pub(crate) fn insert(&mut self, index: Index, term: Term, waiting: PendingProposal) {
         self.bytes += waiting.bytes;
         self.by_place.insert((index, term), waiting);
     }
@@ -145,8 +145,8 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    fn of(id: u64, bytes: usize) -> Waiting {
-        Waiting { id: CallId(id), bytes, entry: None }
+    fn of(id: u64, bytes: usize) -> PendingProposal {
+        PendingProposal { id: CallId(id), bytes, entry: None }
     }
 
     fn waiting() -> Proposals {

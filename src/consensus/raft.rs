@@ -34,18 +34,18 @@ use raft::{Config, RawNode, StateRole};
 
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
-use crate::consensus::applier::{Applying, Stamped};
-use crate::consensus::proposals::Waiting;
+use crate::consensus::applier::{Applier, Stamped};
+use crate::consensus::proposals::PendingProposal;
 use crate::consensus::{self, Leadership, Limits, Membership, Proposal, Recovered, Replica, Resolution};
 use crate::state::State;
 use crate::wire::entry::Entry;
 
 use self::log::MemoryLog;
-use commit_broadcast::CommitNews;
+use commit_broadcast::CommitBroadcast;
 use disk::Disk;
-use leading::HandingOver;
-use log_capture::Steps;
-use members::Changing;
+use leading::LeaderTransfer;
+use log_capture::LogCapture;
+use members::PendingChange;
 use reads::Reads;
 
 pub use io::{Disks, HardState, Input, Log, MemberChange, Notice, Output, Persist, Progress};
@@ -74,23 +74,23 @@ pub struct RaftReplica {
     id: ReplicaId,
     seed: u64,
     limits: Limits,
-    applying: Applying,
+    applier: Applier,
     leadership: Leadership,
     /// The membership that was last reported.
     members: Membership,
-    changing: Option<Changing>,
+    changing: Option<PendingChange>,
     /// The disk conditions from the last [`Input::Disks`].
     disks: Disks,
     /// Deadline for a membership change that was pending when leadership was lost.
     change_until: Option<Instant>,
-    handing_over: Option<HandingOver>,
+    handing_over: Option<LeaderTransfer>,
     /// The lease expiry that was last reported; zero if there is no lease.
     lease: Instant,
     /// Whether leases are suspended, because another replica may be entitled to take over leadership at once.
     lease_barred: bool,
     beats: u64,
     ticks_since_beat: usize,
-    commit_news: CommitNews,
+    commit_news: CommitBroadcast,
     reads: Reads,
     /// On a leader: when each member was heard last.
     heard: BTreeMap<u64, Instant>,
@@ -106,7 +106,7 @@ pub struct RaftReplica {
     arriving: Option<Arc<State>>,
     disk: Disk,
     outputs: VecDeque<consensus::Output>,
-    steps: Steps,
+    steps: LogCapture,
     next_tick: Option<Instant>,
     /// Time at which applying was paused with committed entries remaining.
     unapplied_since: Option<Instant>,
@@ -135,12 +135,12 @@ impl RaftReplica {
         let is_new = log.is_empty();
         let (meta, state) = recovered.snapshot.unwrap_or_default();
         let applied = meta.index.0;
-        let steps = Steps::default();
+        let steps = LogCapture::default();
         let mut replica = RaftReplica {
             node: start_node(id, &limits, applied, log, &steps)?,
             id,
             seed,
-            applying: Applying::new(state, &limits),
+            applier: Applier::new(state, &limits),
             limits,
             leadership: Leadership::default(),
             members: Membership::default(),
@@ -152,7 +152,7 @@ impl RaftReplica {
             lease_barred: false,
             beats: 0,
             ticks_since_beat: 0,
-            commit_news: CommitNews::default(),
+            commit_news: CommitBroadcast::default(),
             reads: Reads::default(),
             heard: BTreeMap::new(),
             active: BTreeSet::new(),
@@ -171,11 +171,11 @@ impl RaftReplica {
         if !is_new {
             replica.votes_from = now + replica.election_timeout();
         }
-        replica.found(&bootstrap.unwrap_or_default())?;
+        replica.bootstrap_group(&bootstrap.unwrap_or_default())?;
         replica.note_members();
         if is_new && replica.members == Membership::default() {
             // Report the empty membership too: the server bootstraps a group only once it knows that there is none.
-            replica.applying.tell(consensus::Notice::Members(Membership::default()));
+            replica.applier.notify(consensus::Notice::Members(Membership::default()));
         }
         replica.advance(now);
         while replica.unapplied_since.is_some() {
@@ -186,7 +186,7 @@ impl RaftReplica {
     }
 
     /// Bootstraps the group with `voters`, if this replica is empty.
-    fn found(&mut self, voters: &[ReplicaId]) -> Result<(), String> {
+    fn bootstrap_group(&mut self, voters: &[ReplicaId]) -> Result<(), String> {
         let raft = &self.node.raft;
         let is_empty = raft.term == 0 && raft.raft_log.last_index() == 0;
         if voters.is_empty() || !is_empty || self.stopping {
@@ -202,9 +202,9 @@ impl RaftReplica {
 
     fn propose(&mut self, now: Instant, wall: WallTime, batches: Vec<(Instant, Vec<Proposal>)>) {
         if self.stopping || self.handing_over.is_some() || self.node.raft.state != StateRole::Leader {
-            return self.applying.turn_away(&batches);
+            return self.applier.reject_not_leader(&batches);
         }
-        let stamped = self.applying.stamp(now, wall, batches);
+        let stamped = self.applier.stamp(now, wall, batches);
         self.append(now, stamped);
     }
 
@@ -216,7 +216,7 @@ impl RaftReplica {
         let mut taken = Vec::with_capacity(stamped.len());
         let mut entries = Vec::with_capacity(stamped.len());
         for Stamped { id, data, entry } in stamped {
-            taken.push(Waiting { id, bytes: data.len(), entry });
+            taken.push(PendingProposal { id, bytes: data.len(), entry });
             entries.push(RaftEntry { data: data.into(), ..RaftEntry::default() });
         }
         let mut message = Message::default();
@@ -226,7 +226,7 @@ impl RaftReplica {
         let first = self.node.raft.raft_log.last_index() + 1;
         // The crate drops proposals whole, while leadership is handed over: nothing was appended then.
         if self.node.raft.step(message).is_err() {
-            taken.into_iter().for_each(|one| self.applying.resolve(one.id, Resolution::NotLeader));
+            taken.into_iter().for_each(|one| self.applier.resolve(one.id, Resolution::NotLeader));
             return;
         }
         if !self.is_alone() {
@@ -234,7 +234,7 @@ impl RaftReplica {
         }
         let term = Term(self.node.raft.term);
         for (index, waiting) in (first..).zip(taken) {
-            self.applying.wait(Index(index), term, waiting);
+            self.applier.wait(Index(index), term, waiting);
         }
     }
 
@@ -283,7 +283,7 @@ impl RaftReplica {
         let applied_bytes = committed.iter().map(|entry| entry.data.len() as u64).sum();
         let read_states = ready.take_read_states();
         self.node.advance_append_async(ready);
-        self.promise_if_idle(number);
+        self.mark_durable_if_idle(number);
         self.note_leadership(now);
         self.apply(committed);
         self.take_read_states(now, read_states);
@@ -300,10 +300,10 @@ impl RaftReplica {
         let known = Leadership {
             term: Term(raft.term),
             leader,
-            address: leader.map(|leader| self.applying.address_of(leader)).unwrap_or_default(),
+            address: leader.map(|leader| self.applier.address_of(leader)).unwrap_or_default(),
             is_self,
             // The crate writes an empty entry when it wins: the barrier (R1.66).
-            ready: is_self && raft.raft_log.term(self.applying.index().0).is_ok_and(|term| term == raft.term),
+            ready: is_self && raft.raft_log.term(self.applier.index().0).is_ok_and(|term| term == raft.term),
         };
         if known == self.leadership {
             return;
@@ -318,7 +318,7 @@ impl RaftReplica {
         let begins = known.ready && !self.leadership.ready;
         self.leadership = known.clone();
         self.fit_lease();
-        self.applying.tell(consensus::Notice::Leadership(known));
+        self.applier.notify(consensus::Notice::Leadership(known));
         if begins && !self.is_alone() {
             // The lease need not wait for the next round.
             self.beat(now);
@@ -328,7 +328,7 @@ impl RaftReplica {
     /// Returns the latest timestamp among unapplied entries. A new leader must not assign an earlier one.
     fn newest_time(&self) -> i64 {
         let log = self.node.store();
-        let times = log.after(self.applying.index().0).filter_map(|entry| Entry::decode(&entry.data).ok());
+        let times = log.after(self.applier.index().0).filter_map(|entry| Entry::decode(&entry.data).ok());
         times.map(|entry| entry.time_unix_nanos).max().unwrap_or(i64::MIN)
     }
 
@@ -343,7 +343,7 @@ impl RaftReplica {
 
     fn fail(&mut self, why: String) {
         self.failed = true;
-        self.applying.tell(consensus::Notice::Fatal(why));
+        self.applier.notify(consensus::Notice::Fatal(why));
     }
 
     /// Fails the replica and drops all queued outputs except publications.
@@ -356,7 +356,7 @@ impl RaftReplica {
     /// Queues the outputs of the current input: first the publication, then disk requests.
     fn finish_round(&mut self, now: Instant) {
         self.fit_lease();
-        self.outputs.extend(self.applying.publish());
+        self.outputs.extend(self.applier.publish());
         if self.failed {
             self.next_tick = None;
             return;
@@ -375,7 +375,7 @@ impl RaftReplica {
             Input::SnapshotSent { to, ok } => self.snapshot_sent(to, ok),
             Input::SnapshotReceived { message, state } => self.take_snapshot(now, *message, state),
             Input::Bootstrap(voters) => {
-                if let Err(why) = self.found(&voters) {
+                if let Err(why) = self.bootstrap_group(&voters) {
                     self.fail(why);
                 }
             }
@@ -386,7 +386,7 @@ impl RaftReplica {
 
     /// Whether a transfer, membership change or proposal is pending, which needs other replicas to finish.
     fn has_unsettled(&self) -> bool {
-        self.handing_over.is_some() || self.changing.is_some() || self.applying.is_awaited()
+        self.handing_over.is_some() || self.changing.is_some() || self.applier.is_awaited()
     }
 }
 
@@ -434,7 +434,7 @@ impl Replica for RaftReplica {
     }
 
     fn root(&self) -> Arc<State> {
-        self.applying.root()
+        self.applier.root()
     }
 
     fn leadership(&self) -> &Leadership {
@@ -447,7 +447,7 @@ fn start_node(
     limits: &Limits,
     applied: u64,
     log: MemoryLog,
-    steps: &Steps,
+    steps: &LogCapture,
 ) -> Result<RawNode<MemoryLog>, String> {
     let config = Config {
         id: id.0,

@@ -5,8 +5,8 @@
 
 use crate::base::id::{Index, Term};
 use crate::base::time::Instant;
-use crate::consensus::applier::{Applying, Stamped};
-use crate::consensus::proposals::Waiting;
+use crate::consensus::applier::{Applier, Stamped};
+use crate::consensus::proposals::PendingProposal;
 use crate::consensus::{Append, LogEntry};
 
 /// The entries that are queued for the log or being appended to it.
@@ -39,10 +39,10 @@ impl Tail {
     }
 
     /// Queues proposals and registers them with `applying`, which resolves each when its index is applied.
-    pub(crate) fn enter(&mut self, term: Term, stamped: Vec<Stamped>, applying: &mut Applying) {
+    pub(crate) fn enter(&mut self, term: Term, stamped: Vec<Stamped>, applying: &mut Applier) {
         for Stamped { id, data, entry } in stamped {
             let bytes = data.len();
-            applying.wait(self.push(term, 0, data), term, Waiting { id, bytes, entry });
+            applying.wait(self.push(term, 0, data), term, PendingProposal { id, bytes, entry });
         }
     }
 
@@ -84,9 +84,9 @@ impl Tail {
         Some(first)
     }
 
-    /// Schedules the append for a retry at `again_at`. `is_unknown` says that its outcome is unknown. Returns the
+    /// Schedules the append for a retry at `again_at`. `is_unsupported` says that its outcome is unknown. Returns the
     /// number of consecutive unknown outcomes.
-    pub(crate) fn put_off(&mut self, ticket: u64, again_at: Instant, is_unknown: bool) -> Option<u32> {
+    pub(crate) fn retry_at(&mut self, ticket: u64, again_at: Instant, is_unknown: bool) -> Option<u32> {
         let mut asked = self.asked.take_if(|asked| asked.ticket == ticket)?;
         asked.entries.append(&mut self.pending);
         self.pending = asked.entries;

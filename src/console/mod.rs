@@ -128,7 +128,7 @@ impl Failure {
 
     /// Returns a server's error text for display: without the status code, and without the header of a list that holds
     /// a single error.
-    pub(crate) fn words(text: &str) -> &str {
+    pub(crate) fn display_text(text: &str) -> &str {
         let numbered = text.strip_prefix("RPC Error:: ").and_then(|rest| rest.split_once(','));
         let text = numbered.filter(|(number, _)| number.parse::<u16>().is_ok()).map_or(text, |(_, words)| words);
         text.strip_prefix("1 error occurred:\n\t* ").unwrap_or(text).trim_end()
@@ -139,7 +139,7 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Failure::Usage(text) | Failure::Other(text) | Failure::Lost(text) => f.write_str(text),
-            Failure::Call(client::Error::Answered { text, .. }) => f.write_str(Failure::words(text)),
+            Failure::Call(client::Error::Answered { text, .. }) => f.write_str(Failure::display_text(text)),
             Failure::Call(error) => error.fmt(f),
             Failure::OutputClosed => f.write_str("standard output is closed"),
         }
@@ -171,7 +171,7 @@ pub(crate) struct Context {
     /// Whether standard output is a terminal.
     pub(crate) is_terminal: bool,
     /// Whether to show progress, which is the case if standard error is a terminal.
-    pub(crate) tells_progress: bool,
+    pub(crate) shows_progress: bool,
 }
 
 impl Context {

@@ -1,4 +1,6 @@
 //! Public paths of released versions, kept as aliases. The library itself uses the current paths.
+//!
+//! A `pub(crate)` module here has the name of a module that still exists, which re-exports its contents.
 
 #![allow(missing_docs)]
 
@@ -11,6 +13,8 @@ pub mod bootstrap_reset {
 }
 
 pub mod certificates {
+    pub use crate::edge::tls::expiry::CertificateExpiry as CertificateEnd;
+    pub use crate::edge::tls::expiry::ExpiryWarnings as Expiry;
     pub use crate::edge::tls::expiry::*;
 }
 
@@ -23,10 +27,12 @@ pub mod cluster_file {
 }
 
 pub mod consensus_lane {
+    pub use crate::edge::consensus::channel::ConsensusChannel as ConsensusLane;
     pub use crate::edge::consensus::channel::*;
 }
 
 pub mod consensus_thread {
+    pub use crate::edge::consensus::LeaseChannel as LeaseLane;
     pub use crate::edge::consensus::*;
 }
 
@@ -35,11 +41,17 @@ pub mod data_dir {
 }
 
 pub mod doors {
+    pub use crate::edge::net::listener::ListenSocket as Ear;
     pub use crate::edge::net::listener::*;
 }
 
 pub mod entropy {
     pub use crate::edge::sys::entropy::*;
+}
+
+pub(crate) mod event_loop {
+    pub use crate::edge::event_loop::LoopParts as Parts;
+    pub use crate::edge::event_loop::Services as Hands;
 }
 
 pub mod exit {
@@ -48,6 +60,7 @@ pub mod exit {
 
 pub mod facts {
     pub use crate::edge::event_loop::gauges::*;
+    pub use crate::edge::storage::files::free_bytes;
 }
 
 pub mod file_worker {
@@ -67,6 +80,9 @@ pub mod handler_pool {
 }
 
 pub mod inbox {
+    pub use crate::edge::workers::inbox::InboxMessage as Told;
+    pub use crate::edge::workers::inbox::InboxSender as Post;
+    pub use crate::edge::workers::inbox::LoopWaker as Bell;
     pub use crate::edge::workers::inbox::*;
 }
 
@@ -91,6 +107,7 @@ pub mod recover {
 }
 
 pub mod reload {
+    pub use crate::edge::workers::reload::LoadedConfig as Reloaded;
     pub use crate::edge::workers::reload::*;
 }
 
@@ -103,14 +120,17 @@ pub mod service_user {
 }
 
 pub mod signals {
+    pub use crate::edge::sys::signals::CaughtSignals as Caught;
     pub use crate::edge::sys::signals::*;
 }
 
 pub mod snapshot_in {
+    pub use crate::edge::workers::snapshot_in::SnapshotReceiver as SnapshotKeeper;
     pub use crate::edge::workers::snapshot_in::*;
 }
 
 pub mod snapshots {
+    pub use crate::edge::storage::snapshots::SnapshotReadError as Unread;
     pub use crate::edge::storage::snapshots::*;
 }
 

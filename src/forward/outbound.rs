@@ -14,10 +14,13 @@ use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
-use crate::conn::liveness::Dead;
+use crate::conn::liveness::DeadReason;
 use crate::conn::table::Table;
 
 use super::pool::{Pool, Wait};
+
+#[doc(hidden)]
+pub use crate::forward::compat::outbound::*;
 
 /// ID of an outbound call. Never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +28,7 @@ pub struct Ticket(u64);
 
 /// A request to send.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Letter {
+pub struct OutboundRequest {
     /// The method.
     pub method: Arc<str>,
     /// The request body. For a streaming call, the argument, which the owner sends once the stream is acknowledged.
@@ -36,16 +39,16 @@ pub struct Letter {
     pub newer_than: Option<Instant>,
 }
 
-impl Letter {
+impl OutboundRequest {
     /// A plain call.
-    pub fn call(method: &str, body: Arc<[u8]>) -> Letter {
-        Letter { method: method.into(), body, is_stream: false, newer_than: None }
+    pub fn call(method: &str, body: Arc<[u8]>) -> OutboundRequest {
+        OutboundRequest { method: method.into(), body, is_stream: false, newer_than: None }
     }
 }
 
 /// The result of an outbound call.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Ended {
+pub enum OutboundResult {
     /// The other side answered.
     Answered(Result<Box<[u8]>, Refusal>),
     /// The stream is open and passes to the owner, who must still send the argument on it.
@@ -61,13 +64,13 @@ pub enum Ended {
     },
 }
 
-impl Ended {
+impl OutboundResult {
     /// Returns the reply, or an error that describes why there is none.
     pub fn answer(self) -> Result<Box<[u8]>, Refusal> {
         match self {
-            Ended::Answered(result) => result,
-            Ended::Unsent { error, .. } => Err(Refusal::from(&*error)),
-            Ended::Opened(..) | Ended::Lost => Err(Refusal::from("stream closed")),
+            OutboundResult::Answered(result) => result,
+            OutboundResult::Unsent { error, .. } => Err(Refusal::from(&*error)),
+            OutboundResult::Opened(..) | OutboundResult::Lost => Err(Refusal::from("stream closed")),
         }
     }
 }
@@ -88,7 +91,7 @@ pub enum Output<P> {
         /// Address that the call was sent to.
         to: Arc<str>,
         /// The call's result.
-        how: Ended,
+        how: OutboundResult,
     },
     /// A connection was removed from the pool.
     Discarded {
@@ -107,7 +110,7 @@ pub enum Output<P> {
 #[derive(Debug)]
 enum Stage {
     /// Waiting for a connection to be dialled.
-    Waiting(Letter),
+    Waiting(OutboundRequest),
     /// Sent on this stream.
     Sent((ConnId, StreamId)),
 }
@@ -160,17 +163,17 @@ impl<P: Clone> Outbound<P> {
         conns: &mut Table<T>,
         to: &Arc<str>,
         purpose: P,
-        mut letter: Letter,
+        mut request: OutboundRequest,
     ) -> Ticket {
         self.last.0 += 1;
         let ticket = self.last;
-        if let Some(lost_at) = letter.newer_than.take() {
+        if let Some(lost_at) = request.newer_than.take() {
             self.outputs.push_back(Output::Count(Id::PoolFresh));
             for conn in self.pool.sessions_by(to, lost_at) {
                 self.discard(now, conns, to, conn, "suspect");
             }
         }
-        self.send(now, conns, ticket, Call { purpose, to: Arc::clone(to), stage: Stage::Waiting(letter) });
+        self.send(now, conns, ticket, Call { purpose, to: Arc::clone(to), stage: Stage::Waiting(request) });
         ticket
     }
 
@@ -191,7 +194,7 @@ impl<P: Clone> Outbound<P> {
     }
 
     fn send<T>(&mut self, now: Instant, conns: &mut Table<T>, ticket: Ticket, mut call: Call<P>) {
-        let (to, Stage::Waiting(letter)) = (Arc::clone(&call.to), &call.stage) else { return };
+        let (to, Stage::Waiting(request)) = (Arc::clone(&call.to), &call.stage) else { return };
         for conn in self.pool.sessions(&to) {
             self.outputs.push_back(Output::Count(Id::PoolCheck));
             let reason = match conns.conn(conn) {
@@ -203,15 +206,15 @@ impl<P: Clone> Outbound<P> {
                 self.discard(now, conns, &to, conn, reason);
                 continue;
             }
-            let opened = conns.work(conn, |c| match letter.is_stream {
-                true => c.open_streaming(now, &letter.method),
-                false => c.call(now, &letter.method, &letter.body),
+            let opened = conns.work(conn, |c| match request.is_stream {
+                true => c.open_streaming(now, &request.method),
+                false => c.call(now, &request.method, &request.body),
             });
             let Some(Ok(stream)) = opened else { continue };
             let at = (conn, stream);
-            if letter.is_stream {
+            if request.is_stream {
                 self.pool.touch(now, &to, conn);
-                let how = Ended::Opened(at, Arc::clone(&letter.body));
+                let how = OutboundResult::Opened(at, Arc::clone(&request.body));
                 return self.outputs.push_back(Output::Ended { ticket, purpose: call.purpose, to, how });
             }
             self.pool.began(now, &to, conn);
@@ -251,7 +254,7 @@ impl<P: Clone> Outbound<P> {
     }
 
     fn unsent(&mut self, ticket: Ticket, call: Call<P>, error: &str, had_connection: bool) {
-        let how = Ended::Unsent { error: error.into(), had_connection };
+        let how = OutboundResult::Unsent { error: error.into(), had_connection };
         self.outputs.push_back(Output::Ended { ticket, purpose: call.purpose, to: call.to, how });
     }
 
@@ -261,7 +264,7 @@ impl<P: Clone> Outbound<P> {
     pub fn on_answer(&mut self, now: Instant, conn: ConnId, stream: StreamId, result: Result<Box<[u8]>, Refusal>) {
         let Some(ticket) = self.by_stream.get(&(conn, stream)).copied() else { return };
         let Some(Call { purpose, to, .. }) = self.take(now, ticket) else { return };
-        self.outputs.push_back(Output::Ended { ticket, purpose, to, how: Ended::Answered(result) });
+        self.outputs.push_back(Output::Ended { ticket, purpose, to, how: OutboundResult::Answered(result) });
     }
 
     /// Ends a call whose stream was lost. `written` is true if any byte of the request may have been sent.
@@ -270,7 +273,7 @@ impl<P: Clone> Outbound<P> {
         let Some(call) = self.take(now, ticket) else { return };
         if written {
             let Call { purpose, to, .. } = call;
-            self.outputs.push_back(Output::Ended { ticket, purpose, to, how: Ended::Lost });
+            self.outputs.push_back(Output::Ended { ticket, purpose, to, how: OutboundResult::Lost });
         } else {
             self.unsent(ticket, call, "stream closed", true);
         }
@@ -291,7 +294,7 @@ impl<P: Clone> Outbound<P> {
 
     /// Removes a connection from the pool because the remote end accepts no more calls on it.
     pub fn on_going_away(&mut self, now: Instant, conn: ConnId, address: &Arc<str>) {
-        self.forget(now, address, conn, Dead::GoneAway.text());
+        self.forget(now, address, conn, DeadReason::GoneAway.text());
     }
 
     /// Adds a dialled connection to the pool and sends the calls that waited for it.

@@ -25,7 +25,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Pool<W> {
     idle_timeout: Duration,
-    places: BTreeMap<Arc<str>, Remote<W>>,
+    remotes: BTreeMap<Arc<str>, Remote<W>>,
 }
 
 #[derive(Debug)]
@@ -64,29 +64,29 @@ pub enum Wait<W> {
 impl<W> Pool<W> {
     /// Creates an empty pool whose connections expire after `idle_timeout` without a call.
     pub fn new(idle_timeout: Duration) -> Pool<W> {
-        Pool { idle_timeout, places: BTreeMap::new() }
+        Pool { idle_timeout, remotes: BTreeMap::new() }
     }
 
     /// Connections to an address, in the order in which they are to be tried.
     pub fn sessions(&self, address: &str) -> Vec<ConnId> {
-        self.places.get(address).into_iter().flat_map(|place| &place.sessions).map(|session| session.conn).collect()
+        self.remotes.get(address).into_iter().flat_map(|place| &place.sessions).map(|session| session.conn).collect()
     }
 
     /// Returns the connections to an address that were ready at or before `time`.
     pub fn sessions_by(&self, address: &str, time: Instant) -> Vec<ConnId> {
-        let sessions = self.places.get(address).into_iter().flat_map(|place| &place.sessions);
+        let sessions = self.remotes.get(address).into_iter().flat_map(|place| &place.sessions);
         sessions.filter(|session| session.since <= time).map(|session| session.conn).collect()
     }
 
     /// Queues a waiter for a new connection, after no existing one accepted its call.
     pub fn wait(&mut self, now: Instant, address: &Arc<str>, who: W) -> Wait<W> {
-        if !self.places.contains_key(address) && self.places.len() >= MAX_ADDRESSES {
-            self.places.retain(|_, place| place.dialling || !place.sessions.is_empty());
-            if self.places.len() >= MAX_ADDRESSES {
+        if !self.remotes.contains_key(address) && self.remotes.len() >= MAX_ADDRESSES {
+            self.remotes.retain(|_, place| place.dialling || !place.sessions.is_empty());
+            if self.remotes.len() >= MAX_ADDRESSES {
                 return Wait::Refused(who, "too many servers".into());
             }
         }
-        let place = self.place(address);
+        let place = self.remote(address);
         if let Some((until, error)) = &place.refused
             && now < *until
         {
@@ -103,8 +103,8 @@ impl<W> Pool<W> {
         Wait::Dial
     }
 
-    fn place(&mut self, address: &Arc<str>) -> &mut Remote<W> {
-        self.places.entry(Arc::clone(address)).or_insert_with(|| Remote {
+    fn remote(&mut self, address: &Arc<str>) -> &mut Remote<W> {
+        self.remotes.entry(Arc::clone(address)).or_insert_with(|| Remote {
             sessions: Vec::new(),
             leaving: BTreeSet::new(),
             dialling: false,
@@ -116,7 +116,7 @@ impl<W> Pool<W> {
 
     /// Adds a dialled connection and returns the waiters for it.
     pub fn ready(&mut self, now: Instant, address: &Arc<str>, conn: ConnId) -> Vec<W> {
-        let place = self.place(address);
+        let place = self.remote(address);
         (place.dialling, place.failed, place.refused) = (false, 0, None);
         // Newest first: it has the most capacity for streams.
         place.sessions.insert(0, Session { conn, busy: 0, since: now, used: now });
@@ -125,7 +125,7 @@ impl<W> Pool<W> {
 
     /// Records a failed dial, starts the backoff and returns the waiters.
     pub fn dial_failed(&mut self, now: Instant, address: &str, error: &str) -> Vec<W> {
-        let Some(place) = self.places.get_mut(address) else { return Vec::new() };
+        let Some(place) = self.remotes.get_mut(address) else { return Vec::new() };
         place.dialling = false;
         let backoff = FIRST_BACKOFF.saturating_mul(1 << place.failed.min(8)).min(MAX_BACKOFF);
         place.failed += 1;
@@ -136,7 +136,7 @@ impl<W> Pool<W> {
     /// Records that a connection has closed. Returns its waiters if it closed before becoming ready.
     pub fn closed(&mut self, now: Instant, address: &str, conn: ConnId) -> Vec<W> {
         self.forget(address, conn);
-        let Some(place) = self.places.get_mut(address) else { return Vec::new() };
+        let Some(place) = self.remotes.get_mut(address) else { return Vec::new() };
         if place.leaving.remove(&conn) || !place.dialling {
             return Vec::new();
         }
@@ -145,14 +145,14 @@ impl<W> Pool<W> {
 
     /// Returns how long a connection has been idle, or `None` if it is not pooled.
     pub fn idle_for(&self, now: Instant, address: &str, conn: ConnId) -> Option<Duration> {
-        let session = self.places.get(address)?.sessions.iter().find(|session| session.conn == conn)?;
+        let session = self.remotes.get(address)?.sessions.iter().find(|session| session.conn == conn)?;
         Some(if session.busy > 0 { Duration::ZERO } else { now.since(session.used) })
     }
 
     /// Removes a connection from the pool. Its closing must still be reported with [`Pool::closed`]. Returns `false` if
     /// it was not pooled.
     pub fn forget(&mut self, address: &str, conn: ConnId) -> bool {
-        let Some(place) = self.places.get_mut(address) else { return false };
+        let Some(place) = self.remotes.get_mut(address) else { return false };
         let before = place.sessions.len();
         place.sessions.retain(|session| session.conn != conn);
         let was_there = before != place.sessions.len();
@@ -177,12 +177,12 @@ impl<W> Pool<W> {
     }
 
     fn session(&mut self, address: &str, conn: ConnId) -> Option<&mut Session> {
-        self.places.get_mut(address)?.sessions.iter_mut().find(|session| session.conn == conn)
+        self.remotes.get_mut(address)?.sessions.iter_mut().find(|session| session.conn == conn)
     }
 
     /// Returns the earliest time at which a connection reaches the idle timeout.
     pub fn next(&self) -> Option<Instant> {
-        let sessions = self.places.values().flat_map(|place| &place.sessions);
+        let sessions = self.remotes.values().flat_map(|place| &place.sessions);
         sessions.filter(|session| session.busy == 0).map(|session| session.used + self.idle_timeout).min()
     }
 
@@ -194,7 +194,7 @@ impl<W> Pool<W> {
             let idle = place.sessions.iter().filter(is_idle);
             idle.map(|session| (Arc::clone(address), session.conn)).collect()
         };
-        self.places.iter().flat_map(of).collect()
+        self.remotes.iter().flat_map(of).collect()
     }
 
     /// Restarts the idle timeout of a connection that carries something other than a call.
@@ -206,13 +206,13 @@ impl<W> Pool<W> {
 
     /// Returns the number of pooled connections, and the number of those that are idle.
     pub fn counts(&self) -> (usize, usize) {
-        let sessions = || self.places.values().flat_map(|place| &place.sessions);
+        let sessions = || self.remotes.values().flat_map(|place| &place.sessions);
         (sessions().count(), sessions().filter(|session| session.busy == 0).count())
     }
 
     /// Returns the number of waiters for a dial.
     pub fn waiting(&self) -> usize {
-        self.places.values().map(|place| place.waiting.len()).sum()
+        self.remotes.values().map(|place| place.waiting.len()).sum()
     }
 }
 

@@ -14,11 +14,11 @@ use crate::wire::streaming::{EventData, EventStreamWrapper};
 /// Prefix of the JSON document that carries an entry's events.
 const INDEX: &[u8] = b"{\"Index\":";
 /// The JSON document that serves as the stream's heartbeat.
-const SIGN: &[u8] = b"{}";
+const HEARTBEAT: &[u8] = b"{}";
 
 /// A forwarded event stream that can be resumed on another server.
 #[derive(Debug, Default)]
-pub struct Carriage {
+pub struct ResumableStream {
     /// The client's encoded request.
     argument: Arc<[u8]>,
     messages: Messages,
@@ -36,11 +36,11 @@ pub struct Carriage {
     is_over: bool,
 }
 
-impl Carriage {
+impl ResumableStream {
     /// Creates the state for a stream with this request, before any message has arrived.
-    pub fn new(argument: Arc<[u8]>) -> Carriage {
+    pub fn new(argument: Arc<[u8]>) -> ResumableStream {
         let is_passed_on = route_fields(&argument, 0).is_ok_and(|fields| resumes(&fields));
-        Carriage { argument, is_passed_on, is_fresh: true, ..Carriage::default() }
+        ResumableStream { argument, is_passed_on, is_fresh: true, ..ResumableStream::default() }
     }
 
     /// Returns whether another server can resume the stream.
@@ -84,13 +84,13 @@ impl Carriage {
         messages.push(bytes);
         let mut out = Vec::new();
         while let Some(message) = messages.next(max_bytes)? {
-            out.extend(self.judge(message)?);
+            out.extend(self.filter_message(message)?);
         }
         self.messages = messages;
         Ok(out)
     }
 
-    fn judge(&mut self, message: &[u8]) -> Result<Option<Arc<[u8]>>, DecodeError> {
+    fn filter_message(&mut self, message: &[u8]) -> Result<Option<Arc<[u8]>>, DecodeError> {
         let is_first = std::mem::take(&mut self.is_fresh);
         let EventStreamWrapper { error, event } = EventStreamWrapper::from_bytes(message)?;
         let document = event.unwrap_or_default().data.0;
@@ -107,7 +107,7 @@ impl Carriage {
         if rest == b"}" {
             // The starting index. Only a client that forwards the stream gets it; others get a heartbeat.
             self.seen = self.seen.max(Some(index));
-            return Ok((!had_begun).then(|| if self.is_passed_on { message.into() } else { sign_of_life() }));
+            return Ok((!had_begun).then(|| if self.is_passed_on { message.into() } else { heartbeat_message() }));
         }
         if self.seen.is_some_and(|seen| index <= seen) {
             return Ok(None);
@@ -120,7 +120,7 @@ impl Carriage {
 /// Returns the entry index in a document, and the bytes after the number. Nomad servers put the index at the end.
 fn index_of(document: &[u8]) -> Option<(u64, &[u8])> {
     let Some(rest) = document.strip_prefix(INDEX) else {
-        let Entry { index } = serde_json::from_slice(document).ok()?;
+        let IndexedDocument { index } = serde_json::from_slice(document).ok()?;
         return Some((index?, b""));
     };
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -130,7 +130,7 @@ fn index_of(document: &[u8]) -> Option<(u64, &[u8])> {
 
 /// The only field of a document that is parsed.
 #[derive(serde::Deserialize)]
-struct Entry {
+struct IndexedDocument {
     #[serde(rename = "Index")]
     index: Option<u64>,
 }
@@ -140,8 +140,8 @@ fn wrap(document: Vec<u8>) -> Arc<[u8]> {
     EventStreamWrapper { error: None, event }.to_bytes().into()
 }
 
-fn sign_of_life() -> Arc<[u8]> {
-    wrap(SIGN.to_vec())
+fn heartbeat_message() -> Arc<[u8]> {
+    wrap(HEARTBEAT.to_vec())
 }
 
 /// Returns whether the request comes from a forwarder that can resume the stream on another server.
@@ -165,8 +165,8 @@ mod tests {
         wrap(format!("{{\"Index\":{index},\"Events\":[{{\"Index\":{index}}}]}}").into_bytes()).to_vec()
     }
 
-    fn carriage(index: i64) -> Carriage {
-        Carriage::new(EventStreamRequest { index, ..EventStreamRequest::default() }.to_bytes().into())
+    fn carriage(index: i64) -> ResumableStream {
+        ResumableStream::new(EventStreamRequest { index, ..EventStreamRequest::default() }.to_bytes().into())
     }
 
     fn index_asked(argument: &[u8]) -> i64 {
@@ -177,22 +177,25 @@ mod tests {
     #[test]
     fn another_server_goes_on_after_the_last_whole_entry() {
         let mut carriage = carriage(0);
-        let first = [sign_of_life().to_vec(), entry(5), entry(7), entry(9)].concat();
+        let first = [heartbeat_message().to_vec(), entry(5), entry(7), entry(9)].concat();
         let cut = first.len() - 3;
         let got = carriage.take(&first[..cut], 1000).unwrap();
-        assert_eq!(got, [sign_of_life().to_vec(), entry(5), entry(7)].map(|message| Arc::from(message.as_slice())));
+        assert_eq!(
+            got,
+            [heartbeat_message().to_vec(), entry(5), entry(7)].map(|message| Arc::from(message.as_slice()))
+        );
         assert_eq!(index_asked(&carriage.go_on()), 8);
         // It says that it has begun, and one entry that is known; the client hears of neither.
-        let second = [sign_of_life().to_vec(), entry(7), entry(9), sign_of_life().to_vec()].concat();
+        let second = [heartbeat_message().to_vec(), entry(7), entry(9), heartbeat_message().to_vec()].concat();
         let got = carriage.take(&second, 1000).unwrap();
-        assert_eq!(got, [entry(9), sign_of_life().to_vec()].map(|message| Arc::from(message.as_slice())));
+        assert_eq!(got, [entry(9), heartbeat_message().to_vec()].map(|message| Arc::from(message.as_slice())));
         assert!(carriage.can_move());
     }
 
     #[test]
     fn a_stream_of_what_is_to_come_misses_nothing_though_nothing_came() {
         let mut carriage = carriage(-1);
-        assert_eq!(carriage.take(&beginning(12), 1000).unwrap(), [sign_of_life()]);
+        assert_eq!(carriage.take(&beginning(12), 1000).unwrap(), [heartbeat_message()]);
         assert_eq!(index_asked(&carriage.go_on()), 13);
         assert!(carriage.take(&beginning(12), 1000).unwrap().is_empty());
         // One that was asked for from a later entry on stays so.
@@ -207,9 +210,9 @@ mod tests {
             let event = format!("{{\"Events\":[{{\"Index\":{index},\"Payload\":{{\"Index\":1}}}}],\"Index\":{index}}}");
             wrap(event.into_bytes())
         };
-        let stream = |from: u64| [sign_of_life(), entry(from), entry(from + 1)].concat();
+        let stream = |from: u64| [heartbeat_message(), entry(from), entry(from + 1)].concat();
         let mut carriage = carriage(0);
-        assert_eq!(carriage.take(&stream(7), 1000).unwrap(), [sign_of_life(), entry(7), entry(8)]);
+        assert_eq!(carriage.take(&stream(7), 1000).unwrap(), [heartbeat_message(), entry(7), entry(8)]);
         assert_eq!(index_asked(&carriage.go_on()), 9);
         // It begins with the oldest that it has, whatever it was asked for.
         assert_eq!(carriage.take(&stream(8), 1000).unwrap(), [entry(9)]);
@@ -238,7 +241,7 @@ mod tests {
                 }
                 from = index_asked(&carriage.go_on());
             }
-            let expected = std::iter::once(sign_of_life()).chain((1..=20).map(|index| entry(index).into()));
+            let expected = std::iter::once(heartbeat_message()).chain((1..=20).map(|index| entry(index).into()));
             prop_assert_eq!(got, expected.collect::<Vec<Arc<[u8]>>>());
         }
     }

@@ -2,6 +2,9 @@
 
 use crate::wire::class::Class;
 
+#[doc(hidden)]
+pub use crate::forward::compat::retry::*;
+
 /// Error text by which clients recognize a plain write with an unknown outcome. The HTTP API answers it with 504.
 pub const LOST_AFTER_SENT: &str = "outcome unknown: the leader was lost after the write was sent";
 
@@ -10,7 +13,7 @@ const PREFIX: &str = "rpc error: ";
 
 /// The way in which a forwarded call failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended<'a> {
+pub enum ForwardFailure<'a> {
     /// No byte of the request was sent: there was no connection, or none accepted it.
     NotSent,
     /// The stream or connection was lost after part of the request may have been sent.
@@ -21,20 +24,20 @@ pub enum Ended<'a> {
     Error(&'a str, Class),
 }
 
-impl Ended<'_> {
+impl ForwardFailure<'_> {
     /// Whether the call may have been carried out, or may yet be.
     pub fn leaves_unsure(self) -> bool {
         match self {
-            Ended::NotSent => false,
-            Ended::Lost | Ended::TimedOut => true,
-            Ended::Error(_, class) => !class.surely_not_applied(),
+            ForwardFailure::NotSent => false,
+            ForwardFailure::Lost | ForwardFailure::TimedOut => true,
+            ForwardFailure::Error(_, class) => !class.surely_not_applied(),
         }
     }
 }
 
 /// The kind of a call, by whether it is safe to repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum Idempotency {
     /// A call that changes nothing, and is safe to repeat.
     Read,
     /// A write that its session ID and sequence number make safe to repeat (R2.31).
@@ -45,7 +48,7 @@ pub enum Kind {
 
 /// The decision about a failed call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Next {
+pub enum RetryDecision {
     /// Wait briefly, then route the call again.
     Again,
     /// Fail the call with [`LOST_AFTER_SENT`].
@@ -55,16 +58,16 @@ pub enum Next {
 }
 
 /// Decides whether to retry a call of this kind after this failure.
-pub fn after(ended: Ended<'_>, kind: Kind) -> Next {
-    let repeatable = kind != Kind::Write;
+pub fn after(ended: ForwardFailure<'_>, kind: Idempotency) -> RetryDecision {
+    let repeatable = kind != Idempotency::Write;
     match ended {
-        Ended::NotSent => Next::Again,
-        Ended::Lost if repeatable => Next::Again,
-        Ended::TimedOut if kind == Kind::Read => Next::Tell,
-        Ended::Lost | Ended::TimedOut => Next::Unknown,
-        Ended::Error(_, class) if class.may_try_again(repeatable) => Next::Again,
-        Ended::Error(_, Class::Broken) => Next::Unknown,
-        Ended::Error(..) => Next::Tell,
+        ForwardFailure::NotSent => RetryDecision::Again,
+        ForwardFailure::Lost if repeatable => RetryDecision::Again,
+        ForwardFailure::TimedOut if kind == Idempotency::Read => RetryDecision::Tell,
+        ForwardFailure::Lost | ForwardFailure::TimedOut => RetryDecision::Unknown,
+        ForwardFailure::Error(_, class) if class.may_try_again(repeatable) => RetryDecision::Again,
+        ForwardFailure::Error(_, Class::Broken) => RetryDecision::Unknown,
+        ForwardFailure::Error(..) => RetryDecision::Tell,
     }
 }
 
@@ -86,8 +89,8 @@ mod tests {
     #[test]
     fn only_what_surely_changed_nothing_is_tried_again() {
         // R1.67, R2.20, R3.9, R3.10
-        use Ended::*;
-        use Next::*;
+        use ForwardFailure::*;
+        use RetryDecision::*;
         let error = |text: &'static str| Error(text, Class::of_text(text));
         for (ended, read, stamped, write) in [
             (NotSent, Again, Again, Again),
@@ -103,7 +106,7 @@ mod tests {
             // What the other server says itself goes before its text.
             (Error("no node is called \"No cluster leader\"", Class::Refused), Tell, Tell, Tell),
         ] {
-            let kinds = [Kind::Read, Kind::Stamped, Kind::Write].map(|kind| after(ended, kind));
+            let kinds = [Idempotency::Read, Idempotency::Stamped, Idempotency::Write].map(|kind| after(ended, kind));
             assert_eq!(kinds, [read, stamped, write], "{ended:?}");
         }
     }

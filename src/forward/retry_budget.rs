@@ -16,7 +16,7 @@ const HARMLESS_AFTER: Duration = Duration::from_secs(1);
 
 /// The retry budget of one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Tries {
+pub struct RetryBudget {
     /// Time from which the hold timeout counts.
     held_since: Option<Instant>,
     losses: u8,
@@ -26,7 +26,7 @@ pub struct Tries {
 
 /// A failed attempt to have another server serve a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stay {
+pub struct FailedAttempt {
     /// Whether the server or the connection was lost, as opposed to an error being returned.
     pub was_lost: bool,
     /// Duration of the attempt.
@@ -39,10 +39,10 @@ pub struct Stay {
     pub leads_another: bool,
 }
 
-impl Tries {
+impl RetryBudget {
     /// Creates the budget of a call that has just arrived.
-    pub fn new(now: Instant) -> Tries {
-        Tries { held_since: None, losses: 0, lost_at: now }
+    pub fn new(now: Instant) -> RetryBudget {
+        RetryBudget { held_since: None, losses: 0, lost_at: now }
     }
 
     /// Starts the hold timeout unless it is running, and returns the time from which it counts.
@@ -72,7 +72,7 @@ impl Tries {
     }
 
     /// Records a failed attempt and returns whether to retry the call. `hold` is the hold timeout.
-    pub fn goes_on(&mut self, now: Instant, hold: Duration, stay: &Stay) -> bool {
+    pub fn goes_on(&mut self, now: Instant, hold: Duration, stay: &FailedAttempt) -> bool {
         if stay.was_lost {
             if stay.is_light && stay.lasted >= HARMLESS_AFTER {
                 self.losses = 0;
@@ -110,20 +110,20 @@ mod tests {
         Instant::ZERO + Duration::from_secs(seconds)
     }
 
-    fn stay(seconds: u64) -> Stay {
+    fn stay(seconds: u64) -> FailedAttempt {
         let lasted = Duration::from_secs(seconds);
-        Stay { was_lost: false, lasted, is_light: false, is_awaited: false, leads_another: false }
+        FailedAttempt { was_lost: false, lasted, is_light: false, is_awaited: false, leads_another: false }
     }
 
     #[test]
     fn an_error_leaves_it_what_is_left_of_its_time() {
-        let mut tries = Tries::new(at(0));
+        let mut tries = RetryBudget::new(at(0));
         assert_eq!(tries.wait(at(1)), at(1));
         assert!(tries.goes_on(at(5), HOLD, &stay(1)));
         assert_eq!(tries.wait(at(5)), at(1));
         assert!(!tries.goes_on(at(6), HOLD, &stay(1)));
         // Whoever leads now is asked, a few times.
-        let stay = Stay { leads_another: true, ..stay(1) };
+        let stay = FailedAttempt { leads_another: true, ..stay(1) };
         for round in 1..=4 {
             assert_eq!(tries.goes_on(at(10 * round), HOLD, &stay), round < 4);
             tries.wait(at(10 * round));
@@ -132,8 +132,8 @@ mod tests {
 
     #[test]
     fn a_server_that_is_lost_gives_it_its_time_anew_three_times() {
-        let lost = Stay { was_lost: true, ..stay(6) };
-        let mut tries = Tries::new(at(0));
+        let lost = FailedAttempt { was_lost: true, ..stay(6) };
+        let mut tries = RetryBudget::new(at(0));
         tries.wait(at(0));
         for (round, pooled) in [(1, true), (2, false), (3, false)] {
             assert!(tries.goes_on(at(10 * round), HOLD, &lost));
@@ -142,16 +142,16 @@ mod tests {
         assert!(!tries.may_repeat());
         assert!(!tries.goes_on(at(40), HOLD, &lost));
         // What only waits there has not brought the servers down.
-        let waited = Stay { is_light: true, ..lost };
+        let waited = FailedAttempt { is_light: true, ..lost };
         assert!((5..50).all(|round| tries.goes_on(at(10 * round), HOLD, &waited)));
     }
 
     #[test]
     fn a_wait_by_its_own_wish_does_not_count() {
         for (lasted, goes_on) in [(0, false), (2, true), (5, false), (7, true)] {
-            let mut tries = Tries::new(at(0));
+            let mut tries = RetryBudget::new(at(0));
             tries.wait(at(0));
-            let stay = Stay { is_awaited: true, ..stay(lasted) };
+            let stay = FailedAttempt { is_awaited: true, ..stay(lasted) };
             assert_eq!(tries.goes_on(at(20), HOLD, &stay), goes_on, "{lasted}");
         }
     }

@@ -4,6 +4,9 @@ use crate::api::Access;
 use crate::wire::body::query::RouteFields;
 use crate::wire::class::{NO_LEADER, NOT_READY};
 
+#[doc(hidden)]
+pub use crate::forward::compat::route::*;
+
 /// This server's own leadership status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaderView {
@@ -15,7 +18,7 @@ pub struct LeaderView {
 
 /// The leadership and replica status that a request is routed by.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Known {
+pub struct RouteStatus {
     /// Whether this server leads, is ready, and holds a lease during which no other server can lead.
     pub here: bool,
     /// Whether another server leads and its address is known (R1.68).
@@ -50,7 +53,7 @@ pub enum Decision {
 }
 
 /// Routes a request by its method's access class and its routing fields.
-pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: Known) -> Decision {
+pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: RouteStatus) -> Decision {
     if known.is_relay {
         // Spare the leader the requests that do not need it. The server that serves a request also validates it.
         let is_of_leader = match access {
@@ -109,9 +112,12 @@ mod tests {
     fn requests_go_where_the_peers_send_them() {
         // R1.63, R1.64, R1.65, R1.66, R1.67, R1.68, R1.99
         use Access::*;
-        const NOBODY: Known = Known { here: false, elsewhere: false, applied: 0, is_barred: false, is_relay: false };
-        const HERE: Known = Known { here: true, elsewhere: false, applied: 0, is_barred: false, is_relay: false };
-        const THERE: Known = Known { here: false, elsewhere: true, applied: 0, is_barred: false, is_relay: false };
+        const NOBODY: RouteStatus =
+            RouteStatus { here: false, elsewhere: false, applied: 0, is_barred: false, is_relay: false };
+        const HERE: RouteStatus =
+            RouteStatus { here: true, elsewhere: false, applied: 0, is_barred: false, is_relay: false };
+        const THERE: RouteStatus =
+            RouteStatus { here: false, elsewhere: true, applied: 0, is_barred: false, is_relay: false };
         for (access, region, stale, known, expected) in [
             (Local, "", false, NOBODY, Decision::Here),
             (Local, "mars", false, THERE, Decision::Here),
@@ -143,12 +149,12 @@ mod tests {
 
     #[test]
     fn a_server_that_is_barred_passes_everything_on() {
-        let known = Known { elsewhere: true, is_barred: true, ..Known::default() };
+        let known = RouteStatus { elsewhere: true, is_barred: true, ..RouteStatus::default() };
         for access in [Access::Read, Access::AnyServer, Access::Write, Access::LocalRegion] {
             for consistent in [false, true] {
                 let asked = RouteFields { consistent, seen: 5, ..fields("global", true) };
                 assert_eq!(route(access, &asked, "global", known), Decision::Leader);
-                let alone = Known { elsewhere: false, ..known };
+                let alone = RouteStatus { elsewhere: false, ..known };
                 assert_eq!(route(access, &asked, "global", alone), Decision::Hold);
             }
         }
@@ -156,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_relay_serves_nothing_itself() {
-        let led = Known { elsewhere: true, is_relay: true, ..Known::default() };
+        let led = RouteStatus { elsewhere: true, is_relay: true, ..RouteStatus::default() };
         for (access, region, stale, expected) in [
             (Access::Write, "global", false, Decision::Leader),
             (Access::Read, "global", false, Decision::Leader),
@@ -167,7 +173,7 @@ mod tests {
             (Access::Write, "mars", false, Decision::AnyServer),
         ] {
             assert_eq!(route(access, &fields(region, stale), "global", led), expected, "{access:?} {region:?}");
-            let leaderless = Known { elsewhere: false, ..led };
+            let leaderless = RouteStatus { elsewhere: false, ..led };
             assert_eq!(route(access, &fields(region, stale), "global", leaderless), Decision::AnyServer);
         }
     }
@@ -175,10 +181,10 @@ mod tests {
     #[test]
     fn what_was_passed_on_is_not_passed_on_again() {
         // R1.73
-        let there = Known { here: false, elsewhere: true, applied: 0, is_barred: false, is_relay: false };
+        let there = RouteStatus { here: false, elsewhere: true, applied: 0, is_barred: false, is_relay: false };
         let hop = RouteFields { forwarded: true, hop: true, ..fields("global", false) };
         assert_eq!(route(Access::Write, &hop, "global", there), Decision::Refuse(NO_LEADER));
-        assert_eq!(route(Access::Write, &hop, "global", Known::default()), Decision::Hold);
+        assert_eq!(route(Access::Write, &hop, "global", RouteStatus::default()), Decision::Hold);
         // From another region: its leader is here, but need not be this server.
         let from_afar = RouteFields { forwarded: true, ..fields("global", false) };
         assert_eq!(route(Access::Write, &from_afar, "global", there), Decision::Leader);
@@ -189,9 +195,9 @@ mod tests {
     #[test]
     fn a_consistent_read_is_served_by_whoever_was_asked() {
         for known in [
-            Known::default(),
-            Known { here: true, elsewhere: false, applied: 0, is_barred: false, is_relay: false },
-            Known { here: false, elsewhere: true, applied: 0, is_barred: false, is_relay: false },
+            RouteStatus::default(),
+            RouteStatus { here: true, elsewhere: false, applied: 0, is_barred: false, is_relay: false },
+            RouteStatus { here: false, elsewhere: true, applied: 0, is_barred: false, is_relay: false },
         ] {
             let asked = RouteFields { consistent: true, ..fields("global", true) };
             assert_eq!(route(Access::Read, &asked, "global", known), Decision::HereOnceCaughtUp);
@@ -210,7 +216,7 @@ mod tests {
     #[test]
     fn who_has_seen_more_than_this_server_holds_waits_for_it() {
         // R2.30
-        let known = Known { applied: 7, ..Known::default() };
+        let known = RouteStatus { applied: 7, ..RouteStatus::default() };
         for (seen, expected) in [(7, Decision::Here), (8, Decision::HereOnceCaughtUp)] {
             let asked = RouteFields { seen, ..fields("global", true) };
             assert_eq!(route(Access::Read, &asked, "global", known), expected, "{seen}");

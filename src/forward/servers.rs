@@ -39,9 +39,9 @@ pub struct Servers {
     configured: BTreeMap<String, Vec<Arc<str>>>,
     learned: BTreeMap<String, Vec<Arc<str>>>,
     /// The server that an operator asked to move traffic off. It is tried last.
-    left: Option<Arc<str>>,
+    avoided: Option<Arc<str>>,
     /// The preferred server for calls that any server may answer, so that successive replies do not go back in time.
-    usual: Option<Arc<str>>,
+    preferred: Option<Arc<str>>,
 }
 
 impl Servers {
@@ -54,16 +54,16 @@ impl Servers {
             neighbours: Vec::new(),
             configured: configured.map(|(name, addresses)| (name.clone(), shared(addresses))).collect(),
             learned: BTreeMap::new(),
-            left: None,
-            usual: None,
+            avoided: None,
+            preferred: None,
         }
     }
 
     /// Replaces the list of this region's other servers. Returns whether it changed.
     pub fn set_neighbours(&mut self, neighbours: Vec<Neighbour>) -> bool {
         let is_news = self.neighbours != neighbours;
-        self.left = self.left.take().filter(|_| !is_news);
-        self.usual = self.usual.take().filter(|_| !is_news);
+        self.avoided = self.avoided.take().filter(|_| !is_news);
+        self.preferred = self.preferred.take().filter(|_| !is_news);
         self.neighbours = neighbours;
         is_news
     }
@@ -100,17 +100,17 @@ impl Servers {
     pub fn alive_drawn(&mut self, rng: &mut Rng) -> Vec<Arc<str>> {
         let mut drawn = shuffled(self.alive().cloned().collect(), rng);
         drawn.sort_by_key(|address| match address {
-            _ if self.left.as_ref() == Some(address) => 0,
-            _ if self.usual.as_ref() == Some(address) => 2,
+            _ if self.avoided.as_ref() == Some(address) => 0,
+            _ if self.preferred.as_ref() == Some(address) => 2,
             _ => 1,
         });
-        self.usual = drawn.last().cloned();
+        self.preferred = drawn.last().cloned();
         drawn
     }
 
     /// Makes a server the last choice until the table changes.
     pub fn leave(&mut self, address: &str) {
-        self.left = Some(address.into());
+        self.avoided = Some(address.into());
     }
 
     /// Returns this region's other servers.

@@ -13,7 +13,7 @@ use crate::conn::table::{Output as Act, Table};
 use crate::conn::{Answer, Conn, Event, Limits, RpcCall, Security};
 use crate::mux::session;
 
-use super::outbound::{Ended, Letter, Outbound, Output, Ticket};
+use super::outbound::{Outbound, OutboundRequest, OutboundResult, Output, Ticket};
 
 const FAR: &str = "far:4647";
 
@@ -137,7 +137,7 @@ impl Relay {
         let (now, address) = (self.now, Arc::from(FAR));
         match event {
             Event::Call(call) => {
-                let letter = Letter::call(&call.method, call.body.into());
+                let letter = OutboundRequest::call(&call.method, call.body.into());
                 let asked = (id, call.stream, call.seq);
                 let ticket = self.outbound.call(now, &mut self.conns, &address, asked, letter);
                 self.ends.insert(ticket, Vec::new());
@@ -162,13 +162,13 @@ impl Relay {
             Output::Ended { ticket, purpose: (conn, stream, seq), how, .. } => {
                 let now = self.now;
                 let (word, error) = match how {
-                    Ended::Answered(Ok(body)) => {
+                    OutboundResult::Answered(Ok(body)) => {
                         self.conns.work(conn, |c| c.reply(now, stream, seq, "A.B", Answer::Body(&body)));
                         ("answered", None)
                     }
-                    Ended::Answered(Err(refusal)) => ("refused", Some(refusal.text)),
-                    Ended::Lost | Ended::Opened(..) => ("lost", Some("lost".to_owned())),
-                    Ended::Unsent { error, .. } => ("unsent", Some(error.to_string())),
+                    OutboundResult::Answered(Err(refusal)) => ("refused", Some(refusal.text)),
+                    OutboundResult::Lost | OutboundResult::Opened(..) => ("lost", Some("lost".to_owned())),
+                    OutboundResult::Unsent { error, .. } => ("unsent", Some(error.to_string())),
                 };
                 if let Some(error) = error {
                     self.conns.work(conn, |c| c.reply(now, stream, seq, "A.B", Answer::Error(&error)));

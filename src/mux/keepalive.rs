@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
+#[doc(hidden)]
+pub use crate::mux::compat::keepalive::*;
+
 /// A deadline that never comes.
 pub const NEVER: Instant = Instant::from_nanos(u64::MAX);
 
@@ -17,7 +20,7 @@ pub fn deadline(now: Instant, after: Duration) -> Instant {
 
 /// The action that the keepalive timer requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Due {
+pub enum KeepaliveAction {
     /// No action is due.
     Nothing,
     /// A ping with this value is to be sent.
@@ -49,18 +52,18 @@ impl Keepalive {
 
     /// Returns the action due at `now`. A returned ping counts as sent and must be answered within `timeout` (zero: no
     /// limit).
-    pub fn handle_timeout(&mut self, now: Instant, timeout: Duration) -> Due {
+    pub fn handle_timeout(&mut self, now: Instant, timeout: Duration) -> KeepaliveAction {
         if self.deadline == NEVER || now < self.deadline {
-            return Due::Nothing;
+            return KeepaliveAction::Nothing;
         }
         if self.waiting {
-            return Due::Dead;
+            return KeepaliveAction::Dead;
         }
         let value = self.next_value;
         self.next_value = value.wrapping_add(1);
         self.waiting = true;
         self.deadline = deadline(now, timeout);
-        Due::Ping(value)
+        KeepaliveAction::Ping(value)
     }
 
     /// The peer answered a ping. An answer to anything but the ping under way is ignored.
@@ -88,8 +91,8 @@ mod tests {
         // R1.32
         let mut keepalive = Keepalive::new(at(0), INTERVAL);
         assert_eq!(keepalive.poll_timeout(), Some(at(30)));
-        assert_eq!(keepalive.handle_timeout(at(29), TIMEOUT), Due::Nothing);
-        assert_eq!(keepalive.handle_timeout(at(31), TIMEOUT), Due::Ping(0));
+        assert_eq!(keepalive.handle_timeout(at(29), TIMEOUT), KeepaliveAction::Nothing);
+        assert_eq!(keepalive.handle_timeout(at(31), TIMEOUT), KeepaliveAction::Ping(0));
         assert_eq!(keepalive.poll_timeout(), Some(at(41)));
         for unknown in [1, 7, u32::MAX] {
             keepalive.answered(at(32), unknown, INTERVAL);
@@ -98,17 +101,20 @@ mod tests {
         keepalive.answered(at(33), 0, INTERVAL);
         keepalive.answered(at(50), 0, INTERVAL);
         assert_eq!(keepalive.poll_timeout(), Some(at(63)));
-        assert_eq!(keepalive.handle_timeout(at(63), TIMEOUT), Due::Ping(1));
-        assert_eq!(keepalive.handle_timeout(at(72), TIMEOUT), Due::Nothing);
-        assert_eq!(keepalive.handle_timeout(at(73), TIMEOUT), Due::Dead);
+        assert_eq!(keepalive.handle_timeout(at(63), TIMEOUT), KeepaliveAction::Ping(1));
+        assert_eq!(keepalive.handle_timeout(at(72), TIMEOUT), KeepaliveAction::Nothing);
+        assert_eq!(keepalive.handle_timeout(at(73), TIMEOUT), KeepaliveAction::Dead);
     }
 
     #[test]
     fn zero_is_never() {
         let mut keepalive = Keepalive::new(at(0), Duration::ZERO);
-        assert_eq!((keepalive.poll_timeout(), keepalive.handle_timeout(NEVER, TIMEOUT)), (None, Due::Nothing));
+        assert_eq!(
+            (keepalive.poll_timeout(), keepalive.handle_timeout(NEVER, TIMEOUT)),
+            (None, KeepaliveAction::Nothing)
+        );
         let mut keepalive = Keepalive::new(at(0), INTERVAL);
-        assert_eq!(keepalive.handle_timeout(at(30), Duration::ZERO), Due::Ping(0));
+        assert_eq!(keepalive.handle_timeout(at(30), Duration::ZERO), KeepaliveAction::Ping(0));
         assert_eq!(keepalive.poll_timeout(), None);
     }
 }

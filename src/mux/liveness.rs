@@ -6,6 +6,9 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::mux::compat::liveness::*;
+
 /// Idle time before the kernel sends the first TCP keepalive probe.
 pub const ASKED_AFTER: Duration = Duration::from_secs(25);
 
@@ -20,7 +23,7 @@ pub const GONE_AFTER: Duration = Duration::from_secs(45);
 
 /// The result of checking a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Look {
+pub enum CheckResult {
     /// The peer closed its side (EOF).
     End,
     /// No bytes are readable, as expected.
@@ -28,14 +31,14 @@ pub enum Look {
     /// Reading failed.
     Failed,
     /// Bytes arrived.
-    Bytes(Meant),
+    Bytes(IdleBytes),
     /// The connection has no file descriptor to check (R3.7).
     Unseen,
 }
 
 /// The meaning of bytes that arrived while no reply was outstanding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Meant {
+pub enum IdleBytes {
     /// The connection has no TLS or yamux layer, so the bytes are application data.
     Raw,
     /// TLS consumed the bytes. Session tickets and key updates set neither flag.
@@ -58,7 +61,7 @@ pub enum Meant {
 
 /// The reason that a connection cannot be reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dead {
+pub enum DeadReason {
     /// The peer has closed it, or it failed.
     Closed,
     /// The peer sent GoAway.
@@ -67,13 +70,13 @@ pub enum Dead {
     Stray,
 }
 
-impl Dead {
+impl DeadReason {
     /// Returns the name used in logs and as a metric label.
     pub const fn text(self) -> &'static str {
         match self {
-            Dead::Closed => "closed",
-            Dead::GoneAway => "gone_away",
-            Dead::Stray => "stray",
+            DeadReason::Closed => "closed",
+            DeadReason::GoneAway => "gone_away",
+            DeadReason::Stray => "stray",
         }
     }
 }
@@ -82,20 +85,20 @@ impl Dead {
 ///
 /// # Errors
 /// The reason that it cannot.
-pub fn verdict(look: Look) -> Result<(), Dead> {
+pub fn verdict(look: CheckResult) -> Result<(), DeadReason> {
     match look {
-        Look::Nothing | Look::Unseen => Ok(()),
-        Look::End | Look::Failed => Err(Dead::Closed),
-        Look::Bytes(Meant::Raw) => Err(Dead::Stray),
-        Look::Bytes(Meant::Tls { closed, data } | Meant::Session { over: closed, data, gone_away: false }) => {
-            match (closed, data) {
-                (true, _) => Err(Dead::Closed),
-                (false, true) => Err(Dead::Stray),
-                (false, false) => Ok(()),
-            }
-        }
-        Look::Bytes(Meant::Session { over: true, .. }) => Err(Dead::Closed),
-        Look::Bytes(Meant::Session { .. }) => Err(Dead::GoneAway),
+        CheckResult::Nothing | CheckResult::Unseen => Ok(()),
+        CheckResult::End | CheckResult::Failed => Err(DeadReason::Closed),
+        CheckResult::Bytes(IdleBytes::Raw) => Err(DeadReason::Stray),
+        CheckResult::Bytes(
+            IdleBytes::Tls { closed, data } | IdleBytes::Session { over: closed, data, gone_away: false },
+        ) => match (closed, data) {
+            (true, _) => Err(DeadReason::Closed),
+            (false, true) => Err(DeadReason::Stray),
+            (false, false) => Ok(()),
+        },
+        CheckResult::Bytes(IdleBytes::Session { over: true, .. }) => Err(DeadReason::Closed),
+        CheckResult::Bytes(IdleBytes::Session { .. }) => Err(DeadReason::GoneAway),
     }
 }
 
@@ -106,24 +109,24 @@ mod tests {
     // R3.1, R3.4, R3.5, R3.7
     #[test]
     fn bytes_of_a_layer_are_no_sign_of_death() {
-        let tls = |closed, data| Look::Bytes(Meant::Tls { closed, data });
-        let session = |over, gone_away, data| Look::Bytes(Meant::Session { over, gone_away, data });
+        let tls = |closed, data| CheckResult::Bytes(IdleBytes::Tls { closed, data });
+        let session = |over, gone_away, data| CheckResult::Bytes(IdleBytes::Session { over, gone_away, data });
         for (look, expected) in [
-            (Look::End, Err(Dead::Closed)),
-            (Look::Failed, Err(Dead::Closed)),
-            (Look::Nothing, Ok(())),
-            (Look::Unseen, Ok(())),
-            (Look::Bytes(Meant::Raw), Err(Dead::Stray)),
+            (CheckResult::End, Err(DeadReason::Closed)),
+            (CheckResult::Failed, Err(DeadReason::Closed)),
+            (CheckResult::Nothing, Ok(())),
+            (CheckResult::Unseen, Ok(())),
+            (CheckResult::Bytes(IdleBytes::Raw), Err(DeadReason::Stray)),
             (tls(false, false), Ok(())),
-            (tls(true, false), Err(Dead::Closed)),
-            (tls(false, true), Err(Dead::Stray)),
-            (tls(true, true), Err(Dead::Closed)),
+            (tls(true, false), Err(DeadReason::Closed)),
+            (tls(false, true), Err(DeadReason::Stray)),
+            (tls(true, true), Err(DeadReason::Closed)),
             (session(false, false, false), Ok(())),
-            (session(true, true, true), Err(Dead::Closed)),
-            (session(true, false, false), Err(Dead::Closed)),
-            (session(false, true, false), Err(Dead::GoneAway)),
-            (session(false, true, true), Err(Dead::GoneAway)),
-            (session(false, false, true), Err(Dead::Stray)),
+            (session(true, true, true), Err(DeadReason::Closed)),
+            (session(true, false, false), Err(DeadReason::Closed)),
+            (session(false, true, false), Err(DeadReason::GoneAway)),
+            (session(false, true, true), Err(DeadReason::GoneAway)),
+            (session(false, false, true), Err(DeadReason::Stray)),
         ] {
             assert_eq!(verdict(look), expected, "{look:?}");
         }

@@ -4,6 +4,7 @@
 //!
 //! Source: yamux `spec.md`, and `session.go` and `stream.go` of yamux 0.1.2 for the behaviour of Go peers.
 
+mod compat;
 pub mod deframe;
 pub mod event;
 pub mod keepalive;

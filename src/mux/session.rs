@@ -17,9 +17,9 @@ use crate::base::timers::Timers;
 use crate::wire::yamux::{ACK, FIN, FrameType, GoAway, Header, HeaderError, RST, SYN};
 
 use super::deframe::{Deframer, Piece};
-use super::keepalive::{Due, Keepalive, NEVER, deadline};
+use super::keepalive::{Keepalive, KeepaliveAction, NEVER, deadline};
 use super::peer_ids::{IdError, PeerIds};
-use super::stream::{PeerHalf, Stream, Streams, Uptake};
+use super::stream::{OpenState, PeerHalf, Stream, Streams};
 
 pub use super::event::{EndReason, Event, OpenError, StreamGone};
 pub use super::limits::{Limits, Side};
@@ -66,9 +66,9 @@ pub struct MuxSession {
     peer_ids: PeerIds,
     /// The id of the next stream that we open.
     next_id: u32,
-    /// Streams that are [`Uptake::Proposed`].
+    /// Streams that are [`OpenState::Proposed`].
     proposed: usize,
-    /// Streams that are [`Uptake::Backlog`].
+    /// Streams that are [`OpenState::Backlog`].
     backlog: usize,
     /// Pongs and resets queued for the peer since the owner became blocked.
     waiting_answers: usize,
@@ -77,7 +77,7 @@ pub struct MuxSession {
     /// We sent a GoAway.
     local_gone: bool,
     /// Whether new streams are still accepted after our GoAway.
-    takes_late: bool,
+    accepts_after_go_away: bool,
     /// The peer sent a GoAway.
     peer_gone: bool,
     /// `None` until a probe is sent, then whether it was answered.
@@ -107,7 +107,7 @@ impl MuxSession {
             blocked: false,
             ended: false,
             local_gone: false,
-            takes_late: false,
+            accepts_after_go_away: false,
             peer_gone: false,
             probed: None,
             limits,
@@ -141,14 +141,14 @@ impl MuxSession {
         }
         self.release_memory();
         match self.keepalive.handle_timeout(now, self.limits.ping_timeout) {
-            Due::Nothing => {}
-            Due::Ping(value) => self.write(FrameType::Ping, SYN, 0, value),
-            Due::Dead => self.end(EndReason::KeepaliveTimeout),
+            KeepaliveAction::Nothing => {}
+            KeepaliveAction::Ping(value) => self.write(FrameType::Ping, SYN, 0, value),
+            KeepaliveAction::Dead => self.end(EndReason::KeepaliveTimeout),
         }
         while let Some((_, id)) = self.timers.pop_due(now) {
             let Some(stream) = self.streams.find_mut(id) else { continue };
             stream.deadline = NEVER;
-            if stream.uptake == Uptake::Proposed {
+            if stream.uptake == OpenState::Proposed {
                 self.end(EndReason::OpenTimeout);
             } else {
                 self.drop_stream(id);
@@ -216,10 +216,10 @@ impl MuxSession {
 
     /// Takes a stream that the peer opened out of the backlog and acknowledges it.
     pub fn accept(&mut self, stream: StreamId) {
-        let Some(found) = self.streams.find_mut(stream.0).filter(|found| found.uptake == Uptake::Backlog) else {
+        let Some(found) = self.streams.find_mut(stream.0).filter(|found| found.uptake == OpenState::Backlog) else {
             return;
         };
-        found.uptake = Uptake::Taken;
+        found.uptake = OpenState::Taken;
         self.backlog -= 1;
         self.write(FrameType::WindowUpdate, ACK, stream.0, 0);
         self.check_invariants();
@@ -271,7 +271,7 @@ impl MuxSession {
         if found.peer == PeerHalf::Finished {
             self.drop_stream(stream.0);
             self.events.push_back(Event::Closed(stream));
-        } else if found.uptake != Uptake::Proposed {
+        } else if found.uptake != OpenState::Proposed {
             arm(&mut self.timers, found, deadline(now, self.limits.stream_close_timeout));
         }
         self.write(FrameType::WindowUpdate, FIN, stream.0, 0);
@@ -302,7 +302,7 @@ impl MuxSession {
     /// Like [`MuxSession::go_away`] with [`GoAway::Normal`], but keeps accepting streams. The peer may have sent a
     /// request before it read the GoAway, and a reset would not tell it whether that request was served.
     pub fn announce_end(&mut self) {
-        self.takes_late = true;
+        self.accepts_after_go_away = true;
         self.go_away(GoAway::Normal);
     }
 
@@ -349,10 +349,10 @@ impl MuxSession {
             self.handle_syn(id)?;
         }
         let Some(stream) = self.streams.find_mut(id) else { return Ok(()) };
-        let untaken = stream.uptake == Uptake::Proposed;
+        let untaken = stream.uptake == OpenState::Proposed;
         if untaken {
             // An ACK or not: Go acceptors that see our FIN first never send one.
-            stream.uptake = Uptake::Taken;
+            stream.uptake = OpenState::Taken;
             self.proposed -= 1;
             let close = if stream.finished { deadline(now, self.limits.stream_close_timeout) } else { NEVER };
             arm(&mut self.timers, stream, close);
@@ -394,7 +394,7 @@ impl MuxSession {
             IdError::WrongSide => ID_SIDE,
             IdError::Used => ID_USED,
         })?;
-        if (self.local_gone && !self.takes_late)
+        if (self.local_gone && !self.accepts_after_go_away)
             || self.backlog >= self.limits.accept_backlog
             || self.streams.count() >= self.limits.max_streams
         {
@@ -404,7 +404,7 @@ impl MuxSession {
             self.write(FrameType::WindowUpdate, RST, id, 0);
             return Ok(());
         }
-        self.streams.insert(Stream::new(id, self.limits.window_bytes, Uptake::Backlog));
+        self.streams.insert(Stream::new(id, self.limits.window_bytes, OpenState::Backlog));
         self.backlog += 1;
         self.events.push_back(Event::Opened(StreamId(id)));
         Ok(())
@@ -447,9 +447,9 @@ impl MuxSession {
         let Some(mut stream) = self.streams.remove(id) else { return false };
         arm(&mut self.timers, &mut stream, NEVER);
         match stream.uptake {
-            Uptake::Proposed => self.proposed -= 1,
-            Uptake::Backlog => self.backlog -= 1,
-            Uptake::Taken => {}
+            OpenState::Proposed => self.proposed -= 1,
+            OpenState::Backlog => self.backlog -= 1,
+            OpenState::Taken => {}
         }
         true
     }
@@ -477,8 +477,8 @@ impl MuxSession {
     #[cfg(debug_assertions)]
     fn check_invariants(&self) {
         let count = |uptake| self.streams.iter().filter(|stream| stream.uptake == uptake).count();
-        assert_eq!(self.proposed, count(Uptake::Proposed), "streams that we proposed");
-        assert_eq!(self.backlog, count(Uptake::Backlog), "streams in the backlog");
+        assert_eq!(self.proposed, count(OpenState::Proposed), "streams that we proposed");
+        assert_eq!(self.backlog, count(OpenState::Backlog), "streams in the backlog");
         assert!(self.backlog <= self.limits.accept_backlog && self.proposed <= self.limits.accept_backlog);
         assert!(self.streams.count() <= self.limits.max_streams);
         let armed = self.streams.iter().filter(|stream| stream.deadline != NEVER).count();

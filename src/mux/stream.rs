@@ -9,9 +9,12 @@ use crate::base::time::Instant;
 use super::keepalive::NEVER;
 use super::window::{RecvWindow, SendWindow};
 
+#[doc(hidden)]
+pub use crate::mux::compat::stream::*;
+
 /// The progress of a stream's opening handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Uptake {
+pub enum OpenState {
     /// We opened the stream, and the peer has not sent any frame for it yet.
     Proposed,
     /// The peer opened the stream, and we have not accepted it yet.
@@ -40,11 +43,11 @@ pub struct Stream {
     pub send: SendWindow,
     /// Credit for the peer's sending.
     pub recv: RecvWindow,
-    /// Deadline for the peer's acknowledgement (while [`Uptake::Proposed`]) or for its FIN; [`NEVER`] if neither is
+    /// Deadline for the peer's acknowledgement (while [`OpenState::Proposed`]) or for its FIN; [`NEVER`] if neither is
     /// awaited. The session's timers hold the same deadline.
     pub deadline: Instant,
     /// Progress of the opening handshake.
-    pub uptake: Uptake,
+    pub uptake: OpenState,
     /// The peer's half.
     pub peer: PeerHalf,
     /// Our half: true when we have sent FIN.
@@ -55,7 +58,7 @@ pub struct Stream {
 
 impl Stream {
     /// A fresh stream with both windows full.
-    pub const fn new(id: u32, window_bytes: u32, uptake: Uptake) -> Stream {
+    pub const fn new(id: u32, window_bytes: u32, uptake: OpenState) -> Stream {
         Stream {
             id,
             send: SendWindow::new(window_bytes),
@@ -70,7 +73,7 @@ impl Stream {
 }
 
 /// Capacity below which the table does not shrink.
-const KEPT_PLACES: usize = 8;
+const MIN_CAPACITY: usize = 8;
 
 /// The open streams, by id.
 ///
@@ -109,8 +112,8 @@ impl Streams {
     pub fn remove(&mut self, id: u32) -> Option<Stream> {
         let at = self.position(id).ok()?;
         let stream = self.sorted.remove(at);
-        if self.sorted.capacity() > KEPT_PLACES && self.sorted.len() < self.sorted.capacity() / 4 {
-            self.sorted.shrink_to((self.sorted.len() * 2).max(KEPT_PLACES));
+        if self.sorted.capacity() > MIN_CAPACITY && self.sorted.len() < self.sorted.capacity() / 4 {
+            self.sorted.shrink_to((self.sorted.len() * 2).max(MIN_CAPACITY));
         }
         Some(stream)
     }
@@ -154,7 +157,7 @@ mod tests {
     fn the_table_finds_what_is_open_and_shrinks() {
         let mut streams = Streams::default();
         for id in (1..=2001).rev() {
-            streams.insert(Stream::new(id, id, Uptake::Taken));
+            streams.insert(Stream::new(id, id, OpenState::Taken));
         }
         assert!(streams.iter().map(|stream| stream.id).eq(1..=2001));
         for id in 2..=2001 {
@@ -162,6 +165,6 @@ mod tests {
             assert!(streams.remove(id).is_none() && streams.find(id).is_none() && streams.find_mut(id).is_none());
         }
         assert_eq!((streams.count(), streams.find(1).map(|stream| stream.id)), (1, Some(1)));
-        assert!(streams.sorted.capacity() <= 4 * KEPT_PLACES, "{}", streams.sorted.capacity());
+        assert!(streams.sorted.capacity() <= 4 * MIN_CAPACITY, "{}", streams.sorted.capacity());
     }
 }

@@ -2,18 +2,34 @@
 
 #![allow(missing_docs)]
 
+pub use self::chores::{backups, heartbeat};
+
 pub mod admit {
+    pub use crate::server::conns::admit::ClientKey as CountedBy;
+    pub use crate::server::conns::admit::ConnCounts as Places;
+    pub use crate::server::conns::admit::OverLimitConns as Crowd;
     pub use crate::server::conns::admit::*;
+    pub use crate::server::outputs::LogLimiter;
 }
 
 pub mod chores {
-    pub use crate::server::tasks::*;
+    pub mod backups {
+        pub use crate::server::tasks::backups::BackupRequest as BackupWish;
+        pub use crate::server::tasks::backups::*;
+    }
 
     pub mod ends {
         pub use crate::server::tasks::expiry::*;
     }
 
+    pub mod heartbeat {
+        pub use crate::server::tasks::heartbeat::HeartbeatSettings as Times;
+        pub use crate::server::tasks::heartbeat::MissedHeartbeat as Missed;
+        pub use crate::server::tasks::heartbeat::*;
+    }
+
     pub mod reseal {
+        pub use crate::server::tasks::reencrypt::ReencryptedBatch as Batch;
         pub use crate::server::tasks::reencrypt::*;
     }
 }
@@ -33,10 +49,13 @@ pub mod nodes {
 }
 
 pub mod park {
+    pub use crate::server::tables::parked::GroupPosition as Seat;
     pub use crate::server::tables::parked::*;
 }
 
 pub mod port {
+    pub use crate::server::io::ClusterSecrets as Belonging;
+    pub use crate::server::io::ProcessStats as ProcessFacts;
     pub use crate::server::io::*;
 }
 

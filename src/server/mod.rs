@@ -16,7 +16,7 @@
 //! | other servers | `forwarding`, `peers`, `leader` |
 //! | a relay | `relay`, `relay_calls`, `stand_ins` |
 //! | a leader's work | [`tasks`], [`peers::keyring`], [`tasks::restore`], `shares`, `old_policies` |
-//! | the process | `listening`, [`context::space`], `status`, `stats`, `ending` |
+//! | the process | `stalls`, [`context::space`], `status`, `stats`, `shutdown` |
 
 pub(crate) mod calls;
 mod compat;
@@ -42,41 +42,39 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use crate::api::Ctx;
-use crate::api::http::Visitors;
+use crate::api::http::OriginPolicy;
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::state::State;
 
 use self::calls::jobs::Jobs;
-use self::calls::quotas::Watched;
+use self::calls::quotas::QuotaMonitor;
 use self::conns::Connections;
 use self::conns::dials::Dials;
-use self::conns::http_cache::HttpDesk;
+use self::conns::http_cache::HttpState;
 use self::context::leader::Leader;
-use self::context::shutdown::Ending;
-use self::context::space::Space;
-use self::context::stalls::Listening;
-use self::context::writing::Writes;
+use self::context::shutdown::Shutdown;
+use self::context::space::SpaceMonitor;
+use self::context::stalls::StallDetector;
+use self::context::writing::ConsensusQueue;
 use self::forwarding::Forwarding;
 use self::io::Settings;
-use self::outputs::Voice;
+use self::outputs::Outputs;
 use self::peers::Peers;
-use self::peers::keyring::Keys;
-use self::relay::discovery::Scout;
-use self::relay::node_sessions::StandIns;
+use self::peers::keyring::KeyManager;
+use self::relay::discovery::Discovery;
+use self::relay::node_sessions::NodeSessions;
 use self::report::old_policies::OldPolicies;
 use self::report::status::UnitStatus;
-use self::streams::Sources;
+use self::streams::ServedStreams;
 use self::streams::events::EventBuffer;
 use self::tables::calls::Calls;
-use self::tasks::Chores;
+use self::tasks::LeaderTasks;
 use self::tasks::backups::Backups;
-use self::tasks::heartbeat::Times;
+use self::tasks::heartbeat::HeartbeatSettings;
 use self::tasks::restore::Restores;
 use self::waiting::lock_queue::LockQueue;
 use self::waiting::parking::Parking;
-
-pub use self::tasks::{backups, heartbeat};
 
 #[doc(hidden)]
 pub use self::compat::*;
@@ -84,40 +82,40 @@ pub use self::compat::*;
 /// The server state machine, which owns all of the event loop's protocol state.
 pub struct Server {
     settings: Settings,
-    root: Arc<ArcSwap<State>>,
+    current_state: Arc<ArcSwap<State>>,
     ctx: Ctx,
     rng: Rng,
-    voice: Voice,
+    outputs: Outputs,
     conns: Connections,
     // Calls.
     calls: Calls,
     parking: Parking,
     jobs: Jobs,
     lock_queue: LockQueue,
-    writes: Writes,
-    http: HttpDesk,
+    writes: ConsensusQueue,
+    http: HttpState,
     /// Index of the last entry whose changes the parked queries have been notified of.
     notified_index: u64,
     // Streams.
-    sources: Sources,
-    listening: Listening,
+    sources: ServedStreams,
+    stalls: StallDetector,
     // The fleet.
     leader: Leader,
-    chores: Chores,
-    watched: Watched,
+    tasks: LeaderTasks,
+    quotas: QuotaMonitor,
     // Operator requests.
-    keys: Keys,
+    keys: KeyManager,
     restores: Restores,
     // Other servers.
     dials: Dials,
     peers: Peers,
     forwarding: Forwarding,
-    scout: Scout,
-    stand_ins: StandIns,
+    discovery: Discovery,
+    node_sessions: NodeSessions,
     // The process itself.
-    ending: Ending,
+    shutdown: Shutdown,
     status: UnitStatus,
-    space: Space,
+    space: SpaceMonitor,
     old_policies: OldPolicies,
 }
 
@@ -127,45 +125,45 @@ impl Server {
         let index = root.load().index().0;
         // Raft's internal entries produce no events, so a fresh server has lost none.
         let events_index = events_index(&root.load());
-        let times = Times {
+        let times = HeartbeatSettings {
             min_ttl: settings.heartbeat_min_ttl,
             grace: settings.heartbeat_grace,
             max_per_second: settings.heartbeat_max_per_second,
             failover_ttl: settings.heartbeat_failover_ttl,
         };
-        let visitors = Visitors {
+        let visitors = OriginPolicy {
             acl_enabled: settings.acl_enabled,
             names: settings.http_names.clone(),
             trusted: settings.http_origins.clone(),
         };
         Server {
-            root,
-            ctx: calls::handlers::first_ctx(&settings, wall),
+            current_state: root,
+            ctx: calls::handlers::initial_ctx(&settings, wall),
             rng: Rng::from_seed(settings.seed),
-            voice: Voice::new(calls::http::metrics()),
+            outputs: Outputs::new(calls::http::metrics()),
             conns: Connections::new(&settings),
             calls: Calls::default(),
             parking: Parking::default(),
             jobs: Jobs::default(),
             lock_queue: LockQueue::default(),
-            writes: Writes::default(),
-            http: HttpDesk::new(&settings.region, visitors, settings.ui),
+            writes: ConsensusQueue::default(),
+            http: HttpState::new(&settings.region, visitors, settings.ui),
             notified_index: index,
-            sources: Sources::new(EventBuffer::new(settings.events_buffer_bytes, events_index)),
-            listening: Listening::default(),
+            sources: ServedStreams::new(EventBuffer::new(settings.events_buffer_bytes, events_index)),
+            stalls: StallDetector::default(),
             leader: Leader::default(),
-            chores: Chores::new(times, Backups::new(settings.backup_every, settings.backup_keep)),
-            watched: Watched::default(),
-            keys: Keys::default(),
+            tasks: LeaderTasks::new(times, Backups::new(settings.backup_every, settings.backup_keep)),
+            quotas: QuotaMonitor::default(),
+            keys: KeyManager::default(),
             restores: Restores::default(),
             dials: Dials::default(),
             peers: Peers::new(&settings, now, wall),
             forwarding: Forwarding::new(&settings),
-            scout: Scout::new(settings.relay.as_ref()),
-            stand_ins: StandIns::default(),
-            ending: Ending::new(settings.election_timeout * 2, settings.drain_timeout),
+            discovery: Discovery::new(settings.relay.as_ref()),
+            node_sessions: NodeSessions::default(),
+            shutdown: Shutdown::new(settings.election_timeout * 2, settings.drain_timeout),
             status: UnitStatus::default(),
-            space: Space::default(),
+            space: SpaceMonitor::default(),
             old_policies: OldPolicies::default(),
             settings,
         }

@@ -12,24 +12,24 @@ use crate::conn::report::Cause;
 use super::io::Output;
 
 /// The server's output queue, metrics and log rate limiter.
-pub(super) struct Voice {
-    outputs: VecDeque<Output>,
+pub(super) struct Outputs {
+    queue: VecDeque<Output>,
     pub(super) metrics: Metrics,
     limiter: LogLimiter,
 }
 
-impl Voice {
-    pub(super) fn new(metrics: Metrics) -> Voice {
-        Voice { outputs: VecDeque::new(), metrics, limiter: LogLimiter::default() }
+impl Outputs {
+    pub(super) fn new(metrics: Metrics) -> Outputs {
+        Outputs { queue: VecDeque::new(), metrics, limiter: LogLimiter::default() }
     }
 
     /// Returns the next output for the event loop to perform.
     pub(super) fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
+        self.queue.pop_front()
     }
 
     pub(super) fn output(&mut self, output: impl Into<Output>) {
-        self.outputs.push_back(output.into());
+        self.queue.push_back(output.into());
     }
 
     pub(super) fn log(&mut self, level: Level, text: String) {
@@ -37,7 +37,7 @@ impl Voice {
     }
 
     /// Returns whether this log level is enabled, so that callers can skip formatting a line.
-    pub(super) fn is_heard(&self, level: Level) -> bool {
+    pub(super) fn log_enabled(&self, level: Level) -> bool {
         log::max_level() >= level
     }
 

@@ -10,17 +10,17 @@ use crate::base::time::{Instant, WallTime};
 use crate::consensus::{self, Notice, Proposal};
 use crate::server::io::JobOutcome;
 
-use super::clients::sessions::Holder;
+use super::clients::sessions::ClientSession;
 use super::database::{Database, Step};
 use super::history::History;
-use super::host::background::Errand;
-use super::host::site::{Site, SiteNumber};
-use super::invariants::Watch;
-use super::mutants::fault::Fault;
+use super::host::background::BackgroundOp;
+use super::host::site::{Host, HostNumber};
+use super::invariants::Invariants;
+use super::mutants::fault::Mutant;
 use super::nemesis::ClusterNemesis;
 use super::network::{LinkId, Network, Side};
 use super::options::Options;
-use super::oracle::Truth;
+use super::oracle::Oracle;
 use super::trace::Trace;
 
 /// Wall-clock time at the start of a simulation: 2026-01-01T00:00:00Z.
@@ -33,9 +33,9 @@ const LOG_LINES_KEPT: usize = 400;
 #[derive(Debug)]
 pub enum Event {
     /// A network event.
-    Net(Net),
+    Net(NetEvent),
     /// An event inside the process with this number.
-    Process(usize, Inner),
+    Process(usize, ProcessEvent),
     /// A client's lane takes its next action: client and lane.
     Lane(usize, usize),
     /// The timer of a client's connection fires.
@@ -45,7 +45,7 @@ pub enum Event {
     /// A client answers a call from the server: client, connection number, stream and reply bytes.
     Answer(usize, u64, u32, Vec<u8>),
     /// A fault is injected into one server.
-    Nemesis(SiteNumber, Nemesis),
+    Nemesis(HostNumber, Nemesis),
     /// A fault is injected into the cluster.
     Cluster(ClusterNemesis),
     /// An event in the database of the lease engine.
@@ -54,7 +54,7 @@ pub enum Event {
 
 /// A network event.
 #[derive(Debug)]
-pub enum Net {
+pub enum NetEvent {
     /// A connection reaches a server.
     Accept(LinkId),
     /// A server's outgoing connection is established.
@@ -77,13 +77,13 @@ pub enum Net {
 
 /// A message between the threads of a process, or one of its internal timers.
 #[derive(Debug)]
-pub enum Inner {
+pub enum ProcessEvent {
     /// Proposals reach the consensus thread.
     Commands(Instant, Vec<Proposal>),
     /// Inputs reach the replica, ahead of any waiting proposal.
     Lane(Vec<consensus::Input>),
     /// A background operation completes.
-    Done(Errand),
+    Done(BackgroundOp),
     /// A dial reaches its deadline.
     DialTimeout(LinkId),
     /// Proposals that wait for space in the channel are retried or given up.
@@ -137,12 +137,12 @@ pub enum Nemesis {
 
 /// The event queue, ordered by time and then by insertion.
 #[derive(Debug, Default)]
-pub struct Queue {
+pub struct EventQueue {
     events: BTreeMap<(Instant, u64), Event>,
     next: u64,
 }
 
-impl Queue {
+impl EventQueue {
     /// Schedules an event.
     pub fn push(&mut self, at: Instant, event: Event) {
         self.next += 1;
@@ -161,13 +161,13 @@ impl Queue {
 }
 
 /// The state shared by all parts of the simulation.
-pub struct Ground {
+pub struct SimContext {
     /// The current virtual time.
     pub now: Instant,
     /// The only source of randomness.
     pub rng: Rng,
     /// The scheduled events.
-    pub queue: Queue,
+    pub queue: EventQueue,
     /// The running hash of all events so far.
     pub trace: Trace,
     /// The simulated network.
@@ -175,13 +175,13 @@ pub struct Ground {
     /// The database that holds the log and the lease, if the engine uses one.
     pub database: Database,
     /// The hosts of the servers and relays.
-    pub sites: Vec<Site>,
+    pub sites: Vec<Host>,
     /// The recorded requests and replies.
     pub history: History,
     /// The oracle: every entry that any server has applied.
-    pub truth: Truth,
+    pub truth: Oracle,
     /// State of the invariants checked during the run.
-    pub watch: Watch,
+    pub watch: Invariants,
     /// Number of injected faults, by kind.
     pub injected: BTreeMap<&'static str, u64>,
     /// The parameters of this simulation.
@@ -195,7 +195,7 @@ pub struct Ground {
     /// Whether the quiet phase has begun, in which clients start no new operations.
     pub quiet: bool,
     /// The sessions of the clients that write exactly once.
-    pub holders: Vec<Holder>,
+    pub holders: Vec<ClientSession>,
     next_nonce: u64,
 }
 
@@ -212,9 +212,9 @@ pub struct FleetNode {
     pub version: &'static str,
 }
 
-fn site(options: &Options, rng: &mut Rng) -> Site {
-    let mut site = Site { sync_time: options.sync_time, ..Site::default() };
-    site.disk.trusts_tail = options.fault == Some(Fault::ForgetTornTail);
+fn site(options: &Options, rng: &mut Rng) -> Host {
+    let mut site = Host { sync_time: options.sync_time, ..Host::default() };
+    site.disk.trusts_tail = options.fault == Some(Mutant::ForgetTornTail);
     if options.servers > 1 {
         let most = options.skew_ppm;
         site.clock.ppm = i64::try_from(rng.below(2 * most.unsigned_abs() + 1)).unwrap_or(0) - most;
@@ -223,9 +223,9 @@ fn site(options: &Options, rng: &mut Rng) -> Site {
     site
 }
 
-impl Ground {
+impl SimContext {
     /// Creates the initial state of a simulation.
-    pub fn new(options: Options) -> Ground {
+    pub fn new(options: Options) -> SimContext {
         let mut rng = Rng::from_seed(options.seed);
         let fleet: Vec<FleetNode> = (0..options.nodes + options.silent_nodes)
             .map(|number| FleetNode {
@@ -238,17 +238,17 @@ impl Ground {
         let nodes = fleet.iter().map(|node| node.id.clone()).collect();
         let history = History { nodes, is_cluster: options.servers > 1, ..History::default() };
         let sites = (0..options.machines()).map(|_| site(&options, &mut rng)).collect();
-        Ground {
+        SimContext {
             now: Instant::ZERO,
             rng,
-            queue: Queue::default(),
+            queue: EventQueue::default(),
             trace: Trace::default(),
             network: Network::default(),
             database: Database::default(),
             sites,
             history,
-            truth: Truth::default(),
-            watch: Watch::default(),
+            truth: Oracle::default(),
+            watch: Invariants::default(),
             injected: BTreeMap::new(),
             log: VecDeque::new(),
             faults_done: 0,
@@ -262,29 +262,29 @@ impl Ground {
 
     /// Returns the process that a call to this host reaches, or `usize::MAX` for a relay, behind which any server may
     /// answer.
-    pub fn life_at(&self, site: SiteNumber) -> usize {
+    pub fn life_at(&self, site: HostNumber) -> usize {
         if self.options.is_relay(site) { usize::MAX } else { self.history.current_life(site) }
     }
 
     /// Reads a host's wall clock.
-    pub fn wall(&self, site: SiteNumber) -> WallTime {
+    pub fn wall(&self, site: HostNumber) -> WallTime {
         let nanos = i64::try_from(self.now.as_nanos()).unwrap_or(i64::MAX);
         let offset = self.sites.get(site).map_or(0, |site| site.calendar_offset);
         WallTime::from_unix_nanos(EPOCH_UNIX_NANOS.saturating_add(nanos).saturating_add(offset))
     }
 
     /// Reads a host's monotonic clock.
-    pub fn clock(&self, site: SiteNumber) -> Instant {
+    pub fn clock(&self, site: HostNumber) -> Instant {
         self.sites.get(site).map_or(self.now, |site| site.clock.read(self.now))
     }
 
     /// Returns the virtual time at which a host's monotonic clock reads `shown`.
-    pub fn when(&self, site: SiteNumber, shown: Instant) -> Instant {
+    pub fn when(&self, site: HostNumber, shown: Instant) -> Instant {
         self.sites.get(site).map_or(shown, |site| site.clock.when(shown))
     }
 
     /// Returns a host.
-    pub fn site(&mut self, site: SiteNumber) -> &mut Site {
+    pub fn site(&mut self, site: HostNumber) -> &mut Host {
         &mut self.sites[site]
     }
 
@@ -315,7 +315,7 @@ impl Ground {
 
     /// Returns whether the mutant `fault` takes effect now: with a probability of `of` percent if it is the selected
     /// one, otherwise never.
-    pub fn fault(&mut self, fault: Fault, of: u64) -> bool {
+    pub fn fault(&mut self, fault: Mutant, of: u64) -> bool {
         if fault.is_of_cluster() && self.options.servers == 1 {
             return false;
         }
@@ -327,7 +327,7 @@ impl Ground {
     }
 
     /// Picks the number of bytes of a host's log that survive a power cut.
-    pub fn torn_at(&mut self, site: SiteNumber) -> usize {
+    pub fn torn_at(&mut self, site: HostNumber) -> usize {
         let disk = &self.site(site).disk;
         let (synced, len) = (disk.synced(), disk.len());
         synced + self.rng.below((len - synced) as u64 + 1) as usize

@@ -14,29 +14,32 @@ use crate::consensus::lease::io::{Claim, Input as LeaseInput, Output as LeaseOut
 use crate::consensus::{Append, AppendError, Input, LogEntry, SnapshotMeta};
 use crate::state::snapshot;
 
-use super::context::{Event, Ground, Inner};
-use super::host::site::{SiteNumber, address, replica_id};
-use super::mutants::fault::Fault;
+use super::context::{Event, ProcessEvent, SimContext};
+use super::host::site::{HostNumber, address, replica_id};
+use super::mutants::fault::Mutant;
+
+#[doc(hidden)]
+pub use crate::sim::compat::database::*;
 
 /// Entries that are read at once.
 const PAGE: usize = 16;
 
 /// The sender of a database request: a process and its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asker {
+pub struct Requester {
     /// Number of the process.
     pub life: usize,
     /// The host that the process runs on.
-    pub site: SiteNumber,
+    pub site: HostNumber,
 }
 
 /// An event in the database.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// A lease or read request, with its start time on the sender's clock and, if it had to wait, its arrival time.
-    Lease(Asker, LeaseOutput, Instant, Option<Instant>),
+    Lease(Requester, LeaseOutput, Instant, Option<Instant>),
     /// Entries for the log.
-    Append(Asker, Append),
+    Append(Requester, Append),
     /// The transaction with this number commits.
     Commit(u64),
     /// The lease row is deleted from outside.
@@ -46,16 +49,16 @@ pub enum Step {
 /// The row of the lease.
 #[derive(Clone, Debug)]
 struct Row {
-    holder: Asker,
+    holder: Requester,
     expires_at: Instant,
     epoch: u64,
-    heir: Option<SiteNumber>,
+    heir: Option<HostNumber>,
 }
 
 /// An open transaction that appends entries. It locks the lease row against changes.
 #[derive(Clone, Debug)]
 struct Open {
-    asker: Asker,
+    asker: Requester,
     append: Append,
     locks: bool,
 }
@@ -67,7 +70,7 @@ pub struct Database {
     /// The highest epoch issued; epochs are never reused.
     last_epoch: u64,
     /// The last lease holder and its expiry time, kept even if the row is deleted.
-    noted: Option<(Asker, Instant)>,
+    noted: Option<(Requester, Instant)>,
     log: BTreeMap<u64, LogEntry>,
     /// A copy of the log that is never pruned.
     pub kept: BTreeMap<u64, LogEntry>,
@@ -77,12 +80,12 @@ pub struct Database {
     /// Statements that wait for the lock on the row.
     waiting: VecDeque<Step>,
     /// Hosts that cannot reach the database, with the end of each outage.
-    cut: BTreeMap<SiteNumber, Instant>,
+    cut: BTreeMap<HostNumber, Instant>,
 }
 
-impl Ground {
+impl SimContext {
     /// Sends a replica's lease or read request to the database.
-    pub(super) fn ask_database(&mut self, asker: Asker, what: LeaseOutput) {
+    pub(super) fn ask_database(&mut self, asker: Requester, what: LeaseOutput) {
         self.trace.step("database", &[asker.life as u64]);
         let shown = self.clock(asker.site);
         let wait = self.way();
@@ -90,14 +93,14 @@ impl Ground {
     }
 
     /// Sends a replica's log entries to the database.
-    pub(super) fn append_to_database(&mut self, asker: Asker, append: Append) {
+    pub(super) fn append_to_database(&mut self, asker: Requester, append: Append) {
         self.trace.step("append", &[append.ticket, append.entries.len() as u64]);
         let wait = self.way();
         self.after(wait, Event::Database(Step::Append(asker, append)));
     }
 
     /// Cuts a host off from the database for `time`.
-    pub(super) fn cut_database(&mut self, site: SiteNumber, time: Duration) {
+    pub(super) fn cut_database(&mut self, site: HostNumber, time: Duration) {
         self.injected_long("databases cut off");
         let until = self.now + time;
         self.database.cut.insert(site, until);
@@ -108,15 +111,15 @@ impl Ground {
         latency + self.a_while(latency * 20)
     }
 
-    fn is_cut(&self, site: SiteNumber) -> bool {
+    fn is_cut(&self, site: HostNumber) -> bool {
         self.database.cut.get(&site).is_some_and(|until| self.now < *until)
     }
 
     /// Delivers `answer` to the sender or, if the reply is lost, `lost` after a timeout.
-    fn answer(&mut self, to: Asker, answer: Input, lost: Input) {
+    fn answer(&mut self, to: Requester, answer: Input, lost: Input) {
         let is_lost = self.is_cut(to.site) || (!self.quiet && self.rng.chance(self.options.bad_wires, 1000));
         let (input, wait) = if is_lost { (lost, self.options.lease.duration / 2) } else { (answer, self.way()) };
-        self.after(wait, Event::Process(to.life, Inner::Lane(vec![input])));
+        self.after(wait, Event::Process(to.life, ProcessEvent::Lane(vec![input])));
     }
 
     /// Handles an event in the database.
@@ -149,15 +152,15 @@ impl Ground {
         }
     }
 
-    fn claim_lease(&mut self, asker: Asker, takes: bool, came: Instant, shown: Instant) -> LeaseInput {
+    fn claim_lease(&mut self, asker: Requester, takes: bool, came: Instant, shown: Instant) -> LeaseInput {
         // Mutants: use the server's wall clock, or take over a lease before it expires.
         let mut time = came;
-        if self.fault(Fault::OwnClock, 100) {
+        if self.fault(Mutant::OwnClock, 100) {
             let offset = self.sites.get(asker.site).map_or(0, |site| site.calendar_offset).max(0).unsigned_abs();
             time += Duration::from_nanos(offset);
         }
-        let early = if self.fault(Fault::EarlyTakeover, 100) { self.options.lease.duration } else { Duration::ZERO };
-        let last_epoch = if self.fault(Fault::ReuseEpoch, 100) { 0 } else { self.database.last_epoch };
+        let early = if self.fault(Mutant::EarlyTakeover, 100) { self.options.lease.duration } else { Duration::ZERO };
+        let last_epoch = if self.fault(Mutant::ReuseEpoch, 100) { 0 } else { self.database.last_epoch };
         let grace = self.options.lease.refresh * 2;
         let expires_at = time + self.options.lease.duration;
         let database = &mut self.database;
@@ -191,7 +194,7 @@ impl Ground {
         LeaseInput::Claimed { began: shown, claim }
     }
 
-    fn release_lease(&mut self, asker: Asker, heir: Option<u64>) -> LeaseInput {
+    fn release_lease(&mut self, asker: Requester, heir: Option<u64>) -> LeaseInput {
         let heir = (0..self.sites.len()).find(|site| heir == Some(replica_id(*site).0));
         let now = self.now;
         if let Some(row) = self.database.row.as_mut().filter(|row| row.holder == asker && row.expires_at > now) {
@@ -221,7 +224,7 @@ impl Ground {
         LeaseInput::Read { began: shown, entries, is_end }
     }
 
-    fn begin_append(&mut self, asker: Asker, append: Append) {
+    fn begin_append(&mut self, asker: Requester, append: Append) {
         let lost = |append: &Append| Input::AppendFailed {
             ticket: append.ticket,
             error: AppendError::Unknown("no answer".to_owned()),
@@ -238,15 +241,15 @@ impl Ground {
         let epoch = append.entries.first().map_or(0, |entry| entry.term.0);
         let is_its = self.database.row.as_ref().is_some_and(|row| row.holder == asker && row.epoch == epoch);
         // Mutants: trust the server's belief that it leads, or check the lease without a lock that blocks a takeover.
-        let unfenced = !is_its && self.fault(Fault::FenceInMemory, 100);
+        let unfenced = !is_its && self.fault(Mutant::FenceInMemory, 100);
         if !is_its && !unfenced {
             let fenced = Input::AppendFailed { ticket: append.ticket, error: AppendError::Fenced };
             // Mutant: any reply counts as a success.
-            let says_well = self.fault(Fault::TakeForSuccess, 100);
+            let says_well = self.fault(Mutant::TakeForSuccess, 100);
             let told = if says_well { Input::Persisted { ticket: append.ticket } } else { fenced };
             return self.answer(asker, told, lost(&append));
         }
-        let locks = !self.fault(Fault::ShareKeyOnly, 100);
+        let locks = !self.fault(Mutant::ShareKeyOnly, 100);
         self.database.last_transaction += 1;
         let number = self.database.last_transaction;
         self.database.open.insert(number, Open { asker, append, locks });
@@ -293,19 +296,19 @@ impl Ground {
     }
 
     /// Notifies the other servers of new entries or a released lease. Notifications may be lost.
-    fn tell_followers(&mut self, by: Asker, is_free: bool) {
+    fn tell_followers(&mut self, by: Requester, is_free: bool) {
         let lives: Vec<usize> = self.sites.iter().filter_map(|site| site.life).collect();
         for life in lives.into_iter().filter(|life| *life != by.life) {
             if !self.rng.chance(1, 5) {
                 let wait = self.way();
                 let news = Input::Lease(LeaseInput::News { is_free });
-                self.after(wait, Event::Process(life, Inner::Lane(vec![news])));
+                self.after(wait, Event::Process(life, ProcessEvent::Lane(vec![news])));
             }
         }
     }
 
     /// Stores a snapshot, if it is newer than the stored one and its sender still holds the lease.
-    pub(super) fn put_snapshot_in_database(&mut self, asker: Asker, meta: SnapshotMeta, bytes: Vec<u8>) {
+    pub(super) fn put_snapshot_in_database(&mut self, asker: Requester, meta: SnapshotMeta, bytes: Vec<u8>) {
         let is_its = self.database.row.as_ref().is_some_and(|row| row.holder == asker && row.epoch == meta.term.0);
         let is_newer = self.database.snapshot.as_ref().is_none_or(|(held, _)| held.index < meta.index);
         if is_its && is_newer {

@@ -7,7 +7,7 @@ use crate::base::metric::{Id, Value};
 use crate::state::session::Session;
 
 use super::host::process::Process;
-use super::host::site::SiteNumber;
+use super::host::site::HostNumber;
 use super::world::World;
 
 /// Metrics that must be zero on an idle server.
@@ -27,12 +27,12 @@ const OF_CLIENTS: [(Id, &str); 11] = [
 
 impl World {
     /// Runs the final checks on all remaining servers.
-    pub(super) fn look_at_rest(&mut self) {
+    pub(super) fn check_final_state(&mut self) {
         let mut left = Vec::new();
         let several = self.ground.options.servers > 1;
         for site in 0..self.ground.sites.len() {
             if !self.ground.site(site).gone {
-                self.look_at(site, several, &mut left);
+                self.check_server(site, several, &mut left);
             }
         }
         if several && self.ground.watch.leader().is_none() {
@@ -43,7 +43,7 @@ impl World {
         }
     }
 
-    fn look_at(&mut self, site: SiteNumber, several: bool, left: &mut Vec<String>) {
+    fn check_server(&mut self, site: HostNumber, several: bool, left: &mut Vec<String>) {
         let truth = self.ground.truth.last();
         let last = if several { truth } else { self.ground.site(site).log.last() };
         let options = &self.ground.options;

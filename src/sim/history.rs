@@ -8,10 +8,13 @@ use crate::base::time::Instant;
 use crate::state::node::NodeStatus;
 use crate::wire::body::session::SessionKey;
 
-use super::clients::sessions::{SessionAsked, Stamped};
-use super::clients::variables::{VarAnswered, VarAsked};
-use super::host::site::SiteNumber;
+use super::clients::sessions::{SessionOp, Stamped};
+use super::clients::variables::{VarReply, VarRequest};
+use super::host::site::HostNumber;
 use super::invariants::Reign;
+
+#[doc(hidden)]
+pub use crate::sim::compat::history::*;
 
 /// Index of a node in the simulated fleet.
 pub type NodeNumber = usize;
@@ -21,7 +24,7 @@ pub type OperationId = usize;
 
 /// The request of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum Request {
     /// Status.Ping.
     Ping,
     /// Node.Register; the nonce lies in the node's Meta.
@@ -101,19 +104,19 @@ pub enum Asked {
     /// Operator.TransferLeadershipToPeer.
     Transfer {
         /// Host of the new leader.
-        to: SiteNumber,
+        to: HostNumber,
     },
     /// Operator.RaftRemovePeerByID.
     Remove {
         /// Host of the server to remove.
-        site: SiteNumber,
+        site: HostNumber,
     },
     /// A request about variables or locks.
-    Var(VarAsked),
+    Var(VarRequest),
     /// A variable write with a session ID and sequence number.
     Stamped(Stamped),
     /// A request that opens, keeps alive or closes a session.
-    Session(SessionAsked),
+    Session(SessionOp),
     /// The server's own write after a node missed its heartbeat.
     Expire {
         /// The node to mark down.
@@ -128,33 +131,37 @@ pub enum Asked {
     },
 }
 
-impl Asked {
+impl Request {
     /// Returns the single node that the request concerns, if any.
     pub fn node(&self) -> Option<NodeNumber> {
         match self {
-            Asked::Ping | Asked::List { .. } | Asked::Var(_) | Asked::Transfer { .. } | Asked::Remove { .. } => None,
-            Asked::Stamped(_) | Asked::Session(_) => None,
-            Asked::Register { node, .. }
-            | Asked::Status { node, .. }
-            | Asked::Emit { node, .. }
-            | Asked::Drain { node, .. }
-            | Asked::EndDrain { node, .. }
-            | Asked::Eligibility { node, .. }
-            | Asked::Deregister { node }
-            | Asked::Get { node, .. }
-            | Asked::CallNode { node, .. }
-            | Asked::Expire { node, .. }
-            | Asked::DrainComplete { node } => Some(*node),
+            Request::Ping
+            | Request::List { .. }
+            | Request::Var(_)
+            | Request::Transfer { .. }
+            | Request::Remove { .. } => None,
+            Request::Stamped(_) | Request::Session(_) => None,
+            Request::Register { node, .. }
+            | Request::Status { node, .. }
+            | Request::Emit { node, .. }
+            | Request::Drain { node, .. }
+            | Request::EndDrain { node, .. }
+            | Request::Eligibility { node, .. }
+            | Request::Deregister { node }
+            | Request::Get { node, .. }
+            | Request::CallNode { node, .. }
+            | Request::Expire { node, .. }
+            | Request::DrainComplete { node } => Some(*node),
         }
     }
 
     /// Returns whether the request may change nodes or variables.
     pub fn writes(&self) -> bool {
         match self {
-            Asked::Var(asked) => asked.writes(),
-            Asked::Ping | Asked::Get { .. } | Asked::List { .. } | Asked::CallNode { .. } => false,
+            Request::Var(asked) => asked.writes(),
+            Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => false,
             // They change who is a member, and nothing that anybody reads.
-            Asked::Transfer { .. } | Asked::Remove { .. } | Asked::Session(_) => false,
+            Request::Transfer { .. } | Request::Remove { .. } | Request::Session(_) => false,
             _ => true,
         }
     }
@@ -162,10 +169,10 @@ impl Asked {
     /// Returns the nonce that the request's log entry carries.
     pub fn nonce(&self) -> Option<u64> {
         match self {
-            Asked::Register { nonce, .. }
-            | Asked::Emit { nonce, .. }
-            | Asked::Drain { nonce, .. }
-            | Asked::EndDrain { nonce, .. } => Some(*nonce),
+            Request::Register { nonce, .. }
+            | Request::Emit { nonce, .. }
+            | Request::Drain { nonce, .. }
+            | Request::EndDrain { nonce, .. } => Some(*nonce),
             _ => None,
         }
     }
@@ -173,7 +180,7 @@ impl Asked {
     /// Returns the longest time that the request allows the server to block.
     pub fn wait(&self) -> Duration {
         match self {
-            Asked::Var(asked) => asked.wait(),
+            Request::Var(asked) => asked.wait(),
             asked => asked.query().map_or(Duration::ZERO, |(_, nanos)| Duration::from_nanos(nanos / 16 * 17)),
         }
     }
@@ -181,8 +188,8 @@ impl Asked {
     /// MinQueryIndex and MaxQueryTime in nanoseconds of a read.
     pub fn query(&self) -> Option<(u64, u64)> {
         match self {
-            Asked::Get { min, wait_nanos, .. } | Asked::List { min, wait_nanos, .. } => Some((*min, *wait_nanos)),
-            Asked::Var(asked) => asked.query(),
+            Request::Get { min, wait_nanos, .. } | Request::List { min, wait_nanos, .. } => Some((*min, *wait_nanos)),
+            Request::Var(asked) => asked.query(),
             _ => None,
         }
     }
@@ -205,7 +212,7 @@ pub struct Seen {
 
 /// The decoded reply to an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answered {
+pub enum Reply {
     /// An answer whose body does not matter.
     Fine,
     /// A write, at this index; 0 when nothing was written.
@@ -215,7 +222,7 @@ pub enum Answered {
     /// One node, or none, and the index.
     Node(u64, Option<Seen>),
     /// A reply about variables or locks.
-    Var(VarAnswered),
+    Var(VarReply),
     /// An opened session: its ID and key. The key is empty if the reply has none.
     Session(u64, SessionKey),
     /// Nodes by number, and the index.
@@ -228,7 +235,7 @@ pub enum Outcome {
     /// The operation has not ended.
     Pending,
     /// The operation succeeded with this reply.
-    Done(Answered),
+    Done(Reply),
     /// The server replied with this error text.
     Refused(String),
     /// The connection ended first.
@@ -245,7 +252,7 @@ pub struct Operation {
     /// Number of the server process that was running.
     pub life: usize,
     /// The request.
-    pub asked: Asked,
+    pub asked: Request,
     /// Time of the request.
     pub invoked: Instant,
     /// Time at which the operation ended; the end of the simulation if it never did.
@@ -292,9 +299,9 @@ pub struct Subscription {
 
 /// The record of one server process, from start to exit.
 #[derive(Clone, Debug, Default)]
-pub struct Life {
+pub struct ProcessRecord {
     /// The host that the process ran on.
-    pub site: SiteNumber,
+    pub site: HostNumber,
     /// Time at which the process started.
     pub started: Instant,
     /// Time at which the process reported that it was ready.
@@ -321,13 +328,13 @@ pub struct History {
     /// Event streams, in the order they were opened.
     pub subscriptions: Vec<Subscription>,
     /// Server processes, in the order they started.
-    pub lives: Vec<Life>,
+    pub lives: Vec<ProcessRecord>,
     /// Leadership periods, in the order they began.
     pub reigns: Vec<Reign>,
     /// Intervals from each injected fault to the expected recovery. Empty with a single server.
     pub troubles: Vec<(Instant, Instant)>,
     /// Process pauses: host, start and end.
-    pub pauses: Vec<(SiteNumber, Instant, Instant)>,
+    pub pauses: Vec<(HostNumber, Instant, Instant)>,
     /// Whether there are several servers.
     pub is_cluster: bool,
     /// Violations found during the run, such as bytes that no server should send.
@@ -339,7 +346,7 @@ pub const SERVER: usize = usize::MAX;
 
 impl History {
     /// Records the start of an operation sent to the process `life`.
-    pub fn ask(&mut self, client: usize, life: usize, now: Instant, asked: Asked) -> OperationId {
+    pub fn ask(&mut self, client: usize, life: usize, now: Instant, asked: Request) -> OperationId {
         let outcome = Outcome::Pending;
         let returned = Instant::from_nanos(u64::MAX);
         self.operations.push(Operation { client, life, asked, invoked: now, returned, outcome });
@@ -347,8 +354,8 @@ impl History {
     }
 
     /// Returns the process on a host that a request sent now can reach: the running one, or else the next.
-    pub fn current_life(&self, site: SiteNumber) -> usize {
-        let runs = |life: &&(usize, &Life)| life.1.site == site && life.1.ended.is_none();
+    pub fn current_life(&self, site: HostNumber) -> usize {
+        let runs = |life: &&(usize, &ProcessRecord)| life.1.site == site && life.1.ended.is_none();
         self.lives.iter().enumerate().rev().find(|life| runs(&life)).map_or(self.lives.len(), |(number, _)| number)
     }
 

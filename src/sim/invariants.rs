@@ -9,8 +9,8 @@ use crate::consensus::engine::Engine;
 use crate::consensus::{Leadership, Notice};
 use crate::state::State;
 
-use super::context::Ground;
-use super::host::site::SiteNumber;
+use super::context::SimContext;
+use super::host::site::HostNumber;
 
 /// The servers' states are compared at every index that is a multiple of this.
 const DIGEST_EVERY: u64 = 4;
@@ -30,7 +30,7 @@ pub struct Reign {
 
 /// One server's view of the leadership and of its lease.
 #[derive(Clone, Debug, Default)]
-struct Belief {
+struct LeadershipView {
     leadership: Leadership,
     /// End of the lease on the host's own clock, so that clock faults affect it.
     lease: Instant,
@@ -38,17 +38,17 @@ struct Belief {
 
 /// The observations against which the invariants are checked.
 #[derive(Clone, Debug, Default)]
-pub struct Watch {
-    leaders: BTreeMap<u64, SiteNumber>,
-    beliefs: BTreeMap<SiteNumber, Belief>,
+pub struct Invariants {
+    leaders: BTreeMap<u64, HostNumber>,
+    beliefs: BTreeMap<HostNumber, LeadershipView>,
     clusters: BTreeSet<String>,
-    foundings: BTreeSet<Vec<ReplicaId>>,
+    bootstraps: BTreeSet<Vec<ReplicaId>>,
     digests: BTreeMap<u64, [u8; 32]>,
 }
 
-impl Watch {
+impl Invariants {
     /// Returns the server with the highest term among those that consider themselves the leader and ready.
-    pub fn leader(&self) -> Option<SiteNumber> {
+    pub fn leader(&self) -> Option<HostNumber> {
         let ready = self.beliefs.iter().filter(|(_, belief)| belief.leadership.is_self && belief.leadership.ready);
         ready.max_by_key(|(_, belief)| belief.leadership.term).map(|(site, _)| *site)
     }
@@ -59,9 +59,9 @@ impl Watch {
     }
 }
 
-impl Ground {
+impl SimContext {
     /// Checks a notice that a replica sends to its server.
-    pub(super) fn watch_notice(&mut self, site: SiteNumber, life: usize, notice: &Notice) {
+    pub(super) fn watch_notice(&mut self, site: HostNumber, life: usize, notice: &Notice) {
         match notice {
             Notice::Leadership(known) => self.watch_leadership(site, life, known),
             Notice::Applied { index, .. } => self.witness(site, index.0),
@@ -70,14 +70,14 @@ impl Ground {
     }
 
     /// Records a notice of how long a server may serve reads, and checks that leases do not overlap.
-    pub(super) fn watch_lease(&mut self, site: SiteNumber, notice: &Notice) {
+    pub(super) fn watch_lease(&mut self, site: HostNumber, notice: &Notice) {
         if let Notice::Lease(until) = notice {
             self.watch.beliefs.entry(site).or_default().lease = *until;
             self.watch_leases(site);
         }
     }
 
-    fn watch_leadership(&mut self, site: SiteNumber, life: usize, known: &Leadership) {
+    fn watch_leadership(&mut self, site: HostNumber, life: usize, known: &Leadership) {
         let now = self.now;
         self.watch.beliefs.entry(site).or_default().leadership = known.clone();
         if known.is_self {
@@ -105,29 +105,29 @@ impl Ground {
     }
 
     /// Discards the leadership view of a process that has ended.
-    pub(super) fn watch_end(&mut self, site: SiteNumber, life: usize) {
+    pub(super) fn watch_end(&mut self, site: HostNumber, life: usize) {
         self.watch.beliefs.remove(&site);
         self.end_reign(life, None);
     }
 
-    fn holds_lease(&self, site: SiteNumber) -> bool {
-        let leads = |belief: &&Belief| belief.leadership.is_self && belief.leadership.ready;
+    fn holds_lease(&self, site: HostNumber) -> bool {
+        let leads = |belief: &&LeadershipView| belief.leadership.is_self && belief.leadership.ready;
         self.watch.beliefs.get(&site).filter(leads).is_some_and(|belief| belief.lease > self.clock(site))
     }
 
     /// Whether a server takes itself for the leader although its lease is over.
-    pub(super) fn is_past_its_lease(&self, site: SiteNumber) -> bool {
-        let leads = |belief: &&Belief| belief.leadership.is_self && belief.leadership.ready;
+    pub(super) fn is_past_its_lease(&self, site: HostNumber) -> bool {
+        let leads = |belief: &&LeadershipView| belief.leadership.is_self && belief.leadership.ready;
         self.watch.beliefs.get(&site).filter(leads).is_some_and(|belief| belief.lease <= self.clock(site))
     }
 
     /// Returns the end of the last lease reported to a server, on its own clock.
-    pub(super) fn lease_of(&self, site: SiteNumber) -> Instant {
+    pub(super) fn lease_of(&self, site: HostNumber) -> Instant {
         self.watch.beliefs.get(&site).map_or(Instant::ZERO, |belief| belief.lease)
     }
 
     /// No two servers may serve reads by a lease at once.
-    fn watch_leases(&mut self, site: SiteNumber) {
+    fn watch_leases(&mut self, site: HostNumber) {
         if !self.holds_lease(site) {
             return;
         }
@@ -146,14 +146,14 @@ impl Ground {
     }
 
     /// Records a bootstrap, and checks that all bootstraps have the same voters.
-    pub(super) fn watch_founding(&mut self, voters: &[ReplicaId]) {
-        if self.watch.foundings.insert(voters.to_vec()) && self.watch.foundings.len() > 1 {
-            self.wrong(format!("two foundings: {:?}", self.watch.foundings));
+    pub(super) fn watch_bootstrap(&mut self, voters: &[ReplicaId]) {
+        if self.watch.bootstraps.insert(voters.to_vec()) && self.watch.bootstraps.len() > 1 {
+            self.wrong(format!("two foundings: {:?}", self.watch.bootstraps));
         }
     }
 
     /// Adds an applied entry to the oracle, or defers that until its write is observed.
-    fn witness(&mut self, site: SiteNumber, index: u64) {
+    fn witness(&mut self, site: HostNumber, index: u64) {
         let entry = match self.options.engine {
             Engine::Postgres => self.database.kept.get(&index).cloned(),
             _ => self.site(site).log.get(index).cloned(),
@@ -168,14 +168,14 @@ impl Ground {
     }
 
     /// Adds to the oracle the entries that were applied before their write was observed.
-    pub(super) fn witness_written(&mut self, site: SiteNumber) {
+    pub(super) fn witness_written(&mut self, site: HostNumber) {
         for index in std::mem::take(&mut self.site(site).unseen) {
             self.witness(site, index);
         }
     }
 
     /// Checks that a published state equals that of the other servers at the same index.
-    pub(super) fn watch_root(&mut self, site: SiteNumber, root: &State) {
+    pub(super) fn watch_root(&mut self, site: HostNumber, root: &State) {
         let index = root.index().0;
         if self.options.servers < 2 || !index.is_multiple_of(DIGEST_EVERY) {
             return;

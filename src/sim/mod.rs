@@ -40,7 +40,7 @@ pub(crate) mod scenarios;
 pub mod trace;
 pub mod world;
 
-pub use mutants::fault::Fault;
+pub use mutants::fault::Mutant;
 pub use options::Options;
 pub use world::{Report, World};
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 use crate::base::time::Instant;
 use crate::server::io::Input;
 
-use super::context::{Event, Ground, Nemesis};
+use super::context::{Event, Nemesis, SimContext};
 use super::database::Step;
-use super::history::Asked;
-use super::host::site::SiteNumber;
-use super::mutants::fault::Fault;
+use super::history::Request;
+use super::host::site::HostNumber;
+use super::mutants::fault::Mutant;
 use super::network::Party;
 use super::partitions::Slow;
-use super::scenarios::{self, Drill};
+use super::scenarios::{self, Scenario};
 use super::world::World;
 
 /// Time that the cluster is allowed for recovery after a fault.
@@ -25,37 +25,37 @@ const LONGEST: Duration = Duration::from_secs(12);
 #[derive(Clone, Debug)]
 pub enum ClusterNemesis {
     /// Applies a fault to the leader, or to this server if there is none.
-    ToLeader(SiteNumber, Nemesis),
+    ToLeader(HostNumber, Nemesis),
     /// Partitions these servers from the others.
-    Part(Vec<SiteNumber>),
+    Part(Vec<HostNumber>),
     /// Partitions the leader from the others.
     PartLeader,
     /// Cuts the path from the first server to the second.
-    OneWay(SiteNumber, SiteNumber),
+    OneWay(HostNumber, HostNumber),
     /// Cuts all paths from a server if the flag is set, otherwise all paths to it.
-    Deaf(SiteNumber, bool),
+    Deaf(HostNumber, bool),
     /// Cuts a client off from a server.
-    CutClient(usize, SiteNumber),
+    CutClient(usize, HostNumber),
     /// Heals all cuts.
     Mend,
     /// Slows down all paths to and from a server, or restores them.
-    Slow(SiteNumber, Option<Slow>),
+    Slow(HostNumber, Option<Slow>),
     /// Transfers leadership to a random server.
     Transfer,
     /// Kills a server permanently and schedules its removal.
-    Retire(SiteNumber),
+    Retire(HostNumber),
     /// Removes a server from the configuration, as an operator would.
-    Remove(SiteNumber),
+    Remove(HostNumber),
     /// Cuts this server, or the leader, off from the database for a time.
-    CutDatabase(SiteNumber, Duration),
+    CutDatabase(HostNumber, Duration),
     /// Runs one repetition of a scenario.
-    Drill(Drill),
+    Drill(Scenario),
     /// Partitions the first server and restarts all but these two at once.
-    RestartAllBut(SiteNumber, SiteNumber),
+    RestartAllBut(HostNumber, HostNumber),
 }
 
 /// Schedules the faults of a simulation.
-pub(super) fn plan(ground: &mut Ground) {
+pub(super) fn plan(ground: &mut SimContext) {
     if ground.options.servers == 1 {
         return plan_one(ground);
     }
@@ -69,7 +69,7 @@ pub(super) fn plan(ground: &mut Ground) {
     if ground.options.has_database() {
         plan_database(ground);
     }
-    let mut retired = ground.options.drill == Some(Drill::ChangeAlone);
+    let mut retired = ground.options.drill == Some(Scenario::ChangeAlone);
     for _ in 0..ground.options.nemeses {
         let at = Instant::ZERO + Duration::from_secs(3) + ground.rng.jitter(busy - Duration::from_secs(4));
         let what = match ground.rng.below(13) {
@@ -87,7 +87,7 @@ pub(super) fn plan(ground: &mut Ground) {
 }
 
 /// Schedules lease deletions and database outages.
-fn plan_database(ground: &mut Ground) {
+fn plan_database(ground: &mut SimContext) {
     let busy = ground.options.busy;
     for _ in 0..ground.options.nemeses / 2 {
         let at = Instant::ZERO + Duration::from_secs(5) + ground.rng.jitter(busy - Duration::from_secs(6));
@@ -100,12 +100,12 @@ fn plan_database(ground: &mut Ground) {
 }
 
 /// Picks one of the initial servers at random.
-fn any(ground: &mut Ground) -> SiteNumber {
+fn any(ground: &mut SimContext) -> HostNumber {
     ground.rng.below(ground.options.servers as u64) as usize
 }
 
 /// Picks a single-server fault, aimed at the leader half of the time.
-fn one(ground: &mut Ground, at: Instant) -> Event {
+fn one(ground: &mut SimContext, at: Instant) -> Event {
     let (site, leads) = (any(ground), ground.rng.chance(1, 2));
     let what = match ground.rng.below(9) {
         0..2 => Nemesis::CutPower,
@@ -127,7 +127,7 @@ fn one(ground: &mut Ground, at: Instant) -> Event {
 }
 
 /// Picks a network fault and schedules its end.
-fn several(ground: &mut Ground, at: Instant) -> Event {
+fn several(ground: &mut SimContext, at: Instant) -> Event {
     let (site, other) = (any(ground), any(ground));
     let until = at + Duration::from_millis(300) + ground.rng.jitter(Duration::from_secs(10));
     let what = match ground.rng.below(6) {
@@ -149,7 +149,7 @@ fn several(ground: &mut Ground, at: Instant) -> Event {
     Event::Cluster(what)
 }
 
-fn plan_one(ground: &mut Ground) {
+fn plan_one(ground: &mut SimContext) {
     let busy = ground.options.busy;
     for _ in 0..ground.options.nemeses {
         let at = Instant::ZERO + Duration::from_millis(500) + ground.rng.jitter(busy - Duration::from_secs(1));
@@ -170,7 +170,7 @@ fn plan_one(ground: &mut Ground) {
     }
 }
 
-impl Ground {
+impl SimContext {
     /// Records a fault of this duration, plus the recovery time, in a cluster's history.
     pub(super) fn trouble(&mut self, lasts: Duration) {
         if self.options.servers > 1 {
@@ -178,7 +178,7 @@ impl Ground {
         }
     }
 
-    fn all_sites(&self) -> std::ops::Range<SiteNumber> {
+    fn all_sites(&self) -> std::ops::Range<HostNumber> {
         0..self.sites.len()
     }
 
@@ -188,7 +188,7 @@ impl Ground {
         self.trouble(LONGEST);
     }
 
-    pub(super) fn part(&mut self, kind: &'static str, some: &[SiteNumber]) {
+    pub(super) fn part(&mut self, kind: &'static str, some: &[HostNumber]) {
         self.injected_long(kind);
         for one in self.all_sites().filter(|one| some.contains(one)) {
             for other in self.all_sites().filter(|other| !some.contains(other)) {
@@ -201,7 +201,7 @@ impl Ground {
 
 impl World {
     /// Applies a fault or phase change to one server.
-    pub(super) fn nemesis(&mut self, site: SiteNumber, nemesis: Nemesis) {
+    pub(super) fn nemesis(&mut self, site: HostNumber, nemesis: Nemesis) {
         self.ground.note(&format!("server {site}: {nemesis:?}"));
         let now = self.ground.now;
         match nemesis {
@@ -231,7 +231,7 @@ impl World {
             Nemesis::Pause(time) => {
                 self.ground.inject("pauses");
                 self.ground.trouble(time);
-                if self.ground.fault(Fault::ClockStopsInPause, 100) {
+                if self.ground.fault(Mutant::ClockStopsInPause, 100) {
                     self.ground.site(site).clock.lost += u64::try_from(time.as_nanos()).unwrap_or(0);
                 }
                 self.ground.history.pauses.push((site, now, now + time));
@@ -308,11 +308,11 @@ impl World {
                 self.ground.after(Duration::from_secs(2), Event::Cluster(ClusterNemesis::Remove(site)));
             }
             ClusterNemesis::Remove(site) => {
-                let alone = leader.filter(|_| self.ground.options.drill == Some(Drill::ChangeAlone));
+                let alone = leader.filter(|_| self.ground.options.drill == Some(Scenario::ChangeAlone));
                 if let Some(leader) = alone {
                     self.leave_alone(leader);
                 }
-                self.administer(Asked::Remove { site }, alone);
+                self.administer(Request::Remove { site }, alone);
             }
             ClusterNemesis::CutDatabase(site, time) => {
                 let site = leader.filter(|_| self.ground.rng.chance(2, 3)).unwrap_or(site);
@@ -324,10 +324,10 @@ impl World {
     }
 
     /// Asks for a leadership transfer to this server.
-    pub(super) fn transfer(&mut self, to: SiteNumber) {
+    pub(super) fn transfer(&mut self, to: HostNumber) {
         self.ground.inject("leadership transfers");
         self.ground.trouble(Duration::ZERO);
-        self.administer(Asked::Transfer { to }, None);
+        self.administer(Request::Transfer { to }, None);
     }
 
     /// Starts the quiet phase: clients start no new operations, and disk and network faults end.

@@ -8,9 +8,12 @@ use std::time::Duration;
 use crate::base::sorted::SortedMap;
 use crate::base::time::Instant;
 
-use super::context::{Event, Ground, Net};
-use super::host::site::SiteNumber;
-use super::partitions::{Held, Slow};
+use super::context::{Event, NetEvent, SimContext};
+use super::host::site::HostNumber;
+use super::partitions::{HeldSegment, Slow};
+
+#[doc(hidden)]
+pub use crate::sim::compat::network::*;
 
 /// ID of a link; never reused.
 pub type LinkId = u64;
@@ -18,7 +21,7 @@ pub type LinkId = u64;
 /// Delay before each read of an end.
 const READ_PAUSE: Duration = Duration::from_micros(40);
 /// Bytes of the smallest buffer between servers.
-const SERVER_ROOM: usize = 8 * 1024;
+const MIN_SERVER_BUFFER_BYTES: usize = 8 * 1024;
 
 /// An end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +44,7 @@ impl Side {
 
 /// The failure planned for a link.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Fate {
+pub struct LinkFailure {
     /// The link is reset after this many bytes, counting both directions.
     pub reset_after: Option<u64>,
     /// The link goes silent after this many bytes.
@@ -50,7 +53,7 @@ pub struct Fate {
 
 /// The result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Written {
+pub enum WriteResult {
     /// This many bytes were accepted.
     Took(usize),
     /// The buffer is full; a [`Net::Writable`] follows.
@@ -61,7 +64,7 @@ pub enum Written {
 
 /// The result of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Got {
+pub enum ReadResult {
     /// The bytes read.
     Bytes(Vec<u8>),
     /// No bytes are available yet.
@@ -76,7 +79,7 @@ pub(super) struct End {
     arrived: VecDeque<u8>,
     /// Arrival time of the oldest unread bytes.
     unread_since: Instant,
-    flying: usize,
+    in_flight: usize,
     fin: bool,
     fin_told: bool,
     pub(super) last_arrival: Instant,
@@ -92,7 +95,7 @@ impl End {
             open: true,
             arrived: VecDeque::new(),
             unread_since: now,
-            flying: 0,
+            in_flight: 0,
             fin: false,
             fin_told: false,
             last_arrival: now,
@@ -109,7 +112,7 @@ pub enum Party {
     /// A client.
     Client(usize),
     /// A server's host.
-    Site(SiteNumber),
+    Site(HostNumber),
 }
 
 /// A simulated TCP connection.
@@ -118,17 +121,17 @@ pub struct Link {
     /// The party that dialled.
     pub from: Party,
     /// The host that was dialled.
-    pub to: SiteNumber,
+    pub to: HostNumber,
     /// Whether the link drops everything without notifying either end.
     pub silent: bool,
     pub(super) latency: Duration,
-    room: usize,
-    fate: Fate,
+    buffer_bytes: usize,
+    fate: LinkFailure,
     bytes: u64,
     ends: [End; 2],
     accepted: bool,
     /// Segments held back by a partition, by destination end.
-    pub(super) held: [VecDeque<Held>; 2],
+    pub(super) held: [VecDeque<HeldSegment>; 2],
     /// Number of times the link began to hold segments back.
     pub(super) holds: u64,
 }
@@ -142,7 +145,7 @@ impl Link {
         }
     }
 
-    pub(super) fn held(&mut self, to: Side) -> &mut VecDeque<Held> {
+    pub(super) fn held(&mut self, to: Side) -> &mut VecDeque<HeldSegment> {
         let [client, server] = &mut self.held;
         match to {
             Side::Client => client,
@@ -188,51 +191,63 @@ impl Network {
     }
 }
 
-impl Ground {
+impl SimContext {
     /// Opens a link to a server.
-    pub fn dial(&mut self, from: Party, to: SiteNumber, fate: Fate) -> LinkId {
+    pub fn dial(&mut self, from: Party, to: HostNumber, fate: LinkFailure) -> LinkId {
         self.network.next += 1;
         let id = self.network.next;
         let latency = self.rng.jitter(self.options.latency);
         // Sending a long list through a small buffer is slow and tests nothing more.
-        let least = if matches!(from, Party::Site(_)) { SERVER_ROOM } else { self.options.silent_nodes * 128 };
+        let least =
+            if matches!(from, Party::Site(_)) { MIN_SERVER_BUFFER_BYTES } else { self.options.silent_nodes * 128 };
         let room = (256 << self.rng.below(9)).max(least);
         let ends = [End::new(self.now), End::new(self.now)];
         let held = [VecDeque::new(), VecDeque::new()];
-        let link =
-            Link { from, to, silent: false, latency, room, fate, bytes: 0, ends, accepted: false, held, holds: 0 };
+        let link = Link {
+            from,
+            to,
+            silent: false,
+            latency,
+            buffer_bytes: room,
+            fate,
+            bytes: 0,
+            ends,
+            accepted: false,
+            held,
+            holds: 0,
+        };
         self.network.links.insert(id, link);
-        self.after(latency, Event::Net(Net::Accept(id)));
+        self.after(latency, Event::Net(NetEvent::Accept(id)));
         id
     }
 
     /// Writes bytes at one end. The write may be short.
-    pub fn write(&mut self, id: LinkId, from: Side, bytes: &[u8]) -> Written {
+    pub fn write(&mut self, id: LinkId, from: Side, bytes: &[u8]) -> WriteResult {
         let short = self.rng.below(4) == 0;
         let cut = self.rng.below(bytes.len() as u64) as usize + 1;
-        let Some(link) = self.network.links.get_mut(&id) else { return Written::Gone };
+        let Some(link) = self.network.links.get_mut(&id) else { return WriteResult::Gone };
         if !link.end(from).open {
-            return Written::Gone;
+            return WriteResult::Gone;
         }
-        let room = link.room;
+        let room = link.buffer_bytes;
         let silent = link.silent;
         let end = link.end(from.other());
-        let used = end.flying + end.arrived.len();
+        let used = end.in_flight + end.arrived.len();
         let most = room.saturating_sub(used).min(bytes.len());
         if most == 0 {
             end.other_blocked = true;
-            return Written::Blocked;
+            return WriteResult::Blocked;
         }
         let taken = if short { cut.min(most) } else { most };
-        end.flying += taken;
+        end.in_flight += taken;
         if !silent {
-            self.fly(id, from, bytes.get(..taken).unwrap_or_default());
+            self.transmit(id, from, bytes.get(..taken).unwrap_or_default());
         }
-        Written::Took(taken)
+        WriteResult::Took(taken)
     }
 
     /// Schedules the delivery of bytes, up to the link's planned failure.
-    fn fly(&mut self, id: LinkId, from: Side, bytes: &[u8]) {
+    fn transmit(&mut self, id: LinkId, from: Side, bytes: &[u8]) {
         let delay = self.a_while(self.options.latency * 8);
         let now = self.now;
         let Some(link) = self.network.links.get_mut(&id) else { return };
@@ -242,7 +257,11 @@ impl Ground {
         link.bytes += passed;
         let (near, far) = (link.place(from), link.place(from.other()));
         if self.network.is_cut(near, far) || !self.network.holds_nothing(id, from.other()) {
-            return self.hold(id, from.other(), Held::Bytes(bytes.get(..passed as usize).unwrap_or_default().to_vec()));
+            return self.hold(
+                id,
+                from.other(),
+                HeldSegment::Bytes(bytes.get(..passed as usize).unwrap_or_default().to_vec()),
+            );
         }
         let slow = self.network.slow.get(&(near, far)).copied().unwrap_or_default();
         let Some(link) = self.network.links.get_mut(&id) else { return };
@@ -255,14 +274,14 @@ impl Ground {
         link.silent |= went_silent;
         let piece = bytes.get(..passed as usize).unwrap_or_default().to_vec();
         if !piece.is_empty() {
-            self.queue.push(arrival, Event::Net(Net::Arrive(id, from.other(), piece)));
+            self.queue.push(arrival, Event::Net(NetEvent::Arrive(id, from.other(), piece)));
         }
         if went_silent {
             let wait = Duration::from_secs(20) + self.rng.jitter(Duration::from_secs(40));
-            self.after(wait, Event::Net(Net::Expire(id)));
+            self.after(wait, Event::Net(NetEvent::Expire(id)));
         } else if passed == to_reset {
-            self.queue.push(arrival, Event::Net(Net::Reset(id, from.other())));
-            self.after(delay, Event::Net(Net::Reset(id, from)));
+            self.queue.push(arrival, Event::Net(NetEvent::Reset(id, from.other())));
+            self.after(delay, Event::Net(NetEvent::Reset(id, from)));
         }
     }
 
@@ -271,7 +290,7 @@ impl Ground {
         let now = self.now;
         let Some(link) = self.network.links.get_mut(&id) else { return };
         let end = link.end(to);
-        end.flying = end.flying.saturating_sub(bytes.len());
+        end.in_flight = end.in_flight.saturating_sub(bytes.len());
         if end.open {
             if end.arrived.is_empty() {
                 end.unread_since = now;
@@ -298,7 +317,7 @@ impl Ground {
         let ready = end.reading && end.open && !end.read_queued;
         if something && ready && (link.accepted || to == Side::Client) {
             link.end(to).read_queued = true;
-            self.after(READ_PAUSE, Event::Net(Net::Read(id, to)));
+            self.after(READ_PAUSE, Event::Net(NetEvent::Read(id, to)));
         }
     }
 
@@ -311,20 +330,20 @@ impl Ground {
     }
 
     /// Reads one, some or all of the bytes available at an end, chosen at random.
-    pub fn read(&mut self, id: LinkId, side: Side) -> Got {
+    pub fn read(&mut self, id: LinkId, side: Side) -> ReadResult {
         let (all, one) = (self.rng.below(3) > 0, self.rng.below(8) == 0);
         let draw = self.rng.next_u64();
-        let Some(link) = self.network.links.get_mut(&id) else { return Got::Nothing };
+        let Some(link) = self.network.links.get_mut(&id) else { return ReadResult::Nothing };
         let end = link.end(side);
         end.read_queued = false;
         if !end.open || !end.reading {
-            return Got::Nothing;
+            return ReadResult::Nothing;
         }
         let waiting = end.arrived.len();
         if waiting == 0 {
             let eof = end.fin && !end.fin_told;
             end.fin_told |= eof;
-            return if eof { Got::Eof } else { Got::Nothing };
+            return if eof { ReadResult::Eof } else { ReadResult::Nothing };
         }
         let count = match (all, one) {
             (true, _) => waiting,
@@ -340,14 +359,14 @@ impl Ground {
             self.network.unread.remove(id);
         }
         if unblocks {
-            self.after(latency, Event::Net(Net::Writable(id, side.other())));
+            self.after(latency, Event::Net(NetEvent::Writable(id, side.other())));
         }
         self.queue_read(id, side);
-        Got::Bytes(bytes)
+        ReadResult::Bytes(bytes)
     }
 
     /// Returns the time up to which a host has read all its input: the arrival of the oldest unread byte, or now.
-    pub fn heard_at(&self, site: SiteNumber) -> Instant {
+    pub fn heard_at(&self, site: HostNumber) -> Instant {
         let own = Party::Site(site);
         let ends = self.network.unread.keys().filter_map(|id| self.network.link(id)).flat_map(|link| {
             let sides = [Side::Client, Side::Server].into_iter().zip(&link.ends);
@@ -370,8 +389,8 @@ impl Ground {
         link.end(from).arrived.clear();
         let at = (now + link.latency).max(link.end(from.other()).last_arrival);
         let silent = link.silent;
-        if !silent && !self.held_back(id, from.other(), Held::Fin) {
-            self.queue.push(at, Event::Net(Net::Fin(id, from.other())));
+        if !silent && !self.held_back(id, from.other(), HeldSegment::Fin) {
+            self.queue.push(at, Event::Net(NetEvent::Fin(id, from.other())));
         }
         self.forget_if_over(id);
     }
@@ -381,8 +400,8 @@ impl Ground {
         let Some(link) = self.network.links.get_mut(&id) else { return };
         link.end(from).open = false;
         let (latency, silent) = (link.latency, link.silent);
-        if !silent && !self.held_back(id, from.other(), Held::Reset) {
-            self.after(latency, Event::Net(Net::Reset(id, from.other())));
+        if !silent && !self.held_back(id, from.other(), HeldSegment::Reset) {
+            self.after(latency, Event::Net(NetEvent::Reset(id, from.other())));
         }
         self.forget_if_over(id);
     }
@@ -393,7 +412,7 @@ impl Ground {
         link.silent = true;
         link.end(Side::Client).open = false;
         let wait = Duration::from_secs(20) + self.rng.jitter(Duration::from_secs(40));
-        self.after(wait, Event::Net(Net::Expire(id)));
+        self.after(wait, Event::Net(NetEvent::Expire(id)));
         self.forget_if_over(id);
     }
 
@@ -404,8 +423,8 @@ impl Ground {
         // The other end's packets meet a socket that is gone.
         let other_open = link.end(to.other()).open;
         let (latency, silent) = (link.latency, link.silent);
-        if other_open && !silent && !self.held_back(id, to.other(), Held::Reset) {
-            self.after(latency, Event::Net(Net::Reset(id, to.other())));
+        if other_open && !silent && !self.held_back(id, to.other(), HeldSegment::Reset) {
+            self.after(latency, Event::Net(NetEvent::Reset(id, to.other())));
         }
         self.forget_if_over(id);
         was_open

@@ -8,14 +8,14 @@ use crate::base::time::Instant;
 use crate::conn;
 use crate::consensus;
 use crate::consensus::engine::Engine;
-use crate::consensus::lease::io::Times;
+use crate::consensus::lease::io::LeaseTimes;
 use crate::mux::limits::Limits as MuxLimits;
-use crate::server::io::{Belonging, ClusterFile, Relay, Settings, Token};
+use crate::server::io::{ClusterFile, ClusterSecrets, Relay, Settings, Token};
 use crate::wire::raft::KeyFile;
 
-use super::host::site::{SiteNumber, address, replica_id, server_id};
-use super::mutants::fault::Fault;
-use super::scenarios::Drill;
+use super::host::site::{HostNumber, address, replica_id, server_id};
+use super::mutants::fault::Mutant;
+use super::scenarios::Scenario;
 
 /// The parameters of a simulation.
 #[derive(Clone, Debug)]
@@ -25,9 +25,9 @@ pub struct Options {
     /// The consensus engine.
     pub engine: Engine,
     /// Times of the lease, where the engine has one.
-    pub lease: Times,
+    pub lease: LeaseTimes,
     /// The mutant to inject, if any.
-    pub fault: Option<Fault>,
+    pub fault: Option<Mutant>,
     /// Whether to keep the last log lines for the report.
     pub keep_log: bool,
     /// Time for which clients start new operations.
@@ -67,7 +67,7 @@ pub struct Options {
     /// Number of random faults to inject.
     pub nemeses: u64,
     /// A scenario that repeats in addition to the random faults.
-    pub drill: Option<Drill>,
+    pub drill: Option<Scenario>,
     /// Entries between snapshots.
     pub snapshot_entries: u64,
     /// Bytes of a yamux window.
@@ -88,7 +88,7 @@ impl Options {
             seed,
             silent_nodes,
             engine: Engine::Raft,
-            lease: Times::default(),
+            lease: LeaseTimes::default(),
             fault: None,
             keep_log: false,
             busy: Duration::from_secs(pick(&mut rng, &[20, 40, 70])),
@@ -122,15 +122,15 @@ impl Options {
         let pick = |rng: &mut Rng, from: &[u64]| from[rng.below(from.len() as u64) as usize];
         let alone = Options::from_seed(seed);
         let drills = [
-            Drill::KillLeader,
-            Drill::PauseLeader,
-            Drill::ChangeAlone,
-            Drill::Restart,
-            Drill::Blackout,
-            Drill::Minority,
-            Drill::FlipFlop,
-            Drill::Calendars,
-            Drill::StrandLeader,
+            Scenario::KillLeader,
+            Scenario::PauseLeader,
+            Scenario::ChangeAlone,
+            Scenario::Restart,
+            Scenario::Blackout,
+            Scenario::Minority,
+            Scenario::FlipFlop,
+            Scenario::Calendars,
+            Scenario::StrandLeader,
         ];
         Options {
             silent_nodes: 0,
@@ -162,13 +162,13 @@ impl Options {
     }
 
     /// Derives the options of a cluster with a relay and a mutant.
-    pub fn planted_behind_a_relay(seed: u64, fault: Fault) -> Options {
+    pub fn planted_behind_a_relay(seed: u64, fault: Mutant) -> Options {
         let planted = Options { relays: 1, spares: 0, ..Options::planted(seed, fault) };
         match fault {
-            Fault::SkipEntries | Fault::TearMessage | Fault::LoseWhileMoving => {
-                Options { drill: Some(Drill::KillLeader), nemeses: 0, bad_wires: 0, ..planted }
+            Mutant::SkipEntries | Mutant::TearMessage | Mutant::LoseWhileMoving => {
+                Options { drill: Some(Scenario::KillLeader), nemeses: 0, bad_wires: 0, ..planted }
             }
-            Fault::LongerWait => Options { nemeses: 0, drill: None, bad_wires: 0, others: 4, ..planted },
+            Mutant::LongerWait => Options { nemeses: 0, drill: None, bad_wires: 0, others: 4, ..planted },
             _ => planted,
         }
     }
@@ -177,23 +177,23 @@ impl Options {
     pub fn with_database(seed: u64) -> Options {
         let mut rng = Rng::from_seed(seed ^ 0x6c65_6173_6500);
         let usual = Options::cluster(seed);
-        let lease = Times { duration: Duration::from_secs(2), refresh: Duration::from_millis(200) };
-        let drill = [None, None, Some(Drill::KillLeader), Some(Drill::PauseLeader), Some(Drill::Calendars)];
+        let lease = LeaseTimes { duration: Duration::from_secs(2), refresh: Duration::from_millis(200) };
+        let drill = [None, None, Some(Scenario::KillLeader), Some(Scenario::PauseLeader), Some(Scenario::Calendars)];
         let drill = drill.get(rng.below(5) as usize).copied().flatten();
         Options { engine: Engine::Postgres, lease, servers: 2 + rng.below(2) as usize, spares: 0, drill, ..usual }
     }
 
     /// Derives the options of a cluster with the database lease engine and a mutant.
-    pub fn planted_in_database(seed: u64, fault: Fault) -> Options {
+    pub fn planted_in_database(seed: u64, fault: Mutant) -> Options {
         let usual = Options { fault: Some(fault), nemeses: 8, ..Options::with_database(seed) };
         let drill = |drill| Options { drill: Some(drill), nemeses: 4, keepers: 3, ..usual.clone() };
         match fault {
-            Fault::OwnClock => drill(Drill::Calendars),
+            Mutant::OwnClock => drill(Scenario::Calendars),
             // Slow enough for a takeover while a dead leader's last entries are still in flight.
-            Fault::ShareKeyOnly => {
-                Options { sync_time: Duration::from_millis(200), nemeses: 0, ..drill(Drill::KillLeader) }
+            Mutant::ShareKeyOnly => {
+                Options { sync_time: Duration::from_millis(200), nemeses: 0, ..drill(Scenario::KillLeader) }
             }
-            Fault::FenceInMemory | Fault::TakeForSuccess => drill(Drill::PauseLeader),
+            Mutant::FenceInMemory | Mutant::TakeForSuccess => drill(Scenario::PauseLeader),
             _ => usual,
         }
     }
@@ -209,56 +209,56 @@ impl Options {
     }
 
     /// Returns the name of the server or relay on a host.
-    pub fn name(&self, site: SiteNumber) -> String {
+    pub fn name(&self, site: HostNumber) -> String {
         format!("hf{}", site + 1)
     }
 
     /// Returns whether a host runs a relay.
-    pub fn is_relay(&self, site: SiteNumber) -> bool {
+    pub fn is_relay(&self, site: HostNumber) -> bool {
         site >= self.servers + self.spares
     }
 
     /// Derives the options of a cluster with a mutant, with enough faults to expose it quickly.
-    pub fn planted(seed: u64, fault: Fault) -> Options {
+    pub fn planted(seed: u64, fault: Mutant) -> Options {
         let usual = Options::cluster(seed);
         let usual = Options { fault: Some(fault), nemeses: usual.nemeses.max(8), ..usual };
         let drill = |drill| Options { drill: Some(drill), nemeses: 0, ..usual.clone() };
         match fault {
-            Fault::SnapshotWithoutTail | Fault::ForgetInstall => Options { snapshot_entries: 8, ..usual },
-            Fault::RetrySentWrite => {
+            Mutant::SnapshotWithoutTail | Mutant::ForgetInstall => Options { snapshot_entries: 8, ..usual },
+            Mutant::RetrySentWrite => {
                 let latency = Duration::from_millis(20);
-                Options { keepers: 3, lockers: 0, latency, ..drill(Drill::KillLeader) }
+                Options { keepers: 3, lockers: 0, latency, ..drill(Scenario::KillLeader) }
             }
-            Fault::ClockStopsInPause => drill(Drill::PauseLeader),
+            Mutant::ClockStopsInPause => drill(Scenario::PauseLeader),
             // Hardly anything but parked queries waits for the lease.
-            Fault::StaleAtDeadline => {
-                Options { nodes: 1, others: 2, keepers: 3, lockers: 0, sessions: 0, ..drill(Drill::StrandLeader) }
+            Mutant::StaleAtDeadline => {
+                Options { nodes: 1, others: 2, keepers: 3, lockers: 0, sessions: 0, ..drill(Scenario::StrandLeader) }
             }
             // Long enough for the power to go in between.
-            Fault::AckBeforeSync => Options { sync_time: Duration::from_millis(50), ..drill(Drill::Blackout) },
+            Mutant::AckBeforeSync => Options { sync_time: Duration::from_millis(50), ..drill(Scenario::Blackout) },
             // With three servers, any two are a majority, whichever follower is counted.
-            Fault::SwapSender => Options { servers: 5, ..drill(Drill::Minority) },
-            Fault::ChangeAtOnce => Options { servers: 5, ..drill(Drill::ChangeAlone) },
-            Fault::VoteAtOnce => Options { servers: 3, ..drill(Drill::Restart) },
-            Fault::NewSequence | Fault::LeaderMemory => Options { sessions: 3, ..drill(Drill::KillLeader) },
+            Mutant::SwapSender => Options { servers: 5, ..drill(Scenario::Minority) },
+            Mutant::ChangeAtOnce => Options { servers: 5, ..drill(Scenario::ChangeAlone) },
+            Mutant::VoteAtOnce => Options { servers: 3, ..drill(Scenario::Restart) },
+            Mutant::NewSequence | Mutant::LeaderMemory => Options { sessions: 3, ..drill(Scenario::KillLeader) },
             // Writes are under way for a while.
-            Fault::Restamp => {
+            Mutant::Restamp => {
                 let latency = Duration::from_millis(20);
-                Options { keepers: 8, lockers: 0, sessions: 0, latency, ..drill(Drill::KillLeader) }
+                Options { keepers: 8, lockers: 0, sessions: 0, latency, ..drill(Scenario::KillLeader) }
             }
-            Fault::LocalExpiry | Fault::CalendarExpiry => Options { sessions: 3, ..drill(Drill::Calendars) },
-            Fault::DropReplies | Fault::AnyKey => Options { sessions: 3, ..usual },
+            Mutant::LocalExpiry | Mutant::CalendarExpiry => Options { sessions: 3, ..drill(Scenario::Calendars) },
+            Mutant::DropReplies | Mutant::AnyKey => Options { sessions: 3, ..usual },
             _ => usual,
         }
     }
 
     /// Derives the options of a single server with a mutant.
-    pub fn planted_in_one(seed: u64, fault: Fault) -> Options {
+    pub fn planted_in_one(seed: u64, fault: Mutant) -> Options {
         Options { fault: Some(fault), ..Options::from_seed(seed) }
     }
 
     /// Returns the raft ID of a host's server.
-    pub fn replica_id(&self, site: SiteNumber) -> ReplicaId {
+    pub fn replica_id(&self, site: HostNumber) -> ReplicaId {
         if self.servers == 1 && !self.has_database() { ReplicaId(1) } else { replica_id(site) }
     }
 
@@ -295,14 +295,14 @@ impl Options {
 
     /// Returns the cluster secret that an operator gives all servers if some join later or they share a database.
     /// Otherwise the servers generate their own at bootstrap.
-    pub fn belonging(&self) -> Belonging {
+    pub fn belonging(&self) -> ClusterSecrets {
         let given = if self.spares > 0 || self.has_database() { vec![5; 32] } else { Vec::new() };
-        Belonging { given: KeyFile(given), ..Belonging::default() }
+        ClusterSecrets { given: KeyFile(given), ..ClusterSecrets::default() }
     }
 
     /// Returns the settings of a host's server. `life` is the number of the process, and `cluster` is the file that the
     /// previous one stored.
-    pub fn settings(&self, site: SiteNumber, life: usize, cluster: ClusterFile) -> Settings {
+    pub fn settings(&self, site: HostNumber, life: usize, cluster: ClusterFile) -> Settings {
         let founders = (0..self.servers).filter(|other| *other != site).map(address);
         let (join, relay) = match self.is_relay(site) {
             true => (Vec::new(), Some(Relay { servers: founders.collect(), ..RELAY })),

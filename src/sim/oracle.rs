@@ -16,7 +16,7 @@ use crate::wire::entry::{Command, Entry as WireEntry};
 
 /// A reference copy of the log.
 #[derive(Clone, Debug, Default)]
-pub struct Truth {
+pub struct Oracle {
     entries: BTreeMap<u64, LogEntry>,
     /// Entries overwritten since the last sync, which a crash may bring back.
     replaced: BTreeMap<u64, LogEntry>,
@@ -47,7 +47,7 @@ pub struct Step {
     pub alive: Vec<String>,
 }
 
-impl Truth {
+impl Oracle {
     /// Records written entries. Each replaces the entry at its index and all later ones.
     pub fn write(&mut self, entries: &[LogEntry]) {
         for entry in entries {

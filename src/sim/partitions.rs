@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::context::{Event, Ground, Net};
+use super::context::{Event, NetEvent, SimContext};
 use super::network::{LinkId, Network, Party, Side};
 
 /// Minimum time for which TCP retransmits before it gives up.
@@ -11,7 +11,7 @@ const GIVE_UP: Duration = Duration::from_secs(15);
 
 /// A segment held back by a partition.
 #[derive(Debug)]
-pub(super) enum Held {
+pub(super) enum HeldSegment {
     Bytes(Vec<u8>),
     Fin,
     Reset,
@@ -55,9 +55,9 @@ impl Network {
     }
 }
 
-impl Ground {
+impl SimContext {
     /// Holds a segment back if the path is cut or earlier segments are held. Returns whether it did.
-    pub(super) fn held_back(&mut self, id: LinkId, to: Side, what: Held) -> bool {
+    pub(super) fn held_back(&mut self, id: LinkId, to: Side, what: HeldSegment) -> bool {
         let Some(link) = self.network.links.get(&id) else { return false };
         let (near, far) = (link.place(to.other()), link.place(to));
         let held = self.network.is_cut(near, far) || !self.network.holds_nothing(id, to);
@@ -67,7 +67,7 @@ impl Ground {
         held
     }
 
-    pub(super) fn hold(&mut self, id: LinkId, to: Side, what: Held) {
+    pub(super) fn hold(&mut self, id: LinkId, to: Side, what: HeldSegment) {
         let Some(link) = self.network.links.get_mut(&id) else { return };
         link.held(to).push_back(what);
         if link.held(to).len() > 1 {
@@ -76,7 +76,7 @@ impl Ground {
         link.holds += 1;
         let holds = link.holds;
         let wait = GIVE_UP + self.rng.jitter(2 * GIVE_UP);
-        self.after(wait, Event::Net(Net::GiveUp(id, holds)));
+        self.after(wait, Event::Net(NetEvent::GiveUp(id, holds)));
     }
 
     /// Returns whether a link times out: it still holds segments back, and no new hold has begun since number `holds`.
@@ -106,9 +106,9 @@ impl Ground {
         link.end(to).last_arrival = at;
         for held in std::mem::take(link.held(to)) {
             let net = match held {
-                Held::Bytes(bytes) => Net::Arrive(id, to, bytes),
-                Held::Fin => Net::Fin(id, to),
-                Held::Reset => Net::Reset(id, to),
+                HeldSegment::Bytes(bytes) => NetEvent::Arrive(id, to, bytes),
+                HeldSegment::Fin => NetEvent::Fin(id, to),
+                HeldSegment::Reset => NetEvent::Reset(id, to),
             };
             self.queue.push(at, Event::Net(net));
         }
@@ -117,26 +117,26 @@ impl Ground {
 
 #[cfg(test)]
 mod tests {
-    use super::super::network::{Fate, Got};
+    use super::super::network::{LinkFailure, ReadResult};
     use super::super::options::Options;
     use super::*;
 
     /// Runs the network events for a time. Returns the bytes that the server's end read, and whether the link was
     /// reset.
-    fn run(ground: &mut Ground, until: Duration) -> (Vec<u8>, bool) {
+    fn run(ground: &mut SimContext, until: Duration) -> (Vec<u8>, bool) {
         let (mut got, mut reset) = (Vec::new(), false);
         let end = ground.now + until;
         while ground.queue.next_at().is_some_and(|at| at <= end) {
             let Some((at, event)) = ground.queue.pop() else { break };
             ground.now = ground.now.max(at);
             match event {
-                Event::Net(Net::Accept(id)) => ground.accepted(id),
-                Event::Net(Net::Arrive(id, side, bytes)) => ground.arrive(id, side, &bytes),
-                Event::Net(Net::Fin(id, side)) => ground.fin_arrives(id, side),
-                Event::Net(Net::Reset(id, side)) => reset |= ground.reset_arrives(id, side),
-                Event::Net(Net::GiveUp(id, holds)) => reset |= ground.gives_up(id, holds),
-                Event::Net(Net::Read(id, Side::Server)) => {
-                    if let Got::Bytes(bytes) = ground.read(id, Side::Server) {
+                Event::Net(NetEvent::Accept(id)) => ground.accepted(id),
+                Event::Net(NetEvent::Arrive(id, side, bytes)) => ground.arrive(id, side, &bytes),
+                Event::Net(NetEvent::Fin(id, side)) => ground.fin_arrives(id, side),
+                Event::Net(NetEvent::Reset(id, side)) => reset |= ground.reset_arrives(id, side),
+                Event::Net(NetEvent::GiveUp(id, holds)) => reset |= ground.gives_up(id, holds),
+                Event::Net(NetEvent::Read(id, Side::Server)) => {
+                    if let ReadResult::Bytes(bytes) = ground.read(id, Side::Server) {
                         got.extend(bytes);
                     }
                 }
@@ -147,9 +147,9 @@ mod tests {
         (got, reset)
     }
 
-    fn sent(ground: &mut Ground, id: LinkId, bytes: &[u8]) {
+    fn sent(ground: &mut SimContext, id: LinkId, bytes: &[u8]) {
         let mut rest = bytes;
-        while let super::super::network::Written::Took(count) = ground.write(id, Side::Client, rest) {
+        while let super::super::network::WriteResult::Took(count) = ground.write(id, Side::Client, rest) {
             rest = rest.get(count..).unwrap_or_default();
             if rest.is_empty() {
                 return;
@@ -160,9 +160,9 @@ mod tests {
     #[test]
     fn what_is_sent_on_a_cut_way_comes_in_order_once_it_is_mended() {
         for seed in 0..20 {
-            let mut ground = Ground::new(Options { seed, ..Options::cluster(seed) });
+            let mut ground = SimContext::new(Options { seed, ..Options::cluster(seed) });
             let (from, to) = (Party::Site(0), Party::Site(1));
-            let id = ground.dial(from, 1, Fate::default());
+            let id = ground.dial(from, 1, LinkFailure::default());
             run(&mut ground, Duration::from_secs(1));
             ground.network.cut(from, to);
             sent(&mut ground, id, b"one ");
@@ -176,9 +176,9 @@ mod tests {
 
     #[test]
     fn only_one_direction_is_cut_and_the_system_gives_up_in_the_end() {
-        let mut ground = Ground::new(Options::cluster(1));
+        let mut ground = SimContext::new(Options::cluster(1));
         let (from, to) = (Party::Site(0), Party::Site(1));
-        let id = ground.dial(from, 1, Fate::default());
+        let id = ground.dial(from, 1, LinkFailure::default());
         run(&mut ground, Duration::from_secs(1));
         ground.network.cut(to, from);
         sent(&mut ground, id, b"heard");

@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::base::time::Instant;
 
 use super::check;
-use super::context::Ground;
-use super::history::{Answered, Asked, Operation, Outcome, SERVER};
+use super::context::SimContext;
+use super::history::{Operation, Outcome, Reply, Request, SERVER};
 use super::options::HOLD_TIMEOUT;
 
 /// The result of a simulation.
@@ -55,7 +55,7 @@ pub struct Report {
 
 impl Report {
     /// Builds the report from the final state of a simulation.
-    pub(super) fn of(ground: Ground, wrongs: Vec<String>) -> Report {
+    pub(super) fn of(ground: SimContext, wrongs: Vec<String>) -> Report {
         let history = &ground.history;
         let is_lost = |one: &Operation| is_plain_write(one) && one.outcome == Outcome::Unknown;
         let is_unknown = |one: &Operation| is_plain_write(one) && check::is_told_unsure(one);
@@ -73,8 +73,8 @@ impl Report {
             time: ground.now.since(Instant::ZERO),
             reigns: history.reigns.len(),
             injected: ground.injected.clone(),
-            stamped: history.count(|one| matches!((&one.asked, &one.outcome), (Asked::Stamped(_), Outcome::Done(_)))),
-            sessions: history.count(|one| matches!(one.outcome, Outcome::Done(Answered::Session(..)))),
+            stamped: history.count(|one| matches!((&one.asked, &one.outcome), (Request::Stamped(_), Outcome::Done(_)))),
+            sessions: history.count(|one| matches!(one.outcome, Outcome::Done(Reply::Session(..)))),
             unknown: history.count(is_unknown),
             hurried: history.count(|one| is_unknown(one) && one.returned < one.invoked + HOLD_TIMEOUT),
             lost: history.count(is_lost),
@@ -89,5 +89,5 @@ impl Report {
 
 /// Returns whether an operation is a client's write outside a session.
 fn is_plain_write(operation: &Operation) -> bool {
-    operation.client != SERVER && operation.asked.writes() && !matches!(operation.asked, Asked::Stamped(_))
+    operation.client != SERVER && operation.asked.writes() && !matches!(operation.asked, Request::Stamped(_))
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
-use super::context::{Event, Ground, Nemesis};
-use super::host::site::SiteNumber;
+use super::context::{Event, Nemesis, SimContext};
+use super::host::site::HostNumber;
 use super::nemesis::ClusterNemesis;
 use super::network::Party;
 use super::world::World;
@@ -17,14 +17,14 @@ const EVERY: Duration = Duration::from_secs(4);
 const FIRST: Duration = Duration::from_secs(6);
 /// Time without contact with the leader after which a follower is repeatedly asking for votes.
 const DEAF: Duration = Duration::from_secs(1);
-/// Minimum interval between repetitions of [`Drill::FlipFlop`].
+/// Minimum interval between repetitions of [`Scenario::FlipFlop`].
 const FLIP_EVERY: Duration = Duration::from_millis(400);
 /// Time for which a leader stays partitioned.
 const ALONE: Duration = Duration::from_secs(3);
 
 /// A fault scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Drill {
+pub enum Scenario {
     /// The leader is killed with writes in flight.
     KillLeader,
     /// The leader is paused for longer than an election takes.
@@ -47,52 +47,52 @@ pub enum Drill {
 }
 
 /// Schedules the repetitions of the simulation's scenario.
-pub(super) fn plan(ground: &mut Ground) {
+pub(super) fn plan(ground: &mut SimContext) {
     let Some(drill) = ground.options.drill else { return };
     let end = ground.options.quiet_at();
     let mut at = Instant::ZERO + FIRST + ground.rng.jitter(EVERY / 2);
     while at + ALONE < end {
         ground.queue.push(at, Event::Cluster(ClusterNemesis::Drill(drill)));
-        if drill == Drill::ChangeAlone {
+        if drill == Scenario::ChangeAlone {
             return;
         }
-        let every = if drill == Drill::FlipFlop { FLIP_EVERY } else { EVERY };
+        let every = if drill == Scenario::FlipFlop { FLIP_EVERY } else { EVERY };
         at += every + ground.rng.jitter(every / 2);
     }
 }
 
 impl World {
     /// Starts one repetition of a scenario. Does nothing if there is no leader.
-    pub(super) fn drill(&mut self, drill: Drill, leader: Option<SiteNumber>) {
+    pub(super) fn drill(&mut self, drill: Scenario, leader: Option<HostNumber>) {
         let Some(leader) = leader else { return };
         let servers = self.ground.options.servers;
         let other = (leader + 1 + self.ground.rng.below(servers as u64 - 1) as usize) % servers;
         match drill {
-            Drill::KillLeader => self.nemesis(leader, Nemesis::Kill),
-            Drill::PauseLeader => {
+            Scenario::KillLeader => self.nemesis(leader, Nemesis::Kill),
+            Scenario::PauseLeader => {
                 let time = Duration::from_millis(1200) + self.ground.rng.jitter(Duration::from_secs(3));
                 self.nemesis(leader, Nemesis::Pause(time));
             }
-            Drill::StrandLeader => {
+            Scenario::StrandLeader => {
                 self.leave_alone(leader);
                 let time = ALONE / 2 + self.ground.rng.jitter(ALONE / 3);
                 self.nemesis(leader, Nemesis::Pause(time));
             }
-            Drill::Blackout => (0..servers).for_each(|site| self.nemesis(site, Nemesis::CutPower)),
-            Drill::Minority => {
+            Scenario::Blackout => (0..servers).for_each(|site| self.nemesis(site, Nemesis::CutPower)),
+            Scenario::Minority => {
                 self.ground.part("partitions", &[leader, other]);
                 self.ground.after(ALONE, Event::Cluster(ClusterNemesis::Mend));
             }
-            Drill::ChangeAlone => self.cluster_nemesis(ClusterNemesis::Retire(other)),
-            Drill::FlipFlop => self.transfer(other),
-            Drill::Calendars => {
+            Scenario::ChangeAlone => self.cluster_nemesis(ClusterNemesis::Retire(other)),
+            Scenario::FlipFlop => self.transfer(other),
+            Scenario::Calendars => {
                 for site in 0..servers {
                     let set = self.ground.rng.below(7200) as i64 - 3600;
                     self.nemesis(site, Nemesis::SetCalendar(set * 1_000_000_000));
                 }
                 self.transfer(other);
             }
-            Drill::Restart => {
+            Scenario::Restart => {
                 self.ground.injected_long("one-way cuts");
                 self.ground.network.cut(Party::Site(leader), Party::Site(other));
                 self.ground.network.cut(Party::Site(other), Party::Site(leader));
@@ -103,13 +103,13 @@ impl World {
     }
 
     /// Partitions the current leader from all other servers for `ALONE`.
-    pub(super) fn leave_alone(&mut self, leader: SiteNumber) {
+    pub(super) fn leave_alone(&mut self, leader: HostNumber) {
         self.ground.part("leaders cut off", &[leader]);
         self.ground.after(ALONE, Event::Cluster(ClusterNemesis::Mend));
     }
 
-    /// The second half of [`Drill::Restart`].
-    pub(super) fn restart_all_but(&mut self, leader: SiteNumber, other: SiteNumber) {
+    /// The second half of [`Scenario::Restart`].
+    pub(super) fn restart_all_but(&mut self, leader: HostNumber, other: HostNumber) {
         self.leave_alone(leader);
         for site in (0..self.ground.options.servers).filter(|site| *site != leader && *site != other) {
             self.ground.inject("kills");

@@ -12,12 +12,12 @@ use crate::wire::first_byte::FirstByte;
 use super::check;
 use super::clients::client::{Client, PATIENCE};
 use super::clients::keepers::{Follower, Keeper, Locker, lock_path};
-use super::clients::sessions::{Holder, Once};
+use super::clients::sessions::{ClientSession, SessionRole};
 use super::clients::workload::{Administrator, Role};
-use super::context::{Event, Ground, Nemesis, Net};
-use super::history::{Asked, Life, Outcome};
+use super::context::{Event, Nemesis, NetEvent, SimContext};
+use super::history::{Outcome, ProcessRecord, Request};
 use super::host::process::Process;
-use super::host::site::SiteNumber;
+use super::host::site::HostNumber;
 use super::nemesis;
 use super::network::{LinkId, Party, Side};
 use super::options::{FAILOVER_TTL, GRACE, MIN_TTL, Options};
@@ -37,10 +37,10 @@ const WRITERS: usize = 3;
 /// One simulation run.
 pub struct World {
     /// The state shared by all parts of the simulation.
-    pub ground: Ground,
+    pub ground: SimContext,
     processes: Vec<Option<Process>>,
     /// Cached time of each process's next timer, which is slow to compute. Cleared by events that affect the process.
-    wants: Vec<Option<Option<Instant>>>,
+    timer_cache: Vec<Option<Option<Instant>>>,
     clients: Vec<Client>,
     end: Instant,
     broken: bool,
@@ -49,7 +49,7 @@ pub struct World {
 impl World {
     /// Creates a simulation and schedules its initial events.
     pub fn new(options: Options) -> World {
-        let mut ground = Ground::new(options);
+        let mut ground = SimContext::new(options);
         let quiet = ground.options.quiet_at();
         let hang_up = quiet + LONGEST_WAIT + PATIENCE + REST;
         let end = hang_up + FAILOVER_TTL + 2 * MIN_TTL + 2 * GRACE + REST + Duration::from_secs(60);
@@ -73,7 +73,7 @@ impl World {
         nemesis::plan(&mut ground);
         let processes = ground.sites.iter().map(|_| None).collect();
         let wants = vec![None; ground.sites.len()];
-        World { ground, processes, wants, clients, end, broken: false }
+        World { ground, processes, timer_cache: wants, clients, end, broken: false }
     }
 
     /// Runs the simulation to its end and checks the result.
@@ -103,77 +103,77 @@ impl World {
         self.ground.now = self.ground.now.max(at);
         if queued == Some(at) {
             if let Some((_, event)) = self.ground.queue.pop() {
-                self.unsettle(&event);
-                self.happen(event);
+                self.invalidate_timers(&event);
+                self.dispatch(event);
             }
         } else if let Some((_, site)) = own {
-            self.forget_wants(Some(site));
+            self.clear_timer_cache(Some(site));
             let process = self.processes.get_mut(site).and_then(Option::as_mut);
             if let Some(Err(machine)) = process.map(|process| process.timeouts(&mut self.ground)) {
                 self.ground.wrong(format!("server {site} is never at rest: time-outs without end for {machine}"));
                 self.broken = true;
             }
         }
-        self.bury();
+        self.reap_exited();
         true
     }
 
     /// Returns the earliest process timer and its host.
-    fn next_own(&mut self) -> Option<(Instant, SiteNumber)> {
+    fn next_own(&mut self) -> Option<(Instant, HostNumber)> {
         let mut first = None;
-        for (process, wants) in self.processes.iter().zip(&mut self.wants) {
+        for (process, wants) in self.processes.iter().zip(&mut self.timer_cache) {
             let Some(process) = process else { continue };
             let Some(at) = *wants.get_or_insert_with(|| process.next_at(&self.ground)) else { continue };
             let own = (at.max(self.ground.now), process.site);
-            first = Some(first.map_or(own, |first: (Instant, SiteNumber)| first.min(own)));
+            first = Some(first.map_or(own, |first: (Instant, HostNumber)| first.min(own)));
         }
         first
     }
 
     /// Clears the cached timer of one host's process, or of all.
-    fn forget_wants(&mut self, site: Option<SiteNumber>) {
-        let all = self.wants.iter_mut().enumerate();
+    fn clear_timer_cache(&mut self, site: Option<HostNumber>) {
+        let all = self.timer_cache.iter_mut().enumerate();
         all.filter(|(one, _)| site.is_none_or(|site| site == *one)).for_each(|(_, wants)| *wants = None);
     }
 
     /// Clears the cached timers that this event may change.
-    fn unsettle(&mut self, event: &Event) {
+    fn invalidate_timers(&mut self, event: &Event) {
         let site = match event {
             Event::Lane(..) | Event::ClientTimer(_) | Event::Patience(..) | Event::Answer(..) => return,
-            Event::Net(Net::Arrive(..) | Net::Fin(..)) | Event::Database(_) => return,
-            Event::Net(Net::Expire(_) | Net::GiveUp(..)) | Event::Nemesis(..) | Event::Cluster(_) => None,
+            Event::Net(NetEvent::Arrive(..) | NetEvent::Fin(..)) | Event::Database(_) => return,
+            Event::Net(NetEvent::Expire(_) | NetEvent::GiveUp(..)) | Event::Nemesis(..) | Event::Cluster(_) => None,
             Event::Net(net) => match self.actor(net) {
                 Some(Party::Site(site)) => Some(site),
                 _ => return,
             },
             Event::Process(life, _) => self.ground.history.lives.get(*life).map(|life| life.site),
         };
-        self.forget_wants(site);
+        self.clear_timer_cache(site);
     }
 
     /// Returns the process running on a host, if any.
-    pub fn process(&self, site: SiteNumber) -> Option<&Process> {
+    pub fn process(&self, site: HostNumber) -> Option<&Process> {
         self.processes.get(site)?.as_ref()
     }
 
-    pub(super) fn process_mut(&mut self, site: SiteNumber) -> Option<&mut Process> {
+    pub(super) fn process_mut(&mut self, site: HostNumber) -> Option<&mut Process> {
         self.processes.get_mut(site)?.as_mut()
     }
 
-    pub(super) fn feed(&mut self, site: SiteNumber, input: Input<'_>) {
+    pub(super) fn feed(&mut self, site: HostNumber, input: Input<'_>) {
         if let Some(process) = self.processes.get_mut(site).and_then(Option::as_mut) {
             process.feed(&mut self.ground, input);
         }
     }
 
     /// Queues an administrator's request for the server `at`, or for any server.
-    pub(super) fn administer(&mut self, asked: Asked, at: Option<SiteNumber>) {
+    pub(super) fn administer(&mut self, asked: Request, at: Option<HostNumber>) {
         if let Some(client) = self.clients.last_mut() {
             client.administer(&mut self.ground, asked, at);
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn dispatch(&mut self, event: Event) {
         match event {
             Event::Nemesis(site, nemesis) => self.nemesis(site, nemesis),
             Event::Cluster(nemesis) => self.cluster_nemesis(nemesis),
@@ -212,17 +212,17 @@ impl World {
     }
 
     /// Returns the party that must handle a network event, if any.
-    fn actor(&self, net: &Net) -> Option<Party> {
+    fn actor(&self, net: &NetEvent) -> Option<Party> {
         let (link, side) = match net {
-            Net::Accept(link) => (link, Side::Server),
-            Net::Connected(link) => (link, Side::Client),
-            Net::Read(link, side) | Net::Writable(link, side) | Net::Reset(link, side) => (link, *side),
-            Net::Arrive(..) | Net::Fin(..) | Net::Expire(_) | Net::GiveUp(..) => return None,
+            NetEvent::Accept(link) => (link, Side::Server),
+            NetEvent::Connected(link) => (link, Side::Client),
+            NetEvent::Read(link, side) | NetEvent::Writable(link, side) | NetEvent::Reset(link, side) => (link, *side),
+            NetEvent::Arrive(..) | NetEvent::Fin(..) | NetEvent::Expire(_) | NetEvent::GiveUp(..) => return None,
         };
         Some(self.ground.network.link(*link)?.place(side))
     }
 
-    fn net(&mut self, net: Net) {
+    fn net(&mut self, net: NetEvent) {
         let actor = self.actor(&net);
         let site = match actor {
             Some(Party::Site(site)) => Some(site),
@@ -242,24 +242,24 @@ impl World {
             _ => None,
         };
         match net {
-            Net::Arrive(link, side, bytes) => ground.arrive(link, side, &bytes),
-            Net::Fin(link, side) => ground.fin_arrives(link, side),
-            Net::Accept(link) => accept(ground, process, link),
-            Net::Connected(link) => {
+            NetEvent::Arrive(link, side, bytes) => ground.arrive(link, side, &bytes),
+            NetEvent::Fin(link, side) => ground.fin_arrives(link, side),
+            NetEvent::Accept(link) => accept(ground, process, link),
+            NetEvent::Connected(link) => {
                 if let Some(process) = process {
                     process.connected(ground, link);
                 }
             }
-            Net::GiveUp(link, holds) => {
+            NetEvent::GiveUp(link, holds) => {
                 if ground.gives_up(link, holds) {
-                    self.net(Net::Expire(link));
+                    self.net(NetEvent::Expire(link));
                 }
             }
-            Net::Expire(link) => {
-                self.net(Net::Reset(link, Side::Client));
-                self.net(Net::Reset(link, Side::Server));
+            NetEvent::Expire(link) => {
+                self.net(NetEvent::Reset(link, Side::Client));
+                self.net(NetEvent::Reset(link, Side::Server));
             }
-            Net::Reset(link, side) => {
+            NetEvent::Reset(link, side) => {
                 ground.reset_arrives(link, side);
                 match (process, client) {
                     (Some(process), _) => process.broken(ground, link, side),
@@ -267,12 +267,12 @@ impl World {
                     _ => {}
                 }
             }
-            Net::Read(link, side) => match (process, client) {
+            NetEvent::Read(link, side) => match (process, client) {
                 (Some(process), _) => process.read(ground, link, side),
                 (_, Some(client)) => client.read(ground, link),
                 _ => {}
             },
-            Net::Writable(link, side) => match (process, client) {
+            NetEvent::Writable(link, side) => match (process, client) {
                 (Some(process), _) => process.writable(ground, link, side),
                 (_, Some(client)) => client.flush(ground),
                 _ => {}
@@ -290,13 +290,13 @@ impl World {
         }
     }
 
-    pub(super) fn start(&mut self, site: SiteNumber) {
+    pub(super) fn start(&mut self, site: HostNumber) {
         if self.process(site).is_some() || self.ground.site(site).gone {
             return;
         }
         let life = self.ground.history.lives.len();
         let (started, applied) = (self.ground.now, BTreeMap::new());
-        let life_of = Life { site, started, applied, ..Life::default() };
+        let life_of = ProcessRecord { site, started, applied, ..ProcessRecord::default() };
         self.ground.history.lives.push(life_of);
         self.ground.site(site).life = Some(life);
         match (Process::start(&mut self.ground, site, life), self.processes.get_mut(site)) {
@@ -310,7 +310,7 @@ impl World {
     }
 
     /// Ends a host's process and schedules a restart.
-    pub(super) fn die(&mut self, site: SiteNumber) {
+    pub(super) fn die(&mut self, site: HostNumber) {
         let Some(mut process) = self.processes.get_mut(site).and_then(Option::take) else { return };
         process.end(&mut self.ground);
         let now = self.ground.now;
@@ -325,11 +325,11 @@ impl World {
     }
 
     /// Ends the processes that have asked to exit.
-    fn bury(&mut self) {
+    fn reap_exited(&mut self) {
         let asks = |process: &Process| Some((process.exit?, process.site, process.life));
-        let asked: Vec<(u8, SiteNumber, usize)> = self.processes.iter().flatten().filter_map(asks).collect();
+        let asked: Vec<(u8, HostNumber, usize)> = self.processes.iter().flatten().filter_map(asks).collect();
         for (status, site, life) in asked {
-            self.forget_wants(Some(site));
+            self.clear_timer_cache(Some(site));
             self.ground.note(&format!("server {site}: exit {status}"));
             let stopping = self.ground.history.lives.get(life).is_some_and(|life| life.stopping.is_some());
             if status == 0 && !stopping {
@@ -345,7 +345,7 @@ impl World {
             self.ground.wrong("the world does not come to rest".to_owned());
         }
         if !self.broken {
-            self.look_at_rest();
+            self.check_final_state();
         }
         for operation in 0..self.ground.history.operations.len() {
             self.ground.history.end(operation, now, Outcome::Unknown);
@@ -359,10 +359,10 @@ impl World {
 }
 
 /// Completes a TCP handshake, or retries it later if either direction is cut.
-fn accept(ground: &mut Ground, process: Option<&mut Process>, link: LinkId) {
+fn accept(ground: &mut SimContext, process: Option<&mut Process>, link: LinkId) {
     let Some((from, to)) = ground.network.link(link).map(|link| (link.from, Party::Site(link.to))) else { return };
     if ground.network.is_apart(from, to) {
-        return ground.after(Duration::from_secs(1), Event::Net(Net::Accept(link)));
+        return ground.after(Duration::from_secs(1), Event::Net(NetEvent::Accept(link)));
     }
     match process {
         Some(process) => process.accept(ground, link),
@@ -371,7 +371,7 @@ fn accept(ground: &mut Ground, process: Option<&mut Process>, link: LinkId) {
 }
 
 /// Creates the clients of a simulation: an agent for each node, and the other roles.
-fn clients(ground: &mut Ground) -> Vec<Client> {
+fn clients(ground: &mut SimContext) -> Vec<Client> {
     const MUX: [FirstByte; 4] =
         [FirstByte::MultiplexV2, FirstByte::MultiplexV2, FirstByte::MultiplexV2, FirstByte::MultiplexV1];
     const ANY: [FirstByte; 3] = [FirstByte::MultiplexV2, FirstByte::MultiplexV1, FirstByte::Rpc];
@@ -415,11 +415,11 @@ fn clients(ground: &mut Ground) -> Vec<Client> {
     }
     for of in 0..ground.options.sessions {
         let ttl = SESSION_TTL + ground.rng.jitter(SESSION_TTL / 2);
-        ground.holders.push(Holder::new(ttl));
-        let mut roles = vec![Role::Once(Once::Keep { of })];
-        roles.extend((0..WRITERS).map(|_| Role::Once(Once::Write { of, pending: None })));
+        ground.holders.push(ClientSession::new(ttl));
+        let mut roles = vec![Role::Once(SessionRole::Keep { of })];
+        roles.extend((0..WRITERS).map(|_| Role::Once(SessionRole::Write { of, pending: None })));
         clients.push(Client::new(clients.len(), &MUX, roles));
-        clients.push(Client::new(clients.len(), &ANY, vec![Role::Once(Once::Echo)]));
+        clients.push(Client::new(clients.len(), &ANY, vec![Role::Once(SessionRole::Echo)]));
     }
     if ground.options.servers > 1 {
         clients.push(Client::new(clients.len(), &MUX, vec![Role::Administrator(Administrator::default())]));

@@ -3,6 +3,7 @@
 #![allow(missing_docs)]
 
 pub mod answers {
+    pub use crate::state::session::results::StoredResult as Answered;
     pub use crate::state::session::results::*;
 }
 
@@ -11,6 +12,7 @@ pub mod peer_rows {
 }
 
 pub mod sessions {
+    pub use crate::state::session::SequenceStatus as Place;
     pub use crate::state::session::*;
 }
 
@@ -19,5 +21,6 @@ pub mod table_digests {
 }
 
 pub mod usage {
+    pub use crate::state::var::usage::VarUsage as Used;
     pub use crate::state::var::usage::*;
 }

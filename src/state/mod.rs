@@ -41,9 +41,9 @@ use self::node::table::{DrainUpdate, Nodes, StatusUpdate};
 use self::operator::Operator;
 pub use self::secret::same_secret_bytes;
 use self::servers::Servers;
-use self::session::results::Answered;
-use self::session::{Place, Sessions};
-use self::table::At;
+use self::session::results::StoredResult;
+use self::session::{SequenceStatus, Sessions};
+use self::table::EntryPosition;
 use self::var::VarOutcome;
 use self::var::table::Vars;
 use self::watch::Touched;
@@ -93,7 +93,7 @@ pub enum ApplyResult {
     /// A check-and-set of a configuration failed because the ModifyIndex differed.
     NoMatch,
     /// The write was already applied at an earlier index and was not applied again (R2.24).
-    Repeated(Arc<Answered>),
+    Repeated(Arc<StoredResult>),
     /// The session rejected the write, for the given reason. Nothing was applied.
     OutOfPlace(String),
 }
@@ -140,16 +140,16 @@ impl State {
         // The leader never gives an entry an earlier time than the previous one. If it did, the clock would not go
         // back.
         self.time_unix_nanos = self.time_unix_nanos.max(entry.time_unix_nanos);
-        let at = At { index: self.index, time_unix_nanos: self.time_unix_nanos };
+        let at = EntryPosition { index: self.index, time_unix_nanos: self.time_unix_nanos };
         let Some(stamp) = &entry.session else { return self.apply_command(at, &entry.command) };
         let result = match self.sessions.admit(at, stamp, entry.command.tag()) {
-            Place::Free => {
+            SequenceStatus::Free => {
                 let applied = self.apply_command(at, &entry.command);
-                self.sessions.keep(at, stamp, &entry.command, &applied.result);
+                self.sessions.store_result(at, stamp, &entry.command, &applied.result);
                 return applied;
             }
-            Place::Answered(answered) => ApplyResult::Repeated(answered),
-            Place::Refused(why) => ApplyResult::OutOfPlace(why),
+            SequenceStatus::Answered(answered) => ApplyResult::Repeated(answered),
+            SequenceStatus::Refused(why) => ApplyResult::OutOfPlace(why),
         };
         Applied { result, ..Applied::default() }
     }
@@ -158,7 +158,7 @@ impl State {
     ///
     /// The match must have no wildcard arm, so that a command without an arm fails to compile.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-    fn apply_command(&mut self, at: At, command: &Command) -> Applied {
+    fn apply_command(&mut self, at: EntryPosition, command: &Command) -> Applied {
         match command {
             Command::Noop | Command::DigestMark => Applied::default(),
 
@@ -205,7 +205,7 @@ impl State {
             }
 
             Command::VarApply(body) => self.vars.write_all(at, &body.ops),
-            Command::VarReseal { items } => self.vars.reseal(items),
+            Command::VarReseal { items } => self.vars.reencrypt(items),
             Command::LockRenew(name) => self.vars.renew(at, name),
             Command::LocksExpire { locks } => self.vars.expire(at, locks),
             Command::LocksGrace { grace } => self.vars.grace(at, *grace),
@@ -235,7 +235,7 @@ impl State {
             Command::AutopilotSet { config, cas } => self.set_autopilot(at, config, *cas),
             Command::SchedulerSet { config, cas } => self.set_scheduler(at, config, *cas),
             Command::RestoreBegin(begin) => self.operator.begin(begin),
-            Command::RestoreChunk(chunk) => self.operator.take(chunk),
+            Command::RestoreChunk(chunk) => self.operator.add_chunk(chunk),
             Command::RestoreEnd(end) => self.end_restore(end),
 
             Command::ServerUpsert(record) => self.servers.put(at, record),

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::base::id::Index;
-use crate::state::acl::{hashes, settle_nil};
+use crate::state::acl::{hashes, normalize_nil};
 use crate::state::section::{NomadRows, Section, tag};
-use crate::state::table::{At, Table, lowered};
+use crate::state::table::{EntryPosition, Table, lowered};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::namespace::Namespace;
@@ -43,9 +43,9 @@ impl Namespaces {
     /// Adds or replaces a namespace.
     fn put(&mut self, index: Index, mut namespace: Namespace) {
         let Namespace { capabilities, node_pool_configuration, vault_configuration, .. } = &mut namespace;
-        [capabilities, node_pool_configuration, vault_configuration].into_iter().for_each(settle_nil);
+        [capabilities, node_pool_configuration, vault_configuration].into_iter().for_each(normalize_nil);
         let Namespace { consul_configuration, required_extra_claims, optional_extra_claims, .. } = &mut namespace;
-        [consul_configuration, required_extra_claims, optional_extra_claims].into_iter().for_each(settle_nil);
+        [consul_configuration, required_extra_claims, optional_extra_claims].into_iter().for_each(normalize_nil);
         self.table.put(index, namespace.name.as_str().into(), Arc::new(namespace));
     }
 
@@ -57,7 +57,7 @@ impl Namespaces {
         });
     }
 
-    pub(super) fn upsert(&mut self, at: At, asked: &[Namespace]) -> Applied {
+    pub(super) fn upsert(&mut self, at: EntryPosition, asked: &[Namespace]) -> Applied {
         for one in asked {
             let mut namespace = one.clone();
             namespace.create_index = self.table.row(&one.name).map_or(at.index.0, |known| known.create_index);
@@ -103,7 +103,7 @@ fn changed() -> Applied {
 
 impl State {
     /// Deletes all of the namespaces, or none.
-    pub(super) fn delete_namespaces(&mut self, at: At, names: &[String]) -> Applied {
+    pub(super) fn delete_namespaces(&mut self, at: EntryPosition, names: &[String]) -> Applied {
         let names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         for name in &names {
             let why = if *name == DEFAULT {

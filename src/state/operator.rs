@@ -12,7 +12,7 @@ use ring::digest::{SHA256, digest};
 
 use crate::base::id::Index;
 use crate::state::section::{Rows, Section, fields, tag};
-use crate::state::table::At;
+use crate::state::table::EntryPosition;
 use crate::state::watch::{Touched, WatchKey};
 use crate::state::{Applied, ApplyResult, State, snapshot};
 use crate::wire::archive::MAX_STATE_BYTES;
@@ -50,7 +50,7 @@ impl std::fmt::Debug for Staged {
 
 impl State {
     /// Sets the autopilot configuration; with `cas`, only if its ModifyIndex matches the stored one.
-    pub(super) fn set_autopilot(&mut self, at: At, config: &AutopilotConfig, cas: bool) -> Applied {
+    pub(super) fn set_autopilot(&mut self, at: EntryPosition, config: &AutopilotConfig, cas: bool) -> Applied {
         let stored = self.autopilot_config();
         if cas && config.modify_index != stored.modify_index {
             return no_match();
@@ -61,7 +61,7 @@ impl State {
     }
 
     /// Sets the scheduler configuration; with `cas`, only if its ModifyIndex matches the stored one.
-    pub(super) fn set_scheduler(&mut self, at: At, config: &SchedulerConfiguration, cas: bool) -> Applied {
+    pub(super) fn set_scheduler(&mut self, at: EntryPosition, config: &SchedulerConfiguration, cas: bool) -> Applied {
         let stored = self.scheduler_config();
         if cas && config.modify_index != stored.modify_index {
             return no_match();
@@ -72,7 +72,7 @@ impl State {
         self.configured(at)
     }
 
-    fn configured(&mut self, at: At) -> Applied {
+    fn configured(&mut self, at: EntryPosition) -> Applied {
         self.operator.index = at.index;
         Applied { touched: [WatchKey::operator()].into(), ..Applied::default() }
     }
@@ -137,7 +137,7 @@ impl Operator {
         Applied::default()
     }
 
-    pub(super) fn take(&mut self, chunk: &RestoreChunk) -> Applied {
+    pub(super) fn add_chunk(&mut self, chunk: &RestoreChunk) -> Applied {
         let Some(staged) = self.restore.as_mut().filter(|staged| staged.id == chunk.id) else {
             return refused(NOT_UNDER_WAY);
         };
@@ -278,7 +278,7 @@ fn restore_staged_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
             ROW_CHUNK => {
                 let Some(staged) = &operator.restore else { return Err(malformed.clone()) };
                 let (id, offset) = (staged.id, staged.received_bytes);
-                operator.take(&RestoreChunk { id, offset, bytes: Msg::decode(d)? })
+                operator.add_chunk(&RestoreChunk { id, offset, bytes: Msg::decode(d)? })
             }
             _ => return Err(malformed.clone()),
         })

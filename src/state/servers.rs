@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::section::{Section, tag};
-use crate::state::table::{At, Table, lowered};
+use crate::state::table::{EntryPosition, Table, lowered};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, State};
 use crate::wire::entry::server::ServerRecord;
@@ -18,7 +18,7 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    pub(super) fn put(&mut self, at: At, record: &ServerRecord) -> Applied {
+    pub(super) fn put(&mut self, at: EntryPosition, record: &ServerRecord) -> Applied {
         let mut record = record.clone();
         record.create_index = self.table.row(&record.id).map_or(at.index.0, |known| known.create_index);
         record.modify_index = at.index.0;
@@ -26,7 +26,7 @@ impl Servers {
         changed()
     }
 
-    pub(super) fn remove(&mut self, at: At, id: &str) -> Applied {
+    pub(super) fn remove(&mut self, at: EntryPosition, id: &str) -> Applied {
         if self.table.remove(at.index, id).is_some() { changed() } else { Applied::default() }
     }
 

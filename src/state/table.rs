@@ -14,7 +14,7 @@ use crate::base::id::Index;
 
 /// Index and leader's time of the entry that is being applied.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct At {
+pub(super) struct EntryPosition {
     pub(super) index: Index,
     /// Nanoseconds since the Unix epoch.
     pub(super) time_unix_nanos: i64,
@@ -28,24 +28,24 @@ struct Key {
 }
 
 /// A borrowed key, for lookups.
-struct Wanted<'a> {
+struct KeyRef<'a> {
     head: u64,
     text: &'a str,
 }
 
-impl Wanted<'_> {
-    fn new(text: &str) -> Wanted<'_> {
-        Wanted { head: head_of(text), text }
+impl KeyRef<'_> {
+    fn new(text: &str) -> KeyRef<'_> {
+        KeyRef { head: head_of(text), text }
     }
 }
 
-impl Equivalent<Key> for Wanted<'_> {
+impl Equivalent<Key> for KeyRef<'_> {
     fn equivalent(&self, key: &Key) -> bool {
         self.compare(key).is_eq()
     }
 }
 
-impl Comparable<Key> for Wanted<'_> {
+impl Comparable<Key> for KeyRef<'_> {
     #[inline]
     fn compare(&self, key: &Key) -> Ordering {
         self.head.cmp(&key.head).then_with(|| self.text.cmp(&key.text))
@@ -74,7 +74,7 @@ impl<T> Default for Table<T> {
 impl<T> Table<T> {
     /// Returns the row with this key.
     pub fn row(&self, key: &str) -> Option<&Arc<T>> {
-        self.rows.get(&Wanted::new(key))
+        self.rows.get(&KeyRef::new(key))
     }
 
     /// Returns the last row and its key.
@@ -84,12 +84,12 @@ impl<T> Table<T> {
 
     /// Returns the table's own copy of a key, so that the caller can share it.
     pub(super) fn key(&self, key: &str) -> Option<&Arc<str>> {
-        self.rows.get_key_value(&Wanted::new(key)).map(|(key, _)| &key.text)
+        self.rows.get_key_value(&KeyRef::new(key)).map(|(key, _)| &key.text)
     }
 
     /// Returns a row for modification. The caller must call [`Table::touch`] if the modification counts as a change.
     pub(super) fn row_mut(&mut self, key: &str) -> Option<&mut Arc<T>> {
-        self.rows.get_mut(&Wanted::new(key))
+        self.rows.get_mut(&KeyRef::new(key))
     }
 
     /// Adds or replaces a row.
@@ -100,7 +100,7 @@ impl<T> Table<T> {
 
     /// Removes and returns a row, if it exists.
     pub fn remove(&mut self, index: Index, key: &str) -> Option<Arc<T>> {
-        let removed = self.rows.remove(&Wanted::new(key))?;
+        let removed = self.rows.remove(&KeyRef::new(key))?;
         self.touch(index);
         Some(removed)
     }
@@ -141,7 +141,7 @@ impl<T> Table<T> {
 
     /// Returns the rows in key order, starting at the first key at or after `from`.
     pub fn rows_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<T>> + use<'a, T> {
-        self.rows.range(Wanted::new(from)..).map(|(_, row)| row)
+        self.rows.range(KeyRef::new(from)..).map(|(_, row)| row)
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
         #[test]
         fn keys_are_in_the_order_of_their_texts(a in "a{0,9}[\0aé]{0,3}", b in "a{0,9}[\0aé]{0,3}") {
             let key = |text: &str| Key { head: head_of(text), text: text.into() };
-            assert_eq!((key(&a).cmp(&key(&b)), Wanted::new(&a).compare(&key(&b))), (a.cmp(&b), a.cmp(&b)));
+            assert_eq!((key(&a).cmp(&key(&b)), KeyRef::new(&a).compare(&key(&b))), (a.cmp(&b), a.cmp(&b)));
         }
     }
 

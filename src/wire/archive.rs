@@ -176,7 +176,7 @@ pub fn write_with<C: Iterator<Item = Vec<u8>>, R: Iterator<Item = Vec<u8>>>(
     state: impl Fn() -> C,
     rows: impl Fn() -> R,
 ) -> Result<Archive, ArchiveError> {
-    let own = || std::iter::once(nomad_rows::header()).chain(state().map(|chunk| nomad_rows::own(&chunk)));
+    let own = || std::iter::once(nomad_rows::header()).chain(state().map(|chunk| nomad_rows::wrap_chunk(&chunk)));
     let is_shown = own().map(|piece| piece.len()).sum::<usize>() <= MAX_SHOWN_BYTES;
     let content = || own().chain(is_shown.then(&rows).into_iter().flatten());
     let (mut size, mut state_sum) = (0u64, Context::new(&SHA256));
@@ -193,7 +193,7 @@ pub fn write_with<C: Iterator<Item = Vec<u8>>, R: Iterator<Item = Vec<u8>>>(
     meta_sum.update(&meta);
     let sums = format!("{}  {META}\n{}  {STATE}\n", hex::encode(meta_sum.finish()), hex::encode(state_sum.finish()));
 
-    let mut out = GzEncoder::new(Pieces::default(), Compression::fast());
+    let mut out = GzEncoder::new(PieceWriter::default(), Compression::fast());
     let mut put = |bytes: &[u8]| out.write_all(bytes).expect("memory takes every byte");
     put(&header(META, meta.len() as u64));
     put(&meta);
@@ -230,19 +230,19 @@ pub fn pack(files: &[(String, Vec<u8>)], unix_seconds: u64) -> Result<Vec<u8>, A
 }
 
 /// A writer that collects its output in pieces and hashes it.
-struct Pieces {
+struct PieceWriter {
     pieces: Vec<Arc<[u8]>>,
     open: Vec<u8>,
     sum: Context,
 }
 
-impl Default for Pieces {
-    fn default() -> Pieces {
-        Pieces { pieces: Vec::new(), open: Vec::new(), sum: Context::new(&SHA256) }
+impl Default for PieceWriter {
+    fn default() -> PieceWriter {
+        PieceWriter { pieces: Vec::new(), open: Vec::new(), sum: Context::new(&SHA256) }
     }
 }
 
-impl Write for Pieces {
+impl Write for PieceWriter {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.sum.update(bytes);
         self.open.extend_from_slice(bytes);
@@ -257,7 +257,7 @@ impl Write for Pieces {
     }
 }
 
-impl Pieces {
+impl PieceWriter {
     fn end(mut self) -> Archive {
         if !self.open.is_empty() {
             self.pieces.push(self.open.into());
@@ -400,7 +400,8 @@ impl Files {
         if meta.format == FIRST_FORMAT {
             return Ok((meta, state));
         }
-        let own = nomad_rows::own_of(&state).ok_or_else(|| ArchiveError::Read("state is cut short".to_owned()))?;
+        let own =
+            nomad_rows::extract_state(&state).ok_or_else(|| ArchiveError::Read("state is cut short".to_owned()))?;
         Ok((meta, own))
     }
 }

@@ -57,31 +57,31 @@ pub const HEARTBEAT_NOT_RESET: &str = "failed to reset heartbeat since server is
 const PREFIX: &str = "rpc error: ";
 
 /// Known error texts of holdfast and Nomad, each with the position to match and its class.
-const TEXTS: [(&str, At, Class); 18] = [
-    (OUTCOME_UNKNOWN, At::Start, Class::OutcomeUnknown),
-    (SESSION_EXPIRED, At::Start, Class::SessionExpired),
-    (STALE_BINDING, At::Start, Class::StaleBinding),
-    (LEADERSHIP_LOST, At::End, Class::LeadershipLost),
-    ("raft is already shutdown", At::End, Class::LeadershipLost),
-    (HEARTBEAT_NOT_RESET, At::End, Class::LeadershipLost),
-    (NO_LEADER, At::End, Class::NotLeader),
-    (NOT_READY, At::End, Class::NotLeader),
-    ("node is not the leader", At::End, Class::NotLeader),
-    ("leadership transfer in progress", At::End, Class::NotLeader),
-    ("failed to get conn", At::Start, Class::NotSent),
-    ("lead thread didn't get connection", At::End, Class::NotSent),
-    ("timed out enqueuing operation", At::End, Class::Refused),
+const TEXTS: [(&str, MatchAt, Class); 18] = [
+    (OUTCOME_UNKNOWN, MatchAt::Start, Class::OutcomeUnknown),
+    (SESSION_EXPIRED, MatchAt::Start, Class::SessionExpired),
+    (STALE_BINDING, MatchAt::Start, Class::StaleBinding),
+    (LEADERSHIP_LOST, MatchAt::End, Class::LeadershipLost),
+    ("raft is already shutdown", MatchAt::End, Class::LeadershipLost),
+    (HEARTBEAT_NOT_RESET, MatchAt::End, Class::LeadershipLost),
+    (NO_LEADER, MatchAt::End, Class::NotLeader),
+    (NOT_READY, MatchAt::End, Class::NotLeader),
+    ("node is not the leader", MatchAt::End, Class::NotLeader),
+    ("leadership transfer in progress", MatchAt::End, Class::NotLeader),
+    ("failed to get conn", MatchAt::Start, Class::NotSent),
+    ("lead thread didn't get connection", MatchAt::End, Class::NotSent),
+    ("timed out enqueuing operation", MatchAt::End, Class::Refused),
     // From a Nomad server that forwarded the call and lost the upstream connection.
-    ("EOF", At::Whole, Class::Broken),
-    ("unexpected EOF", At::Whole, Class::Broken),
-    ("stream closed", At::Whole, Class::Broken),
-    ("session shutdown", At::Whole, Class::Broken),
-    ("connection reset by peer", At::End, Class::Broken),
+    ("EOF", MatchAt::Whole, Class::Broken),
+    ("unexpected EOF", MatchAt::Whole, Class::Broken),
+    ("stream closed", MatchAt::Whole, Class::Broken),
+    ("session shutdown", MatchAt::Whole, Class::Broken),
+    ("connection reset by peer", MatchAt::End, Class::Broken),
 ];
 
 /// The part of an error that a known text must match.
 #[derive(Clone, Copy)]
-enum At {
+enum MatchAt {
     Start,
     End,
     Whole,
@@ -128,9 +128,9 @@ impl Class {
     pub fn of_text(text: &str) -> Class {
         let bare = without_prefixes(text);
         let known = TEXTS.iter().find(|(known, at, _)| match at {
-            At::Start => bare.starts_with(known),
-            At::End => bare.ends_with(known),
-            At::Whole => bare == *known,
+            MatchAt::Start => bare.starts_with(known),
+            MatchAt::End => bare.ends_with(known),
+            MatchAt::Whole => bare == *known,
         });
         known.map_or(Class::Refused, |(_, _, class)| *class)
     }

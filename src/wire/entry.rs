@@ -23,7 +23,7 @@ use self::key::RootKey;
 use self::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use self::server::ServerRecord;
 use self::session::{SessionOpen, SessionStamp};
-use self::var::{LockName, Resealed, VarApply};
+use self::var::{LockName, ReencryptedVar, VarApply};
 
 /// Version of the encoding, the first value of each entry.
 pub const ENTRY_VERSION: u64 = 1;
@@ -136,7 +136,7 @@ commands! {
     /// Replaces the items of variables with the same items encrypted under another key.
     14 "VarApplyStateRequestType" VarReseal {
         /// The re-encrypted items.
-        items: Vec<Resealed>,
+        items: Vec<ReencryptedVar>,
     },
     /// Creates the first management token (ACL.Bootstrap).
     15 "ACLTokenBootstrapRequestType" AclBootstrap {

@@ -9,6 +9,9 @@ use flate2::Crc;
 use flate2::FlushCompress;
 use flate2::Status;
 
+#[doc(hidden)]
+pub use crate::wire::compat::gzip::*;
+
 /// Largest body that is stored uncompressed, in bytes. Compressing it would cost more than it saves.
 pub const STORED_MAX_BYTES: usize = 256;
 
@@ -19,9 +22,9 @@ const BLOCK_MAX_BYTES: usize = 0xffff;
 
 /// A reusable gzip compressor. After its first use it keeps about 300 KiB of state allocated.
 #[derive(Debug, Default)]
-pub struct Packer(Option<Box<Compress>>);
+pub struct Compressor(Option<Box<Compress>>);
 
-impl Packer {
+impl Compressor {
     /// Returns `body` in gzip format.
     pub fn pack(&mut self, body: &[u8]) -> Vec<u8> {
         let mut out = HEADER.to_vec();
@@ -88,7 +91,7 @@ mod tests {
 
     #[test]
     fn what_was_packed_is_there_again() {
-        let mut packer = Packer::default();
+        let mut packer = Compressor::default();
         let json = r#"{"ID":"aaaa","Name":"node"},"#.repeat(10_000).into_bytes();
         for body in [&b""[..], b"[]", &[7; STORED_MAX_BYTES], &[7; STORED_MAX_BYTES + 1], &json, b"again"] {
             assert_eq!(unpack(&packer.pack(body)), body, "{} bytes", body.len());
@@ -115,7 +118,7 @@ mod tests {
             prop_oneof![proptest::collection::vec(any::<u8>(), 0..5000), proptest::collection::vec(0u8..3, 0..90_000)],
             1..4,
         )) {
-            let mut packer = Packer::default();
+            let mut packer = Compressor::default();
             for body in bodies {
                 prop_assert_eq!(unpack(&packer.pack(&body)), body);
             }

@@ -70,7 +70,7 @@ pub(crate) fn line_of(text: &str, item: &Item) -> usize {
     }
     // serde_json reports a position only in errors, so parse again and fail at the item.
     let keys = Cell::new(0);
-    let read = Tree { depth: 0, keys: &keys, stop_at: Some(item.at) }
+    let read = JsonSeed { depth: 0, keys: &keys, stop_at: Some(item.at) }
         .deserialize(&mut serde_json::Deserializer::from_str(text));
     read.err().map_or(1, |error| error.line())
 }
@@ -353,7 +353,7 @@ fn common_indent(lines: &[&str], last: usize) -> usize {
 fn read_json(text: &str) -> Parsed<Vec<Item>> {
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let keys = Cell::new(0);
-    let value = Tree { depth: 0, keys: &keys, stop_at: None }.deserialize(&mut deserializer);
+    let value = JsonSeed { depth: 0, keys: &keys, stop_at: None }.deserialize(&mut deserializer);
     let value = value.and_then(|value| deserializer.end().map(|()| value)).map_err(|error| error.to_string())?;
     match value {
         Value::Object(items) => Ok(items),
@@ -363,7 +363,7 @@ fn read_json(text: &str) -> Parsed<Vec<Item>> {
 
 /// Reads a JSON value with all the keys of its objects, in their order, also those that come twice.
 #[derive(Clone, Copy)]
-struct Tree<'c> {
+struct JsonSeed<'c> {
     depth: usize,
     /// Number of keys read so far.
     keys: &'c Cell<usize>,
@@ -371,16 +371,16 @@ struct Tree<'c> {
     stop_at: Option<usize>,
 }
 
-impl Tree<'_> {
+impl JsonSeed<'_> {
     fn deeper<E: serde::de::Error>(self) -> Result<Self, E> {
         if self.depth > MAX_NESTING {
             return Err(E::custom(format_args!("nested more than {MAX_NESTING} deep")));
         }
-        Ok(Tree { depth: self.depth + 1, ..self })
+        Ok(JsonSeed { depth: self.depth + 1, ..self })
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Tree<'_> {
+impl<'de> DeserializeSeed<'de> for JsonSeed<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
@@ -388,7 +388,7 @@ impl<'de> DeserializeSeed<'de> for Tree<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Tree<'_> {
+impl<'de> Visitor<'de> for JsonSeed<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -7,6 +7,7 @@ pub mod archive;
 pub mod body;
 pub(crate) mod chain_only;
 pub mod class;
+mod compat;
 #[cfg(feature = "server")]
 pub mod entry;
 pub mod first_byte;

@@ -19,7 +19,7 @@ mod scan;
 pub use decode::{Decoder, Kind};
 pub use encode::{Encoder, owned, shared};
 pub use messages::Messages;
-pub(crate) use msg::kept;
+pub(crate) use msg::charge_copy;
 pub use msg::{Bytes, Fields, Msg, Raw, SharedBytes, decode_struct};
 pub use scan::{MAX_DEPTH, Scan, Scanner};
 

@@ -1,7 +1,7 @@
 //! Rewrites a few fields of a message body for forwarding. All other fields keep their bytes and their order.
 
 use crate::wire::body::node_call::NodeServerInfo;
-use crate::wire::body::query::{CALLER, CONSISTENT, CallerNote, HOP};
+use crate::wire::body::query::{CALLER, CONSISTENT, CallerInfo, HOP};
 use crate::wire::body::session::{SEEN, STAMP, WriteStamp};
 use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg};
 
@@ -29,7 +29,7 @@ pub struct Patch<'a> {
     /// The target server of Agent.Monitor. Cleared when the request is sent to that server.
     pub server_id: Option<&'a str>,
     /// Identity of the original caller. Replaces any value that the caller supplied.
-    pub caller: Option<&'a CallerNote>,
+    pub caller: Option<&'a CallerInfo>,
     /// In a reply, the list of servers given to an agent.
     pub servers: Option<&'a [NodeServerInfo]>,
 }

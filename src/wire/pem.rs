@@ -23,12 +23,15 @@ use crate::base::secret;
 
 use self::blocks::{Block, blocks};
 
+#[doc(hidden)]
+pub use crate::wire::compat::pem::*;
+
 /// Kinds of keys that TLS works with here.
 const KEYS_WE_USE: &str = "RSA of 2048 to 8192 bits, ECDSA on P-256 or P-384, or Ed25519";
 
 /// The expected contents of a PEM file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum PemContents {
     /// Certificates.
     Certificates,
     /// A private key.
@@ -107,7 +110,7 @@ impl std::error::Error for PemError {}
 /// There is no certificate, or one of them cannot be read.
 pub fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let mut found = Vec::new();
-    let blocks = blocks(bytes, Wanted::Certificates)?;
+    let blocks = blocks(bytes, PemContents::Certificates)?;
     for block in &blocks {
         match block.label {
             "CERTIFICATE" | "X509 CERTIFICATE" => found.push(CertificateDer::from(block.der()?)),
@@ -142,7 +145,7 @@ pub fn authorities(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
 /// # Errors
 /// There is none, or it is encrypted, damaged, or of a kind that TLS cannot sign with.
 pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
-    let blocks = blocks(bytes, Wanted::Key)?;
+    let blocks = blocks(bytes, PemContents::Key)?;
     let Some(block) = blocks.iter().find(|block| block.label.ends_with("PRIVATE KEY")) else {
         return Err(absent("private key", &blocks));
     };
@@ -185,7 +188,7 @@ pub fn private_key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, PemError> {
 /// There is no revocation list, or one of them cannot be read.
 pub fn revocations(bytes: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, PemError> {
     let mut found = Vec::new();
-    let blocks = blocks(bytes, Wanted::Revocations)?;
+    let blocks = blocks(bytes, PemContents::Revocations)?;
     for block in blocks.iter().filter(|block| block.label == "X509 CRL") {
         found.push(CertificateRevocationListDer::from(block.der()?));
     }

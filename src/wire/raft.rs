@@ -18,6 +18,9 @@ mod tests;
 
 pub use frames::{FrameError, Frames, encode};
 
+#[doc(hidden)]
+pub use crate::wire::compat::raft::*;
+
 /// Maximum frame length in bytes: the largest entry plus its header.
 pub const FRAME_BYTES_MAX: usize = 24 * 1024 * 1024;
 
@@ -214,12 +217,12 @@ pub struct Beat {
     /// Digests of the sender's state tables at `digest_index`.
     pub digest: Vec<u8>,
     /// The sender's free disk space. `None` if unknown, or from a build that does not send it.
-    pub disk: Option<DiskRoom>,
+    pub disk: Option<DiskStatus>,
 }
 
 /// Free space on the disk that holds a server's data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskRoom {
+pub struct DiskStatus {
     /// Bytes that the server may still write.
     pub free_bytes: u64,
     /// `cluster.min_free_space` of its configuration, bytes; 0 for none.
@@ -228,7 +231,7 @@ pub struct DiskRoom {
     pub is_short: bool,
 }
 
-impl DiskRoom {
+impl DiskStatus {
     /// Whether space is so low that entries from the leader are refused too, because a failed append would end the
     /// process.
     pub fn is_full(&self) -> bool {
@@ -258,7 +261,7 @@ pub struct RaftMessage {
     /// Term of the entry at the commit index.
     pub commit_term: u64,
     /// Snapshot metadata, in a snapshot message.
-    pub snapshot: Option<SnapshotPlace>,
+    pub snapshot: Option<SnapshotPosition>,
     /// `request_snapshot`.
     pub request_snapshot: u64,
     /// Whether the request was rejected.
@@ -286,7 +289,7 @@ pub struct RaftEntry {
 
 /// A snapshot's log position and the membership at that position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SnapshotPlace {
+pub struct SnapshotPosition {
     /// Index of the last entry in the snapshot.
     pub index: u64,
     /// Term of the last entry in the snapshot.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use holdfast::api::{http, method, session as bounds};
 use holdfast::base::time::format_duration;
-use holdfast::config::keys::{KEYS, Key, Later, WhenUnset};
+use holdfast::config::keys::{KEYS, Key, Unsupported, WhenUnset};
 use holdfast::config::{Config, Overrides};
 use holdfast::server::sessions::OWN_TTL;
 use holdfast::state::sessions as limits;
@@ -107,7 +107,7 @@ fn the_manual_has_their_types_bounds_and_defaults() {
         // One that some builds lack is in the packages, and the page says so of it, or of its table.
         let may_lack = key.name == "cluster.engine";
         assert_eq!(text.contains("not in this build"), may_lack, "{}", key.name);
-        assert!(may_lack || key.is_of_database() || key.later == Later::No, "{}", key.name);
+        assert!(may_lack || key.is_of_database() || key.later == Unsupported::No, "{}", key.name);
     }
 }
 

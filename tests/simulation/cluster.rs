@@ -2,8 +2,8 @@
 //! wrong, slow ways, members that come and go, leadership handed over, snapshots installed (R7.1 to R7.4, R7.7 to R7.9,
 //! R7.15 to R7.17, R8.4, R8.5). What the environment says is in `rig.rs`.
 
-use holdfast::sim::drills::Drill;
-use holdfast::sim::{Fault, Options, World};
+use holdfast::sim::drills::Scenario;
+use holdfast::sim::{Mutant, Options, World};
 
 use crate::rig::Worlds;
 
@@ -37,7 +37,7 @@ fn the_same_seed_gives_the_same_trace() {
 fn a_hundred_leaders_lose_nothing() {
     let busy = std::time::Duration::from_secs(110);
     let calm = Options { nemeses: 0, spares: 0, lockers: 2, keepers: 2, sessions: 1, ..Options::cluster(7) };
-    let report = World::new(Options { busy, drill: Some(Drill::FlipFlop), ..calm }).run();
+    let report = World::new(Options { busy, drill: Some(Scenario::FlipFlop), ..calm }).run();
     assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
     assert!(report.reigns >= 100, "{} leaderships", report.reigns);
     assert_eq!(report.unknown, 0);
@@ -46,7 +46,7 @@ fn a_hundred_leaders_lose_nothing() {
 
 // R7.2
 faults! {
-    CLUSTER, all of Fault::OF_CLUSTER;
+    CLUSTER, all of Mutant::OF_CLUSTER;
     two_votes_in_a_term: VoteTwice;
     an_acknowledgement_counted_for_another: SwapSender;
     entries_agreed_on_by_the_leader_alone: CommitEarly;
@@ -89,15 +89,15 @@ faults! {
 // What a single server's machine can do wrong is found among several too.
 #[test]
 fn a_write_proposed_twice() {
-    CLUSTER.catch(Fault::ProposeTwice);
+    CLUSTER.catch(Mutant::ProposeTwice);
 }
 
 #[test]
 fn an_answer_before_the_sync() {
-    CLUSTER.catch(Fault::AckBeforeSync);
+    CLUSTER.catch(Mutant::AckBeforeSync);
 }
 
 #[test]
 fn a_lost_event() {
-    CLUSTER.catch(Fault::DropEvent);
+    CLUSTER.catch(Mutant::DropEvent);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use holdfast::base::time::Instant;
 use holdfast::sim::ground::{Event, Nemesis};
-use holdfast::sim::{Fault, Options, Report, World};
+use holdfast::sim::{Mutant, Options, Report, World};
 
 /// Between two failed syncs.
 const EVERY: Duration = Duration::from_secs(4);
@@ -50,7 +50,7 @@ fn a_thousand_power_cuts_among_failing_syncs_take_nothing_that_was_acknowledged(
 #[test]
 fn a_replica_that_vouches_for_what_its_disk_does_not_have_is_caught() {
     let found = (0..100).find_map(|seed| {
-        let options = Options { fault: Some(Fault::TrustMemory), nemeses: 0, drill: None, ..Options::cluster(seed) };
+        let options = Options { fault: Some(Mutant::TrustMemory), nemeses: 0, drill: None, ..Options::cluster(seed) };
         let report = live_with_failing_syncs(options);
         report.wrongs.into_iter().find(|wrong| wrong.contains(" vouches for entry ")).map(|wrong| (seed, wrong))
     });

@@ -1,7 +1,7 @@
 //! Servers that lead by a lease in a database: their ways to it are cut, its answers are lost, the row of the lease is
 //! deleted, and all that is done to other clusters is done to them (R5.17 to R5.35). The database is `sim::database`.
 
-use holdfast::sim::{Fault, Options};
+use holdfast::sim::{Mutant, Options};
 
 use crate::rig::Worlds;
 
@@ -23,7 +23,7 @@ fn one_seed_shows_what_happened() {
 }
 
 faults! {
-    LEASE, all of Fault::OF_DATABASE;
+    LEASE, all of Mutant::OF_DATABASE;
     // R5.30
     a_fence_in_memory: FenceInMemory;
     a_lock_that_no_takeover_waits_for: ShareKeyOnly;

@@ -7,8 +7,8 @@ use holdfast::consensus::raft::{self, RaftReplica};
 use holdfast::consensus::{Input, Output, Recovered, Replica};
 use holdfast::sim::disk::{Disk, snapshot_bytes};
 use holdfast::sim::ground::{Event, Nemesis};
-use holdfast::sim::history::{Answered, Asked, Outcome};
-use holdfast::sim::truth::Truth;
+use holdfast::sim::history::{Outcome, Reply, Request};
+use holdfast::sim::truth::Oracle;
 use holdfast::sim::{Options, World};
 
 use crate::rig::Worlds;
@@ -49,8 +49,8 @@ fn a_long_standstill_marks_no_node_down() {
         world.ground.queue.push(stopped, Event::Nemesis(0, Nemesis::Pause(seconds(45))));
         world.run_until(stopped + seconds(58));
         for operation in world.ground.history.operations.iter().filter(|one| one.returned >= stopped + seconds(45)) {
-            beats += usize::from(matches!(operation.outcome, Outcome::Done(Answered::Heard(..))));
-            marked += usize::from(matches!(operation.asked, Asked::Expire { .. }));
+            beats += usize::from(matches!(operation.outcome, Outcome::Done(Reply::Heard(..))));
+            marked += usize::from(matches!(operation.asked, Request::Expire { .. }));
         }
     }
     assert!(beats > 100, "{beats}");
@@ -94,7 +94,7 @@ fn the_power_may_go_at_every_byte_of_the_last_record() {
 }
 
 /// A process that begins with what the disk gives has what was synced, and the last record whole or not at all.
-fn check_recovery(seed: u64, offset: usize, whole: bool, mut disk: Disk, recovered: Recovered, truth: &Truth) {
+fn check_recovery(seed: u64, offset: usize, whole: bool, mut disk: Disk, recovered: Recovered, truth: &Oracle) {
     let what = format!("seed {seed}, cut at {offset}");
     let snapshot = recovered.snapshot.as_ref().map_or(0, |(meta, _)| meta.index.0);
     let last = recovered.entries.last().map_or(snapshot, |entry| entry.index.0);

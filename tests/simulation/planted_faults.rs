@@ -1,14 +1,14 @@
 //! The checkers can fail: each mistake that is planted in the simulated edge is caught, and in how many seeds
 //! (R7.2).
 
-use holdfast::sim::{Fault, Options};
+use holdfast::sim::{Mutant, Options};
 
 use crate::rig::Worlds;
 
 const ONE: Worlds = Worlds { seeds: 0, of: Options::from_seed, planted: Options::planted_in_one };
 
 faults! {
-    ONE, all of Fault::ALL;
+    ONE, all of Mutant::ALL;
     an_answer_before_the_sync: AckBeforeSync;
     a_sync_that_does_nothing: SkipSync;
     a_lost_wake_up: DropWakeUp;

@@ -1,7 +1,7 @@
 //! All clients of a seeded cluster are behind a relay. (R4.8 to R4.11, R4.14, R4.17)
 
-use holdfast::sim::drills::Drill;
-use holdfast::sim::{Fault, Options, World};
+use holdfast::sim::drills::Scenario;
+use holdfast::sim::{Mutant, Options, World};
 
 use crate::rig::Worlds;
 
@@ -30,7 +30,7 @@ fn one_seed_of_a_relay_shows_what_happened() {
 // Where only servers come to harm, no write of a client is of unknown outcome.
 #[test]
 fn leaders_that_die_leave_nothing_unknown_behind_a_relay() {
-    let drills = [Drill::KillLeader, Drill::PauseLeader, Drill::FlipFlop, Drill::Restart];
+    let drills = [Scenario::KillLeader, Scenario::PauseLeader, Scenario::FlipFlop, Scenario::Restart];
     for (seed, drill) in (0..12).zip(drills.into_iter().cycle()) {
         let calm = Options { nemeses: 0, bad_wires: 0, keepers: 2, ..Options::relayed(seed) };
         let report = World::new(Options { drill: Some(drill), ..calm }).run();
@@ -42,7 +42,7 @@ fn leaders_that_die_leave_nothing_unknown_behind_a_relay() {
 
 // R7.2
 faults! {
-    RELAYED, all of Fault::OF_RELAY;
+    RELAYED, all of Mutant::OF_RELAY;
     a_stream_that_goes_on_too_late: SkipEntries;
     a_query_that_waits_too_long: LongerWait;
     an_event_of_which_half_came_before: TearMessage;
@@ -52,5 +52,5 @@ faults! {
 // Mistakes with numbers of writes are found behind a relay too.
 #[test]
 fn a_write_that_a_relay_sends_with_a_new_number() {
-    RELAYED.catch(Fault::Restamp);
+    RELAYED.catch(Mutant::Restamp);
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use holdfast::sim::{Fault, Options, Report, World};
+use holdfast::sim::{Mutant, Options, Report, World};
 
 /// A mistake that is not caught in so many seeds is not caught.
 const MOST_SEEDS: u64 = 1000;
@@ -20,7 +20,7 @@ pub struct Worlds {
     /// The world of a seed.
     pub of: fn(u64) -> Options,
     /// The same with a mistake in it.
-    pub planted: fn(u64, Fault) -> Options,
+    pub planted: fn(u64, Mutant) -> Options,
 }
 
 /// What came of many seeds.
@@ -169,7 +169,7 @@ impl Worlds {
     }
 
     /// A mistake is caught, and not before it is made. (R7.2)
-    pub fn catch(&self, fault: Fault) {
+    pub fn catch(&self, fault: Mutant) {
         let found = (0..MOST_SEEDS).find_map(|seed| {
             let report = World::new((self.planted)(seed, fault)).run();
             let shown = report.wrongs.into_iter().next()?;
@@ -183,8 +183,8 @@ impl Worlds {
 }
 
 /// Whether the world counts how often the mistake is made; some are there all the time.
-fn is_counted(fault: Fault) -> bool {
-    !matches!(fault, Fault::SkewedTimers | Fault::LateTimeouts | Fault::ForgetTornTail)
+fn is_counted(fault: Mutant) -> bool {
+    !matches!(fault, Mutant::SkewedTimers | Mutant::LateTimeouts | Mutant::ForgetTornTail)
 }
 
 /// A test for each mistake, and one that none of a list is left out.
@@ -193,13 +193,13 @@ macro_rules! faults {
         $(
             #[test]
             fn $name() {
-                $worlds.catch(Fault::$fault);
+                $worlds.catch(Mutant::$fault);
             }
         )*
 
         #[test]
         fn every_mistake_has_a_test() {
-            assert_eq!([$(Fault::$fault),*].as_slice(), $all.as_slice());
+            assert_eq!([$(Mutant::$fault),*].as_slice(), $all.as_slice());
         }
     };
 }

@@ -24,10 +24,10 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::{Bytes, Encoder, Msg, Raw};
 use crate::wire_structs;
 
-use self::tokens::shown;
-use super::answer::{Answer, Failure, PERMISSION_DENIED, arguments, blocking, body, coded, query_meta};
-use super::auth::access::{ANONYMOUS, Access, DISABLED_ACCESSOR, Identity, access, access_with_reason};
-use super::auth::identity::{Newcomer, signs};
+use self::tokens::token_for_reply;
+use super::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, blocking, body, coded, query_meta};
+use super::auth::access::{ANONYMOUS, Authorization, DISABLED_ACCESSOR, Identity, access, access_with_reason};
+use super::auth::identity::{UnregisteredNode, active_signer};
 use super::auth::secrets::secret_uuid;
 use super::outcome::{Finish, Outcome};
 use super::{Ctx, Request};
@@ -36,7 +36,7 @@ use super::{Ctx, Request};
 ///
 /// # Errors
 /// `ACL support disabled`, coded 400.
-pub(super) fn enabled(ctx: &Ctx) -> Result<(), Failure> {
+pub(super) fn enabled(ctx: &Ctx) -> Result<(), HandlerError> {
     if ctx.server.acl_enabled { Ok(()) } else { Err(coded(400, "ACL support disabled")) }
 }
 
@@ -46,7 +46,7 @@ pub(super) fn begin<T: Msg>(
     state: &State,
     ctx: &Ctx,
     auth_token: fn(&T) -> &str,
-) -> Result<(T, Access), Failure> {
+) -> Result<(T, Authorization), HandlerError> {
     enabled(ctx)?;
     let args: T = arguments(request)?;
     let access = access(auth_token(&args), request, state, ctx)?;
@@ -54,7 +54,7 @@ pub(super) fn begin<T: Msg>(
 }
 
 /// ACL.Bootstrap. Succeeds once; a repeat needs the previous bootstrap's index in the data directory's reset file.
-pub(super) fn bootstrap(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn bootstrap(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
     let args: AclBootstrapRequest = arguments(request)?;
     let given = args.bootstrap_secret;
@@ -86,7 +86,7 @@ pub(super) fn bootstrap(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answ
 }
 
 /// ACL.WhoAmI.
-pub(super) fn who_am_i(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn who_am_i(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access_with_reason(&args.query.auth_token, state, ctx)?;
     let nobody = |accessor: &str, name: &str| AclToken {
@@ -101,7 +101,7 @@ pub(super) fn who_am_i(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answe
         Identity::Anonymous => {
             Some(AclToken { policies: Some(vec![ANONYMOUS.to_owned()]), ..nobody(ANONYMOUS, "Anonymous Token") })
         }
-        Identity::Token(token) => Some(shown(token, state)),
+        Identity::Token(token) => Some(token_for_reply(token, state)),
         Identity::Node(_) => None,
     };
     let index = token.as_ref().map_or(0, |token| token.modify_index).max(1);
@@ -119,7 +119,7 @@ pub(super) fn who_am_i(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answe
 }
 
 /// ACL.GetClaimPolicies. Always denied: it serves workload identities, which holdfast does not issue.
-pub(super) fn claim_policies(_: &Request<'_>, _: &State, _: &Ctx) -> Answer {
+pub(super) fn claim_policies(_: &Request<'_>, _: &State, _: &Ctx) -> HandlerResult {
     Err(PERMISSION_DENIED.into())
 }
 
@@ -128,7 +128,7 @@ const INTRODUCTION_SECONDS: i64 = 5 * 60;
 const INTRODUCTION_SECONDS_MAX: i64 = 30 * 60;
 
 /// ACL.CreateClientIntroductionToken. Also works without ACLs, for agents that are configured to present one.
-pub(super) fn introduce(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn introduce(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: IntroductionTokenRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
     access.require(access.acl.node_write())?;
@@ -136,21 +136,21 @@ pub(super) fn introduce(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answ
     if !(1..=INTRODUCTION_SECONDS_MAX).contains(&seconds) {
         return Err(coded(400, "TTL must be between 1 second and 30 minutes"));
     }
-    let signer = signs(state, ctx).ok_or_else(|| coded(503, "keyring has not been initialized yet"))?;
+    let signer = active_signer(state, ctx).ok_or_else(|| coded(503, "keyring has not been initialized yet"))?;
     let pool = if args.node_pool.is_empty() { "default" } else { &args.node_pool };
-    let newcomer = Newcomer { name: &args.node_name, pool };
+    let newcomer = UnregisteredNode { name: &args.node_name, pool };
     let jwt = signer.introduce(&newcomer, &ctx.server.region, ctx.wall, seconds, ctx.seed);
     Ok(body(&IntroductionTokenResponse { jwt }))
 }
 
 /// Refuses the unimplemented methods (auth methods, binding rules, logins) with 501, for every caller.
-pub(super) fn not_served(request: &Request<'_>, _: &State, ctx: &Ctx) -> Answer {
+pub(super) fn not_served(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
     Err(coded(501, format_args!("not served by holdfast: {}", request.method)))
 }
 
 /// ACL.ListAuthMethods, which callers use before they log in. The list is always empty.
-pub(super) fn list_auth_methods(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn list_auth_methods(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, _) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     blocking(
         request,
@@ -163,7 +163,7 @@ pub(super) fn list_auth_methods(request: &Request<'_>, state: &State, ctx: &Ctx)
 }
 
 /// ACL.ListBindingRules: there are none.
-pub(super) fn list_binding_rules(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(super) fn list_binding_rules(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     access.require_management()?;
     blocking(

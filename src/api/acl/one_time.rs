@@ -13,9 +13,9 @@ use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::WriteMeta;
 use crate::wire::entry::Command;
 
-use super::tokens::shown;
+use super::tokens::token_for_reply;
 use super::{begin, enabled};
-use crate::api::answer::{Answer, PERMISSION_DENIED, arguments, body};
+use crate::api::answer::{HandlerResult, PERMISSION_DENIED, arguments, body};
 use crate::api::auth::access::Identity;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::{Finish, Outcome};
@@ -25,7 +25,7 @@ use crate::api::{Ctx, Request};
 const TTL: i64 = 10 * 60 * 1_000_000_000;
 
 /// ACL.UpsertOneTimeToken: for the caller's own token.
-pub(in crate::api) fn make(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn make(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (_, access) = begin::<WriteOnly>(request, state, ctx, |args| &args.write.auth_token)?;
     let Identity::Token(own) = &access.identity else { return Err(PERMISSION_DENIED.into()) };
     let accessor_id = own.body.accessor_id.clone();
@@ -39,13 +39,13 @@ pub(in crate::api) fn make(request: &Request<'_>, state: &State, ctx: &Ctx) -> A
 }
 
 /// The reply to ACL.UpsertOneTimeToken.
-pub(in crate::api) fn finish_make(accessor_id: &str, index: Index, state: &State) -> Answer {
+pub(in crate::api) fn finish_make(accessor_id: &str, index: Index, state: &State) -> HandlerResult {
     let one_time_token = state.one_time_token(accessor_id).map(|token| OneTimeToken::clone(token));
     Ok(body(&OneTimeTokenUpsertResponse { one_time_token, meta: WriteMeta { index: index.0 } }))
 }
 
 /// ACL.ExchangeOneTimeToken. The one-time secret is the only credential needed, and the exchange consumes it.
-pub(in crate::api) fn exchange(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn exchange(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
     let args: OneTimeTokenExchangeRequest = arguments(request)?;
     let secret_id = args.one_time_secret_id;
@@ -57,13 +57,13 @@ pub(in crate::api) fn exchange(request: &Request<'_>, state: &State, ctx: &Ctx) 
 }
 
 /// The reply to ACL.ExchangeOneTimeToken.
-pub(in crate::api) fn finish_exchange(accessor_id: &str, index: Index, state: &State) -> Answer {
-    let token = state.token(accessor_id).map(|token| shown(token, state)).ok_or(PERMISSION_DENIED)?;
+pub(in crate::api) fn finish_exchange(accessor_id: &str, index: Index, state: &State) -> HandlerResult {
+    let token = state.token(accessor_id).map(|token| token_for_reply(token, state)).ok_or(PERMISSION_DENIED)?;
     Ok(body(&OneTimeTokenExchangeResponse { token: Some(token), meta: WriteMeta { index: index.0 } }))
 }
 
 /// ACL.ExpireOneTimeTokens: deletes the expired ones. Creating a one-time token does so too.
-pub(in crate::api) fn expire(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn expire(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (_, access) = begin::<WriteOnly>(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     Ok(Outcome::Propose { command: Command::OneTimeTokensExpire, finish: Finish::WriteMeta })

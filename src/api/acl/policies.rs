@@ -18,8 +18,8 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::{Msg, Raw};
 
 use super::begin;
-use crate::api::answer::{Answer, blocking, body, coded};
-use crate::api::auth::access::{ANONYMOUS, Access, Identity};
+use crate::api::answer::{HandlerResult, blocking, body, coded};
+use crate::api::auth::access::{ANONYMOUS, Authorization, Identity};
 use crate::api::list::page;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::var::check::errors;
@@ -40,12 +40,12 @@ pub(in crate::api) fn is_name(text: &str) -> bool {
 }
 
 /// Returns the validation error for a description, if any.
-pub(in crate::api) fn description_fault(text: &str) -> Option<String> {
+pub(in crate::api) fn description_error(text: &str) -> Option<String> {
     (text.len() > MAX_DESCRIPTION_BYTES).then(|| format!("description longer than {MAX_DESCRIPTION_BYTES}"))
 }
 
 /// ACL.UpsertPolicies.
-pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclPolicyUpsertRequest>(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     if args.policies.is_empty() {
@@ -69,7 +69,7 @@ fn faults(policy: &AclPolicy) -> Vec<String> {
     if let Err(why) = Rules::parse(&policy.rules) {
         faults.push(format!("failed to parse rules: {why}"));
     }
-    faults.extend(description_fault(&policy.description));
+    faults.extend(description_error(&policy.description));
     faults.extend(job_faults(&policy.job_acl));
     faults
 }
@@ -95,7 +95,7 @@ fn job_faults(job: &Raw) -> Vec<String> {
 }
 
 /// ACL.DeletePolicies. Policies that do not exist are ignored.
-pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclPolicyDeleteRequest>(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     if args.names.is_empty() {
@@ -105,15 +105,15 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 }
 
 /// The policies that a caller may read.
-struct Held<'a> {
+struct ReadablePolicies<'a> {
     all: bool,
     /// Sorted.
     names: Vec<&'a str>,
 }
 
-impl<'a> Held<'a> {
-    fn by(access: &'a Access, state: &'a State) -> Held<'a> {
-        Held { all: access.acl.management, names: access.policy_names(state) }
+impl<'a> ReadablePolicies<'a> {
+    fn by(access: &'a Authorization, state: &'a State) -> ReadablePolicies<'a> {
+        ReadablePolicies { all: access.acl.management, names: access.policy_names(state) }
     }
 
     fn has(&self, name: &str) -> bool {
@@ -122,10 +122,10 @@ impl<'a> Held<'a> {
 }
 
 /// ACL.ListPolicies: the caller's own, or all for management.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     access.require(!matches!(access.identity, Identity::Node(_)))?;
-    let held = Held::by(&access, state);
+    let held = ReadablePolicies::by(&access, state);
     let filter = page::filter(&args.query)?;
     blocking(
         request,
@@ -164,9 +164,9 @@ fn stub(policy: &AclPolicy) -> AclPolicyListStub {
 }
 
 /// ACL.GetPolicy. Every caller may read the policy `anonymous`.
-pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclPolicySpecificRequest>(request, state, ctx, |args| &args.query.auth_token)?;
-    access.require(args.name == ANONYMOUS || Held::by(&access, state).has(&args.name))?;
+    access.require(args.name == ANONYMOUS || ReadablePolicies::by(&access, state).has(&args.name))?;
     let policy = state.policy(&args.name);
     let index = policy.map_or(state.policies_index(), |policy| Index(policy.body.modify_index));
     blocking(
@@ -184,10 +184,10 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> An
 }
 
 /// ACL.GetPolicies, which agents resolve their callers' tokens with.
-pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclPolicySetRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     access.require(!matches!(access.identity, Identity::Node(_)))?;
-    let held = Held::by(&access, state);
+    let held = ReadablePolicies::by(&access, state);
     access.require(args.names.iter().all(|name| held.has(name)))?;
     blocking(
         request,

@@ -18,9 +18,9 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
 use super::begin;
-use super::policies::{description_fault, is_name};
-use crate::api::answer::{Answer, Failure, blocking, body, coded};
-use crate::api::auth::access::Access;
+use super::policies::{description_error, is_name};
+use crate::api::answer::{HandlerError, HandlerResult, blocking, body, coded};
+use crate::api::auth::access::Authorization;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::list::page;
 use crate::api::outcome::{Finish, Outcome};
@@ -34,7 +34,7 @@ pub(super) const MAX_POLICIES: usize = 1024;
 const NONE_GIVEN: &str = "must specify as least one role";
 
 /// ACL.UpsertRoles. A role without an ID is created; one with an ID is replaced.
-pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclRoleUpsertRequest>(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     if args.roles.is_empty() {
@@ -53,13 +53,19 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 }
 
 /// Validates a role and fills in the fields that the server generates.
-fn complete(role: &mut AclRole, nth: usize, missing_policies: bool, state: &State, ctx: &Ctx) -> Result<(), Failure> {
+fn complete(
+    role: &mut AclRole,
+    nth: usize,
+    missing_policies: bool,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<(), HandlerError> {
     let policies: BTreeSet<String> = role.policies.take().into_iter().flatten().map(|link| link.name).collect();
     let mut faults = Vec::new();
     if !is_name(&role.name) {
         faults.push(format!("invalid name '{}'", role.name.chars().take(256).collect::<String>()));
     }
-    faults.extend(description_fault(&role.description));
+    faults.extend(description_error(&role.description));
     if policies.is_empty() {
         faults.push("at least one policy should be specified".to_owned());
     }
@@ -86,13 +92,13 @@ fn complete(role: &mut AclRole, nth: usize, missing_policies: bool, state: &Stat
 }
 
 /// The reply to ACL.UpsertRoles: the roles as they were written.
-pub(in crate::api) fn finish_upsert(ids: &[String], index: Index, state: &State) -> Answer {
+pub(in crate::api) fn finish_upsert(ids: &[String], index: Index, state: &State) -> HandlerResult {
     let roles = ids.iter().filter_map(|id| state.role(id)).map(|role| AclRole::clone(role)).collect();
     Ok(body(&AclRoleUpsertResponse { roles, meta: WriteMeta { index: index.0 } }))
 }
 
 /// ACL.DeleteRolesByID.
-pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclRoleDeleteRequest>(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     if args.ids.is_empty() {
@@ -104,12 +110,12 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     Ok(Outcome::Propose { command: Command::AclDeleteRoles { ids: args.ids }, finish: Finish::WriteMeta })
 }
 
-fn may_read(access: &Access, role_id: &str) -> bool {
+fn may_read(access: &Authorization, role_id: &str) -> bool {
     access.acl.management || access.holds_role(role_id)
 }
 
 /// ACL.ListRoles: the caller's own, or all for management.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<GenericRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     let filter = page::filter(&args.query)?;
     blocking(
@@ -149,13 +155,13 @@ fn stub(role: &AclRole) -> AclRoleListStub {
 }
 
 /// ACL.GetRoleByID.
-pub(in crate::api) fn get_by_id(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn get_by_id(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclRoleByIdRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     get(state.role(&args.id), &args.query, &access, request, state, ctx)
 }
 
 /// ACL.GetRoleByName.
-pub(in crate::api) fn get_by_name(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn get_by_name(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclRoleByNameRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     get(state.role_by_name(&args.name), &args.query, &access, request, state, ctx)
 }
@@ -163,11 +169,11 @@ pub(in crate::api) fn get_by_name(request: &Request<'_>, state: &State, ctx: &Ct
 fn get(
     role: Option<&Arc<AclRole>>,
     query: &QueryOptions,
-    access: &Access,
+    access: &Authorization,
     request: &Request<'_>,
     state: &State,
     ctx: &Ctx,
-) -> Answer {
+) -> HandlerResult {
     access.require(may_read(access, role.map_or("", |role| &role.id)))?;
     let index = role.map_or(state.roles_index(), |role| Index(role.modify_index));
     blocking(
@@ -181,7 +187,7 @@ fn get(
 }
 
 /// ACL.GetRolesByID, which agents resolve their callers' tokens with.
-pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclRolesByIdRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     access.require(args.ids.iter().all(|id| may_read(&access, id)))?;
     blocking(

@@ -17,7 +17,7 @@ use crate::wire::msgpack::Raw;
 
 use super::begin;
 use super::tokens::NONE_GIVEN;
-use crate::api::answer::{Answer, Failure, coded};
+use crate::api::answer::{HandlerError, HandlerResult, coded};
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::var::check::errors;
@@ -36,7 +36,7 @@ const MIN_TTL: i64 = 60 * 1_000_000_000;
 const MAX_TTL: i64 = 24 * 60 * MIN_TTL;
 
 /// ACL.UpsertTokens.
-pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclTokenUpsertRequest>(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     let mut tokens = args.tokens;
@@ -56,7 +56,7 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 }
 
 /// Validates a token and fills in the fields that the server generates.
-fn complete(token: &mut AclToken, nth: usize, state: &State, ctx: &Ctx) -> Result<(), Failure> {
+fn complete(token: &mut AclToken, nth: usize, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
     let known = state.token(&token.accessor_id);
     let ends = end_of(token);
     match known {
@@ -97,7 +97,7 @@ fn end_of(token: &AclToken) -> Result<Option<i64>, String> {
 }
 
 /// Initializes a token that is not in the state: a new one, or an imported one that brings both its IDs.
-fn make(token: &mut AclToken, nth: usize, ctx: &Ctx) -> Result<(), Failure> {
+fn make(token: &mut AclToken, nth: usize, ctx: &Ctx) -> Result<(), HandlerError> {
     if token.accessor_id.is_empty() {
         let number = u64::try_from(nth).unwrap_or(u64::MAX / 2).saturating_mul(2);
         token.accessor_id = secret_uuid(ctx, number);
@@ -169,7 +169,7 @@ fn changed_faults(token: &AclToken, ends: Option<i64>, known: &Arc<Token>) -> Ve
 }
 
 /// Resolves role links, given by ID or by name, and removes duplicates.
-fn linked(links: Option<Vec<AclRoleLink>>, state: &State) -> Result<Option<Vec<AclRoleLink>>, Failure> {
+fn linked(links: Option<Vec<AclRoleLink>>, state: &State) -> Result<Option<Vec<AclRoleLink>>, HandlerError> {
     let Some(links) = links else { return Ok(None) };
     let mut roles: Vec<AclRoleLink> = Vec::with_capacity(links.len());
     for link in links {

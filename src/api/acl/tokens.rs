@@ -20,7 +20,7 @@ use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
 use super::{begin, enabled};
-use crate::api::answer::{Answer, Failure, arguments, blocking, body, coded, query_meta};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, query_meta};
 use crate::api::auth::access::{Identity, access_with_reason};
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
@@ -31,7 +31,7 @@ use crate::api::{Ctx, Request};
 pub(super) const NONE_GIVEN: &str = "must specify as least one token";
 
 /// Returns a token as replies show it: roles have their current names, and deleted roles are omitted.
-pub(in crate::api) fn shown(token: &Token, state: &State) -> AclToken {
+pub(in crate::api) fn token_for_reply(token: &Token, state: &State) -> AclToken {
     AclToken { roles: shown_roles(&token.body, state), ..AclToken::clone(&token.body) }
 }
 
@@ -41,13 +41,14 @@ fn shown_roles(token: &AclToken, state: &State) -> Option<Vec<AclRoleLink>> {
 }
 
 /// The reply to ACL.Bootstrap and ACL.UpsertTokens: the tokens as they were written, with their secrets.
-pub(in crate::api) fn finish_upsert(accessor_ids: &[String], index: Index, state: &State) -> Answer {
-    let tokens = accessor_ids.iter().filter_map(|id| state.token(id)).map(|token| shown(token, state)).collect();
+pub(in crate::api) fn finish_upsert(accessor_ids: &[String], index: Index, state: &State) -> HandlerResult {
+    let tokens =
+        accessor_ids.iter().filter_map(|id| state.token(id)).map(|token| token_for_reply(token, state)).collect();
     Ok(body(&AclTokenUpsertResponse { tokens, meta: WriteMeta { index: index.0 } }))
 }
 
 /// ACL.DeleteTokens: all or none.
-pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclTokenDeleteRequest>(request, state, ctx, |args| &args.write.auth_token)?;
     access.require_management()?;
     if args.accessor_ids.is_empty() {
@@ -68,7 +69,7 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 }
 
 /// ACL.ListTokens. Sorted by creation, or by accessor if a prefix or only global tokens are requested.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let (args, access) = begin::<AclTokenListRequest>(request, state, ctx, |args| &args.query.auth_token)?;
     access.require_management()?;
     check_prefix(&args.query.prefix)?;
@@ -95,7 +96,7 @@ fn page<'a>(
     state: &'a State,
     args: &'a AclTokenListRequest,
     filter: Option<&Filter>,
-) -> Result<(Vec<&'a Arc<Token>>, String), Failure> {
+) -> Result<(Vec<&'a Arc<Token>>, String), HandlerError> {
     let query = &args.query;
     let by_accessor = !query.prefix.is_empty() || args.global_only;
     let place =
@@ -123,7 +124,7 @@ fn page<'a>(
 }
 
 /// Parses the start of a page from the next token: `<accessor>` or `<create index>.<accessor>`.
-fn begin_of(query: &QueryOptions, by_accessor: bool) -> Result<(u64, String), Failure> {
+fn begin_of(query: &QueryOptions, by_accessor: bool) -> Result<(u64, String), HandlerError> {
     let token = &query.next_token;
     if by_accessor || token.is_empty() {
         return Ok((0, token.clone()));
@@ -150,7 +151,7 @@ fn stub(token: &Token, state: &State) -> AclTokenListStub {
 }
 
 /// ACL.GetToken: one's own, or any for management.
-pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
     let args: AclTokenSpecificRequest = arguments(request)?;
     let access = access_with_reason(&args.query.auth_token, state, ctx)?;
@@ -168,12 +169,12 @@ pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> An
         &args.query,
         index,
         || vec![WatchKey::acl()],
-        |meta| Ok(body(&SingleAclTokenResponse { token: token.map(|token| shown(token, state)), meta })),
+        |meta| Ok(body(&SingleAclTokenResponse { token: token.map(|token| token_for_reply(token, state)), meta })),
     )
 }
 
 /// ACL.GetTokens: the named tokens with their secrets, as replication needs them.
-pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
     let args: AclTokenSetRequest = arguments(request)?;
     access_with_reason(&args.query.auth_token, state, ctx)?.require_management()?;
@@ -185,7 +186,7 @@ pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -
         || vec![WatchKey::acl()],
         |meta| {
             let tokens = args.accessor_ids.iter().filter_map(|id| state.token(id));
-            let tokens = tokens.map(|token| (token.body.accessor_id.clone(), shown(token, state))).collect();
+            let tokens = tokens.map(|token| (token.body.accessor_id.clone(), token_for_reply(token, state))).collect();
             Ok(body(&AclTokenSetResponse { tokens, meta }))
         },
     )
@@ -193,17 +194,17 @@ pub(in crate::api) fn get_set(request: &Request<'_>, state: &State, ctx: &Ctx) -
 
 /// ACL.ResolveToken, which Nomad 1.1 agents call for their own callers. The secret itself is the credential. An expired
 /// token is reported as not found.
-pub(in crate::api) fn resolve(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn resolve(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     enabled(ctx)?;
     let args: ResolveAclTokenRequest = arguments(request)?;
     let token = state.token_by_secret(&args.secret_id).filter(|token| !token.is_expired(ctx.wall.unix_nanos()));
     let index = token.map_or(state.tokens_index().0, |token| token.body.modify_index).max(1);
-    let token = token.map(|token| shown(token, state));
+    let token = token.map(|token| token_for_reply(token, state));
     Ok(body(&SingleAclTokenResponse { token, meta: query_meta(ctx, index) }))
 }
 
 /// Checks that a text is a UUID prefix, as Nomad's UUID index does.
-fn check_prefix(prefix: &str) -> Result<(), Failure> {
+fn check_prefix(prefix: &str) -> Result<(), HandlerError> {
     let fail = |why: String| Err(format!("acl token lookup failed: index error: {why}").into());
     if prefix.len() > UUID_BYTES {
         return fail(format!("Invalid UUID length. UUID have 36 characters; got {}", prefix.len()));

@@ -12,8 +12,8 @@ use crate::state::acl::Token;
 use crate::state::acl::rules::{Acl, Rules};
 use crate::state::node::Node;
 
-use super::identity::{Checked, Identity as SignedIdentity};
-use crate::api::answer::{Failure, PERMISSION_DENIED};
+use super::identity::{Identity as SignedIdentity, Verification};
+use crate::api::answer::{HandlerError, PERMISSION_DENIED};
 use crate::api::{Ctx, Request};
 
 /// Accessor of every caller while ACLs are off; also recorded in LastDrain.
@@ -49,14 +49,14 @@ impl fmt::Debug for Identity {
 
 /// A caller's identity and permissions.
 #[derive(Clone, Debug)]
-pub(in crate::api) struct Access {
+pub(in crate::api) struct Authorization {
     /// The caller's identity.
     pub(in crate::api) identity: Identity,
     /// The caller's permissions.
     pub(in crate::api) acl: Acl,
 }
 
-impl Access {
+impl Authorization {
     /// Returns the caller's name for LastDrain, locks and the audit log: an accessor, never a secret.
     pub(in crate::api) fn accessor(&self) -> String {
         match &self.identity {
@@ -100,7 +100,7 @@ impl Access {
     ///
     /// # Errors
     /// `Permission denied` otherwise.
-    pub(in crate::api) fn require(&self, allowed: bool) -> Result<(), Failure> {
+    pub(in crate::api) fn require(&self, allowed: bool) -> Result<(), HandlerError> {
         if allowed { Ok(()) } else { Err(PERMISSION_DENIED.into()) }
     }
 
@@ -108,34 +108,34 @@ impl Access {
     ///
     /// # Errors
     /// `Permission denied` otherwise.
-    pub(in crate::api) fn require_management(&self) -> Result<(), Failure> {
+    pub(in crate::api) fn require_management(&self) -> Result<(), HandlerError> {
         self.require(self.acl.management)
     }
 }
 
 /// The reason why a token failed to authenticate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::api) enum NotKnown {
+pub(in crate::api) enum AuthError {
     /// A UUID that belongs to no token and to no node.
     NotFound,
     /// An expired token.
     Expired,
     /// Neither a UUID nor in the form of a signed identity.
-    NoForm,
+    Malformed,
     /// A signed identity that is invalid, or whose node is not registered.
-    NotProven,
+    InvalidIdentity,
 }
 
-impl NotKnown {
+impl AuthError {
     /// Returns the error text for methods that disclose the reason; all others answer `Permission denied`.
     pub(in crate::api) fn reason(self) -> &'static str {
         match self {
-            NotKnown::NotFound => PERMISSION_DENIED,
-            NotKnown::Expired => "ACL token expired",
-            NotKnown::NoForm => {
+            AuthError::NotFound => PERMISSION_DENIED,
+            AuthError::Expired => "ACL token expired",
+            AuthError::Malformed => {
                 "failed to parse signed token: go-jose/go-jose: compact JWS format must have three parts"
             }
-            NotKnown::NotProven => "failed to verify signed token: not a valid identity of a registered node",
+            AuthError::InvalidIdentity => "failed to verify signed token: not a valid identity of a registered node",
         }
     }
 }
@@ -146,56 +146,65 @@ impl NotKnown {
 ///
 /// # Errors
 /// `Permission denied` for an unknown or expired token.
-pub(in crate::api) fn access(auth_token: &str, _: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Access, Failure> {
+pub(in crate::api) fn access(
+    auth_token: &str,
+    _: &Request<'_>,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<Authorization, HandlerError> {
     identify(auth_token, state, ctx).map_err(|_| PERMISSION_DENIED.into())
 }
 
 /// Like [`access`], for the methods that disclose why authentication failed (ACL.WhoAmI, ACL.GetToken, ACL.GetTokens).
 ///
 /// # Errors
-/// The text of [`NotKnown::reason`].
-pub(in crate::api) fn access_with_reason(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Access, Failure> {
+/// The text of [`AuthError::reason`].
+pub(in crate::api) fn access_with_reason(
+    auth_token: &str,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<Authorization, HandlerError> {
     identify(auth_token, state, ctx).map_err(|why| why.reason().into())
 }
 
 /// Resolves a token to the caller's identity and permissions. Policies and roles that do not exist are skipped.
-pub(in crate::api) fn identify(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Access, NotKnown> {
+pub(in crate::api) fn identify(auth_token: &str, state: &State, ctx: &Ctx) -> Result<Authorization, AuthError> {
     if !ctx.server.acl_enabled {
-        return Ok(Access { identity: Identity::AclsOff, acl: Acl::everything() });
+        return Ok(Authorization { identity: Identity::AclsOff, acl: Acl::everything() });
     }
     if auth_token.is_empty() {
-        return Ok(Access { identity: Identity::Anonymous, acl: acl_of(&[ANONYMOUS], state) });
+        return Ok(Authorization { identity: Identity::Anonymous, acl: acl_of(&[ANONYMOUS], state) });
     }
     let node = if is_uuid(auth_token) {
         if let Some(token) = state.token_by_secret(auth_token) {
             return by_token(token, state, ctx);
         }
-        state.node_by_secret(auth_token).ok_or(NotKnown::NotFound)?
+        state.node_by_secret(auth_token).ok_or(AuthError::NotFound)?
     } else {
         signed_by_node(auth_token, state, ctx)?
     };
-    Ok(Access { identity: Identity::Node(Arc::clone(&node.id)), acl: Acl::default() })
+    Ok(Authorization { identity: Identity::Node(Arc::clone(&node.id)), acl: Acl::default() })
 }
 
-fn by_token(token: &Arc<Token>, state: &State, ctx: &Ctx) -> Result<Access, NotKnown> {
+fn by_token(token: &Arc<Token>, state: &State, ctx: &Ctx) -> Result<Authorization, AuthError> {
     if token.is_expired(ctx.wall.unix_nanos()) {
-        return Err(NotKnown::Expired);
+        return Err(AuthError::Expired);
     }
     let acl = if token.is_management() { Acl::everything() } else { acl_of(&policy_names(token, state), state) };
-    Ok(Access { identity: Identity::Token(Arc::clone(token)), acl })
+    Ok(Authorization { identity: Identity::Token(Arc::clone(token)), acl })
 }
 
 /// Verifies a signed identity and returns its node.
-fn signed_by_node<'a>(token: &str, state: &'a State, ctx: &Ctx) -> Result<&'a Arc<Node>, NotKnown> {
+fn signed_by_node<'a>(token: &str, state: &'a State, ctx: &Ctx) -> Result<&'a Arc<Node>, AuthError> {
     if token.split('.').count() != 3 {
-        return Err(NotKnown::NoForm);
+        return Err(AuthError::Malformed);
     }
-    let identity = SignedIdentity::parse(token).ok_or(NotKnown::NotProven)?;
+    let identity = SignedIdentity::parse(token).ok_or(AuthError::InvalidIdentity)?;
     // The node is looked up first: that costs a thousandth of what the signature does.
-    let node = state.node(identity.node_id()).ok_or(NotKnown::NotProven)?;
+    let node = state.node(identity.node_id()).ok_or(AuthError::InvalidIdentity)?;
     match identity.check(state, ctx.signer.as_deref(), ctx.wall) {
-        Checked::Valid => Ok(node),
-        Checked::Expired | Checked::UnknownKey | Checked::Forged => Err(NotKnown::NotProven),
+        Verification::Valid => Ok(node),
+        Verification::Expired | Verification::UnknownKey | Verification::Forged => Err(AuthError::InvalidIdentity),
     }
 }
 

@@ -8,43 +8,43 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use ring::digest::{SHA256, digest};
 
-use crate::base::unordered_map::Lookup;
+use crate::base::unordered_map::UnorderedMap;
 
-use super::identity::Said;
+use super::identity::IdentityClaims;
 
 /// An Ed25519 key.
 pub(in crate::api) type PublicKey = [u8; 32];
 
 /// A token's SHA-256 digest, used as the cache key. It is stored as integers, which compare without a function call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(in crate::api) struct Mark(u128, u128);
+pub(in crate::api) struct TokenDigest(u128, u128);
 
-impl Mark {
-    pub(in crate::api) fn of(token: &str) -> Mark {
+impl TokenDigest {
+    pub(in crate::api) fn of(token: &str) -> TokenDigest {
         let hash = digest(&SHA256, token.as_bytes());
         let (halves, _) = hash.as_ref().as_chunks();
-        Mark(u128::from_ne_bytes(halves[0]), u128::from_ne_bytes(halves[1]))
+        TokenDigest(u128::from_ne_bytes(halves[0]), u128::from_ne_bytes(halves[1]))
     }
 }
 
 /// An identity's claims, and the key that signed it.
-type Good = (Arc<Said>, PublicKey);
+type VerifiedIdentity = (Arc<IdentityClaims>, PublicKey);
 
 /// A cache with two generations. The older one is dropped when the newer one is full.
 #[derive(Debug)]
-struct Remembered<T> {
-    newer: Lookup<Mark, T>,
-    older: Lookup<Mark, T>,
+struct GenerationCache<T> {
+    newer: UnorderedMap<TokenDigest, T>,
+    older: UnorderedMap<TokenDigest, T>,
 }
 
-impl<T> Remembered<T> {
-    fn new() -> Remembered<T> {
-        Remembered { newer: Lookup::default(), older: Lookup::default() }
+impl<T> GenerationCache<T> {
+    fn new() -> GenerationCache<T> {
+        GenerationCache { newer: UnorderedMap::default(), older: UnorderedMap::default() }
     }
 }
 
-impl<T: Clone> Remembered<T> {
-    fn get(&mut self, mark: &Mark) -> Option<T> {
+impl<T: Clone> GenerationCache<T> {
+    fn get(&mut self, mark: &TokenDigest) -> Option<T> {
         if let Some(found) = self.newer.get(mark) {
             return Some(found.clone());
         }
@@ -54,7 +54,7 @@ impl<T: Clone> Remembered<T> {
     }
 
     /// Inserts an entry. The cache holds at most twice `half` entries.
-    fn add(&mut self, mark: Mark, one: T, half: usize) {
+    fn add(&mut self, mark: TokenDigest, one: T, half: usize) {
         if self.newer.len() >= half {
             self.older = std::mem::take(&mut self.newer);
         }
@@ -62,16 +62,16 @@ impl<T: Clone> Remembered<T> {
     }
 }
 
-static GOOD: LazyLock<Mutex<Remembered<Good>>> = LazyLock::new(|| Mutex::new(Remembered::new()));
+static CACHE: LazyLock<Mutex<GenerationCache<VerifiedIdentity>>> = LazyLock::new(|| Mutex::new(GenerationCache::new()));
 
 /// Looks up a verified token.
-pub(super) fn recall(mark: &Mark) -> Option<Good> {
-    GOOD.lock().unwrap_or_else(PoisonError::into_inner).get(mark)
+pub(super) fn recall(mark: &TokenDigest) -> Option<VerifiedIdentity> {
+    CACHE.lock().unwrap_or_else(PoisonError::into_inner).get(mark)
 }
 
 /// Caches a verified token. The cache is sized for `nodes` nodes: each has one identity, and some have a second.
-pub(super) fn remember(mark: Mark, good: Good, nodes: usize) {
-    GOOD.lock().unwrap_or_else(PoisonError::into_inner).add(mark, good, nodes + nodes / 4 + 1024);
+pub(super) fn remember(mark: TokenDigest, good: VerifiedIdentity, nodes: usize) {
+    CACHE.lock().unwrap_or_else(PoisonError::into_inner).add(mark, good, nodes + nodes / 4 + 1024);
 }
 
 #[cfg(test)]
@@ -80,8 +80,8 @@ mod tests {
 
     #[test]
     fn those_in_use_stay_and_the_oldest_are_forgotten() {
-        let mut all = Remembered::new();
-        let mark = |n: usize| Mark::of(&n.to_string());
+        let mut all = GenerationCache::new();
+        let mark = |n: usize| TokenDigest::of(&n.to_string());
         for n in 0..300 {
             all.add(mark(n), n, 100);
             // One that is in use stays.
@@ -93,10 +93,10 @@ mod tests {
 
     #[test]
     fn as_many_as_there_are_nodes_stay_when_all_come_in_turn() {
-        let mut all = Remembered::new();
+        let mut all = GenerationCache::new();
         let mut missed = 0;
         for n in (0..10 * 5000).map(|n| n % 5000) {
-            let mark = Mark::of(&n.to_string());
+            let mark = TokenDigest::of(&n.to_string());
             if all.get(&mark).is_none() {
                 missed += 1;
                 all.add(mark, n, 5000 + 5000 / 4);

@@ -16,7 +16,7 @@ use crate::base::time::WallTime;
 use crate::state::State;
 use crate::state::node::Node;
 
-use super::cache::{self, Mark, PublicKey};
+use super::cache::{self, PublicKey, TokenDigest};
 use crate::api::Ctx;
 
 /// Lifetime of an identity in seconds (24 h, the default of a node pool).
@@ -95,8 +95,8 @@ impl Signer {
         let claims = Signer::claims(node, region, now, lasts, seed);
         let token = self.token(&claims);
         if let Ok(key) = self.public_key().try_into() {
-            let said = Arc::new(Said::new(Some(self.key_id().into()), claims));
-            cache::remember(Mark::of(&token), (said, key), state.node_count());
+            let said = Arc::new(IdentityClaims::new(Some(self.key_id().into()), claims));
+            cache::remember(TokenDigest::of(&token), (said, key), state.node_count());
         }
         token
     }
@@ -122,13 +122,13 @@ impl Signer {
     /// this name. The token's ID derives from `seed`.
     pub(in crate::api) fn introduce(
         &self,
-        node: &Newcomer<'_>,
+        node: &UnregisteredNode<'_>,
         region: &str,
         now: WallTime,
         seconds: i64,
         seed: u64,
     ) -> String {
-        let Newcomer { name, pool } = *node;
+        let UnregisteredNode { name, pool } = *node;
         let separator = if name.is_empty() { "" } else { ":" };
         let sub = format!("{INTRODUCTION}{region}:{pool}{separator}{name}:default");
         let begins = now.unix_seconds();
@@ -159,7 +159,7 @@ impl Signer {
 
 /// Returns the key to sign with. A new key is used only once verifiers have had time to fetch it; until then the
 /// previous key signs, if this server has it.
-pub(in crate::api) fn signs<'a>(state: &State, ctx: &'a Ctx) -> Option<&'a Signer> {
+pub(in crate::api) fn active_signer<'a>(state: &State, ctx: &'a Ctx) -> Option<&'a Signer> {
     let newest = ctx.signer.as_deref()?;
     let is_there = |older: &&Signer| state.signing_keys().iter().any(|key| key.key_id == older.key_id());
     let older = ctx.older_signer.as_deref().filter(is_there);
@@ -215,7 +215,7 @@ struct Claims {
 
 /// A node that is not registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::api) struct Newcomer<'a> {
+pub(in crate::api) struct UnregisteredNode<'a> {
     pub(in crate::api) name: &'a str,
     pub(in crate::api) pool: &'a str,
 }
@@ -282,7 +282,7 @@ fn public_key<'k>(key_id: &str, state: &'k State, signer: Option<&'k Signer>) ->
 /// Whether a token of this region admits this node now.
 pub(in crate::api) fn admits(
     token: &str,
-    node: &Newcomer<'_>,
+    node: &UnregisteredNode<'_>,
     state: &State,
     signer: Option<&Signer>,
     now: WallTime,
@@ -304,7 +304,7 @@ pub(in crate::api) fn admits(
 
 /// The result of verifying an identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::api) enum Checked {
+pub(in crate::api) enum Verification {
     /// Signed by a key of this region, and not expired.
     Valid,
     /// Signed by a key of this region, but expired or issued for an earlier registration of the node's ID.
@@ -319,7 +319,7 @@ pub(in crate::api) enum Checked {
 ///
 /// One of these is cached per node.
 #[derive(Debug)]
-pub(in crate::api) struct Said {
+pub(in crate::api) struct IdentityClaims {
     /// ID of the signing key; `None` for an algorithm other than EdDSA.
     key_id: Option<Box<str>>,
     /// Whether the subject is a node and the audience is the expected one.
@@ -334,13 +334,13 @@ pub(in crate::api) struct Said {
     node_datacenter: Box<str>,
 }
 
-impl Said {
-    fn of(token: Token<'_, Claims>) -> Said {
-        Said::new(token.key_id().map(Box::from), token.claims)
+impl IdentityClaims {
+    fn of(token: Token<'_, Claims>) -> IdentityClaims {
+        IdentityClaims::new(token.key_id().map(Box::from), token.claims)
     }
 
-    fn new(key_id: Option<Box<str>>, claims: Claims) -> Said {
-        Said {
+    fn new(key_id: Option<Box<str>>, claims: Claims) -> IdentityClaims {
+        IdentityClaims {
             key_id,
             is_of_node: claims.aud == AUDIENCE && claims.sub.starts_with("node:"),
             exp: claims.exp,
@@ -363,8 +363,8 @@ impl Said {
 #[derive(Debug)]
 pub(in crate::api) struct Identity<'a> {
     token: &'a str,
-    mark: Mark,
-    said: Arc<Said>,
+    mark: TokenDigest,
+    said: Arc<IdentityClaims>,
     /// The key that was found to have signed it.
     signed_by: Cell<Option<PublicKey>>,
 }
@@ -375,11 +375,11 @@ impl<'a> Identity<'a> {
         if token.len() > MAX_TOKEN_BYTES || !token.contains('.') {
             return None;
         }
-        let mark = Mark::of(token);
+        let mark = TokenDigest::of(token);
         if let Some((said, key)) = cache::recall(&mark) {
             return Some(Identity { token, mark, said, signed_by: Cell::new(Some(key)) });
         }
-        let said = Arc::new(Said::of(Token::parse(token)?));
+        let said = Arc::new(IdentityClaims::of(Token::parse(token)?));
         Some(Identity { token, mark, said, signed_by: Cell::default() })
     }
 
@@ -389,7 +389,7 @@ impl<'a> Identity<'a> {
     }
 
     /// Verifies the signature and the validity period.
-    pub(in crate::api) fn check(&self, state: &State, signer: Option<&Signer>, now: WallTime) -> Checked {
+    pub(in crate::api) fn check(&self, state: &State, signer: Option<&Signer>, now: WallTime) -> Verification {
         self.check_for(state.node(self.node_id()).map(Arc::as_ref), state, signer, now)
     }
 
@@ -400,16 +400,16 @@ impl<'a> Identity<'a> {
         state: &State,
         signer: Option<&Signer>,
         now: WallTime,
-    ) -> Checked {
-        let Some(key) = self.said.key(state, signer) else { return Checked::UnknownKey };
+    ) -> Verification {
+        let Some(key) = self.said.key(state, signer) else { return Verification::UnknownKey };
         let holds = self.is_signed_by(key, state);
         let (said, now) = (&self.said, now.unix_seconds());
         if !holds || !said.is_of_node || said.nbf > now.saturating_add(LEEWAY_SECONDS) {
-            Checked::Forged
-        } else if said.exp.saturating_add(LEEWAY_SECONDS) < now || self.is_of_another(node) {
-            Checked::Expired
+            Verification::Forged
+        } else if said.exp.saturating_add(LEEWAY_SECONDS) < now || self.is_for_old_registration(node) {
+            Verification::Expired
         } else {
-            Checked::Valid
+            Verification::Valid
         }
     }
 
@@ -433,7 +433,7 @@ impl<'a> Identity<'a> {
     }
 
     /// Whether the registration that the identity was issued for is gone, even if its ID has been registered again.
-    fn is_of_another(&self, node: Option<&Node>) -> bool {
+    fn is_for_old_registration(&self, node: Option<&Node>) -> bool {
         let registered = self.said.registered;
         registered != 0 && node.is_none_or(|node| node.create_index != registered)
     }
@@ -450,12 +450,12 @@ impl<'a> Identity<'a> {
     ) -> bool {
         let left = self.said.exp.saturating_sub(now.unix_seconds());
         let whole = self.said.exp.saturating_sub(self.said.iat);
-        left < whole / 3 || whole <= 0 || self.is_of_another(node) || self.said.key(state, signer).is_none()
+        left < whole / 3 || whole <= 0 || self.is_for_old_registration(node) || self.said.key(state, signer).is_none()
     }
 
     /// Whether the claims still match the node. An agent whose pool, class or datacenter changed needs a new identity.
     pub(in crate::api) fn describes(&self, pool: &str, class: &str, datacenter: &str) -> bool {
-        let Said { node_pool, node_class, node_datacenter, .. } = &*self.said;
+        let IdentityClaims { node_pool, node_class, node_datacenter, .. } = &*self.said;
         **node_pool == *pool && **node_class == *class && **node_datacenter == *datacenter
     }
 }

@@ -13,8 +13,8 @@ use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::node::Node;
 
-use super::identity::{Checked, Identity};
-use crate::api::answer::{Failure, PERMISSION_DENIED};
+use super::identity::{Identity, Verification};
+use crate::api::answer::{HandlerError, PERMISSION_DENIED};
 use crate::api::{Caller, Ctx, Request, methods};
 
 /// A node that has authenticated on a connection, with its SecretID or another credential that only it has.
@@ -69,14 +69,14 @@ pub(in crate::api) enum Proof {
 }
 
 /// A token that a caller presented, parsed as a signed identity at most once.
-pub(in crate::api) struct Shown<'a> {
+pub(in crate::api) struct PresentedToken<'a> {
     pub(in crate::api) token: &'a str,
     identity: OnceCell<Option<Identity<'a>>>,
 }
 
-impl<'a> Shown<'a> {
-    pub(in crate::api) fn new(token: &'a str) -> Shown<'a> {
-        Shown { token, identity: OnceCell::new() }
+impl<'a> PresentedToken<'a> {
+    pub(in crate::api) fn new(token: &'a str) -> PresentedToken<'a> {
+        PresentedToken { token, identity: OnceCell::new() }
     }
 
     pub(in crate::api) fn identity(&self) -> Option<&Identity<'a>> {
@@ -87,7 +87,13 @@ impl<'a> Shown<'a> {
 /// Authenticates a caller that claims to be `node`.
 ///
 /// The connection is checked first, so a heartbeat on an authenticated connection needs no signature check.
-pub(in crate::api) fn prove(node: &Node, shown: &Shown<'_>, caller: &Caller, state: &State, ctx: &Ctx) -> Proof {
+pub(in crate::api) fn prove(
+    node: &Node,
+    shown: &PresentedToken<'_>,
+    caller: &Caller,
+    state: &State,
+    ctx: &Ctx,
+) -> Proof {
     let token = shown.token;
     if caller.proven_node.as_ref().is_some_and(|proven| proven.is(node)) {
         return Proof::Proven;
@@ -101,9 +107,9 @@ pub(in crate::api) fn prove(node: &Node, shown: &Shown<'_>, caller: &Caller, sta
     match shown.identity() {
         Some(identity) if identity.node_id() == &*node.id => {
             match identity.check_for(Some(node), state, ctx.signer.as_deref(), ctx.wall) {
-                Checked::Valid => Proof::Proven,
-                Checked::Expired | Checked::UnknownKey => Proof::Stale,
-                Checked::Forged => Proof::Wrong,
+                Verification::Valid => Proof::Proven,
+                Verification::Expired | Verification::UnknownKey => Proof::Stale,
+                Verification::Forged => Proof::Wrong,
             }
         }
         _ => Proof::Wrong,
@@ -112,12 +118,12 @@ pub(in crate::api) fn prove(node: &Node, shown: &Shown<'_>, caller: &Caller, sta
 
 /// Whether a token could belong to an unregistered or purged node with this ID: it is empty, a UUID (as SecretIDs are),
 /// or an identity of that node.
-pub(in crate::api) fn may_have_been(node_id: &str, token: &str, state: &State, ctx: &Ctx) -> bool {
+pub(in crate::api) fn could_belong_to_node(node_id: &str, token: &str, state: &State, ctx: &Ctx) -> bool {
     if token.is_empty() || is_uuid(token) {
         return true;
     }
     Identity::parse(token).is_some_and(|identity| {
-        identity.node_id() == node_id && identity.check(state, ctx.signer.as_deref(), ctx.wall) != Checked::Forged
+        identity.node_id() == node_id && identity.check(state, ctx.signer.as_deref(), ctx.wall) != Verification::Forged
     })
 }
 
@@ -126,7 +132,7 @@ pub(in crate::api) fn may_have_been(node_id: &str, token: &str, state: &State, c
 ///
 /// # Errors
 /// `Permission denied` otherwise.
-pub(in crate::api) fn require_tls_name(request: &Request<'_>, ctx: &Ctx) -> Result<(), Failure> {
+pub(in crate::api) fn require_tls_name(request: &Request<'_>, ctx: &Ctx) -> Result<(), HandlerError> {
     if tls_name_allows(request.caller, ctx) { Ok(()) } else { Err(PERMISSION_DENIED.into()) }
 }
 

@@ -62,7 +62,7 @@ pub(super) fn decode<T: Msg>(fields: Fields, body: &[u8]) -> Result<T, String> {
         return Err("Request body is empty".to_owned());
     }
     let mut e = Encoder::new();
-    let mut json = serde_json::Deserializer::from_slice(unmarked(body));
+    let mut json = serde_json::Deserializer::from_slice(strip_bom(body));
     let seed = Seed { shape: Shape::Struct(fields), guard: None, quiet: false, depth: 0, e: &mut e };
     seed.deserialize(&mut json).map_err(|error| error.to_string())?;
     T::decode(&mut Decoder::new(&e.out).within_own_size()).map_err(|error| error.to_string())
@@ -74,14 +74,14 @@ pub(super) fn decode<T: Msg>(fields: Fields, body: &[u8]) -> Result<T, String> {
 /// The problem and its position, but never the offending value, which may be a secret.
 pub(super) fn decode_whole<T: Msg>(shape: Shape, text: &[u8]) -> Result<T, String> {
     let mut e = Encoder::new();
-    let mut json = serde_json::Deserializer::from_slice(unmarked(text));
+    let mut json = serde_json::Deserializer::from_slice(strip_bom(text));
     let seed = Seed { shape, guard: None, quiet: true, depth: 0, e: &mut e };
     seed.deserialize(&mut json).and_then(|()| json.end()).map_err(|error| error.to_string())?;
     T::decode(&mut Decoder::new(&e.out).within_own_size()).map_err(|error| error.to_string())
 }
 
 /// Strips the byte order mark that some editors write.
-fn unmarked(text: &[u8]) -> &[u8] {
+fn strip_bom(text: &[u8]) -> &[u8] {
     text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text)
 }
 

@@ -19,16 +19,19 @@ use std::sync::Arc;
 
 use crate::wire::http::{HttpReply, HttpRequest};
 
-pub use self::origin_policy::{Visitors, is_health_check};
+pub use self::origin_policy::{OriginPolicy, is_health_check};
 use self::query::{Query, percent_decode};
-pub use self::render::{Heads, Show};
+pub use self::render::{MetaHeaders, Rendering};
 use self::reply::{coded, empty_reply, error_reply, refusal, text_reply};
-use self::routes::{Ask, Found, Planned};
-use self::session_headers::SessionHeads;
-pub use self::session_headers::{ACKNOWLEDGED_BELOW, Marks, SEEN, SEQUENCE, SESSION};
+use self::routes::{PlanResult, RouteMatch, RouteRequest};
+use self::session_headers::SessionHeaders;
+pub use self::session_headers::{ACKNOWLEDGED_BELOW, SEEN, SEQUENCE, SESSION, SessionFields};
 pub use self::txn::read_ops;
 use super::outcome::ReplyResult;
 use super::{Method, StreamingMethod};
+
+#[doc(hidden)]
+pub use crate::api::compat::http::*;
 
 /// The action that serves an HTTP request.
 #[derive(Debug)]
@@ -42,9 +45,9 @@ pub enum Plan {
         /// The encoded arguments.
         body: Vec<u8>,
         /// Session fields to add to the arguments.
-        marks: Marks,
+        marks: SessionFields,
         /// Options for rendering the result.
-        view: View,
+        view: RenderOptions,
     },
     /// A streaming call whose messages become the body.
     Stream {
@@ -86,7 +89,7 @@ pub enum StreamBody {
 
 /// Options for rendering a call's result as an HTTP response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct View {
+pub struct RenderOptions {
     /// Whether to pretty-print JSON.
     pub pretty: bool,
     /// Whether to compress the response; set if the request accepts gzip.
@@ -96,16 +99,16 @@ pub struct View {
     /// Value of Retry-After, in seconds, if there is no leader (R8.7).
     pub retry_after_seconds: u8,
     /// The part of the reply to render, and the headers to send with it.
-    pub kind: Show,
+    pub kind: Rendering,
 }
 
 /// Facts about the server and the connection that [`plan`] needs.
 #[derive(Clone, Debug)]
-pub struct HttpFacts {
+pub struct HttpInfo {
     /// The server's own region.
     pub region: Arc<str>,
     /// The origins and host names that the API accepts.
-    pub visitors: Arc<Visitors>,
+    pub visitors: Arc<OriginPolicy>,
     /// Whether the request came over a loopback address, without TLS.
     pub is_loopback: bool,
     /// Whether the web UI is enabled.
@@ -113,7 +116,7 @@ pub struct HttpFacts {
 }
 
 /// Decides how to serve a request. Never fails: a malformed request yields an error response.
-pub fn plan(request: &HttpRequest, facts: &HttpFacts) -> Plan {
+pub fn plan(request: &HttpRequest, facts: &HttpInfo) -> Plan {
     let cors = match facts.visitors.admit(request, facts.is_loopback) {
         Ok(is_permitted) => is_permitted && permits_origins(&request.path),
         Err(reply) => return Plan::Reply(*reply),
@@ -131,7 +134,7 @@ pub fn plan(request: &HttpRequest, facts: &HttpFacts) -> Plan {
     }
 }
 
-fn planned(request: &HttpRequest, facts: &HttpFacts, cors: bool) -> Planned {
+fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool) -> PlanResult {
     if let Some(mut location) = routes::cleaned(&request.path) {
         if !request.query.is_empty() {
             location.push('?');
@@ -142,17 +145,17 @@ fn planned(request: &HttpRequest, facts: &HttpFacts, cors: bool) -> Planned {
         return Ok(Plan::Reply(reply));
     }
     let found = match routes::find(&request.path) {
-        here @ Found::Here(..) => here,
+        here @ RouteMatch::Here(..) => here,
         // `/v1/nodes/` is `/v1/nodes`.
         other => match request.path.strip_suffix('/').map(routes::find) {
-            Some(here @ Found::Here(..)) => here,
+            Some(here @ RouteMatch::Here(..)) => here,
             _ => other,
         },
     };
     let (path, parts) = match found {
-        Found::Here(path, parts) => (path, parts),
-        Found::NotServed => return Err(Box::new(not_served(request))),
-        Found::Nothing => return Err(Box::new(empty_reply(404))),
+        RouteMatch::Here(path, parts) => (path, parts),
+        RouteMatch::NotServed => return Err(Box::new(not_served(request))),
+        RouteMatch::Nothing => return Err(Box::new(empty_reply(404))),
     };
     if let Some(reply) = preflight(request, cors) {
         return Ok(Plan::Reply(reply));
@@ -163,14 +166,14 @@ fn planned(request: &HttpRequest, facts: &HttpFacts, cors: bool) -> Planned {
     if matches!(&*request.method, "PUT" | "POST" | "DELETE") {
         query.check_write(&request.path)?;
     }
-    let view = View {
+    let view = RenderOptions {
         pretty: query.flag("pretty"),
         gzip: accepts_gzip(request),
         cors,
         retry_after_seconds: retry_after_seconds(request),
-        kind: Show::Empty(Heads::None),
+        kind: Rendering::Empty(MetaHeaders::None),
     };
-    marked((path.plan)(&Ask { request, facts, query, parts, view })?, request)
+    with_session_fields((path.plan)(&RouteRequest { request, facts, query, parts, view })?, request)
 }
 
 /// Returns all path patterns, with `:` and `*` as wildcards.
@@ -180,9 +183,9 @@ pub(crate) fn patterns() -> Vec<String> {
 }
 
 /// Adds the request's session headers to a plan, or refuses the request if they are invalid.
-fn marked(plan: Plan, request: &HttpRequest) -> Planned {
+fn with_session_fields(plan: Plan, request: &HttpRequest) -> PlanResult {
     let wrong = |text: String| refusal(400, &text);
-    let heads = SessionHeads::read(&request.headers).map_err(wrong)?;
+    let heads = SessionHeaders::read(&request.headers).map_err(wrong)?;
     match plan {
         Plan::Call { method, body, view, .. } => {
             Ok(Plan::Call { method, body, marks: heads.marks(method).map_err(wrong)?, view })
@@ -196,12 +199,12 @@ fn marked(plan: Plan, request: &HttpRequest) -> Planned {
 }
 
 /// Renders a call's result as an HTTP response.
-pub fn render(view: &View, result: &ReplyResult) -> HttpReply {
+pub fn render(view: &RenderOptions, result: &ReplyResult) -> HttpReply {
     render_warned(view, result, "")
 }
 
 /// Like [`render`], with a `warning` (empty for none) that `/v1/agent/health` reports even if a leader is known.
-pub fn render_warned(view: &View, result: &ReplyResult, warning: &str) -> HttpReply {
+pub fn render_warned(view: &RenderOptions, result: &ReplyResult, warning: &str) -> HttpReply {
     let mut reply = match result {
         ReplyResult::Body(body) => render::body(view, body, warning)
             .unwrap_or_else(|error| text_reply(500, &format!("the reply cannot be shown: {error}"))),

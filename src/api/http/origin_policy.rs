@@ -5,7 +5,7 @@
 //! this host (DNS rebinding) is refused. Programs other than browsers send no Origin, and use the server's real name.
 //! Source: Fetch standard, section 3.2; RFC 6454.
 
-use crate::base::host::{Host, Origin, Trusted};
+use crate::base::host::{Host, Origin, TrustedOrigin};
 use crate::wire::http::HttpRequest;
 
 use super::reply::{Refusal, refusal};
@@ -15,16 +15,16 @@ const LOOPBACK_NAMES: [&str; 4] = ["localhost", "localhost.localdomain", "ip6-lo
 
 /// The origins and host names that the API accepts.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Visitors {
+pub struct OriginPolicy {
     /// Whether callers need a token, in which case origins and host names are not checked.
     pub acl_enabled: bool,
     /// Names and addresses of the server.
     pub names: Vec<Host>,
     /// `listen.http_origins`
-    pub trusted: Vec<Trusted>,
+    pub trusted: Vec<TrustedOrigin>,
 }
 
-impl Visitors {
+impl OriginPolicy {
     /// Checks a request's Host and Origin. Returns whether its origin may read the response; false if it has no Origin.
     ///
     /// # Errors
@@ -38,7 +38,7 @@ impl Visitors {
         let called = request.header("host").and_then(Host::parse_with_port);
         if let Some((host, _)) = &called
             && is_loopback
-            && !self.is_called(host)
+            && !self.is_own_name(host)
         {
             let text = "Host is not a name of this server; without ACLs, add other names to listen.http_origins";
             return Err(refusal(403, text));
@@ -58,7 +58,7 @@ impl Visitors {
     }
 
     /// Whether `host` is a valid name for this server on its own host.
-    fn is_called(&self, host: &Host) -> bool {
+    fn is_own_name(&self, host: &Host) -> bool {
         let is_local = match host {
             Host::Name(name) => LOOPBACK_NAMES.contains(&&**name),
             // An unspecified address leads here too, and no name does.

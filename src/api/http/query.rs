@@ -50,7 +50,7 @@ impl<'a> Query<'a> {
     }
 
     /// The first value, when it is there and not empty: most parameters mean the same empty and left out.
-    pub(super) fn filled(&self, name: &str) -> Option<&str> {
+    pub(super) fn non_empty(&self, name: &str) -> Option<&str> {
         self.get(name).filter(|value| !value.is_empty())
     }
 
@@ -79,7 +79,7 @@ impl<'a> Query<'a> {
     /// # Errors
     /// The error text of Go's `strconv.ParseBool`.
     pub(super) fn bool(&self, name: &str) -> Result<Option<bool>, String> {
-        self.filled(name).map(parse_bool).transpose()
+        self.non_empty(name).map(parse_bool).transpose()
     }
 
     /// Parses a write's numeric precondition. Returns `None` only if it is absent. An error text begins with `what`.
@@ -121,14 +121,14 @@ impl<'a> Query<'a> {
             go_duration(text)
                 .ok_or_else(|| refusal(400, "Invalid wait time: write a number and its unit, as in 10s or 5m"))
         };
-        self.filled("wait").map_or(Ok(0), read)
+        self.non_empty("wait").map_or(Ok(0), read)
     }
 
     /// Returns the query options for a read.
     pub(super) fn read_options(&self, request: &HttpRequest, own_region: &str) -> Result<QueryOptions, Refusal> {
-        let mut options = self.unwaiting_options(request, own_region)?;
+        let mut options = self.non_blocking_options(request, own_region)?;
         options.max_query_time = self.wait()?;
-        if let Some(text) = self.filled("index") {
+        if let Some(text) = self.non_empty("index") {
             options.min_query_index = parse_uint(text)
                 .map_err(|_| refusal(400, "Invalid index: write a whole number, as X-Nomad-Index has it"))?;
         }
@@ -136,22 +136,26 @@ impl<'a> Query<'a> {
     }
 
     /// Returns the query options for a read that never blocks; `index` and `wait` are ignored.
-    pub(super) fn unwaiting_options(&self, request: &HttpRequest, own_region: &str) -> Result<QueryOptions, Refusal> {
+    pub(super) fn non_blocking_options(
+        &self,
+        request: &HttpRequest,
+        own_region: &str,
+    ) -> Result<QueryOptions, Refusal> {
         let allow_stale = match self.get("stale") {
             None => false,
             Some("") => true,
             Some(text) => parse_bool(text)
                 .map_err(|_| refusal(400, "Expect `true` or `false` for `stale` query string parameter"))?,
         };
-        let per_page = match self.filled("per_page") {
+        let per_page = match self.non_empty("per_page") {
             None => 0,
             Some(text) => {
                 text.parse().map_err(|_| refusal(400, "Expect a number for `per_page` query string parameter"))?
             }
         };
         Ok(QueryOptions {
-            region: self.filled("region").unwrap_or(own_region).to_owned(),
-            namespace: self.filled("namespace").unwrap_or(DEFAULT_NAMESPACE).to_owned(),
+            region: self.non_empty("region").unwrap_or(own_region).to_owned(),
+            namespace: self.non_empty("namespace").unwrap_or(DEFAULT_NAMESPACE).to_owned(),
             allow_stale,
             prefix: self.text("prefix"),
             auth_token: token(request).to_owned(),
@@ -166,8 +170,8 @@ impl<'a> Query<'a> {
     /// Returns the options for a write.
     pub(super) fn write_request(&self, request: &HttpRequest, own_region: &str) -> WriteRequest {
         WriteRequest {
-            region: self.filled("region").unwrap_or(own_region).to_owned(),
-            namespace: self.filled("namespace").unwrap_or(DEFAULT_NAMESPACE).to_owned(),
+            region: self.non_empty("region").unwrap_or(own_region).to_owned(),
+            namespace: self.non_empty("namespace").unwrap_or(DEFAULT_NAMESPACE).to_owned(),
             auth_token: token(request).to_owned(),
             idempotency_token: self.text("idempotency_token"),
             forwarded: false,

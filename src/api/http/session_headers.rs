@@ -19,7 +19,7 @@ pub const SEEN: &str = "X-Holdfast-Seen";
 
 /// Session fields that are added to a call's arguments.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Marks {
+pub struct SessionFields {
     /// The write's session ID and sequence number.
     pub stamp: Option<WriteStamp>,
     /// The minimum index that a read must reflect.
@@ -28,7 +28,7 @@ pub struct Marks {
 
 /// A session's ID and the key that proves ownership.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Owner {
+pub(super) struct SessionCredentials {
     /// The session's ID.
     pub(super) id: u64,
     /// The session's key.
@@ -37,21 +37,21 @@ pub(super) struct Owner {
 
 /// The parsed session headers of a request.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct SessionHeads {
+pub(super) struct SessionHeaders {
     /// [`SESSION`].
-    pub(super) owner: Option<Owner>,
+    pub(super) owner: Option<SessionCredentials>,
     sequence: Option<u64>,
     acknowledged_below: Option<u64>,
     seen: Option<u64>,
 }
 
-impl SessionHeads {
+impl SessionHeaders {
     /// Parses the session headers. Errors never quote a value, which might be a key in the wrong header.
     ///
     /// # Errors
     /// The name of the invalid header and its expected form.
-    pub(super) fn read(headers: &[(String, String)]) -> Result<SessionHeads, String> {
-        Ok(SessionHeads {
+    pub(super) fn read(headers: &[(String, String)]) -> Result<SessionHeaders, String> {
+        Ok(SessionHeaders {
             owner: one(headers, SESSION, "ID:KEY, a number and 32 hexadecimal digits", owner)?,
             sequence: one(headers, SEQUENCE, "a number from 1 on", |text| number(text).filter(|number| *number > 0))?,
             acknowledged_below: one(headers, ACKNOWLEDGED_BELOW, "a number", number)?,
@@ -63,7 +63,7 @@ impl SessionHeads {
     ///
     /// # Errors
     /// A required header is missing, or the method does not accept one that is present.
-    pub(super) fn marks(self, method: &Method) -> Result<Marks, String> {
+    pub(super) fn marks(self, method: &Method) -> Result<SessionFields, String> {
         let seen = match method.access {
             Access::Read | Access::LocalRegion => self.seen,
             // A write sees all that was written before it.
@@ -75,10 +75,10 @@ impl SessionHeads {
             // These are about the session itself.
             let owned = matches!(method.name, "Session.Close" | "Session.KeepAlive" | "Session.Outcome");
             self.refuse_stamp(method.name, owned)?;
-            return Ok(Marks { stamp: None, seen });
+            return Ok(SessionFields { stamp: None, seen });
         }
         let stamp = match (self.owner, self.sequence) {
-            (Some(Owner { id, key }), Some(sequence)) => {
+            (Some(SessionCredentials { id, key }), Some(sequence)) => {
                 let acknowledged_below = self.acknowledged_below.unwrap_or(sequence);
                 if acknowledged_below > sequence {
                     return Err(format!("{ACKNOWLEDGED_BELOW} is above {SEQUENCE}"));
@@ -90,7 +90,7 @@ impl SessionHeads {
             (None, Some(_)) => return Err(format!("{SESSION} is missing beside {SEQUENCE}")),
             (None, None) => return Err(format!("{SESSION} and {SEQUENCE} are missing beside {ACKNOWLEDGED_BELOW}")),
         };
-        Ok(Marks { stamp, seen })
+        Ok(SessionFields { stamp, seen })
     }
 
     /// Checks that no session header is present, for a method that accepts none.
@@ -139,8 +139,8 @@ fn number(text: &str) -> Option<u64> {
     parse_uint(text).ok()
 }
 
-fn owner(text: &str) -> Option<Owner> {
+fn owner(text: &str) -> Option<SessionCredentials> {
     let (id, key) = text.split_once(':')?;
     let id = number(id).filter(|id| *id > 0)?;
-    Some(Owner { id, key: SessionKey::from_hex(key)? })
+    Some(SessionCredentials { id, key: SessionKey::from_hex(key)? })
 }

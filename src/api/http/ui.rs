@@ -4,7 +4,7 @@ use crate::wire::http::HttpReply;
 
 use super::Plan;
 use super::reply::{INVALID_METHOD, refusal};
-use super::routes::{Ask, Planned};
+use super::routes::{PlanResult, RouteRequest};
 
 /// The UI's Content-Security-Policy: it may load its own files and call its own server.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
@@ -30,7 +30,7 @@ static FILES: &[File] = files! {
 };
 
 /// Below `/ui/`.
-pub(super) fn file(ask: &Ask<'_>) -> Planned {
+pub(super) fn file(ask: &RouteRequest<'_>) -> PlanResult {
     if !matches!(ask.method(), "GET" | "HEAD") {
         return Err(refusal(405, INVALID_METHOD));
     }

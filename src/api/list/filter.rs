@@ -75,7 +75,7 @@ const MAPS: &[&str] = &[
 ];
 
 /// Schema of a list's rows, for what the encoded rows do not show.
-struct Shape {
+struct RowSchema {
     /// Fields that a row may omit; a selector then finds their zero value.
     fields: &'static [&'static str],
     /// Fields that are maps in Go, where a key that is not there is no error.
@@ -83,10 +83,10 @@ struct Shape {
 }
 
 /// Nodes.
-const NODE: Shape = Shape { fields: NODE_FIELDS, maps: MAPS };
+const NODE: RowSchema = RowSchema { fields: NODE_FIELDS, maps: MAPS };
 
 /// Rows that hold all of their fields.
-const WHOLE: Shape = Shape { fields: &[], maps: &[] };
+const WHOLE: RowSchema = RowSchema { fields: &[], maps: &[] };
 
 /// An expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -187,7 +187,7 @@ impl Filter {
 }
 
 /// Recurses no deeper than [`MAX_FILTER_DEPTH`] lets an expression nest.
-fn evaluate(expr: &Expr, node: &[u8], shape: &Shape) -> Result<bool, String> {
+fn evaluate(expr: &Expr, node: &[u8], shape: &RowSchema) -> Result<bool, String> {
     match expr {
         Expr::Or(parts) => {
             for part in parts {
@@ -223,7 +223,7 @@ fn evaluate(expr: &Expr, node: &[u8], shape: &Shape) -> Result<bool, String> {
 
 /// The result of resolving a selector.
 #[derive(Clone, Copy)]
-enum Found<'a> {
+enum Selected<'a> {
     /// A value.
     Value(&'a [u8]),
     /// A field without a value: the zero of its type.
@@ -232,7 +232,7 @@ enum Found<'a> {
     Absent,
 }
 
-fn find<'a>(selector: &[String], node: &'a [u8], shape: &Shape) -> Result<Found<'a>, String> {
+fn find<'a>(selector: &[String], node: &'a [u8], shape: &RowSchema) -> Result<Selected<'a>, String> {
     let wrong =
         |at: usize, what: String| format!("error finding value in datum: /{} at part {at}: {what}", selector.join("/"));
     let mut value = node;
@@ -242,21 +242,21 @@ fn find<'a>(selector: &[String], node: &'a [u8], shape: &Shape) -> Result<Found<
         let inner = match kind {
             Kind::Map => key(&mut d, part),
             Kind::Array => element(&mut d, part),
-            Kind::Nil => return Ok(Found::Absent),
+            Kind::Nil => return Ok(Selected::Absent),
             _ => return Err(wrong(at, format!("couldn't find key: struct field with name {part:?}"))),
         };
         let parent = at.checked_sub(1).and_then(|before| selector.get(before));
         match inner {
             Some(inner) => value = inner,
             None if at == 0 && shape.fields.contains(&part.as_str()) => {
-                return Ok(if selector.len() == 1 { Found::Zero } else { Found::Absent });
+                return Ok(if selector.len() == 1 { Selected::Zero } else { Selected::Absent });
             }
-            None if parent.is_some_and(|parent| shape.maps.contains(&parent.as_str())) => return Ok(Found::Absent),
+            None if parent.is_some_and(|parent| shape.maps.contains(&parent.as_str())) => return Ok(Selected::Absent),
             None if kind == Kind::Array => return Err(wrong(at, format!("index {part} is out of range"))),
             None => return Err(wrong(at, format!("couldn't find key: struct field with name {part:?}"))),
         }
     }
-    Ok(Found::Value(value))
+    Ok(Selected::Value(value))
 }
 
 fn key<'a>(d: &mut Decoder<'a>, wanted: &str) -> Option<&'a [u8]> {
@@ -283,11 +283,11 @@ fn element<'a>(d: &mut Decoder<'a>, wanted: &str) -> Option<&'a [u8]> {
 }
 
 /// Compares a field with a literal, which is parsed as the field's type.
-fn equal(found: Found<'_>, literal: &str) -> Result<bool, String> {
+fn equal(found: Selected<'_>, literal: &str) -> Result<bool, String> {
     let bytes = match found {
-        Found::Absent => return Ok(false),
-        Found::Zero => return Ok(matches!(literal, "" | "0" | "false")),
-        Found::Value(bytes) => bytes,
+        Selected::Absent => return Ok(false),
+        Selected::Zero => return Ok(matches!(literal, "" | "0" | "false")),
+        Selected::Value(bytes) => bytes,
     };
     let mut d = Decoder::new(bytes);
     let wrong = |kind: &str| format!("error getting match value in expression: {literal:?} is no {kind}");
@@ -319,11 +319,11 @@ fn equal(found: Found<'_>, literal: &str) -> Result<bool, String> {
 }
 
 /// Whether a regular expression matches anywhere in a string field.
-fn matched(found: Found<'_>, pattern: &Pattern) -> Result<bool, String> {
+fn matched(found: Selected<'_>, pattern: &Pattern) -> Result<bool, String> {
     let bytes = match found {
-        Found::Absent => return Ok(false),
-        Found::Zero => return Ok(pattern.0.is_match(b"")),
-        Found::Value(bytes) => bytes,
+        Selected::Absent => return Ok(false),
+        Selected::Zero => return Ok(pattern.0.is_match(b"")),
+        Selected::Value(bytes) => bytes,
     };
     let mut d = Decoder::new(bytes);
     let text = |error: crate::wire::msgpack::DecodeError| error.to_string();
@@ -335,8 +335,8 @@ fn matched(found: Found<'_>, pattern: &Pattern) -> Result<bool, String> {
 }
 
 /// Whether the literal is a substring of a string, an element of a list, or a key of a map.
-fn holds(found: Found<'_>, literal: &str) -> Result<bool, String> {
-    let Found::Value(bytes) = found else { return Ok(false) };
+fn holds(found: Selected<'_>, literal: &str) -> Result<bool, String> {
+    let Selected::Value(bytes) = found else { return Ok(false) };
     let mut d = Decoder::new(bytes);
     let text = |error: crate::wire::msgpack::DecodeError| error.to_string();
     match d.kind().map_err(text)? {
@@ -348,7 +348,7 @@ fn holds(found: Found<'_>, literal: &str) -> Result<bool, String> {
         }
         Kind::Array => {
             for _ in 0..d.array().map_err(text)?.unwrap_or(0) {
-                if equal(Found::Value(d.raw().map_err(text)?), literal)? {
+                if equal(Selected::Value(d.raw().map_err(text)?), literal)? {
                     return Ok(true);
                 }
             }
@@ -359,8 +359,8 @@ fn holds(found: Found<'_>, literal: &str) -> Result<bool, String> {
     }
 }
 
-fn empty(found: Found<'_>) -> Result<bool, String> {
-    let Found::Value(bytes) = found else { return Ok(true) };
+fn empty(found: Selected<'_>) -> Result<bool, String> {
+    let Selected::Value(bytes) = found else { return Ok(true) };
     let mut d = Decoder::new(bytes);
     let text = |error: crate::wire::msgpack::DecodeError| error.to_string();
     match d.kind().map_err(text)? {

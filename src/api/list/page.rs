@@ -6,10 +6,10 @@
 use crate::wire::body::query::QueryOptions;
 
 use super::filter::Filter;
-use crate::api::answer::{Failure, coded};
+use crate::api::answer::{HandlerError, coded};
 
 /// Parses the query's filter expression, if it has one.
-pub(in crate::api) fn filter(query: &QueryOptions) -> Result<Option<Filter>, Failure> {
+pub(in crate::api) fn filter(query: &QueryOptions) -> Result<Option<Filter>, HandlerError> {
     match query.filter.trim() {
         "" => Ok(None),
         text => Filter::parse(text).map(Some).map_err(|error| {
@@ -19,7 +19,7 @@ pub(in crate::api) fn filter(query: &QueryOptions) -> Result<Option<Filter>, Fai
 }
 
 /// The error when a filter cannot be evaluated.
-pub(in crate::api) fn unreadable(error: String) -> Failure {
+pub(in crate::api) fn unreadable(error: String) -> HandlerError {
     coded(400, format_args!("failed to read result page: {error}"))
 }
 
@@ -42,8 +42,8 @@ pub(in crate::api) fn in_order<'a, T: 'a>(
 pub(in crate::api) fn page<T>(
     query: &QueryOptions,
     rows: impl Iterator<Item = T>,
-    mut wanted: impl FnMut(&T) -> Result<bool, Failure>,
-) -> Result<(Vec<T>, Option<T>), Failure> {
+    mut wanted: impl FnMut(&T) -> Result<bool, HandlerError>,
+) -> Result<(Vec<T>, Option<T>), HandlerError> {
     let most = page_size(query);
     let mut page = Vec::new();
     for row in rows {

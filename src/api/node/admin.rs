@@ -15,13 +15,13 @@ use crate::wire::body::query::{QueryMeta, WriteMeta, WriteRequest};
 use crate::wire::entry::Command;
 
 use super::heartbeat::{NODE_NOT_FOUND, servers_reply};
-use crate::api::answer::{Answer, Failure, arguments, body, body_with};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, body, body_with};
 use crate::api::auth::access::access;
 use crate::api::outcome::{Effect, Finish, Outcome};
 use crate::api::{Ctx, Request};
 
 /// Node.Deregister.
-pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeDeregisterRequest = arguments(request)?;
     may_write(&args.write, request, state, ctx)?;
     if args.node_id.is_empty() {
@@ -31,7 +31,7 @@ pub(in crate::api) fn deregister(request: &Request<'_>, state: &State, ctx: &Ctx
 }
 
 /// Node.BatchDeregister.
-pub(in crate::api) fn batch_deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn batch_deregister(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeBatchDeregisterRequest = arguments(request)?;
     may_write(&args.write, request, state, ctx)?;
     if args.node_ids.is_empty() {
@@ -42,13 +42,13 @@ pub(in crate::api) fn batch_deregister(request: &Request<'_>, state: &State, ctx
 }
 
 /// Requires `node:write`.
-fn may_write(write: &WriteRequest, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Failure> {
+fn may_write(write: &WriteRequest, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
     let access = access(&write.auth_token, request, state, ctx)?;
     access.require(access.acl.node_write())
 }
 
 /// Proposes to remove the nodes, or fails if any of them is unknown.
-fn remove(ids: Vec<String>, state: &State) -> Answer {
+fn remove(ids: Vec<String>, state: &State) -> HandlerResult {
     let node_ids: Option<Vec<Arc<str>>> = ids.iter().map(|id| Some(state.node(id)?.id.clone())).collect();
     let node_ids = node_ids.ok_or(NODE_NOT_FOUND)?;
     Ok(Outcome::Propose {
@@ -58,7 +58,7 @@ fn remove(ids: Vec<String>, state: &State) -> Answer {
 }
 
 /// Builds the reply of Node.Deregister and Node.BatchDeregister. As in Nomad, it has no server list.
-pub(in crate::api) fn finish_deregister(node_ids: &[Arc<str>], index: Index) -> Answer {
+pub(in crate::api) fn finish_deregister(node_ids: &[Arc<str>], index: Index) -> HandlerResult {
     let reply = NodeUpdateResponse {
         node_modify_index: index.0,
         meta: QueryMeta { index: index.0, ..QueryMeta::default() },
@@ -68,7 +68,7 @@ pub(in crate::api) fn finish_deregister(node_ids: &[Arc<str>], index: Index) -> 
 }
 
 /// Node.UpdateDrain.
-pub(in crate::api) fn update_drain(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn update_drain(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeUpdateDrainRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
     // An agent that leaves drains its own node.
@@ -93,7 +93,7 @@ pub(in crate::api) fn update_drain(request: &Request<'_>, state: &State, ctx: &C
 
 /// Builds the reply of Node.UpdateDrain. With nothing to migrate, the drain completes at once in a separate write that
 /// nobody waits for, so watchers see it begin and end, as with Nomad.
-pub(in crate::api) fn finish_drain(node_id: &str, index: Index, result: &ApplyResult) -> Answer {
+pub(in crate::api) fn finish_drain(node_id: &str, index: Index, result: &ApplyResult) -> HandlerResult {
     let mut effects = Vec::new();
     if *result == ApplyResult::DrainStarted {
         effects.push(Effect::Propose(Command::NodeDrainComplete { node_id: node_id.to_owned() }));
@@ -102,7 +102,7 @@ pub(in crate::api) fn finish_drain(node_id: &str, index: Index, result: &ApplyRe
 }
 
 /// Node.UpdateEligibility.
-pub(in crate::api) fn update_eligibility(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn update_eligibility(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeUpdateEligibilityRequest = arguments(request)?;
     may_write(&args.write, request, state, ctx)?;
     if args.node_id.is_empty() {
@@ -126,7 +126,7 @@ pub(in crate::api) fn update_eligibility(request: &Request<'_>, state: &State, c
 }
 
 /// The reply: NodeModifyIndex stays 0, as in Nomad.
-pub(in crate::api) fn finish_eligibility(index: Index) -> Answer {
+pub(in crate::api) fn finish_eligibility(index: Index) -> HandlerResult {
     Ok(body(&changed(0, index)))
 }
 
@@ -135,7 +135,7 @@ fn changed(node_modify_index: u64, index: Index) -> NodeChangeResponse {
 }
 
 /// Node.Evaluate: there is nothing to place, so nothing is written.
-pub(in crate::api) fn evaluate(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn evaluate(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeEvaluateRequest = arguments(request)?;
     may_write(&args.write, request, state, ctx)?;
     if args.node_id.is_empty() {

@@ -10,15 +10,15 @@ use crate::wire::body::node_call::{
 };
 use crate::wire::entry::Command;
 
-use crate::api::answer::{Answer, Failure, PERMISSION_DENIED, arguments, blocking, body, body_with};
+use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, blocking, body, body_with};
 use crate::api::auth::access::access;
-use crate::api::auth::node::{Proof, ProvenNode, Shown, prove, require_tls_name, same_secret};
+use crate::api::auth::node::{PresentedToken, Proof, ProvenNode, prove, require_tls_name, same_secret};
 use crate::api::outcome::{Effect, Finish, Outcome, Park};
 use crate::api::{Ctx, Request};
 
 /// Node.GetClientAllocs, which is nearly always parked. Nomad 1.1 agents call it before they register, and are
 /// answered.
-pub(in crate::api) fn get_client_allocs(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn get_client_allocs(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeSpecificRequest = arguments(request)?;
     require_tls_name(request, ctx)?;
     if args.node_id.is_empty() {
@@ -51,11 +51,11 @@ fn check_reader(
     request: &Request<'_>,
     state: &State,
     ctx: &Ctx,
-) -> Result<(), Failure> {
+) -> Result<(), HandlerError> {
     if same_secret(&args.secret_id, &node.secret_id) {
         return Ok(());
     }
-    Err(match prove(node, &Shown::new(&args.query.auth_token), request.caller, state, ctx) {
+    Err(match prove(node, &PresentedToken::new(&args.query.auth_token), request.caller, state, ctx) {
         Proof::Proven => return Ok(()),
         // Without a token, use Nomad 1.1's texts; its agents register again on the second one.
         Proof::Nothing if args.secret_id.is_empty() => "missing node secret ID for client status update",
@@ -66,7 +66,7 @@ fn check_reader(
 }
 
 /// Node.GetAllocs.
-pub(in crate::api) fn get_allocs(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn get_allocs(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeSpecificRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.node_read())?;
@@ -80,7 +80,7 @@ pub(in crate::api) fn get_allocs(request: &Request<'_>, state: &State, ctx: &Ctx
 }
 
 /// Node.UpdateAlloc: always an error, as no allocation was ever given out.
-pub(in crate::api) fn update_alloc(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn update_alloc(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: AllocUpdateRequest = arguments(request)?;
     require_tls_name(request, ctx)?;
     let first = args.alloc.first().ok_or("must update at least one allocation")?;
@@ -88,7 +88,7 @@ pub(in crate::api) fn update_alloc(request: &Request<'_>, state: &State, ctx: &C
         return Err("missing node ID".into());
     }
     let node = state.node(&first.node_id).ok_or_else(|| format!("node {} not found", first.node_id))?;
-    if prove(node, &Shown::new(&args.write.auth_token), request.caller, state, ctx) != Proof::Proven {
+    if prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx) != Proof::Proven {
         return Err(PERMISSION_DENIED.into());
     }
     if node.status == NodeStatus::Down {
@@ -102,7 +102,7 @@ pub(in crate::api) fn update_alloc(request: &Request<'_>, state: &State, ctx: &C
 }
 
 /// Node.EmitEvents. A node may emit events only for itself.
-pub(in crate::api) fn emit_events(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn emit_events(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: EmitNodeEventsRequest = arguments(request)?;
     require_tls_name(request, ctx)?;
     if args.node_events.is_empty() {
@@ -110,7 +110,7 @@ pub(in crate::api) fn emit_events(request: &Request<'_>, state: &State, ctx: &Ct
     }
     for id in args.node_events.keys() {
         let proven = |node: &&Node| {
-            prove(node, &Shown::new(&args.write.auth_token), request.caller, state, ctx) == Proof::Proven
+            prove(node, &PresentedToken::new(&args.write.auth_token), request.caller, state, ctx) == Proof::Proven
         };
         if state.node(id).map(|node| &**node).filter(proven).is_none() {
             return Err(PERMISSION_DENIED.into());

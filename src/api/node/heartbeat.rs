@@ -13,11 +13,11 @@ use crate::wire::class::HEARTBEAT_NOT_RESET;
 use crate::wire::entry::Command;
 
 use super::pool;
-use super::register_args::Head;
+use super::register_args::NodeSummary;
 use super::version::{IDENTITY, at_least};
-use crate::api::answer::{Answer, Failure, PERMISSION_DENIED, arguments, body_with, nanos};
-use crate::api::auth::identity::{Checked, Identity, signs};
-use crate::api::auth::node::{Proof, ProvenNode, Shown, may_have_been, prove, require_tls_name};
+use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, body_with, nanos};
+use crate::api::auth::identity::{Identity, Verification, active_signer};
+use crate::api::auth::node::{PresentedToken, Proof, ProvenNode, could_belong_to_node, prove, require_tls_name};
 use crate::api::outcome::{Effect, Finish, Outcome};
 use crate::api::{Ctx, Request};
 
@@ -25,7 +25,7 @@ use crate::api::{Ctx, Request};
 pub(super) const NODE_NOT_FOUND: &str = "node not found";
 
 /// Node.UpdateStatus.
-pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeUpdateStatusRequest = arguments(request)?;
     require_tls_name(request, ctx)?;
     if args.node_id.is_empty() {
@@ -37,10 +37,10 @@ pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &
         // Nomad 2.x answers `Permission denied` to an agent whose node was removed, and the agent stays away until it
         // is restarted. An unknown token proves nothing and the answer reveals nothing, so send the error that makes
         // the agent register again with its secret.
-        let gone = may_have_been(&args.node_id, token, state, ctx);
+        let gone = could_belong_to_node(&args.node_id, token, state, ctx);
         return Err(if gone { NODE_NOT_FOUND } else { PERMISSION_DENIED }.into());
     };
-    let shown = Shown::new(token);
+    let shown = PresentedToken::new(token);
     match prove(node, &shown, request.caller, state, ctx) {
         Proof::Proven => {}
         // An agent that has moved to this server, or whose identity ended while it slept, proves itself by
@@ -50,7 +50,7 @@ pub(in crate::api) fn update_status(request: &Request<'_>, state: &State, ctx: &
     }
     let sign =
         (args.force_identity_renewal || wants_identity(node, &shown, state, ctx)) && knows_identities(&node.version);
-    let key_id = sign.then(|| signs(state, ctx)).flatten().map_or("", |signer| signer.key_id());
+    let key_id = sign.then(|| active_signer(state, ctx)).flatten().map_or("", |signer| signer.key_id());
     let direct = !args.write.forwarded;
     let changes = node.status != status
         || args.node_event.is_some()
@@ -77,13 +77,13 @@ pub(in crate::api) fn finish(
     index: Index,
     state: &State,
     ctx: &Ctx,
-) -> Answer {
+) -> HandlerResult {
     let node = state.node(node_id).ok_or(NODE_NOT_FOUND)?;
     reply(node, direct, sign, index, state, ctx)
 }
 
 /// Builds the heartbeat reply. The caller must already be authenticated as `node`.
-fn reply(node: &Node, direct: bool, sign: bool, index: Index, state: &State, ctx: &Ctx) -> Answer {
+fn reply(node: &Node, direct: bool, sign: bool, index: Index, state: &State, ctx: &Ctx) -> HandlerResult {
     let mut effects = Vec::new();
     if direct {
         effects.push(Effect::ProveNode(ProvenNode::of(node)));
@@ -95,7 +95,7 @@ fn reply(node: &Node, direct: bool, sign: bool, index: Index, state: &State, ctx
     if node.status == NodeStatus::Down {
         effects.push(Effect::ClearHeartbeat(node.id.clone()));
     } else {
-        reply.heartbeat_ttl = heard(node, &mut effects, ctx)?;
+        reply.heartbeat_ttl = reset_heartbeat(node, &mut effects, ctx)?;
     }
     reply.signed_identity = identity_for(node, sign, state, ctx);
     Ok(body_with(&reply, effects))
@@ -105,7 +105,7 @@ fn reply(node: &Node, direct: bool, sign: bool, index: Index, state: &State, ctx
 ///
 /// # Errors
 /// Nomad's text if leadership was lost meanwhile, since only the leader runs the timers.
-pub(in crate::api) fn heard(node: &Node, effects: &mut Vec<Effect>, ctx: &Ctx) -> Result<i64, Failure> {
+pub(in crate::api) fn reset_heartbeat(node: &Node, effects: &mut Vec<Effect>, ctx: &Ctx) -> Result<i64, HandlerError> {
     if !ctx.is_leader {
         return Err(HEARTBEAT_NOT_RESET.into());
     }
@@ -143,20 +143,20 @@ pub(super) fn knows_identities(version: &str) -> bool {
 ///
 /// A node that keeps presenting its secret after it was issued an identity under this key is not issued another on
 /// every heartbeat, since signing costs ten times as much as the rest of the call.
-fn wants_identity(node: &Node, shown: &Shown<'_>, state: &State, ctx: &Ctx) -> bool {
-    let Some(signer) = signs(state, ctx) else { return false };
+fn wants_identity(node: &Node, shown: &PresentedToken<'_>, state: &State, ctx: &Ctx) -> bool {
+    let Some(signer) = active_signer(state, ctx) else { return false };
     let Some(identity) = shown.identity() else { return signer.key_id() != &*node.identity_signing_key_id };
     let its =
         if *identity.node_id() == *node.id { Some(node) } else { state.node(identity.node_id()).map(Arc::as_ref) };
     // On an authenticated connection the signature has not been checked yet. A valid one is cached.
     identity.is_due(its, state, Some(signer), ctx.wall)
         || !identity.describes(&node.node_pool, &node.node_class, &node.datacenter)
-        || identity.check_for(its, state, Some(signer), ctx.wall) != Checked::Valid
+        || identity.check_for(its, state, Some(signer), ctx.wall) != Verification::Valid
 }
 
 /// Whether a node that registers with this token is issued an identity, because it presents no usable one.
-pub(super) fn registers_for_identity(head: &Head, token: &str, state: &State, ctx: &Ctx) -> bool {
-    let Some(signer) = signs(state, ctx) else { return false };
+pub(super) fn registers_for_identity(head: &NodeSummary, token: &str, state: &State, ctx: &Ctx) -> bool {
+    let Some(signer) = active_signer(state, ctx) else { return false };
     let good = |identity: Identity<'_>| {
         !identity.is_due(state.node(identity.node_id()).map(Arc::as_ref), state, Some(signer), ctx.wall)
             && identity.describes(pool_of(head), &head.node_class, &head.datacenter)
@@ -165,13 +165,13 @@ pub(super) fn registers_for_identity(head: &Head, token: &str, state: &State, ct
 }
 
 /// Returns the pool that a registering node joins.
-pub(super) fn pool_of(head: &Head) -> &str {
+pub(super) fn pool_of(head: &NodeSummary) -> &str {
     if head.node_pool.is_empty() { "default" } else { &head.node_pool }
 }
 
 /// Signs a new identity if `wanted` is set and a signing key is available.
 pub(super) fn identity_for(node: &Node, wanted: bool, state: &State, ctx: &Ctx) -> Option<String> {
-    let signer = wanted.then(|| signs(state, ctx)).flatten()?;
+    let signer = wanted.then(|| active_signer(state, ctx)).flatten()?;
     let seconds = pool::identity_seconds(&node.node_pool, state);
     // Cache the identity, since the node will present it.
     Some(signer.sign_and_remember(node, &ctx.server.region, ctx.wall, seconds, ctx.seed, state))

@@ -8,7 +8,7 @@ use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::JobCapability;
 use crate::state::watch::WatchKey;
-use crate::wire::body::absent::NoneOfThem;
+use crate::wire::body::absent::EmptyListResponse;
 use crate::wire::body::node_pool::{
     NodePool, NodePoolDeleteRequest, NodePoolListResponse, NodePoolRequest, NodePoolUpsertRequest,
     SingleNodePoolResponse,
@@ -17,8 +17,8 @@ use crate::wire::body::query::GenericRequest;
 use crate::wire::entry::Command;
 use crate::wire::msgpack::Msg;
 
-use crate::api::acl::policies::description_fault;
-use crate::api::answer::{Answer, arguments, blocking, body, coded, query_meta};
+use crate::api::acl::policies::description_error;
+use crate::api::answer::{HandlerResult, arguments, blocking, body, coded, query_meta};
 use crate::api::auth::access::access;
 use crate::api::auth::identity::IDENTITY_TTL_SECONDS;
 use crate::api::list::page;
@@ -40,16 +40,16 @@ const MAX_NAME_BYTES: usize = 128;
 const SECOND: i64 = 1_000_000_000;
 
 /// NodePool.List: those that the caller may read.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     let filter = page::filter(&args.query)?;
     blocking(request, ctx, &args.query, index(state), keys, |mut meta| {
-        let built_in = BUILT_IN.iter().map(|(name, what)| (*name, nobodys(name, what)));
+        let built_in = BUILT_IN.iter().map(|(name, what)| (*name, implicit_pool(name, what)));
         let mut pools: BTreeMap<&str, NodePool> = built_in.collect();
         pools.extend(state.node_pools().map(|pool| (pool.name.as_str(), NodePool::clone(pool))));
         for node in state.nodes_from("") {
-            pools.entry(&*node.node_pool).or_insert_with(|| nobodys(&node.node_pool, ""));
+            pools.entry(&*node.node_pool).or_insert_with(|| implicit_pool(&node.node_pool, ""));
         }
         let (prefix, token) = (args.query.prefix.as_str(), args.query.next_token.as_str());
         let shown = |pool: &NodePool| {
@@ -66,30 +66,31 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> A
 }
 
 /// NodePool.GetNodePool.
-pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn get(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodePoolRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.reads_node_pool(&args.name))?;
     blocking(request, ctx, &args.query, index(state), keys, |meta| {
         let written = state.node_pool(&args.name).map(|pool| NodePool::clone(pool));
-        let built_in = || BUILT_IN.iter().find(|(name, _)| *name == args.name).map(|(name, what)| nobodys(name, what));
-        let named = || has_nodes(state, &args.name).then(|| nobodys(&args.name, ""));
+        let built_in =
+            || BUILT_IN.iter().find(|(name, _)| *name == args.name).map(|(name, what)| implicit_pool(name, what));
+        let named = || has_nodes(state, &args.name).then(|| implicit_pool(&args.name, ""));
         Ok(body(&SingleNodePoolResponse { node_pool: written.or_else(built_in).or_else(named), meta }))
     })
 }
 
 /// NodePool.ListJobs: there are none.
-pub(in crate::api) fn jobs(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn jobs(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodePoolRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     let namespace = if args.query.namespace.is_empty() { "default" } else { &args.query.namespace };
     let lists = namespace == "*" || access.acl.allows_jobs(namespace, JobCapability::ListJobs);
     access.require(access.acl.reads_node_pool(&args.name) && lists)?;
-    Ok(body(&NoneOfThem { meta: query_meta(ctx, 0), ..NoneOfThem::default() }))
+    Ok(body(&EmptyListResponse { meta: query_meta(ctx, 0), ..EmptyListResponse::default() }))
 }
 
 /// NodePool.UpsertNodePools.
-pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodePoolUpsertRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
     access.require(args.node_pools.iter().all(|pool| access.acl.writes_node_pool(&pool.name)))?;
@@ -100,8 +101,8 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     for pool in &mut pools {
         let name: String = pool.name.chars().take(2 * MAX_NAME_BYTES).collect();
         let mut faults = Vec::new();
-        faults.extend(name_fault(&name));
-        faults.extend(description_fault(&pool.description));
+        faults.extend(name_error(&name));
+        faults.extend(description_error(&pool.description));
         if pool.node_identity_ttl != 0 && pool.node_identity_ttl < SECOND {
             faults.push("the TTL of node identities is below a second".to_owned());
         }
@@ -119,7 +120,7 @@ pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 }
 
 /// NodePool.DeleteNodePools: all or none. A pool that has nodes cannot be deleted.
-pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodePoolDeleteRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
     access.require(args.names.iter().all(|name| access.acl.deletes_node_pool(name)))?;
@@ -148,7 +149,7 @@ pub(super) fn identity_seconds(pool: &str, state: &State) -> i64 {
 }
 
 /// Returns the validation error for a pool name, if any.
-pub(super) fn name_fault(name: &str) -> Option<String> {
+pub(super) fn name_error(name: &str) -> Option<String> {
     let is_plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
     let is_name = (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(is_plain);
     (!is_name).then(|| format!("invalid name {name:?}, must match regex ^[a-zA-Z0-9-_]{{1,{MAX_NAME_BYTES}}}$"))
@@ -168,7 +169,7 @@ fn keys() -> Vec<WatchKey> {
 }
 
 /// Builds a pool that exists without having been written.
-fn nobodys(name: &str, description: &str) -> NodePool {
+fn implicit_pool(name: &str, description: &str) -> NodePool {
     NodePool {
         create_index: FIRST,
         description: description.to_owned(),

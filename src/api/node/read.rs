@@ -19,14 +19,14 @@ use crate::wire::body::query::QueryOptions;
 use crate::wire::msgpack::{Decoder, Encoder, Raw, shared};
 
 use super::heartbeat::NODE_NOT_FOUND;
-use crate::api::answer::{Answer, Failure, arguments, blocking, body, coded, query_meta};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, query_meta};
 use crate::api::auth::access::access;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::{Ctx, Request};
 
 /// Node.GetNode. A blocking query on a missing node wakes when the node registers.
-pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeSpecificRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     let node = state.node(&args.node_id);
@@ -49,7 +49,7 @@ pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) 
 
 /// Holdfast.NodeHeard: the time of a node's last heartbeat, known to the leader. It changes often, so this never
 /// blocks.
-pub(in crate::api) fn heard(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn heard(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeSpecificRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.node_read())?;
@@ -61,13 +61,13 @@ pub(in crate::api) fn heard(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
 }
 
 /// Node.List.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let NodeListRequest { list, query } = arguments(request)?;
     list_some(request, state, ctx, &query, list, None)
 }
 
 /// NodePool.ListNodes.
-pub(in crate::api) fn list_of_pool(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn list_of_pool(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let NodePoolNodesRequest { name, list, query } = arguments(request)?;
     list_some(request, state, ctx, &query, list, Some(&name))
 }
@@ -80,7 +80,7 @@ fn list_some(
     query: &QueryOptions,
     list: NodeListFields,
     pool: Option<&str>,
-) -> Answer {
+) -> HandlerResult {
     let access = access(&query.auth_token, request, state, ctx)?;
     access.require(pool.is_none_or(|pool| access.acl.reads_node_pool(pool)) && access.acl.node_read())?;
     let filter = page::filter(query)?;
@@ -100,7 +100,7 @@ fn page<'a>(
     query: &'a QueryOptions,
     pool: Option<&'a str>,
     filter: Option<&Filter>,
-) -> Result<(Vec<&'a Arc<Node>>, String), Failure> {
+) -> Result<(Vec<&'a Arc<Node>>, String), HandlerError> {
     let (prefix, token) = (query.prefix.as_str(), query.next_token.as_str());
     let rows = matching(state, prefix, if query.reverse { prefix } else { prefix.max(token) });
     let rows = rows.filter(move |node| pool.is_none_or(|pool| *node.node_pool == *pool));

@@ -2,9 +2,9 @@
 //! but only their count and the version matter before the node is proposed.
 
 use crate::wire::body::node::NodeEvent;
-use crate::wire::body::node_call::with_whole;
+use crate::wire::body::node_call::decode_with_raw;
 use crate::wire::body::query::WriteRequest;
-use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result, kept};
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result, charge_copy};
 use crate::wire_structs;
 
 /// The attribute with the agent's version.
@@ -12,9 +12,9 @@ const VERSION: &str = "nomad.version";
 
 wire_structs! {
     /// The fields of [`NodeRegisterRequest`](crate::wire::body::node_call::NodeRegisterRequest), in their order.
-    pub struct Registering {
+    pub struct RegisterArgs {
         /// The node.
-        node: Arriving = "Node",
+        node: RegisteringNode = "Node",
         /// Not sent by any agent observed.
         node_event: Option<NodeEvent> = "NodeEvent",
         /// Set between servers.
@@ -22,7 +22,7 @@ wire_structs! {
         ..write: WriteRequest,
     }
     /// The fields of a node that registration validates.
-    pub struct Head {
+    pub struct NodeSummary {
         /// The node's ID.
         id: String = "ID",
         /// The secret that authenticates the node.
@@ -46,19 +46,20 @@ wire_structs! {
 
 /// A registering node: the fields to validate, and its complete encoding.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(in crate::api) struct Arriving {
+pub(in crate::api) struct RegisteringNode {
     /// `None` for nil.
-    pub(in crate::api) head: Option<Head>,
+    pub(in crate::api) head: Option<NodeSummary>,
     pub(in crate::api) raw: Raw,
 }
 
-impl Msg for Arriving {
+impl Msg for RegisteringNode {
     fn encode(&self, e: &mut Encoder) {
         self.raw.encode(e);
     }
 
     fn decode(d: &mut Decoder<'_>) -> Result<Self> {
-        Ok(with_whole(d)?.map_or_else(Arriving::default, |(head, raw)| Arriving { head: Some(head), raw }))
+        Ok(decode_with_raw(d)?
+            .map_or_else(RegisteringNode::default, |(head, raw)| RegisteringNode { head: Some(head), raw }))
     }
 }
 
@@ -95,7 +96,7 @@ impl Msg for Attributes {
 /// Reads a string, and charges it to the decoder's memory budget as if it were copied.
 fn text<'a>(d: &mut Decoder<'a>) -> Result<&'a [u8]> {
     let text = d.str_bytes()?;
-    kept(d, text.len()).map(|()| text)
+    charge_copy(d, text.len()).map(|()| text)
 }
 
 #[cfg(test)]
@@ -117,7 +118,7 @@ mod tests {
         };
         let node = NodeArgument { head: None, raw: Raw(node.to_shared()) };
         let whole = NodeRegisterRequest { node, create_node_pool: true, ..NodeRegisterRequest::default() }.to_bytes();
-        let read = Registering::from_bytes(&whole).unwrap();
+        let read = RegisterArgs::from_bytes(&whole).unwrap();
         let (head, known) = (read.node.head.unwrap(), NodeRegisterRequest::from_bytes(&whole).unwrap());
         assert_eq!((head.id.as_str(), head.secret_id.as_str(), read.create_node_pool), ("a", "b", true));
         assert_eq!(head.attributes, Attributes { count: 3, version: "2.0.5".to_owned() });
@@ -136,7 +137,7 @@ mod tests {
         };
         for value in [&b"\x07"[..], b"\xa1\xff", b"\x90"] {
             let (whole, read) =
-                (NodeRegisterRequest::from_bytes(&wrong(value)), Registering::from_bytes(&wrong(value)));
+                (NodeRegisterRequest::from_bytes(&wrong(value)), RegisterArgs::from_bytes(&wrong(value)));
             assert_eq!(read.unwrap_err(), whole.unwrap_err());
         }
 
@@ -151,7 +152,7 @@ mod tests {
                 (0..500_000).for_each(|_| e.raw(pair));
             });
             let whole = NodeRegisterRequest::decode(&mut Decoder::new(&many).within_own_size()).unwrap_err();
-            assert_eq!(Registering::decode(&mut Decoder::new(&many).within_own_size()).unwrap_err(), whole);
+            assert_eq!(RegisterArgs::decode(&mut Decoder::new(&many).within_own_size()).unwrap_err(), whole);
         }
     }
 }

@@ -15,12 +15,12 @@ use crate::wire::body::node::{NodeEvent, go_time};
 use crate::wire::entry::Command;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result as Decoded, shared};
 
-use super::heartbeat::{heard, identity_for, pool_of, registers_for_identity, servers_reply};
+use super::heartbeat::{identity_for, pool_of, registers_for_identity, reset_heartbeat, servers_reply};
 use super::pool;
-use super::register_args::{Head, Registering};
-use crate::api::answer::{Answer, Failure, PERMISSION_DENIED, arguments, body_with};
-use crate::api::auth::identity::{Newcomer, admits, signs};
-use crate::api::auth::node::{ProvenNode, may_have_been, require_tls_name, same_secret};
+use super::register_args::{NodeSummary, RegisterArgs};
+use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, body_with};
+use crate::api::auth::identity::{UnregisteredNode, active_signer, admits};
+use crate::api::auth::node::{ProvenNode, could_belong_to_node, require_tls_name, same_secret};
 use crate::api::outcome::{Effect, Finish, Outcome, Reply, ReplyResult};
 use crate::api::{Caller, Ctx, Request};
 
@@ -31,8 +31,8 @@ const CONFLICT: &str = "Node registration with another secret refused";
 const SIGNING_KEY: &str = "IdentitySigningKeyID";
 
 /// Node.Register.
-pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
-    let args: Registering = arguments(request).or_else(|why| with_texts(request.body).ok_or(why))?;
+pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: RegisterArgs = arguments(request).or_else(|why| decode_lossy(request.body).ok_or(why))?;
     require_tls_name(request, ctx)?;
     if ctx.server.acl_enabled && !may_register(&args.write.auth_token, args.node.head.as_ref(), state, ctx) {
         return Err(PERMISSION_DENIED.into());
@@ -45,7 +45,7 @@ pub(in crate::api) fn register(request: &Request<'_>, state: &State, ctx: &Ctx) 
         return Ok(conflict(&head, stored, request.caller, ctx));
     }
     let sign = registers_for_identity(&head, &args.write.auth_token, state, ctx);
-    let node = match signs(state, ctx).filter(|_| sign) {
+    let node = match active_signer(state, ctx).filter(|_| sign) {
         Some(signer) => signed_by(&args.node.raw, signer.key_id())?,
         None => args.node.raw,
     };
@@ -61,7 +61,7 @@ pub(in crate::api) fn finish(
     index: Index,
     state: &State,
     ctx: &Ctx,
-) -> Answer {
+) -> HandlerResult {
     let node = state.node(node_id).ok_or("node not found")?;
     let mut effects = Vec::with_capacity(3);
     if direct {
@@ -72,7 +72,7 @@ pub(in crate::api) fn finish(
     reply.node_modify_index = index.0;
     reply.meta.index = index.0;
     if node.status != NodeStatus::Down {
-        reply.heartbeat_ttl = heard(node, &mut effects, ctx)?;
+        reply.heartbeat_ttl = reset_heartbeat(node, &mut effects, ctx)?;
     }
     reply.signed_identity = identity_for(node, sign, state, ctx);
     Ok(body_with(&reply, effects))
@@ -80,10 +80,10 @@ pub(in crate::api) fn finish(
 
 /// Decodes the arguments again, after repairing invalid UTF-8 in the node's attributes and metadata, where agents pass
 /// on strings from the host's firmware. Returns `None` if decoding still fails.
-fn with_texts(body: &[u8]) -> Option<Registering> {
+fn decode_lossy(body: &[u8]) -> Option<RegisterArgs> {
     let of_node = |node: &[u8]| changed(node, &["Attributes", "Meta"], &texts);
     let body = changed(body, &["Node"], &of_node).ok()?;
-    Registering::decode(&mut Decoder::new(&body).within_own_size()).ok()
+    RegisterArgs::decode(&mut Decoder::new(&body).within_own_size()).ok()
 }
 
 /// Copies an encoded map, applying `change` to the values of the `wanted` keys.
@@ -117,7 +117,7 @@ fn texts(map: &[u8]) -> Decoded<Vec<u8>> {
 /// the secret decides.
 ///
 /// An agent keeps its secret and identity on disk, and presents them even to servers that have lost its node.
-fn may_register(token: &str, head: Option<&Head>, state: &State, ctx: &Ctx) -> bool {
+fn may_register(token: &str, head: Option<&NodeSummary>, state: &State, ctx: &Ctx) -> bool {
     if token.is_empty() {
         return true;
     }
@@ -125,12 +125,13 @@ fn may_register(token: &str, head: Option<&Head>, state: &State, ctx: &Ctx) -> b
     if is_uuid(token) {
         return same_secret(token, &head.secret_id);
     }
-    let newcomer = Newcomer { name: &head.name, pool: pool_of(head) };
-    may_have_been(&head.id, token, state, ctx) || admits(token, &newcomer, state, ctx.signer.as_deref(), ctx.wall)
+    let newcomer = UnregisteredNode { name: &head.name, pool: pool_of(head) };
+    could_belong_to_node(&head.id, token, state, ctx)
+        || admits(token, &newcomer, state, ctx.signer.as_deref(), ctx.wall)
 }
 
 /// Validates the required fields, in the order in which Nomad checks them.
-fn check(head: &Head) -> Result<(), Failure> {
+fn check(head: &NodeSummary) -> Result<(), HandlerError> {
     for (missing, what) in [
         (head.id.is_empty(), "ID"),
         (head.datacenter.is_empty(), "datacenter"),
@@ -150,7 +151,7 @@ fn check(head: &Head) -> Result<(), Failure> {
     if pool == "all" {
         return Err(format!("node is not allowed to register in node pool {pool:?}").into());
     }
-    if let Some(fault) = pool::name_fault(pool).filter(|_| !pool.is_empty()) {
+    if let Some(fault) = pool::name_error(pool).filter(|_| !pool.is_empty()) {
         return Err(format!("invalid node pool: {fault}").into());
     }
     if !head.status.is_empty() && NodeStatus::from_word(&head.status).is_none() {
@@ -184,7 +185,7 @@ fn signed_by(node: &Raw, key_id: &str) -> Decoded<Raw> {
 
 /// Refuses a node whose ID is held by another secret; the error names the holder and the remedy (R8.21). The holder
 /// gets an event with both addresses, once per address that tries.
-fn conflict(head: &Head, stored: &Node, caller: &Caller, ctx: &Ctx) -> Outcome {
+fn conflict(head: &NodeSummary, stored: &Node, caller: &Caller, ctx: &Ctx) -> Outcome {
     let text = format!(
         "node secret ID does not match. Not registering node. Node ID {} is held by node {:?} at {}, registered at \
          index {}, status {:?} since {}. If this machine was cloned from that one, stop its agent, remove the files \

@@ -10,7 +10,7 @@ use crate::state::node::Node;
 use crate::wire::body::node_call::{AllocTarget, NodeTarget};
 
 use super::version;
-use crate::api::answer::{Answer, Failure, arguments, coded};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, coded};
 use crate::api::auth::access::access;
 use crate::api::outcome::{Outcome, ToNode};
 use crate::api::{Ctx, Request};
@@ -19,7 +19,7 @@ use crate::api::{Ctx, Request};
 pub const NO_PATH: &str = "No path to node";
 
 /// Forwards a call to a node under the same name, or with `Allocations.` in place of `ClientAllocations.`.
-pub(in crate::api) fn pass_on(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn pass_on(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeTarget = arguments(request)?;
     let access = access(&args.auth_token, request, state, ctx)?;
     let reads = matches!(request.method, "ClientStats.Stats" | "NodeIdentity.Get" | "NodeMeta.Read");
@@ -34,7 +34,7 @@ pub(in crate::api) fn pass_on(request: &Request<'_>, state: &State, ctx: &Ctx) -
 
 /// Forwards Agent.Host and Agent.Profile to a node; their errors carry status codes. They expose the host's internals,
 /// so they are denied without ACLs (Nomad then requires `enable_debug`, which holdfast does not have).
-pub(in crate::api) fn pass_on_coded(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn pass_on_coded(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeTarget = arguments(request)?;
     let access = access(&args.auth_token, request, state, ctx)?;
     access.require(ctx.server.acl_enabled)?;
@@ -47,14 +47,14 @@ pub(in crate::api) fn pass_on_coded(request: &Request<'_>, state: &State, ctx: &
 }
 
 /// Looks up the target node of an Agent.* method, with errors that carry status codes.
-pub(in crate::api) fn agent_node<'a>(node_id: &str, state: &'a State) -> Result<&'a Arc<Node>, Failure> {
+pub(in crate::api) fn agent_node<'a>(node_id: &str, state: &'a State) -> Result<&'a Arc<Node>, HandlerError> {
     let node = state.node(node_id).ok_or_else(|| coded(404, format_args!("Unknown node {node_id:?}")))?;
     supports_calls(node).map_err(|text| coded(400, text))?;
     Ok(node)
 }
 
 /// Handles calls about an allocation. Callers that may see the namespace learn that it does not exist.
-pub(in crate::api) fn about_alloc(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn about_alloc(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: AllocTarget = arguments(request)?;
     may_ask_about(&args, request, state, ctx)?;
     Err(unknown_alloc(&args.alloc_id).into())
@@ -66,7 +66,7 @@ pub(in crate::api) fn may_ask_about(
     request: &Request<'_>,
     state: &State,
     ctx: &Ctx,
-) -> Result<(), Failure> {
+) -> Result<(), HandlerError> {
     let access = access(&args.auth_token, request, state, ctx)?;
     let namespace = if args.namespace.is_empty() { "default" } else { &args.namespace };
     access.require(access.acl.sees_namespace(namespace))

@@ -14,7 +14,7 @@ use crate::wire::entry::Command;
 
 use super::raft::{full_name, is_leader, members};
 use super::status::NOMAD_BUILD;
-use crate::api::answer::{Answer, arguments, body, coded, nanos, query_meta};
+use crate::api::answer::{HandlerResult, arguments, body, coded, nanos, query_meta};
 use crate::api::auth::access::access;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
@@ -23,7 +23,7 @@ use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 const ALGORITHMS: [&str; 3] = ["binpack", "spread", ""];
 
 /// Operator.AutopilotGetConfiguration.
-pub(in crate::api) fn configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.operator_read())?;
@@ -31,7 +31,7 @@ pub(in crate::api) fn configuration(request: &Request<'_>, state: &State, ctx: &
 }
 
 /// Operator.AutopilotSetConfiguration.
-pub(in crate::api) fn set_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn set_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: AutopilotSetConfigRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
     access.require(access.acl.operator_write())?;
@@ -48,12 +48,12 @@ pub(in crate::api) fn set_configuration(request: &Request<'_>, state: &State, ct
 }
 
 /// The reply: whether it was written.
-pub(in crate::api) fn finish_set(result: &ApplyResult) -> Answer {
+pub(in crate::api) fn finish_set(result: &ApplyResult) -> HandlerResult {
     Ok(body(&(*result == ApplyResult::Done)))
 }
 
 /// Operator.ServerHealth: the members' health as the leader sees it. With AllowStale, a follower reports its own view.
-pub(in crate::api) fn server_health(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn server_health(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.operator_read())?;
@@ -137,7 +137,7 @@ fn number(status: ServerStatus) -> i64 {
 }
 
 /// Operator.SchedulerGetConfiguration.
-pub(in crate::api) fn scheduler_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn scheduler_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.operator_read())?;
@@ -147,7 +147,7 @@ pub(in crate::api) fn scheduler_configuration(request: &Request<'_>, state: &Sta
 }
 
 /// Operator.SchedulerSetConfiguration.
-pub(in crate::api) fn set_scheduler_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn set_scheduler_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SchedulerSetConfigurationRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
     access.require(access.acl.operator_write())?;
@@ -161,7 +161,7 @@ pub(in crate::api) fn set_scheduler_configuration(request: &Request<'_>, state: 
 }
 
 /// The reply: whether it was written.
-pub(in crate::api) fn finish_set_scheduler(index: Index, result: &ApplyResult) -> Answer {
+pub(in crate::api) fn finish_set_scheduler(index: Index, result: &ApplyResult) -> HandlerResult {
     let updated = *result == ApplyResult::Done;
     Ok(body(&SchedulerSetConfigurationResponse { updated, meta: WriteMeta { index: index.0 } }))
 }

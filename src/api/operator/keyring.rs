@@ -15,7 +15,7 @@ use crate::wire::body::query::{GenericRequest, GenericResponse, WriteMeta};
 use crate::wire::entry::Command;
 use crate::wire::msgpack::Bytes;
 
-use crate::api::answer::{Answer, arguments, blocking, body, body_with, coded};
+use crate::api::answer::{HandlerResult, arguments, blocking, body, body_with, coded};
 use crate::api::auth::access::access;
 use crate::api::outcome::{Effect, Finish, Outcome};
 use crate::api::{Ctx, Request};
@@ -27,7 +27,7 @@ const ROTATION_THRESHOLD_NANOS: i64 = 720 * 3600 * 1_000_000_000;
 const ALGORITHM: &str = "aes256-gcm";
 
 /// Keyring.ListPublic, which everybody may read.
-pub(in crate::api) fn list_public(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn list_public(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     blocking(
         request,
@@ -54,7 +54,7 @@ pub(in crate::api) fn list_public(request: &Request<'_>, state: &State, ctx: &Ct
 
 /// Keyring.List, newest first. The newest key is active. Older keys whose variables still await re-encryption are
 /// `rekeying`.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::KeyringRead))?;
@@ -92,7 +92,7 @@ fn key_meta(key: &SigningKey, state: &str) -> RootKeyMeta {
 }
 
 /// Keyring.Rotate.
-pub(in crate::api) fn rotate(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn rotate(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KeyringRotateRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::KeyringRotate))?;
@@ -109,7 +109,7 @@ pub(in crate::api) fn rotate(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 }
 
 /// The reply: the key that was added at this index.
-pub(in crate::api) fn finish_rotate(full: bool, index: Index, state: &State) -> Answer {
+pub(in crate::api) fn finish_rotate(full: bool, index: Index, state: &State) -> HandlerResult {
     let word = if full { "rekeying" } else { "active" };
     let key = state.signing_keys().iter().find(|key| key.create_index == index.0).map(|key| key_meta(key, word));
     let reply = KeyringRotateResponse { key, meta: WriteMeta { index: index.0 } };
@@ -117,7 +117,7 @@ pub(in crate::api) fn finish_rotate(full: bool, index: Index, state: &State) -> 
 }
 
 /// Keyring.Delete.
-pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: KeyringDeleteRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::KeyringDelete))?;
@@ -139,7 +139,7 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
 }
 
 /// Builds the reply of Keyring.Delete, and has the key's file set aside.
-pub(in crate::api) fn finish_delete(key_id: &str, index: Index) -> Answer {
+pub(in crate::api) fn finish_delete(key_id: &str, index: Index) -> HandlerResult {
     let reply = GenericResponse { meta: WriteMeta { index: index.0 } };
     Ok(body_with(&reply, vec![Effect::ForgetKey(key_id.to_owned())]))
 }

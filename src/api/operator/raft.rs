@@ -12,7 +12,7 @@ use crate::wire::class::NO_LEADER;
 use crate::wire::msgpack::Msg;
 use crate::wire::rpc::EMPTY_BODY;
 
-use crate::api::answer::{Answer, arguments, body, coded};
+use crate::api::answer::{HandlerResult, arguments, body, coded};
 use crate::api::auth::access::access;
 use crate::api::outcome::{ClusterChange, Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
@@ -21,7 +21,7 @@ use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 const RAFT_PROTOCOL: &str = "3";
 
 /// Holdfast.Connections (R1.3). The list is the server's own; it comes with the context.
-pub(in crate::api) fn connections(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn connections(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.operator_read())?;
@@ -32,7 +32,7 @@ pub(in crate::api) fn connections(request: &Request<'_>, state: &State, ctx: &Ct
 }
 
 /// Operator.RaftGetConfiguration: who is a member, with a vote or without.
-pub(in crate::api) fn raft_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn raft_configuration(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     access(&args.query.auth_token, request, state, ctx)?.require_management()?;
     Ok(body(&RaftConfigurationResponse {
@@ -60,19 +60,19 @@ pub(in crate::api) fn members(ctx: &Ctx) -> impl Iterator<Item = &ServerEntry> {
 }
 
 /// Operator.RaftRemovePeerByID.
-pub(in crate::api) fn raft_remove_peer(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn raft_remove_peer(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: RaftPeerByIdRequest = arguments(request)?;
     access(&args.write.auth_token, request, state, ctx)?.require_management()?;
     let Some(peer) = members(ctx).find(|server| server.id == args.id) else {
         return Err(not_found("id", &args.id).into());
     };
-    may_go(peer, ctx).map_err(|why| coded(400, format!("server {:?} cannot be removed: {why}", args.id)))?;
+    check_removable(peer, ctx).map_err(|why| coded(400, format!("server {:?} cannot be removed: {why}", args.id)))?;
     let reply = Reply { result: ReplyResult::Body(EMPTY_BODY.into()), effects: Vec::new() };
     Ok(Outcome::Cluster { change: ClusterChange::RemovePeer { id: args.id }, reply: Box::new(reply) })
 }
 
 /// Holdfast.SecretRotate. The reply never contains the secret, which can be read only on a member's host.
-pub(in crate::api) fn rotate_secret(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn rotate_secret(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: WriteOnly = arguments(request)?;
     access(&args.write.auth_token, request, state, ctx)?.require_management()?;
     let reply = Reply { result: ReplyResult::Body(EMPTY_BODY.into()), effects: Vec::new() };
@@ -81,7 +81,7 @@ pub(in crate::api) fn rotate_secret(request: &Request<'_>, state: &State, ctx: &
 
 /// Checks that the remaining voters can continue without `peer`. A membership change needs both the old and the new
 /// majority, so one that leaves no live majority would block the cluster until a dead server returns.
-fn may_go(peer: &ServerEntry, ctx: &Ctx) -> Result<(), String> {
+fn check_removable(peer: &ServerEntry, ctx: &Ctx) -> Result<(), String> {
     if !peer.voter {
         return Ok(());
     }
@@ -97,14 +97,14 @@ fn may_go(peer: &ServerEntry, ctx: &Ctx) -> Result<(), String> {
 }
 
 /// Operator.RaftRemovePeerByAddress. Always fails, since the method has been removed.
-pub(in crate::api) fn raft_remove_peer_by_address(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn raft_remove_peer_by_address(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: WriteOnly = arguments(request)?;
     access(&args.write.auth_token, request, state, ctx)?.require_management()?;
     Err(coded(400, "Operator.RaftRemovePeerByAddress has been removed"))
 }
 
 /// Operator.TransferLeadershipToPeer. A transfer to the current leader is a no-op.
-pub(in crate::api) fn transfer_leadership(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn transfer_leadership(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: RaftPeerRequest = arguments(request)?;
     access(&args.write.auth_token, request, state, ctx)?.require_management()?;
     let Some(leader) = ctx.servers.iter().find(|server| is_leader(server, ctx)) else {
@@ -130,7 +130,7 @@ pub(in crate::api) fn transfer_leadership(request: &Request<'_>, state: &State, 
     if noop {
         return Ok(body(&response));
     }
-    may_lead(wanted).map_err(|why| coded(400, format!("server {:?} cannot lead: {why}", wanted.id)))?;
+    check_can_lead(wanted).map_err(|why| coded(400, format!("server {:?} cannot lead: {why}", wanted.id)))?;
     let result = ReplyResult::Body(response.to_shared());
     Ok(Outcome::Cluster {
         change: ClusterChange::TransferLeadership { to: Some(wanted.id.clone()) },
@@ -139,7 +139,7 @@ pub(in crate::api) fn transfer_leadership(request: &Request<'_>, state: &State, 
 }
 
 /// Checks in advance that a server can lead, because a failing transfer blocks all writes while it lasts.
-fn may_lead(server: &ServerEntry) -> Result<(), String> {
+fn check_can_lead(server: &ServerEntry) -> Result<(), String> {
     match server.status {
         _ if !server.voter => Err("it has no vote".to_owned()),
         ServerStatus::Alive => server.gives_way().map_or(Ok(()), Err),

@@ -16,10 +16,10 @@ use crate::wire::body::query::GenericRequest;
 use crate::wire::class::NO_LEADER;
 use crate::wire::msgpack::Msg;
 
-use crate::api::answer::{Failure, PERMISSION_DENIED, arguments, query_meta};
+use crate::api::answer::{HandlerError, PERMISSION_DENIED, arguments, query_meta};
 use crate::api::auth::access::access;
 use crate::api::outcome::StreamOutcome;
-pub use crate::api::stream_error::response;
+use crate::api::stream_error::response;
 use crate::api::{Ctx, Request};
 use crate::state::acl::rules::OperatorCapability;
 
@@ -34,9 +34,9 @@ pub(in crate::api) fn save(request: &Request<'_>, state: &State, ctx: &Ctx) -> S
     }
 }
 
-fn pack(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>>, Failure> {
+fn pack(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>>, HandlerError> {
     let args: GenericRequest = arguments(request)?;
-    is_here(&args.query.region, args.query.allow_stale, ctx)?;
+    check_served_here(&args.query.region, args.query.allow_stale, ctx)?;
     may_save(&args.query.auth_token, request, state, ctx)?;
     let packed = archive::write_with(meta(state, ctx), || snapshot::write(state), || nomad_rows::write(state));
     let packed = packed.map_err(|error| error.to_string())?;
@@ -47,7 +47,7 @@ fn pack(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>
 }
 
 /// Requires the operator capability `snapshot-save`.
-fn may_save(auth_token: &str, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Failure> {
+fn may_save(auth_token: &str, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
     let access = access(auth_token, request, state, ctx)?;
     access.require(access.acl.operator(OperatorCapability::SnapshotSave))
 }
@@ -77,9 +77,9 @@ pub fn meta(state: &State, ctx: &Ctx) -> Meta {
 
 /// Operator.SnapshotRestore. Only validates the request; the server receives and restores the archive.
 pub(in crate::api) fn restore(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
-    let allowed = || -> Result<(), Failure> {
+    let allowed = || -> Result<(), HandlerError> {
         let args: WriteOnly = arguments(request)?;
-        is_here(&args.write.region, false, ctx)?;
+        check_served_here(&args.write.region, false, ctx)?;
         may_restore(&args, request, state, ctx)
     };
     match allowed() {
@@ -89,7 +89,7 @@ pub(in crate::api) fn restore(request: &Request<'_>, state: &State, ctx: &Ctx) -
 }
 
 /// Requires a management token.
-fn may_restore(args: &WriteOnly, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Failure> {
+fn may_restore(args: &WriteOnly, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
     access(&args.write.auth_token, request, state, ctx)?.require_management()
 }
 
@@ -99,7 +99,7 @@ pub(in crate::api) fn still_restores(request: &Request<'_>, state: &State, ctx: 
 }
 
 /// Checks that this server may answer: it is in the requested region, and leads unless `allow_stale` is set.
-fn is_here(region: &str, allow_stale: bool, ctx: &Ctx) -> Result<(), Failure> {
+fn check_served_here(region: &str, allow_stale: bool, ctx: &Ctx) -> Result<(), HandlerError> {
     if region.is_empty() {
         return Err(crate::api::answer::coded(400, "missing target region"));
     }
@@ -112,10 +112,10 @@ fn is_here(region: &str, allow_stale: bool, ctx: &Ctx) -> Result<(), Failure> {
     Ok(())
 }
 
-fn refuse(failure: &Failure) -> StreamOutcome {
+fn refuse(failure: &HandlerError) -> StreamOutcome {
     let text = match failure {
-        Failure::Text(text) => text.clone(),
-        Failure::Arguments(error) => error.to_string(),
+        HandlerError::Text(text) => text.clone(),
+        HandlerError::Arguments(error) => error.to_string(),
     };
     let (code, text) = split_code(&text);
     StreamOutcome::Refuse(response(code, text))

@@ -18,7 +18,7 @@ use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::rpc::EMPTY_BODY;
 
 use super::raft::members as members_of;
-use crate::api::answer::{Answer, arguments, body, query_meta};
+use crate::api::answer::{HandlerResult, arguments, body, query_meta};
 use crate::api::auth::access::access;
 use crate::api::outcome::{Outcome, Park, Reply, ReplyResult};
 use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
@@ -27,25 +27,25 @@ use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 pub const NOMAD_BUILD: &str = "2.0.5";
 
 /// Status.Ping.
-pub(in crate::api) fn ping(request: &Request<'_>, _: &State, _: &Ctx) -> Answer {
+pub(in crate::api) fn ping(request: &Request<'_>, _: &State, _: &Ctx) -> HandlerResult {
     arguments::<GenericRequest>(request)?;
     Ok(Outcome::Reply(Reply { result: ReplyResult::Body(EMPTY_BODY.into()), effects: Vec::new() }))
 }
 
 /// Status.Leader: `ip:port`, empty when nobody is known to lead.
-pub(in crate::api) fn leader(request: &Request<'_>, _: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn leader(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
     arguments::<GenericRequest>(request)?;
     Ok(body(&ctx.leader_rpc_addr))
 }
 
 /// Status.Peers: `ip:port` of every member, with or without a vote.
-pub(in crate::api) fn peers(request: &Request<'_>, _: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn peers(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
     arguments::<GenericRequest>(request)?;
     Ok(body(&members_of(ctx).map(|server| server.rpc_addr.clone()).collect::<Vec<_>>()))
 }
 
 /// Status.Members.
-pub(in crate::api) fn members(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn members(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.node_read())?;
@@ -116,7 +116,7 @@ fn word(status: ServerStatus) -> &'static str {
 }
 
 /// Status.RaftStats.
-pub(in crate::api) fn raft_stats(request: &Request<'_>, _: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn raft_stats(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
     arguments::<GenericRequest>(request)?;
     let last_contact = match ctx.last_contact {
         _ if ctx.is_leader => "0".to_owned(),
@@ -127,7 +127,7 @@ pub(in crate::api) fn raft_stats(request: &Request<'_>, _: &State, ctx: &Ctx) ->
 }
 
 /// Status.HasNodeConn, which other servers ask when a call for a node came to them (R1.61).
-pub(in crate::api) fn has_node_conn(request: &Request<'_>, _: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn has_node_conn(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
     let args: NodeSpecificRequest = arguments(request)?;
     if args.node_id.is_empty() {
         return Err("Must provide the NodeID".into());
@@ -141,7 +141,7 @@ pub(in crate::api) fn has_node_conn(request: &Request<'_>, _: &State, ctx: &Ctx)
 
 /// Holdfast.Servers: the servers and the leader, for clients that choose among servers. A caller that presents the hash
 /// of the current list is parked until the list changes, so that nobody has to poll.
-pub(in crate::api) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
     let args: ServersRequest = arguments(request)?;
     let rows = ctx.servers.iter().filter(|server| !server.rpc_addr.is_empty() && (server.is_member || server.voter));
     let mut reply = ServersResponse {
@@ -169,7 +169,7 @@ pub(in crate::api) fn servers(request: &Request<'_>, _: &State, ctx: &Ctx) -> An
 }
 
 /// Region.List: a bare list of names.
-pub(in crate::api) fn regions(request: &Request<'_>, _: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn regions(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
     arguments::<GenericRequest>(request)?;
     Ok(body(&ctx.server.regions))
 }

@@ -46,11 +46,11 @@ impl World {
     }
 
     pub(super) fn turn_acls_on(&mut self) {
-        self.ctx.server = Arc::new(ServerFacts { acl_enabled: true, ..ServerFacts::clone(&self.ctx.server) });
+        self.ctx.server = Arc::new(ServerInfo { acl_enabled: true, ..ServerInfo::clone(&self.ctx.server) });
     }
 
     /// Calls with a token, and with chance of its own.
-    pub(super) fn call_as(&mut self, token: &str, method: &str, fields: &[(&str, Vec<u8>)]) -> Came {
+    pub(super) fn call_as(&mut self, token: &str, method: &str, fields: &[(&str, Vec<u8>)]) -> CallResult {
         self.ctx.seed += 1;
         let fields: Vec<_> = [("AuthToken", text(token)), ("Region", text("global"))]
             .into_iter()

@@ -58,7 +58,7 @@ fn register_says_what_is_missing() {
     for body in [&b"\xc0"[..], b"\x80", b"\x81\xa4Node\xc0"] {
         assert_eq!(world.call_bytes("Node.Register", body).error(), "missing node for client registration");
     }
-    assert!(matches!(world.call_bytes("Node.Register", b"\x81\xa4Node\x90"), Came::BadArguments(_)));
+    assert!(matches!(world.call_bytes("Node.Register", b"\x81\xa4Node\x90"), CallResult::BadArguments(_)));
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn a_proven_connection_is_enough() {
     assert_eq!(world.caller.proven_node, Some(proven(NODE, SECRET)));
     for token in ["", "a.b.c", "rubbish", OTHER_SECRET] {
         let came = world.call("Node.UpdateStatus", &heartbeat(NODE, "ready", token));
-        assert!(matches!(came, Came::Body(_)), "{came:?}");
+        assert!(matches!(came, CallResult::Body(_)), "{came:?}");
     }
 }
 
@@ -234,13 +234,16 @@ fn client_allocs_prove_and_wait() {
     for (secret, token) in [(SECRET, ""), (SECRET, "rubbish"), ("", SECRET), (OTHER_SECRET, SECRET)] {
         let mut world = World::with_node();
         let came = world.call("Node.GetClientAllocs", &ask(secret, token, 0));
-        let Came::Body(bytes) = &came else { panic!("{came:?}") };
+        let CallResult::Body(bytes) = &came else { panic!("{came:?}") };
         // Both maps are there, empty, not nil.
         assert!(bytes.starts_with(b"\x86\xa6Allocs\x80\xadMigrateTokens\x80\xa5Index\x01"), "{bytes:02x?}");
         assert_eq!(world.effects, [prove(), bind()]);
         let came = world.call("Node.GetClientAllocs", &ask(secret, token, 1));
         let keys = vec![crate::state::watch::WatchKey::node_allocs(NODE)];
-        assert_eq!(came, Came::Park(Park { keys, max_query_time: Duration::ZERO, effects: vec![prove(), bind()] }));
+        assert_eq!(
+            came,
+            CallResult::Park(Park { keys, max_query_time: Duration::ZERO, effects: vec![prove(), bind()] })
+        );
         world.last_run = true; // R1.89
         assert_eq!(
             world.call("Node.GetClientAllocs", &ask(secret, token, 1)).body::<NodeClientAllocsResponse>().meta.index,
@@ -303,7 +306,7 @@ fn nodes_emit_events_of_their_own() {
     }
     let before = world.state.node(NODE).unwrap().modify_index;
     let reply = world.call("Node.EmitEvents", &ask(events(NODE, &["hot"]), SECRET));
-    assert_eq!(reply, Came::Body(b"\x81\xa5Index\x03".to_vec()));
+    assert_eq!(reply, CallResult::Body(b"\x81\xa5Index\x03".to_vec()));
     let node = world.state.node(NODE).unwrap();
     assert_eq!((node.events.last().unwrap().message.as_str(), node.modify_index), ("hot", before));
 }
@@ -320,13 +323,13 @@ fn certificates_must_name_an_agent_or_a_server() {
         (Some(vec!["server.global.nomad"]), true),
     ] {
         let mut world = World::with_node();
-        let mut facts = ServerFacts::clone(&world.ctx.server);
+        let mut facts = ServerInfo::clone(&world.ctx.server);
         facts.verify_tls_names = true;
         world.ctx.server = Arc::new(facts);
         world.caller.tls_names = names.map(|names| names.into_iter().map(str::to_owned).collect());
         for method in METHODS.iter().map(|method| method.name).filter(|name| auth::node::is_of_nodes(name)) {
             let came = world.call(method, &fields);
-            assert_eq!(came == Came::Error("Permission denied".to_owned()), !allowed, "{method} {came:?}");
+            assert_eq!(came == CallResult::Error("Permission denied".to_owned()), !allowed, "{method} {came:?}");
         }
     }
 }
@@ -352,7 +355,7 @@ fn a_machine_that_was_replaced_is_the_node_no_longer() {
     world.caller = World::connection();
     world.register(NODE, SECRET);
     world.caller = once;
-    assert!(matches!(beat(&mut world), Came::Body(_)));
+    assert!(matches!(beat(&mut world), CallResult::Body(_)));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::wire::body::node::{go_time, go_zero_time};
 use crate::wire::body::operator::*;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::ServerMembersResponse;
-use crate::wire::raft::DiskRoom;
+use crate::wire::raft::DiskStatus;
 use crate::wire::rpc::EMPTY_BODY;
 
 /// Ids of the three; the first is the server that is asked, and leads.
@@ -54,12 +54,12 @@ fn with_stranger() -> World {
     world
 }
 
-fn remove(world: &mut World, id: &str) -> Came {
+fn remove(world: &mut World, id: &str) -> CallResult {
     let request = RaftPeerByIdRequest { id: id.to_owned(), ..Default::default() };
     world.call_bytes("Operator.RaftRemovePeerByID", &request.to_bytes())
 }
 
-fn transfer(world: &mut World, address: &str, id: &str) -> Came {
+fn transfer(world: &mut World, address: &str, id: &str) -> CallResult {
     let request = RaftPeerRequest { address: address.to_owned(), id: id.to_owned(), ..Default::default() };
     world.call_bytes("Operator.TransferLeadershipToPeer", &request.to_bytes())
 }
@@ -116,7 +116,7 @@ fn members_are_all_who_are_known_and_how_they_are() {
 fn a_member_is_removed_while_enough_stay() {
     let gone = |id: &str| {
         let reply = Reply { result: ReplyResult::Body(EMPTY_BODY.into()), effects: Vec::new() };
-        Came::Other(Outcome::Cluster {
+        CallResult::Other(Outcome::Cluster {
             change: ClusterChange::RemovePeer { id: id.to_owned() },
             reply: Box::new(reply),
         })
@@ -144,7 +144,9 @@ fn a_member_is_removed_while_enough_stay() {
 fn leadership_goes_to_a_voter_that_is_alive() {
     let mut world = with_stranger();
     for (address, id) in [("", IDS[1]), (ADDRESSES[1], "")] {
-        let Came::Other(Outcome::Cluster { change, reply }) = transfer(&mut world, address, id) else { panic!("{id}") };
+        let CallResult::Other(Outcome::Cluster { change, reply }) = transfer(&mut world, address, id) else {
+            panic!("{id}")
+        };
         assert_eq!(change, ClusterChange::TransferLeadership { to: Some(IDS[1].to_owned()) });
         let ReplyResult::Body(bytes) = reply.result else { panic!("{id}") };
         let reply = LeadershipTransferResponse::from_bytes(&bytes).unwrap();
@@ -171,7 +173,7 @@ fn leadership_goes_to_a_voter_that_is_alive() {
         assert_eq!(transfer(&mut world, "", IDS[2]).error(), text);
     }
     // R8.17
-    let disk = Some(DiskRoom { free_bytes: 5, floor_bytes: 9, is_short: true });
+    let disk = Some(DiskStatus { free_bytes: 5, floor_bytes: 9, is_short: true });
     change(&mut world, 2, |third| (third.voter, third.disk) = (true, disk));
     let why = "third refuses writes: its disk has 5 bytes free and needs 9";
     assert_eq!(
@@ -208,8 +210,8 @@ fn health_is_judged_by_the_configuration() {
         ("of another term, before it acknowledged entries of this one", |s| s.last_term = 1, true),
         ("as far behind as allowed", |s| (s.last_index, s.matched) = (0, 750), true),
         ("farther behind", |s| (s.last_index, s.matched) = (749, 0), false),
-        ("with room on its disk", |s| s.disk = Some(DiskRoom { free_bytes: 9, ..DiskRoom::default() }), true),
-        ("without", |s| s.disk = Some(DiskRoom { is_short: true, ..DiskRoom::default() }), false),
+        ("with room on its disk", |s| s.disk = Some(DiskStatus { free_bytes: 9, ..DiskStatus::default() }), true),
+        ("without", |s| s.disk = Some(DiskStatus { is_short: true, ..DiskStatus::default() }), false),
     ];
     for (what, harm, is_healthy) in harms {
         let mut world = three();

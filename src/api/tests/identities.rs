@@ -3,7 +3,7 @@
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
 use super::*;
-use crate::api::auth::identity::{Checked, IDENTITY_TTL_SECONDS, Identity, MAX_TOKEN_BYTES, Signer};
+use crate::api::auth::identity::{IDENTITY_TTL_SECONDS, Identity, MAX_TOKEN_BYTES, Signer, Verification};
 use crate::base::time::WallTime;
 use crate::wire::body::acl::IntroductionTokenResponse;
 use crate::wire::body::node_call::{NodeClientAllocsResponse, NodeUpdateResponse};
@@ -148,15 +148,15 @@ fn what_was_good_once_makes_nothing_else_good() {
     foreign.register(NODE, SECRET);
     let check = |token: &str, world: &World| Identity::parse(token).unwrap().check(&world.state, None, world.ctx.wall);
     for _ in 0..2 {
-        assert_eq!(check(&token, &world), Checked::Valid);
-        assert_eq!(check(&token, &foreign), Checked::Forged);
+        assert_eq!(check(&token, &world), Verification::Valid);
+        assert_eq!(check(&token, &foreign), Verification::Forged);
         for forged in [
             format!("{other_text}.{signature}"),
             format!("{signed}.{}", &signature[..signature.len() - 2]),
             format!("{signed}.{}", &signature[..80]),
             format!("{signed}."),
         ] {
-            assert_eq!(check(&forged, &world), Checked::Forged, "{forged}");
+            assert_eq!(check(&forged, &world), Verification::Forged, "{forged}");
         }
     }
 }
@@ -178,7 +178,7 @@ fn an_identity_is_over_when_its_node_was_replaced() {
     let (mut world, reply) = signing("2.0.5");
     let token = reply.signed_identity.unwrap();
     world.write(Command::NodeDeregister { node_ids: vec![NODE.to_owned()] });
-    let register = |world: &mut World, secret: &str, token: &str| -> Came {
+    let register = |world: &mut World, secret: &str, token: &str| -> CallResult {
         world.caller = World::connection();
         let node = node_map(NODE, secret, "2.0.5");
         let came = world.call("Node.Register", &[("Node", node), ("AuthToken", text(token))]);

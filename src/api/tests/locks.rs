@@ -1,6 +1,6 @@
 //! Tests of locks: acquisition, queueing, and the fields that each caller may see.
 
-use super::super::outcome::{Finish, Hidden, Outcome, Queue};
+use super::super::outcome::{Finish, Outcome, Queue, Redacted};
 use super::variables::{ID, OTHER_ID, applied, apply, changed, finish_as, get, items, lock, set, world, write};
 use super::*;
 use crate::base::uuid::is_uuid;
@@ -22,7 +22,7 @@ fn release(path: &str, id: &str) -> VariablesApplyRequest {
     changed(write("lock-release", path), |var| var.lock = lock(id))
 }
 
-fn renew(world: &mut World, path: &str, id: &str) -> Came {
+fn renew(world: &mut World, path: &str, id: &str) -> CallResult {
     let request = VariablesRenewLockRequest {
         path: path.to_owned(),
         lock_id: id.to_owned(),
@@ -36,11 +36,11 @@ fn show(world: &mut World, path: &str) -> LockReadResponse {
     world.call_bytes("Holdfast.LockRead", &request.to_bytes()).body()
 }
 
-fn list(world: &mut World, query: &QueryOptions) -> Came {
+fn list(world: &mut World, query: &QueryOptions) -> CallResult {
     world.call_bytes("Holdfast.LockList", &query.to_bytes())
 }
 
-fn break_lock(world: &mut World, path: &str) -> Came {
+fn break_lock(world: &mut World, path: &str) -> CallResult {
     let request = LockBreakRequest { path: path.to_owned(), ..LockBreakRequest::default() };
     world.call_bytes("Holdfast.LockBreak", &request.to_bytes())
 }
@@ -156,7 +156,7 @@ fn renewals_are_refused_in_the_words_of_the_peers() {
 #[test]
 fn a_renewal_that_was_overtaken_shows_nothing() {
     let mut world = world();
-    let then = Finish::LockRenew { namespace: "default".into(), path: "p".into(), lock_id: Hidden(ID.to_owned()) };
+    let then = Finish::LockRenew { namespace: "default".into(), path: "p".into(), lock_id: Redacted(ID.to_owned()) };
     let resolved = Resolved { index: Index(1), result: Default::default() };
     let mut goes_on = |change: Option<VariablesApplyRequest>| {
         if let Some(request) = change {
@@ -177,7 +177,7 @@ fn a_renewal_that_was_overtaken_shows_nothing() {
 fn whoever_waits_gets_in_line() {
     let mut world = world();
     let waiting = |wait_time: i64| VariablesApplyRequest { wait_time, ..acquire("p", OTHER_ID) };
-    let queue = |wait| Came::Other(Outcome::Queue(Queue { namespace: "default".into(), path: "p".into(), wait }));
+    let queue = |wait| CallResult::Other(Outcome::Queue(Queue { namespace: "default".into(), path: "p".into(), wait }));
     // Free: taken at once.
     assert_eq!(applied(&mut world, &VariablesApplyRequest { wait_time: SECOND, ..acquire("p", ID) }).result, "ok");
     let written = world.written.len();
@@ -278,7 +278,7 @@ fn ids_are_shown_to_holders_and_management_only() {
     for (method, bytes) in
         [("Holdfast.LockRead", request.to_bytes()), ("Holdfast.LockList", QueryOptions::default().to_bytes())]
     {
-        let Came::Body(bytes) = world.call_bytes(method, &bytes) else { panic!() };
+        let CallResult::Body(bytes) = world.call_bytes(method, &bytes) else { panic!() };
         assert!(!bytes.windows(ID.len()).any(|word| word == ID.as_bytes()), "{method}");
     }
     for command in &world.written {
@@ -318,7 +318,7 @@ fn locks_are_shown_without_their_ids() {
 
     let query = QueryOptions { min_query_index: 1, ..QueryOptions::default() };
     let waiting = LockReadRequest { path: "a/1".to_owned(), query }.to_bytes();
-    let Came::Park(park) = world.call_bytes("Holdfast.LockRead", &waiting) else { panic!() };
+    let CallResult::Park(park) = world.call_bytes("Holdfast.LockRead", &waiting) else { panic!() };
     assert_eq!(park.keys, [WatchKey::var("default", "a/1")]);
     applied(&mut world, &release("a/1", ID));
     let reply: LockReadResponse = world.call_bytes("Holdfast.LockRead", &waiting).body();
@@ -379,7 +379,7 @@ fn held_locks_are_listed() {
     let unknown = QueryOptions { filter: "ID == x".to_owned(), ..QueryOptions::default() };
     assert!(list(&mut world, &unknown).error().starts_with("RPC Error:: 400,failed to read result page: "));
     let waiting = QueryOptions { prefix: "a".to_owned(), min_query_index: 7, ..QueryOptions::default() };
-    let Came::Park(park) = list(&mut world, &waiting) else { panic!() };
+    let CallResult::Park(park) = list(&mut world, &waiting) else { panic!() };
     assert_eq!(park.keys, [WatchKey::vars_under("default", "a")]);
 }
 

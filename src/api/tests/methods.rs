@@ -68,12 +68,12 @@ fn unreadable_arguments_close_the_stream() {
         let came = world.call_bytes(known.name, &body);
         let reads_region = !known.name.starts_with("ACL.") && matches!(known.access, Access::Read | Access::Write);
         if reads_region {
-            let Came::BadArguments(text) = came else { panic!("{}: {came:?}", known.name) };
+            let CallResult::BadArguments(text) = came else { panic!("{}: {came:?}", known.name) };
             assert!(text.starts_with("msgpack decode error [pos 109]: "), "{}: {text}", known.name);
         }
     }
-    assert!(matches!(world.call_bytes("Status.Ping", b"\xa1x"), Came::BadArguments(_)));
-    assert!(matches!(world.call_bytes("Node.UpdateStatus", b"\x81\xa6NodeID"), Came::BadArguments(_)));
+    assert!(matches!(world.call_bytes("Status.Ping", b"\xa1x"), CallResult::BadArguments(_)));
+    assert!(matches!(world.call_bytes("Node.UpdateStatus", b"\x81\xa6NodeID"), CallResult::BadArguments(_)));
 }
 
 #[test]

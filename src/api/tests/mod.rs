@@ -38,7 +38,7 @@ pub(super) const NOW: i64 = 1_795_261_300_000_000_000;
 
 /// The result of a call.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Came {
+pub(super) enum CallResult {
     /// An outcome that the server would have to act on.
     Other(Outcome),
     Body(Vec<u8>),
@@ -48,16 +48,16 @@ pub(super) enum Came {
     ToNode(ToNode),
 }
 
-impl Came {
+impl CallResult {
     #[track_caller]
     pub(super) fn body<T: Msg>(&self) -> T {
-        let Came::Body(bytes) = self else { panic!("no body: {self:?}") };
+        let CallResult::Body(bytes) = self else { panic!("no body: {self:?}") };
         T::from_bytes(bytes).unwrap()
     }
 
     #[track_caller]
     pub(super) fn error(&self) -> &str {
-        let Came::Error(text) = self else { panic!("no error: {self:?}") };
+        let CallResult::Error(text) = self else { panic!("no error: {self:?}") };
         text
     }
 }
@@ -89,7 +89,7 @@ impl World {
             is_member: true,
             ..ServerEntry::default()
         };
-        let facts = ServerFacts {
+        let facts = ServerInfo {
             name: "golden".to_owned(),
             id: "ac5f8898-16df-9985-dd63-14f4b415308e".to_owned(),
             region: "global".to_owned(),
@@ -102,7 +102,7 @@ impl World {
             acl_enabled: false,
             variables_max_bytes: 65_536,
             locks_min_ttl: Duration::from_secs(10),
-            shares: crate::api::quotas::Shares::default(),
+            shares: crate::api::quotas::Quotas::default(),
             entropy: auth::secrets::Entropy([7; 32]),
             config_json: "{}".into(),
         };
@@ -111,7 +111,7 @@ impl World {
             ctx: Ctx {
                 leader_rpc_addr: "127.0.0.1:24647".into(),
                 is_leader: true,
-                raft: RaftFacts { last_term: 2, last_index: 77, applied: 77, voters: 1, ..RaftFacts::default() },
+                raft: RaftStatus { last_term: 2, last_index: 77, applied: 77, voters: 1, ..RaftStatus::default() },
                 servers: Arc::from([server("golden", "127.0.0.1:24647")]),
                 last_contact: Duration::ZERO,
                 known_leader: true,
@@ -139,18 +139,18 @@ impl World {
         world
     }
 
-    pub(super) fn register(&mut self, id: &str, secret: &str) -> Came {
+    pub(super) fn register(&mut self, id: &str, secret: &str) -> CallResult {
         let node = node_map(id, secret, "2.0.5");
         self.call("Node.Register", &[("Node", raw(&node)), ("Region", text("global"))])
     }
 
     /// Calls with a body of these fields.
-    pub(super) fn call(&mut self, method: &str, fields: &[(&str, Vec<u8>)]) -> Came {
+    pub(super) fn call(&mut self, method: &str, fields: &[(&str, Vec<u8>)]) -> CallResult {
         self.call_bytes(method, &map(fields))
     }
 
     /// Calls, writes what is to be written, and does what the server does with effects.
-    pub(super) fn call_bytes(&mut self, name: &str, body: &[u8]) -> Came {
+    pub(super) fn call_bytes(&mut self, name: &str, body: &[u8]) -> CallResult {
         let method = method(name).unwrap();
         let mut outcome = run_call(method, body, 100, &self.caller, self.last_run, &self.state, &self.ctx);
         self.effects.clear();
@@ -173,17 +173,17 @@ impl World {
                     }
                 }
                 match reply.result {
-                    ReplyResult::Body(bytes) => Came::Body(bytes.to_vec()),
-                    ReplyResult::Error(text) => Came::Error(text),
-                    ReplyResult::BadArguments(text) => Came::BadArguments(text),
+                    ReplyResult::Body(bytes) => CallResult::Body(bytes.to_vec()),
+                    ReplyResult::Error(text) => CallResult::Error(text),
+                    ReplyResult::BadArguments(text) => CallResult::BadArguments(text),
                 }
             }
-            Outcome::Park(park) => Came::Park(park),
-            Outcome::ToNode(call) => Came::ToNode(call),
+            Outcome::Park(park) => CallResult::Park(park),
+            Outcome::ToNode(call) => CallResult::ToNode(call),
             other @ (Outcome::Propose { .. }
             | Outcome::Queue(_)
             | Outcome::MakeKey { .. }
-            | Outcome::Cluster { .. }) => Came::Other(other),
+            | Outcome::Cluster { .. }) => CallResult::Other(other),
         }
     }
 

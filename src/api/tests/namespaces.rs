@@ -69,7 +69,7 @@ fn namespaces_are_made_read_and_removed() {
     assert_eq!(reply.namespaces.keys().collect::<Vec<_>>(), ["apps"]);
     assert_eq!(listed(&mut world, "", "a").0, ["apps"]);
     let wait = [("Name", text("gone")), ("MinQueryIndex", number(index))];
-    let Came::Park(park) = world.call_as("", "Namespace.GetNamespace", &wait) else { panic!() };
+    let CallResult::Park(park) = world.call_as("", "Namespace.GetNamespace", &wait) else { panic!() };
     assert_eq!(park.keys, [WatchKey::namespaces()]);
 
     let mut delete = |names: &[&str]| {
@@ -121,7 +121,7 @@ fn a_namespace_with_variables_stays() {
 fn callers_see_the_namespaces_they_have_rights_in() {
     let mut world = World::with_acls();
     let made = world.call_as(ROOT, "Namespace.UpsertNamespaces", &named(&["apps", "apps-2", "web"]));
-    assert!(matches!(made, Came::Body(_)), "{made:?}");
+    assert!(matches!(made, CallResult::Body(_)), "{made:?}");
     let token = world
         .token_with(1, "namespace \"apps*\" {\n policy = \"read\"\n}\nnamespace \"apps-2\" {\n policy = \"deny\"\n}");
     assert_eq!(listed(&mut world, &token, "").0, ["apps"]);
@@ -129,6 +129,6 @@ fn callers_see_the_namespaces_they_have_rights_in() {
     assert_eq!(listed(&mut world, ROOT, "").0, ["apps", "apps-2", "default", "web"]);
     for (name, allowed) in [("apps", true), ("apps-9", true), ("apps-2", false), ("web", false), ("default", false)] {
         let came = world.call_as(&token, "Namespace.GetNamespace", &[("Name", text(name))]);
-        assert_eq!(matches!(came, Came::Body(_)), allowed, "{name}");
+        assert_eq!(matches!(came, CallResult::Body(_)), allowed, "{name}");
     }
 }

@@ -32,7 +32,7 @@ fn pools_are_written_read_and_removed() {
     assert!(!pool.hash.is_nil());
     // A reader who waits hears of the next change, and the pool keeps when it was made.
     let wait = [("Name", text("gpu")), ("MinQueryIndex", number(index))];
-    let Came::Park(park) = world.call_as("", "NodePool.GetNodePool", &wait) else { panic!() };
+    let CallResult::Park(park) = world.call_as("", "NodePool.GetNodePool", &wait) else { panic!() };
     assert!(park.keys.contains(&WatchKey::node_pools()));
     world.call_as("", "NodePool.UpsertNodePools", &named("gpu"));
     let again = one(&mut world, "gpu").unwrap();

@@ -45,7 +45,7 @@ fn a_node_is_read_whole_and_without_its_secret() {
     }
     let ask = |node: &str, min: u64| vec![("NodeID", text(node)), ("MinQueryIndex", number(min))];
     for node in [NODE, OTHER] {
-        let Came::Park(park) = world.call("Node.GetNode", &ask(node, 1)) else { panic!() };
+        let CallResult::Park(park) = world.call("Node.GetNode", &ask(node, 1)) else { panic!() };
         assert_eq!(park.keys, [WatchKey::node(node)]);
     }
     let reply: SingleNodeResponse = World::new().call("Node.GetNode", &[("NodeID", text(NODE))]).body();
@@ -68,7 +68,7 @@ fn queries_wait_until_there_is_something_newer() {
     ] {
         world.last_run = last_run;
         match world.call("Node.List", &ask(min, time)) {
-            Came::Park(park) => {
+            CallResult::Park(park) => {
                 assert!(!answered);
                 assert_eq!(park.keys, [WatchKey::nodes()]);
                 assert_eq!(park.max_query_time, Duration::from_nanos(time.max(0).unsigned_abs()));
@@ -250,7 +250,7 @@ fn allocations_of_a_node_are_none() {
     let reply: NodeAllocsResponse = world.call("Node.GetAllocs", &[("NodeID", text(NODE))]).body();
     assert_eq!((reply.allocs, reply.meta.index), (None, 1));
     let fields = [("NodeID", text(NODE)), ("MinQueryIndex", number(1))];
-    assert!(matches!(world.call("Node.GetAllocs", &fields), Came::Park(_)));
+    assert!(matches!(world.call("Node.GetAllocs", &fields), CallResult::Park(_)));
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn public_keys_can_be_waited_for() {
     let reply: ListPublicResponse = world.call("Keyring.ListPublic", &[]).body();
     assert_eq!((reply.public_keys.len(), reply.meta.index), (0, 1));
     let ask = [("MinQueryIndex", number(1))];
-    let Came::Park(park) = world.call("Keyring.ListPublic", &ask) else { panic!() };
+    let CallResult::Park(park) = world.call("Keyring.ListPublic", &ask) else { panic!() };
     assert_eq!(park.keys, [WatchKey::signing_keys()]);
     world.write(Command::Noop);
     world.write(Command::SigningKeyAdd { key_id: NODE.to_owned(), public_key: vec![7; 32], create_time: 9 });
@@ -355,7 +355,7 @@ fn calls_for_a_node_are_checked_and_passed_on() {
             body: body.clone().into(),
             no_path: no_path.to_owned(),
         };
-        assert_eq!(world.call_bytes(method, &body), Came::ToNode(expected));
+        assert_eq!(world.call_bytes(method, &body), CallResult::ToNode(expected));
     }
     // What looks into a machine, for a token.
     let mut tokens = World::with_acls();
@@ -366,7 +366,7 @@ fn calls_for_a_node_are_checked_and_passed_on() {
     ] {
         assert_eq!(tokens.call_as(acl_world::ROOT, method, &[("NodeID", text(id))]).error(), error);
     }
-    let Came::ToNode(call) = tokens.call_as(acl_world::ROOT, "Agent.Host", &[("NodeID", text(NODE))]) else {
+    let CallResult::ToNode(call) = tokens.call_as(acl_world::ROOT, "Agent.Host", &[("NodeID", text(NODE))]) else {
         panic!("not passed on");
     };
     assert_eq!((&*call.method, &*call.no_path), ("Agent.Host", "RPC Error:: 404,No path to node"));

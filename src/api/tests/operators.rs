@@ -10,17 +10,17 @@ use crate::wire::body::operator::*;
 use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteRequest};
 use crate::wire::body::search::{SearchRequest, SearchResponse};
 use crate::wire::entry::key::RootKey;
-use crate::wire::entry::var::{Sealed, VarApply, VarOp};
+use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp};
 use crate::wire::msgpack::{Bytes, Decoder, SharedBytes};
 
 const ID: &str = "ac5f8898-16df-9985-dd63-14f4b415308e";
 const RECORDED: &str = include_str!("../../../tests/vectors/raft_get_configuration.json");
 
-fn call(world: &mut World, method: &str, body: &impl Msg) -> Came {
+fn call(world: &mut World, method: &str, body: &impl Msg) -> CallResult {
     world.call_bytes(method, &body.to_bytes())
 }
 
-fn ask(world: &mut World, method: &str) -> Came {
+fn ask(world: &mut World, method: &str) -> CallResult {
     call(world, method, &GenericRequest::default())
 }
 
@@ -30,7 +30,7 @@ fn key(id: &str, rekey: bool) -> Command {
 }
 
 fn put(path: &str, key_id: &str) -> Command {
-    let sealed = Some(Sealed { key_id: key_id.into(), bytes: SharedBytes(vec![1; 40].into()) });
+    let sealed = Some(EncryptedItems { key_id: key_id.into(), bytes: SharedBytes(vec![1; 40].into()) });
     let op = VarOp { namespace: "default".into(), path: path.into(), sealed, ..VarOp::default() };
     Command::VarApply(VarApply { ops: vec![op] })
 }
@@ -43,7 +43,7 @@ fn the_raft_configuration_is_told_as_a_real_server_tells_it() {
     let message = messages.iter().find(|message| message["kind"] == "response-body").unwrap();
     let digits = message["hex"].as_str().unwrap();
     let bytes = hex::decode(digits).unwrap();
-    assert_eq!(ask(&mut world, "Operator.RaftGetConfiguration"), Came::Body(bytes));
+    assert_eq!(ask(&mut world, "Operator.RaftGetConfiguration"), CallResult::Body(bytes));
     world.ctx.leader_rpc_addr = "".into();
     let reply: RaftConfigurationResponse = ask(&mut world, "Operator.RaftGetConfiguration").body();
     assert!(!reply.servers[0].leader);
@@ -172,7 +172,7 @@ fn keys_are_listed_made_and_deleted() {
     world.ctx.signer = Some(identities::signer("c"));
     for full in [false, true] {
         let came = rotate(&mut world, KeyringRotateRequest { full, ..Default::default() });
-        assert_eq!(came, Came::Other(Outcome::MakeKey { finish: Finish::KeyringRotate { full } }));
+        assert_eq!(came, CallResult::Other(Outcome::MakeKey { finish: Finish::KeyringRotate { full } }));
     }
     for (request, words) in [
         (KeyringRotateRequest { algorithm: "xor".to_owned(), ..Default::default() }, "unknown algorithm \"xor\""),
@@ -182,7 +182,7 @@ fn keys_are_listed_made_and_deleted() {
         assert!(came.error().starts_with("RPC Error:: 400,") && came.error().contains(words), "{came:?}");
     }
     let request = KeyringRotateRequest { algorithm: "aes256-gcm".to_owned(), ..Default::default() };
-    assert!(matches!(rotate(&mut world, request), Came::Other(Outcome::MakeKey { .. })));
+    assert!(matches!(rotate(&mut world, request), CallResult::Other(Outcome::MakeKey { .. })));
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn the_agent_tells_of_itself_and_reads_its_configuration_again() {
     world.ctx.stats_json = Some("{\"raft\":{}}".into());
     let reply: AgentSelfResponse = ask(&mut world, "Holdfast.AgentSelf").body();
     assert_eq!(reply.stats_json, "{\"raft\":{}}");
-    assert!(matches!(ask(&mut world, "Holdfast.Reload"), Came::Body(_)));
+    assert!(matches!(ask(&mut world, "Holdfast.Reload"), CallResult::Body(_)));
     assert_eq!(world.effects, [Effect::Reload]);
 }
 
@@ -270,7 +270,7 @@ fn with_policies(policies: &[&str]) -> World {
     let mut world = World::new();
     world.write(key("a", false));
     world.write(key("b", false));
-    world.ctx.server = Arc::new(ServerFacts { acl_enabled: true, ..(*world.ctx.server).clone() });
+    world.ctx.server = Arc::new(ServerInfo { acl_enabled: true, ..(*world.ctx.server).clone() });
     world.ctx.signer = Some(identities::signer("b"));
     for (nth, rules) in policies.iter().enumerate() {
         let name = format!("policy-{nth}");
@@ -332,11 +332,12 @@ fn each_method_wants_its_own_right() {
             let token = nth.map(secret).unwrap_or_default();
             let body = map(&[("AuthToken", text(&token)), ("KeyID", text("a")), ("Region", text("global"))]);
             if method.starts_with("Operator.Snapshot") {
-                let denied = operator::snapshot::response(403, "Permission denied");
+                let denied = stream_error::response(403, "Permission denied");
                 return world.stream(method, &body) != StreamOutcome::Refuse(denied);
             }
             let before = world.written.len();
-            let denied = matches!(world.call_bytes(method, &body), Came::Error(text) if text == "Permission denied");
+            let denied =
+                matches!(world.call_bytes(method, &body), CallResult::Error(text) if text == "Permission denied");
             assert!(!denied || world.written.len() == before, "{method}: nothing is written for whoever may not");
             !denied
         };

@@ -10,7 +10,7 @@ use crate::wire::body::node_pool::NodePoolListResponse;
 
 /// The credential that a method requires.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Wants {
+enum Requirement {
     /// No credential: the method returns public information, or is not implemented.
     Nothing,
     /// A proof that the caller is a node, in its own way.
@@ -26,18 +26,18 @@ enum Wants {
 }
 
 /// Returns the requirement that the method's row declares.
-fn wants(name: &str) -> Wants {
+fn wants(name: &str) -> Requirement {
     let right = methods::row(name).unwrap().permission;
     match right {
-        "none" | "not served" | "nobody" => Wants::Nothing,
-        "a token" => Wants::Token,
-        "own secret" | "own session" => Wants::Proof,
-        "filtered" => Wants::CutDown,
-        "management" | "own, or management" => Wants::Management,
+        "none" | "not served" | "nobody" => Requirement::Nothing,
+        "a token" => Requirement::Token,
+        "own secret" | "own session" => Requirement::Proof,
+        "filtered" => Requirement::CutDown,
+        "management" | "own, or management" => Requirement::Management,
         _ => match right.split(':').next() {
             // They stand in the rules of a namespace.
-            Some("variables") => Wants::Rule("namespace"),
-            Some(rule) => Wants::Rule(rule),
+            Some("variables") => Requirement::Rule("namespace"),
+            Some(rule) => Requirement::Rule(rule),
             None => panic!("{name}: {right}"),
         },
     }
@@ -91,8 +91,8 @@ fn planted() -> World {
     world
 }
 
-fn is_denied(came: &Came) -> bool {
-    matches!(came, Came::Error(text) if text.ends_with(DENIED))
+fn is_denied(came: &CallResult) -> bool {
+    matches!(came, CallResult::Error(text) if text.ends_with(DENIED))
 }
 
 /// No token, and tokens that are nobody's or allow nothing.
@@ -109,11 +109,13 @@ fn no_method_is_reached_without_a_right() {
         for bad in [NOBODY, over.as_str(), "rubbish", "a.b.c", "e30.e30.e30"] {
             let came = world.call_as(bad, known.name, &arguments);
             match wants {
-                Wants::Nothing | Wants::Proof => {}
+                Requirement::Nothing | Requirement::Proof => {}
                 // Says why.
-                Wants::CutDown if known.name == "ACL.WhoAmI" => assert!(matches!(came, Came::Error(_)), "{came:?}"),
+                Requirement::CutDown if known.name == "ACL.WhoAmI" => {
+                    assert!(matches!(came, CallResult::Error(_)), "{came:?}")
+                }
                 _ if matches!(known.name, "ACL.GetToken" | "ACL.GetTokens") => {
-                    assert!(matches!(came, Came::Error(_)), "{came:?}");
+                    assert!(matches!(came, CallResult::Error(_)), "{came:?}");
                 }
                 _ => assert!(is_denied(&came), "{} {bad}: {came:?}", known.name),
             }
@@ -121,16 +123,16 @@ fn no_method_is_reached_without_a_right() {
         for token in ["", &weak] {
             let came = world.call_as(token, known.name, &arguments);
             match wants {
-                Wants::Nothing | Wants::Proof => {}
-                Wants::Token => assert_eq!(is_denied(&came), token.is_empty(), "{}: {came:?}", known.name),
-                Wants::CutDown => {
-                    let Came::Body(bytes) = &came else { panic!("{}: {came:?}", known.name) };
+                Requirement::Nothing | Requirement::Proof => {}
+                Requirement::Token => assert_eq!(is_denied(&came), token.is_empty(), "{}: {came:?}", known.name),
+                Requirement::CutDown => {
+                    let CallResult::Body(bytes) = &came else { panic!("{}: {came:?}", known.name) };
                     assert!(!String::from_utf8_lossy(bytes).contains("planted"), "{}", known.name);
                 }
                 _ => assert!(is_denied(&came), "{} {token:?}: {came:?}", known.name),
             }
         }
-        if !matches!(wants, Wants::Nothing | Wants::Token) {
+        if !matches!(wants, Requirement::Nothing | Requirement::Token) {
             assert_eq!(world.written.len(), before, "{}", known.name);
         }
     }
@@ -141,8 +143,8 @@ fn the_right_rule_opens_a_method_and_all_others_do_not() {
     for known in METHODS {
         let wanted = wants(known.name);
         let (rule, others) = match wanted {
-            Wants::Rule(rule) => (rule, all_rules_but(rule)),
-            Wants::Management => ("", all_rules_but("")),
+            Requirement::Rule(rule) => (rule, all_rules_but(rule)),
+            Requirement::Management => ("", all_rules_but("")),
             _ => continue,
         };
         let arguments = arguments_of(known.name);
@@ -198,7 +200,7 @@ fn streams_are_refused_without_a_right() {
     let mut world = planted();
     for known in STREAMING {
         let rule = match wants(known.name) {
-            Wants::Rule(rule) => rule,
+            Requirement::Rule(rule) => rule,
             _ => "",
         };
         let lacking = world.token_with(1, &all_rules_but(rule));
@@ -275,7 +277,7 @@ fn acls_off_lets_everybody_in() {
     for token in ["", NOBODY, "rubbish", "a.b.c"] {
         let mut world = World::with_node();
         for method in ["Node.List", "Status.Members", "Node.GetAllocs", "Holdfast.Connections"] {
-            assert!(matches!(world.call_as(token, method, &arguments_of(method)), Came::Body(_)));
+            assert!(matches!(world.call_as(token, method, &arguments_of(method)), CallResult::Body(_)));
         }
     }
 }
@@ -317,7 +319,7 @@ fn whoever_shows_nothing_has_the_policy_anonymous() {
     let mut world = World::with_acls();
     assert_eq!(world.call_as("", "Node.List", &[]).error(), DENIED);
     world.write_policy("anonymous", "node {\n policy = \"read\"\n}");
-    assert!(matches!(world.call_as("", "Node.List", &[]), Came::Body(_)));
+    assert!(matches!(world.call_as("", "Node.List", &[]), CallResult::Body(_)));
     assert_eq!(world.call_as("", "Node.Deregister", &arguments_of("")).error(), DENIED);
     // Nor does a token that is known nothing of get it.
     assert_eq!(world.call_as(NOBODY, "Node.List", &[]).error(), DENIED);
@@ -338,7 +340,7 @@ fn a_token_ends_at_its_time() {
             match (allowed, method) {
                 (false, _) => assert_eq!(came.error(), "ACL token expired", "{method}"),
                 (true, "ACL.GetTokens") => assert_eq!(came.error(), DENIED),
-                (true, _) => assert!(matches!(came, Came::Body(_)), "{method}: {came:?}"),
+                (true, _) => assert!(matches!(came, CallResult::Body(_)), "{method}: {came:?}"),
             }
         }
     }
@@ -393,7 +395,7 @@ fn agents_need_no_token_of_their_own() {
         assert_eq!(reply.meta.index, 1);
         let event = list(&[map(&[("Message", text("x"))])]);
         let events = [("NodeEvents", map(&[(NODE, event)]))];
-        assert!(matches!(world.call_as(token, "Node.EmitEvents", &events), Came::Body(_)));
+        assert!(matches!(world.call_as(token, "Node.EmitEvents", &events), CallResult::Body(_)));
         let again: NodeUpdateResponse = world.call_as(token, "Node.Register", &[("Node", node)]).body();
         assert!(again.heartbeat_ttl > 0);
         // A connection that showed nothing is nobody's.
@@ -402,7 +404,7 @@ fn agents_need_no_token_of_their_own() {
             assert_eq!(beat(&mut world).error(), "node not found");
             assert_eq!(world.call_as(token, "Node.EmitEvents", &events).error(), DENIED);
         } else {
-            assert!(matches!(beat(&mut world), Came::Body(_)));
+            assert!(matches!(beat(&mut world), CallResult::Body(_)));
         }
     }
 }
@@ -430,7 +432,7 @@ fn a_node_reads_its_pool_and_drains_itself() {
         e.str("NodePool");
         e.str(pool);
         let came = world.call_as("", "Node.Register", &[("Node", e.out)]);
-        assert!(matches!(came, Came::Body(_)), "{came:?}");
+        assert!(matches!(came, CallResult::Body(_)), "{came:?}");
         world.caller = World::connection();
     };
     register(&mut world, OTHER, OTHER_SECRET, "west");

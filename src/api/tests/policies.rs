@@ -119,12 +119,12 @@ fn callers_see_the_policies_they_hold() {
 
     for (name, allowed) in [("a", true), ("by-role", true), ("gone", true), ("anonymous", true), ("b", false)] {
         let came = world.call_as(&token, "ACL.GetPolicy", &[("Name", text(name))]);
-        assert_eq!(matches!(came, Came::Body(_)), allowed, "{name}: {came:?}");
+        assert_eq!(matches!(came, CallResult::Body(_)), allowed, "{name}: {came:?}");
     }
     for (names, allowed) in [(&["a", "by-role"][..], true), (&[], true), (&["a", "b"], false), (&["anonymous"], false)]
     {
         let came = world.call_as(&token, "ACL.GetPolicies", &[("Names", list_of(names))]);
-        assert_eq!(matches!(came, Came::Body(_)), allowed, "{names:?}: {came:?}");
+        assert_eq!(matches!(came, CallResult::Body(_)), allowed, "{names:?}: {came:?}");
     }
 }
 

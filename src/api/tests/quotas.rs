@@ -2,19 +2,19 @@
 
 use super::variables::{applied, apply, changed, items, world, write};
 use super::*;
-use crate::api::quotas::Shares;
+use crate::api::quotas::Quotas;
 use crate::wire::body::query::{GenericResponse, WriteRequest};
 use crate::wire::body::var::{FencesForgetRequest, TxnOp, TxnRequest, TxnResponse, VariablesApplyRequest};
 
-fn with_shares(shares: Shares) -> World {
+fn with_shares(shares: Quotas) -> World {
     let mut world = world();
-    world.ctx.server = Arc::new(ServerFacts { shares, ..ServerFacts::clone(&world.ctx.server) });
+    world.ctx.server = Arc::new(ServerInfo { shares, ..ServerInfo::clone(&world.ctx.server) });
     world
 }
 
 #[test]
 fn a_namespace_has_its_share_of_variables() {
-    let mut world = with_shares(Shares { variables: 3, ..Shares::default() });
+    let mut world = with_shares(Quotas { variables: 3, ..Quotas::default() });
     for path in ["a", "b", "c"] {
         assert_eq!(applied(&mut world, &write("set", path)).result, "ok");
     }
@@ -35,7 +35,7 @@ fn a_namespace_has_its_share_of_variables() {
 
 #[test]
 fn a_namespace_has_its_share_of_bytes() {
-    let mut world = with_shares(Shares { variable_bytes: 1_000, ..Shares::default() });
+    let mut world = with_shares(Quotas { variable_bytes: 1_000, ..Quotas::default() });
     let of =
         |path: &str, bytes: usize| changed(write("set", path), |var| var.items = items(&[("k", &"x".repeat(bytes))]));
     assert_eq!(applied(&mut world, &of("a", 700)).result, "ok");

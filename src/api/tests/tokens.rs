@@ -29,7 +29,7 @@ fn ttl(seconds: i64) -> Vec<u8> {
 }
 
 #[track_caller]
-fn one(came: &Came) -> crate::wire::body::acl::AclToken {
+fn one(came: &CallResult) -> crate::wire::body::acl::AclToken {
     let reply: AclTokenUpsertResponse = came.body();
     let [token] = &*reply.tokens else { panic!("{reply:?}") };
     assert_eq!(reply.meta.index, token.modify_index);
@@ -51,7 +51,7 @@ fn the_first_token_is_made_once() {
     assert!(is_uuid(&token.accessor_id) && is_uuid(&token.secret_id));
     assert_ne!(token.accessor_id, token.secret_id);
     assert_eq!(token.create_time, go_time(NOW));
-    assert!(matches!(world.call_as(&token.secret_id, "ACL.ListTokens", &[]), Came::Body(_)));
+    assert!(matches!(world.call_as(&token.secret_id, "ACL.ListTokens", &[]), CallResult::Body(_)));
     let made = token.create_index;
     for (file, error) in [
         (None, format!("ACL bootstrap already done (reset index: {made})")),
@@ -67,7 +67,7 @@ fn the_first_token_is_made_once() {
     assert_eq!(world.call_as("", "ACL.Bootstrap", &used).error(), "RPC Error:: 400,invalid acl token");
     let second = one(&world.call_as("", "ACL.Bootstrap", &[("BootstrapSecret", text(NOBODY))]));
     assert_eq!(second.secret_id, NOBODY);
-    assert!(matches!(world.call_as(NOBODY, "ACL.ListTokens", &[]), Came::Body(_)));
+    assert!(matches!(world.call_as(NOBODY, "ACL.ListTokens", &[]), CallResult::Body(_)));
     // The file has been used up.
     let text = format!(
         "RPC Error:: 400,Invalid bootstrap reset index (specified {made}, reset index: {})",
@@ -173,7 +173,7 @@ fn a_token_that_is_made_is_checked() {
         vec![("Type", text("management"))],
     ] {
         let came = World::with_acls().call_as(ROOT, "ACL.UpsertTokens", &asked(&fields));
-        assert!(matches!(came, Came::Body(_)), "{came:?}");
+        assert!(matches!(came, CallResult::Body(_)), "{came:?}");
     }
 }
 
@@ -252,7 +252,7 @@ fn tokens_are_removed_all_or_none() {
 fn listed(world: &mut World, fields: &[(&str, Vec<u8>)]) -> (Vec<String>, String) {
     let came = world.call_as(ROOT, "ACL.ListTokens", fields);
     let reply: AclTokenListResponse = came.body();
-    let Came::Body(bytes) = &came else { unreachable!() };
+    let CallResult::Body(bytes) = &came else { unreachable!() };
     let shown = String::from_utf8_lossy(bytes);
     assert!(!shown.contains("5ec0de00") && !shown.contains(ROOT) && !shown.contains("SecretID"), "{shown}");
     (reply.tokens.into_iter().map(|token| token.accessor_id).collect(), reply.meta.next_token)
@@ -336,7 +336,7 @@ fn a_token_is_read_by_its_owner_and_by_management() {
     let wrong = "acl token lookup failed: index error: UUID must be 36 characters";
     assert_eq!((get(ROOT, "x").error(), get(ROOT, "").error()), (wrong, wrong));
     let ask = [("AccessorID", text(NOBODY)), ("MinQueryIndex", number(4))];
-    let Came::Park(park) = world.call_as(ROOT, "ACL.GetToken", &ask) else { panic!() };
+    let CallResult::Park(park) = world.call_as(ROOT, "ACL.GetToken", &ask) else { panic!() };
     assert_eq!(park.keys, [WatchKey::acl()]);
     let ids = list_of(&[&accessor(1), NOBODY, ROOT_ACCESSOR]);
     let reply: AclTokenSetResponse = world.call_as(ROOT, "ACL.GetTokens", &[("AccessorIDS", ids)]).body();
@@ -370,7 +370,7 @@ fn what_is_not_served_says_so() {
         }
     }
     for (method, name) in [("ACL.ListAuthMethods", "AuthMethods"), ("ACL.ListBindingRules", "ACLBindingRules")] {
-        let Came::Body(bytes) = world.call_as(ROOT, method, &[]) else { panic!() };
+        let CallResult::Body(bytes) = world.call_as(ROOT, method, &[]) else { panic!() };
         let mut json = String::new();
         crate::wire::json::to_json(&bytes, &mut json).unwrap();
         assert!(json.contains(&format!("\"{name}\":[]")) && json.contains("\"Index\":1"), "{json}");

@@ -121,30 +121,31 @@ fn replay(world: &mut World, vector: &str, exact: bool, differs: impl Fn(&str, &
         }
         let mut came = world.call_bytes(&exchange.method, &exchange.body);
         let Some((error, theirs)) = exchange.answer else {
-            let open =
-                matches!(came, Came::Park(_)) || exchange.method == "Status.Ping" || exchange.method == "Status.Leader";
+            let open = matches!(came, CallResult::Park(_))
+                || exchange.method == "Status.Ping"
+                || exchange.method == "Status.Leader";
             assert!(open, "{} was never answered: {came:?}", exchange.method);
             continue;
         };
         answered += 1;
-        if let Came::Park(_) = came {
+        if let CallResult::Park(_) = came {
             world.last_run = true;
             came = world.call_bytes(&exchange.method, &exchange.body);
             world.last_run = false;
         }
         let expected = differs(&exchange.method, &error).unwrap_or(&error);
         match &came {
-            Came::Body(ours) => {
+            CallResult::Body(ours) => {
                 assert_eq!(expected, "", "{}", exchange.method);
                 if error == expected {
                     same(&exchange.method, ours, &theirs, exact);
                 }
             }
-            Came::Error(text) => assert_eq!(text, expected, "{}", exchange.method),
-            Came::BadArguments(text) => panic!("{}: {text}", exchange.method),
+            CallResult::Error(text) => assert_eq!(text, expected, "{}", exchange.method),
+            CallResult::BadArguments(text) => panic!("{}: {text}", exchange.method),
             // Without a connection to the node, the server answers with this text.
-            Came::ToNode(call) => assert_eq!(call.no_path, expected),
-            Came::Park(_) | Came::Other(_) => panic!("parked in its last run"),
+            CallResult::ToNode(call) => assert_eq!(call.no_path, expected),
+            CallResult::Park(_) | CallResult::Other(_) => panic!("parked in its last run"),
         }
     }
     assert!(answered > 0);
@@ -267,8 +268,8 @@ fn an_agent_of_1_1_boots() {
     let beat = calls.iter().rev().find(|call| call.method == "Node.UpdateStatus").unwrap();
     let register = calls.iter().find(|call| call.method == "Node.Register").unwrap();
     assert_eq!(world.call_bytes(&beat.method, &beat.body).error(), "node not found");
-    assert!(matches!(world.call_bytes(&register.method, &register.body), Came::Body(_)));
-    assert!(matches!(world.call_bytes(&beat.method, &beat.body), Came::Body(_)));
+    assert!(matches!(world.call_bytes(&register.method, &register.body), CallResult::Body(_)));
+    assert!(matches!(world.call_bytes(&beat.method, &beat.body), CallResult::Body(_)));
 }
 
 /// The argument of a streaming vector, and the last message of the server.

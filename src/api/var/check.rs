@@ -8,7 +8,7 @@ use crate::wire::body::var::{Variable, VariableLock};
 use crate::wire::entry::var::VarOpKind;
 
 use super::read::ALL_NAMESPACES;
-use crate::api::ServerFacts;
+use crate::api::ServerInfo;
 use crate::api::answer::nanos;
 
 /// The TTL and the delay of a lock that names none.
@@ -30,7 +30,7 @@ pub(super) const MAX_OWNER_BYTES: usize = 128;
 const MAX_SHOWN: usize = 200;
 
 /// Validates a write. The error text has no status code. A lock's TTL and delay may be 0 to select the defaults.
-pub(in crate::api) fn check(kind: VarOpKind, var: &Variable, server: &ServerFacts) -> Result<(), String> {
+pub(in crate::api) fn check(kind: VarOpKind, var: &Variable, server: &ServerInfo) -> Result<(), String> {
     if var.namespace == ALL_NAMESPACES {
         return Err("can not target wildcard (\"*\")namespace".to_owned());
     }
@@ -75,7 +75,7 @@ pub(in crate::api) fn check(kind: VarOpKind, var: &Variable, server: &ServerFact
 }
 
 /// Validates a variable's size and path.
-fn check_content(var: &Variable, server: &ServerFacts) -> Result<(), String> {
+fn check_content(var: &Variable, server: &ServerInfo) -> Result<(), String> {
     let bytes: usize = var.items.iter().flatten().map(|(name, value)| name.len() + value.len()).sum();
     if bytes > server.variables_max_bytes {
         return Err(format!("variables are limited to {} in total size", size(server.variables_max_bytes)));

@@ -13,7 +13,7 @@ use ring::hkdf::{HKDF_SHA256, KeyType, Salt};
 use ring::hmac;
 use smallvec::SmallVec;
 
-use crate::wire::entry::var::Sealed;
+use crate::wire::entry::var::EncryptedItems;
 use crate::wire::msgpack::SharedBytes;
 
 /// The HKDF context string of the derived keys.
@@ -23,7 +23,7 @@ const INFO: &[u8] = b"holdfast variables 1";
 const DERIVED_BYTES: usize = 64;
 
 /// One key of the key ring.
-pub struct SealingKey {
+pub struct EncryptionKey {
     id: Arc<str>,
     key: LessSafeKey,
     nonces: hmac::Key,
@@ -37,18 +37,18 @@ impl KeyType for Derived {
     }
 }
 
-impl SealingKey {
+impl EncryptionKey {
     /// Derives the encryption key from a root key's ID and secret.
     ///
     /// # Errors
     /// A message, if the secret cannot be used.
-    pub fn derive(id: &str, secret: &[u8]) -> Result<SealingKey, String> {
+    pub fn derive(id: &str, secret: &[u8]) -> Result<EncryptionKey, String> {
         let fail = |_| "a key cannot be derived from this secret".to_owned();
         let mut derived = [0; DERIVED_BYTES];
         let root = Salt::new(HKDF_SHA256, id.as_bytes()).extract(secret);
         root.expand(&[INFO], Derived).and_then(|okm| okm.fill(&mut derived)).map_err(fail)?;
         let (cipher, nonces) = derived.split_at(DERIVED_BYTES / 2);
-        Ok(SealingKey {
+        Ok(EncryptionKey {
             id: id.into(),
             key: LessSafeKey::new(UnboundKey::new(&AES_256_GCM, cipher).map_err(fail)?),
             nonces: hmac::Key::new(hmac::HMAC_SHA256, nonces),
@@ -68,12 +68,12 @@ impl SealingKey {
 }
 
 /// All keys that this server has.
-pub struct Sealer {
-    keys: BTreeMap<Arc<str>, SealingKey>,
+pub struct VariableCipher {
+    keys: BTreeMap<Arc<str>, EncryptionKey>,
     active: Arc<str>,
 }
 
-impl fmt::Debug for Sealer {
+impl fmt::Debug for VariableCipher {
     /// Never shows a key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Sealer({} keys)", self.keys.len())
@@ -82,31 +82,31 @@ impl fmt::Debug for Sealer {
 
 /// The reason why items cannot be decrypted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum OpenError {
+pub enum DecryptError {
     /// This server does not have the key with this id.
     NoKey(String),
     /// The items were not encrypted with that key for this location, or have been modified.
     Damaged,
 }
 
-/// Suffix of the error text of [`OpenError::NoKey`].
+/// Suffix of the error text of [`DecryptError::NoKey`].
 pub(super) const NOT_IN_RING: &str = ", which is not in this key ring";
 
-impl fmt::Display for OpenError {
+impl fmt::Display for DecryptError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            OpenError::NoKey(id) => write!(f, "variable is encrypted with key {id}{NOT_IN_RING}"),
-            OpenError::Damaged => f.write_str("variable cannot be decrypted: its bytes were changed"),
+            DecryptError::NoKey(id) => write!(f, "variable is encrypted with key {id}{NOT_IN_RING}"),
+            DecryptError::Damaged => f.write_str("variable cannot be decrypted: its bytes were changed"),
         }
     }
 }
 
-impl Sealer {
+impl VariableCipher {
     /// Creates a key ring that encrypts with the key `active`. Returns `None` if that key is not in `keys`.
-    pub fn new(keys: Vec<SealingKey>, active: &str) -> Option<Sealer> {
-        let keys: BTreeMap<Arc<str>, SealingKey> = keys.into_iter().map(|key| (Arc::clone(&key.id), key)).collect();
+    pub fn new(keys: Vec<EncryptionKey>, active: &str) -> Option<VariableCipher> {
+        let keys: BTreeMap<Arc<str>, EncryptionKey> = keys.into_iter().map(|key| (Arc::clone(&key.id), key)).collect();
         let active = Arc::clone(keys.get_key_value(active)?.0);
-        Some(Sealer { keys, active })
+        Some(VariableCipher { keys, active })
     }
 
     /// Returns the ID of the key that encrypts new items.
@@ -123,8 +123,8 @@ impl Sealer {
     ///
     /// # Errors
     /// The plaintext is longer than any variable can be (64 GiB).
-    pub fn seal(&self, namespace: &str, path: &str, seed: u64, plain: &[u8]) -> Result<Sealed, OpenError> {
-        let key = self.keys.get(&self.active).ok_or_else(|| OpenError::NoKey(self.active.to_string()))?;
+    pub fn seal(&self, namespace: &str, path: &str, seed: u64, plain: &[u8]) -> Result<EncryptedItems, DecryptError> {
+        let key = self.keys.get(&self.active).ok_or_else(|| DecryptError::NoKey(self.active.to_string()))?;
         let place = place(namespace, path);
         let nonce = key.nonce(&place, seed, plain);
         let mut bytes = Vec::with_capacity(NONCE_LEN + plain.len() + AES_256_GCM.tag_len());
@@ -132,24 +132,25 @@ impl Sealer {
         bytes.extend(plain);
         let body = &mut bytes[NONCE_LEN..];
         let nonce = Nonce::assume_unique_for_key(nonce);
-        let tag = key.key.seal_in_place_separate_tag(nonce, Aad::from(&place), body).map_err(|_| OpenError::Damaged)?;
+        let tag =
+            key.key.seal_in_place_separate_tag(nonce, Aad::from(&place), body).map_err(|_| DecryptError::Damaged)?;
         bytes.extend(tag.as_ref());
-        Ok(Sealed { key_id: Arc::clone(&self.active), bytes: SharedBytes(bytes.into()) })
+        Ok(EncryptedItems { key_id: Arc::clone(&self.active), bytes: SharedBytes(bytes.into()) })
     }
 
     /// Decrypts the items of the variable at this namespace and path.
     ///
     /// # Errors
     /// The key is missing, or the bytes were not encrypted with it for this location.
-    pub fn open(&self, namespace: &str, path: &str, sealed: &Sealed) -> Result<Vec<u8>, OpenError> {
-        let key = self.keys.get(&sealed.key_id).ok_or_else(|| OpenError::NoKey(sealed.key_id.to_string()))?;
-        let (nonce, body) = sealed.bytes.0.split_first_chunk::<NONCE_LEN>().ok_or(OpenError::Damaged)?;
+    pub fn open(&self, namespace: &str, path: &str, sealed: &EncryptedItems) -> Result<Vec<u8>, DecryptError> {
+        let key = self.keys.get(&sealed.key_id).ok_or_else(|| DecryptError::NoKey(sealed.key_id.to_string()))?;
+        let (nonce, body) = sealed.bytes.0.split_first_chunk::<NONCE_LEN>().ok_or(DecryptError::Damaged)?;
         let mut plain = body.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let opened = key
             .key
             .open_in_place(nonce, Aad::from(&place(namespace, path)), &mut plain)
-            .map_err(|_| OpenError::Damaged)?;
+            .map_err(|_| DecryptError::Damaged)?;
         let len = opened.len();
         plain.truncate(len);
         Ok(plain)
@@ -169,9 +170,9 @@ fn place(namespace: &str, path: &str) -> SmallVec<[u8; 128]> {
 mod tests {
     use super::*;
 
-    fn sealer(ids: &[&str]) -> Sealer {
-        let keys = ids.iter().map(|id| SealingKey::derive(id, b"secret").unwrap()).collect();
-        Sealer::new(keys, ids.last().unwrap()).unwrap()
+    fn sealer(ids: &[&str]) -> VariableCipher {
+        let keys = ids.iter().map(|id| EncryptionKey::derive(id, b"secret").unwrap()).collect();
+        VariableCipher::new(keys, ids.last().unwrap()).unwrap()
     }
 
     #[test]
@@ -181,15 +182,15 @@ mod tests {
         assert_eq!((&*sealed.key_id, sealed.bytes.0.len()), ("b", 12 + 5 + 16));
         assert_eq!(sealer.open("default", "app/x", &sealed).unwrap(), b"items");
         for (namespace, path) in [("default", "app/y"), ("other", "app/x"), ("defaul", "tapp/x")] {
-            assert_eq!(sealer.open(namespace, path, &sealed), Err(OpenError::Damaged));
+            assert_eq!(sealer.open(namespace, path, &sealed), Err(DecryptError::Damaged));
         }
         for at in 0..sealed.bytes.0.len() {
             let mut bent = sealed.clone();
             Arc::make_mut(&mut bent.bytes.0)[at] ^= 1;
-            assert_eq!(sealer.open("default", "app/x", &bent), Err(OpenError::Damaged), "byte {at}");
+            assert_eq!(sealer.open("default", "app/x", &bent), Err(DecryptError::Damaged), "byte {at}");
         }
-        let short = Sealed { bytes: SharedBytes(vec![1; 11].into()), ..sealed };
-        assert_eq!(sealer.open("default", "app/x", &short), Err(OpenError::Damaged));
+        let short = EncryptedItems { bytes: SharedBytes(vec![1; 11].into()), ..sealed };
+        assert_eq!(sealer.open("default", "app/x", &short), Err(DecryptError::Damaged));
     }
 
     #[test]
@@ -200,7 +201,7 @@ mod tests {
         assert_ne!(by_a, one.seal("n", "p", 2, b"x").unwrap());
         assert_ne!(by_a.bytes.0[..12], one.seal("n", "p", 1, b"y").unwrap().bytes.0[..12]);
         let by_b = two.seal("n", "p", 1, b"x").unwrap();
-        assert_eq!(one.open("n", "p", &by_b), Err(OpenError::NoKey("b".to_owned())));
+        assert_eq!(one.open("n", "p", &by_b), Err(DecryptError::NoKey("b".to_owned())));
         assert_eq!(format!("{two:?}"), "Sealer(2 keys)");
     }
 }

@@ -20,13 +20,15 @@ use crate::wire::entry::var::LockName;
 use crate::wire::msgpack::{Encoder, Msg};
 
 use super::check::errors;
-use super::read::{ALL_NAMESPACES, LockView, namespace_or_default, place, place_of, push_metadata, reply, token_of};
-use crate::api::answer::{Answer, Failure, arguments, blocking, body, coded};
+use super::read::{
+    ALL_NAMESPACES, LockView, namespace_or_default, parse_page_token, push_metadata, reply, sort_key, token_of,
+};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded};
 use crate::api::auth::access::access;
 use crate::api::auth::node::same_secret;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
-use crate::api::outcome::{Finish, Hidden, Outcome};
+use crate::api::outcome::{Finish, Outcome, Redacted};
 use crate::api::{Ctx, Request};
 
 /// Error texts for missing arguments.
@@ -34,7 +36,7 @@ const MISSING_PATH: &str = "missing path";
 const MISSING_LOCK_ID: &str = "missing lock ID";
 
 /// Variables.RenewLock.
-pub(in crate::api) fn renew_lock(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn renew_lock(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: VariablesRenewLockRequest = arguments(request)?;
     let namespace = namespace_or_default(&args.write.namespace);
     let access = access(&args.write.auth_token, request, state, ctx)?;
@@ -48,14 +50,14 @@ pub(in crate::api) fn renew_lock(request: &Request<'_>, state: &State, ctx: &Ctx
     let finish = Finish::LockRenew {
         namespace: Arc::clone(&namespace),
         path: Arc::clone(&path),
-        lock_id: Hidden(args.lock_id.clone()),
+        lock_id: Redacted(args.lock_id.clone()),
     };
     Ok(Outcome::Propose { command: Command::LockRenew(LockName { namespace, path, lock_id: args.lock_id }), finish })
 }
 
 /// Builds the reply of Variables.RenewLock. If the lock was released or taken over since the renewal, the reply reports
 /// that as if it had happened first.
-pub(in crate::api) fn finish_renew(namespace: &str, path: &str, lock_id: &Hidden, state: &State) -> Answer {
+pub(in crate::api) fn finish_renew(namespace: &str, path: &str, lock_id: &Redacted, state: &State) -> HandlerResult {
     let var = state.var(namespace, path).ok_or_else(|| coded(404, "variable doesn't exist"))?;
     let lock = var.lock.as_deref().ok_or_else(|| coded(409, "variable doesn't hold a lock"))?;
     if !same_secret(&lock_id.0, &lock.id) {
@@ -92,7 +94,7 @@ fn stub(var: &Var) -> Option<LockStub> {
 }
 
 /// Holdfast.LockList (R8.10): locks that are held.
-pub(in crate::api) fn lock_list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn lock_list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let query = &args.query;
     let namespace = namespace_or_default(&query.namespace);
@@ -113,14 +115,14 @@ fn page_of(
     namespace: &str,
     acl: &Acl,
     filter: Option<&Filter>,
-) -> Result<(Vec<LockStub>, String), Failure> {
-    let token = place_of(&query.next_token);
+) -> Result<(Vec<LockStub>, String), HandlerError> {
+    let token = parse_page_token(&query.next_token);
     let all = namespace == ALL_NAMESPACES;
     let (begun, prefix) = (!query.reverse && !query.next_token.is_empty(), query.prefix.as_str());
     let rows = state.locked_vars().filter(move |var| {
-        (all || &*var.namespace == namespace) && var.path.starts_with(prefix) && !(begun && place(var) < token)
+        (all || &*var.namespace == namespace) && var.path.starts_with(prefix) && !(begun && sort_key(var) < token)
     });
-    let rows = page::in_order(query, rows, move |var| place(var) > token);
+    let rows = page::in_order(query, rows, move |var| sort_key(var) > token);
     let (vars, next) = page::page(query, rows, |var| {
         if !acl.allows_variable(&var.namespace, &var.path, VarCapability::LockRead) {
             return Ok(false);
@@ -134,7 +136,7 @@ fn page_of(
 }
 
 /// Holdfast.LockRead (R8.10). A blocking query on a missing variable wakes when the variable is created.
-pub(in crate::api) fn lock_read(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn lock_read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: LockReadRequest = arguments(request)?;
     let namespace = namespace_or_default(&args.query.namespace);
     let access = access(&args.query.auth_token, request, state, ctx)?;
@@ -152,7 +154,7 @@ pub(in crate::api) fn lock_read(request: &Request<'_>, state: &State, ctx: &Ctx)
 }
 
 /// Holdfast.LockBreak (R8.10). Requires the permission to delete the variable.
-pub(in crate::api) fn lock_break(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn lock_break(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: LockBreakRequest = arguments(request)?;
     let namespace = namespace_or_default(&args.write.namespace).to_owned();
     let access = access(&args.write.auth_token, request, state, ctx)?;
@@ -165,7 +167,7 @@ pub(in crate::api) fn lock_break(request: &Request<'_>, state: &State, ctx: &Ctx
 
 /// Holdfast.FencesForget: drops the fences of deleted variables, once an operator asserts that no older writers remain.
 /// This is the remedy when a fence was written that no lock will ever reach.
-pub(in crate::api) fn fences_forget(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn fences_forget(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: FencesForgetRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
     access.require(access.acl.operator_write())?;

@@ -16,7 +16,7 @@ use crate::wire::body::var::VariablesReadRequest;
 use crate::wire::msgpack::{Encoder, Fields};
 
 use super::encryption::NOT_IN_RING;
-use crate::api::answer::{Answer, Failure, arguments, blocking};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking};
 use crate::api::auth::access::access;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
@@ -62,7 +62,7 @@ pub(super) fn namespace_or_default(namespace: &str) -> &str {
 }
 
 /// Variables.Read. A blocking query on a missing variable wakes when the variable is created.
-pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: VariablesReadRequest = arguments(request)?;
     let (namespace, path) = (namespace_or_default(&args.query.namespace), args.path.as_str());
     let access = access(&args.query.auth_token, request, state, ctx)?;
@@ -84,7 +84,7 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> A
 }
 
 /// Variables.List.
-pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: GenericRequest = arguments(request)?;
     let query = &args.query;
     let namespace = namespace_or_default(&query.namespace);
@@ -111,12 +111,12 @@ fn page_of<'a>(
     namespace: &'a str,
     acl: &Acl,
     filter: Option<&Filter>,
-) -> Result<(Vec<&'a Arc<Var>>, String), Failure> {
-    let token = place_of(&query.next_token);
+) -> Result<(Vec<&'a Arc<Var>>, String), HandlerError> {
+    let token = parse_page_token(&query.next_token);
     let first = if namespace == ALL_NAMESPACES { ("", "") } else { (namespace, query.prefix.as_str()) };
     let from = if query.reverse { first } else { first.max(token) };
     let rows = within(state.vars_from(from.0, from.1), namespace, &query.prefix);
-    let rows = page::in_order(query, rows, move |var| place(var) > token);
+    let rows = page::in_order(query, rows, move |var| sort_key(var) > token);
     let lock = LockView::of_reads(acl);
     let (vars, next) = page::page(query, rows, |var| {
         if !acl.allows_variable(&var.namespace, &var.path, VarCapability::List) {
@@ -139,12 +139,12 @@ fn within<'a>(
 }
 
 /// Returns a variable's sort key in lists.
-pub(in crate::api) fn place(var: &Var) -> (&str, &str) {
+pub(in crate::api) fn sort_key(var: &Var) -> (&str, &str) {
     (&var.namespace, &var.path)
 }
 
 /// Parses a page token into a sort key. A path has no dots, but a namespace may.
-pub(super) fn place_of(token: &str) -> (&str, &str) {
+pub(super) fn parse_page_token(token: &str) -> (&str, &str) {
     token.rsplit_once('.').unwrap_or((token, ""))
 }
 
@@ -217,7 +217,7 @@ fn push_lock(e: &mut Encoder, lock: &VarLock, view: LockView) {
 ///
 /// # Errors
 /// The key that encrypted them is missing, or they are damaged.
-pub(in crate::api) fn open(var: &Var, ctx: &Ctx) -> Result<Vec<u8>, Failure> {
+pub(in crate::api) fn open(var: &Var, ctx: &Ctx) -> Result<Vec<u8>, HandlerError> {
     let Some(sealed) = &var.sealed else { return Ok(NO_ITEMS.to_vec()) };
     let sealer = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
     sealer.open(&var.namespace, &var.path, sealed).map_err(|error| error.to_string().into())

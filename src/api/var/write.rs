@@ -17,8 +17,8 @@ use crate::wire::msgpack::{Encoder, Msg, owned, shared};
 
 use super::check::{MAX_OWNER_BYTES, check, or_default};
 use super::read::{LockView, NIL, NO_ITEMS, NO_KEY_RING, namespace_or_default, open, push_metadata, push_var, reply};
-use crate::api::answer::{Answer, Failure, PERMISSION_DENIED, arguments, coded};
-use crate::api::auth::access::{Access, access};
+use crate::api::answer::{HandlerError, HandlerResult, PERMISSION_DENIED, arguments, coded};
+use crate::api::auth::access::{Authorization, access};
 use crate::api::auth::node::same_secret;
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::{Finish, Outcome, Queue, Reply, ReplyResult, Resolved, VarFinish};
@@ -43,7 +43,7 @@ const REDACTED: &str = "conflict-redacted";
 const SKIPPED: &str = "skipped";
 
 /// A variable write as the caller requested it.
-struct Asked {
+struct RequestedWrite {
     /// The operation's name.
     op: String,
     var: Option<Variable>,
@@ -59,11 +59,11 @@ struct Asked {
 }
 
 /// Variables.Apply.
-pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: VariablesApplyRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
     let wait = Duration::from_nanos(u64::try_from(args.wait_time).unwrap_or(0)).min(MAX_LOCK_WAIT);
-    let asked = Asked {
+    let asked = RequestedWrite {
         op: args.op,
         var: args.var,
         fence: args.fence,
@@ -74,7 +74,7 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
     };
     let (op, finish) = prepare(asked, &args.write.namespace, &access, ctx)?;
     ctx.server.shares.check(std::slice::from_ref(&op), state)?;
-    if let Some(queue) = turn(&finish, state) {
+    if let Some(queue) = queue_if_held(&finish, state) {
         return Ok(Outcome::Queue(queue));
     }
     Ok(Outcome::Propose {
@@ -84,7 +84,12 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
 }
 
 /// Validates a write, and builds the operation to propose and the continuation for its reply.
-fn prepare(asked: Asked, namespace: &str, access: &Access, ctx: &Ctx) -> Result<(VarOp, VarFinish), Failure> {
+fn prepare(
+    asked: RequestedWrite,
+    namespace: &str,
+    access: &Authorization,
+    ctx: &Ctx,
+) -> Result<(VarOp, VarFinish), HandlerError> {
     let mut var = asked.var.ok_or("variable must not be nil")?;
     if var.namespace.is_empty() {
         var.namespace = namespace_or_default(namespace).to_owned();
@@ -144,7 +149,7 @@ fn prepare(asked: Asked, namespace: &str, access: &Access, ctx: &Ctx) -> Result<
 }
 
 /// Returns the label of a lock's holder: the requested one, or the caller's accessor.
-fn owner(asked: String, access: &Access) -> Result<String, Failure> {
+fn owner(asked: String, access: &Authorization) -> Result<String, HandlerError> {
     if asked.is_empty() {
         return Ok(access.accessor());
     }
@@ -175,7 +180,7 @@ fn fill_lock(kind: VarOpKind, var: &mut Variable, new_id: impl FnOnce() -> Strin
 
 /// Returns the queue to wait in if another caller holds the lock. A caller whose fence is too low would wait in vain,
 /// and is not queued.
-fn turn(finish: &VarFinish, state: &State) -> Option<Queue> {
+fn queue_if_held(finish: &VarFinish, state: &State) -> Option<Queue> {
     if finish.wait.is_zero() {
         return None;
     }
@@ -188,11 +193,11 @@ fn turn(finish: &VarFinish, state: &State) -> Option<Queue> {
 /// Returns the queue to wait in after the state refused a lock-acquire because another caller was faster. Without a
 /// fence, that is the only possible conflict. With one, the fence may block for ever, so the lock must be seen to be
 /// held.
-fn turn_after(finish: &VarFinish, outcome: &VarOutcome, state: &State) -> Option<Queue> {
+fn queue_after_conflict(finish: &VarFinish, outcome: &VarOutcome, state: &State) -> Option<Queue> {
     match outcome {
         VarOutcome::Conflict(None) if finish.wait.is_zero() => None,
         VarOutcome::Conflict(None) if finish.fence == 0 => Some(queue(finish)),
-        VarOutcome::Conflict(None) => turn(finish, state),
+        VarOutcome::Conflict(None) => queue_if_held(finish, state),
         _ => None,
     }
 }
@@ -206,12 +211,12 @@ fn is_holder(finish: &VarFinish, held: &VarLock) -> bool {
 }
 
 /// The reply of Variables.Apply.
-pub(in crate::api) fn finish_apply(finish: &VarFinish, resolved: &Resolved, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn finish_apply(finish: &VarFinish, resolved: &Resolved, state: &State, ctx: &Ctx) -> HandlerResult {
     let outcome = outcomes(resolved)?.first().ok_or(NO_ANSWER)?;
     if let VarOutcome::Refused(text) = outcome {
         return Err(text.as_ref().into());
     }
-    if let Some(queue) = turn_after(finish, outcome, state) {
+    if let Some(queue) = queue_after_conflict(finish, outcome, state) {
         return Ok(Outcome::Queue(queue));
     }
     let written = match outcome {
@@ -256,7 +261,7 @@ pub(in crate::api) fn finish_apply(finish: &VarFinish, resolved: &Resolved, stat
 }
 
 /// Returns the state's result for each write.
-fn outcomes(resolved: &Resolved) -> Result<&[VarOutcome], Failure> {
+fn outcomes(resolved: &Resolved) -> Result<&[VarOutcome], HandlerError> {
     match &resolved.result {
         ApplyResult::Vars(outcomes) => Ok(outcomes),
         _ => Err(NO_ANSWER.into()),
@@ -289,7 +294,7 @@ fn conflict(outcome: &VarOutcome, finish: &VarFinish, ctx: &Ctx) -> (&'static st
 }
 
 /// Holdfast.VariablesTxn (R8.29).
-pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: TxnRequest = arguments(request)?;
     let access = access(&args.write.auth_token, request, state, ctx)?;
     if args.ops.is_empty() {
@@ -301,7 +306,7 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> An
     }
     let (mut ops, mut finishes, mut places) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (nth, op) in (0..).zip(args.ops) {
-        let asked = Asked {
+        let asked = RequestedWrite {
             op: op.op,
             var: op.var,
             fence: op.fence,
@@ -326,7 +331,12 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> An
     })
 }
 
-fn prepare_of_txn(asked: Asked, namespace: &str, access: &Access, ctx: &Ctx) -> Result<(VarOp, VarFinish), Failure> {
+fn prepare_of_txn(
+    asked: RequestedWrite,
+    namespace: &str,
+    access: &Authorization,
+    ctx: &Ctx,
+) -> Result<(VarOp, VarFinish), HandlerError> {
     match VarOpKind::from_word(&asked.op) {
         Some(VarOpKind::LockAcquire | VarOpKind::LockRelease) => {
             Err(coded(400, format_args!("{} cannot be one write of several", asked.op)))
@@ -336,8 +346,8 @@ fn prepare_of_txn(asked: Asked, namespace: &str, access: &Access, ctx: &Ctx) -> 
 }
 
 /// Prefixes an error with the write's number, counted from 1. A permission error is left as it is, to disclose no more.
-fn numbered(nth: u64, failure: Failure) -> Failure {
-    let Failure::Text(text) = failure else { return failure };
+fn numbered(nth: u64, failure: HandlerError) -> HandlerError {
+    let HandlerError::Text(text) = failure else { return failure };
     if text == PERMISSION_DENIED {
         return text.into();
     }
@@ -349,7 +359,7 @@ fn numbered(nth: u64, failure: Failure) -> Failure {
 }
 
 /// The reply of Holdfast.VariablesTxn.
-pub(in crate::api) fn finish_txn(finishes: &[VarFinish], resolved: &Resolved, ctx: &Ctx) -> Answer {
+pub(in crate::api) fn finish_txn(finishes: &[VarFinish], resolved: &Resolved, ctx: &Ctx) -> HandlerResult {
     let outcomes = outcomes(resolved)?;
     if outcomes.len() != finishes.len() {
         return Err(NO_ANSWER.into());

@@ -42,7 +42,7 @@ const FINAL_READERS: usize = 8;
 const ITEM: &str = "e";
 
 /// The results of a run.
-pub(crate) struct Loaded {
+pub(crate) struct LoadResult {
     pub(crate) records: Vec<Record>,
     pub(crate) usage: Option<Usage>,
     pub(crate) faults: Faults,
@@ -50,7 +50,7 @@ pub(crate) struct Loaded {
 }
 
 /// The client interface through which a worker makes calls.
-enum Way {
+enum Caller {
     Plain(Client),
     Library(Client),
     Session(Session),
@@ -85,7 +85,7 @@ impl Shared {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_new(&self, key: &str) {
+    fn note_recent(&self, key: &str) {
         let mut recent = self.recent();
         if recent.len() >= RECENT_MAX {
             recent.pop_front();
@@ -96,7 +96,7 @@ impl Shared {
 
 /// A writer or reader thread.
 struct Worker {
-    way: Way,
+    way: Caller,
     shared: Arc<Shared>,
     process: u32,
     records: Vec<Record>,
@@ -105,13 +105,13 @@ struct Worker {
 }
 
 /// A worker's last known contents of a list.
-struct Known {
+struct KnownList {
     index: u64,
     elements: Vec<String>,
 }
 
 /// Returns the outcome and error class of a write that failed with `error`.
-fn meaning(error: &client::Error) -> (Outcome, String) {
+fn classify_error(error: &client::Error) -> (Outcome, String) {
     match error {
         client::Error::OutcomeUnknown { cause, .. } => (Outcome::Unknown, cause.class().word().to_owned()),
         error if error.class().surely_not_applied() => (Outcome::Fail, error.class().word().to_owned()),
@@ -121,7 +121,7 @@ fn meaning(error: &client::Error) -> (Outcome, String) {
 
 impl Worker {
     /// Records a call in memory and in the history file.
-    fn wrote_down(&mut self, record: Record) {
+    fn record_call(&mut self, record: Record) {
         if let Some(sink) = &self.shared.sink {
             let mut sink = sink.lock().unwrap_or_else(PoisonError::into_inner);
             if sink.failed.is_none()
@@ -160,15 +160,15 @@ impl Worker {
         let request = VariablesReadRequest { path: key.to_owned(), query: self.shared.query.clone() };
         let method = "Variables.Read";
         let reply: Result<VariablesReadResponse, _> = match &self.way {
-            Way::Plain(client) => client.call_once(method, &request),
-            Way::Library(client) => client.call(method, &request),
-            Way::Session(session) => session.call(method, &request),
+            Caller::Plain(client) => client.call_once(method, &request),
+            Caller::Library(client) => client.call(method, &request),
+            Caller::Session(session) => session.call(method, &request),
         };
         reply.map(|reply| reply.data)
     }
 
     /// Reads a variable from the leader and records the call.
-    fn look(&mut self, key: &str) -> Option<Known> {
+    fn read_and_record(&mut self, key: &str) -> Option<KnownList> {
         let mut record = self.asked(Kind::Read, key, None);
         let read = self.read(key);
         record.return_ns = self.shared.now();
@@ -179,14 +179,14 @@ impl Worker {
                     var.as_ref().map(|_| items.and_then(|items| items.get(ITEM)).cloned().unwrap_or_default());
                 record.outcome = Outcome::Ok;
                 (record.index, record.create_index) = var.map_or((0, 0), |var| (var.modify_index, var.create_index));
-                Some(Known { index: record.index, elements: record.elements().map(str::to_owned).collect() })
+                Some(KnownList { index: record.index, elements: record.elements().map(str::to_owned).collect() })
             }
             Err(error) => {
                 (record.outcome, record.class) = (Outcome::Fail, error.class().word().to_owned());
                 None
             }
         };
-        self.wrote_down(record);
+        self.record_call(record);
         if known.is_none() {
             thread::sleep(PAUSE);
         }
@@ -198,14 +198,14 @@ impl Worker {
         let request = VariablesApplyRequest { op, var: Some(var), write, ..VariablesApplyRequest::default() };
         let method = "Variables.Apply";
         match &self.way {
-            Way::Plain(client) => client.call_once(method, &request),
-            Way::Library(client) => client.call(method, &request),
-            Way::Session(session) => session.call(method, &request),
+            Caller::Plain(client) => client.call_once(method, &request),
+            Caller::Library(client) => client.call(method, &request),
+            Caller::Session(session) => session.call(method, &request),
         }
     }
 
     /// Makes and records a write. Returns its index if it was acknowledged.
-    fn write(&mut self, kind: Kind, key: &str, element: String, known: Option<&Known>) -> Option<u64> {
+    fn write(&mut self, kind: Kind, key: &str, element: String, known: Option<&KnownList>) -> Option<u64> {
         let text = known.map_or_else(String::new, |known| known.elements.iter().map(|one| format!("{one} ")).collect());
         let items = BTreeMap::from([(ITEM.to_owned(), text + &element)]);
         let modify_index = known.map_or(0, |known| known.index);
@@ -222,12 +222,12 @@ impl Worker {
             }
             Ok(_) => (record.outcome, record.class) = (Outcome::Fail, CONFLICT.to_owned()),
             Err(error) => {
-                (record.outcome, record.class) = meaning(&error);
+                (record.outcome, record.class) = classify_error(&error);
                 is_troubled = true;
             }
         }
         let index = (record.outcome == Outcome::Ok).then_some(record.index);
-        self.wrote_down(record);
+        self.record_call(record);
         if is_troubled {
             thread::sleep(PAUSE);
         }
@@ -237,7 +237,7 @@ impl Worker {
     /// Writes until the load ends. Returns the paths written.
     fn work(&mut self, nth: usize) -> BTreeSet<String> {
         let mut keys = BTreeSet::new();
-        let (mut known, mut generation, mut list): (Option<Known>, u64, String) = (None, 0, String::new());
+        let (mut known, mut generation, mut list): (Option<KnownList>, u64, String) = (None, 0, String::new());
         let mut number = 0u64;
         while !self.is_over() {
             number += 1;
@@ -246,19 +246,19 @@ impl Worker {
             if self.rng.chance(1, 2) {
                 let key = format!("{}/set/{element}", self.shared.folder);
                 keys.insert(key.clone());
-                self.shared.is_new(&key);
+                self.shared.note_recent(&key);
                 self.write(Kind::Set, &key, element, None);
                 continue;
             }
             if list.is_empty() || known.as_ref().is_some_and(|known| known.elements.len() >= ELEMENTS_MAX) {
                 generation += u64::from(!list.is_empty());
                 list = format!("{}/list/{}/{generation}", self.shared.folder, nth / WRITERS_A_LIST);
-                known = Some(Known { index: 0, elements: Vec::new() });
+                known = Some(KnownList { index: 0, elements: Vec::new() });
                 keys.insert(list.clone());
-                self.shared.is_new(&list);
+                self.shared.note_recent(&list);
             }
             // After a refusal or an unknown outcome, read the list again first.
-            let Some(was) = known.take().or_else(|| self.look(&list)) else { continue };
+            let Some(was) = known.take().or_else(|| self.read_and_record(&list)) else { continue };
             if was.elements.len() >= ELEMENTS_MAX {
                 known = Some(was);
                 continue;
@@ -266,7 +266,7 @@ impl Worker {
             let index = self.write(Kind::Append, &list, element.clone(), Some(&was));
             known = index.map(|index| {
                 let elements = was.elements.into_iter().chain([element]).collect();
-                Known { index, elements }
+                KnownList { index, elements }
             });
         }
         keys
@@ -281,7 +281,7 @@ impl Worker {
                 recent.get(at).cloned()
             };
             match key {
-                Some(key) => drop(self.look(&key)),
+                Some(key) => drop(self.read_and_record(&key)),
                 None => thread::sleep(PAUSE),
             }
         }
@@ -291,7 +291,7 @@ impl Worker {
     fn look_back(&mut self, keys: &[String]) -> usize {
         for key in keys {
             let until = Instant::now() + SETTLE;
-            while self.look(key).is_none() {
+            while self.read_and_record(key).is_none() {
                 // If the cluster stays unavailable this long, skip the remaining keys.
                 if Instant::now() >= until {
                     return keys.len();
@@ -315,7 +315,7 @@ impl Worker {
 ///
 /// # Errors
 /// Fails if a server is unreachable at the start or the history file cannot be written.
-pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<Loaded, Failure> {
+pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<LoadResult, Failure> {
     let begun = Instant::now();
     let workers = ask.workers.writers + ask.workers.readers;
     let shared = Arc::new(Shared {
@@ -332,7 +332,7 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<Loaded, Failure>
     let workers: Vec<Worker> =
         (0..workers).map(|nth| worker(bench, ask.mode, nth, &shared)).collect::<Result<_, _>>()?;
     let start = bench.meter.read()?;
-    let mut loaded = Loaded { records: Vec::new(), usage: None, faults: Faults::default(), notes: Vec::new() };
+    let mut loaded = LoadResult { records: Vec::new(), usage: None, faults: Faults::default(), notes: Vec::new() };
     let mut keys = BTreeSet::new();
     thread::scope(|scope| {
         let working: Vec<_> = workers
@@ -383,7 +383,7 @@ fn look_back(bench: &Bench<'_>, shared: &Arc<Shared>, keys: &[String], records: 
         let reading: Vec<_> = chunks
             .enumerate()
             .map(|(nth, keys)| {
-                let way = Way::Library(client.clone());
+                let way = Caller::Library(client.clone());
                 let process = u32::try_from(nth).unwrap_or(u32::MAX);
                 let rng = Rng::from_seed(0);
                 let mut worker =
@@ -410,12 +410,12 @@ fn worker(bench: &Bench<'_>, mode: CheckMode, nth: usize, shared: &Arc<Shared>) 
     let waits_for_leader = !is_plain && settings.waits_for_leader;
     let client = Client::new(Settings { address: addresses.join(","), waits_for_leader, ..settings.clone() });
     let way = match mode {
-        CheckMode::Plain => Way::Plain(client),
-        CheckMode::Library => Way::Library(client),
+        CheckMode::Plain => Caller::Plain(client),
+        CheckMode::Library => Caller::Library(client),
         CheckMode::Session => {
             let (region, token) = (bench.context.region.clone(), bench.context.token.clone());
             let name = format!("bench check {nth}");
-            Way::Session(client.session(SessionOptions { name, region, token, ..SessionOptions::default() })?)
+            Caller::Session(client.session(SessionOptions { name, region, token, ..SessionOptions::default() })?)
         }
     };
     let process = u32::try_from(nth).unwrap_or(u32::MAX);

@@ -43,7 +43,7 @@ pub(super) struct Target {
 
 /// The duration and the level at which a server's log is recorded.
 #[derive(Clone, Debug)]
-pub(super) struct Listening {
+pub(super) struct LogCapture {
     pub(super) duration: Duration,
     pub(super) level: String,
 }
@@ -64,7 +64,7 @@ pub(super) fn cluster(context: &Context) -> Vec<Item> {
 }
 
 /// Collects from one server. Its log is recorded between the first and the last sample of its metrics.
-pub(super) fn server(context: &Context, target: &Target, listening: &Listening) -> Vec<Item> {
+pub(super) fn server(context: &Context, target: &Target, listening: &LogCapture) -> Vec<Item> {
     let address = target.rpc.clone();
     let client = Client::new(Settings { address, speech: Speech::Plain, ..context.settings.clone() });
     let item = |file: &str, source: &str, content| Item {
@@ -121,7 +121,7 @@ fn web_text(context: &Context, target: &Target, secure: bool, path: &str) -> Res
     if secure && tls.is_none() {
         return Err("its HTTP port wants TLS: see --ca-file".to_owned());
     }
-    let site = web::Site { address: &target.http, tls, token: &context.token };
+    let site = web::Endpoint { address: &target.http, tls, token: &context.token };
     let answer = web::get(site, path, context.settings.timeout, FILE_BYTES_MAX)?;
     if answer.status != 200 {
         return Err(format!("status {}: {}", answer.status, String::from_utf8_lossy(&answer.body).trim()));
@@ -139,7 +139,7 @@ fn json_of_text(mut item: Item) -> Item {
 }
 
 /// Records the server's log for the given duration, in whole lines.
-fn log(client: &Client, context: &Context, listening: &Listening) -> Result<Vec<u8>, String> {
+fn log(client: &Client, context: &Context, listening: &LogCapture) -> Result<Vec<u8>, String> {
     let deadline = Instant::now() + listening.duration;
     let request = MonitorRequest {
         log_level: listening.level.clone(),

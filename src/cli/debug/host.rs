@@ -7,16 +7,16 @@ use std::thread;
 use serde_json::{Map, Value, json};
 
 /// Paths whose free space is reported.
-const PLACES: [&str; 3] = ["/", "/var/lib/holdfast", "/tmp"];
+const DISK_PATHS: [&str; 3] = ["/", "/var/lib/holdfast", "/tmp"];
 /// Lines of `/proc/meminfo` that are reported.
 const MEMORY: [&str; 4] = ["MemTotal", "MemFree", "MemAvailable", "SwapFree"];
 
 /// Returns the host's name, kernel, CPU count, load, memory and disk space.
-pub(super) fn facts() -> Value {
+pub(super) fn host_info() -> Value {
     let name = rustix::system::uname();
     let text = |part: &std::ffi::CStr| part.to_string_lossy().into_owned();
     let space: Map<String, Value> =
-        PLACES.iter().filter_map(|place| Some(((*place).to_owned(), room(place)?))).collect();
+        DISK_PATHS.iter().filter_map(|place| Some(((*place).to_owned(), disk_space(place)?))).collect();
     let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     json!({
         "host": text(name.nodename()), "system": text(name.sysname()), "kernel": text(name.release()),
@@ -26,7 +26,7 @@ pub(super) fn facts() -> Value {
     })
 }
 
-fn room(place: &str) -> Option<Value> {
+fn disk_space(place: &str) -> Option<Value> {
     if !Path::new(place).is_dir() {
         return None;
     }
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn the_machine_is_described() {
-        let facts = facts();
+        let facts = host_info();
         assert!(facts["cpus"].as_u64().unwrap() > 0 && facts["kernel"].as_str().is_some_and(|text| !text.is_empty()));
         assert!(facts["disks"]["/"]["bytes"].as_u64().unwrap() > 0, "{facts}");
         assert_eq!(memory("MemTotal:  8 kB\nBuffers: 1 kB\n"), json!({ "MemTotal": "8 kB" }));

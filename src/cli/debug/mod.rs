@@ -25,7 +25,7 @@ use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{Member, ServerMembersResponse};
 
 use self::bundle::{Bundle, Content, Item};
-use self::collect::{Listening, Target};
+use self::collect::{LogCapture, Target};
 
 /// Maximum number of servers to collect from. They are queried concurrently.
 const SERVERS_MAX: usize = 32;
@@ -52,13 +52,13 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
     bundle.add(Item {
         file: "host.json".to_owned(),
         source: "this machine".to_owned(),
-        content: Ok(Content::Json(host::facts())),
+        content: Ok(Content::Json(host::host_info())),
     });
     if let Err(error) = &members {
         let (file, source) = ("servers".to_owned(), "Status.Members".to_owned());
         bundle.add(Item { file, source, content: Err(error.to_string()) });
     }
-    let listening = Listening { duration: args.duration, level: args.log_level.clone() };
+    let listening = LogCapture { duration: args.duration, level: args.log_level.clone() };
     for item in collect_all(context, &targets, &listening) {
         bundle.add(item);
     }
@@ -95,7 +95,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DebugArgs) -> R
 }
 
 /// Collects from all servers and from the cluster concurrently.
-fn collect_all(context: &Context, targets: &[Target], listening: &Listening) -> Vec<Item> {
+fn collect_all(context: &Context, targets: &[Target], listening: &LogCapture) -> Vec<Item> {
     thread::scope(|scope| {
         let asked: Vec<_> =
             targets.iter().map(|one| scope.spawn(move || collect::server(context, one, listening))).collect();

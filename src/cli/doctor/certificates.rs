@@ -11,17 +11,17 @@ use crate::base::time::{WallTime, format_rfc3339};
 use crate::config::TlsConfig;
 use crate::edge::sys::clock;
 use crate::edge::tls;
-use crate::edge::tls::expiry::{CertificateEnd, DAY_SECONDS, FEW_DAYS};
+use crate::edge::tls::expiry::{CertificateExpiry, DAY_SECONDS, FEW_DAYS};
 use crate::wire::pem;
 
-use super::Site;
+use super::InspectedServer;
 use super::finding::Finding;
 
 /// Hint that points to the command for creating certificates.
 const HINT: &str = "see holdfast-tls(1)";
 
 /// Checks all TLS files of the configuration.
-pub(super) fn check(site: &Site) -> Vec<Finding> {
+pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
     let config = &site.config;
     if !config.tls.rpc && !config.tls.http && !config.tls.dials {
         let detail = "off: whoever can reach the ports can read and write";
@@ -53,7 +53,7 @@ fn look(tls: &TlsConfig, region: &str, now: WallTime) -> Vec<Finding> {
         found.push(chain(tls, region, now));
     }
     found.extend(material.faults.iter().map(Finding::of_fault));
-    let is_told = |end: &CertificateEnd| {
+    let is_told = |end: &CertificateExpiry| {
         end.unix_seconds <= now.unix_seconds()
             && material.faults.iter().any(|fault| end.name.split('#').next() == Some(fault.file.as_str()))
     };
@@ -80,7 +80,7 @@ fn chain(tls: &TlsConfig, region: &str, now: WallTime) -> Finding {
     Finding::note("chain", detail, "holdfast tls cert --server")
 }
 
-fn judge_end(end: &CertificateEnd, now: WallTime) -> Finding {
+fn judge_end(end: &CertificateExpiry, now: WallTime) -> Finding {
     let (left, when) = (end.unix_seconds - now.unix_seconds(), format_rfc3339(end.unix_seconds, 0));
     let days = left.div_euclid(DAY_SECONDS);
     match left {

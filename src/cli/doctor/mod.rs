@@ -39,14 +39,14 @@ const RUN_MAX: Duration = Duration::from_secs(14);
 
 /// The configuration of the server under inspection, and the caller's token.
 #[derive(Clone)]
-struct Site {
+struct InspectedServer {
     config: Arc<Config>,
     token: String,
     /// The user that the server runs as. File permissions are checked for this user.
     user: Option<ServiceUser>,
 }
 
-impl Site {
+impl InspectedServer {
     /// Loads the TLS settings with which this server would dial the servers of `region`.
     fn tls(&self, region: &str) -> Result<TlsSettings, String> {
         let tls = &self.config.tls;
@@ -77,7 +77,7 @@ impl Site {
 
     /// Asks the server at `address` for its identity and its members. Returns `None` if it refuses, as it does without
     /// a valid token.
-    fn hear(&self, address: &str, region: &str) -> Result<Option<ServerMembersResponse>, String> {
+    fn fetch_members(&self, address: &str, region: &str) -> Result<Option<ServerMembersResponse>, String> {
         let client = self.client(address, region)?;
         // Ping first, so that the token is sent only to a peer that speaks the protocol.
         client.call::<_, Raw>("Status.Ping", &GenericRequest::default()).map_err(|error| error.to_string())?;
@@ -100,7 +100,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DoctorArgs) -> 
     report.add("configuration", found);
     if let Some(config) = config {
         let user = ServiceUser::find(Some(&args.config), config.data_dir.as_deref());
-        let site = Site { config: Arc::new(config), token: context.token.clone(), user };
+        let site = InspectedServer { config: Arc::new(config), token: context.token.clone(), user };
         look(&site, &mut report);
     }
     if context.json {
@@ -112,7 +112,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DoctorArgs) -> 
     Ok(if report.has_failed() { Exit::Failed } else { Exit::Done })
 }
 
-type Check = fn(&Site) -> Vec<Finding>;
+type Check = fn(&InspectedServer) -> Vec<Finding>;
 
 /// The groups of checks, in the order of the report.
 const CHECKS: [(&str, Check); 9] = [
@@ -128,9 +128,9 @@ const CHECKS: [(&str, Check); 9] = [
 ];
 
 /// Checks the database, if the servers keep their log in one.
-fn check_database(site: &Site) -> Vec<Finding> {
+fn check_database(site: &InspectedServer) -> Vec<Finding> {
     let Some(postgres) = &site.config.postgres else { return Vec::new() };
-    let finding = |seen: database::Seen| match seen.trouble {
+    let finding = |seen: database::DatabaseFinding| match seen.severity {
         0 => Finding::ok(seen.what, seen.detail),
         1 => Finding::note(seen.what, seen.detail, seen.hint),
         2 => Finding::warn(seen.what, seen.detail, seen.hint),
@@ -140,13 +140,13 @@ fn check_database(site: &Site) -> Vec<Finding> {
 }
 
 /// Runs all checks concurrently. A check that has not finished by the deadline fails.
-fn look(site: &Site, report: &mut Report) {
+fn look(site: &InspectedServer, report: &mut Report) {
     let deadline = Instant::now() + RUN_MAX;
     let jobs = CHECKS.map(|(_, check)| {
         let site = site.clone();
         move || check(&site)
     });
-    for ((group, _), found) in CHECKS.iter().zip(side_by_side(jobs, deadline)) {
+    for ((group, _), found) in CHECKS.iter().zip(run_concurrently(jobs, deadline)) {
         let late = || vec![Finding::fail(*group, format!("not done within {} s", RUN_MAX.as_secs()), "it hangs")];
         report.add(group, found.unwrap_or_else(late));
     }
@@ -154,7 +154,7 @@ fn look(site: &Site, report: &mut Report) {
 
 /// Runs each job on its own thread. The result is `None` for a job that misses the deadline, for example on a dead
 /// disk; its thread ends with the process.
-fn side_by_side<T, J>(jobs: impl IntoIterator<Item = J>, deadline: Instant) -> Vec<Option<T>>
+fn run_concurrently<T, J>(jobs: impl IntoIterator<Item = J>, deadline: Instant) -> Vec<Option<T>>
 where
     T: Send + 'static,
     J: FnOnce() -> T + Send + 'static,

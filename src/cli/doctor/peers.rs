@@ -16,7 +16,7 @@ use crate::wire::body::status::{Member, ServerMembersResponse};
 
 use super::finding::Finding;
 use super::ports::own_rpc;
-use super::{GROUP_MAX, Site, WAIT_MAX, side_by_side};
+use super::{GROUP_MAX, InspectedServer, WAIT_MAX, run_concurrently};
 
 /// Hint for checks that need a token.
 pub(super) const TOKEN_HINT: &str = "see --token-file and HOLDFAST_TOKEN";
@@ -28,7 +28,7 @@ const ADDRESSES_MAX: usize = 64;
 const CLOCK_DIFFERENCE_MAX_MILLIS: i64 = 1_000;
 
 /// Checks every configured peer address.
-pub(super) fn check_peers(site: &Site) -> Vec<Finding> {
+pub(super) fn check_peers(site: &InspectedServer) -> Vec<Finding> {
     let config = &site.config;
     let own =
         |address: &String| config.advertise_rpc.as_ref() == Some(address) || *address == config.listen_rpc.to_string();
@@ -47,13 +47,13 @@ pub(super) fn check_peers(site: &Site) -> Vec<Finding> {
     let late = |address: &String| Finding::fail(address, "no answer in time", "is its name server slow?");
     asked
         .iter()
-        .zip(side_by_side(jobs, deadline))
+        .zip(run_concurrently(jobs, deadline))
         .flat_map(|((_, address), found)| found.unwrap_or_else(|| vec![late(address)]))
         .collect()
 }
 
 /// Checks one address: name resolution, the connection, the identity of the server, and its clock.
-fn look(site: &Site, region: &str, address: &str) -> Vec<Finding> {
+fn look(site: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
     let began = Instant::now();
     let resolved: Vec<_> = match address.to_socket_addrs() {
         Ok(found) => found.collect(),
@@ -67,7 +67,7 @@ fn look(site: &Site, region: &str, address: &str) -> Vec<Finding> {
     let resolving = began.elapsed();
     let dialling = Instant::now();
     if let Err(error) = client::connect(address, Instant::now() + WAIT_MAX) {
-        let detail = format!("{first}: {}", web::said(&error));
+        let detail = format!("{first}: {}", web::describe_error(&error));
         // The host is up, so the server may just not have been started.
         return vec![if error.kind() == std::io::ErrorKind::ConnectionRefused {
             Finding::warn(address, detail, "is the server running, and does it listen on that address?")
@@ -76,7 +76,7 @@ fn look(site: &Site, region: &str, address: &str) -> Vec<Finding> {
         }];
     }
     let (dialling, asking) = (dialling.elapsed(), Instant::now());
-    let members = match site.hear(address, region) {
+    let members = match site.fetch_members(address, region) {
         Ok(Some(members)) => members,
         Ok(None) => {
             return vec![Finding::note(address, "a server answers, and tells who it is with a token", TOKEN_HINT)];
@@ -111,11 +111,11 @@ fn judge_build(address: &str, build: &str, detail: String) -> Finding {
     }
 }
 
-fn look_at_clock(site: &Site, region: &str, address: &str, http: &str) -> Finding {
+fn look_at_clock(site: &InspectedServer, region: &str, address: &str, http: &str) -> Finding {
     let what = format!("clock of {address}");
     let asked = site.http_tls(region).and_then(|tls| {
         let before = clock::wall();
-        let asked = web::Site { address: http, tls: tls.as_ref(), token: "" };
+        let asked = web::Endpoint { address: http, tls: tls.as_ref(), token: "" };
         let answer = web::get(asked, "/livez", WAIT_MAX, 64 * 1024)?;
         Ok((answer.date, before, clock::wall()))
     });
@@ -146,7 +146,7 @@ fn judge_clock(what: &str, date: &str, before: WallTime, after: WallTime) -> Fin
 }
 
 /// Checks the cluster's members, leader and health, as reported by the first server that answers.
-pub(super) fn check_cluster(site: &Site) -> Vec<Finding> {
+pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
     let (own, joined) = (own_rpc(site), site.config.join.iter().cloned());
     let query = QueryOptions {
         region: site.config.region.clone(),

@@ -14,17 +14,17 @@ use crate::edge::sys::service_user;
 
 use super::finding::Finding;
 use super::peers::TOKEN_HINT;
-use super::{Site, WAIT_MAX};
+use super::{InspectedServer, WAIT_MAX};
 
 /// Checks the RPC and HTTP ports.
-pub(super) fn check(site: &Site) -> Vec<Finding> {
+pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
     let (config, tls) = (&site.config, &site.config.tls);
     // Without usable TLS files, the process on the port cannot be identified.
     let blind = |is_on: bool| is_on.then(|| site.tls(&config.region).err()).flatten();
     let rpc = listener("listen.rpc", config.listen_rpc, blind(tls.rpc), |address| answers_rpc(site, address));
     let http = listener("listen.http", config.listen_http, blind(tls.http), |address| answers_http(site, address));
     let mut found = vec![rpc, http];
-    found.extend(own_address::told(config).into_iter().map(|(key, bound, told)| match told {
+    found.extend(own_address::implicit_advertised(config).into_iter().map(|(key, bound, told)| match told {
         Some(told) => Finding::ok(key, format!("not set: other machines connect to {told}")),
         None => Finding::warn(key, format!("not set: other machines connect to {bound}"), format!("set {key}")),
     }));
@@ -97,12 +97,12 @@ fn reached_at(address: SocketAddr) -> String {
 }
 
 /// Returns the address at which the server's own RPC listener is reachable from this host.
-pub(super) fn own_rpc(site: &Site) -> String {
+pub(super) fn own_rpc(site: &InspectedServer) -> String {
     reached_at(site.config.listen_rpc)
 }
 
-fn answers_rpc(site: &Site, address: &str) -> Result<Holder, String> {
-    let members = site.hear(address, &site.config.region)?;
+fn answers_rpc(site: &InspectedServer, address: &str) -> Result<Holder, String> {
+    let members = site.fetch_members(address, &site.config.region)?;
     let data_dir = site.config.data_dir.as_deref();
     let Some(members) = members else { return Ok(judge_id(data_dir, None, "a server")) };
     let name = format!("{}.{}", members.server_name, members.server_region);
@@ -111,9 +111,9 @@ fn answers_rpc(site: &Site, address: &str) -> Result<Holder, String> {
 }
 
 /// Identifies the server on an HTTP port by its liveness and member endpoints, which work without a leader.
-fn answers_http(site: &Site, address: &str) -> Result<Holder, String> {
+fn answers_http(site: &InspectedServer, address: &str) -> Result<Holder, String> {
     let tls = site.http_tls(&site.config.region)?;
-    let get = |path, token| web::get(web::Site { address, tls: tls.as_ref(), token }, path, WAIT_MAX, 1024 * 1024);
+    let get = |path, token| web::get(web::Endpoint { address, tls: tls.as_ref(), token }, path, WAIT_MAX, 1024 * 1024);
     let alive = get("/livez", "")?;
     if alive.status != 200 || alive.body != b"ok" {
         return Err(format!("its answer is {}", alive.status));

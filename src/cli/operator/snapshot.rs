@@ -48,7 +48,7 @@ struct Progress {
 
 impl Progress {
     fn new(context: &Context) -> Progress {
-        Progress { shown: context.tells_progress && !context.json, bytes: 0, told: 0 }
+        Progress { shown: context.shows_progress && !context.json, bytes: 0, told: 0 }
     }
 
     #[allow(clippy::print_stderr)]

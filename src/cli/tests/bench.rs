@@ -66,7 +66,7 @@ fn raw_speaks_plain_calls_also_inside_tls() {
     let folder = tempfile::tempdir().unwrap();
     plain::certificates(folder.path(), &["server.global.nomad", "cli.global.nomad"]);
     let tls = plain::server_tls(folder.path(), "server.global.nomad");
-    let address = plain::serve(Some(tls), |_, _| plain::Act::Reply(vec![0x80]));
+    let address = plain::serve(Some(tls), |_, _| plain::FakeAction::Reply(vec![0x80]));
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let line = format!(
         "raw --connections 2 --count 50 --warmup 0s --ca-file {} --cert-file {} --key-file {}",
@@ -168,10 +168,10 @@ fn a_server_that_never_lets_queries_wait_is_told_so() {
 
 #[test]
 fn silence_and_absence_are_no_answer() {
-    let address = plain::serve(None, |_, _| plain::Act::Silence);
+    let address = plain::serve(None, |_, _| plain::FakeAction::Silence);
     let (exit, _, err) = bench(&address, "raw --connections 1 --timeout 20ms --warmup 0s");
     assert_eq!((exit, err.as_str()), (Exit::Unreachable, "holdfast: no answer in time\n"));
-    let address = plain::serve(None, |_, _| plain::Act::Close);
+    let address = plain::serve(None, |_, _| plain::FakeAction::Close);
     let (exit, _, err) = bench(&address, "raw --connections 1 --warmup 0s");
     assert_eq!((exit, err.as_str()), (Exit::Unreachable, "holdfast: connection lost: closed by the server\n"));
     let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
@@ -181,8 +181,8 @@ fn silence_and_absence_are_no_answer() {
 }
 
 /// Starts a check-and-set server that injects the fault `planted` at the third write and at every twentieth.
-fn variables(planted: Harm) -> String {
-    use crate::client::tests::fake::Act;
+fn variables(planted: InjectedFault) -> String {
+    use crate::client::tests::fake::FakeAction;
     use crate::wire::body::var::*;
     use crate::wire::msgpack::Msg;
     type Held = std::collections::BTreeMap<String, Variable>;
@@ -197,7 +197,7 @@ fn variables(planted: Harm) -> String {
         let request = VariablesApplyRequest::from_bytes(body).unwrap();
         let mut var = request.var.unwrap();
         if !var.path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_~/".contains(&byte)) {
-            return Act::Refuse("invalid path");
+            return FakeAction::Refuse("invalid path");
         }
         let known = held.0.get(&var.path).map_or(0, |known| known.modify_index);
         let mut answer = VariablesApplyResponse { op: request.op.clone(), ..VariablesApplyResponse::default() };
@@ -209,23 +209,23 @@ fn variables(planted: Harm) -> String {
         // Only writes that take place are counted: harm to one that is refused would go unseen.
         held.2 += u64::from(request.op == "cas");
         let is_its_turn = request.op == "cas" && (held.2 == 3 || held.2.is_multiple_of(20));
-        let (index, harm) = (held.1, if is_its_turn { planted } else { Harm::None });
+        let (index, harm) = (held.1, if is_its_turn { planted } else { InjectedFault::None });
         (var.modify_index, var.create_index) = (index, held.0.get(&var.path).map_or(index, |known| known.create_index));
-        if harm != Harm::Lose {
+        if harm != InjectedFault::Lose {
             held.0.insert(var.path.clone(), var.clone());
         }
-        if harm == Harm::Double {
+        if harm == InjectedFault::Double {
             held.1 += 1;
             let again = held.1;
             held.0.entry(var.path.clone()).and_modify(|var| var.modify_index = again);
         }
         (answer.result, answer.output) = ("ok".to_owned(), Some(var));
-        if harm == Harm::Drop { Act::Close } else { plain::reply(&answer) }
+        if harm == InjectedFault::Drop { FakeAction::Close } else { plain::reply(&answer) }
     })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Harm {
+enum InjectedFault {
     None,
     /// Applied, and the connection is closed without an answer.
     Drop,
@@ -239,10 +239,10 @@ enum Harm {
 #[test]
 fn failover_tells_broken_promises_from_bad_luck() {
     let every = [
-        (Harm::None, "", Exit::Done),
-        (Harm::Drop, "writes_unknown_applied", Exit::Done),
-        (Harm::Lose, "writes_lost", Exit::Failed),
-        (Harm::Double, "writes_doubled", Exit::Failed),
+        (InjectedFault::None, "", Exit::Done),
+        (InjectedFault::Drop, "writes_unknown_applied", Exit::Done),
+        (InjectedFault::Lose, "writes_lost", Exit::Failed),
+        (InjectedFault::Double, "writes_doubled", Exit::Failed),
     ];
     for (harm, found, exit) in every {
         let line = "failover --writers 2 --readers 1 --duration 300ms --json";
@@ -260,9 +260,9 @@ fn failover_tells_broken_promises_from_bad_luck() {
 // R3.16: with the look and without, side by side.
 #[test]
 fn pool_measures_with_the_check_and_without() {
-    use crate::client::tests::fake::Act;
+    use crate::client::tests::fake::FakeAction;
     for plain in ["", "--plain"] {
-        let address = plain::serve(None, |_, _| Act::Reply(vec![0x80]));
+        let address = plain::serve(None, |_, _| FakeAction::Reply(vec![0x80]));
         let results = results(&address, &format!("pool --connections 2 --duration 100ms --warmup 1ms {plain}"));
         for key in ["check_rate_per_s", "no_check_rate_per_s", "check_latency_p50_us", "no_check_count"] {
             assert!(figure(&results, key) > 0.0, "{key}");
@@ -276,12 +276,12 @@ fn pool_measures_with_the_check_and_without() {
 fn the_command_tells_broken_promises_from_bad_luck() {
     let folder = tempfile::tempdir().unwrap();
     for (harm, mode, finding, exit) in [
-        (Harm::None, "plain", "", Exit::Done),
-        (Harm::None, "library", "", Exit::Done),
-        (Harm::Drop, "plain", "unknown_applied", Exit::Done),
-        (Harm::Drop, "library", "unknown_applied", Exit::Done),
-        (Harm::Lose, "plain", "lost", Exit::Failed),
-        (Harm::Double, "library", "doubled", Exit::Failed),
+        (InjectedFault::None, "plain", "", Exit::Done),
+        (InjectedFault::None, "library", "", Exit::Done),
+        (InjectedFault::Drop, "plain", "unknown_applied", Exit::Done),
+        (InjectedFault::Drop, "library", "unknown_applied", Exit::Done),
+        (InjectedFault::Lose, "plain", "lost", Exit::Failed),
+        (InjectedFault::Double, "library", "doubled", Exit::Failed),
     ] {
         let path = folder.path().join("history").to_str().unwrap().to_owned();
         let line = format!("check --writers 2 --readers 1 --duration 300ms --json --mode {mode} --history {path}");
@@ -308,7 +308,7 @@ fn faults_come_at_intervals_and_are_counted() {
     let marks = folder.path().join("marks").to_str().unwrap().to_owned();
     let line = format!(
         "bench check --writers 1 --readers 0 --duration 2s --json --every 50ms --address {}",
-        variables(Harm::None)
+        variables(InjectedFault::None)
     );
     let command = format!("echo $HOLDFAST_FAULT >>{marks}; [ $HOLDFAST_FAULT != 2 ]");
     let words = std::iter::once("holdfast").chain(line.split(' ')).chain(["--exec-fault", &command]);

@@ -79,7 +79,11 @@ fn cluster() -> String {
         }
         "Operator.RaftRemovePeerByID" => {
             let id = RaftPeerByIdRequest::from_bytes(body).unwrap().id;
-            if id == IDS[1] { Act::Reply(vec![0x80]) } else { Act::Refuse("RPC Error:: 400,server cannot be removed") }
+            if id == IDS[1] {
+                FakeAction::Reply(vec![0x80])
+            } else {
+                FakeAction::Refuse("RPC Error:: 400,server cannot be removed")
+            }
         }
         "Operator.TransferLeadershipToPeer" => {
             let request = RaftPeerRequest::from_bytes(body).unwrap();
@@ -88,7 +92,7 @@ fn cluster() -> String {
             let (from, to) = (named(0), named(nth));
             reply(&LeadershipTransferResponse { from, to, noop: nth == 0, ..Default::default() })
         }
-        _ => Act::Refuse("unexpected"),
+        _ => FakeAction::Refuse("unexpected"),
     })
 }
 

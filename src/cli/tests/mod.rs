@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::{Exit, run};
 use crate::client::body::Node;
-use crate::client::tests::fake::{Act, reply, serve};
+use crate::client::tests::fake::{FakeAction, reply, serve};
 use crate::wire::body::node::{NodeEvent, go_time};
 use crate::wire::body::node_call::{NodeListItem, NodeListResponse, NodeSpecificRequest, SingleNodeResponse};
 use crate::wire::body::query::{GenericRequest, QueryMeta};
@@ -49,7 +49,9 @@ fn fleet() -> String {
         "Node.List" => {
             let prefix = GenericRequest::from_bytes(body).unwrap().query.prefix;
             if prefix.replace('-', "").len() % 2 == 1 {
-                return Act::Refuse("node lookup failed: index error: Input (without hyphens) must be even length");
+                return FakeAction::Refuse(
+                    "node lookup failed: index error: Input (without hyphens) must be even length",
+                );
             }
             let nodes = IDS.iter().filter(|id| id.starts_with(&prefix)).map(|id| stub(id)).collect();
             reply(&NodeListResponse { nodes, meta: QueryMeta::default() })
@@ -65,7 +67,7 @@ fn fleet() -> String {
         "Status.Members" => reply(&members()),
         "Status.RaftStats" => reply(&RaftStatsResponse { last_contact: "0".into(), last_term: 2, last_index: 31 }),
         "Region.List" => reply(&vec!["global".to_owned(), "west".to_owned()]),
-        _ => Act::RefuseAndClose("rpc: can't find method X"),
+        _ => FakeAction::RefuseAndClose("rpc: can't find method X"),
     })
 }
 
@@ -136,8 +138,8 @@ fn status_is_json_when_asked() {
 #[test]
 fn a_refused_part_leaves_the_rest_and_fails() {
     let address = serve(None, |method, _| match method {
-        "Status.Members" | "Node.List" => Act::Refuse("Permission denied"),
-        "Region.List" => Act::RefuseAndClose("rpc: can't find service Region.List"),
+        "Status.Members" | "Node.List" => FakeAction::Refuse("Permission denied"),
+        "Region.List" => FakeAction::RefuseAndClose("rpc: can't find service Region.List"),
         "Status.Leader" => reply(&String::new()),
         "Status.Peers" => reply(&Vec::<String>::new()),
         _ => reply(&RaftStatsResponse::default()),
@@ -200,7 +202,7 @@ fn nils(keys: &[&str]) -> Vec<u8> {
     e.out
 }
 
-fn listed(key: &str, item: Vec<u8>) -> Act {
+fn listed(key: &str, item: Vec<u8>) -> FakeAction {
     reply(&BTreeMap::from([(key.to_owned(), vec![Raw(item.into())])]))
 }
 
@@ -208,14 +210,14 @@ fn listed(key: &str, item: Vec<u8>) -> Act {
 fn lists_and_maps_that_go_leaves_nil_are_empty() {
     let address = serve(None, |method, _| match method {
         "Status.Leader" => reply(&String::new()),
-        "Status.Peers" | "Region.List" => Act::Reply(vec![0xc0]),
+        "Status.Peers" | "Region.List" => FakeAction::Reply(vec![0xc0]),
         "Status.Members" => listed("Members", nils(&["Addr", "Tags", "ProtocolMin", "DelegateCur"])),
         "Node.List" => listed("Nodes", nils(&["Attributes", "Drivers", "HostVolumes", "NodeResources", "LastDrain"])),
         "Node.GetNode" => {
             let node = nils(&["Attributes", "Meta", "DrainStrategy", "Events"]);
             reply(&SingleNodeResponse { node: Raw(node.into()), meta: QueryMeta::default() })
         }
-        _ => Act::Reply(nils(&["LastContact", "LastTerm", "LastIndex"])),
+        _ => FakeAction::Reply(nils(&["LastContact", "LastTerm", "LastIndex"])),
     });
     for line in [&["status"][..], &["node", "list"], &["node", "status", IDS[0]]] {
         let (exit, out, err) = holdfast(&[line, &["--address", &address]].concat());
@@ -296,7 +298,7 @@ fn a_servers_errors_are_words() {
         ("RPC Error:: soon, perhaps", "RPC Error:: soon, perhaps"),
         ("No cluster leader", "No cluster leader"),
     ] {
-        assert_eq!(super::Failure::words(text), words);
+        assert_eq!(super::Failure::display_text(text), words);
     }
 }
 
@@ -397,7 +399,7 @@ fn what_a_file_or_a_flag_says_wrongly_is_status_two() {
 // R2.3, R2.12: a write that was sent and not answered has an exit status and a class of its own.
 #[test]
 fn an_unknown_outcome_is_told_apart() {
-    for act in [|| Act::Close, || Act::Refuse("leadership lost while committing log")] {
+    for act in [|| FakeAction::Close, || FakeAction::Refuse("leadership lost while committing log")] {
         let calls = Arc::new(std::sync::atomic::AtomicUsize::new(0));
         let counted = Arc::clone(&calls);
         let address = serve(None, move |_, _| {
@@ -413,7 +415,7 @@ fn an_unknown_outcome_is_told_apart() {
         assert_eq!((exit, &json["class"]), (Exit::OutcomeUnknown, &Value::from("outcome-unknown")));
         assert_eq!(calls.load(Ordering::SeqCst), 2, "each was sent once");
     }
-    let refusing = serve(None, |_, _| Act::Refuse("Permission denied"));
+    let refusing = serve(None, |_, _| FakeAction::Refuse("Permission denied"));
     let (exit, _, err) = holdfast(&["node", "list", "--json", "--address", &refusing]);
     let json: Value = serde_json::from_str(&err).unwrap();
     assert_eq!((exit, &json["class"], &json["error"]), (Exit::Failed, &"refused".into(), &"Permission denied".into()));

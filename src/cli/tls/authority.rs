@@ -54,7 +54,7 @@ impl Role {
 }
 
 /// A certificate and its key, both PEM.
-pub(super) struct Made {
+pub(super) struct Issued {
     pub(super) certificate: String,
     pub(super) key: String,
     /// The names that the certificate is valid for, for display.
@@ -64,7 +64,7 @@ pub(super) struct Made {
 }
 
 /// The parameters of a certificate to issue.
-pub(super) struct Wanted<'a> {
+pub(super) struct CertRequest<'a> {
     pub(super) role: Role,
     pub(super) region: &'a str,
     pub(super) dns: &'a [String],
@@ -85,7 +85,7 @@ pub(super) struct Revocations {
 ///
 /// # Errors
 /// Fails if the name is not valid in a certificate, or if the random number generator fails.
-pub(super) fn make_authority(name: &str, days: u32, now: WallTime) -> Result<Made, String> {
+pub(super) fn make_authority(name: &str, days: u32, now: WallTime) -> Result<Issued, String> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.chars().any(char::is_control) {
         return Err(format!("{name:?} cannot be the name of an authority: write 1 to {NAME_BYTES_MAX} bytes of text"));
     }
@@ -96,7 +96,7 @@ pub(super) fn make_authority(name: &str, days: u32, now: WallTime) -> Result<Mad
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let key = KeyPair::generate().map_err(|error| error.to_string())?;
     let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
-    Ok(Made { certificate: certificate.pem(), key: key.serialize_pem(), names: vec![name.to_owned()], ends })
+    Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), names: vec![name.to_owned()], ends })
 }
 
 /// An authority that can sign.
@@ -133,7 +133,7 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if the region or a name is not valid in a certificate, or if the CA has expired.
-    pub(super) fn issue(&self, wanted: &Wanted<'_>, now: WallTime) -> Result<Made, String> {
+    pub(super) fn issue(&self, wanted: &CertRequest<'_>, now: WallTime) -> Result<Issued, String> {
         let (_, authority) = X509Certificate::from_der(&self.certificate).map_err(|error| error.to_string())?;
         let authority_ends = authority.validity().not_after.timestamp();
         if authority_ends <= now.unix_seconds() {
@@ -158,7 +158,7 @@ impl Authority {
         let key = KeyPair::generate().map_err(|error| error.to_string())?;
         let names = params.subject_alt_names.iter().map(shown).collect();
         let certificate = params.signed_by(&key, &self.issuer).map_err(|error| error.to_string())?;
-        Ok(Made { certificate: certificate.pem(), key: key.serialize_pem(), names, ends })
+        Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), names, ends })
     }
 
     /// Creates a revocation list of `certificates` and of the entries of `before`, an older list.
@@ -271,7 +271,7 @@ fn since_1970(unix_seconds: i64) -> Duration {
 
 /// Returns the subject alternative names without duplicates: the role's name, `localhost` and the requested names, then
 /// the loopback and the requested addresses.
-fn alternative_names(name: &str, wanted: &Wanted<'_>) -> Result<Vec<SanType>, String> {
+fn alternative_names(name: &str, wanted: &CertRequest<'_>) -> Result<Vec<SanType>, String> {
     let mut names = Vec::new();
     for dns in [name, "localhost"].into_iter().chain(wanted.dns.iter().map(String::as_str)) {
         let bare = dns.strip_prefix("*.").unwrap_or(dns);

@@ -19,7 +19,7 @@ use crate::cli::{Context, Exit, Failure};
 use crate::edge::sys::clock;
 use crate::edge::tls;
 
-use self::authority::{Authority, AuthorityError, Made, Role, Wanted};
+use self::authority::{Authority, AuthorityError, CertRequest, Issued, Role};
 
 /// The folder from which the packaged service reads certificates.
 const SERVICE_FOLDER: &str = "/etc/holdfast/tls";
@@ -57,7 +57,7 @@ fn cert(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Result<Exit,
     let (authority, ca_file) = signer(&args.signer, &args.dir)?;
     let files = Files::new(&args.dir, args.name.as_deref().unwrap_or(role.word()), args.force)?;
     let (region, dns, ip, days) = (context.region.as_str(), args.dns.as_slice(), args.ip.as_slice(), args.days);
-    let made = authority.issue(&Wanted { role, region, dns, ip, days }, clock::wall()).map_err(Failure::Usage)?;
+    let made = authority.issue(&CertRequest { role, region, dns, ip, days }, clock::wall()).map_err(Failure::Usage)?;
     files.write(&made)?;
     if context.json {
         return files.tell_json(out, &made);
@@ -188,7 +188,7 @@ impl Files {
     }
 
     /// Writes both files, and renames neither until both are written, so that a failure rarely leaves only one.
-    fn write(&self, made: &Made) -> Result<(), Failure> {
+    fn write(&self, made: &Issued) -> Result<(), Failure> {
         let mut key = PrivateFile::create(&self.key_file)?;
         let mut cert = PrivateFile::create_readable(&self.cert_file)?;
         key.write_all(made.key.as_bytes())?;
@@ -197,14 +197,14 @@ impl Files {
         cert.keep()
     }
 
-    fn tell_json(&self, out: &mut dyn Write, made: &Made) -> Result<Exit, Failure> {
+    fn tell_json(&self, out: &mut dyn Write, made: &Issued) -> Result<Exit, Failure> {
         let (cert, key, names, until) = (self.cert(), self.key(), &made.names, until(made));
         output::json(out, &json!({ "cert_file": cert, "key_file": key, "names": names, "until": until }))?;
         Ok(Exit::Done)
     }
 }
 
-fn until(made: &Made) -> String {
+fn until(made: &Issued) -> String {
     format_rfc3339(made.ends, 0)
 }
 

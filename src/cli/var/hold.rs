@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use crate::base::time::{Instant, format_duration};
 use crate::cli::args::LockArgs;
 use crate::cli::var::path;
-use crate::cli::var::under_lock::{self, Guard, HANDED_ON};
+use crate::cli::var::under_lock::{self, FORWARDED_SIGNALS, Guard};
 use crate::cli::{Context, Exit, Failure};
 use crate::client::lock::{AcquireError, AcquirePolicy, Claim, Grant, RENEWALS_A_TTL, RETRY, says_lost};
 use crate::client::{self, LockOptions, Scope, boot_now as now};
@@ -30,7 +30,7 @@ const DYING_TIME_MAX: Duration = Duration::from_millis(500);
 const DYING_STEP: Duration = Duration::from_millis(2);
 
 /// An event that occurs while the command runs.
-enum News {
+enum HoldEvent {
     Ended(std::io::Result<ExitStatus>),
     Signal(Signal),
     /// The send time and the result of a renewal.
@@ -62,7 +62,7 @@ pub(crate) fn run(context: &Context, args: &LockArgs) -> Result<Exit, Failure> {
 }
 
 fn new_claim(context: &Context, args: &LockArgs) -> Result<Claim, Failure> {
-    let path = path::meant(context, &args.namespace, args.path.as_deref().unwrap_or_default());
+    let path = path::resolve(context, &args.namespace, args.path.as_deref().unwrap_or_default());
     let scope =
         Scope { region: context.region.clone(), namespace: args.namespace.clone(), token: context.token.clone() };
     let owner = args.owner.clone().unwrap_or_else(default_owner);
@@ -82,7 +82,7 @@ fn acquire(context: &Context, args: &LockArgs, claim: &Claim) -> Result<Option<G
     let mut logged = false;
     let mut should_retry = |error: &client::Error| {
         let failure = Failure::Call(error.clone());
-        let retries = passes(&failure);
+        let retries = is_temporary(&failure);
         if retries && !logged {
             log_line(&format!("{failure}: trying again"));
             logged = true;
@@ -105,7 +105,7 @@ fn acquire(context: &Context, args: &LockArgs, claim: &Claim) -> Result<Option<G
 
 /// Returns whether to retry an acquisition: the server was unreachable or had no leader. Unlike the library, the
 /// command gives up on a malformed reply.
-fn passes(failure: &Failure) -> bool {
+fn is_temporary(failure: &Failure) -> bool {
     match failure {
         Failure::Call(client::Error::OutcomeUnknown { cause, .. }) => !matches!(**cause, client::Error::Malformed(_)),
         Failure::Call(client::Error::Malformed(_)) => false,
@@ -149,31 +149,31 @@ fn check_times(args: &LockArgs) -> Result<(), Failure> {
 }
 
 fn run_under(context: &Context, args: &LockArgs, claim: &Claim, grant: Grant) -> Result<Exit, Failure> {
-    let (news, heard) = unbounded();
-    let signals = listen(&news)?;
+    let (events, inbox) = unbounded();
+    let signals = listen(&events)?;
     let mut guard = under_lock::start_guard()?;
-    guard.gone_by(limits(args, grant.since).1);
+    guard.set_deadline(limits(args, grant.since).1);
     // This thread lives as long as the command: the system ties the command's life to the thread that started it.
     let child = start(args, claim, grant, &guard)?;
     let group = guard.group();
     let exit = thread::scope(|scope| {
         let (ask, asked) = unbounded::<()>();
-        let ended = news.clone();
+        let ended = events.clone();
         scope.spawn(move || {
             let mut child: Child = child;
-            let _ = ended.send(News::Ended(child.wait()));
+            let _ = ended.send(HoldEvent::Ended(child.wait()));
         });
         scope.spawn(move || {
             let client = context.client();
             for () in asked {
                 let sent = now();
                 let renewed = claim.renew(&client);
-                if news.send(News::Renewed(sent, renewed)).is_err() {
+                if events.send(HoldEvent::Renewed(sent, renewed)).is_err() {
                     return;
                 }
             }
         });
-        Watch::new(args, claim, grant, &mut guard).run(&heard, &ask)
+        Supervisor::new(args, claim, grant, &mut guard).run(&inbox, &ask)
     });
     signals.close();
     // Processes that the command left in its group must not outlive the lock either.
@@ -194,18 +194,18 @@ fn start(args: &LockArgs, claim: &Claim, grant: Grant, guard: &Guard) -> Result<
 }
 
 /// Sends the signals that this process receives to `news`, from its own thread, until the handle is closed.
-fn listen(news: &Sender<News>) -> Result<signal_hook::iterator::Handle, Failure> {
+fn listen(events: &Sender<HoldEvent>) -> Result<signal_hook::iterator::Handle, Failure> {
     // Signals that were ignored at startup, such as HUP under nohup(1), stay ignored, also for the command.
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let wanted = HANDED_ON.map(|(number, _)| number).into_iter().filter(|number| !is_ignored(&status, *number));
+    let wanted = FORWARDED_SIGNALS.map(|(number, _)| number).into_iter().filter(|number| !is_ignored(&status, *number));
     let mut signals = signal_hook::iterator::Signals::new(wanted)
         .map_err(|error| Failure::Other(format!("cannot catch signals: {error}")))?;
     let handle = signals.handle();
-    let news = news.clone();
+    let events = events.clone();
     thread::spawn(move || {
         for number in &mut signals {
-            if let Some((_, signal)) = HANDED_ON.iter().find(|(known, _)| *known == number)
-                && news.send(News::Signal(*signal)).is_err()
+            if let Some((_, signal)) = FORWARDED_SIGNALS.iter().find(|(known, _)| *known == number)
+                && events.send(HoldEvent::Signal(*signal)).is_err()
             {
                 return;
             }
@@ -227,7 +227,7 @@ fn signal_group(group: Pid, signal: Signal) {
 }
 
 /// Renews the lock while the command runs, and ends the command when the lock is lost.
-struct Watch<'a> {
+struct Supervisor<'a> {
     args: &'a LockArgs,
     path: &'a str,
     guard: &'a mut Guard,
@@ -241,15 +241,25 @@ struct Watch<'a> {
     killed: bool,
 }
 
-impl<'a> Watch<'a> {
-    fn new(args: &'a LockArgs, claim: &'a Claim, grant: Grant, guard: &'a mut Guard) -> Watch<'a> {
+impl<'a> Supervisor<'a> {
+    fn new(args: &'a LockArgs, claim: &'a Claim, grant: Grant, guard: &'a mut Guard) -> Supervisor<'a> {
         let (ask_to_end, gone) = limits(args, grant.since);
         let next_renewal = Some(grant.since + args.ttl / RENEWALS_A_TTL);
         let trouble = "no answer".to_owned();
-        Watch { args, path: &claim.path, guard, ask_to_end, gone, next_renewal, trouble, lost: false, killed: false }
+        Supervisor {
+            args,
+            path: &claim.path,
+            guard,
+            ask_to_end,
+            gone,
+            next_renewal,
+            trouble,
+            lost: false,
+            killed: false,
+        }
     }
 
-    fn run(mut self, heard: &Receiver<News>, ask: &Sender<()>) -> Result<Exit, Failure> {
+    fn run(mut self, inbox: &Receiver<HoldEvent>, ask: &Sender<()>) -> Result<Exit, Failure> {
         loop {
             let time = now();
             if !self.lost && time >= self.ask_to_end {
@@ -268,11 +278,11 @@ impl<'a> Watch<'a> {
                 (true, false) => self.gone,
                 (true, true) => time + MARGIN_MAX,
             };
-            match heard.recv_timeout(wake.since(time)) {
-                Ok(News::Signal(signal)) => signal_group(self.guard.group(), signal),
-                Ok(News::Renewed(sent, answer)) if !self.lost => self.on_renewed(sent, answer),
-                Ok(News::Renewed(..)) | Err(_) => {}
-                Ok(News::Ended(status)) => return self.on_ended(status),
+            match inbox.recv_timeout(wake.since(time)) {
+                Ok(HoldEvent::Signal(signal)) => signal_group(self.guard.group(), signal),
+                Ok(HoldEvent::Renewed(sent, answer)) if !self.lost => self.on_renewed(sent, answer),
+                Ok(HoldEvent::Renewed(..)) | Err(_) => {}
+                Ok(HoldEvent::Ended(status)) => return self.on_ended(status),
             }
         }
     }
@@ -282,11 +292,11 @@ impl<'a> Watch<'a> {
             Ok(()) => {
                 (self.ask_to_end, self.gone) = limits(self.args, sent);
                 self.next_renewal = Some(sent + self.args.ttl / RENEWALS_A_TTL);
-                self.guard.gone_by(self.gone);
+                self.guard.set_deadline(self.gone);
             }
             Err(error) if says_lost(&error) => {
                 self.gone = self.gone.min(now() + self.args.kill_after);
-                self.guard.gone_by(self.gone);
+                self.guard.set_deadline(self.gone);
                 self.lose(&format!("is lost ({})", Failure::Call(error)));
             }
             Err(error) => {
@@ -365,10 +375,10 @@ mod tests {
     #[test]
     fn what_passes_is_asked_for_again() {
         let refused = |text: &str| Failure::Call(client::Error::answered(text));
-        assert!(passes(&refused("rpc error: No cluster leader")));
-        assert!(passes(&Failure::Call(client::Error::Broken("reset".to_owned()))));
-        assert!(!passes(&refused("Permission denied")));
-        assert!(!passes(&Failure::Usage("wrong".to_owned())));
+        assert!(is_temporary(&refused("rpc error: No cluster leader")));
+        assert!(is_temporary(&Failure::Call(client::Error::Broken("reset".to_owned()))));
+        assert!(!is_temporary(&refused("Permission denied")));
+        assert!(!is_temporary(&Failure::Usage("wrong".to_owned())));
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &LockArgs) -> Re
             context.done(out, "Forgot the fences of namespace", namespace, reply.meta.index)
         }
         Some(LockCommand::Break { namespace, path }) => {
-            let path = &path::meant(context, namespace, path);
+            let path = &path::resolve(context, namespace, path);
             let request = LockBreakRequest { path: path.clone(), write: write(context, namespace) };
             let reply: GenericResponse = context.client().call("Holdfast.LockBreak", &request)?;
             context.done(out, "Broke the lock of", path, reply.meta.index)
@@ -64,7 +64,7 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -
 }
 
 fn show(context: &Context, out: &mut dyn Write, namespace: &str, path: &str) -> Result<Exit, Failure> {
-    let path = &path::meant(context, namespace, path);
+    let path = &path::resolve(context, namespace, path);
     let request = LockReadRequest { path: path.clone(), query: query(context, namespace) };
     let reply: LockReadResponse = context.client().call("Holdfast.LockRead", &request)?;
     let lock = reply.lock.ok_or_else(|| Failure::Other(format!("{path} is not locked and never was")))?;

@@ -61,8 +61,8 @@ pub(crate) fn write(context: &Context, namespace: &str) -> WriteRequest {
 }
 
 fn put(context: &Context, out: &mut dyn Write, args: &PutArgs) -> Result<Exit, Failure> {
-    let Wanted { namespace, path, items, check_index } = wanted(args)?;
-    let path = path::meant(context, &namespace, &path);
+    let PutSpec { namespace, path, items, check_index } = wanted(args)?;
+    let path = path::resolve(context, &namespace, &path);
     let lock = lock_id(args, &namespace, &path)?.map(|id| VariableLock { id, ..VariableLock::default() });
     let var = Variable {
         namespace: namespace.clone(),
@@ -89,7 +89,7 @@ fn put(context: &Context, out: &mut dyn Write, args: &PutArgs) -> Result<Exit, F
 
 /// The variable to write, and the index to check.
 #[derive(Debug, PartialEq, Eq)]
-struct Wanted {
+struct PutSpec {
     namespace: String,
     path: String,
     items: BTreeMap<String, String>,
@@ -97,7 +97,7 @@ struct Wanted {
 }
 
 /// Merges the input file with the command line, which takes precedence.
-fn wanted(args: &PutArgs) -> Result<Wanted, Failure> {
+fn wanted(args: &PutArgs) -> Result<PutSpec, Failure> {
     let named = |word: &str| match word.strip_prefix('@') {
         Some(file) if !word.contains('=') => Some(PathBuf::from(file)),
         _ => (word == "-").then(|| PathBuf::from("-")),
@@ -139,7 +139,7 @@ fn wanted(args: &PutArgs) -> Result<Wanted, Failure> {
         return Err(Failure::Usage(format!("a variable can have {BYTES_MAX} bytes, this one has {bytes}")));
     }
     let namespace = spec.namespace.filter(|name| args.namespace == DEFAULT_NAMESPACE && !name.is_empty());
-    Ok(Wanted {
+    Ok(PutSpec {
         namespace: namespace.unwrap_or_else(|| args.namespace.clone()),
         path,
         items: spec.items,
@@ -211,7 +211,7 @@ fn get(
     item: Option<&str>,
     file: Option<&Path>,
 ) -> Result<Exit, Failure> {
-    let path = &path::meant(context, namespace, path);
+    let path = &path::resolve(context, namespace, path);
     let request = VariablesReadRequest { path: path.clone(), query: query(context, namespace) };
     let reply: VariablesReadResponse = context.client().call("Variables.Read", &request)?;
     let var = reply
@@ -334,7 +334,7 @@ fn purge(
     check_index: Option<u64>,
     path: &str,
 ) -> Result<Exit, Failure> {
-    let path = &path::meant(context, namespace, path);
+    let path = &path::resolve(context, namespace, path);
     let var = Variable {
         namespace: namespace.to_owned(),
         path: path.clone(),
@@ -349,13 +349,13 @@ fn purge(
     };
     let reply: VariablesApplyResponse = context.client().call("Variables.Apply", &request)?;
     if reply.result != "ok" {
-        return Err(Failure::Other(format!("{path} was not removed: {}", standing(&reply, check_index))));
+        return Err(Failure::Other(format!("{path} was not removed: {}", delete_conflict(&reply, check_index))));
     }
     context.done(out, "Removed", path, reply.meta.index)
 }
 
 /// Explains why a deletion was refused.
-fn standing(reply: &VariablesApplyResponse, check_index: Option<u64>) -> String {
+fn delete_conflict(reply: &VariablesApplyResponse, check_index: Option<u64>) -> String {
     match (reply.conflict.as_ref().map_or(0, |there| there.modify_index), check_index) {
         (0, Some(_)) => "it does not exist, or it is locked; see \"holdfast var lock show\"".to_owned(),
         (0, None) => "it is locked; see \"holdfast var lock show\"".to_owned(),

@@ -11,7 +11,7 @@ pub(crate) fn clean(typed: &str) -> String {
 }
 
 /// Returns the normalized path, unless a variable exists under the path exactly as typed.
-pub(crate) fn meant(context: &Context, namespace: &str, typed: &str) -> String {
+pub(crate) fn resolve(context: &Context, namespace: &str, typed: &str) -> String {
     let clean = clean(typed);
     if clean == typed || clean.is_empty() {
         return typed.to_owned();

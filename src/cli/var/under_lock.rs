@@ -32,7 +32,7 @@ const GUARD: &str = "guard";
 const RUN: &str = "run";
 
 /// Signals that the holder forwards to the group. The guard ignores them.
-pub(crate) const HANDED_ON: [(i32, Signal); 6] = [
+pub(crate) const FORWARDED_SIGNALS: [(i32, Signal); 6] = [
     (SIGHUP, Signal::HUP),
     (SIGINT, Signal::INT),
     (SIGQUIT, Signal::QUIT),
@@ -52,12 +52,12 @@ const READY: u8 = b'!';
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns the arguments after [`MARK`], or `None` if the command line does not begin with it.
-pub(crate) fn wanted(line: &[OsString]) -> Option<&[OsString]> {
+pub(crate) fn internal_args(line: &[OsString]) -> Option<&[OsString]> {
     line.get(1).filter(|first| *first == MARK).and_then(|_| line.get(2..))
 }
 
 /// Runs the guard or executes the command. Returns only on failure.
-pub(crate) fn become_one(line: &[OsString], err: &mut dyn Write) -> Exit {
+pub(crate) fn run_internal(line: &[OsString], err: &mut dyn Write) -> Exit {
     match line {
         [what] if what == GUARD => guard(),
         [what, holder, command, arguments @ ..] if what == RUN => become_command(holder, command, arguments, err),
@@ -125,7 +125,7 @@ impl Guard {
 
     /// Sets the deadline at which the guard kills the group, replacing the previous one. A dead guard is no reason to
     /// end the command, because the holder still enforces the deadline.
-    pub(crate) fn gone_by(&mut self, time: Instant) {
+    pub(crate) fn set_deadline(&mut self, time: Instant) {
         let _ = self.pipe.write_all(format!("{}\n", time.as_nanos()).as_bytes());
     }
 
@@ -141,7 +141,7 @@ impl Guard {
 /// Runs the guard: kills its own group when the latest deadline passes or the holder exits.
 fn guard() -> Exit {
     let ignored = Arc::new(AtomicBool::new(false));
-    for (number, _) in HANDED_ON {
+    for (number, _) in FORWARDED_SIGNALS {
         if signal_hook::flag::register(number, Arc::clone(&ignored)).is_err() {
             return Exit::Failed;
         }

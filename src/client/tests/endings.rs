@@ -23,7 +23,7 @@ fn tls() -> Tls {
 fn rig(
     tls: Option<&Tls>,
     speech: Speech,
-    act: impl Fn(usize) -> Act + Send + Sync + 'static,
+    act: impl Fn(usize) -> FakeAction + Send + Sync + 'static,
 ) -> (Client, Arc<AtomicUsize>) {
     let calls = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&calls);
@@ -41,9 +41,9 @@ fn write(client: &Client) -> Result<Raw, Error> {
 #[test]
 fn every_ending_while_an_answer_is_owed_gives_one_class() {
     let tls = tls();
-    let plain = [Ending::Fin, Ending::Rst];
-    let secure = [Ending::Fin, Ending::Notify, Ending::Alert, Ending::Rst];
-    let mux = [Ending::StreamRst, Ending::StreamFin, Ending::GoAwayFin];
+    let plain = [ConnAction::Fin, ConnAction::Rst];
+    let secure = [ConnAction::Fin, ConnAction::Notify, ConnAction::Alert, ConnAction::Rst];
+    let mux = [ConnAction::StreamRst, ConnAction::StreamFin, ConnAction::GoAwayFin];
     for (speech, with_tls) in
         [(Speech::Plain, false), (Speech::Plain, true), (Speech::Multiplexed, false), (Speech::Multiplexed, true)]
     {
@@ -51,7 +51,7 @@ fn every_ending_while_an_answer_is_owed_gives_one_class() {
         let of_session = if speech == Speech::Multiplexed { &mux[..] } else { &[] };
         for ending in of_connection.iter().chain(of_session).copied() {
             let name = format!("{ending:?} {speech:?} tls={with_tls}");
-            let (client, calls) = rig(with_tls.then_some(&tls), speech, move |_| Act::Then(None, ending));
+            let (client, calls) = rig(with_tls.then_some(&tls), speech, move |_| FakeAction::Then(None, ending));
             let error = write(&client).unwrap_err();
             let Error::OutcomeUnknown { cause, place: None } = &error else { panic!("{name}: {error:?}") };
             assert_eq!(cause.class(), Class::Broken, "{name}: {cause:?}");
@@ -74,23 +74,23 @@ fn every_ending_while_an_answer_is_owed_gives_one_class() {
 fn every_ending_between_two_calls_is_found_before_the_next() {
     let tls = tls();
     for (speech, with_tls, ending, accepted, reason) in [
-        (Speech::Plain, false, Ending::Fin, 2, "closed"),
-        (Speech::Plain, false, Ending::Rst, 2, "closed"),
-        (Speech::Plain, true, Ending::Notify, 2, "closed"),
-        (Speech::Plain, true, Ending::Alert, 2, "closed"),
-        (Speech::Multiplexed, false, Ending::Fin, 2, "closed"),
-        (Speech::Multiplexed, true, Ending::Notify, 2, "closed"),
-        (Speech::Multiplexed, false, Ending::GoAway, 2, "gone_away"),
-        (Speech::Multiplexed, true, Ending::GoAway, 2, "gone_away"),
-        (Speech::Multiplexed, false, Ending::Ping, 1, ""),
-        (Speech::Multiplexed, true, Ending::Ping, 1, ""),
-        (Speech::Multiplexed, false, Ending::StreamFin, 1, ""),
-        (Speech::Multiplexed, true, Ending::StreamRst, 1, ""),
+        (Speech::Plain, false, ConnAction::Fin, 2, "closed"),
+        (Speech::Plain, false, ConnAction::Rst, 2, "closed"),
+        (Speech::Plain, true, ConnAction::Notify, 2, "closed"),
+        (Speech::Plain, true, ConnAction::Alert, 2, "closed"),
+        (Speech::Multiplexed, false, ConnAction::Fin, 2, "closed"),
+        (Speech::Multiplexed, true, ConnAction::Notify, 2, "closed"),
+        (Speech::Multiplexed, false, ConnAction::GoAway, 2, "gone_away"),
+        (Speech::Multiplexed, true, ConnAction::GoAway, 2, "gone_away"),
+        (Speech::Multiplexed, false, ConnAction::Ping, 1, ""),
+        (Speech::Multiplexed, true, ConnAction::Ping, 1, ""),
+        (Speech::Multiplexed, false, ConnAction::StreamFin, 1, ""),
+        (Speech::Multiplexed, true, ConnAction::StreamRst, 1, ""),
     ] {
         let name = format!("{ending:?} {speech:?} tls={with_tls}");
         let (client, calls) = rig(with_tls.then_some(&tls), speech, move |nth| match nth {
-            0 => Act::Then(Some(vec![0x80]), ending),
-            _ => Act::Reply(vec![0x80]),
+            0 => FakeAction::Then(Some(vec![0x80]), ending),
+            _ => FakeAction::Reply(vec![0x80]),
         });
         write(&client).unwrap();
         if accepted > 1 {
@@ -118,8 +118,8 @@ fn every_ending_between_two_calls_is_found_before_the_next() {
 fn stray_bytes_end_a_connection() {
     for speech in [Speech::Plain, Speech::Multiplexed] {
         let (client, _) = rig(None, speech, |nth| match nth {
-            0 => Act::Then(Some(vec![0x80]), Ending::Stray),
-            _ => Act::Reply(vec![0x80]),
+            0 => FakeAction::Then(Some(vec![0x80]), ConnAction::Stray),
+            _ => FakeAction::Reply(vec![0x80]),
         });
         write(&client).unwrap();
         if client.counters().value("holdfast.pool.idle") == 1 {
@@ -136,7 +136,7 @@ fn answers_that_are_none_break_the_connection() {
     let other_seq = b"\x83\xa5Error\xa0\xa3Seq\x63\xadServiceMethod\xa1x\x80";
     for speech in [Speech::Plain, Speech::Multiplexed] {
         for bytes in [&b"\xc1"[..], other_seq, b"\x05\x80"] {
-            let (client, calls) = rig(None, speech, move |_| Act::Bytes(bytes.to_vec()));
+            let (client, calls) = rig(None, speech, move |_| FakeAction::Bytes(bytes.to_vec()));
             let error = write(&client).unwrap_err();
             let Error::OutcomeUnknown { cause, .. } = error else { panic!("{error:?}") };
             assert!(matches!(*cause, Error::Malformed(_)), "{cause:?}");
@@ -149,7 +149,7 @@ fn answers_that_are_none_break_the_connection() {
 #[test]
 fn a_thousand_refusals_are_one_connection() {
     for speech in [Speech::Plain, Speech::Multiplexed] {
-        let (client, calls) = rig(None, speech, |_| Act::Refuse("Permission denied"));
+        let (client, calls) = rig(None, speech, |_| FakeAction::Refuse("Permission denied"));
         for _ in 0..1000 {
             assert_eq!(write(&client).unwrap_err().refusal(), Some("Permission denied"));
         }
@@ -164,7 +164,8 @@ fn a_thousand_refusals_are_one_connection() {
 #[test]
 fn a_deadline_says_what_is_known() {
     for (speech, open) in [(Speech::Plain, 0), (Speech::Multiplexed, 1)] {
-        let (client, calls) = rig(None, speech, |nth| if nth == 0 { Act::Silence } else { Act::Reply(vec![0x80]) });
+        let (client, calls) =
+            rig(None, speech, |nth| if nth == 0 { FakeAction::Silence } else { FakeAction::Reply(vec![0x80]) });
         let short = Duration::from_millis(300);
         let error = client.call_within::<_, Raw>(WRITE, &GenericRequest::default(), short).unwrap_err();
         let Error::OutcomeUnknown { cause, .. } = error else { panic!("{error:?}") };
@@ -178,12 +179,13 @@ fn a_deadline_says_what_is_known() {
 // R2.5, R2.6, R2.21: not the leader: another server is asked; leadership lost: nobody knows, and nobody asks again.
 #[test]
 fn a_server_that_does_not_lead_is_passed_over() {
-    let other = serve(None, |_, _| Act::Reply(vec![0x80]));
-    let deposed = serve(None, |_, _| Act::Refuse("rpc error: node is not the leader"));
+    let other = serve(None, |_, _| FakeAction::Reply(vec![0x80]));
+    let deposed = serve(None, |_, _| FakeAction::Refuse("rpc error: node is not the leader"));
     let client = Client::new(Settings { speech: Speech::Multiplexed, ..settings(format!("{deposed},{other}")) });
     write(&client).unwrap();
     assert_eq!((client.address(), client.counters().errors(Class::NotLeader)), (other.as_str(), 1));
-    let (client, calls) = rig(None, Speech::Multiplexed, |_| Act::Refuse("leadership lost while committing log"));
+    let (client, calls) =
+        rig(None, Speech::Multiplexed, |_| FakeAction::Refuse("leadership lost while committing log"));
     assert!(write(&client).unwrap_err().is_outcome_unknown());
     assert_eq!(calls.load(Ordering::SeqCst), 1);
 }
@@ -196,10 +198,10 @@ fn two_kept_connections_are_tried_and_then_a_new_one() {
     let (client, calls) = rig(None, Speech::Plain, move |nth| match nth {
         _ if nth < KEPT => {
             gate.wait();
-            Act::Reply(vec![0x80])
+            FakeAction::Reply(vec![0x80])
         }
-        _ if nth < KEPT + 2 => Act::Then(None, Ending::Rst),
-        _ => Act::Reply(vec![0x80]),
+        _ if nth < KEPT + 2 => FakeAction::Then(None, ConnAction::Rst),
+        _ => FakeAction::Reply(vec![0x80]),
     });
     std::thread::scope(|scope| {
         for _ in 0..KEPT {
@@ -230,7 +232,7 @@ fn connections_have_their_time() {
         (PoolLimits { idle_limit: Duration::ZERO, ..PoolLimits::default() }, "idle"),
         (PoolLimits { max_lifetime: Some(Duration::ZERO), ..PoolLimits::default() }, "lifetime"),
     ] {
-        let address = serve(None, |_, _| Act::Reply(vec![0x80]));
+        let address = serve(None, |_, _| FakeAction::Reply(vec![0x80]));
         let client = Client::new(Settings { pool: limits, ..settings(address) });
         ping(&client).unwrap();
         ping(&client).unwrap();
@@ -244,7 +246,7 @@ fn connections_have_their_time() {
 // More callers than connections: they wait for their turn, and for no longer than they may.
 #[test]
 fn a_call_waits_for_a_connection_that_is_free() {
-    let address = serve(None, |_, _| Act::Reply(vec![0x80]));
+    let address = serve(None, |_, _| FakeAction::Reply(vec![0x80]));
     let pool = PoolLimits { max_open: 2, ..PoolLimits::default() };
     let client = Client::new(Settings { pool, speech: Speech::Multiplexed, ..settings(address) });
     std::thread::scope(|scope| {

@@ -22,7 +22,7 @@ use crate::wire::rpc;
 use crate::wire::yamux::GoAway;
 
 /// The fake server's reaction to a call.
-pub(crate) enum Act {
+pub(crate) enum FakeAction {
     /// Answers with this body.
     Reply(Vec<u8>),
     /// Answers with this error and goes on.
@@ -38,15 +38,15 @@ pub(crate) enum Act {
     /// Answers with these bytes, whatever they are.
     Bytes(Vec<u8>),
     /// Answers with a body, or not at all, and then does this.
-    Then(Option<Vec<u8>>, Ending),
+    Then(Option<Vec<u8>>, ConnAction),
 }
 
 /// An action of the server on a connection or on one of its streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum ConnAction {
     /// Shuts down the write side, without a TLS `close_notify`.
     Fin,
-    /// Sends a TLS `close_notify`, then acts as [`Ending::Fin`].
+    /// Sends a TLS `close_notify`, then acts as [`ConnAction::Fin`].
     Notify,
     /// Sends an unencrypted TLS alert.
     Alert,
@@ -81,18 +81,18 @@ impl Wire {
     }
 
     /// Ends the connection. Returns false, and does nothing, if `how` does not end connections.
-    fn end(&mut self, how: Ending) -> io::Result<bool> {
+    fn end(&mut self, how: ConnAction) -> io::Result<bool> {
         match (how, &mut *self) {
-            (Ending::Notify, Wire::Tls(tls)) => {
+            (ConnAction::Notify, Wire::Tls(tls)) => {
                 tls.conn.send_close_notify();
                 tls.flush()?;
             }
-            (Ending::Alert, _) => self.socket().write_all(&[21, 3, 3, 0, 2, 2, 80])?,
-            (Ending::Rst, _) => socket2::SockRef::from(&*self.socket()).set_linger(Some(Duration::ZERO))?,
-            (Ending::Fin | Ending::Notify | Ending::GoAwayFin, _) => {}
+            (ConnAction::Alert, _) => self.socket().write_all(&[21, 3, 3, 0, 2, 2, 80])?,
+            (ConnAction::Rst, _) => socket2::SockRef::from(&*self.socket()).set_linger(Some(Duration::ZERO))?,
+            (ConnAction::Fin | ConnAction::Notify | ConnAction::GoAwayFin, _) => {}
             _ => return Ok(false),
         }
-        if how != Ending::Rst {
+        if how != ConnAction::Rst {
             self.socket().shutdown(std::net::Shutdown::Write)?;
         }
         Ok(true)
@@ -125,14 +125,14 @@ impl Write for Wire {
 }
 
 /// A reply with this value.
-pub(crate) fn reply(value: &impl Msg) -> Act {
-    Act::Reply(value.to_bytes())
+pub(crate) fn reply(value: &impl Msg) -> FakeAction {
+    FakeAction::Reply(value.to_bytes())
 }
 
 /// Starts a server on a free port; every connection has a thread. Returns its address.
 pub(crate) fn serve(
     tls: Option<Arc<rustls::ServerConfig>>,
-    act: impl Fn(&str, &[u8]) -> Act + Send + Sync + 'static,
+    act: impl Fn(&str, &[u8]) -> FakeAction + Send + Sync + 'static,
 ) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -153,7 +153,7 @@ pub(crate) fn serve(
 fn greet(
     mut stream: TcpStream,
     tls: Option<Arc<rustls::ServerConfig>>,
-    act: &dyn Fn(&str, &[u8]) -> Act,
+    act: &dyn Fn(&str, &[u8]) -> FakeAction,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut first = [0];
@@ -175,7 +175,7 @@ fn greet(
 }
 
 /// Returns the bytes to send for `act`, the action that follows them, and whether the server then stays silent.
-fn answer(act: Act, seq: u64, method: &str) -> (Vec<u8>, Option<Ending>, bool) {
+fn answer(act: FakeAction, seq: u64, method: &str) -> (Vec<u8>, Option<ConnAction>, bool) {
     let encode = |error: &str, body: &[u8]| {
         let mut e = Encoder::new();
         rpc::encode_reply_head(&mut e, error, seq, method);
@@ -183,18 +183,18 @@ fn answer(act: Act, seq: u64, method: &str) -> (Vec<u8>, Option<Ending>, bool) {
         e.out
     };
     match act {
-        Act::Reply(body) => (encode("", &body), None, false),
-        Act::ReplyAndClose(body) => (encode("", &body), Some(Ending::Fin), false),
-        Act::Refuse(error) => (encode(error, &[0x80]), None, false),
-        Act::RefuseAndClose(error) => (encode(error, &[0x80]), Some(Ending::Fin), false),
-        Act::Close => (Vec::new(), Some(Ending::Fin), false),
-        Act::Silence => (Vec::new(), None, true),
-        Act::Bytes(bytes) => (bytes, None, false),
-        Act::Then(body, ending) => (body.map(|body| encode("", &body)).unwrap_or_default(), Some(ending), false),
+        FakeAction::Reply(body) => (encode("", &body), None, false),
+        FakeAction::ReplyAndClose(body) => (encode("", &body), Some(ConnAction::Fin), false),
+        FakeAction::Refuse(error) => (encode(error, &[0x80]), None, false),
+        FakeAction::RefuseAndClose(error) => (encode(error, &[0x80]), Some(ConnAction::Fin), false),
+        FakeAction::Close => (Vec::new(), Some(ConnAction::Fin), false),
+        FakeAction::Silence => (Vec::new(), None, true),
+        FakeAction::Bytes(bytes) => (bytes, None, false),
+        FakeAction::Then(body, ending) => (body.map(|body| encode("", &body)).unwrap_or_default(), Some(ending), false),
     }
 }
 
-fn serve_rpc(mut stream: Wire, act: &dyn Fn(&str, &[u8]) -> Act) -> io::Result<()> {
+fn serve_rpc(mut stream: Wire, act: &dyn Fn(&str, &[u8]) -> FakeAction) -> io::Result<()> {
     loop {
         let head = rpc::decode_request_head(&value(&mut stream)?).unwrap();
         let body = value(&mut stream)?;
@@ -206,7 +206,7 @@ fn serve_rpc(mut stream: Wire, act: &dyn Fn(&str, &[u8]) -> Act) -> io::Result<(
         stream.write_all(&bytes)?;
         stream.flush()?;
         match ending {
-            Some(Ending::Stray) => stream.write_all(&[0x80]).and_then(|()| stream.flush())?,
+            Some(ConnAction::Stray) => stream.write_all(&[0x80]).and_then(|()| stream.flush())?,
             Some(ending) if stream.end(ending)? => return Ok(()),
             _ => {}
         }
@@ -229,7 +229,7 @@ impl Mux {
         Mux { wire, session, incoming: BTreeMap::new(), outgoing: BTreeMap::new() }
     }
 
-    fn serve(mut self, act: &dyn Fn(&str, &[u8]) -> Act) -> io::Result<()> {
+    fn serve(mut self, act: &dyn Fn(&str, &[u8]) -> FakeAction) -> io::Result<()> {
         let mut buffer = vec![0; 64 * 1024];
         loop {
             let count = self.wire.read(&mut buffer)?;
@@ -263,7 +263,7 @@ impl Mux {
     }
 
     /// Answers all complete requests on `stream`. Returns true if the connection has ended.
-    fn serve_stream(&mut self, stream: StreamId, act: &dyn Fn(&str, &[u8]) -> Act) -> io::Result<bool> {
+    fn serve_stream(&mut self, stream: StreamId, act: &dyn Fn(&str, &[u8]) -> FakeAction) -> io::Result<bool> {
         while let Some(bytes) = self.incoming.get(&stream) {
             let Some((0x01, rest)) = bytes.split_first() else { return Ok(false) };
             let Some((head, rest)) = split(rest) else { return Ok(false) };
@@ -274,11 +274,11 @@ impl Mux {
             let (bytes, ending, _) = answer(act(&head.service_method, &body), head.seq, &head.service_method);
             self.send(stream, &bytes);
             match ending {
-                Some(Ending::StreamRst) => self.session.reset(stream),
-                Some(Ending::StreamFin) => self.session.finish(Instant::ZERO, stream),
-                Some(Ending::GoAway | Ending::GoAwayFin) => self.session.go_away(GoAway::Normal),
-                Some(Ending::Ping) => self.session.probe(),
-                Some(Ending::Stray) => drop(self.session.send(stream, &[0x80])),
+                Some(ConnAction::StreamRst) => self.session.reset(stream),
+                Some(ConnAction::StreamFin) => self.session.finish(Instant::ZERO, stream),
+                Some(ConnAction::GoAway | ConnAction::GoAwayFin) => self.session.go_away(GoAway::Normal),
+                Some(ConnAction::Ping) => self.session.probe(),
+                Some(ConnAction::Stray) => drop(self.session.send(stream, &[0x80])),
                 _ => {}
             }
             self.flush()?;

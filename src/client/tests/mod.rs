@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use self::fake::{Act, Ending, certificates, reply, serve, server_tls};
+use self::fake::{ConnAction, FakeAction, certificates, reply, serve, server_tls};
 use super::transport::link::Link;
 use super::*;
 use crate::wire::body::query::GenericRequest;
@@ -45,7 +45,7 @@ fn ping(client: &Client) -> Result<Raw, Error> {
 fn replies_are_matched_and_connections_are_kept() {
     let address = serve(None, |method, _| match method {
         "Status.Leader" => reply(&"127.0.0.1:4647".to_owned()),
-        _ => Act::Reply(vec![0x80]),
+        _ => FakeAction::Reply(vec![0x80]),
     });
     let client = client(address);
     ping(&client).unwrap();
@@ -58,9 +58,9 @@ fn replies_are_matched_and_connections_are_kept() {
 #[test]
 fn a_refusal_is_the_servers_text_and_the_next_call_connects_again() {
     let address = serve(None, |method, _| match method {
-        "Status.Version" => Act::RefuseAndClose("rpc: can't find method Status.Version"),
-        "Node.List" => Act::Refuse("Permission denied"),
-        _ => Act::Reply(vec![0x80]),
+        "Status.Version" => FakeAction::RefuseAndClose("rpc: can't find method Status.Version"),
+        "Node.List" => FakeAction::Refuse("Permission denied"),
+        _ => FakeAction::Reply(vec![0x80]),
     });
     let client = client(address);
     for (method, text) in
@@ -87,7 +87,7 @@ fn closed() -> String {
 
 #[test]
 fn of_several_addresses_the_first_that_answers_is_asked_and_kept() {
-    let server = serve(None, |_, _| Act::ReplyAndClose(vec![0x80]));
+    let server = serve(None, |_, _| FakeAction::ReplyAndClose(vec![0x80]));
     let client = client(format!("{},{server}, {}", closed(), closed()));
     for _ in 0..2 {
         ping(&client).unwrap();
@@ -103,8 +103,8 @@ fn of_several_addresses_the_first_that_answers_is_asked_and_kept() {
 
 #[test]
 fn a_read_goes_on_to_the_next_server_and_a_write_does_not() {
-    let dying = serve(None, |_, _| Act::Close);
-    let well = serve(None, |_, _| Act::Reply(vec![0x80]));
+    let dying = serve(None, |_, _| FakeAction::Close);
+    let well = serve(None, |_, _| FakeAction::Reply(vec![0x80]));
     let both = format!("{dying},{well}");
     ping(&client(both.clone())).unwrap();
     for write in ["Variables.Apply", "Unknown.Method"] {
@@ -125,7 +125,7 @@ fn a_connection_that_ends_after_the_request_leaves_a_writes_outcome_unknown() {
         let seen = Arc::clone(&calls);
         let address = serve(None, move |_, _| {
             seen.fetch_add(1, Ordering::SeqCst);
-            Act::Close
+            FakeAction::Close
         });
         let error = client(address).call::<_, Raw>(method, &GenericRequest::default()).unwrap_err();
         assert_eq!(error.is_outcome_unknown(), method != PING, "{error:?}");
@@ -135,7 +135,7 @@ fn a_connection_that_ends_after_the_request_leaves_a_writes_outcome_unknown() {
 
 #[test]
 fn a_kept_connection_found_dead_costs_a_new_one_and_no_error() {
-    let address = serve(None, |_, _| Act::ReplyAndClose(vec![0x80]));
+    let address = serve(None, |_, _| FakeAction::ReplyAndClose(vec![0x80]));
     let client = client(address);
     for _ in 0..3 {
         ping(&client).unwrap();
@@ -157,8 +157,8 @@ fn tickets_do_not_end_a_kept_connection() {
     let tls = load_tls(&TlsFiles { ca_file: folder.path().join("ca.pem"), own }, &ServerName::Any).unwrap();
     let address = serve(Some(server_tls(folder.path(), "server.global.nomad")), move |_, _| {
         match calls.fetch_add(1, Ordering::SeqCst) {
-            2 => Act::ReplyAndClose(vec![0x80]),
-            _ => Act::Reply(vec![0x80]),
+            2 => FakeAction::ReplyAndClose(vec![0x80]),
+            _ => FakeAction::Reply(vec![0x80]),
         }
     });
     let client = Client::new(Settings { tls: Some(tls), ..settings(address) });
@@ -175,7 +175,7 @@ fn tickets_do_not_end_a_kept_connection() {
 // R3.2, R3.3: one look when it is taken, which neither waits nor leaves the descriptor in another mode.
 #[test]
 fn a_look_at_a_quiet_connection_changes_nothing() {
-    let address = serve(None, |_, _| Act::Reply(vec![0x80]));
+    let address = serve(None, |_, _| FakeAction::Reply(vec![0x80]));
     let client = client(address);
     ping(&client).unwrap();
     let flags = |link: &mut Link| rustix::fs::fcntl_getfl(link.channel().descriptor()).unwrap();
@@ -209,7 +209,7 @@ fn a_server_that_resets_all_connections_is_not_dialled_for_ever() {
 #[test]
 fn a_kept_connection_that_speaks_out_of_turn_is_not_used() {
     let stray = [&[0x83][..], b"\xa5Error\xa0\xa3Seq\x01\xadServiceMethod\xabStatus.Ping\x80", &[0x80]].concat();
-    let address = serve(None, move |_, _| Act::Bytes(stray.clone()));
+    let address = serve(None, move |_, _| FakeAction::Bytes(stray.clone()));
     let client = client(address);
     ping(&client).unwrap();
     assert_eq!(client.counters().value("holdfast.pool.discard.stray"), 1);
@@ -217,7 +217,7 @@ fn a_kept_connection_that_speaks_out_of_turn_is_not_used() {
 
 #[test]
 fn silence_ends_at_the_deadline() {
-    let address = serve(None, |_, _| Act::Silence);
+    let address = serve(None, |_, _| FakeAction::Silence);
     let outcome = client(address).call_within::<_, Raw>(PING, &GenericRequest::default(), Duration::from_millis(30));
     assert_eq!(outcome.unwrap_err(), Error::Deadline { sent: true });
 }
@@ -225,7 +225,7 @@ fn silence_ends_at_the_deadline() {
 #[test]
 fn bytes_that_are_no_reply_are_named_so() {
     for bytes in [&b"\xc1"[..], b"\x80\x80", b"\x05\x80", b"\x83\xa5Error\xa0\xa3Seq\x63\xadServiceMethod\xa1x\x80"] {
-        let address = serve(None, move |_, _| Act::Bytes(bytes.to_vec()));
+        let address = serve(None, move |_, _| FakeAction::Bytes(bytes.to_vec()));
         assert!(matches!(ping(&client(address)).unwrap_err(), Error::Malformed(_)), "{bytes:?}");
     }
 }
@@ -236,7 +236,7 @@ fn tls_checks_chain_and_name_and_shows_its_own_certificate() {
     let other = tempfile::tempdir().unwrap();
     certificates(folder.path(), &["server.global.nomad", "cli.global.nomad"]);
     certificates(other.path(), &["server.global.nomad"]);
-    let address = serve(Some(server_tls(folder.path(), "server.global.nomad")), |_, _| Act::Reply(vec![0x80]));
+    let address = serve(Some(server_tls(folder.path(), "server.global.nomad")), |_, _| FakeAction::Reply(vec![0x80]));
     let own = Some((folder.path().join("cli.global.nomad.pem"), folder.path().join("cli.global.nomad-key.pem")));
     let expect = |name: &str| ServerName::Expect(name.to_owned());
     let attempt = |ca: &std::path::Path, own: Option<(PathBuf, PathBuf)>, name: ServerName| {

@@ -108,9 +108,9 @@ fn server(lose: impl Fn(u64) -> bool + Send + Sync + 'static) -> (String, Arc<Mu
     let address = serve(None, move |method, body| {
         let answer = shared.lock().unwrap().call(method, body);
         if method == WRITE && lose(heard.fetch_add(1, Ordering::SeqCst)) {
-            return Act::Then(None, Ending::Rst);
+            return FakeAction::Then(None, ConnAction::Rst);
         }
-        answer.map_or_else(Act::Refuse, Act::Reply)
+        answer.map_or_else(FakeAction::Refuse, FakeAction::Reply)
     });
     (address, world)
 }
@@ -211,7 +211,7 @@ fn a_write_that_was_never_sent_is_told_so() {
     let (address, _) = server(|_| false);
     let client = muxed(&address);
     let session = client.session(options(Duration::from_secs(60))).unwrap();
-    let refusing = serve(None, |_, _| Act::Refuse("Permission denied"));
+    let refusing = serve(None, |_, _| FakeAction::Refuse("Permission denied"));
     let refused = muxed(&refusing).session(options(Duration::ZERO)).unwrap_err();
     assert_eq!(refused.refusal(), Some("Permission denied"));
     let nothing = session.call_within::<_, Raw>(WRITE, &GenericRequest::default(), Duration::ZERO).unwrap_err();

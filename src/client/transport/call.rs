@@ -14,32 +14,32 @@ use crate::wire::rpc;
 pub(crate) const READ_BYTES: usize = 64 * 1024;
 
 /// Prefix of the error that a server sends before it closes the connection, when it cannot understand a request.
-const HANGS_UP: &str = "rpc: ";
+const FATAL_ERROR_PREFIX: &str = "rpc: ";
 
 /// The result of a call on one connection.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct CallResult {
     /// The reply's body.
     pub(crate) outcome: Result<Vec<u8>, Error>,
     /// The reason to discard the connection, or `None` if it can be reused (R2.36).
     pub(crate) discard: Option<&'static str>,
 }
 
-impl Ended {
+impl CallResult {
     /// Creates the result of a call that left its connection unusable.
-    pub(crate) fn broken(error: Error) -> Ended {
-        Ended { outcome: Err(error), discard: Some("error") }
+    pub(crate) fn broken(error: Error) -> CallResult {
+        CallResult { outcome: Err(error), discard: Some("error") }
     }
 
     /// Creates the result of a call whose reply arrived, followed by `rest` stray bytes.
-    pub(crate) fn answered(outcome: Result<Vec<u8>, Error>, rest: usize) -> Ended {
+    pub(crate) fn answered(outcome: Result<Vec<u8>, Error>, rest: usize) -> CallResult {
         let discard = match &outcome {
             _ if rest > 0 => Some("stray"),
             Err(Error::Malformed(_)) => Some("error"),
-            Err(Error::Answered { text, .. }) if text.starts_with(HANGS_UP) => Some("refused"),
+            Err(Error::Answered { text, .. }) if text.starts_with(FATAL_ERROR_PREFIX) => Some("refused"),
             _ => None,
         };
-        Ended { outcome, discard }
+        CallResult { outcome, discard }
     }
 }
 
@@ -67,11 +67,11 @@ pub(crate) fn read_reply(head: &[u8], body: Vec<u8>, seq: u64) -> Result<Vec<u8>
 }
 
 /// Sends `request`, numbered `seq`, and reads its reply.
-pub(crate) fn exchange(channel: &mut Channel, request: &[u8], seq: u64, deadline: Instant) -> Ended {
+pub(crate) fn exchange(channel: &mut Channel, request: &[u8], seq: u64, deadline: Instant) -> CallResult {
     channel.set_deadline(deadline);
     let before = channel.bytes_written();
     if let Err(cause) = channel.write_all(request).and_then(|()| channel.flush()) {
-        return Ended::broken(classify(channel, before, &cause));
+        return CallResult::broken(classify(channel, before, &cause));
     }
     let mut reply = Incoming::default();
     let mut value = |channel: &mut Channel| {
@@ -79,8 +79,8 @@ pub(crate) fn exchange(channel: &mut Channel, request: &[u8], seq: u64, deadline
     };
     let whole = value(channel).and_then(|head| Ok((head, value(channel)?)));
     match whole {
-        Err(error) => Ended::broken(error),
-        Ok((head, body)) => Ended::answered(read_reply(&head, body, seq), reply.bytes.len()),
+        Err(error) => CallResult::broken(error),
+        Ok((head, body)) => CallResult::answered(read_reply(&head, body, seq), reply.bytes.len()),
     }
 }
 
@@ -95,16 +95,16 @@ pub(crate) fn classify(channel: &Channel, before: u64, cause: &io::Error) -> Err
 }
 
 /// An error while reading a value: an I/O error, or invalid bytes.
-pub(crate) enum Arrival {
+pub(crate) enum ReadError {
     Io(io::Error),
     Bytes(Error),
 }
 
-impl Arrival {
+impl ReadError {
     pub(crate) fn or_else(self, classify: impl FnOnce(io::Error) -> Error) -> Error {
         match self {
-            Arrival::Io(cause) => classify(cause),
-            Arrival::Bytes(error) => error,
+            ReadError::Io(cause) => classify(cause),
+            ReadError::Bytes(error) => error,
         }
     }
 }
@@ -134,9 +134,9 @@ impl Incoming {
     }
 
     /// Reads until a complete msgpack value has arrived, and returns it.
-    pub(crate) fn value(&mut self, channel: &mut Channel) -> Result<Vec<u8>, Arrival> {
+    pub(crate) fn value(&mut self, channel: &mut Channel) -> Result<Vec<u8>, ReadError> {
         loop {
-            if let Some(value) = self.take().map_err(Arrival::Bytes)? {
+            if let Some(value) = self.take().map_err(ReadError::Bytes)? {
                 return Ok(value);
             }
             let at = self.bytes.len();
@@ -146,11 +146,11 @@ impl Incoming {
             match read {
                 Ok(0) => {
                     let end = io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection");
-                    return Err(Arrival::Io(end));
+                    return Err(ReadError::Io(end));
                 }
                 Ok(_) => {}
                 Err(cause) if cause.kind() == io::ErrorKind::Interrupted => {}
-                Err(cause) => return Err(Arrival::Io(cause)),
+                Err(cause) => return Err(ReadError::Io(cause)),
             }
         }
     }

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use crate::base::id::StreamId;
 use crate::client::clock;
 use crate::client::error::Error;
-use crate::client::transport::call::{Ended, Incoming, READ_BYTES, read_reply};
+use crate::client::transport::call::{CallResult, Incoming, READ_BYTES, read_reply};
 use crate::client::transport::socket::Channel;
-use crate::mux::liveness::Meant;
+use crate::mux::liveness::IdleBytes;
 use crate::mux::session::{Event, Limits, MuxSession, Side};
 use crate::wire::first_byte::FirstByte;
 
 /// Time limit for sending the reset of an abandoned stream, which is only a courtesy to the server.
-const COURTESY: Duration = Duration::from_millis(50);
+const RESET_LIMIT: Duration = Duration::from_millis(50);
 
 /// A yamux session and the stream that its calls use.
 pub(crate) struct MuxLink {
@@ -30,7 +30,7 @@ pub(crate) struct MuxLink {
     /// The reason why the session ended, if it has.
     over: Option<String>,
     /// Number of bytes that calls have read from the peer.
-    heard: u64,
+    bytes_read: u64,
     buffer: Vec<u8>,
 }
 
@@ -46,31 +46,32 @@ impl MuxLink {
     /// Starts a session on a channel whose protocol byte was already sent.
     pub(crate) fn new(channel: Channel) -> MuxLink {
         let session = MuxSession::new(Side::Client, Limits::default(), clock::now());
-        MuxLink { channel, session, stream: None, gone_away: false, over: None, heard: 0, buffer: Vec::new() }
+        MuxLink { channel, session, stream: None, gone_away: false, over: None, bytes_read: 0, buffer: Vec::new() }
     }
 
     /// Makes a call.
-    pub(crate) fn call(&mut self, request: &[u8], seq: u64, deadline: Instant) -> Ended {
+    pub(crate) fn call(&mut self, request: &[u8], seq: u64, deadline: Instant) -> CallResult {
         self.channel.set_deadline(deadline);
         let stream = match self.ready_stream() {
             Ok(stream) => stream,
-            Err(error) => return Ended::broken(error),
+            Err(error) => return CallResult::broken(error),
         };
         // Session frames that are queued before the request do not count as part of it.
         let ahead = if self.channel.is_secure() { 0 } else { self.session.output_bytes() as u64 };
-        let attempt = Attempt { stream, written: self.channel.bytes_written() + ahead, heard: self.heard, deadline };
+        let attempt =
+            Attempt { stream, written: self.channel.bytes_written() + ahead, bytes_read: self.bytes_read, deadline };
         let mut reply = Incoming::default();
         let outcome = self.exchange(&attempt, request, &mut reply);
         match outcome {
             Ok((head, body)) => {
-                let mut ended = Ended::answered(read_reply(&head, body, seq), reply.bytes.len());
+                let mut ended = CallResult::answered(read_reply(&head, body, seq), reply.bytes.len());
                 if self.stream.is_none() || self.over.is_some() || self.gone_away {
-                    ended.discard = ended.discard.or(self.condition());
+                    ended.discard = ended.discard.or(self.discard_reason());
                 }
                 self.release_memory();
                 ended
             }
-            Err(error) => self.given_up(&attempt, error),
+            Err(error) => self.abandon_call(&attempt, error),
         }
     }
 
@@ -132,7 +133,7 @@ impl MuxLink {
         if count == 0 {
             return Ok(());
         }
-        self.heard += count as u64;
+        self.bytes_read += count as u64;
         let buffer = std::mem::take(&mut self.buffer);
         let bytes = buffer.get(..count).unwrap_or_default();
         self.session.handle_bytes(clock::now(), bytes);
@@ -220,21 +221,21 @@ impl MuxLink {
 
     /// Ends a call that got no reply. Resets its stream, and keeps the connection only if the server has sent something
     /// since the call began (R2.11).
-    fn given_up(&mut self, attempt: &Attempt, error: Error) -> Ended {
+    fn abandon_call(&mut self, attempt: &Attempt, error: Error) -> CallResult {
         self.drop_stream();
-        let alive = self.heard > attempt.heard && self.over.is_none() && !self.gone_away;
+        let alive = self.bytes_read > attempt.bytes_read && self.over.is_none() && !self.gone_away;
         if alive && !matches!(&error, Error::Malformed(_)) {
-            self.channel.set_deadline(Instant::now() + COURTESY);
+            self.channel.set_deadline(Instant::now() + RESET_LIMIT);
             if self.flush().is_ok() {
                 self.release_memory();
-                return Ended { outcome: Err(error), discard: None };
+                return CallResult { outcome: Err(error), discard: None };
             }
         }
-        Ended::broken(error)
+        CallResult::broken(error)
     }
 
     /// Processes the bytes that arrived between two calls, and returns what they mean for the session's liveness.
-    pub(crate) fn take_in(&mut self, bytes: &[u8], closed: bool) -> Meant {
+    pub(crate) fn take_in(&mut self, bytes: &[u8], closed: bool) -> IdleBytes {
         self.session.handle_bytes(clock::now(), bytes);
         let mut data = false;
         while let Some(event) = self.session.poll_event() {
@@ -243,7 +244,7 @@ impl MuxLink {
                 other => self.on_event(other),
             }
         }
-        Meant::Session { over: closed || self.over.is_some(), gone_away: self.gone_away, data }
+        IdleBytes::Session { over: closed || self.over.is_some(), gone_away: self.gone_away, data }
     }
 
     pub(crate) fn channel_mut(&mut self) -> &mut Channel {
@@ -251,7 +252,7 @@ impl MuxLink {
     }
 
     /// Returns the reason to discard the connection, if there is one.
-    fn condition(&self) -> Option<&'static str> {
+    fn discard_reason(&self) -> Option<&'static str> {
         match (&self.over, self.gone_away) {
             (Some(_), _) => Some("closed"),
             (None, true) => Some("gone_away"),
@@ -295,7 +296,7 @@ struct Attempt {
     /// The channel's count of written bytes at which the request begins.
     written: u64,
     /// Number of bytes read from the peer before the call.
-    heard: u64,
+    bytes_read: u64,
     deadline: Instant,
 }
 

@@ -8,12 +8,12 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::base::host::{not_an_address, split_address};
-use crate::client::counters::{Counting, add, subtract};
+use crate::client::counters::{LiveCounters, add, subtract};
 use crate::client::error::Error;
-use crate::client::transport::link::{Found, Link};
+use crate::client::transport::link::{DeadLink, Link};
 use crate::client::transport::socket::{Channel, TimedSocket};
 use crate::client::{Settings, Speech};
-use crate::mux::liveness::Dead;
+use crate::mux::liveness::DeadReason;
 use crate::wire::first_byte::FirstByte;
 
 /// Limits on how many connections the client keeps, and for how long.
@@ -41,15 +41,15 @@ impl Default for PoolLimits {
 /// The connections of a client.
 pub(crate) struct Pool {
     settings: Arc<Settings>,
-    counters: Arc<Counting>,
+    counters: Arc<LiveCounters>,
     addresses: Vec<String>,
-    shelves: Mutex<Vec<Shelf>>,
+    pools: Mutex<Vec<AddressPool>>,
     freed: Condvar,
 }
 
 /// The connections to one address.
 #[derive(Default)]
-struct Shelf {
+struct AddressPool {
     /// Idle connections, the most recently used last.
     idle: Vec<Idle>,
     /// Number of slots taken: by connections that are idle, in use or being dialled.
@@ -63,7 +63,7 @@ struct Idle {
 }
 
 /// A connection checked out for one call. It is closed on drop unless it was given back.
-pub(crate) struct Lease<'p> {
+pub(crate) struct PooledLink<'p> {
     pool: &'p Pool,
     at: usize,
     link: Option<Link>,
@@ -73,10 +73,10 @@ pub(crate) struct Lease<'p> {
 }
 
 impl Pool {
-    pub(crate) fn new(settings: Arc<Settings>, counters: Arc<Counting>) -> Pool {
+    pub(crate) fn new(settings: Arc<Settings>, counters: Arc<LiveCounters>) -> Pool {
         let addresses: Vec<String> = settings.addresses().into_iter().map(str::to_owned).collect();
-        let shelves = addresses.iter().map(|_| Shelf::default()).collect();
-        Pool { settings, counters, addresses, shelves: Mutex::new(shelves), freed: Condvar::new() }
+        let pools = addresses.iter().map(|_| AddressPool::default()).collect();
+        Pool { settings, counters, addresses, pools: Mutex::new(pools), freed: Condvar::new() }
     }
 
     pub(crate) fn addresses(&self) -> &[String] {
@@ -88,20 +88,20 @@ impl Pool {
     ///
     /// # Errors
     /// Fails if no address is reachable, or if no connection becomes free before the deadline.
-    pub(crate) fn take(&self, at: usize, fresh: bool, deadline: Instant) -> Result<(Lease<'_>, usize), Error> {
+    pub(crate) fn take(&self, at: usize, fresh: bool, deadline: Instant) -> Result<(PooledLink<'_>, usize), Error> {
         let count = self.addresses.len();
         let mut causes = Vec::new();
         for nth in 0..count {
             let at = (at + nth) % count;
             let Some(address) = self.addresses.get(at) else { break };
-            if let Some(lease) = self.place(at, fresh, deadline)? {
+            if let Some(lease) = self.reuse_or_reserve(at, fresh, deadline)? {
                 return Ok((lease, at));
             }
             let left = deadline.saturating_duration_since(Instant::now());
             let others = u32::try_from(count - nth).unwrap_or(u32::MAX);
             let born = Instant::now();
             // The slot is reserved. Dropping the lease frees it if dialling fails.
-            let mut lease = Lease { pool: self, at, link: None, born, is_used: false };
+            let mut lease = PooledLink { pool: self, at, link: None, born, is_used: false };
             match self.dial(address, self.settings.speech.first_byte(), born + left / others) {
                 Ok(channel) => {
                     add(&self.counters.open);
@@ -119,10 +119,10 @@ impl Pool {
     }
 
     /// Returns a live idle connection, or reserves a slot and returns `None` if the caller must dial.
-    fn place(&self, at: usize, fresh: bool, deadline: Instant) -> Result<Option<Lease<'_>>, Error> {
-        let mut shelves = self.shelves();
+    fn reuse_or_reserve(&self, at: usize, fresh: bool, deadline: Instant) -> Result<Option<PooledLink<'_>>, Error> {
+        let mut pools = self.pools();
         loop {
-            let Some(shelf) = shelves.get_mut(at) else { return Ok(None) };
+            let Some(shelf) = pools.get_mut(at) else { return Ok(None) };
             let now = Instant::now();
             let old = self.aged(shelf, now);
             let full = shelf.open.saturating_sub(old.len()) >= self.settings.pool.max_open.max(1);
@@ -135,12 +135,12 @@ impl Pool {
                 None
             };
             if wanted.is_some() || !old.is_empty() {
-                drop(shelves);
+                drop(pools);
                 for idle in old {
                     self.closed_for_age(at, idle);
                 }
                 let Some(idle) = wanted else {
-                    shelves = self.shelves();
+                    pools = self.pools();
                     continue;
                 };
                 subtract(&self.counters.idle);
@@ -149,7 +149,7 @@ impl Pool {
                 } else if let Some(lease) = self.inspect(at, idle) {
                     return Ok(Some(lease));
                 }
-                shelves = self.shelves();
+                pools = self.pools();
                 continue;
             }
             if !full {
@@ -160,18 +160,18 @@ impl Pool {
             if left.is_zero() {
                 return Err(Error::Deadline { sent: false });
             }
-            shelves = self.freed.wait_timeout(shelves, left).unwrap_or_else(PoisonError::into_inner).0;
+            pools = self.freed.wait_timeout(pools, left).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
     /// Removes and returns the idle connections that have exceeded the idle limit or their lifetime.
-    fn aged(&self, shelf: &mut Shelf, now: Instant) -> Vec<Idle> {
-        let (old, kept) = shelf.idle.drain(..).partition(|idle| self.has_had_its_time(idle, now));
+    fn aged(&self, shelf: &mut AddressPool, now: Instant) -> Vec<Idle> {
+        let (old, kept) = shelf.idle.drain(..).partition(|idle| self.is_expired(idle, now));
         shelf.idle = kept;
         old
     }
 
-    fn has_had_its_time(&self, idle: &Idle, now: Instant) -> bool {
+    fn is_expired(&self, idle: &Idle, now: Instant) -> bool {
         now.saturating_duration_since(idle.since) >= self.settings.pool.idle_limit || self.is_too_old(idle.born, now)
     }
 
@@ -186,7 +186,7 @@ impl Pool {
     }
 
     /// Checks the liveness of an idle connection before it is reused, and discards it if it is dead (R3.1, R3.13).
-    fn inspect(&self, at: usize, mut idle: Idle) -> Option<Lease<'_>> {
+    fn inspect(&self, at: usize, mut idle: Idle) -> Option<PooledLink<'_>> {
         if self.settings.pool.check {
             add(&self.counters.check);
             if let Err(found) = idle.link.liveness() {
@@ -196,7 +196,7 @@ impl Pool {
                 return None;
             }
         }
-        Some(Lease { pool: self, at, link: Some(idle.link), born: idle.born, is_used: true })
+        Some(PooledLink { pool: self, at, link: Some(idle.link), born: idle.born, is_used: true })
     }
 
     /// Closes a connection.
@@ -204,12 +204,12 @@ impl Pool {
         drop(link);
         self.counters.discard(reason);
         subtract(&self.counters.open);
-        self.leave(at);
+        self.free_slot(at);
     }
 
     /// Frees a slot and wakes the callers that wait for one.
-    fn leave(&self, at: usize) {
-        if let Some(shelf) = self.shelves().get_mut(at) {
+    fn free_slot(&self, at: usize) {
+        if let Some(shelf) = self.pools().get_mut(at) {
             shelf.open = shelf.open.saturating_sub(1);
         }
         self.freed.notify_all();
@@ -219,7 +219,7 @@ impl Pool {
     pub(crate) fn sweep(&self) {
         let now = Instant::now();
         for at in 0..self.addresses.len() {
-            let old: Vec<Idle> = match self.shelves().get_mut(at) {
+            let old: Vec<Idle> = match self.pools().get_mut(at) {
                 None => continue,
                 Some(shelf) => self.aged(shelf, now),
             };
@@ -239,23 +239,23 @@ impl Pool {
             None => Channel::plain(socket),
             Some(tls) => Channel::secure(socket, tls, deadline)?,
         };
-        channel.greet(speech)?;
+        channel.send_first_byte(speech)?;
         Ok(channel)
     }
 
     /// Calls `look` with the idle connection that would be used next.
     #[cfg(test)]
     pub(crate) fn peek<T>(&self, look: impl FnOnce(&mut Link) -> T) -> Option<T> {
-        let mut shelves = self.shelves();
-        shelves.iter_mut().find_map(|shelf| shelf.idle.last_mut()).map(|idle| look(&mut idle.link))
+        let mut pools = self.pools();
+        pools.iter_mut().find_map(|shelf| shelf.idle.last_mut()).map(|idle| look(&mut idle.link))
     }
 
-    fn shelves(&self) -> MutexGuard<'_, Vec<Shelf>> {
-        self.shelves.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pools(&self) -> MutexGuard<'_, Vec<AddressPool>> {
+        self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Lease<'_> {
+impl PooledLink<'_> {
     /// Returns the connection.
     pub(crate) fn link(&mut self) -> Option<&mut Link> {
         self.link.as_mut()
@@ -274,8 +274,8 @@ impl Lease<'_> {
             }
             None => {
                 add(&pool.counters.idle);
-                let mut shelves = pool.shelves();
-                if let Some(shelf) = shelves.get_mut(self.at) {
+                let mut pools = pool.pools();
+                if let Some(shelf) = pools.get_mut(self.at) {
                     shelf.idle.push(Idle { link, born: self.born, since: now });
                     // Dropping the lease frees a slot, but the idle connection still needs it.
                     shelf.open += 1;
@@ -285,13 +285,13 @@ impl Lease<'_> {
     }
 }
 
-impl Drop for Lease<'_> {
+impl Drop for PooledLink<'_> {
     fn drop(&mut self) {
         if self.link.take().is_some() {
             self.pool.counters.discard("error");
             subtract(&self.pool.counters.open);
         }
-        self.pool.leave(self.at);
+        self.pool.free_slot(self.at);
     }
 }
 
@@ -301,10 +301,10 @@ impl std::fmt::Debug for Pool {
     }
 }
 
-fn log_dead(server: &str, found: Found, idle: Duration) {
+fn log_dead(server: &str, found: DeadLink, idle: Duration) {
     let (error, idle) = (found.dead.text(), idle.as_millis());
     let level = match (found.dead, found.orderly) {
-        (Dead::Stray, _) => log::Level::Warn,
+        (DeadReason::Stray, _) => log::Level::Warn,
         // A server shutdown or an idle timeout is routine (R2.4, R3.15).
         (_, true) => log::Level::Debug,
         (_, false) => log::Level::Info,

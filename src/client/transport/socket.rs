@@ -21,7 +21,7 @@ const LOOK_BYTES_MAX: usize = 256 * 1024;
 
 /// The result of a non-blocking read of an idle channel.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct IdleRead {
     /// Whether the socket reached end of file.
     pub(crate) ended: bool,
     /// Whether reading failed.
@@ -41,11 +41,12 @@ pub(crate) struct TimedSocket {
     deadline: Instant,
     written: u64,
     /// The error text to use if the peer closes the connection before its first byte. `None` once a byte has arrived.
-    unheard: Option<&'static str>,
+    early_close_text: Option<&'static str>,
 }
 
 /// Error text for a server that closes a plaintext connection without sending anything.
-const NO_WORD: &str = "the server closed the connection without a word: it may want TLS, or have too many connections";
+const CLOSED_PLAIN: &str =
+    "the server closed the connection without a word: it may want TLS, or have too many connections";
 /// Error text for a server that closes the connection at the start of the TLS handshake.
 const NO_TLS: &str = "the server closed the connection when TLS began: it may have no TLS on this port";
 
@@ -60,12 +61,12 @@ impl TimedSocket {
         let options = SockRef::from(&stream);
         options.set_tcp_keepalive(&TcpKeepalive::new().with_time(ASKED_AFTER).with_interval(ASKED_AGAIN))?;
         options.set_tcp_user_timeout(Some(GONE_AFTER))?;
-        Ok(TimedSocket { stream, deadline, written: 0, unheard: None })
+        Ok(TimedSocket { stream, deadline, written: 0, early_close_text: None })
     }
 
     /// Checks the result of the first read, and turns an immediate close or a foreign protocol into a helpful error.
-    fn judge(&mut self, read: io::Result<usize>, into: &[u8]) -> io::Result<usize> {
-        let Some(no_word) = self.unheard else { return read };
+    fn check_first_read(&mut self, read: io::Result<usize>, into: &[u8]) -> io::Result<usize> {
+        let Some(no_word) = self.early_close_text else { return read };
         let ended = match &read {
             Ok(count) => *count == 0 && !into.is_empty(),
             Err(cause) => cause.kind() == io::ErrorKind::ConnectionReset,
@@ -74,7 +75,7 @@ impl TimedSocket {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, no_word));
         }
         let count = read?;
-        self.unheard = None;
+        self.early_close_text = None;
         match stranger(into.get(..count).unwrap_or_default()) {
             Some(what) => Err(io::Error::new(io::ErrorKind::InvalidData, what)),
             None => Ok(count),
@@ -92,7 +93,7 @@ impl Read for TimedSocket {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.stream.set_read_timeout(Some(self.left()?))?;
         let read = self.stream.read(into);
-        self.judge(read, into)
+        self.check_first_read(read, into)
     }
 }
 
@@ -121,7 +122,7 @@ pub(crate) enum Channel {
 impl Channel {
     /// Creates a plaintext channel.
     pub(crate) fn plain(socket: TimedSocket) -> Channel {
-        Channel::Plain(TimedSocket { unheard: Some(NO_WORD), ..socket })
+        Channel::Plain(TimedSocket { early_close_text: Some(CLOSED_PLAIN), ..socket })
     }
 
     /// Sends the protocol byte for TLS and performs the handshake.
@@ -129,7 +130,7 @@ impl Channel {
     /// # Errors
     /// Fails on an I/O error, or if the handshake fails, for example because the server is not trusted.
     pub(crate) fn secure(mut socket: TimedSocket, tls: &TlsSettings, deadline: Instant) -> io::Result<Channel> {
-        (socket.deadline, socket.unheard) = (deadline, Some(NO_TLS));
+        (socket.deadline, socket.early_close_text) = (deadline, Some(NO_TLS));
         socket.write_all(&[FirstByte::Tls.byte()])?;
         let mut session = tls.connection().map_err(io::Error::other)?;
         while session.is_handshaking() {
@@ -142,7 +143,7 @@ impl Channel {
     ///
     /// # Errors
     /// Returns the socket's error.
-    pub(crate) fn greet(&mut self, byte: FirstByte) -> io::Result<()> {
+    pub(crate) fn send_first_byte(&mut self, byte: FirstByte) -> io::Result<()> {
         self.write_all(&[byte.byte()])?;
         self.flush()
     }
@@ -164,8 +165,8 @@ impl Channel {
 
     /// Reads the bytes that arrived since the last call, without blocking and without changing the descriptor's flags
     /// (R3.1 to R3.4). TLS processes its records first, so session tickets and key updates do not count as data.
-    pub(crate) fn look(&mut self) -> Seen {
-        let mut seen = Seen::default();
+    pub(crate) fn read_idle(&mut self) -> IdleRead {
+        let mut seen = IdleRead::default();
         let mut bytes = [0; LOOK_BYTES];
         if let Channel::Secure(stream) = self {
             drain(&mut stream.conn, &mut seen);
@@ -246,7 +247,7 @@ impl Write for Channel {
 }
 
 /// Feeds bytes that arrived between two calls to TLS, and records the result in `seen`.
-fn take_in(session: &mut rustls::ClientConnection, mut bytes: &[u8], seen: &mut Seen) {
+fn take_in(session: &mut rustls::ClientConnection, mut bytes: &[u8], seen: &mut IdleRead) {
     while !bytes.is_empty() && !seen.closed {
         match session.read_tls(&mut bytes).map(|_| session.process_new_packets()) {
             Ok(Ok(state)) => {
@@ -259,7 +260,7 @@ fn take_in(session: &mut rustls::ClientConnection, mut bytes: &[u8], seen: &mut 
 }
 
 /// Moves the plaintext that TLS has decrypted into `seen`.
-fn drain(session: &mut rustls::ClientConnection, seen: &mut Seen) {
+fn drain(session: &mut rustls::ClientConnection, seen: &mut IdleRead) {
     let mut bytes = [0; LOOK_BYTES];
     while let Ok(count) = session.reader().read(&mut bytes) {
         if count == 0 {

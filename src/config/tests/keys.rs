@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::time::format_duration;
-use crate::config::keys::{KEYS, Key, Kind, Later};
+use crate::config::keys::{KEYS, Key, Kind, Unsupported};
 use crate::config::{Config, Overrides};
 
 type Lines<'a> = &'a [(&'a str, &'a str)];
@@ -66,7 +66,7 @@ pub(crate) fn changes() -> Vec<(&'static Key, Config, Config)> {
             .unwrap_or_else(|| panic!("{name} has no effect: read it in `assemble`"));
         (key, before, after)
     };
-    KEYS.iter().filter(|key| key.later == Later::No).map(change).collect()
+    KEYS.iter().filter(|key| key.later == Unsupported::No).map(change).collect()
 }
 
 #[test]

@@ -222,7 +222,7 @@ fn every_key_of_this_build_reaches_its_setting() {
             .to_vec(),
         ui: false,
         http_origins: ["https://tools.example.org", "hf.example.org"]
-            .map(|text| Trusted::parse(text).unwrap())
+            .map(|text| TrustedOrigin::parse(text).unwrap())
             .to_vec(),
         advertise_rpc: Some("hf1.example.org:4647".to_owned()),
         advertise_http: Some("[fd00::1]:4646".to_owned()),

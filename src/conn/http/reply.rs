@@ -6,7 +6,7 @@ use crate::conn::Event;
 use crate::conn::report::Cause;
 use crate::conn::report::Report;
 use crate::conn::single::STREAM;
-use crate::conn::stream::World;
+use crate::conn::stream::LayerContext;
 use crate::wire::http;
 use crate::wire::http::HttpReply;
 
@@ -25,27 +25,32 @@ pub(super) enum Framing {
 
 impl Http {
     /// Sends a complete reply.
-    pub(in crate::conn) fn reply(&mut self, world: &mut World<'_>, reply: &HttpReply) {
+    pub(in crate::conn) fn reply(&mut self, layer_cx: &mut LayerContext<'_>, reply: &HttpReply) {
         if !self.is_with_owner() || self.answering.is_some() {
             return;
         }
         self.keeps_alive &= !self.draining && !matches!(self.stage, Stage::Upload(_));
-        forget_upload(world);
-        self.write(world, reply, self.keeps_alive);
-        self.answered(world);
+        forget_upload(layer_cx);
+        self.write(layer_cx, reply, self.keeps_alive);
+        self.answered(layer_cx);
     }
 
     /// Starts a streamed reply. The rest of an upload is discarded as it arrives.
-    pub(in crate::conn) fn begin_reply(&mut self, world: &mut World<'_>, status: u16, headers: &[(&str, String)]) {
+    pub(in crate::conn) fn begin_reply(
+        &mut self,
+        layer_cx: &mut LayerContext<'_>,
+        status: u16,
+        headers: &[(&str, String)],
+    ) {
         if !self.is_with_owner() || self.answering.is_some() {
             return;
         }
-        forget_upload(world);
+        forget_upload(layer_cx);
         let framing = if self.minor_version > 0 { Framing::Chunked } else { Framing::UntilClose };
         self.keeps_alive &= !self.draining && framing == Framing::Chunked;
         if matches!(self.stage, Stage::Upload(_)) {
             self.keeps_alive = false;
-            self.deaf = true;
+            self.discards_input = true;
             self.stage = Stage::InHand;
             self.deadline = None;
             self.input = Vec::new();
@@ -55,7 +60,7 @@ impl Http {
         let chunked = (framing == Framing::Chunked).then_some(("Transfer-Encoding", "chunked"));
         let close = (!self.keeps_alive).then_some(("Connection", "close"));
         let added = [Some(("Vary", "Accept-Encoding")), chunked, close];
-        http::encode_reply_head(world.out, status, headers.chain(added.into_iter().flatten()));
+        http::encode_reply_head(layer_cx.out, status, headers.chain(added.into_iter().flatten()));
     }
 
     /// Whether a streamed reply is in progress.
@@ -64,16 +69,16 @@ impl Http {
     }
 
     /// Sends as much of `bytes` as fits in the outbox, and returns the number of bytes accepted.
-    pub(in crate::conn) fn send_bytes(&mut self, world: &mut World<'_>, bytes: &[u8]) -> usize {
+    pub(in crate::conn) fn send_bytes(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) -> usize {
         let Some(framing) = self.answering else { return 0 };
         if self.is_head {
             return bytes.len();
         }
-        let (now, later) = bytes.split_at(bytes.len().min(world.room()));
+        let (now, later) = bytes.split_at(bytes.len().min(layer_cx.room()));
         self.starved |= !later.is_empty();
         match framing {
-            Framing::Chunked => http::encode_chunk(world.out, now),
-            Framing::UntilClose => world.out.extend_from_slice(now),
+            Framing::Chunked => http::encode_chunk(layer_cx.out, now),
+            Framing::UntilClose => layer_cx.out.extend_from_slice(now),
         }
         now.len()
     }
@@ -86,55 +91,55 @@ impl Http {
     }
 
     /// Completes the streamed reply.
-    pub(in crate::conn) fn end_reply(&mut self, world: &mut World<'_>) {
+    pub(in crate::conn) fn end_reply(&mut self, layer_cx: &mut LayerContext<'_>) {
         let Some(framing) = self.answering.take() else { return };
         if framing == Framing::Chunked && !self.is_head {
-            world.out.extend_from_slice(http::LAST_CHUNK);
+            layer_cx.out.extend_from_slice(http::LAST_CHUNK);
         }
-        self.answered(world);
+        self.answered(layer_cx);
     }
 
     /// Sends `100 Continue` if the client is waiting for it.
-    pub(in crate::conn) fn go_on(&mut self, world: &mut World<'_>) {
+    pub(in crate::conn) fn send_continue(&mut self, layer_cx: &mut LayerContext<'_>) {
         if std::mem::take(&mut self.expects_continue) && matches!(self.stage, Stage::Upload(_)) {
-            http::encode_reply_head(world.out, 100, []);
+            http::encode_reply_head(layer_cx.out, 100, []);
         }
     }
 
     /// Replies with an error status and closes the connection.
-    pub(super) fn refuse(&mut self, world: &mut World<'_>, status: u16, text: &str) {
-        self.refuse_for(world, Cause::Http, status, text);
+    pub(super) fn refuse(&mut self, layer_cx: &mut LayerContext<'_>, status: u16, text: &str) {
+        self.refuse_for(layer_cx, Cause::Http, status, text);
     }
 
     /// Like [`Http::refuse`], but reports `cause` instead of a bad request.
-    pub(super) fn refuse_for(&mut self, world: &mut World<'_>, cause: Cause, status: u16, text: &str) {
+    pub(super) fn refuse_for(&mut self, layer_cx: &mut LayerContext<'_>, cause: Cause, status: u16, text: &str) {
         if matches!(self.stage, Stage::Upload(_)) {
-            world.events.push_back(Event::Gone(STREAM));
+            layer_cx.events.push_back(Event::Gone(STREAM));
         }
         let fields = format!("status={status} error={text:?}");
-        world.events.push_back(Event::Report(Report { cause, fields }));
+        layer_cx.events.push_back(Event::Report(Report { cause, fields }));
         let content_type = ("Content-Type", "text/plain; charset=utf-8".to_owned());
-        self.write(world, &HttpReply { status, headers: vec![content_type], body: text.into() }, false);
+        self.write(layer_cx, &HttpReply { status, headers: vec![content_type], body: text.into() }, false);
         self.over();
     }
 
     /// Moves on to the next request after a reply, or closes the connection.
-    fn answered(&mut self, world: &mut World<'_>) {
+    fn answered(&mut self, layer_cx: &mut LayerContext<'_>) {
         self.starved = false;
         if !self.keeps_alive {
             return self.over();
         }
         self.stage = Stage::Idle;
         self.unused_bytes = 0;
-        self.deadline = after(world.now, world.limits.http_idle_timeout);
+        self.deadline = after(layer_cx.now, layer_cx.limits.http_idle_timeout);
         if self.draining {
             // The client was not told that the connection ends, and may send another request.
-            self.drain(world.now);
+            self.drain(layer_cx.now);
         }
-        self.advance(world);
+        self.advance(layer_cx);
     }
 
-    fn write(&self, world: &mut World<'_>, reply: &HttpReply, keeps_alive: bool) {
+    fn write(&self, layer_cx: &mut LayerContext<'_>, reply: &HttpReply, keeps_alive: bool) {
         let has_body = !matches!(reply.status, 100..=199 | 204 | 304);
         let length = reply.body.len().to_string();
         let connection = match (keeps_alive, self.minor_version) {
@@ -144,14 +149,14 @@ impl Http {
         };
         let headers = reply.headers.iter().map(|(name, value)| (*name, value.as_str()));
         let added = [Some(("Vary", "Accept-Encoding")), has_body.then_some(("Content-Length", &*length)), connection];
-        http::encode_reply_head(world.out, reply.status, headers.chain(added.into_iter().flatten()));
+        http::encode_reply_head(layer_cx.out, reply.status, headers.chain(added.into_iter().flatten()));
         if has_body && !self.is_head {
-            world.out.extend_from_slice(&reply.body);
+            layer_cx.out.extend_from_slice(&reply.body);
         }
     }
 }
 
 /// Drops the pending events of an upload that has been answered.
-fn forget_upload(world: &mut World<'_>) {
-    world.events.retain(|event| !matches!(event, Event::Bytes { .. } | Event::Finished(_)));
+fn forget_upload(layer_cx: &mut LayerContext<'_>) {
+    layer_cx.events.retain(|event| !matches!(event, Event::Bytes { .. } | Event::Finished(_)));
 }

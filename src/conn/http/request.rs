@@ -4,7 +4,7 @@ use crate::base::host::Host;
 use crate::conn::Event;
 use crate::conn::report::Cause;
 use crate::conn::single::STREAM;
-use crate::conn::stream::World;
+use crate::conn::stream::LayerContext;
 use crate::wire::http;
 use crate::wire::http::BodyLength;
 use crate::wire::http::ChunkError;
@@ -26,39 +26,39 @@ const TLS_HANDSHAKE: u8 = 0x16;
 
 impl Http {
     /// Passes over empty lines before a request (RFC 9112 section 2.2), then looks at its first byte.
-    pub(super) fn begin(&mut self, world: &mut World<'_>) -> Progress {
+    pub(super) fn begin(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
         let blank = self.input.iter().take_while(|b| matches!(b, b'\r' | b'\n')).count();
         self.input.drain(..blank);
         let Some(first) = self.input.first() else { return Progress::Waits };
         // Serve no further pipelined requests while the client is not reading its replies.
-        if !world.takes_calls() {
+        if !layer_cx.takes_calls() {
             return Progress::Waits;
         }
         if *first == TLS_HANDSHAKE {
             let text = "this port speaks HTTP without TLS: write http://, or set tls.http";
-            self.refuse_for(world, Cause::HttpWithoutTls, 400, text);
+            self.refuse_for(layer_cx, Cause::HttpWithoutTls, 400, text);
             return Progress::Waits;
         }
         if !first.is_ascii_graphic() {
-            self.refuse(world, 400, "malformed request");
+            self.refuse(layer_cx, 400, "malformed request");
             return Progress::Waits;
         }
         self.stage = Stage::Head;
         self.searched = 0;
-        self.deadline = after(world.now, world.limits.http_head_timeout);
+        self.deadline = after(layer_cx.now, layer_cx.limits.http_head_timeout);
         Progress::Made
     }
 
-    pub(super) fn read_head(&mut self, world: &mut World<'_>) -> Progress {
+    pub(super) fn read_head(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
         let end = http::head_end(&self.input, self.searched);
         // Parsed at most twice, so that a head that drips in is not read again for each byte: once the request
         // line is there, and once all is.
         let first_line = self.input.iter().take(self.searched).all(|b| *b != b'\n')
             && self.input.iter().skip(self.searched).any(|b| *b == b'\n');
         self.searched = self.input.len();
-        let too_large = end.unwrap_or(self.input.len()) > world.limits.http_max_head_bytes;
+        let too_large = end.unwrap_or(self.input.len()) > layer_cx.limits.http_max_head_bytes;
         if too_large {
-            self.refuse(world, 431, "request head is too large");
+            self.refuse(layer_cx, 431, "request head is too large");
             return Progress::Waits;
         }
         if end.is_none() && !first_line {
@@ -67,12 +67,12 @@ impl Http {
         match http::parse_request_head(&self.input) {
             Ok(Some((head, len))) => {
                 self.input.drain(..len);
-                self.begin_body(world, head);
+                self.begin_body(layer_cx, head);
                 Progress::Made
             }
             Ok(None) => {
                 if end.is_some() {
-                    self.refuse(world, 400, "malformed request");
+                    self.refuse(layer_cx, 400, "malformed request");
                 }
                 Progress::Waits
             }
@@ -82,60 +82,60 @@ impl Http {
                     HeadError::Version => (505, "only HTTP/1.0 and HTTP/1.1 are spoken here"),
                     HeadError::TooManyHeaders => (431, "too many header fields"),
                 };
-                self.refuse(world, status, text);
+                self.refuse(layer_cx, status, text);
                 Progress::Waits
             }
         }
     }
 
-    fn begin_body(&mut self, world: &mut World<'_>, head: RequestHead) {
+    fn begin_body(&mut self, layer_cx: &mut LayerContext<'_>, head: RequestHead) {
         self.is_head = head.method == "HEAD";
         self.minor_version = head.minor_version;
         self.keeps_alive = head.keeps_alive();
         let hosts = head.values("host").count();
         if hosts > 1 || (hosts == 0 && head.minor_version > 0) {
-            return self.refuse(world, 400, "a request has one Host header");
+            return self.refuse(layer_cx, 400, "a request has one Host header");
         }
         if head.values("host").any(|host| Host::parse_with_port(host).is_none()) {
-            return self.refuse(world, 400, "the Host header is neither a name nor an address");
+            return self.refuse(layer_cx, 400, "the Host header is neither a name nor an address");
         }
         let remaining = match head.body_length() {
             Ok(BodyLength::Bytes(len)) => Remaining::Bytes(len),
             Ok(BodyLength::Chunked) => Remaining::Chunks(ChunkedBody::default()),
-            Err(LengthError::BadContentLength) => return self.refuse(world, 400, "bad Content-Length"),
+            Err(LengthError::BadContentLength) => return self.refuse(layer_cx, 400, "bad Content-Length"),
             Err(LengthError::Ambiguous) => {
-                return self.refuse(world, 400, "Transfer-Encoding beside Content-Length, or in HTTP/1.0");
+                return self.refuse(layer_cx, 400, "Transfer-Encoding beside Content-Length, or in HTTP/1.0");
             }
-            Err(LengthError::UnknownCoding) => return self.refuse(world, 501, "unsupported transfer coding"),
+            Err(LengthError::UnknownCoding) => return self.refuse(layer_cx, 501, "unsupported transfer coding"),
         };
         let expects = head.values("expect").next().is_some() && head.minor_version > 0;
         if expects && !head.lists("expect", "100-continue") {
-            return self.refuse(world, 417, "unknown expectation");
+            return self.refuse(layer_cx, 417, "unknown expectation");
         }
         let waits = expects && self.input.is_empty() && !matches!(remaining, Remaining::Bytes(0));
-        let Some(request) = request(head) else { return self.refuse(world, 400, "malformed request target") };
-        self.deadline = after(world.now, world.limits.http_body_timeout);
-        if is_upload(world, &request) {
+        let Some(request) = request(head) else { return self.refuse(layer_cx, 400, "malformed request target") };
+        self.deadline = after(layer_cx.now, layer_cx.limits.http_body_timeout);
+        if is_upload(layer_cx, &request) {
             self.expects_continue = waits;
             self.stage = Stage::Upload(remaining);
-            return world.events.push_back(Event::Http(HttpRequest { upload: true, ..request }));
+            return layer_cx.events.push_back(Event::Http(HttpRequest { upload: true, ..request }));
         }
         match remaining {
-            Remaining::Bytes(len) if len > world.limits.http_max_body_bytes as u64 => {
-                return self.refuse(world, 413, "request body is too large");
+            Remaining::Bytes(len) if len > layer_cx.limits.http_max_body_bytes as u64 => {
+                return self.refuse(layer_cx, 413, "request body is too large");
             }
             _ => {}
         }
         if waits {
-            http::encode_reply_head(world.out, 100, []);
+            http::encode_reply_head(layer_cx.out, 100, []);
         }
         self.stage = Stage::Body(Box::new((request, remaining)));
     }
 
-    pub(super) fn read_body(&mut self, world: &mut World<'_>) -> Progress {
+    pub(super) fn read_body(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
         let Stage::Body(body) = &mut self.stage else { return Progress::Waits };
         let (request, remaining) = body.as_mut();
-        let max_bytes = world.limits.http_max_body_bytes;
+        let max_bytes = layer_cx.limits.http_max_body_bytes;
         let (taken, done) = match remaining {
             Remaining::Bytes(left) => {
                 let taken = self.input.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
@@ -149,10 +149,10 @@ impl Http {
             Ok(taken) => {
                 self.input.drain(..taken);
             }
-            Err(error) => return self.refuse_chunk(world, error),
+            Err(error) => return self.refuse_chunk(layer_cx, error),
         }
         if done {
-            world.events.push_back(Event::Http(std::mem::take(request)));
+            layer_cx.events.push_back(Event::Http(std::mem::take(request)));
             self.stage = Stage::InHand;
             self.deadline = None;
         }
@@ -160,7 +160,7 @@ impl Http {
     }
 
     /// Delivers as much of an upload as the owner's window allows. The body timeout runs only while input is awaited.
-    pub(super) fn read_upload(&mut self, world: &mut World<'_>) -> Progress {
+    pub(super) fn read_upload(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
         let room = UPLOAD_WINDOW_BYTES.saturating_sub(self.unused_bytes);
         let Stage::Upload(remaining) = &mut self.stage else { return Progress::Waits };
         let there = self.input.get(..room.min(self.input.len())).unwrap_or_default();
@@ -176,7 +176,7 @@ impl Http {
         };
         let taken = match taken {
             Ok(taken) => taken,
-            Err(error) => return self.refuse_chunk(world, error),
+            Err(error) => return self.refuse_chunk(layer_cx, error),
         };
         self.input.drain(..taken);
         self.expects_continue &= taken == 0;
@@ -185,30 +185,30 @@ impl Http {
         if window_full {
             self.deadline = None;
         } else if !piece.is_empty() || self.deadline.is_none() {
-            self.deadline = after(world.now, world.limits.http_body_timeout);
+            self.deadline = after(layer_cx.now, layer_cx.limits.http_body_timeout);
         }
         if !piece.is_empty() {
-            world.events.push_back(Event::Bytes { stream: STREAM, bytes: piece });
+            layer_cx.events.push_back(Event::Bytes { stream: STREAM, bytes: piece });
         }
         if done {
-            world.events.push_back(Event::Finished(STREAM));
+            layer_cx.events.push_back(Event::Finished(STREAM));
             self.stage = Stage::InHand;
             self.deadline = None;
         }
         if done || window_full || taken == 0 { Progress::Waits } else { Progress::Made }
     }
 
-    fn refuse_chunk(&mut self, world: &mut World<'_>, error: ChunkError) -> Progress {
+    fn refuse_chunk(&mut self, layer_cx: &mut LayerContext<'_>, error: ChunkError) -> Progress {
         match error {
-            ChunkError::Syntax => self.refuse(world, 400, "malformed chunk"),
-            ChunkError::TooLarge => self.refuse(world, 413, "request body is too large"),
+            ChunkError::Syntax => self.refuse(layer_cx, 400, "malformed chunk"),
+            ChunkError::TooLarge => self.refuse(layer_cx, 413, "request body is too large"),
         }
         Progress::Waits
     }
 }
 
-fn is_upload(world: &World<'_>, request: &HttpRequest) -> bool {
-    world.limits.http_uploads.contains(&(&*request.method, &*request.path))
+fn is_upload(layer_cx: &LayerContext<'_>, request: &HttpRequest) -> bool {
+    layer_cx.limits.http_uploads.contains(&(&*request.method, &*request.path))
 }
 
 /// Builds a request from its head. Returns `None` if the target is not a path, an absolute URL or `*`.

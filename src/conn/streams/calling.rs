@@ -5,13 +5,13 @@
 
 use crate::base::id::StreamId;
 use crate::conn::CannotOpen;
-use crate::conn::liveness::Meant;
+use crate::conn::liveness::IdleBytes;
 use crate::conn::rpc_client::Request;
 use crate::conn::rpc_client::RpcClient;
 use crate::conn::stream::Context;
-use crate::conn::stream::Fate;
+use crate::conn::stream::Disposition;
+use crate::conn::stream::LayerContext;
 use crate::conn::stream::Stream;
-use crate::conn::stream::World;
 use crate::mux::event::OpenError;
 
 use super::Streams;
@@ -22,42 +22,46 @@ const MAX_WAITING_CALLS: usize = 4096;
 impl Streams {
     pub(in crate::conn) fn call(
         &mut self,
-        world: &mut World<'_>,
+        layer_cx: &mut LayerContext<'_>,
         method: &str,
         body: &[u8],
     ) -> Result<StreamId, CannotOpen> {
-        let full = world.waiting_bytes.saturating_add(self.tally.unsent_bytes) > world.limits.max_unsent_bytes;
+        let full = layer_cx.waiting_bytes.saturating_add(self.tally.unsent_bytes) > layer_cx.limits.max_unsent_bytes;
         if !self.can_open() || (self.dialled && full) {
             return Err(CannotOpen);
         }
         let request = Request { seq: self.next_seq, method, body };
         let stream = match self.idle.pop() {
             Some(stream) => {
-                self.act(world, stream, |stream, cx| match stream {
+                self.act(layer_cx, stream, |stream, cx| match stream {
                     Stream::Client(client) => client.next(cx, &request),
-                    _ => Fate::Open,
+                    _ => Disposition::Open,
                 });
                 stream
             }
-            None => self.call_on_fresh(world, &request)?,
+            None => self.call_on_fresh(layer_cx, &request)?,
         };
         self.next_seq += 1;
         Ok(stream)
     }
 
-    fn call_on_fresh(&mut self, world: &mut World<'_>, request: &Request<'_>) -> Result<StreamId, CannotOpen> {
+    fn call_on_fresh(
+        &mut self,
+        layer_cx: &mut LayerContext<'_>,
+        request: &Request<'_>,
+    ) -> Result<StreamId, CannotOpen> {
         let keeps = self.dialled;
         match self.mux.may_open() {
             Ok(()) if self.waiting.is_empty() => {
-                self.open(world, |cx| Some(Stream::Client(Box::new(RpcClient::start(cx, request, keeps)))))
+                self.open(layer_cx, |cx| Some(Stream::Client(Box::new(RpcClient::start(cx, request, keeps)))))
             }
             Ok(()) | Err(OpenError::TooMany) if self.dialled && self.waiting.len() < MAX_WAITING_CALLS => {
                 let stream = self.mux.reserve().map_err(|_| CannotOpen)?;
                 self.waiting.push_back(stream);
                 self.streams.insert(stream, Stream::Spent);
-                self.act(world, stream, |stream, cx| {
+                self.act(layer_cx, stream, |stream, cx| {
                     *stream = Stream::Client(Box::new(RpcClient::wait(cx, request)));
-                    Fate::Open
+                    Disposition::Open
                 });
                 Ok(stream)
             }
@@ -66,13 +70,13 @@ impl Streams {
     }
 
     /// Opens streams for calls that wait, as many as can be; false when there are none.
-    pub(super) fn open_waiting(&mut self, world: &mut World<'_>) -> bool {
+    pub(super) fn open_waiting(&mut self, layer_cx: &mut LayerContext<'_>) -> bool {
         let mut opened = false;
         while self.mux.may_open().is_ok()
             && let Some(stream) = self.waiting.pop_front()
         {
-            if self.is_waiting(stream) && self.mux.open_reserved(world.now, stream).is_ok() {
-                self.act(world, stream, |stream, cx| with_client(stream, cx, RpcClient::opened));
+            if self.is_waiting(stream) && self.mux.open_reserved(layer_cx.now, stream).is_ok() {
+                self.act(layer_cx, stream, |stream, cx| with_client(stream, cx, RpcClient::opened));
                 opened = true;
             }
         }
@@ -80,10 +84,10 @@ impl Streams {
     }
 
     /// Fails the queued calls as not written, because no more streams will be opened.
-    pub(super) fn give_up_waiting(&mut self, world: &mut World<'_>) {
+    pub(super) fn give_up_waiting(&mut self, layer_cx: &mut LayerContext<'_>) {
         for stream in std::mem::take(&mut self.waiting) {
             if self.is_waiting(stream) {
-                self.act(world, stream, Stream::refused);
+                self.act(layer_cx, stream, Stream::refused);
                 self.forget(stream);
             }
         }
@@ -101,9 +105,9 @@ impl Streams {
     }
 
     /// Returns the session's state for the liveness check.
-    pub(in crate::conn) fn meant(&self) -> Meant {
+    pub(in crate::conn) fn liveness_state(&self) -> IdleBytes {
         let gone_away = self.peer_gone || self.draining;
-        Meant::Session { over: self.over, gone_away, data: self.tally.stray }
+        IdleBytes::Session { over: self.over, gone_away, data: self.tally.stray }
     }
 
     /// Whether the session has stream IDs left.
@@ -126,10 +130,10 @@ impl Streams {
 fn with_client(
     stream: &mut Stream,
     cx: &mut Context<'_>,
-    act: impl FnOnce(&mut RpcClient, &mut Context<'_>) -> Fate,
-) -> Fate {
+    act: impl FnOnce(&mut RpcClient, &mut Context<'_>) -> Disposition,
+) -> Disposition {
     match stream {
         Stream::Client(client) => act(client, cx),
-        _ => Fate::Open,
+        _ => Disposition::Open,
     }
 }

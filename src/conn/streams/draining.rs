@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use crate::base::id::StreamId;
 use crate::base::time::Instant;
-use crate::conn::linger::Farewell;
+use crate::conn::linger::Linger;
 use crate::conn::rpc_server::RpcServer;
-use crate::conn::stream::Fate;
+use crate::conn::stream::Disposition;
+use crate::conn::stream::LayerContext;
 use crate::conn::stream::Stream;
-use crate::conn::stream::World;
 use crate::wire::yamux::GoAway;
 
 use super::Streams;
@@ -22,24 +22,24 @@ const DRAIN_GRACE: Duration = Duration::from_secs(1);
 
 impl Streams {
     /// Sends GoAway. Calls that the peer sends before reading it are still accepted.
-    pub(in crate::conn) fn drain(&mut self, world: &mut World<'_>) {
+    pub(in crate::conn) fn drain(&mut self, layer_cx: &mut LayerContext<'_>) {
         if self.dialled {
             self.mux.go_away(GoAway::Normal);
         } else {
             self.mux.announce_end();
             if !self.draining {
-                self.grace = Some(world.now + DRAIN_GRACE);
+                self.grace = Some(layer_cx.now + DRAIN_GRACE);
                 self.mux.probe();
             }
         }
         self.draining = true;
-        self.give_up_waiting(world);
-        self.settle(world, &[]);
+        self.give_up_waiting(layer_cx);
+        self.settle(layer_cx, &[]);
     }
 
     pub(in crate::conn) fn is_over(&self) -> bool {
         let ending = self.draining || (self.dialled && (self.peer_gone || self.tally.stray));
-        let listens = self.grace.is_some() || self.farewell.is_some();
+        let listens = self.grace.is_some() || self.linger.is_some();
         self.over || (ending && !listens && !self.is_busy())
     }
 
@@ -51,30 +51,30 @@ impl Streams {
     /// Ends the grace period. Later calls are refused.
     pub(super) fn end_grace(&mut self, now: Instant) {
         self.grace = None;
-        self.farewell = Some(Farewell::new(now));
+        self.linger = Some(Linger::new(now));
     }
 
     /// Updates the linger period. Must run after each step, since calls may have begun or ended.
-    pub(in crate::conn) fn watch_farewell(&mut self, now: Instant) {
-        if self.farewell.is_some() {
+    pub(in crate::conn) fn update_linger(&mut self, now: Instant) {
+        if self.linger.is_some() {
             let is_busy = self.is_busy();
-            self.farewell.iter_mut().for_each(|farewell| farewell.watch(now, is_busy));
+            self.linger.iter_mut().for_each(|farewell| farewell.watch(now, is_busy));
         }
     }
 
-    /// Returns the time at which [`Streams::end_farewell`] must be called.
+    /// Returns the time at which [`Streams::end_linger`] must be called.
     pub(super) fn quiet_at(&self) -> Option<Instant> {
-        self.farewell.as_ref().and_then(Farewell::deadline)
+        self.linger.as_ref().and_then(Linger::deadline)
     }
 
     /// Ends the session once no more calls arrive. Writes an error to each idle stream, for a peer that is calling at
     /// that moment.
-    pub(super) fn end_farewell(&mut self, world: &mut World<'_>) {
-        self.watch_farewell(world.now);
-        if self.quiet_at().is_none_or(|at| at > world.now) {
+    pub(super) fn end_linger(&mut self, layer_cx: &mut LayerContext<'_>) {
+        self.update_linger(layer_cx.now);
+        if self.quiet_at().is_none_or(|at| at > layer_cx.now) {
             return;
         }
-        self.farewell = None;
+        self.linger = None;
         if !self.mux.is_probe_answered() {
             // A call may be on its way from a peer that heeds the GoAway and has not read it: it must not find the answer to
             // another one.
@@ -82,17 +82,17 @@ impl Streams {
         }
         for stream in self.streams.keys().collect::<Vec<_>>() {
             self.mux.accept(stream);
-            self.act(world, stream, |stream, cx| {
+            self.act(layer_cx, stream, |stream, cx| {
                 if matches!(stream, Stream::Fresh(_)) {
                     *stream = Stream::Rpc(RpcServer::default());
                 }
                 match stream {
-                    Stream::Rpc(rpc) => rpc.say_last(cx),
-                    _ => Fate::Open,
+                    Stream::Rpc(rpc) => rpc.send_draining_error(cx),
+                    _ => Disposition::Open,
                 }
             });
         }
-        self.settle(world, &[]);
+        self.settle(layer_cx, &[]);
     }
 
     /// Whether a stream of ours is kept for another call, and none is under way.

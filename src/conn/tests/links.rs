@@ -116,19 +116,19 @@ fn a_frame_that_is_cut_is_told() {
     assert!(pair.dialler.is_closed());
 }
 
-fn tls_pair(world: &tls::World, client: &TlsClient, raft: bool, step: usize) -> Pair {
+fn tls_pair(layer_cx: &tls::World, client: &TlsClient, raft: bool, step: usize) -> Pair {
     let dial = if raft { Conn::dial_raft } else { Conn::dial_mux };
     let conn = dial(Instant::ZERO, Arc::new(limits()), Some((client, "server.global.nomad")));
-    Pair::new(conn, &world.security, step)
+    Pair::new(conn, &layer_cx.security, step)
 }
 
 // R1.22 to R1.26, R3.4: 0x04, a handshake with a name, then the byte; tickets are no answer.
 #[test]
 fn calls_and_frames_go_within_tls() {
-    let world = tls::world(true);
-    let client = world.dialler("server.global.nomad");
+    let layer_cx = tls::layer_cx(true);
+    let client = layer_cx.dialler("server.global.nomad");
     for step in [1, 1000] {
-        let mut pair = tls_pair(&world, &client, false, step);
+        let mut pair = tls_pair(&layer_cx, &client, false, step);
         assert_eq!(pair.dialler.conn.call(Instant::ZERO, "A.B", &[0x80]), Err(CannotOpen));
         assert_eq!((pair.dialler.sent[0], pair.dialler.conn.unusable()), (0x04, None));
         pair.carry();
@@ -143,7 +143,7 @@ fn calls_and_frames_go_within_tls() {
         assert_eq!(pair.dialler.ends().len(), 2);
         assert_eq!((pair.dialler.conn.unusable(), pair.dialler.conn.streams()), (None, 1));
         // Ciphertext that the socket did not take.
-        let mut pair = tls_pair(&world, &client, false, step);
+        let mut pair = tls_pair(&layer_cx, &client, false, step);
         pair.carry();
         for sent in [0, 1] {
             pair.dialler.conn.call(Instant::ZERO, "A.B", &[0x80]).unwrap();
@@ -154,7 +154,7 @@ fn calls_and_frames_go_within_tls() {
         assert_eq!(pair.dialler.ends(), [(id(1), Err(true)), (id(3), Err(false))]);
         assert!(pair.dialler.conn.to_send().is_empty());
 
-        let mut pair = tls_pair(&world, &client, true, step);
+        let mut pair = tls_pair(&layer_cx, &client, true, step);
         pair.carry();
         assert!(pair.dialler.conn.send_raft(Instant::ZERO, &hello("dialler")));
         pair.dialler.settle();
@@ -168,15 +168,15 @@ fn calls_and_frames_go_within_tls() {
 // R1.23: a server of another name or CA, none at all, and one that says nothing.
 #[test]
 fn a_handshake_that_fails_ends_the_dial() {
-    let world = tls::world(true);
-    let client = world.dialler("server.global.nomad");
+    let layer_cx = tls::layer_cx(true);
+    let client = layer_cx.dialler("server.global.nomad");
     let dial = |name| Conn::dial_mux(Instant::ZERO, Arc::new(limits()), Some((&client, name)));
-    let mut pair = Pair::new(dial("server.west.nomad"), &world.security, 1000);
+    let mut pair = Pair::new(dial("server.west.nomad"), &layer_cx.security, 1000);
     pair.carry();
     assert_eq!((pair.dialler.causes(), pair.dialler.is_closed()), (vec![Cause::Handshake], true));
     assert!(pair.server.is_closed() && !pair.dialler.events.contains(&Event::Ready));
 
-    let stranger = tls::world(true);
+    let stranger = tls::layer_cx(true);
     let mut pair = Pair::new(dial("server.global.nomad"), &stranger.security, 1000);
     pair.carry();
     assert_eq!(pair.dialler.causes(), [Cause::Handshake]);
@@ -194,8 +194,8 @@ fn a_handshake_that_fails_ends_the_dial() {
     rig.eof();
     assert_eq!((rig.causes(), rig.is_closed()), (vec![Cause::Handshake], true));
     // A certificate that is refused is told after the handshake, with TLS 1.3: the calls are lost then.
-    let unnamed = world.dialler_without_certificate();
-    let mut pair = tls_pair(&world, &unnamed, false, 1000);
+    let unnamed = layer_cx.dialler_without_certificate();
+    let mut pair = tls_pair(&layer_cx, &unnamed, false, 1000);
     let there = std::mem::take(&mut pair.dialler.sent);
     pair.server.bytes(&there);
     let back = std::mem::take(&mut pair.server.sent);

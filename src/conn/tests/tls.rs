@@ -54,7 +54,7 @@ pub(super) struct World {
     pub(super) security: Security,
 }
 
-pub(super) fn world(verifies: bool) -> World {
+pub(super) fn layer_cx(verifies: bool) -> World {
     let issuer = authority();
     let Identity(chain, key) = identity(&issuer, "server", "server.global.nomad");
     let verifier = WebPkiClientVerifier::builder_with_provider(roots(&issuer), provider()).build().unwrap();
@@ -145,10 +145,10 @@ fn hear(client: &mut ClientConnection) -> Vec<u8> {
 // R1.22, R1.24, R1.25, R1.30: a call within TLS, the byte 0x04 and the hello in one segment or all byte by byte.
 #[test]
 fn calls_run_within_tls_however_they_are_cut() {
-    let world = world(true);
+    let layer_cx = layer_cx(true);
     for step in [1, 7, 100_000] {
-        let mut rig = world.rig();
-        let mut client = world.named("client.global.nomad");
+        let mut rig = layer_cx.rig();
+        let mut client = layer_cx.named("client.global.nomad");
         say(&mut client, &[&[0x01][..], &call(1, "A.B", &[0x80])].concat());
         assert_eq!(carry(&mut rig, &mut client, &[0x04], step), None);
         let certificate = rig.conn.certificate().unwrap().clone();
@@ -181,7 +181,7 @@ fn calls_run_within_tls_however_they_are_cut() {
 // R1.24: a peer that was verified may wait with the inner byte; another may not.
 #[test]
 fn the_inner_byte_has_a_deadline_unless_the_peer_was_verified() {
-    let verified = world(true);
+    let verified = layer_cx(true);
     let mut rig = verified.rig();
     let mut named = verified.named("client.global.nomad");
     carry(&mut rig, &mut named, &[0x04], 1000);
@@ -191,7 +191,7 @@ fn the_inner_byte_has_a_deadline_unless_the_peer_was_verified() {
     carry(&mut rig, &mut named, &[], 1000);
     assert_eq!(rig.conn.protocol(), Protocol::Rpc(FirstByte::MultiplexV2));
 
-    let open = world(false);
+    let open = layer_cx(false);
     let mut rig = open.rig();
     let mut unnamed = client(&open.issuer, None);
     carry(&mut rig, &mut unnamed, &[0x04], 1000);
@@ -204,7 +204,7 @@ fn the_inner_byte_has_a_deadline_unless_the_peer_was_verified() {
 // R1.21, R1.25, R1.26, R1.29: the inner byte.
 #[test]
 fn the_inner_byte_is_judged() {
-    let world = world(true);
+    let layer_cx = layer_cx(true);
     for (byte, name, cause) in [
         (0x04, "server.global.nomad", Some(Cause::InnerTls)),
         (0x47, "server.global.nomad", Some(Cause::UnknownByte)),
@@ -214,8 +214,8 @@ fn the_inner_byte_is_judged() {
         (0x03, "client.global.nomad", None),
         (0x05, "client.global.nomad", None),
     ] {
-        let mut rig = world.rig();
-        let mut client = world.named(name);
+        let mut rig = layer_cx.rig();
+        let mut client = layer_cx.named(name);
         say(&mut client, &[byte]);
         carry(&mut rig, &mut client, &[0x04], 1000);
         assert_eq!(rig.causes(), cause.into_iter().collect::<Vec<_>>(), "{byte:#x} {name}");
@@ -226,15 +226,15 @@ fn the_inner_byte_is_judged() {
 // R1.23: told, and the peer gets an alert.
 #[test]
 fn a_failed_handshake_is_told_to_both() {
-    let world = world(true);
+    let layer_cx = layer_cx(true);
     let stranger = authority();
     for (mut client, alerted) in [
-        (client(&world.issuer, None), true),
-        (client(&world.issuer, Some(identity(&stranger, "node", "client.global.nomad"))), true),
+        (client(&layer_cx.issuer, None), true),
+        (client(&layer_cx.issuer, Some(identity(&stranger, "node", "client.global.nomad"))), true),
         // Here it is the client that refuses.
-        (client(&stranger, Some(identity(&world.issuer, "node", "client.global.nomad"))), false),
+        (client(&stranger, Some(identity(&layer_cx.issuer, "node", "client.global.nomad"))), false),
     ] {
-        let mut rig = world.rig();
+        let mut rig = layer_cx.rig();
         let wrong = carry(&mut rig, &mut client, &[0x04], 1000);
         assert_eq!(matches!(wrong, Some(rustls::Error::AlertReceived(_))), alerted, "{wrong:?}");
         assert_eq!(rig.causes(), [Cause::Handshake]);
@@ -245,19 +245,19 @@ fn a_failed_handshake_is_told_to_both() {
 // R1.23: to a peer that does not speak TLS not a byte is sent.
 #[test]
 fn garbage_and_silence_get_no_alert() {
-    let world = world(true);
+    let layer_cx = layer_cx(true);
     let garbage: [&[u8]; 3] = [b"GET / HTTP/1.1\r\n\r\n", &[0; 40], &[0x16, 0x02, 0, 0, 9, 1, 2, 3, 4]];
     for bytes in garbage {
-        let mut rig = world.rig();
+        let mut rig = layer_cx.rig();
         rig.bytes(&[&[0x04], bytes].concat());
         assert_eq!(rig.causes(), [Cause::Handshake], "{bytes:?}");
         assert!(rig.is_closed() && rig.sent.is_empty());
     }
     // R1.22: the deadline covers all of the handshake, dripped or not begun.
     for dripped in [0, 200] {
-        let mut rig = world.rig();
+        let mut rig = layer_cx.rig();
         let mut hello = vec![0x04];
-        world.named("client.global.nomad").write_tls(&mut hello).unwrap();
+        layer_cx.named("client.global.nomad").write_tls(&mut hello).unwrap();
         rig.pass(Duration::from_secs(4));
         for byte in &hello[..=dripped] {
             rig.bytes(&[*byte]);
@@ -273,7 +273,7 @@ fn garbage_and_silence_get_no_alert() {
 // Each side of a mix-up is told what the other speaks.
 #[test]
 fn http_in_clear_for_https_and_the_other_way_round_are_named() {
-    let mut rig = Rig::http(limits(), &world(false).security);
+    let mut rig = Rig::http(limits(), &layer_cx(false).security);
     rig.bytes(b"GET /v1/nodes HTTP/1.1\r\nHost: a\r\n\r\n");
     assert_eq!(rig.causes(), [Cause::HttpInClear]);
     let sent = String::from_utf8(rig.sent.clone()).unwrap();
@@ -283,7 +283,7 @@ fn http_in_clear_for_https_and_the_other_way_round_are_named() {
 
     let mut rig = Rig::http(limits(), &Security::default());
     let mut hello = Vec::new();
-    world(true).named("client.global.nomad").write_tls(&mut hello).unwrap();
+    layer_cx(true).named("client.global.nomad").write_tls(&mut hello).unwrap();
     rig.bytes(&hello);
     assert_eq!(rig.causes(), [Cause::HttpWithoutTls]);
     assert!(
@@ -294,9 +294,9 @@ fn http_in_clear_for_https_and_the_other_way_round_are_named() {
 // A broken record after a good handshake: the peer speaks TLS and gets the alert.
 #[test]
 fn a_broken_record_ends_the_connection_with_an_alert() {
-    let world = world(true);
-    let mut rig = world.rig();
-    let mut client = world.named("client.global.nomad");
+    let layer_cx = layer_cx(true);
+    let mut rig = layer_cx.rig();
+    let mut client = layer_cx.named("client.global.nomad");
     say(&mut client, &[&[0x01][..], &call(1, "A.B", &[0x80])].concat());
     carry(&mut rig, &mut client, &[0x04], 1000);
     rig.bytes(&[0x17, 0x03, 0x03, 0, 20, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20]);
@@ -310,12 +310,12 @@ fn a_broken_record_ends_the_connection_with_an_alert() {
 // R1.102: an end before the handshake begins is nobody's fault.
 #[test]
 fn an_end_before_the_handshake_is_silent() {
-    let world = world(true);
-    let mut rig = world.rig();
+    let layer_cx = layer_cx(true);
+    let mut rig = layer_cx.rig();
     rig.bytes(&[0x04]);
     rig.eof();
     assert_eq!(rig.events, [Event::Closed]);
-    let mut rig = world.rig();
+    let mut rig = layer_cx.rig();
     rig.bytes(&[0x04, 0x16]);
     rig.eof();
     assert_eq!(rig.causes(), [Cause::Handshake]);
@@ -324,26 +324,26 @@ fn an_end_before_the_handshake_is_silent() {
 // R1.18, R1.19
 #[test]
 fn upgrade_mode_serves_plain_and_secured() {
-    let world = world(true);
-    let mixed = Security { require_tls: false, ..world.security.clone() };
+    let layer_cx = layer_cx(true);
+    let mixed = Security { require_tls: false, ..layer_cx.security.clone() };
     let mut rig = Rig::rpc(&mixed);
     rig.bytes(&[&[0x01][..], &call(1, "A.B", &[0x80])].concat());
     assert_eq!(rig.calls().len(), 1);
     let mut rig = Rig::rpc(&mixed);
-    let mut client = world.named("client.global.nomad");
+    let mut client = layer_cx.named("client.global.nomad");
     say(&mut client, &[&[0x01][..], &call(1, "A.B", &[0x80])].concat());
     carry(&mut rig, &mut client, &[0x04], 1000);
     assert_eq!(rig.calls().len(), 1);
-    let mut rig = world.rig();
+    let mut rig = layer_cx.rig();
     rig.bytes(&[0x01]);
     assert_eq!(rig.causes(), [Cause::NonTls]);
 }
 
 #[test]
 fn http_begins_with_the_handshake() {
-    let world = world(true);
-    let mut rig = Rig::http(limits(), &world.security);
-    let mut client = world.named("client.global.nomad");
+    let layer_cx = layer_cx(true);
+    let mut rig = Rig::http(limits(), &layer_cx.security);
+    let mut client = layer_cx.named("client.global.nomad");
     say(&mut client, b"GET /v1/nodes HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
     assert_eq!(carry(&mut rig, &mut client, &[], 3), None);
     assert!(matches!(rig.events[..], [Event::Secured(Some(_)), Event::Protocol(Protocol::Http), Event::Http(_)]));
@@ -357,10 +357,10 @@ fn http_begins_with_the_handshake() {
 // R8.12: within TLS too, after a header, and whoever is turned away is told so within TLS.
 #[test]
 fn a_header_comes_before_tls_and_a_refusal_within_it() {
-    let world = world(true);
+    let layer_cx = layer_cx(true);
     for step in [1, 7, 1 << 20] {
-        let mut rig = Rig::of(Conn::accept_proxied(Instant::ZERO, Arc::new(limits()), &world.security, true));
-        let mut client = world.named("web-1");
+        let mut rig = Rig::of(Conn::accept_proxied(Instant::ZERO, Arc::new(limits()), &layer_cx.security, true));
+        let mut client = layer_cx.named("web-1");
         rig.bytes(&property::PROXY_HEADER);
         rig.conn.admit(rig.now);
         assert_eq!(carry(&mut rig, &mut client, b"", step), None);

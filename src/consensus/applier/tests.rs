@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::state::ApplyResult;
-use crate::wire::entry::var::{Sealed, VarApply, VarOp};
+use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp};
 use crate::wire::msgpack::SharedBytes;
 
 /// Limits that tests reach with a few entries.
@@ -22,8 +22,8 @@ pub(in crate::consensus) fn limits() -> Limits {
     }
 }
 
-fn new() -> Applying {
-    Applying::new(State::new(), &limits())
+fn new() -> Applier {
+    Applier::new(State::new(), &limits())
 }
 
 fn key(id: u64, padding: usize) -> Proposal {
@@ -32,12 +32,12 @@ fn key(id: u64, padding: usize) -> Proposal {
     Proposal { id: CallId(id), session: None, command }
 }
 
-fn stamp(applying: &mut Applying, wall: i64, proposals: Vec<Proposal>) -> Vec<Stamped> {
+fn stamp(applying: &mut Applier, wall: i64, proposals: Vec<Proposal>) -> Vec<Stamped> {
     applying.stamp(Instant::ZERO, WallTime::from_unix_nanos(wall), vec![(Instant::ZERO, proposals)])
 }
 
 /// Returns whether the state has changed, and the notices since the last call.
-fn told(applying: &mut Applying) -> (bool, Vec<Notice>) {
+fn told(applying: &mut Applier) -> (bool, Vec<Notice>) {
     match applying.publish() {
         Some(Output::Publish { root, notices }) => (root.is_some(), notices),
         None => (false, Vec::new()),
@@ -57,11 +57,11 @@ fn ended(notices: &[Notice]) -> Vec<(u64, Resolution)> {
 fn notices_leave_in_one_order_whatever_came_first() {
     let mut applying = new();
     let [one] = &stamp(&mut applying, 5, vec![key(1, 0)])[..] else { panic!("one entry") };
-    applying.wait(Index(1), Term(2), Waiting { id: one.id, bytes: one.data.len(), entry: None });
-    applying.tell(Notice::Installed { index: Index(9) });
+    applying.wait(Index(1), Term(2), PendingProposal { id: one.id, bytes: one.data.len(), entry: None });
+    applying.notify(Notice::Installed { index: Index(9) });
     applying.resolve(CallId(7), Resolution::NotLeader);
     applying.apply(Index(1), Term(2), &one.data).unwrap();
-    applying.tell_lease(Instant::ZERO);
+    applying.notify_lease(Instant::ZERO);
     let (root, notices) = told(&mut applying);
     assert!(root);
     let done = Resolution::Applied { index: Index(1), result: ApplyResult::Done };
@@ -103,7 +103,7 @@ fn an_entry_of_the_engine_passes_an_index_and_no_time() {
     let one = stamp(&mut applying, 5_000, vec![key(1, 0)]).remove(0);
     applying.apply(Index(1), Term(1), &one.data).unwrap();
     applying.apply(Index(2), Term(1), &[]).unwrap();
-    applying.pass(Index(3), Term(1), 100);
+    applying.apply_internal(Index(3), Term(1), 100);
     assert_eq!((applying.index(), applying.root().time_unix_nanos()), (Index(3), 5_000));
     assert!(applying.apply(Index(4), Term(1), &[0xc1; 5]).is_err());
     assert_eq!(applying.index(), Index(3), "what cannot be read changes nothing");
@@ -112,8 +112,8 @@ fn an_entry_of_the_engine_passes_an_index_and_no_time() {
 #[test]
 fn snapshots_follow_one_another_by_entries() {
     let mut applying = new();
-    let pass = |applying: &mut Applying, to: u64| {
-        (applying.index().0 + 1..=to).for_each(|index| applying.pass(Index(index), Term(1), 0));
+    let pass = |applying: &mut Applier, to: u64| {
+        (applying.index().0 + 1..=to).for_each(|index| applying.apply_internal(Index(index), Term(1), 0));
     };
     pass(&mut applying, 3);
     assert!(!applying.is_snapshot_due());
@@ -132,7 +132,7 @@ fn snapshots_follow_one_another_by_entries() {
 #[test]
 fn a_large_state_is_not_written_for_a_few_entries() {
     let write = |path: u64, bytes: usize| {
-        let sealed = Some(Sealed { key_id: "k".into(), bytes: SharedBytes(vec![1; bytes].into()) });
+        let sealed = Some(EncryptedItems { key_id: "k".into(), bytes: SharedBytes(vec![1; bytes].into()) });
         let op = VarOp { namespace: "default".into(), path: format!("{path}").into(), sealed, ..VarOp::default() };
         Entry { time_unix_nanos: 5, session: None, command: Command::VarApply(VarApply { ops: vec![op] }) }.encode()
     };
@@ -156,10 +156,10 @@ fn a_large_state_is_not_written_for_a_few_entries() {
 #[test]
 fn a_snapshot_in_place_of_entries_leaves_their_proposals_unknown() {
     let mut applying = new();
-    applying.wait(Index(1), Term(1), Waiting { id: CallId(1), bytes: 10, entry: None });
-    applying.wait(Index(9), Term(1), Waiting { id: CallId(2), bytes: 10, entry: None });
+    applying.wait(Index(1), Term(1), PendingProposal { id: CallId(1), bytes: 10, entry: None });
+    applying.wait(Index(9), Term(1), PendingProposal { id: CallId(2), bytes: 10, entry: None });
     let mut other = new();
-    (1..=6).for_each(|index| other.pass(Index(index), Term(1), 0));
+    (1..=6).for_each(|index| other.apply_internal(Index(index), Term(1), 0));
     applying.install(&other.root());
     let (root, notices) = told(&mut applying);
     assert_eq!((root, ended(&notices)), (true, vec![(1, Resolution::Unknown)]));

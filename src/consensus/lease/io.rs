@@ -13,26 +13,26 @@ pub const MEMBERS: u8 = 1;
 
 /// Timing of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Times {
+pub struct LeaseTimes {
     /// Time for which a claim is valid.
     pub duration: Duration,
     /// Interval between renewals, or between a standby's claims.
     pub refresh: Duration,
 }
 
-/// Number of [`Times::news_gap`] intervals in one refresh interval.
+/// Number of [`LeaseTimes::news_gap`] intervals in one refresh interval.
 const NEWS_GAP_PARTS: u32 = 50;
 
-impl Times {
+impl LeaseTimes {
     /// Returns the minimum interval at which followers are notified of new entries and read them.
     pub fn news_gap(self) -> Duration {
         self.refresh / NEWS_GAP_PARTS
     }
 }
 
-impl Default for Times {
-    fn default() -> Times {
-        Times { duration: Duration::from_secs(10), refresh: Duration::from_secs(1) }
+impl Default for LeaseTimes {
+    fn default() -> LeaseTimes {
+        LeaseTimes { duration: Duration::from_secs(10), refresh: Duration::from_secs(1) }
     }
 }
 

@@ -25,7 +25,7 @@ struct Rig {
 impl Rig {
     fn new() -> Rig {
         let now = Instant::ZERO + Duration::from_secs(100);
-        let replica = LeaseReplica::new(ME, 1, &limits(), Times::default(), now);
+        let replica = LeaseReplica::new(ME, 1, &limits(), LeaseTimes::default(), now);
         let mut rig = Rig {
             replica,
             now,

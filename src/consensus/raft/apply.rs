@@ -15,17 +15,17 @@ impl RaftReplica {
                 return;
             }
         }
-        self.node.advance_apply_to(self.applying.index().0);
+        self.node.advance_apply_to(self.applier.index().0);
         self.forget_applied();
     }
 
     fn apply_one(&mut self, raft_entry: &RaftEntry) -> Result<(), String> {
         let (index, term) = (Index(raft_entry.index), Term(raft_entry.term));
         match raft_entry.get_entry_type() {
-            EntryType::EntryNormal => self.applying.apply(index, term, &raft_entry.data)?,
+            EntryType::EntryNormal => self.applier.apply(index, term, &raft_entry.data)?,
             EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
                 self.change_configuration(raft_entry)?;
-                self.applying.pass(index, term, raft_entry.data.len());
+                self.applier.apply_internal(index, term, raft_entry.data.len());
             }
         }
         self.settle_change(index, term);
@@ -34,7 +34,7 @@ impl RaftReplica {
 
     fn change_configuration(&mut self, entry: &RaftEntry) -> Result<(), String> {
         let change = read_change(entry.get_entry_type(), &entry.data)?.ok_or("it changes no member")?;
-        if change.enter_joint().is_some() && self.applying.index().0 > 0 {
+        if change.enter_joint().is_some() && self.applier.index().0 > 0 {
             // A snapshot lists one set of voters, so this is the last state to offer until the joint configuration
             // ends.
             self.make_offer();

@@ -11,7 +11,7 @@ use crate::consensus::raft::changes::read_change;
 const TOO_HIGH: u64 = 1 << 62;
 
 /// The parts of the replica's state that validation needs.
-pub(super) struct Seen {
+pub(super) struct ReplicaView {
     pub(super) id: u64,
     pub(super) term: u64,
     pub(super) last_index: u64,
@@ -22,7 +22,7 @@ pub(super) struct Seen {
 }
 
 /// Returns the reason to drop a message, or `None` if the crate can safely handle it.
-pub(super) fn objection(seen: &Seen, message: &Message) -> Option<&'static str> {
+pub(super) fn drop_reason(seen: &ReplicaView, message: &Message) -> Option<&'static str> {
     let kind = message.get_msg_type();
     let numbers =
         [message.term, message.log_term, message.index, message.commit, message.commit_term, message.reject_hint];

@@ -18,18 +18,18 @@ const WAIT_MAX: Duration = Duration::from_millis(2);
 
 /// The commit index last sent to followers, and the timing of recent appends.
 #[derive(Debug, Default)]
-pub(super) struct CommitNews {
+pub(super) struct CommitBroadcast {
     last_append: Instant,
     series: u32,
     told: u64,
     due: Option<Instant>,
 }
 
-impl CommitNews {
+impl CommitBroadcast {
     /// Records that an append has carried `committed` to the followers.
     pub(super) fn on_append(&mut self, now: Instant, committed: u64) {
         let series = if now.since(self.last_append) <= GAP_MAX { self.series.saturating_add(1) } else { 1 };
-        *self = CommitNews { last_append: now, series, told: committed, due: None };
+        *self = CommitBroadcast { last_append: now, series, told: committed, due: None };
     }
 
     /// Whether a new commit index waits for the next append. Otherwise the crate sends it immediately.
@@ -46,7 +46,7 @@ impl CommitNews {
         is_due
     }
 
-    /// Returns the time at which [`CommitNews::on_committed`] must be called again.
+    /// Returns the time at which [`CommitBroadcast::on_committed`] must be called again.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.due
     }

@@ -28,7 +28,7 @@ const STALLS_TO_END: u32 = 3;
 
 /// Gap between two disk checks that indicates a stall of the whole process, including the writing thread. Normally
 /// checks are at most one tick apart.
-const STANDSTILL: Duration = Duration::from_secs(1);
+const PROCESS_STALL: Duration = Duration::from_secs(1);
 
 /// The disk request in flight and the data for the next one.
 #[derive(Default)]
@@ -122,9 +122,9 @@ impl RaftReplica {
     }
 
     /// Treats a batch as durable if the disk is idle and no sync is needed. A lost commit index can be learned again.
-    pub(super) fn promise_if_idle(&mut self, number: u64) {
+    pub(super) fn mark_durable_if_idle(&mut self, number: u64) {
         if !self.disk.pending_must_sync && self.disk.is_idle() {
-            self.promised(number);
+            self.mark_durable(number);
         }
     }
 
@@ -153,17 +153,17 @@ impl RaftReplica {
     pub(super) fn persisted(&mut self, now: Instant, ticket: u64) {
         let Some(request) = self.disk.in_flight.take_if(|request| request.ticket == ticket) else { return };
         self.disk.stored_term = request.term;
-        self.promised(request.number);
+        self.mark_durable(request.number);
         if let Some(install) = request.install {
             self.finish_install(now, &install);
         }
         if !self.disk.pending_must_sync && self.disk.install.is_none() {
-            self.promised(self.disk.pending_number);
+            self.mark_durable(self.disk.pending_number);
         }
     }
 
     /// Marks the batches up to `number` as durable and sends the messages that waited for them.
-    fn promised(&mut self, number: u64) {
+    fn mark_durable(&mut self, number: u64) {
         self.node.on_persist_ready(number);
         while self.disk.messages.front().is_some_and(|(after, _)| *after <= number) {
             let resting = self.disk.messages.pop_front();
@@ -173,16 +173,16 @@ impl RaftReplica {
 
     fn finish_install(&mut self, now: Instant, install: &Install) {
         let index = install.meta.index;
-        self.applying.install(&install.state);
+        self.applier.install(&install.state);
         self.node.advance_apply_to(index.0);
         self.changing_skipped(index);
-        self.applying.tell(Notice::Installed { index });
+        self.applier.notify(Notice::Installed { index });
         self.note_members();
         self.answer_reads(now);
     }
 
     pub(super) fn snapshot_written(&mut self, index: Index) {
-        let Some(reachable) = self.applying.snapshot_written(index) else { return };
+        let Some(reachable) = self.applier.snapshot_written(index) else { return };
         let (entries, bytes) = self.tail(index.0);
         self.node.mut_store().compact(index.0, entries, bytes);
         if reachable > Index(0) {
@@ -193,7 +193,7 @@ impl RaftReplica {
     /// Drops most applied entries from memory in a single-member group, without waiting for a snapshot. A joining
     /// member receives the state instead.
     pub(super) fn forget_applied(&mut self) {
-        let applied = self.applying.index().0;
+        let applied = self.applier.index().0;
         if applied >= self.node.raft.raft_log.first_index() + 2 * TAIL_ENTRIES && self.is_alone() {
             self.node.mut_store().compact(applied, TAIL_ENTRIES, TAIL_BYTES);
         }
@@ -250,7 +250,7 @@ impl RaftReplica {
             return;
         }
         let Some(request) = self.disk.in_flight.as_mut() else { return };
-        if since_last >= STANDSTILL.max(self.limits.tick * 2) {
+        if since_last >= PROCESS_STALL.max(self.limits.tick * 2) {
             // The process stalled, not the disk.
             request.since += since_last;
         }
@@ -262,12 +262,12 @@ impl RaftReplica {
             if self.node.raft.state == StateRole::Leader && !self.node.raft.prs().is_singleton() {
                 self.step_down(now);
             }
-            self.applying.tell(Notice::Raft(io::Notice::DiskStalled { took }));
+            self.applier.notify(Notice::Raft(io::Notice::DiskStalled { took }));
         }
     }
 
     pub(super) fn ask_snapshot(&mut self) {
-        if self.stopping || !self.applying.is_snapshot_due() {
+        if self.stopping || !self.applier.is_snapshot_due() {
             return;
         }
         // The applied state is obsolete while a leader's snapshot is being installed.
@@ -279,7 +279,7 @@ impl RaftReplica {
         if !conf.voters_outgoing.is_empty() {
             return;
         }
-        let index = self.applying.index();
+        let index = self.applier.index();
         let Ok(term) = self.node.raft.raft_log.term(index.0) else { return };
         let meta = SnapshotMeta {
             index,
@@ -287,6 +287,6 @@ impl RaftReplica {
             voters: wire::sorted(&conf.voters),
             learners: wire::sorted(&conf.learners),
         };
-        self.outputs.push_back(Output::WriteSnapshot(meta, self.applying.begin_snapshot()));
+        self.outputs.push_back(Output::WriteSnapshot(meta, self.applier.begin_snapshot()));
     }
 }

@@ -6,7 +6,7 @@
 
 use raft::{ProgressState, StateRole};
 
-use super::{CommitNews, RaftReplica, reads};
+use super::{CommitBroadcast, RaftReplica, reads};
 use crate::base::id::{CallId, ReplicaId};
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
@@ -27,9 +27,9 @@ pub(super) const WAIT_ELECTIONS_MAX: usize = GIVES_WAY_ELECTIONS + 1;
 const PREFERRED_LAG_MAX: u64 = 1000;
 
 /// A leadership transfer in progress.
-pub(super) struct HandingOver {
+pub(super) struct LeaderTransfer {
     /// The call that waits for the transfer, and the reason, which determines its answer on success.
-    asked: Option<(CallId, Asked)>,
+    asked: Option<(CallId, TransferReason)>,
     /// Deadline of the transfer.
     until: Instant,
     /// Whether the target was told to campaign. Followers accept that campaign even while they hear from this leader.
@@ -38,7 +38,7 @@ pub(super) struct HandingOver {
 
 /// Reason for a leadership transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Asked {
+enum TransferReason {
     Transfer,
     /// This replica is to be removed, which the next leader must do.
     Removal,
@@ -124,25 +124,30 @@ impl RaftReplica {
     pub(super) fn set_lease(&mut self, until: Instant) {
         if until != self.lease {
             self.lease = until;
-            self.applying.tell_lease(until);
+            self.applier.notify_lease(until);
         }
     }
 
     pub(super) fn transfer(&mut self, now: Instant, id: CallId, to: Option<ReplicaId>) {
         if self.stopping || self.node.raft.state != StateRole::Leader {
-            self.applying.resolve(id, Resolution::NotLeader);
-        } else if let Err(why) = self.hand_over(now, to, Some((id, Asked::Transfer))) {
-            self.applying.resolve(id, Resolution::Rejected(why));
+            self.applier.resolve(id, Resolution::NotLeader);
+        } else if let Err(why) = self.hand_over(now, to, Some((id, TransferReason::Transfer))) {
+            self.applier.resolve(id, Resolution::Rejected(why));
         }
     }
 
     pub(super) fn hand_over_before_removal(&mut self, now: Instant, id: CallId) {
-        if let Err(why) = self.hand_over(now, None, Some((id, Asked::Removal))) {
-            self.applying.resolve(id, Resolution::Rejected(why));
+        if let Err(why) = self.hand_over(now, None, Some((id, TransferReason::Removal))) {
+            self.applier.resolve(id, Resolution::Rejected(why));
         }
     }
 
-    fn hand_over(&mut self, now: Instant, to: Option<ReplicaId>, asked: Option<(CallId, Asked)>) -> Result<(), String> {
+    fn hand_over(
+        &mut self,
+        now: Instant,
+        to: Option<ReplicaId>,
+        asked: Option<(CallId, TransferReason)>,
+    ) -> Result<(), String> {
         if self.handing_over.is_some() {
             return Err("leadership is being handed over".to_owned());
         }
@@ -154,7 +159,7 @@ impl RaftReplica {
         };
         self.set_lease(Instant::ZERO);
         self.lease_barred = true;
-        self.handing_over = Some(HandingOver { asked, until: now + self.election_timeout(), told: false });
+        self.handing_over = Some(LeaderTransfer { asked, until: now + self.election_timeout(), told: false });
         self.node.transfer_leader(to.0);
         Ok(())
     }
@@ -190,14 +195,14 @@ impl RaftReplica {
         self.handing_over = None;
         if let Some((id, why)) = asked {
             let resolution = match (elsewhere, why) {
-                (true, Asked::Transfer) => {
-                    Resolution::Applied { index: self.applying.index(), result: ApplyResult::Done }
+                (true, TransferReason::Transfer) => {
+                    Resolution::Applied { index: self.applier.index(), result: ApplyResult::Done }
                 }
                 // Nothing was appended, so the call can be retried at the new leader.
-                (true, Asked::Removal) => Resolution::NotLeader,
+                (true, TransferReason::Removal) => Resolution::NotLeader,
                 (false, _) => Resolution::Rejected("leadership was not handed over in time".to_owned()),
             };
-            self.applying.resolve(id, resolution);
+            self.applier.resolve(id, resolution);
         }
         if !leads {
             return;
@@ -248,7 +253,7 @@ impl RaftReplica {
             let _ = self.hand_over(now, None, None);
         }
         self.stopping = true;
-        self.applying.settle_until(now + self.settle_wait());
+        self.applier.settle_until(now + self.settle_wait());
         if self.changing.is_some() {
             self.change_until.get_or_insert(now + self.settle_wait());
         }
@@ -256,17 +261,17 @@ impl RaftReplica {
 
     /// Resets the leader's bookkeeping when leadership is gained or lost.
     pub(super) fn leadership_changed(&mut self, now: Instant, gained: bool) {
-        self.commit_news = CommitNews::default();
+        self.commit_news = CommitBroadcast::default();
         self.heard.clear();
         self.active.clear();
         self.progress_at = None;
         self.ticks_since_beat = 0;
         if gained {
             self.lease_barred = false;
-            self.applying.note_time(self.newest_time());
+            self.applier.note_time(self.newest_time());
         } else {
             self.set_lease(Instant::ZERO);
-            self.applying.settle_until(now + self.settle_wait());
+            self.applier.settle_until(now + self.settle_wait());
             if self.changing.is_some() {
                 self.change_until = Some(now + self.settle_wait());
             }
@@ -275,7 +280,7 @@ impl RaftReplica {
 
     /// Expires overdue proposals, membership changes and reads, and checks the disk.
     pub(super) fn expire(&mut self, now: Instant) {
-        self.applying.expire(now);
+        self.applier.expire(now);
         if self.changing.is_none() {
             self.change_until = None;
         } else if self.change_until.is_some_and(|until| now >= until) {
@@ -290,12 +295,12 @@ impl RaftReplica {
         let disk = if self.is_alone() { None } else { self.disk.poll_timeout(self.limits.stalled_sync) };
         let handing_over = self.handing_over.as_ref().map(|one| one.until);
         let change = self.change_until.filter(|_| self.changing.is_some());
-        let all = [self.next_tick, self.applying.poll_timeout(), disk, handing_over, change, self.reads.poll_timeout()];
+        let all = [self.next_tick, self.applier.poll_timeout(), disk, handing_over, change, self.reads.poll_timeout()];
         all.into_iter().flatten().chain(self.unapplied_since).chain(self.commit_news.poll_timeout()).min()
     }
 
     /// Reports the result of a read.
     pub(super) fn tell_read(&mut self, id: CallId, ok: bool) {
-        self.applying.tell(Notice::ReadReady { id, ok });
+        self.applier.notify(Notice::ReadReady { id, ok });
     }
 }

@@ -12,9 +12,9 @@ const STEPS_MAX: usize = 100;
 
 /// The queue of the crate's log lines that have not been polled.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Steps(Arc<Mutex<VecDeque<String>>>);
+pub(super) struct LogCapture(Arc<Mutex<VecDeque<String>>>);
 
-impl Steps {
+impl LogCapture {
     /// Returns a logger for the crate that writes to this queue.
     pub(super) fn logger(&self) -> Logger {
         Logger::root(self.clone(), slog::o!())
@@ -26,7 +26,7 @@ impl Steps {
     }
 }
 
-impl Drain for Steps {
+impl Drain for LogCapture {
     type Ok = ();
     type Err = Never;
 
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn steps_are_told_with_their_values_and_have_a_cap() {
-        let steps = Steps::default();
+        let steps = LogCapture::default();
         let logger = steps.logger().new(slog::o!("replica" => 7));
         slog::debug!(logger, "of every message");
         slog::info!(logger, "became {}", "leader"; "term" => 3);

@@ -21,7 +21,7 @@ use crate::state::ApplyResult;
 const PROMOTE_LAG_MAX: u64 = 1000;
 
 /// A membership change that has been appended but not completed.
-pub(super) struct Changing {
+pub(super) struct PendingChange {
     id: CallId,
     index: Index,
     term: Term,
@@ -32,11 +32,11 @@ pub(super) struct Changing {
 impl RaftReplica {
     pub(super) fn change_member(&mut self, now: Instant, id: CallId, change: MemberChange) {
         if self.stopping || self.node.raft.state != StateRole::Leader {
-            self.applying.resolve(id, Resolution::NotLeader);
+            self.applier.resolve(id, Resolution::NotLeader);
             return;
         }
         if let Some(why) = self.refuse_change(change) {
-            self.applying.resolve(id, Resolution::Rejected(why));
+            self.applier.resolve(id, Resolution::Rejected(why));
             return;
         }
         let gone = match change {
@@ -49,8 +49,8 @@ impl RaftReplica {
             return;
         }
         match self.append_change(&conf_change(change, self.is_voter(gone))) {
-            Ok(place) => self.changing = Some(Changing { id, index: place.0, term: place.1, entered: false }),
-            Err(why) => self.applying.resolve(id, Resolution::Rejected(why)),
+            Ok(place) => self.changing = Some(PendingChange { id, index: place.0, term: place.1, entered: false }),
+            Err(why) => self.applier.resolve(id, Resolution::Rejected(why)),
         }
     }
 
@@ -153,7 +153,7 @@ impl RaftReplica {
 
     fn end_change(&mut self, resolution: Resolution) {
         if let Some(changing) = self.changing.take() {
-            self.applying.resolve(changing.id, resolution);
+            self.applier.resolve(changing.id, resolution);
         }
     }
 
@@ -171,7 +171,7 @@ impl RaftReplica {
             let kept: BTreeSet<u64> = self.node.raft.prs().iter().map(|(id, _)| *id).collect();
             self.heard.retain(|id, _| kept.contains(id));
             self.members = members.clone();
-            self.applying.tell(Notice::Members(members));
+            self.applier.notify(Notice::Members(members));
         }
     }
 
@@ -221,7 +221,7 @@ impl RaftReplica {
             .collect();
         progress.sort_unstable_by_key(|one| one.replica);
         self.active = active;
-        self.applying.tell(Notice::Raft(io::Notice::Progress(progress)));
+        self.applier.notify(Notice::Raft(io::Notice::Progress(progress)));
     }
 
     /// Whether this replica is the only member.

@@ -43,7 +43,7 @@ impl RaftReplica {
 
     fn take_message(&mut self, now: Instant, message: Message) {
         let raft = &self.node.raft;
-        let seen = check::Seen {
+        let seen = check::ReplicaView {
             id: raft.id,
             term: raft.term,
             last_index: raft.raft_log.last_index(),
@@ -51,7 +51,7 @@ impl RaftReplica {
             leader: raft.leader_id,
             knows_sender: raft.prs().get(message.from).is_some(),
         };
-        if check::objection(&seen, &message).is_some() || self.declines(now, &message) {
+        if check::drop_reason(&seen, &message).is_some() || self.declines(now, &message) {
             return;
         }
         if seen.leads && seen.knows_sender {
@@ -87,7 +87,7 @@ impl RaftReplica {
                     if kind == MessageType::MsgTimeoutNow {
                         self.told_to_campaign();
                     }
-                    self.applying.tell(Notice::Raft(io::Notice::Send(Box::new(wire::to_wire(&message)))));
+                    self.applier.notify(Notice::Raft(io::Notice::Send(Box::new(wire::to_wire(&message)))));
                 }
             }
         }
@@ -98,7 +98,7 @@ impl RaftReplica {
         match self.offer.as_ref().filter(|state| state.index().0 == index) {
             Some(state) => {
                 let (message, state) = (Box::new(wire::to_wire(message)), state.clone());
-                self.applying.tell(Notice::Raft(io::Notice::SendSnapshot { message, state }));
+                self.applier.notify(Notice::Raft(io::Notice::SendSnapshot { message, state }));
             }
             // Not expected. Reporting a failure makes the crate retry.
             None => self.node.report_snapshot(message.to, SnapshotStatus::Failure),
@@ -111,20 +111,20 @@ impl RaftReplica {
         if !self.members.voters_outgoing.is_empty() {
             return;
         }
-        if self.node.raft.state != StateRole::Leader || self.is_alone() || self.applying.index().0 == 0 {
+        if self.node.raft.state != StateRole::Leader || self.is_alone() || self.applier.index().0 == 0 {
             if self.offer.take().is_some() {
                 self.node.mut_store().set_offer(None);
             }
-        } else if self.offer.as_ref().is_none_or(|state| state.index().0 != self.applying.index().0) {
+        } else if self.offer.as_ref().is_none_or(|state| state.index().0 != self.applier.index().0) {
             self.make_offer();
         }
     }
 
     pub(super) fn make_offer(&mut self) {
-        let Ok(term) = self.node.raft.raft_log.term(self.applying.index().0) else { return };
-        let mut place = SnapshotMetadata { index: self.applying.index().0, term, ..SnapshotMetadata::default() };
+        let Ok(term) = self.node.raft.raft_log.term(self.applier.index().0) else { return };
+        let mut place = SnapshotMetadata { index: self.applier.index().0, term, ..SnapshotMetadata::default() };
         place.set_conf_state(self.node.raft.prs().conf().to_conf_state());
-        self.offer = Some(self.applying.root());
+        self.offer = Some(self.applier.root());
         self.node.mut_store().set_offer(Some(place));
     }
 

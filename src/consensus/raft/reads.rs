@@ -29,19 +29,19 @@ const WAIT_ELECTIONS: u32 = 4;
 #[derive(Default)]
 pub(super) struct Reads {
     /// Reads that arrived since the last request.
-    fresh: Vec<Waiting>,
+    fresh: Vec<PendingRead>,
     /// Number of the request in flight, and the time at which to retry it.
     asked: Option<(u64, Instant)>,
     /// Reads that wait for an answer, by request number.
-    waiting: BTreeMap<u64, Vec<Waiting>>,
+    waiting: BTreeMap<u64, Vec<PendingRead>>,
     /// Reads whose commit index is known but not yet applied.
-    confirmed: Vec<(u64, Waiting)>,
+    confirmed: Vec<(u64, PendingRead)>,
     last: u64,
     count: usize,
 }
 
 #[derive(Clone, Copy)]
-struct Waiting {
+struct PendingRead {
     id: CallId,
     until: Instant,
 }
@@ -83,7 +83,7 @@ impl RaftReplica {
         }
         let until = now + self.election_timeout().saturating_mul(WAIT_ELECTIONS);
         self.reads.count += 1;
-        self.reads.fresh.push(Waiting { id, until });
+        self.reads.fresh.push(PendingRead { id, until });
     }
 
     /// Sends one read-index request for the new reads, unless a request is in flight.
@@ -122,7 +122,7 @@ impl RaftReplica {
         if self.reads.confirmed.is_empty() {
             return;
         }
-        let applied = self.applying.index().0;
+        let applied = self.applier.index().0;
         let confirmed = std::mem::take(&mut self.reads.confirmed);
         for (index, one) in confirmed {
             if index > applied && now < one.until {
@@ -140,7 +140,7 @@ impl RaftReplica {
             return;
         }
         if self.reads.asked.take_if(|(_, again)| now >= *again).is_some() {
-            let mut again: Vec<Waiting> = std::mem::take(&mut self.reads.waiting).into_values().flatten().collect();
+            let mut again: Vec<PendingRead> = std::mem::take(&mut self.reads.waiting).into_values().flatten().collect();
             again.append(&mut self.reads.fresh);
             self.reads.fresh = again;
         }

@@ -5,7 +5,7 @@ use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot}
 
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::consensus::SnapshotMeta;
-use crate::wire::raft::{RaftEntry, RaftMessage, SnapshotPlace};
+use crate::wire::raft::{RaftEntry, RaftMessage, SnapshotPosition};
 
 /// Converts a message to its wire type.
 pub(super) fn to_wire(message: &Message) -> RaftMessage {
@@ -38,10 +38,10 @@ fn entry_to_wire(entry: &Entry) -> RaftEntry {
     }
 }
 
-fn place_of(snapshot: &Snapshot) -> SnapshotPlace {
+fn place_of(snapshot: &Snapshot) -> SnapshotPosition {
     let meta = snapshot.get_metadata();
     let conf = meta.get_conf_state();
-    SnapshotPlace {
+    SnapshotPosition {
         index: meta.index,
         term: meta.term,
         voters: conf.voters.clone(),
@@ -84,7 +84,7 @@ fn entry_from_wire(entry: RaftEntry) -> Option<Entry> {
     Some(out)
 }
 
-fn snapshot_at(place: SnapshotPlace) -> Snapshot {
+fn snapshot_at(place: SnapshotPosition) -> Snapshot {
     let mut snapshot = Snapshot::default();
     let meta = snapshot.mut_metadata();
     meta.index = place.index;

@@ -23,17 +23,17 @@ const RETRY: Duration = Duration::from_millis(5);
 
 /// Sender of all input to the consensus thread except proposals.
 #[derive(Debug)]
-pub struct ConsensusLane {
+pub struct ConsensusChannel {
     sender: Sender<Vec<Input>>,
     waiting: VecDeque<Vec<Input>>,
     dropped: u64,
 }
 
-impl ConsensusLane {
+impl ConsensusChannel {
     /// Returns the sender and the consensus thread's receiver.
-    pub fn new() -> (ConsensusLane, Receiver<Vec<Input>>) {
+    pub fn new() -> (ConsensusChannel, Receiver<Vec<Input>>) {
         let (sender, receiver) = crossbeam_channel::bounded(LANE_BATCHES_MAX);
-        (ConsensusLane { sender, waiting: VecDeque::new(), dropped: 0 }, receiver)
+        (ConsensusChannel { sender, waiting: VecDeque::new(), dropped: 0 }, receiver)
     }
 
     /// Sends `inputs`, after any that are already queued.
@@ -65,7 +65,7 @@ impl ConsensusLane {
         }
     }
 
-    /// Returns when [`ConsensusLane::retry`] should next be called.
+    /// Returns when [`ConsensusChannel::retry`] should next be called.
     pub fn next_retry(&self, now: Instant) -> Option<Instant> {
         (!self.waiting.is_empty()).then(|| now + RETRY)
     }
@@ -90,7 +90,7 @@ mod tests {
     // R8.23
     #[test]
     fn what_finds_no_room_waits_in_order() {
-        let (mut lane, receiver) = ConsensusLane::new();
+        let (mut lane, receiver) = ConsensusChannel::new();
         let count = LANE_BATCHES_MAX as u64 + 10;
         (0..count).for_each(|id| lane.send(read(id)));
         assert!(lane.next_retry(Instant::ZERO).is_some());
@@ -106,7 +106,7 @@ mod tests {
     // R8.23
     #[test]
     fn over_the_cap_only_messages_are_dropped() {
-        let (mut lane, receiver) = ConsensusLane::new();
+        let (mut lane, receiver) = ConsensusChannel::new();
         let count = (LANE_BATCHES_MAX + WAITING_MAX) as u64;
         (0..count).for_each(|id| lane.send(read(id)));
         lane.send(vec![

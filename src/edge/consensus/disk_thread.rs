@@ -36,16 +36,16 @@ impl Job {
 }
 
 /// The result of a write.
-pub(in crate::edge) struct Done {
+pub(in crate::edge) struct WriteResult {
     /// Ticket to acknowledge to the replica, if any.
     pub(in crate::edge) ticket: Option<u64>,
     pub(in crate::edge) result: Result<(), AppendError>,
 }
 
-impl Done {
+impl WriteResult {
     /// Returns a result which says that the log can no longer be written.
-    pub(in crate::edge) fn broken(why: String) -> Done {
-        Done { ticket: None, result: Err(AppendError::Broken(why)) }
+    pub(in crate::edge) fn broken(why: String) -> WriteResult {
+        WriteResult { ticket: None, result: Err(AppendError::Broken(why)) }
     }
 
     fn is_broken(&self) -> bool {
@@ -67,9 +67,9 @@ pub(in crate::edge) enum Writer {
 /// The log and its pending writes.
 pub(in crate::edge) struct Disk {
     store: Arc<Store>,
-    done: Receiver<Done>,
+    done: Receiver<WriteResult>,
     thread: Option<LogThread>,
-    own: Option<Own>,
+    own: Option<PendingOwnWrite>,
     /// Number of writes whose completion has not been handled yet.
     under_way: usize,
 }
@@ -78,7 +78,7 @@ pub(in crate::edge) struct Disk {
 struct Store {
     log: Mutex<Box<dyn Log + Send>>,
     write_snapshot: Arc<SnapshotWriter>,
-    done: Sender<Done>,
+    done: Sender<WriteResult>,
 }
 
 struct LogThread {
@@ -87,7 +87,7 @@ struct LogThread {
 }
 
 /// A [`Writer::Own`] write whose completion has not been handled yet.
-struct Own {
+struct PendingOwnWrite {
     /// The write, or `None` once it has been taken.
     job: Option<Job>,
     /// Writes requested meanwhile. They are held back because on the log thread they could overtake this one.
@@ -113,11 +113,13 @@ impl Disk {
 
     /// Performs or queues a write. Returns its result if it was performed synchronously; otherwise returns `None`, and
     /// the result arrives on [`Disk::done`].
-    pub(in crate::edge) fn write(&mut self, job: Job, writer: Writer) -> Result<Option<Done>, String> {
+    pub(in crate::edge) fn write(&mut self, job: Job, writer: Writer) -> Result<Option<WriteResult>, String> {
         match (writer, &mut self.own) {
             (_, Some(own)) => own.behind.push(job),
             (Writer::AtOnce, _) if self.under_way == 0 => return Ok(Some(self.store.perform(job))),
-            (Writer::Own, _) if self.under_way == 0 => self.own = Some(Own { job: Some(job), behind: Vec::new() }),
+            (Writer::Own, _) if self.under_way == 0 => {
+                self.own = Some(PendingOwnWrite { job: Some(job), behind: Vec::new() })
+            }
             _ => self.hand_over(job)?,
         }
         self.under_way += 1;
@@ -135,12 +137,12 @@ impl Disk {
     }
 
     /// Returns the channel of write results, or `None` if no write is pending.
-    pub(in crate::edge) fn done(&self) -> Option<&Receiver<Done>> {
+    pub(in crate::edge) fn done(&self) -> Option<&Receiver<WriteResult>> {
         (self.under_way > 0).then_some(&self.done)
     }
 
     /// Records the completion of the oldest write, and releases the writes held back behind it.
-    pub(super) fn took_note(&mut self, done: &Done) -> Result<(), String> {
+    pub(super) fn on_completed(&mut self, done: &WriteResult) -> Result<(), String> {
         self.under_way = self.under_way.saturating_sub(1);
         let Some(own) = self.own.take().filter(|_| !done.is_broken()) else { return Ok(()) };
         own.behind.into_iter().try_for_each(|job| self.hand_over(job))
@@ -175,12 +177,12 @@ impl Store {
     fn perform_and_tell(&self, job: Job) -> bool {
         let ticket = job.ticket();
         let done = catch_unwind(AssertUnwindSafe(|| self.perform(job)))
-            .unwrap_or_else(|panic| Done { ticket, result: Err(AppendError::Broken(panic_text(&*panic))) });
+            .unwrap_or_else(|panic| WriteResult { ticket, result: Err(AppendError::Broken(panic_text(&*panic))) });
         let is_broken = done.is_broken();
         self.done.send(done).is_ok() && !is_broken
     }
 
-    fn perform(&self, job: Job) -> Done {
+    fn perform(&self, job: Job) -> WriteResult {
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         let ticket = job.ticket();
         let result = match job {
@@ -192,7 +194,7 @@ impl Store {
                 written.map_err(AppendError::Broken)
             }
         };
-        Done { ticket, result }
+        WriteResult { ticket, result }
     }
 }
 
@@ -229,7 +231,7 @@ mod tests {
             assert!(disk.is_in_own_write() && disk.thread.is_none());
             write.perform();
             let done = disk.done().unwrap().recv().unwrap();
-            disk.took_note(&done).unwrap();
+            disk.on_completed(&done).unwrap();
             assert_eq!((disk.is_in_own_write(), disk.thread.is_none()), (false, fails));
             disk.end().unwrap();
         }

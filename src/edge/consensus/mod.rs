@@ -30,7 +30,7 @@ use crate::consensus::proposals::resolved;
 use crate::consensus::raft::{self, Log, Persist};
 use crate::consensus::{Append, Input, Membership, Notice, Output, Proposal, Replica, Resolution, SnapshotMeta};
 use crate::edge::consensus::batching::{BatchSize, Batching};
-use crate::edge::consensus::disk_thread::{Disk, Done, Job, Writer};
+use crate::edge::consensus::disk_thread::{Disk, Job, WriteResult, Writer};
 use crate::edge::consensus::sync_pace::SyncPace;
 use crate::edge::storage::log_store::panic_text;
 use crate::state::State;
@@ -54,7 +54,7 @@ pub enum ConsensusCommand {
 pub type SnapshotWriter = dyn Fn(&SnapshotMeta, &State) -> Result<(), String> + Send + Sync;
 
 /// Channels to and from the database threads.
-pub struct LeaseLane {
+pub struct LeaseChannel {
     /// Sends a request without blocking.
     pub ask: Box<dyn Fn(lease::Output) + Send>,
     /// Replies to the requests.
@@ -97,7 +97,7 @@ pub fn spawn(parts: ConsensusParts) -> io::Result<JoinHandle<()>> {
 ///
 /// # Errors
 /// As [`spawn`].
-pub fn spawn_with(parts: ConsensusParts, lease: Option<LeaseLane>) -> io::Result<JoinHandle<()>> {
+pub fn spawn_with(parts: ConsensusParts, lease: Option<LeaseChannel>) -> io::Result<JoinHandle<()>> {
     Builder::new().name("consensus".to_owned()).spawn(move || {
         let ConsensusParts { replica, log, write_snapshot, commands, inputs, root, notices, wake, clock } = parts;
         let disk = Disk::new(log, Arc::clone(&write_snapshot));
@@ -112,7 +112,7 @@ pub fn spawn_with(parts: ConsensusParts, lease: Option<LeaseLane>) -> io::Result
             notices,
             wake,
             clock,
-            told: Vec::new(),
+            unsent_notices: Vec::new(),
             members: Membership::default(),
             snapshot: None,
             batching: Batching::default(),
@@ -125,9 +125,9 @@ pub fn spawn_with(parts: ConsensusParts, lease: Option<LeaseLane>) -> io::Result
 }
 
 /// Reason for the thread to end without being asked to.
-enum End {
+enum ExitReason {
     /// The replica has already reported the reason, or the event loop is gone.
-    Told,
+    Reported,
     /// A failure that must still be reported to the server.
     Failed(String),
 }
@@ -138,16 +138,16 @@ struct ConsensusThread {
     write_snapshot: Arc<SnapshotWriter>,
     commands: Receiver<ConsensusCommand>,
     inputs: Receiver<Vec<Input>>,
-    lease: Option<LeaseLane>,
+    lease: Option<LeaseChannel>,
     root: Arc<ArcSwap<State>>,
     notices: Sender<Vec<Notice>>,
     wake: Box<dyn Fn() + Send>,
     clock: Box<dyn Clock + Send>,
     /// Notices not yet sent.
-    told: Vec<Notice>,
+    unsent_notices: Vec<Notice>,
     /// The membership last reported. A single server writes its log on this thread.
     members: Membership,
-    snapshot: Option<Writing>,
+    snapshot: Option<PendingSnapshot>,
     batching: Batching,
     pace: SyncPace,
     /// Whether the last step drained `inputs`.
@@ -157,7 +157,7 @@ struct ConsensusThread {
 }
 
 /// A snapshot that is being written.
-struct Writing {
+struct PendingSnapshot {
     done: Receiver<Result<Index, String>>,
     thread: JoinHandle<()>,
 }
@@ -166,7 +166,7 @@ struct Writing {
 enum Woken {
     Inputs(Vec<Input>),
     Command(ConsensusCommand),
-    Stored(Done),
+    Stored(WriteResult),
     Lease(lease::Input),
     Written(Result<Index, String>),
     Deadline,
@@ -176,7 +176,7 @@ enum Woken {
 
 impl ConsensusThread {
     /// Alternates between draining `inputs` and waiting for one event of any kind.
-    fn step(&mut self) -> Result<(), End> {
+    fn step(&mut self) -> Result<(), ExitReason> {
         self.emptied_inputs = !self.emptied_inputs;
         if self.emptied_inputs {
             return self.empty_inputs();
@@ -198,7 +198,7 @@ impl ConsensusThread {
     }
 
     /// Waits for a snapshot in progress, answers the remaining commands and finishes pending log writes.
-    fn finish(&mut self) -> Result<(), End> {
+    fn finish(&mut self) -> Result<(), ExitReason> {
         if let Some(writing) = &self.snapshot {
             let written = writing.done.recv().unwrap_or_else(|_| Err("the snapshot writer ended".to_owned()));
             self.snapshot_written(written)?;
@@ -206,7 +206,7 @@ impl ConsensusThread {
         while let Ok(command) = self.commands.try_recv() {
             self.gather(command)?;
         }
-        self.disk.end().map_err(End::Failed)
+        self.disk.end().map_err(ExitReason::Failed)
     }
 
     /// Sleeps until there is something to do. Without a deadline there is no timer.
@@ -235,12 +235,12 @@ impl ConsensusThread {
             },
             recv(commands) -> command => command.map_or(Woken::Alone, Woken::Command),
             recv(stored) -> done => {
-                let ended = |_| Done::broken("the thread that writes the log has ended".to_owned());
+                let ended = |_| WriteResult::broken("the thread that writes the log has ended".to_owned());
                 Woken::Stored(done.unwrap_or_else(ended))
             }
             recv(told) -> told => match told {
                 Ok(told) => Woken::Lease(told),
-                Err(_) => Woken::Stored(Done::broken("the threads that speak with the database have ended".to_owned())),
+                Err(_) => Woken::Stored(WriteResult::broken("the threads that speak with the database have ended".to_owned())),
             },
             recv(written) -> written => {
                 Woken::Written(written.unwrap_or_else(|_| Err("the snapshot writer ended".to_owned())))
@@ -253,13 +253,13 @@ impl ConsensusThread {
     }
 
     /// Handles the inputs waiting in the channel, up to `MAX_INPUTS` batches.
-    fn empty_inputs(&mut self) -> Result<(), End> {
+    fn empty_inputs(&mut self) -> Result<(), ExitReason> {
         let inputs: Vec<Input> = self.inputs.try_iter().take(MAX_INPUTS).flatten().collect();
         if inputs.is_empty() { Ok(()) } else { self.take_inputs(inputs) }
     }
 
     /// Passes inputs to the replica, merging consecutive Raft messages into one input.
-    fn take_inputs(&mut self, inputs: Vec<Input>) -> Result<(), End> {
+    fn take_inputs(&mut self, inputs: Vec<Input>) -> Result<(), ExitReason> {
         let mut messages = Vec::new();
         for input in inputs {
             match input {
@@ -276,7 +276,7 @@ impl ConsensusThread {
     }
 
     /// Passes the waiting proposals to the replica, in order and as one batch.
-    fn gather(&mut self, first: ConsensusCommand) -> Result<(), End> {
+    fn gather(&mut self, first: ConsensusCommand) -> Result<(), ExitReason> {
         let mut batches = Vec::new();
         let mut size = BatchSize::default();
         let mut next = Some(first);
@@ -303,21 +303,21 @@ impl ConsensusThread {
             self.batching.on_batch(now, size.proposals);
             self.input(Input::ProposeSince(batches))?;
         }
-        if stop { self.stop() } else { self.tell() }
+        if stop { self.stop() } else { self.send_notices() }
     }
 
     fn reject(&mut self, proposals: &[Proposal]) {
         let why = format!("the write waited longer than {} s for the log", PROPOSAL_AGE_MAX.as_secs());
         let late = proposals.iter().map(|one| resolved(one.id, Resolution::Rejected(why.clone())));
-        self.told.extend(late);
+        self.unsent_notices.extend(late);
     }
 
-    fn stop(&mut self) -> Result<(), End> {
+    fn stop(&mut self) -> Result<(), ExitReason> {
         self.stopping = true;
         self.input(Input::Stop)
     }
 
-    fn input(&mut self, input: Input) -> Result<(), End> {
+    fn input(&mut self, input: Input) -> Result<(), ExitReason> {
         self.hand_in(input);
         self.follow_outputs()
     }
@@ -328,14 +328,18 @@ impl ConsensusThread {
     }
 
     /// Performs all of the replica's outputs, then sends the collected notices to the server.
-    fn follow_outputs(&mut self) -> Result<(), End> {
+    fn follow_outputs(&mut self) -> Result<(), ExitReason> {
         while let Some(output) = self.replica.poll_output() {
             match output {
                 Output::Publish { root, notices } => {
                     if let Some(root) = root {
                         self.root.store(root);
                     }
-                    if self.told.is_empty() { self.told = notices } else { self.told.extend(notices) }
+                    if self.unsent_notices.is_empty() {
+                        self.unsent_notices = notices
+                    } else {
+                        self.unsent_notices.extend(notices)
+                    }
                 }
                 Output::Raft(raft::Output::Step(text)) => log::debug!(target: "holdfast::raft", "{text}"),
                 Output::Raft(raft::Output::Persist(persist)) => self.write(Job::Persist(persist))?,
@@ -344,7 +348,7 @@ impl ConsensusThread {
                     self.write(Job::Persist(Persist { ticket, entries, hard_state: None }))?;
                 }
                 Output::Lease(output) => {
-                    self.tell()?;
+                    self.send_notices()?;
                     if let Some(lease) = &self.lease {
                         (lease.ask)(output);
                     }
@@ -356,14 +360,14 @@ impl ConsensusThread {
                 Output::Compact(index) => self.write(Job::Compact(index))?,
             }
         }
-        self.tell()
+        self.send_notices()
     }
 
-    fn write(&mut self, job: Job) -> Result<(), End> {
+    fn write(&mut self, job: Job) -> Result<(), ExitReason> {
         // Send notices first, so that no caller waits for an unrelated sync.
-        self.tell()?;
+        self.send_notices()?;
         let writer = self.writer_of(&job);
-        if let Some(done) = self.disk.write(job, writer).map_err(End::Failed)?
+        if let Some(done) = self.disk.write(job, writer).map_err(ExitReason::Failed)?
             && let Some(answer) = answer(done)?
         {
             self.hand_in(answer);
@@ -388,72 +392,72 @@ impl ConsensusThread {
     }
 
     /// Handles the completion of a log write, if there is one.
-    fn take_stored(&mut self) -> Result<(), End> {
+    fn take_stored(&mut self) -> Result<(), ExitReason> {
         self.disk.done().and_then(|done| done.try_recv().ok()).map_or(Ok(()), |done| self.stored(done))
     }
 
-    fn stored(&mut self, done: Done) -> Result<(), End> {
-        self.disk.took_note(&done).map_err(End::Failed)?;
+    fn stored(&mut self, done: WriteResult) -> Result<(), ExitReason> {
+        self.disk.on_completed(&done).map_err(ExitReason::Failed)?;
         if done.ticket.is_some() {
             self.pace.on_end(self.clock.now());
         }
         answer(done)?.map_or(Ok(()), |answer| self.input(answer))
     }
 
-    fn tell(&mut self) -> Result<(), End> {
-        if self.told.is_empty() {
+    fn send_notices(&mut self) -> Result<(), ExitReason> {
+        if self.unsent_notices.is_empty() {
             return Ok(());
         }
-        for notice in &self.told {
+        for notice in &self.unsent_notices {
             match notice {
                 Notice::Members(members) => self.members = members.clone(),
                 Notice::Resolved { .. } => self.batching.stop_gathering(),
                 _ => {}
             }
         }
-        let fatal = self.told.iter().any(Notice::is_last);
-        let heard = self.notices.send(std::mem::take(&mut self.told)).is_ok();
+        let fatal = self.unsent_notices.iter().any(Notice::is_last);
+        let heard = self.notices.send(std::mem::take(&mut self.unsent_notices)).is_ok();
         (self.wake)();
-        if fatal || !heard { Err(End::Told) } else { Ok(()) }
+        if fatal || !heard { Err(ExitReason::Reported) } else { Ok(()) }
     }
 
-    fn write_snapshot(&mut self, meta: SnapshotMeta, state: Arc<State>) -> Result<(), End> {
+    fn write_snapshot(&mut self, meta: SnapshotMeta, state: Arc<State>) -> Result<(), ExitReason> {
         let (sender, done) = bounded(1);
         let write = Arc::clone(&self.write_snapshot);
         let job = move || {
-            give_way();
+            lower_priority();
             let written = catch_unwind(AssertUnwindSafe(|| write(&meta, &state).map(|()| meta.index)));
             let _ = sender.send(written.unwrap_or_else(|panic| Err(panic_text(&*panic))));
         };
         let thread = Builder::new().name("snapshot".to_owned()).spawn(job);
-        let thread = thread.map_err(|e| End::Failed(format!("starting the snapshot writer: {e}")))?;
-        self.snapshot = Some(Writing { done, thread });
+        let thread = thread.map_err(|e| ExitReason::Failed(format!("starting the snapshot writer: {e}")))?;
+        self.snapshot = Some(PendingSnapshot { done, thread });
         Ok(())
     }
 
-    fn snapshot_written(&mut self, written: Result<Index, String>) -> Result<(), End> {
+    fn snapshot_written(&mut self, written: Result<Index, String>) -> Result<(), ExitReason> {
         if let Some(writing) = self.snapshot.take() {
             // The thread has sent its result, so the join returns almost at once.
             let _ = writing.thread.join();
         }
-        let index = written.map_err(End::Failed)?;
+        let index = written.map_err(ExitReason::Failed)?;
         self.input(Input::SnapshotWritten { index })
     }
 }
 
 /// Lowers the calling thread's priority. Used for background writes that no caller waits for.
-fn give_way() {
+fn lower_priority() {
     // On Linux the nice value is per thread. If the call fails, the server is only a little slower meanwhile.
     let _ = setpriority_process(None, 10);
 }
 
 /// Converts a completed write into the input that the replica awaits, if any. Failure of any other write is fatal.
-fn answer(done: Done) -> Result<Option<Input>, End> {
+fn answer(done: WriteResult) -> Result<Option<Input>, ExitReason> {
     match (done.ticket, done.result) {
         (Some(ticket), Ok(())) => Ok(Some(Input::Persisted { ticket })),
         (Some(ticket), Err(error)) => Ok(Some(Input::AppendFailed { ticket, error })),
         (None, Ok(())) => Ok(None),
-        (None, Err(error)) => Err(End::Failed(error.to_string())),
+        (None, Err(error)) => Err(ExitReason::Failed(error.to_string())),
     }
 }
 

@@ -8,9 +8,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Scope};
 
-use super::{ConsensusThread, End};
+use super::{ConsensusThread, ExitReason};
 use crate::consensus::Notice;
-use crate::edge::consensus::takeover::Deputy;
+use crate::edge::consensus::takeover::TakeoverThread;
 use crate::edge::storage::log_store::panic_text;
 
 /// Runs until the thread is stopped or fails.
@@ -24,17 +24,17 @@ pub(super) fn run(consensus: ConsensusThread) {
 
 /// Runs steps until the thread is stopped. Returns `None` after a failure.
 fn take_steps<'s>(scope: &'s Scope<'s, '_>, shared: &'s Mutex<ConsensusThread>) -> Option<()> {
-    let (mut consensus, mut deputy) = (lock(shared), None);
+    let (mut consensus, mut takeover) = (lock(shared), None);
     consensus.attempt(ConsensusThread::follow_outputs)?;
     loop {
         while let Some(write) = consensus.disk.take_own_write() {
-            if deputy.is_none() {
-                let started = Deputy::start(scope, || take_over(shared));
-                let started = started.map_err(|e| End::Failed(format!("starting the deputy thread: {e}")));
-                deputy = Some(consensus.attempt(|_| started)?);
+            if takeover.is_none() {
+                let started = TakeoverThread::start(scope, || take_over(shared));
+                let started = started.map_err(|e| ExitReason::Failed(format!("starting the deputy thread: {e}")));
+                takeover = Some(consensus.attempt(|_| started)?);
             }
             drop(consensus);
-            deputy.iter().for_each(Deputy::on_call);
+            takeover.iter().for_each(TakeoverThread::on_call);
             write.perform();
             consensus = lock(shared);
             consensus.attempt(ConsensusThread::take_stored)?;
@@ -57,14 +57,14 @@ fn lock(shared: &Mutex<ConsensusThread>) -> MutexGuard<'_, ConsensusThread> {
 
 impl ConsensusThread {
     /// Runs `work` unless an earlier step has failed. Reports the first failure to the server.
-    fn attempt<T>(&mut self, work: impl FnOnce(&mut ConsensusThread) -> Result<T, End>) -> Option<T> {
+    fn attempt<T>(&mut self, work: impl FnOnce(&mut ConsensusThread) -> Result<T, ExitReason>) -> Option<T> {
         if self.failed {
             return None;
         }
         let why = match catch_unwind(AssertUnwindSafe(|| work(self))) {
             Ok(Ok(done)) => return Some(done),
-            Ok(Err(End::Told)) => None,
-            Ok(Err(End::Failed(why))) => Some(why),
+            Ok(Err(ExitReason::Reported)) => None,
+            Ok(Err(ExitReason::Failed(why))) => Some(why),
             Err(panic) => Some(format!("the consensus thread panicked: {}", panic_text(&*panic))),
         };
         self.failed = true;

@@ -15,14 +15,17 @@ use crate::edge::sys::receive::next_message;
 const PERIOD: Duration = Duration::from_millis(5);
 
 /// Handle to the takeover thread, which ends when this is dropped.
-pub(in crate::edge) struct Deputy {
+pub(in crate::edge) struct TakeoverThread {
     calls: Sender<()>,
 }
 
-impl Deputy {
+impl TakeoverThread {
     /// Starts the thread. It runs `take_over` when no further call has begun for a period, which means that the last
     /// call has either returned or hangs. `take_over` must find out which.
-    pub(in crate::edge) fn start<'s>(scope: &'s Scope<'s, '_>, take_over: impl Fn() + Send + 's) -> io::Result<Deputy> {
+    pub(in crate::edge) fn start<'s>(
+        scope: &'s Scope<'s, '_>,
+        take_over: impl Fn() + Send + 's,
+    ) -> io::Result<TakeoverThread> {
         let (calls, begun) = bounded(1);
         Builder::new().name("deputy".to_owned()).spawn_scoped(scope, move || {
             while next_message(&begun).is_some() {
@@ -32,7 +35,7 @@ impl Deputy {
                 }
             }
         })?;
-        Ok(Deputy { calls })
+        Ok(TakeoverThread { calls })
     }
 
     /// Signals that a call is about to begin. Everything that `take_over` needs must already be unlocked.

@@ -6,12 +6,12 @@ use crate::config::Config;
 use crate::server::io::Listener;
 
 use crate::edge::event_loop::upgrade;
-use crate::edge::net::listener::{self, Ear};
+use crate::edge::net::listener::{self, ListenSocket};
 use crate::edge::sys::systemd;
 
 /// Returns the sockets inherited from a predecessor or the service manager, and opens the configured ones that are
 /// still missing.
-pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, Ear)>, String> {
+pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSocket)>, String> {
     let mut listeners = match upgrade::inherited()? {
         Some(handed_over) => handed_over,
         None => systemd::inherited_listeners()?,
@@ -28,12 +28,15 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, Ear)>, St
         && listeners.iter().all(|(held, _)| *held != Listener::Local)
     {
         let socket = listener::listen_at(path).map_err(|error| format!("listen.unix = {path:?}: {error}"))?;
-        listeners.push((Listener::Local, Ear::Unix(socket)));
+        listeners.push((Listener::Local, ListenSocket::Unix(socket)));
     }
     Ok(listeners)
 }
 
-pub(in crate::edge) fn address_of(listeners: &[(Listener, Ear)], wanted: Listener) -> Result<SocketAddr, String> {
+pub(in crate::edge) fn address_of(
+    listeners: &[(Listener, ListenSocket)],
+    wanted: Listener,
+) -> Result<SocketAddr, String> {
     let (_, socket) = listeners
         .iter()
         .find(|(listener, _)| *listener == wanted)

@@ -22,23 +22,23 @@ use ring::digest::{SHA256, digest};
 use crate::base::id::ReplicaId;
 use crate::base::time::Clock;
 use crate::config::Config;
-use crate::consensus::engine::Beginning;
+use crate::consensus::engine::StartParams;
 use crate::consensus::raft::Log;
 use crate::consensus::{Notice, Recovered};
 use crate::server::Server;
-use crate::server::io::{Belonging, ClusterFile, Listener, Settings, cluster_id_of};
+use crate::server::io::{ClusterFile, ClusterSecrets, Listener, Settings, cluster_id_of};
 use crate::state::State;
 use crate::wire::raft::KeyFile;
 
 use self::listeners::{address_of, open_listeners};
 use self::settings::settings;
-use super::consensus::channel::ConsensusLane;
+use super::consensus::channel::ConsensusChannel;
 use super::consensus::proposals::Proposals;
 use super::consensus::{self, ConsensusCommand, ConsensusParts, SnapshotWriter};
 use super::database;
 use super::database::{Database, Member};
 use super::event_loop::gauges::DiskSpace;
-use super::event_loop::{BELL_TOKEN, Channels, EventLoop, Hands, Parts};
+use super::event_loop::{BELL_TOKEN, Channels, EventLoop, LoopParts, Services};
 use super::storage::bootstrap_reset::BootstrapReset;
 use super::storage::cluster_file;
 use super::storage::data_dir::DataDir;
@@ -54,11 +54,11 @@ use super::workers::audit::Audit;
 use super::workers::backup_folder::BackupFolder;
 use super::workers::file_worker::FileWorker;
 use super::workers::handler_pool::{self, HandlerPool};
-use super::workers::inbox::{Bell, Post};
+use super::workers::inbox::{InboxSender, LoopWaker};
 use super::workers::keyring::Keyring;
 use super::workers::logging::{self, Logs, Style};
-use super::workers::reload::{ConfigSource, Reloaded, Reloader};
-use super::workers::snapshot_in::SnapshotKeeper;
+use super::workers::reload::{ConfigSource, LoadedConfig, Reloader};
+use super::workers::snapshot_in::SnapshotReceiver;
 
 const LOG_TARGET: &str = "holdfast::edge::daemon";
 
@@ -124,7 +124,7 @@ fn report(lines: &[String]) {
 struct Consensus {
     commands: Sender<ConsensusCommand>,
     /// Channel for inputs other than proposals. `None` once the event loop has taken it.
-    lane: Option<ConsensusLane>,
+    channel: Option<ConsensusChannel>,
     replica: ReplicaId,
     /// ID of the cluster as stored in the database, with the postgres engine.
     cluster_id: Option<String>,
@@ -136,7 +136,7 @@ struct Consensus {
     _lock: super::storage::data_dir::DataDirLock,
 }
 
-fn serve(source: &ConfigSource, loaded: Reloaded, mut signals: Signals, logs: Logs) -> Result<u8, String> {
+fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs: Logs) -> Result<u8, String> {
     if loaded.config.relay.is_some() {
         return relay::serve(source, loaded, signals, logs);
     }
@@ -149,11 +149,11 @@ fn serve(source: &ConfigSource, loaded: Reloaded, mut signals: Signals, logs: Lo
     };
     let server_id = folder.server_id()?;
     let remembered = cluster_file::read(folder.path())?;
-    let belonging = belonging(config, folder.path())?;
+    let belonging = cluster_secrets(config, folder.path())?;
     let seed = entropy::seed()?;
     let poll = Poll::new().map_err(system)?;
-    let bell = Arc::new(Bell::new(poll.registry(), BELL_TOKEN).map_err(system)?);
-    let (post, told) = Post::new(bell.clone());
+    let bell = Arc::new(LoopWaker::new(poll.registry(), BELL_TOKEN).map_err(system)?);
+    let (post, told) = InboxSender::new(bell.clone());
     let listeners = open_listeners(config)?;
     let audit = config.audit_file.as_deref().map(Audit::start).transpose()?;
     let settings = settings(config, &loaded, server_id, seed, &listeners)?;
@@ -190,15 +190,15 @@ fn serve(source: &ConfigSource, loaded: Reloaded, mut signals: Signals, logs: Lo
         error!(target: LOG_TARGET, "others will refuse this server's certificate, replace it and reload: {fault}");
     }
     let machine = Server::new(settings, consensus.root.clone(), clock.now(), clock.wall());
-    let mut expiry = expiry::Expiry::default();
+    let mut expiry = expiry::ExpiryWarnings::default();
     expiry.watch(&loaded.tls.ends);
     let channels = Channels { told, notices: consensus.notices.clone(), log_lines: logs.connect_tap(&bell) };
-    let mut hands = Hands {
+    let mut hands = Services {
         pool,
         proposals: Proposals::new(hand_over(consensus.commands.clone())),
-        consensus: consensus.lane.take().ok_or("the consensus thread has no lane")?,
+        consensus: consensus.channel.take().ok_or("the consensus thread has no lane")?,
         files: Some(FileWorker::start(folder.path(), &post).map_err(system)?),
-        snapshot_keeper: Some(SnapshotKeeper::start(folder.path(), &post).map_err(system)?),
+        snapshot_keeper: Some(SnapshotReceiver::start(folder.path(), &post).map_err(system)?),
         disk: Some(DiskSpace::new(folder.path(), config.min_free_bytes)),
         logs: Some(logs),
         audit,
@@ -217,7 +217,7 @@ fn serve(source: &ConfigSource, loaded: Reloaded, mut signals: Signals, logs: Lo
         // (`unit_reload`). But a new certificate arrives by a reload.
         hands.notifier.ready();
     }
-    let parts = Parts { machine, poll, bell, clock, listeners, signals: Some(signals), channels, hands };
+    let parts = LoopParts { machine, poll, bell, clock, listeners, signals: Some(signals), channels, hands };
     let status = run_loop(EventLoop::new(parts).map_err(system)?).map_err(system)?;
     if status == LOST {
         // A log that failed is left alone: nothing is synced after a failed sync.
@@ -230,7 +230,7 @@ fn serve(source: &ConfigSource, loaded: Reloaded, mut signals: Signals, logs: Lo
 }
 
 /// Loads the stored and the configured cluster secret. A member that has a stored one needs no configured file.
-fn belonging(config: &Config, data_dir: &Path) -> Result<Belonging, String> {
+fn cluster_secrets(config: &Config, data_dir: &Path) -> Result<ClusterSecrets, String> {
     let kept = secret_file::read(data_dir)?;
     let given = match secret_file::given(config.secret_file.as_deref()) {
         Err(why) if kept.number > 0 => {
@@ -239,7 +239,7 @@ fn belonging(config: &Config, data_dir: &Path) -> Result<Belonging, String> {
         }
         given => given?,
     };
-    Ok(Belonging { kept, given })
+    Ok(ClusterSecrets { kept, given })
 }
 
 /// Runs the event loop on a named thread, then stops the handler pool and the audit log.
@@ -271,7 +271,7 @@ fn start_consensus(
     folder: &DataFolder,
     settings: &Settings,
     clock: SystemClock,
-    bell: &Arc<Bell>,
+    bell: &Arc<LoopWaker>,
     signals: &mut Signals,
 ) -> Result<Option<Consensus>, String> {
     let dir = DataDir::open(folder.path())?;
@@ -291,7 +291,7 @@ fn start_consensus(
             there => there,
         },
     };
-    let replica = engine::engine(config).start(Beginning {
+    let replica = engine::engine(config).start(StartParams {
         id,
         seed: settings.seed,
         limits: engine::limits(config),
@@ -304,11 +304,13 @@ fn start_consensus(
     let root = Arc::new(ArcSwap::new(replica.root()));
     let (commands, receiver) = crossbeam_channel::bounded(COMMANDS_MAX);
     let (sender, notices) = crossbeam_channel::bounded(NOTICES_MAX);
-    let (lane, inputs) = ConsensusLane::new();
+    let (lane, inputs) = ConsensusChannel::new();
     let (snapshots, ring) = (dir.snapshots, bell.clone());
     let on_disk: Arc<SnapshotWriter> = Arc::new(move |meta, state| snapshots.write(meta, state));
     let (cluster_id, log, write_snapshot, lease): (_, Box<dyn Log + Send>, _, _) = match database {
-        Some(Database { cluster_id, lane, log, write_snapshot }) => (Some(cluster_id), log, write_snapshot, Some(lane)),
+        Some(Database { cluster_id, channel: lane, log, write_snapshot }) => {
+            (Some(cluster_id), log, write_snapshot, Some(lane))
+        }
         None => (None, Box::new(dir.log), on_disk, None),
     };
     let parts = ConsensusParts {
@@ -325,7 +327,7 @@ fn start_consensus(
     let thread = consensus::spawn_with(parts, lease).map_err(|error| format!("the consensus thread: {error}"))?;
     Ok(Some(Consensus {
         commands,
-        lane: Some(lane),
+        channel: Some(lane),
         replica: id,
         cluster_id,
         notices,

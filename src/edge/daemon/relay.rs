@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use log::{error, info, warn};
 use mio::Poll;
 
-use crate::api::quotas::Shares;
+use crate::api::quotas::Quotas;
 use crate::base::encoding;
 use crate::base::rng::Rng;
 use crate::base::time::Clock;
@@ -21,10 +21,10 @@ use crate::state::State;
 use super::listeners::{address_of, open_listeners};
 use super::run_loop;
 use super::settings::settings as common_settings;
-use crate::edge::consensus::channel::ConsensusLane;
+use crate::edge::consensus::channel::ConsensusChannel;
 use crate::edge::consensus::proposals::Proposals;
 use crate::edge::event_loop::upgrade::Succession;
-use crate::edge::event_loop::{BELL_TOKEN, Channels, EventLoop, Hands, Parts};
+use crate::edge::event_loop::{BELL_TOKEN, Channels, EventLoop, LoopParts, Services};
 use crate::edge::sys::clock::SystemClock;
 use crate::edge::sys::entropy;
 use crate::edge::sys::signals::Signals;
@@ -32,9 +32,9 @@ use crate::edge::sys::systemd::Notifier;
 use crate::edge::tls::expiry;
 use crate::edge::workers::audit::Audit;
 use crate::edge::workers::handler_pool::{self, HandlerPool};
-use crate::edge::workers::inbox::{Bell, Post};
+use crate::edge::workers::inbox::{InboxSender, LoopWaker};
 use crate::edge::workers::logging::Logs;
-use crate::edge::workers::reload::{ConfigSource, Reloaded, Reloader};
+use crate::edge::workers::reload::{ConfigSource, LoadedConfig, Reloader};
 
 const LOG_TARGET: &str = "holdfast::edge::relay";
 
@@ -74,14 +74,14 @@ fn read_token(path: &Path) -> Result<Token, String> {
 ///
 /// # Errors
 /// The relay cannot start.
-pub(super) fn serve(source: &ConfigSource, loaded: Reloaded, signals: Signals, logs: Logs) -> Result<u8, String> {
+pub(super) fn serve(source: &ConfigSource, loaded: LoadedConfig, signals: Signals, logs: Logs) -> Result<u8, String> {
     let config = &loaded.config;
     let system = |error: std::io::Error| error.to_string();
     let clock = SystemClock::start();
     let seed = entropy::seed()?;
     let poll = Poll::new().map_err(system)?;
-    let bell = Arc::new(Bell::new(poll.registry(), BELL_TOKEN).map_err(system)?);
-    let (post, told) = Post::new(bell.clone());
+    let bell = Arc::new(LoopWaker::new(poll.registry(), BELL_TOKEN).map_err(system)?);
+    let (post, told) = InboxSender::new(bell.clone());
     let listeners = open_listeners(config)?;
     let root = Arc::new(ArcSwap::from_pointee(State::new()));
     let threads = handler_pool::thread_count(config.handler_threads);
@@ -89,7 +89,7 @@ pub(super) fn serve(source: &ConfigSource, loaded: Reloaded, signals: Signals, l
     // A relay's ID need not survive a restart.
     let id = Rng::from_seed(seed).uuid();
     // The servers enforce quotas.
-    let shares = Shares::default();
+    let shares = Quotas::default();
     let settings = Settings { shares, ..common_settings(config, &loaded, id, seed, &listeners)? };
     let (rpc, http) = (address_of(&listeners, Listener::Rpc)?, address_of(&listeners, Listener::Http)?);
     let (name, region, version) = (&settings.name, &settings.region, &settings.version);
@@ -104,14 +104,14 @@ pub(super) fn serve(source: &ConfigSource, loaded: Reloaded, signals: Signals, l
         error!(target: LOG_TARGET, "others will refuse this relay's certificate, replace it and reload: {fault}");
     }
     let machine = Server::new(settings, root, clock.now(), clock.wall());
-    let mut expiry = expiry::Expiry::default();
+    let mut expiry = expiry::ExpiryWarnings::default();
     expiry.watch(&loaded.tls.ends);
     let channels = Channels { told, notices: crossbeam_channel::never(), log_lines: logs.connect_tap(&bell) };
-    let hands = Hands {
+    let hands = Services {
         pool,
         // A relay never proposes anything.
         proposals: Proposals::new(Box::new(|_, _| Ok(()))),
-        consensus: ConsensusLane::new().0,
+        consensus: ConsensusChannel::new().0,
         files: None,
         snapshot_keeper: None,
         disk: None,
@@ -126,7 +126,7 @@ pub(super) fn serve(source: &ConfigSource, loaded: Reloaded, signals: Signals, l
         bootstrap_reset: None,
         post,
     };
-    let parts = Parts { machine, poll, bell, clock, listeners, signals: Some(signals), channels, hands };
+    let parts = LoopParts { machine, poll, bell, clock, listeners, signals: Some(signals), channels, hands };
     let status = run_loop(EventLoop::new(parts).map_err(system)?).map_err(system)?;
     info!(target: LOG_TARGET, "stopped: status={status}");
     Ok(status)

@@ -13,10 +13,10 @@ use super::config_json::config_json;
 use super::host_name;
 use super::listeners::address_of;
 use super::relay;
-use crate::edge::net::listener::Ear;
+use crate::edge::net::listener::ListenSocket;
 use crate::edge::net::own_address::dialable;
 use crate::edge::sys::entropy;
-use crate::edge::workers::reload::Reloaded;
+use crate::edge::workers::reload::LoadedConfig;
 
 const LOG_TARGET: &str = "holdfast::edge::settings";
 
@@ -26,10 +26,10 @@ const LOG_TARGET: &str = "holdfast::edge::settings";
 /// A listener has no address, a token cannot be read, or the system's random number generator fails.
 pub(in crate::edge) fn settings(
     config: &Config,
-    loaded: &Reloaded,
+    loaded: &LoadedConfig,
     server_id: String,
     seed: u64,
-    listeners: &[(Listener, Ear)],
+    listeners: &[(Listener, ListenSocket)],
 ) -> Result<Settings, String> {
     let advertised = |given: &Option<String>, listener| {
         if let Some(address) = given {

@@ -11,10 +11,10 @@ use std::time::Duration;
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::config::PostgresConfig;
-use crate::consensus::lease::io::Times;
+use crate::consensus::lease::io::LeaseTimes;
 use crate::consensus::raft::Log;
 
-use super::consensus::{LeaseLane, SnapshotWriter};
+use super::consensus::{LeaseChannel, SnapshotWriter};
 use super::sys::clock::SystemClock;
 use super::sys::signals::Signals;
 
@@ -29,7 +29,7 @@ pub(crate) use self::postgres::url;
 pub(super) struct Database {
     /// ID of the cluster whose log the database holds.
     pub(super) cluster_id: String,
-    pub(super) lane: LeaseLane,
+    pub(super) channel: LeaseChannel,
     pub(super) log: Box<dyn Log + Send>,
     pub(super) write_snapshot: Arc<SnapshotWriter>,
 }
@@ -60,13 +60,13 @@ pub(super) fn open(
 }
 
 /// Returns the configured duration and refresh interval of the lease.
-pub(super) fn times(config: &PostgresConfig) -> Times {
-    Times { duration: config.lease_duration, refresh: config.lease_refresh }
+pub(super) fn times(config: &PostgresConfig) -> LeaseTimes {
+    LeaseTimes { duration: config.lease_duration, refresh: config.lease_refresh }
 }
 
 /// Metrics that the database threads record.
 #[derive(Debug, Default)]
-pub(super) struct DatabaseWatch {
+pub(super) struct DatabaseMetrics {
     /// Time of the last lease renewal, in nanoseconds on the process's monotonic clock; 0 without a lease.
     pub(super) renewed: AtomicU64,
     /// Duration of the slowest write since the last reading, in nanoseconds.
@@ -75,10 +75,10 @@ pub(super) struct DatabaseWatch {
 }
 
 /// Metrics of this process's database. A process has at most one.
-pub(super) static DATABASE: DatabaseWatch =
-    DatabaseWatch { renewed: AtomicU64::new(0), slowest: AtomicU64::new(0), is_used: AtomicBool::new(false) };
+pub(super) static DATABASE: DatabaseMetrics =
+    DatabaseMetrics { renewed: AtomicU64::new(0), slowest: AtomicU64::new(0), is_used: AtomicBool::new(false) };
 
-impl DatabaseWatch {
+impl DatabaseMetrics {
     /// Returns the age of the lease and the slowest write since the last call, or `None` without a database.
     pub(super) fn read(&self, now: Instant) -> Option<(Duration, Duration)> {
         let renewed = self.renewed.load(Ordering::Relaxed);
@@ -90,9 +90,9 @@ impl DatabaseWatch {
 
 /// The result of one check of the database.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct DatabaseFinding {
     /// Severity. 0: fine; 1: worth knowing; 2: will cause trouble; 3: does not work.
-    pub(crate) trouble: u8,
+    pub(crate) severity: u8,
     pub(crate) what: &'static str,
     pub(crate) detail: String,
     /// Suggested remedy; may be empty.
@@ -119,7 +119,7 @@ pub(crate) use lacking::{check_log, examine, url};
 /// Stubs for builds without the postgres engine.
 #[cfg(not(feature = "postgres"))]
 mod lacking {
-    use super::{Database, LogReport, Member, PostgresConfig, Seen, Signals, SystemClock};
+    use super::{Database, DatabaseFinding, LogReport, Member, PostgresConfig, Signals, SystemClock};
 
     const LACKS: &str = "the engine postgres is not in this build";
 
@@ -136,8 +136,8 @@ mod lacking {
         Err(LACKS.to_owned())
     }
 
-    pub(crate) fn examine(_: &PostgresConfig) -> Vec<Seen> {
-        vec![Seen { trouble: 3, what: "database", detail: LACKS.to_owned(), hint: "" }]
+    pub(crate) fn examine(_: &PostgresConfig) -> Vec<DatabaseFinding> {
+        vec![DatabaseFinding { severity: 3, what: "database", detail: LACKS.to_owned(), hint: "" }]
     }
 
     pub(crate) fn check_log(_: &PostgresConfig, _: &str) -> Result<LogReport, String> {

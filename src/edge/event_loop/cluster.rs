@@ -6,9 +6,9 @@ use crate::consensus;
 use crate::server::io::{ClusterOutput, Input};
 use crate::server::machine::Machine;
 
-use super::{Alarm, EventLoop};
-use crate::edge::workers::file_worker::Wish;
-use crate::edge::workers::inbox::Told;
+use super::{EventLoop, Timer};
+use crate::edge::workers::file_worker::FileRequest;
+use crate::edge::workers::inbox::InboxMessage;
 
 const LOG_TARGET: &str = "holdfast::edge::cluster";
 
@@ -16,18 +16,18 @@ impl<M: Machine> EventLoop<M> {
     /// Performs an output that concerns other servers.
     pub(super) fn perform_for_cluster(&mut self, output: ClusterOutput) {
         match output {
-            ClusterOutput::Consensus(inputs) => self.tell_consensus(inputs),
+            ClusterOutput::Consensus(inputs) => self.send_to_consensus(inputs),
             ClusterOutput::Dial { ticket, address, timeout } => self.dial(ticket, &address, timeout),
-            ClusterOutput::KeepCluster(file) => self.ask_files(Wish::KeepCluster(file)),
-            ClusterOutput::KeepSecret(file) => self.ask_files(Wish::KeepSecret(file)),
-            ClusterOutput::ReadKeys(key_ids) => self.ask_files(Wish::ReadKeys(key_ids)),
-            ClusterOutput::KeepKey { key_id, secret } => self.ask_files(Wish::KeepKey(key_id, secret)),
+            ClusterOutput::KeepCluster(file) => self.ask_files(FileRequest::KeepCluster(file)),
+            ClusterOutput::KeepSecret(file) => self.ask_files(FileRequest::KeepSecret(file)),
+            ClusterOutput::ReadKeys(key_ids) => self.ask_files(FileRequest::ReadKeys(key_ids)),
+            ClusterOutput::KeepKey { key_id, secret } => self.ask_files(FileRequest::KeepKey(key_id, secret)),
             ClusterOutput::ReadSnapshot { ticket, state, from } => self.snapshot_readers.begin(ticket, state, from),
             ClusterOutput::NextChunk { ticket } => self.snapshot_readers.next(ticket),
             ClusterOutput::EndSnapshot { ticket } => self.snapshot_readers.end(ticket),
             ClusterOutput::KeepChunk { ticket, number, bytes, last } => self.keep_chunk(ticket, number, bytes, last),
             ClusterOutput::ForgetChunks { ticket } => {
-                if let Some(keeper) = &self.hands.snapshot_keeper
+                if let Some(keeper) = &self.services.snapshot_keeper
                     && !keeper.forget(ticket)
                 {
                     log::warn!(
@@ -39,56 +39,56 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    fn tell_consensus(&mut self, inputs: Vec<consensus::Input>) {
-        self.hands.consensus.send(inputs);
-        self.set_consensus_alarm(self.clock.now());
+    fn send_to_consensus(&mut self, inputs: Vec<consensus::Input>) {
+        self.services.consensus.send(inputs);
+        self.set_consensus_timer(self.clock.now());
     }
 
     /// Retries inputs that did not fit into the consensus thread's channel.
     pub(super) fn retry_consensus(&mut self, now: Instant) {
-        self.hands.consensus.retry();
-        self.set_consensus_alarm(now);
+        self.services.consensus.retry();
+        self.set_consensus_timer(now);
     }
 
-    fn set_consensus_alarm(&mut self, now: Instant) {
-        if let Some(old) = self.consensus_alarm.take() {
-            self.timers.cancel(old, Alarm::Consensus);
+    fn set_consensus_timer(&mut self, now: Instant) {
+        if let Some(old) = self.consensus_timer.take() {
+            self.timers.cancel(old, Timer::Consensus);
         }
-        self.consensus_alarm = self.hands.consensus.next_retry(now);
-        if let Some(at) = self.consensus_alarm {
-            self.timers.set(at, Alarm::Consensus);
+        self.consensus_timer = self.services.consensus.next_retry(now);
+        if let Some(at) = self.consensus_timer {
+            self.timers.set(at, Timer::Consensus);
         }
     }
 
-    fn ask_files(&mut self, wish: Wish) {
-        let refused = match &self.hands.files {
-            Some(files) => files.ask(wish).err(),
-            None => Some(wish),
+    fn ask_files(&mut self, request: FileRequest) {
+        let refused = match &self.services.files {
+            Some(files) => files.ask(request).err(),
+            None => Some(request),
         };
         match refused {
             None => {}
             // The server is waiting for this write, so retry it after the thread's next reply.
-            Some(Wish::KeepCluster(file)) => self.cluster_to_keep = Some(file),
-            Some(Wish::KeepSecret(file)) => self.secret_to_keep = Some(file),
-            Some(Wish::ReadKeys(_)) => self.follow_ups.push_back(Input::KeyFiles(Vec::new())),
-            Some(Wish::KeepKey(key_id, _)) => {
+            Some(FileRequest::KeepCluster(file)) => self.cluster_to_keep = Some(file),
+            Some(FileRequest::KeepSecret(file)) => self.secret_to_keep = Some(file),
+            Some(FileRequest::ReadKeys(_)) => self.follow_ups.push_back(Input::KeyFiles(Vec::new())),
+            Some(FileRequest::KeepKey(key_id, _)) => {
                 let error = Some("too many files wait to be written".to_owned());
                 self.follow_ups.push_back(Input::KeyKept { key_id, error });
             }
         }
     }
 
-    fn files_have_room(&mut self) {
+    fn retry_file_writes(&mut self) {
         if let Some(file) = self.cluster_to_keep.take() {
-            self.ask_files(Wish::KeepCluster(file));
+            self.ask_files(FileRequest::KeepCluster(file));
         }
         if let Some(file) = self.secret_to_keep.take() {
-            self.ask_files(Wish::KeepSecret(file));
+            self.ask_files(FileRequest::KeepSecret(file));
         }
     }
 
     fn keep_chunk(&mut self, ticket: u64, number: u32, bytes: Vec<u8>, last: bool) {
-        let kept = match &self.hands.snapshot_keeper {
+        let kept = match &self.services.snapshot_keeper {
             Some(keeper) => keeper.keep(ticket, number, bytes, last),
             None => Err("there is no folder for snapshots".to_owned()),
         };
@@ -98,31 +98,34 @@ impl<M: Machine> EventLoop<M> {
     }
 
     /// Feeds a reply about a dial, a file or a snapshot to the server.
-    pub(super) fn hear_for_cluster(&mut self, told: Told) {
+    pub(super) fn handle_cluster_message(&mut self, told: InboxMessage) {
         match told {
-            Told::Resolved { ticket, result } => self.resolved(ticket, result),
-            Told::ClusterKept => {
-                self.files_have_room();
+            InboxMessage::Resolved { ticket, result } => self.resolved(ticket, result),
+            InboxMessage::ClusterKept => {
+                self.retry_file_writes();
                 self.feed(Input::ClusterKept);
             }
-            Told::SecretKept => {
-                self.files_have_room();
+            InboxMessage::SecretKept => {
+                self.retry_file_writes();
                 self.feed(Input::SecretKept);
             }
-            Told::KeyFiles(files) => {
-                self.files_have_room();
+            InboxMessage::KeyFiles(files) => {
+                self.retry_file_writes();
                 self.feed(Input::KeyFiles(files));
             }
-            Told::KeyKept { key_id, error } => {
-                self.files_have_room();
+            InboxMessage::KeyKept { key_id, error } => {
+                self.retry_file_writes();
                 self.feed(Input::KeyKept { key_id, error });
             }
-            Told::SnapshotChunk { ticket, number, bytes, last } => {
+            InboxMessage::SnapshotChunk { ticket, number, bytes, last } => {
                 self.feed(Input::SnapshotChunk { ticket, number, bytes, last });
             }
-            Told::SnapshotWhole { ticket, result } => self.feed(Input::SnapshotWhole { ticket, result }),
-            Told::Ran { .. } | Told::SigningKey { .. } | Told::Reloaded(_) | Told::Succeeded(_) | Told::BackedUp(_) => {
-            }
+            InboxMessage::SnapshotWhole { ticket, result } => self.feed(Input::SnapshotWhole { ticket, result }),
+            InboxMessage::Ran { .. }
+            | InboxMessage::SigningKey { .. }
+            | InboxMessage::Reloaded(_)
+            | InboxMessage::Succeeded(_)
+            | InboxMessage::BackedUp(_) => {}
         }
     }
 }

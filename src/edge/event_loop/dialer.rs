@@ -17,7 +17,7 @@ use crate::base::time::{Clock, Instant};
 use crate::server::io::Input;
 use crate::server::machine::Machine;
 
-use super::{Alarm, EventLoop};
+use super::{EventLoop, Timer};
 use crate::edge::net::listener;
 use crate::edge::workers::resolver::Resolver;
 
@@ -37,7 +37,7 @@ struct Dial {
     /// The connection attempt in progress, and its address.
     trying: Option<(ConnId, SocketAddr)>,
     /// Expiry time of the dial's only timer.
-    alarm: Instant,
+    timer: Instant,
     /// The first error, which is the one that Go reports.
     first_error: Option<String>,
 }
@@ -55,22 +55,22 @@ pub(in crate::edge) struct Dials {
 enum Target {
     Address(SocketAddr),
     Name(String, u16),
-    Nothing(&'static str),
+    Invalid(&'static str),
 }
 
 fn target_of(address: &str) -> Target {
-    let Some((host, port)) = address.rsplit_once(':') else { return Target::Nothing("missing port in address") };
-    let Ok(port) = port.parse::<u16>() else { return Target::Nothing("invalid port") };
+    let Some((host, port)) = address.rsplit_once(':') else { return Target::Invalid("missing port in address") };
+    let Ok(port) = port.parse::<u16>() else { return Target::Invalid("invalid port") };
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     match host.parse::<IpAddr>() {
         Ok(ip) => Target::Address(SocketAddr::new(ip, port)),
-        Err(_) if host.is_empty() => Target::Nothing("missing host in address"),
+        Err(_) if host.is_empty() => Target::Invalid("missing host in address"),
         Err(_) => Target::Name(host.to_owned(), port),
     }
 }
 
 /// Formats an OS error as Go does, for example `connection refused`.
-fn system_words(error: &io::Error) -> String {
+fn go_error_text(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or(&text);
     let mut letters = text.chars();
@@ -97,7 +97,7 @@ impl<M: Machine> EventLoop<M> {
             deadline,
             rest: VecDeque::new(),
             trying: None,
-            alarm: deadline,
+            timer: deadline,
             first_error: None,
         };
         match place {
@@ -108,9 +108,9 @@ impl<M: Machine> EventLoop<M> {
                 }
                 dial.host = host;
             }
-            Target::Nothing(why) => return self.refuse_dial(ticket, format!("dial tcp: address {address}: {why}")),
+            Target::Invalid(why) => return self.refuse_dial(ticket, format!("dial tcp: address {address}: {why}")),
         }
-        self.timers.set(deadline, Alarm::Dial(ticket));
+        self.timers.set(deadline, Timer::Dial(ticket));
         let is_address = !dial.rest.is_empty();
         self.dials.by_ticket.insert(ticket, dial);
         if is_address {
@@ -121,7 +121,7 @@ impl<M: Machine> EventLoop<M> {
     fn resolve(&mut self, ticket: u64, host: &str, port: u16, deadline: Instant) -> Result<(), String> {
         let resolver = match &mut self.dials.resolver {
             Some(resolver) => resolver,
-            none => none.insert(Resolver::start(self.clock, &self.hands.post).map_err(|error| error.to_string())?),
+            none => none.insert(Resolver::start(self.clock, &self.services.post).map_err(|error| error.to_string())?),
         };
         resolver.ask(ticket, host, port, deadline).map_err(str::to_owned)
     }
@@ -157,17 +157,17 @@ impl<M: Machine> EventLoop<M> {
                 self.end_dial(ticket);
                 return self.refuse_dial(ticket, error);
             };
-            let (deadline, addresses, before) = (dial.deadline, dial.rest.len() + 1, dial.alarm);
+            let (deadline, addresses, before) = (dial.deadline, dial.rest.len() + 1, dial.timer);
             match self.connect(ticket, address) {
                 Ok(conn) => {
                     let until = now + part_of(deadline.since(now), addresses);
                     let Some(dial) = self.dials.by_ticket.get_mut(&ticket) else { return };
-                    (dial.trying, dial.alarm) = (Some((conn, address)), until);
-                    self.timers.cancel(before, Alarm::Dial(ticket));
-                    self.timers.set(until, Alarm::Dial(ticket));
+                    (dial.trying, dial.timer) = (Some((conn, address)), until);
+                    self.timers.cancel(before, Timer::Dial(ticket));
+                    self.timers.set(until, Timer::Dial(ticket));
                     return;
                 }
-                Err(error) => self.note_dial_error(ticket, address, &format!("connect: {}", system_words(&error))),
+                Err(error) => self.note_dial_error(ticket, address, &format!("connect: {}", go_error_text(&error))),
             }
         }
     }
@@ -190,7 +190,7 @@ impl<M: Machine> EventLoop<M> {
     }
 
     /// Checks the connecting sockets that had an event.
-    pub(super) fn go_on_dialling(&mut self) {
+    pub(super) fn poll_dials(&mut self) {
         for conn in self.connections.take_dialling() {
             let Some(socket) = self.connections.get_mut(conn) else { continue };
             let Some(ticket) = socket.dialling else { continue };
@@ -203,7 +203,7 @@ impl<M: Machine> EventLoop<M> {
                     self.connections.queue_write(conn);
                 }
                 Ok(None) => {}
-                Err(error) => self.dial_broke(ticket, &format!("connect: {}", system_words(&error))),
+                Err(error) => self.dial_broke(ticket, &format!("connect: {}", go_error_text(&error))),
             }
         }
     }
@@ -218,7 +218,7 @@ impl<M: Machine> EventLoop<M> {
     }
 
     /// Handles the timeout of a dial or of one of its addresses.
-    pub(super) fn dial_is_late(&mut self, now: Instant, ticket: u64) {
+    pub(super) fn dial_timed_out(&mut self, now: Instant, ticket: u64) {
         let Some(dial) = self.dials.by_ticket.get_mut(&ticket) else { return };
         match dial.trying {
             Some(_) => {
@@ -237,7 +237,7 @@ impl<M: Machine> EventLoop<M> {
 
     fn end_dial(&mut self, ticket: u64) {
         if let Some(dial) = self.dials.by_ticket.remove(&ticket) {
-            self.timers.cancel(dial.alarm, Alarm::Dial(ticket));
+            self.timers.cancel(dial.timer, Timer::Dial(ticket));
         }
     }
 
@@ -275,9 +275,9 @@ mod tests {
             ("10.0.0.1:4647", Target::Address("10.0.0.1:4647".parse().unwrap())),
             ("[fd00::1]:1", Target::Address("[fd00::1]:1".parse().unwrap())),
             ("hf1.example.org:4647", Target::Name("hf1.example.org".to_owned(), 4647)),
-            ("hf1", Target::Nothing("missing port in address")),
-            ("hf1:70000", Target::Nothing("invalid port")),
-            (":4647", Target::Nothing("missing host in address")),
+            ("hf1", Target::Invalid("missing port in address")),
+            ("hf1:70000", Target::Invalid("invalid port")),
+            (":4647", Target::Invalid("missing host in address")),
         ] {
             assert_eq!(target_of(text), wanted, "{text}");
         }
@@ -299,7 +299,7 @@ mod tests {
             (Errno::HOSTUNREACH, "no route to host"),
             (Errno::NETUNREACH, "network is unreachable"),
         ] {
-            assert_eq!(system_words(&errno.into()), text);
+            assert_eq!(go_error_text(&errno.into()), text);
         }
     }
 }

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::base::time::{Clock, Instant};
-pub use crate::edge::storage::files::free_bytes;
+use crate::edge::storage::files::free_bytes;
 use crate::server::context::space::is_short;
-use crate::server::io::{Input, ProcessFacts};
+use crate::server::io::{Input, ProcessStats};
 use crate::server::machine::Machine;
 
-use super::{Alarm, EventLoop};
+use super::{EventLoop, Timer};
 use crate::edge::database::DATABASE;
 use crate::edge::storage::bootstrap_reset::BootstrapReset;
 use crate::edge::sys::procfs;
@@ -21,9 +21,9 @@ use crate::edge::workers::audit::Audit;
 use crate::edge::workers::logging::Logs;
 
 /// Maximum age of the gauges before they are sampled again.
-const FACTS_AGE: Duration = Duration::from_secs(10);
+const GAUGES_AGE: Duration = Duration::from_secs(10);
 /// Maximum age of the gauges while an ACL reset file is being watched for or the disk is low on space.
-const FACTS_AGE_SHORT: Duration = Duration::from_secs(1);
+const GAUGES_AGE_SHORT: Duration = Duration::from_secs(1);
 /// Maximum age of the reading of free space. It is cheap, because the file system keeps the figure in memory.
 const SPACE_AGE: Duration = Duration::from_secs(1);
 
@@ -57,32 +57,32 @@ impl DiskSpace {
 }
 
 impl<M: Machine> EventLoop<M> {
-    pub(super) fn tell_facts(&mut self) {
+    pub(super) fn report_gauges(&mut self) {
         let now = self.clock.now();
         // An operator who has just written a reset file should not have to wait.
-        let is_urgent = self.hands.bootstrap_reset.is_some() || self.disk_is_short;
-        let age = if is_urgent { FACTS_AGE_SHORT } else { FACTS_AGE };
-        let disk_free_bytes = self.hands.disk.as_mut().and_then(|disk| disk.free_bytes(now));
-        let floor = self.hands.disk.as_ref().map_or(0, |disk| disk.floor_bytes);
+        let is_urgent = self.services.bootstrap_reset.is_some() || self.disk_is_short;
+        let age = if is_urgent { GAUGES_AGE_SHORT } else { GAUGES_AGE };
+        let disk_free_bytes = self.services.disk.as_mut().and_then(|disk| disk.free_bytes(now));
+        let floor = self.services.disk.as_ref().map_or(0, |disk| disk.floor_bytes);
         let was_short = self.disk_is_short;
         self.disk_is_short = disk_free_bytes.is_some_and(|free| is_short(was_short, free, floor));
-        if self.disk_is_short == was_short && self.facts_at.is_some_and(|at| now.since(at) < age) {
+        if self.disk_is_short == was_short && self.gauges_at.is_some_and(|at| now.since(at) < age) {
             return;
         }
-        self.facts_at = Some(now);
+        self.gauges_at = Some(now);
         if self.disk_is_short {
-            self.timers.set(now + FACTS_AGE_SHORT, Alarm::Facts);
+            self.timers.set(now + GAUGES_AGE_SHORT, Timer::Gauges);
         }
-        let facts = ProcessFacts {
+        let facts = ProcessStats {
             resident_bytes: procfs::resident_bytes(),
             descriptors: procfs::descriptors(),
-            certificates: self.hands.expiry.facts(),
-            handler_queue: self.hands.pool.queued(),
-            log_lines_lost: self.hands.logs.as_ref().map_or(0, Logs::lost),
-            audit_lines_lost: self.hands.audit.as_ref().map_or(0, Audit::lost),
+            certificates: self.services.expiry.facts(),
+            handler_queue: self.services.pool.queued(),
+            log_lines_lost: self.services.logs.as_ref().map_or(0, Logs::lost),
+            audit_lines_lost: self.services.audit.as_ref().map_or(0, Audit::lost),
             disk_free_bytes,
             database: DATABASE.read(now),
-            acl_bootstrap_reset: self.hands.bootstrap_reset.as_ref().and_then(BootstrapReset::read),
+            acl_bootstrap_reset: self.services.bootstrap_reset.as_ref().and_then(BootstrapReset::read),
         };
         self.feed(Input::Process(facts));
     }

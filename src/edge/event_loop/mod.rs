@@ -36,27 +36,30 @@ use crate::wire::raft::SecretFile;
 
 use self::dialer::Dials;
 use self::gauges::DiskSpace;
-use self::read_progress::Listening;
+use self::read_progress::ReadProgress;
 use self::upgrade::Succession;
-use super::consensus::channel::ConsensusLane;
+use super::consensus::channel::ConsensusChannel;
 use super::consensus::proposals::Proposals;
 use super::net::connections::Connections;
-use super::net::listener::{Door, Ear};
+use super::net::listener::{Acceptor, ListenSocket};
 use super::storage::bootstrap_reset::BootstrapReset;
 use super::sys::clock::SystemClock;
 use super::sys::signals::Signals;
 use super::sys::systemd::Notifier;
-use super::tls::expiry::Expiry;
+use super::tls::expiry::ExpiryWarnings;
 use super::workers::audit::Audit;
 use super::workers::backup_folder::BackupFolder;
 use super::workers::file_worker::FileWorker;
 use super::workers::handler_pool::HandlerPool;
-use super::workers::inbox::{Bell, Post, Told};
+use super::workers::inbox::{InboxMessage, InboxSender, LoopWaker};
 use super::workers::keyring::Keyring;
 use super::workers::logging::Logs;
 use super::workers::reload::Reloader;
-use super::workers::snapshot_in::SnapshotKeeper;
+use super::workers::snapshot_in::SnapshotReceiver;
 use super::workers::snapshot_out::SnapshotReaders;
+
+#[doc(hidden)]
+pub use crate::edge::compat::event_loop::*;
 
 const LOG_TARGET: &str = "holdfast::edge::event_loop";
 
@@ -64,7 +67,7 @@ const LOG_TARGET: &str = "holdfast::edge::event_loop";
 pub const BELL_TOKEN: Token = Token(0);
 const SIGNALS_TOKEN: Token = Token(1);
 /// Poll token of the first listener; the others follow.
-const FIRST_DOOR_TOKEN: usize = 2;
+const FIRST_LISTENER_TOKEN: usize = 2;
 
 /// Events taken from the poll at once.
 const EVENTS_MAX: usize = 1024;
@@ -73,7 +76,7 @@ const MESSAGES_PER_TURN: usize = 1024;
 /// Bytes read with one call, into a buffer that all connections share.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// Maximum interval between checks of certificate expiry, because the wall clock may be set in between.
-const CERTIFICATES_LOOK: Duration = Duration::from_secs(3600);
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Interval between retries when the service manager's socket is full.
 const NOTIFY_RETRY: Duration = Duration::from_millis(100);
 /// Interval between retries after loading the signing key has failed.
@@ -83,11 +86,11 @@ const LAST_BYTES_WAIT: Duration = Duration::from_secs(1);
 
 /// The event loop's own timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Alarm {
+pub(super) enum Timer {
     /// Resumes accepting on a listener after a failure.
-    Door(usize),
+    Accept(usize),
     /// Ends the lingering close of a connection.
-    Parting(ConnId),
+    Linger(ConnId),
     /// Feeds the service manager's watchdog.
     Watchdog,
     /// Retries proposals that did not fit into the consensus thread's channel.
@@ -103,22 +106,22 @@ pub(super) enum Alarm {
     /// Retries inputs that did not fit into the consensus thread's channel.
     Consensus,
     /// Rechecks free space while the disk is low on it.
-    Facts,
+    Gauges,
 }
 
 /// The services with which the loop performs outputs, apart from its sockets.
 #[derive(Debug)]
-pub struct Hands {
+pub struct Services {
     /// Runs jobs.
     pub pool: HandlerPool,
     /// Sender of proposals to the consensus thread.
     pub proposals: Proposals,
     /// Sender of all other input to the consensus thread.
-    pub consensus: ConsensusLane,
+    pub consensus: ConsensusChannel,
     /// Worker that reads and writes small files; `None` if they cannot be stored.
     pub files: Option<FileWorker>,
     /// Worker that stores incoming snapshots; `None` if they cannot be received.
-    pub snapshot_keeper: Option<SnapshotKeeper>,
+    pub snapshot_keeper: Option<SnapshotReceiver>,
     /// The disk that is watched, if any.
     pub disk: Option<DiskSpace>,
     /// The log, for monitors and the filter; `None`: monitors see nothing.
@@ -136,18 +139,18 @@ pub struct Hands {
     /// Starts a successor process; `None` if this process cannot hand over.
     pub succession: Option<Succession>,
     /// Tracker of certificate expiry.
-    pub expiry: Expiry,
+    pub expiry: ExpiryWarnings,
     /// Reader of the file that allows a lost management token to be replaced; `None` disables that.
     pub bootstrap_reset: Option<BootstrapReset>,
     /// Inbox sender for threads that the loop starts.
-    pub post: Post,
+    pub post: InboxSender,
 }
 
 /// Channels from other threads. Use `crossbeam_channel::never()` for a thread that does not exist.
 #[derive(Debug)]
 pub struct Channels {
     /// The inbox, for messages that have no channel of their own.
-    pub told: Receiver<Told>,
+    pub told: Receiver<InboxMessage>,
     /// Notices from the consensus thread. The daemon exits if this channel disconnects unexpectedly.
     pub notices: Receiver<Vec<Notice>>,
     /// Log lines for monitors.
@@ -156,45 +159,45 @@ pub struct Channels {
 
 /// The components of an event loop.
 #[derive(Debug)]
-pub struct Parts<M> {
+pub struct LoopParts<M> {
     /// The state machine to drive.
     pub machine: M,
     /// The poll, with which `bell` is registered.
     pub poll: Poll,
     /// Waker with which other threads interrupt the poll.
-    pub bell: Arc<Bell>,
+    pub bell: Arc<LoopWaker>,
     /// Source of time.
     pub clock: SystemClock,
     /// Open listening sockets.
-    pub listeners: Vec<(Listener, Ear)>,
+    pub listeners: Vec<(Listener, ListenSocket)>,
     /// Signals, when this loop is the process's own.
     pub signals: Option<Signals>,
     /// Channels from other threads.
     pub channels: Channels,
     /// Services that perform outputs.
-    pub hands: Hands,
+    pub hands: Services,
 }
 
 /// The event loop, which drives the state machine `M`.
 pub struct EventLoop<M> {
     pub(super) machine: M,
     pub(super) poll: Poll,
-    bell: Arc<Bell>,
+    waker: Arc<LoopWaker>,
     pub(super) clock: SystemClock,
-    pub(super) doors: Vec<Door>,
+    pub(super) acceptors: Vec<Acceptor>,
     signals: Option<Signals>,
     channels: Channels,
-    pub(super) hands: Hands,
+    pub(super) services: Services,
     pub(super) connections: Connections,
     pub(super) dials: Dials,
-    pub(super) timers: Timers<Alarm>,
-    listening: Listening,
+    pub(super) timers: Timers<Timer>,
+    read_progress: ReadProgress,
     /// Inputs that result from performing outputs. They are fed in later in the turn.
     pub(super) follow_ups: VecDeque<Input<'static>>,
-    /// Expiry time of the single [`Alarm::Proposals`] timer.
-    pub(super) proposals_alarm: Option<Instant>,
-    /// Expiry time of the single [`Alarm::Consensus`] timer.
-    pub(super) consensus_alarm: Option<Instant>,
+    /// Expiry time of the single [`Timer::Proposals`] timer.
+    pub(super) proposals_timer: Option<Instant>,
+    /// Expiry time of the single [`Timer::Consensus`] timer.
+    pub(super) consensus_timer: Option<Instant>,
     /// Snapshots being sent to other servers.
     pub(super) snapshot_readers: SnapshotReaders,
     /// A write of the cluster file that did not fit into the file worker's queue.
@@ -205,8 +208,8 @@ pub struct EventLoop<M> {
     pub(super) disk_is_short: bool,
     /// ID of the signing key that failed to load.
     wanted_key: Option<String>,
-    /// Whether the single [`Alarm::SigningKey`] timer is set.
-    key_alarm: bool,
+    /// Whether the single [`Timer::SigningKey`] timer is set.
+    key_timer_set: bool,
     /// Whether a channel may hold more messages than the last turn took.
     more_messages: bool,
     /// Whether the server has reported that it is ready.
@@ -214,7 +217,7 @@ pub struct EventLoop<M> {
     /// Whether a reload has been requested and not yet started.
     pub(super) reload_wanted: bool,
     pub(super) stopping: bool,
-    pub(super) facts_at: Option<Instant>,
+    pub(super) gauges_at: Option<Instant>,
     pub(super) exit: Option<u8>,
     pub(super) buffer: Vec<u8>,
 }
@@ -224,50 +227,50 @@ impl<M: Machine> EventLoop<M> {
     ///
     /// # Errors
     /// A socket cannot be registered with the poll.
-    pub fn new(mut parts: Parts<M>) -> io::Result<EventLoop<M>> {
+    pub fn new(mut parts: LoopParts<M>) -> io::Result<EventLoop<M>> {
         let mut doors = Vec::new();
         for (number, (listener, socket)) in parts.listeners.into_iter().enumerate() {
-            let mut door = Door::new(listener, socket)?;
-            let token = Token(FIRST_DOOR_TOKEN + number);
-            door.register(parts.poll.registry(), token)?;
-            doors.push(door);
+            let mut acceptor = Acceptor::new(listener, socket)?;
+            let token = Token(FIRST_LISTENER_TOKEN + number);
+            acceptor.register(parts.poll.registry(), token)?;
+            doors.push(acceptor);
         }
         if let Some(signals) = &mut parts.signals {
             signals.register(parts.poll.registry(), SIGNALS_TOKEN)?;
         }
         let mut timers = Timers::default();
-        timers.set(Instant::ZERO, Alarm::Certificates);
+        timers.set(Instant::ZERO, Timer::Certificates);
         if parts.hands.notifier.watchdog_interval().is_some() {
-            timers.set(Instant::ZERO, Alarm::Watchdog);
+            timers.set(Instant::ZERO, Timer::Watchdog);
         }
         let snapshot_readers = SnapshotReaders::new(&parts.hands.post);
         Ok(EventLoop {
             machine: parts.machine,
             poll: parts.poll,
-            bell: parts.bell,
+            waker: parts.bell,
             clock: parts.clock,
-            doors,
+            acceptors: doors,
             signals: parts.signals,
             channels: parts.channels,
-            hands: parts.hands,
+            services: parts.hands,
             connections: Connections::default(),
             dials: Dials::default(),
             timers,
-            listening: Listening::default(),
+            read_progress: ReadProgress::default(),
             follow_ups: VecDeque::new(),
-            proposals_alarm: None,
-            consensus_alarm: None,
+            proposals_timer: None,
+            consensus_timer: None,
             snapshot_readers,
             cluster_to_keep: None,
             secret_to_keep: None,
             disk_is_short: false,
             wanted_key: None,
-            key_alarm: false,
+            key_timer_set: false,
             more_messages: false,
             ready: false,
             reload_wanted: false,
             stopping: false,
-            facts_at: None,
+            gauges_at: None,
             exit: None,
             buffer: vec![0; READ_BUFFER_BYTES],
         })
@@ -277,7 +280,7 @@ impl<M: Machine> EventLoop<M> {
     ///
     /// # Errors
     /// Polling failed, so the daemon can no longer receive events.
-    pub fn run(mut self) -> io::Result<(u8, Hands)> {
+    pub fn run(mut self) -> io::Result<(u8, Services)> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         self.drain_outputs();
         while self.exit.is_none() {
@@ -285,17 +288,17 @@ impl<M: Machine> EventLoop<M> {
             self.turn(&events);
         }
         self.write_last_bytes(&mut events)?;
-        Ok((self.exit.unwrap_or(3), self.hands))
+        Ok((self.exit.unwrap_or(3), self.services))
     }
 
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
         let now = self.clock.now();
-        self.listening.before_poll(now, self.connections.len());
+        self.read_progress.before_poll(now, self.connections.len());
         let busy = self.more_messages
             || !self.follow_ups.is_empty()
             || self.connections.has_reads()
             || self.connections.has_writes()
-            || self.is_knocked_at();
+            || self.has_pending_accepts();
         let timeout = if busy {
             Some(Duration::ZERO)
         } else {
@@ -307,17 +310,17 @@ impl<M: Machine> EventLoop<M> {
             Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(()),
             polled => polled?,
         }
-        self.listening.after_poll(events.iter().count(), EVENTS_MAX);
+        self.read_progress.after_poll(events.iter().count(), EVENTS_MAX);
         // The poll may return early, because the kernel caps the timeout.
         let end = timeout.filter(|_| events.is_empty()).map(|timeout| now + timeout);
         if let Some(end) = end.filter(|end| *end <= self.clock.now()) {
-            self.listening.was_quiet(end);
+            self.read_progress.was_quiet(end);
         }
         Ok(())
     }
 
-    fn is_knocked_at(&self) -> bool {
-        self.doors.iter().any(|door| door.ready && door.shut_until.is_none())
+    fn has_pending_accepts(&self) -> bool {
+        self.acceptors.iter().any(|acceptor| acceptor.ready && acceptor.paused_until.is_none())
     }
 
     fn turn(&mut self, events: &Events) {
@@ -327,28 +330,30 @@ impl<M: Machine> EventLoop<M> {
             match event.token() {
                 BELL_TOKEN => {}
                 SIGNALS_TOKEN => signals = true,
-                Token(number) => match number.checked_sub(FIRST_DOOR_TOKEN).and_then(|at| self.doors.get_mut(at)) {
-                    Some(door) => door.ready = true,
-                    None => broken.extend(self.connections.note(event)),
-                },
+                Token(number) => {
+                    match number.checked_sub(FIRST_LISTENER_TOKEN).and_then(|at| self.acceptors.get_mut(at)) {
+                        Some(acceptor) => acceptor.ready = true,
+                        None => broken.extend(self.connections.note(event)),
+                    }
+                }
             }
         }
-        self.tell_facts();
+        self.report_gauges();
         for conn in broken {
             self.check_broken(conn);
         }
         if signals {
-            self.hear_signals();
+            self.handle_signals();
         }
-        self.hear_threads();
-        self.go_on_dialling();
+        self.drain_channels();
+        self.poll_dials();
         // A connection accepted in this turn may already have sent data, which the next poll reports.
-        let knocks = self.is_knocked_at();
+        let accepts_pending = self.has_pending_accepts();
         self.accept();
         if self.read_sockets() {
-            self.listening.after_reads(knocks || self.connections.has_reads());
+            self.read_progress.after_reads(accepts_pending || self.connections.has_reads());
         }
-        self.ring_alarms();
+        self.fire_timers();
         for _ in 0..self.follow_ups.len() {
             if let Some(input) = self.follow_ups.pop_front() {
                 self.feed(input);
@@ -369,7 +374,7 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    fn hear_signals(&mut self) {
+    fn handle_signals(&mut self) {
         let Some(caught) = self.signals.as_mut().map(Signals::take) else { return };
         for _ in 0..caught.stop {
             self.begin_to_stop();
@@ -393,21 +398,21 @@ impl<M: Machine> EventLoop<M> {
     /// Notifies the service manager of the shutdown, once.
     pub(super) fn begin_to_stop(&mut self) {
         if !std::mem::replace(&mut self.stopping, true) {
-            self.hands.notifier.stopping();
+            self.services.notifier.stopping();
             self.notify_waiting();
         }
     }
 
-    fn hear_threads(&mut self) {
-        self.bell.hush();
+    fn drain_channels(&mut self) {
+        self.waker.rearm();
         let mut taken = 0;
         while taken < MESSAGES_PER_TURN {
             let Ok(told) = self.channels.told.try_recv() else { break };
             taken += 1;
-            self.hear(told);
+            self.handle_message(told);
         }
         self.more_messages = taken == MESSAGES_PER_TURN;
-        self.hear_notices();
+        self.drain_notices();
         for _ in 0..MESSAGES_PER_TURN {
             let Ok(line) = self.channels.log_lines.try_recv() else { return };
             self.feed(Input::LogLine(line));
@@ -415,7 +420,7 @@ impl<M: Machine> EventLoop<M> {
         self.more_messages = true;
     }
 
-    fn hear_notices(&mut self) {
+    fn drain_notices(&mut self) {
         for _ in 0..MESSAGES_PER_TURN {
             match self.channels.notices.try_recv() {
                 Ok(notices) => self.feed(Input::Notices(notices)),
@@ -436,39 +441,39 @@ impl<M: Machine> EventLoop<M> {
         self.more_messages = true;
     }
 
-    fn hear(&mut self, told: Told) {
+    fn handle_message(&mut self, told: InboxMessage) {
         match told {
-            Told::Ran { job, outcome } => self.feed(Input::Ran { job, outcome: *outcome }),
-            Told::SigningKey { result: Ok((signer, sealer)), .. } => self.feed(Input::Keys { signer, sealer }),
-            Told::SigningKey { fresh: true, result: Err(error), .. } => {
+            InboxMessage::Ran { job, outcome } => self.feed(Input::Ran { job, outcome: *outcome }),
+            InboxMessage::SigningKey { result: Ok((signer, sealer)), .. } => self.feed(Input::Keys { signer, sealer }),
+            InboxMessage::SigningKey { fresh: true, result: Err(error), .. } => {
                 log::error!(target: LOG_TARGET, "cannot make a new key: error=\"{error}\"");
                 self.feed(Input::NoKey { error });
             }
-            Told::SigningKey { wanted, result: Err(error), .. } => self.fetch_again(wanted, &error),
-            Told::Reloaded(result) => self.end_reload(result),
-            Told::Succeeded(result) => self.end_succession(result),
-            Told::BackedUp(report) => self.feed(Input::BackedUp(*report)),
-            other => self.hear_for_cluster(other),
+            InboxMessage::SigningKey { wanted, result: Err(error), .. } => self.retry_signing_key(wanted, &error),
+            InboxMessage::Reloaded(result) => self.end_reload(result),
+            InboxMessage::Succeeded(result) => self.end_succession(result),
+            InboxMessage::BackedUp(report) => self.feed(Input::BackedUp(*report)),
+            other => self.handle_cluster_message(other),
         }
     }
 
     /// Logs that a key failed to load and schedules a retry. Repeated failures share one timer.
-    pub(super) fn fetch_again(&mut self, wanted: Option<String>, error: &str) {
+    pub(super) fn retry_signing_key(&mut self, wanted: Option<String>, error: &str) {
         log::error!(
             target: LOG_TARGET,
             "cannot read or make the signing key: error=\"{error}\" retry={SIGNING_KEY_RETRY:?}"
         );
         self.wanted_key = wanted;
-        if !std::mem::replace(&mut self.key_alarm, true) {
-            self.timers.set(self.clock.now() + SIGNING_KEY_RETRY, Alarm::SigningKey);
+        if !std::mem::replace(&mut self.key_timer_set, true) {
+            self.timers.set(self.clock.now() + SIGNING_KEY_RETRY, Timer::SigningKey);
         }
     }
 
-    fn ring_alarms(&mut self) {
+    fn fire_timers(&mut self) {
         // Later deadlines wait for the next turn, which follows at once: unread input may still cancel them.
-        let (now, heard) = (self.clock.now(), self.listening.heard());
+        let (now, heard) = (self.clock.now(), self.read_progress.heard());
         while let Some((_, alarm)) = self.timers.pop_due(heard) {
-            self.ring(now, alarm);
+            self.handle_timer(now, alarm);
         }
         if self.machine.poll_timeout().is_some_and(|at| at <= heard) {
             self.feed(Input::Heard(heard));
@@ -479,54 +484,54 @@ impl<M: Machine> EventLoop<M> {
         self.retry_proposals(now);
     }
 
-    fn ring(&mut self, now: Instant, alarm: Alarm) {
+    fn handle_timer(&mut self, now: Instant, alarm: Timer) {
         match alarm {
-            Alarm::Door(number) => {
-                if let Some(door) = self.doors.get_mut(number) {
-                    door.shut_until = None;
+            Timer::Accept(number) => {
+                if let Some(acceptor) = self.acceptors.get_mut(number) {
+                    acceptor.paused_until = None;
                 }
             }
-            Alarm::Parting(conn) => self.go_on_parting(conn),
-            Alarm::Dial(ticket) => self.dial_is_late(now, ticket),
-            Alarm::Watchdog => {
+            Timer::Linger(conn) => self.continue_lingering(conn),
+            Timer::Dial(ticket) => self.dial_timed_out(now, ticket),
+            Timer::Watchdog => {
                 // Killing a server that is waiting for bootstrap or for a majority would not help it.
                 if !self.ready {
-                    self.hands.notifier.still_starting();
+                    self.services.notifier.still_starting();
                 }
-                self.hands.notifier.feed_watchdog();
+                self.services.notifier.feed_watchdog();
                 self.notify_waiting();
-                if let Some(interval) = self.hands.notifier.watchdog_interval() {
-                    self.timers.set(now + interval, Alarm::Watchdog);
+                if let Some(interval) = self.services.notifier.watchdog_interval() {
+                    self.timers.set(now + interval, Timer::Watchdog);
                 }
             }
             // Every turn retries; the timer only ensures that a turn happens.
-            Alarm::Proposals => self.proposals_alarm = None,
-            Alarm::Consensus => self.consensus_alarm = None,
-            Alarm::Facts => {}
-            Alarm::Notify => self.notify_waiting(),
-            Alarm::Certificates => self.look_at_certificates(),
-            Alarm::SigningKey => {
-                self.key_alarm = false;
+            Timer::Proposals => self.proposals_timer = None,
+            Timer::Consensus => self.consensus_timer = None,
+            Timer::Gauges => {}
+            Timer::Notify => self.notify_waiting(),
+            Timer::Certificates => self.check_certificates(),
+            Timer::SigningKey => {
+                self.key_timer_set = false;
                 let wanted = self.wanted_key.take();
                 self.fetch_signing_key(wanted, false);
             }
         }
     }
 
-    fn look_at_certificates(&mut self) {
+    fn check_certificates(&mut self) {
         let wall = self.clock.wall();
-        for (level, text) in self.hands.expiry.due(wall) {
+        for (level, text) in self.services.expiry.due(wall) {
             log::log!(target: LOG_TARGET, level, "{text}");
         }
-        if let Some(wait) = self.hands.expiry.next(wall) {
-            self.timers.set(self.clock.now() + wait.min(CERTIFICATES_LOOK), Alarm::Certificates);
+        if let Some(wait) = self.services.expiry.next(wall) {
+            self.timers.set(self.clock.now() + wait.min(CERTIFICATE_CHECK_INTERVAL), Timer::Certificates);
         }
     }
 
     /// Sends queued notifications to the service manager, and schedules a retry if some remain.
     pub(super) fn notify_waiting(&mut self) {
-        if self.hands.notifier.send_waiting() {
-            self.timers.set(self.clock.now() + NOTIFY_RETRY, Alarm::Notify);
+        if self.services.notifier.send_waiting() {
+            self.timers.set(self.clock.now() + NOTIFY_RETRY, Timer::Notify);
         }
     }
 

@@ -1,14 +1,14 @@
 //! Performs the server's outputs other than socket I/O, and handles the replies of other threads to them.
 
 use crate::base::time::{Clock, Instant};
-use crate::server::backups::BackupReport;
 use crate::server::io::{Input, Output};
 use crate::server::machine::Machine;
+use crate::server::tasks::backups::BackupReport;
 
 use super::upgrade;
-use super::{Alarm, EventLoop};
+use super::{EventLoop, Timer};
 use crate::edge::workers::logging;
-use crate::edge::workers::reload::Reloaded;
+use crate::edge::workers::reload::LoadedConfig;
 
 const LOG_TARGET: &str = "holdfast::edge::perform";
 
@@ -20,23 +20,23 @@ impl<M: Machine> EventLoop<M> {
             Output::Read { conn, on } => self.set_reading(conn, on),
             Output::Cluster(output) => self.perform_for_cluster(output),
             Output::Run(job) => {
-                if let Some((job, outcome)) = self.hands.pool.run(job) {
+                if let Some((job, outcome)) = self.services.pool.run(job) {
                     self.follow_ups.push_back(Input::Ran { job: job.id, outcome });
                 }
             }
             Output::Propose(proposals) => {
-                let refused = self.hands.proposals.propose(self.clock.now(), proposals);
+                let refused = self.services.proposals.propose(self.clock.now(), proposals);
                 self.follow_ups.extend(refused.into_iter().map(|id| Input::NotEnqueued { id }));
-                self.set_proposals_alarm(self.clock.now());
+                self.set_proposals_timer(self.clock.now());
             }
             Output::Audit(line) => {
-                if let Some(audit) = &self.hands.audit {
+                if let Some(audit) = &self.services.audit {
                     audit.line(line);
                 }
             }
-            Output::Backup(wish) => {
-                let started = match &self.hands.backups {
-                    Some(backups) => backups.start(wish, &self.hands.post),
+            Output::Backup(request) => {
+                let started = match &self.services.backups {
+                    Some(backups) => backups.start(request, &self.services.post),
                     None => Err("there is no folder for backups".to_owned()),
                 };
                 if let Err(error) = started {
@@ -45,7 +45,7 @@ impl<M: Machine> EventLoop<M> {
                 }
             }
             Output::MakeSigningKey { key_id, fresh } => self.fetch_signing_key(key_id, fresh),
-            Output::ForgetKey { key_id } => self.lay_key_aside(key_id),
+            Output::ForgetKey { key_id } => self.retire_key(key_id),
             Output::Reload => {
                 self.reopen_audit();
                 self.reload_wanted = true;
@@ -57,13 +57,13 @@ impl<M: Machine> EventLoop<M> {
             }
             Output::Log { level, target, text } => log::log!(target: target, level, "{text}"),
             Output::Monitor(level) => {
-                if let Some(logs) = &self.hands.logs {
+                if let Some(logs) = &self.services.logs {
                     logs.monitor(level);
                 }
             }
-            Output::StopAccepting => self.close_doors(),
+            Output::StopAccepting => self.close_listeners(),
             Output::Status(text) => {
-                self.hands.notifier.status(&text);
+                self.services.notifier.status(&text);
                 self.notify_waiting();
             }
             Output::Ready => self.become_ready(),
@@ -72,47 +72,47 @@ impl<M: Machine> EventLoop<M> {
     }
 
     pub(super) fn retry_proposals(&mut self, now: Instant) {
-        let late = self.hands.proposals.retry(now);
+        let late = self.services.proposals.retry(now);
         self.follow_ups.extend(late.into_iter().map(|id| Input::NotEnqueued { id }));
-        self.set_proposals_alarm(now);
+        self.set_proposals_timer(now);
     }
 
     /// Resets the retry timer. One is enough, because every turn retries all waiting proposals.
-    fn set_proposals_alarm(&mut self, now: Instant) {
-        if let Some(old) = self.proposals_alarm.take() {
-            self.timers.cancel(old, Alarm::Proposals);
+    fn set_proposals_timer(&mut self, now: Instant) {
+        if let Some(old) = self.proposals_timer.take() {
+            self.timers.cancel(old, Timer::Proposals);
         }
-        self.proposals_alarm = self.hands.proposals.next_retry(now);
-        if let Some(at) = self.proposals_alarm {
-            self.timers.set(at, Alarm::Proposals);
+        self.proposals_timer = self.services.proposals.next_retry(now);
+        if let Some(at) = self.proposals_timer {
+            self.timers.set(at, Timer::Proposals);
         }
     }
 
     pub(super) fn fetch_signing_key(&mut self, key_id: Option<String>, fresh: bool) {
-        let Some(keyring) = &self.hands.keyring else { return };
-        if let Err(error) = keyring.fetch(key_id.clone(), fresh, &self.hands.post) {
+        let Some(keyring) = &self.services.keyring else { return };
+        if let Err(error) = keyring.fetch(key_id.clone(), fresh, &self.services.post) {
             if fresh {
                 log::error!(target: LOG_TARGET, "cannot make a new key: error=\"{error}\"");
                 self.follow_ups.push_back(Input::NoKey { error: error.to_string() });
             } else {
-                self.fetch_again(key_id, &error.to_string());
+                self.retry_signing_key(key_id, &error.to_string());
             }
         }
     }
 
-    fn lay_key_aside(&self, key_id: String) {
-        let Some(keyring) = &self.hands.keyring else { return };
+    fn retire_key(&self, key_id: String) {
+        let Some(keyring) = &self.services.keyring else { return };
         if let Err(error) = keyring.lay_aside(key_id) {
             log::error!(target: LOG_TARGET, "deleted key is still on disk: error=\"{error}\"");
         }
     }
 
     /// Stops accepting and drops the listening sockets. The state machine logs this itself (R1.4).
-    fn close_doors(&mut self) {
+    fn close_listeners(&mut self) {
         self.accept_last();
-        for mut door in self.doors.drain(..) {
+        for mut acceptor in self.acceptors.drain(..) {
             // One that the service manager opened stays open with it, and would go on to wake us.
-            if let Err(error) = door.deregister(self.poll.registry()) {
+            if let Err(error) = acceptor.deregister(self.poll.registry()) {
                 log::debug!(target: LOG_TARGET, "listener is watched no more: error=\"{error}\"");
             }
         }
@@ -120,7 +120,7 @@ impl<M: Machine> EventLoop<M> {
 
     fn become_ready(&mut self) {
         self.ready = true;
-        self.hands.notifier.ready();
+        self.services.notifier.ready();
         self.notify_waiting();
         upgrade::tell_predecessor();
         log::info!(target: LOG_TARGET, "ready");
@@ -132,11 +132,11 @@ impl<M: Machine> EventLoop<M> {
             return;
         }
         self.reload_wanted = false;
-        let Some(reloader) = &mut self.hands.reloader else { return };
-        match reloader.start(&self.hands.post) {
+        let Some(reloader) = &mut self.services.reloader else { return };
+        match reloader.start(&self.services.post) {
             Ok(true) => {
                 log::info!(target: LOG_TARGET, "reloading the configuration");
-                self.hands.notifier.reloading();
+                self.services.notifier.reloading();
             }
             Ok(false) => {}
             Err(error) => log::error!(target: LOG_TARGET, "configuration not reloaded: error=\"{error}\""),
@@ -146,21 +146,21 @@ impl<M: Machine> EventLoop<M> {
 
     /// Reopens the audit log, which may have been rotated.
     pub(super) fn reopen_audit(&self) {
-        if let Some(audit) = &self.hands.audit {
+        if let Some(audit) = &self.services.audit {
             audit.reopen();
         }
     }
 
-    pub(super) fn end_reload(&mut self, result: Result<Box<Reloaded>, Vec<String>>) {
-        let Some(reloader) = &mut self.hands.reloader else { return };
+    pub(super) fn end_reload(&mut self, result: Result<Box<LoadedConfig>, Vec<String>>) {
+        let Some(reloader) = &mut self.services.reloader else { return };
         self.reload_wanted |= reloader.ended();
         match result {
             Ok(new) => {
-                if let Some(logs) = &self.hands.logs {
+                if let Some(logs) = &self.services.logs {
                     logs.set_filter(&logging::filter_of(new.config.log_filter.as_deref()));
                 }
-                self.hands.expiry.watch(&new.tls.ends);
-                self.timers.set(self.clock.now(), Alarm::Certificates);
+                self.services.expiry.watch(&new.tls.ends);
+                self.timers.set(self.clock.now(), Timer::Certificates);
                 let (reload, needs_restart) = reloader.take(*new);
                 self.feed(Input::Reload(Box::new(reload)));
                 log::info!(target: LOG_TARGET, "configuration reloaded");
@@ -176,7 +176,7 @@ impl<M: Machine> EventLoop<M> {
                 );
             }
         }
-        self.hands.notifier.reloaded();
+        self.services.notifier.reloaded();
         self.notify_waiting();
         self.start_reload();
     }

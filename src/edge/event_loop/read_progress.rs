@@ -15,7 +15,7 @@ const PASSES_MAX: u32 = 16;
 
 /// Read progress of one event loop.
 #[derive(Debug, Default)]
-pub(in crate::edge) struct Listening {
+pub(in crate::edge) struct ReadProgress {
     heard: Instant,
     round: Option<Round>,
 }
@@ -30,7 +30,7 @@ struct Round {
     passes: u32,
 }
 
-impl Listening {
+impl ReadProgress {
     /// Starts a round, if none is in progress, before polling `sockets` sockets.
     pub(super) fn before_poll(&mut self, now: Instant, sockets: usize) {
         self.round.get_or_insert(Round { began: now, unreported: sockets.max(1), passes: 0 });
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn what_came_before_a_poll_is_heard_once_all_is_read() {
-        let mut listening = Listening::default();
+        let mut listening = ReadProgress::default();
         listening.before_poll(at(1), 10);
         listening.after_poll(3, 1024);
         listening.after_reads(true);
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn more_sockets_than_a_poll_reports_are_all_waited_for() {
-        let mut listening = Listening::default();
+        let mut listening = ReadProgress::default();
         for turn in 1..=3 {
             assert_eq!(listening.heard(), at(0));
             listening.before_poll(at(turn), 2_500);
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_poll_that_a_stop_interrupted_says_nothing() {
-        let mut listening = Listening::default();
+        let mut listening = ReadProgress::default();
         listening.before_poll(at(1), 10);
         listening.after_reads(false);
         assert_eq!(listening.heard(), at(0));
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_quiet_time_is_heard_to_its_end() {
-        let mut listening = Listening::default();
+        let mut listening = ReadProgress::default();
         listening.before_poll(at(1), 10);
         listening.after_poll(0, 1024);
         listening.was_quiet(at(9));
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn a_peer_that_sends_without_end_holds_nobody_up_for_ever() {
-        let mut listening = Listening::default();
+        let mut listening = ReadProgress::default();
         for turn in 1..=u64::from(PASSES_MAX) {
             assert_eq!(listening.heard(), at(0));
             listening.before_poll(at(turn), 10);

@@ -11,7 +11,7 @@ use crate::base::time::{Clock, Instant};
 use crate::server::io::{Input, Listener};
 use crate::server::machine::Machine;
 
-use super::{Alarm, EventLoop};
+use super::{EventLoop, Timer};
 use crate::edge::net::listener::Accepted;
 use crate::edge::net::socket::{ReadStep, WriteStep};
 
@@ -28,28 +28,28 @@ const DRAIN_BUFFER_BYTES: usize = 8 * 1024;
 
 impl<M: Machine> EventLoop<M> {
     pub(in crate::edge) fn accept(&mut self) {
-        for number in 0..self.doors.len() {
+        for number in 0..self.acceptors.len() {
             for _ in 0..ACCEPTS_PER_TURN {
                 // Feeding an accepted connection may have closed the listeners.
-                let Some(door) = self.doors.get_mut(number) else { break };
-                if !door.ready || door.shut_until.is_some() {
+                let Some(acceptor) = self.acceptors.get_mut(number) else { break };
+                if !acceptor.ready || acceptor.paused_until.is_some() {
                     break;
                 }
-                match door.accept() {
+                match acceptor.accept() {
                     Accepted::Connection(stream, peer) => {
-                        let listener = door.listener;
+                        let listener = acceptor.listener;
                         self.admit(listener, stream, peer);
                     }
-                    Accepted::Nobody => break,
+                    Accepted::WouldBlock => break,
                     Accepted::Refused { error, delay } => {
                         let until = self.clock.now() + delay;
                         log::error!(
                             target: LOG_TARGET,
                             "failed to accept {} conn: error=\"{error}\" delay={delay:?}",
-                            door.name()
+                            acceptor.name()
                         );
-                        door.shut_until = Some(until);
-                        self.timers.set(until, Alarm::Door(number));
+                        acceptor.paused_until = Some(until);
+                        self.timers.set(until, Timer::Accept(number));
                     }
                 }
             }
@@ -58,7 +58,7 @@ impl<M: Machine> EventLoop<M> {
 
     /// Accepts the pending connections before the listeners close, because they may already have sent a call.
     pub(super) fn accept_last(&mut self) {
-        self.doors.iter_mut().for_each(|door| door.ready = true);
+        self.acceptors.iter_mut().for_each(|acceptor| acceptor.ready = true);
         self.accept();
     }
 
@@ -86,8 +86,8 @@ impl<M: Machine> EventLoop<M> {
         let mut left = share;
         loop {
             let Some(socket) = self.connections.get_mut(conn) else { return };
-            if socket.parting.is_some() {
-                return self.go_on_parting(conn);
+            if socket.lingering.is_some() {
+                return self.continue_lingering(conn);
             }
             if !socket.reading || !socket.readable {
                 return;
@@ -122,8 +122,8 @@ impl<M: Machine> EventLoop<M> {
         let mut left = WRITE_BYTES_PER_TURN;
         loop {
             let Some(socket) = self.connections.get_mut(conn) else { return };
-            if socket.parting.is_some() {
-                return self.go_on_parting(conn);
+            if socket.lingering.is_some() {
+                return self.continue_lingering(conn);
             }
             if !socket.writable {
                 // The event that says so puts it on the list again.
@@ -158,10 +158,10 @@ impl<M: Machine> EventLoop<M> {
     /// Closes a socket. Returns `true` if the server had not already closed the connection.
     fn forget(&mut self, conn: ConnId) -> bool {
         let Some(socket) = self.connections.remove(conn) else { return false };
-        if let Some(deadline) = socket.parting_deadline() {
-            self.timers.cancel(deadline, Alarm::Parting(conn));
+        if let Some(deadline) = socket.linger_deadline() {
+            self.timers.cancel(deadline, Timer::Linger(conn));
         }
-        socket.parting.is_none()
+        socket.lingering.is_none()
     }
 
     /// Closes a socket for which the poll reported an error, even if reading from it is paused.
@@ -174,7 +174,7 @@ impl<M: Machine> EventLoop<M> {
 
     pub(super) fn set_reading(&mut self, conn: ConnId, on: bool) {
         let Some(socket) = self.connections.get_mut(conn) else { return };
-        if socket.parting.is_none() {
+        if socket.lingering.is_none() {
             socket.reading = on;
             self.connections.queue_read(conn);
         }
@@ -193,14 +193,14 @@ impl<M: Machine> EventLoop<M> {
         }
         let tail = self.take_tail(now, conn);
         let Some(socket) = self.connections.get_mut(conn) else { return };
-        if socket.parting.is_some() {
+        if socket.lingering.is_some() {
             return;
         }
-        socket.part(now, tail);
-        if let Some(deadline) = socket.parting_deadline() {
-            self.timers.set(deadline, Alarm::Parting(conn));
+        socket.start_lingering(now, tail);
+        if let Some(deadline) = socket.linger_deadline() {
+            self.timers.set(deadline, Timer::Linger(conn));
         }
-        self.go_on_parting(conn);
+        self.continue_lingering(conn);
     }
 
     /// Takes all unsent bytes of a connection from the state machine, which may then forget the connection.
@@ -217,17 +217,17 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    pub(in crate::edge) fn go_on_parting(&mut self, conn: ConnId) {
+    pub(in crate::edge) fn continue_lingering(&mut self, conn: ConnId) {
         let now = self.clock.now();
         let Some(socket) = self.connections.get_mut(conn) else { return };
-        let Some(before) = socket.parting_deadline() else { return };
-        if socket.go_on_parting(now, &mut [0; DRAIN_BUFFER_BYTES]) {
+        let Some(before) = socket.linger_deadline() else { return };
+        if socket.continue_lingering(now, &mut [0; DRAIN_BUFFER_BYTES]) {
             self.forget(conn);
             return;
         }
-        if let Some(after) = socket.parting_deadline().filter(|after| *after != before) {
-            self.timers.cancel(before, Alarm::Parting(conn));
-            self.timers.set(after, Alarm::Parting(conn));
+        if let Some(after) = socket.linger_deadline().filter(|after| *after != before) {
+            self.timers.cancel(before, Timer::Linger(conn));
+            self.timers.set(after, Timer::Linger(conn));
         }
     }
 }

@@ -16,9 +16,9 @@ use crate::server::io::{Input, Listener};
 use crate::server::machine::Machine;
 
 use super::EventLoop;
-use crate::edge::net::listener::Ear;
+use crate::edge::net::listener::ListenSocket;
 use crate::edge::sys::systemd;
-use crate::edge::workers::inbox::{Post, Told};
+use crate::edge::workers::inbox::{InboxMessage, InboxSender};
 
 const LOG_TARGET: &str = "holdfast::edge::successor";
 
@@ -45,11 +45,11 @@ impl Succession {
         Ok(Succession { program: env::current_exe()?, under_way: false })
     }
 
-    /// Starts the successor from a new thread, which reports the result as [`Told::Succeeded`].
-    fn start(&mut self, sockets: Vec<(Listener, OwnedFd)>, post: &Post) -> io::Result<()> {
+    /// Starts the successor from a new thread, which reports the result as [`InboxMessage::Succeeded`].
+    fn start(&mut self, sockets: Vec<(Listener, OwnedFd)>, post: &InboxSender) -> io::Result<()> {
         let (program, post) = (self.program.clone(), post.clone());
         thread::Builder::new().name("successor".to_owned()).spawn(move || {
-            post.tell(Told::Succeeded(run(&program, &sockets)));
+            post.tell(InboxMessage::Succeeded(run(&program, &sockets)));
         })?;
         self.under_way = true;
         Ok(())
@@ -87,7 +87,7 @@ fn run(program: &PathBuf, sockets: &[(Listener, OwnedFd)]) -> Result<u32, String
 ///
 /// # Errors
 /// The environment variable is not a valid list of such sockets.
-pub(in crate::edge) fn inherited() -> Result<Option<Vec<(Listener, Ear)>>, String> {
+pub(in crate::edge) fn inherited() -> Result<Option<Vec<(Listener, ListenSocket)>>, String> {
     let Some(text) = env::var_os(SOCKETS).and_then(|text| text.into_string().ok()) else { return Ok(None) };
     let mut words = text.split(' ');
     // The variable may have been inherited from a more distant ancestor.
@@ -114,7 +114,7 @@ pub(super) fn tell_predecessor() {
 impl<M: Machine> EventLoop<M> {
     /// Starts a successor, in response to SIGUSR2.
     pub(in crate::edge) fn hand_over(&mut self) {
-        let Some(succession) = &mut self.hands.succession else {
+        let Some(succession) = &mut self.services.succession else {
             return log::warn!(
                 target: LOG_TARGET,
                 "SIGUSR2 has no effect on a server: only a relay starts a new process"
@@ -123,9 +123,9 @@ impl<M: Machine> EventLoop<M> {
         if succession.under_way || self.stopping {
             return;
         }
-        let sockets = self.doors.iter().map(|door| Ok((door.listener, door.duplicate()?)));
+        let sockets = self.acceptors.iter().map(|acceptor| Ok((acceptor.listener, acceptor.duplicate()?)));
         let started =
-            sockets.collect::<io::Result<Vec<_>>>().and_then(|sockets| succession.start(sockets, &self.hands.post));
+            sockets.collect::<io::Result<Vec<_>>>().and_then(|sockets| succession.start(sockets, &self.services.post));
         match started {
             Ok(()) => {
                 log::info!(
@@ -142,7 +142,7 @@ impl<M: Machine> EventLoop<M> {
 
     /// Stops this process if the successor is ready, or logs why it failed.
     pub(super) fn end_succession(&mut self, result: Result<u32, String>) {
-        if let Some(succession) = &mut self.hands.succession {
+        if let Some(succession) = &mut self.services.succession {
             succession.under_way = false;
         }
         match result {
@@ -150,7 +150,7 @@ impl<M: Machine> EventLoop<M> {
                 log::info!(target: LOG_TARGET, "the new process is ready, this one ends: successor={pid}");
                 // From now on the manager hears of the successor alone.
                 self.stopping = true;
-                self.hands.notifier.pass_on(pid);
+                self.services.notifier.pass_on(pid);
                 self.notify_waiting();
                 self.feed(Input::Stop);
             }

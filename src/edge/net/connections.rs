@@ -104,7 +104,7 @@ impl Connections {
     /// Queues a connection for reading if it is readable and its input is wanted.
     pub(in crate::edge) fn queue_read(&mut self, conn: ConnId) {
         let Some(socket) = self.sockets.get_mut(conn.0) else { return };
-        let wanted = socket.reading || socket.parting.is_some();
+        let wanted = socket.reading || socket.lingering.is_some();
         if socket.dialling.is_none() && socket.readable && wanted && !socket.eof && !socket.queued {
             socket.queued = true;
             self.to_read.push_fresh(conn);

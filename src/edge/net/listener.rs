@@ -26,7 +26,7 @@ const BACKLOG: i32 = 4096;
 /// The first delay after a failed accept.
 const DELAY_FIRST: Duration = Duration::from_millis(5);
 /// The longest delay after a transient error (out of descriptors or memory).
-const DELAY_PASSING_MAX: Duration = Duration::from_secs(1);
+const DELAY_TRANSIENT_MAX: Duration = Duration::from_secs(1);
 /// The longest delay after any other error.
 const DELAY_OTHER_MAX: Duration = Duration::from_secs(5);
 
@@ -49,16 +49,16 @@ pub fn listen(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 
 /// A listening socket, ours or the service manager's.
 #[derive(Debug)]
-pub enum Ear {
+pub enum ListenSocket {
     /// A TCP socket.
     Tcp(std::net::TcpListener),
     /// A Unix domain socket.
     Unix(UnixListener),
 }
 
-impl From<std::net::TcpListener> for Ear {
-    fn from(socket: std::net::TcpListener) -> Ear {
-        Ear::Tcp(socket)
+impl From<std::net::TcpListener> for ListenSocket {
+    fn from(socket: std::net::TcpListener) -> ListenSocket {
+        ListenSocket::Tcp(socket)
     }
 }
 
@@ -104,7 +104,7 @@ pub(in crate::edge) enum Accepted {
     /// A connection.
     Connection(TcpStream, SocketAddr),
     /// No connection is pending.
-    Nobody,
+    WouldBlock,
     /// The call failed and should be retried after `delay`.
     Refused {
         /// The error from `accept`.
@@ -116,73 +116,75 @@ pub(in crate::edge) enum Accepted {
 
 /// A listening socket in the form that the poll needs.
 #[derive(Debug)]
-enum Watched {
+enum PolledSocket {
     Tcp(TcpListener),
     Unix(UnixListener),
 }
 
 /// A listening socket of the event loop, with its readiness and backoff state.
 #[derive(Debug)]
-pub(in crate::edge) struct Door {
+pub(in crate::edge) struct Acceptor {
     pub(in crate::edge) listener: Listener,
-    socket: Watched,
+    socket: PolledSocket,
     /// Whether a connection may be pending.
     pub(in crate::edge) ready: bool,
     /// Time until which accepting is paused after a failure.
-    pub(in crate::edge) shut_until: Option<Instant>,
+    pub(in crate::edge) paused_until: Option<Instant>,
     /// Delay after the last failure; zero after a success.
     delay: Duration,
 }
 
-impl Door {
+impl Acceptor {
     /// Takes over a listening socket, opened by this process or by the service manager.
     ///
     /// # Errors
     /// The socket's options cannot be set.
-    pub(in crate::edge) fn new(listener: Listener, socket: impl Into<Ear>) -> io::Result<Door> {
+    pub(in crate::edge) fn new(listener: Listener, socket: impl Into<ListenSocket>) -> io::Result<Acceptor> {
         let socket = match socket.into() {
-            Ear::Tcp(socket) => {
+            ListenSocket::Tcp(socket) => {
                 socket.set_nonblocking(true)?;
                 // Connections inherit these from the socket they came to, which saves the calls on each.
                 set_options(&SockRef::from(&socket))?;
-                Watched::Tcp(TcpListener::from_std(socket))
+                PolledSocket::Tcp(TcpListener::from_std(socket))
             }
-            Ear::Unix(socket) => {
+            ListenSocket::Unix(socket) => {
                 socket.set_nonblocking(true)?;
-                Watched::Unix(socket)
+                PolledSocket::Unix(socket)
             }
         };
-        Ok(Door { listener, socket, ready: false, shut_until: None, delay: Duration::ZERO })
+        Ok(Acceptor { listener, socket, ready: false, paused_until: None, delay: Duration::ZERO })
     }
 
     /// Duplicates the socket's descriptor so that a child process inherits it.
     pub(in crate::edge) fn duplicate(&self) -> io::Result<OwnedFd> {
         Ok(match &self.socket {
-            Watched::Tcp(socket) => rustix::io::dup(socket)?,
-            Watched::Unix(socket) => rustix::io::dup(socket)?,
+            PolledSocket::Tcp(socket) => rustix::io::dup(socket)?,
+            PolledSocket::Unix(socket) => rustix::io::dup(socket)?,
         })
     }
 
     /// Registers the socket with the poll.
     pub(in crate::edge) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         match &mut self.socket {
-            Watched::Tcp(socket) => registry.register(socket, token, Interest::READABLE),
-            Watched::Unix(socket) => registry.register(&mut SourceFd(&socket.as_raw_fd()), token, Interest::READABLE),
+            PolledSocket::Tcp(socket) => registry.register(socket, token, Interest::READABLE),
+            PolledSocket::Unix(socket) => {
+                registry.register(&mut SourceFd(&socket.as_raw_fd()), token, Interest::READABLE)
+            }
         }
     }
 
     /// Stops polling the socket, which may stay open in other processes.
     pub(in crate::edge) fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
         match &mut self.socket {
-            Watched::Tcp(socket) => registry.deregister(socket),
-            Watched::Unix(socket) => registry.deregister(&mut SourceFd(&socket.as_raw_fd())),
+            PolledSocket::Tcp(socket) => registry.deregister(socket),
+            PolledSocket::Unix(socket) => registry.deregister(&mut SourceFd(&socket.as_raw_fd())),
         }
     }
 
     fn accept_once(&self) -> io::Result<(TcpStream, SocketAddr)> {
         match &self.socket {
-            Watched::Tcp(socket) => socket.accept(),
-            Watched::Unix(socket) => {
+            PolledSocket::Tcp(socket) => socket.accept(),
+            PolledSocket::Unix(socket) => {
                 let (stream, _) = socket.accept()?;
                 stream.set_nonblocking(true)?;
                 // Reading, writing and closing are the same for both.
@@ -202,7 +204,7 @@ impl Door {
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     self.ready = false;
-                    Accepted::Nobody
+                    Accepted::WouldBlock
                 }
                 // The peer was gone before it was accepted: it has left the backlog, and the next one is as good.
                 Err(error) if is_of_one_peer(&error) => continue,
@@ -229,14 +231,14 @@ fn is_of_one_peer(error: &io::Error) -> bool {
 }
 
 /// Whether an error from `accept` is transient: out of descriptors or memory (R1.5).
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let passing = [Errno::MFILE, Errno::NFILE, Errno::NOBUFS, Errno::NOMEM];
     Errno::from_io_error(error).is_some_and(|errno| passing.contains(&errno))
 }
 
 fn next_delay(last: Duration, error: &io::Error) -> Duration {
-    let max = if is_passing(error) { DELAY_PASSING_MAX } else { DELAY_OTHER_MAX };
+    let max = if is_transient(error) { DELAY_TRANSIENT_MAX } else { DELAY_OTHER_MAX };
     if last.is_zero() { DELAY_FIRST } else { (last * 2).min(max) }
 }
 
@@ -274,7 +276,7 @@ mod tests {
     fn accepted_connections_inherit_their_options() {
         let socket = listen("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = socket.local_addr().unwrap();
-        let mut door = Door::new(Listener::Rpc, socket).unwrap();
+        let mut door = Acceptor::new(Listener::Rpc, socket).unwrap();
         let peer = std::net::TcpStream::connect(address).unwrap();
         let Accepted::Connection(stream, from) = door.accept() else { panic!("nobody came") };
         assert_eq!(from, peer.local_addr().unwrap());
@@ -283,7 +285,7 @@ mod tests {
         assert!(options.keepalive().unwrap());
         assert_eq!(options.tcp_keepalive_time().unwrap(), ASKED_AFTER);
         assert_eq!(options.tcp_user_timeout().unwrap(), Some(GONE_AFTER));
-        assert!(matches!(door.accept(), Accepted::Nobody));
+        assert!(matches!(door.accept(), Accepted::WouldBlock));
     }
 
     #[test]
@@ -291,7 +293,7 @@ mod tests {
         std::net::TcpListener::bind("[::]:0").expect("SKIP: this host has no IPv6");
         let socket = listen("[::]:0".parse().unwrap()).unwrap();
         let port = socket.local_addr().unwrap().port();
-        let mut door = Door::new(Listener::Http, socket).unwrap();
+        let mut door = Acceptor::new(Listener::Http, socket).unwrap();
         let _peer = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
         let Accepted::Connection(_, from) = door.accept() else { panic!("nobody came") };
         assert!(from.is_ipv4());

@@ -24,7 +24,7 @@ pub(in crate::edge) fn dialable(bound: SocketAddr) -> Option<SocketAddr> {
 
 /// Lists the listeners that are bound to all interfaces and have no advertised address configured, each as the key, the
 /// bound address and the address that would be advertised. For checks before the server runs.
-pub(crate) fn told(config: &Config) -> Vec<(&'static str, SocketAddr, Option<SocketAddr>)> {
+pub(crate) fn implicit_advertised(config: &Config) -> Vec<(&'static str, SocketAddr, Option<SocketAddr>)> {
     let ports = [
         ("advertise.rpc", config.listen_rpc, &config.advertise_rpc),
         ("advertise.http", config.listen_http, &config.advertise_http),

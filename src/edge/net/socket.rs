@@ -12,11 +12,11 @@ use socket2::SockRef;
 use crate::base::time::Instant;
 
 /// Time allowed after a close for writing the remaining bytes. The rest is then dropped.
-pub(super) const PARTING_WRITE_MAX: Duration = Duration::from_secs(10);
+pub(super) const LINGER_WRITE_MAX: Duration = Duration::from_secs(10);
 /// Time that a closed connection waits for the peer's FIN, so that a reset does not destroy the last bytes written.
-pub(super) const PARTING_DRAIN_MAX: Duration = Duration::from_secs(1);
+pub(super) const LINGER_DRAIN_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of bytes read and discarded during that wait. A peer that sends more is cut off.
-const PARTING_DRAIN_BYTES_MAX: usize = 1024 * 1024;
+const LINGER_DRAIN_BYTES_MAX: usize = 1024 * 1024;
 
 /// The result of one read.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub(in crate::edge) enum WriteStep {
 
 /// State of a lingering close.
 #[derive(Debug)]
-pub(in crate::edge) struct Parting {
+pub(in crate::edge) struct LingeringClose {
     /// The last bytes to send.
     tail: Vec<u8>,
     /// Number of bytes of `tail` written so far.
@@ -79,7 +79,7 @@ pub(in crate::edge) struct Socket {
     /// Ticket of the dial, while the socket is still connecting.
     pub(in crate::edge) dialling: Option<u64>,
     /// State of the lingering close, once the server has closed the connection.
-    pub(in crate::edge) parting: Option<Parting>,
+    pub(in crate::edge) lingering: Option<LingeringClose>,
 }
 
 impl Socket {
@@ -95,7 +95,7 @@ impl Socket {
             queued: false,
             dirty: false,
             dialling: None,
-            parting: None,
+            lingering: None,
         }
     }
 
@@ -148,53 +148,53 @@ impl Socket {
     }
 
     /// Starts a lingering close: the socket only writes `tail`, then waits for the peer's FIN.
-    pub(in crate::edge) fn part(&mut self, now: Instant, tail: Vec<u8>) {
+    pub(in crate::edge) fn start_lingering(&mut self, now: Instant, tail: Vec<u8>) {
         self.reading = false;
-        self.parting = Some(Parting {
+        self.lingering = Some(LingeringClose {
             tail,
             written: 0,
             ended: false,
-            drain_left: PARTING_DRAIN_BYTES_MAX,
-            deadline: now + PARTING_WRITE_MAX,
+            drain_left: LINGER_DRAIN_BYTES_MAX,
+            deadline: now + LINGER_WRITE_MAX,
         });
     }
 
-    /// Returns the time by which [`Socket::go_on_parting`] must be called during a lingering close.
-    pub(in crate::edge) fn parting_deadline(&self) -> Option<Instant> {
-        self.parting.as_ref().map(|parting| parting.deadline)
+    /// Returns the time by which [`Socket::continue_lingering`] must be called during a lingering close.
+    pub(in crate::edge) fn linger_deadline(&self) -> Option<Instant> {
+        self.lingering.as_ref().map(|lingering| lingering.deadline)
     }
 
     /// Whether a lingering close still has bytes to write.
     pub(super) fn has_tail(&self) -> bool {
-        self.parting.as_ref().is_some_and(|parting| !parting.ended)
+        self.lingering.as_ref().is_some_and(|lingering| !lingering.ended)
     }
 
     /// Advances a lingering close. Returns `true` when the socket should be closed.
-    pub(in crate::edge) fn go_on_parting(&mut self, now: Instant, buffer: &mut [u8]) -> bool {
-        let Some(mut parting) = self.parting.take() else { return false };
-        let over = now >= parting.deadline
-            || self.write_tail(now, &mut parting).is_err()
-            || self.drain(&mut parting, buffer).is_err()
-            || (parting.ended && self.eof);
-        self.parting = Some(parting);
+    pub(in crate::edge) fn continue_lingering(&mut self, now: Instant, buffer: &mut [u8]) -> bool {
+        let Some(mut lingering) = self.lingering.take() else { return false };
+        let over = now >= lingering.deadline
+            || self.write_tail(now, &mut lingering).is_err()
+            || self.drain(&mut lingering, buffer).is_err()
+            || (lingering.ended && self.eof);
+        self.lingering = Some(lingering);
         over
     }
 
-    fn write_tail(&mut self, now: Instant, parting: &mut Parting) -> io::Result<()> {
-        while !parting.ended {
-            let rest = parting.tail.get(parting.written..).unwrap_or_default();
+    fn write_tail(&mut self, now: Instant, lingering: &mut LingeringClose) -> io::Result<()> {
+        while !lingering.ended {
+            let rest = lingering.tail.get(lingering.written..).unwrap_or_default();
             if rest.is_empty() {
                 self.stream.shutdown(Shutdown::Write)?;
-                parting.tail = Vec::new();
-                parting.ended = true;
-                parting.deadline = now + PARTING_DRAIN_MAX;
+                lingering.tail = Vec::new();
+                lingering.ended = true;
+                lingering.deadline = now + LINGER_DRAIN_MAX;
                 return Ok(());
             }
             if !self.writable {
                 return Ok(());
             }
             match self.write(rest) {
-                WriteStep::Took(count) => parting.written += count,
+                WriteStep::Took(count) => lingering.written += count,
                 WriteStep::Blocked => return Ok(()),
                 WriteStep::Failed(error) => return Err(error),
             }
@@ -204,10 +204,10 @@ impl Socket {
 
     /// Discards what the peer still sends. Unread bytes would turn the close into a reset, which could destroy the last
     /// reply at the peer.
-    fn drain(&mut self, parting: &mut Parting, buffer: &mut [u8]) -> io::Result<()> {
+    fn drain(&mut self, lingering: &mut LingeringClose, buffer: &mut [u8]) -> io::Result<()> {
         while self.readable && !self.eof {
             match self.read(buffer) {
-                ReadStep::Bytes(count) if count < parting.drain_left => parting.drain_left -= count,
+                ReadStep::Bytes(count) if count < lingering.drain_left => lingering.drain_left -= count,
                 ReadStep::Bytes(_) => return Err(ErrorKind::FileTooLarge.into()),
                 ReadStep::Blocked | ReadStep::Eof => return Ok(()),
                 ReadStep::Failed(error) => return Err(error),

@@ -20,7 +20,7 @@ use crate::consensus::{Recovered, SnapshotMeta};
 use crate::edge::storage::files::{START_ANEW, make_private_folder, unusable};
 use crate::edge::storage::format;
 use crate::edge::storage::log_store::{self, LOCK_PAUSE, LOCK_TRIES, RaftEngineLog};
-use crate::edge::storage::snapshots::{self, SnapshotFiles, Unread};
+use crate::edge::storage::snapshots::{self, SnapshotFiles, SnapshotReadError};
 use crate::state::State;
 
 /// An open data directory.
@@ -106,11 +106,11 @@ fn read_newest(files: &SnapshotFiles, warnings: &mut Vec<String>) -> Result<Newe
                 snapshot = Some(found);
                 break;
             }
-            Err(Unread::Damaged(why)) => {
+            Err(SnapshotReadError::Damaged(why)) => {
                 warnings.push(why);
                 set_aside.push(path);
             }
-            Err(Unread::Refused(why)) => return Err(why),
+            Err(SnapshotReadError::Refused(why)) => return Err(why),
         }
     }
     Ok(Newest { snapshot, set_aside })

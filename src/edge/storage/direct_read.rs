@@ -16,7 +16,7 @@ use rustix::fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_setfl
 use rustix::io::Errno;
 
 use super::files::sync;
-use crate::edge::sys::os::ranges_without_place;
+use crate::edge::sys::os::unallocated_ranges;
 
 const LOG_TARGET: &str = "holdfast::edge::from_disk";
 
@@ -60,7 +60,7 @@ pub(crate) fn open_log(path: &Path) -> io::Result<File> {
 
 fn clear_failed_writes(path: &Path) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
-    for lost in ranges_without_place(&file)? {
+    for lost in unallocated_ranges(&file)? {
         log::warn!(
             target: LOG_TARGET,
             "dropping a write that never reached the disk: file={} bytes={lost:?}",
@@ -97,34 +97,34 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Reader of a large file's on-disk contents, which keeps only one chunk in memory at a time.
 #[derive(Debug)]
-pub(crate) struct Pieces {
+pub(crate) struct DirectReader {
     file: File,
     at: u64,
     /// Whether the file system supports direct reads, which need no comparison with the cache.
-    passes_memory: bool,
+    supports_direct: bool,
 }
 
-impl Pieces {
+impl DirectReader {
     /// Opens a file for reading from its start.
     ///
     /// # Errors
     /// Any I/O error.
-    pub(crate) fn open(path: &Path) -> io::Result<Pieces> {
-        Ok(Pieces { file: synced(path)?, at: 0, passes_memory: true })
+    pub(crate) fn open(path: &Path) -> io::Result<DirectReader> {
+        Ok(DirectReader { file: synced(path)?, at: 0, supports_direct: true })
     }
 
     /// Reads the next chunk into `into` and returns its length, which is 0 at the end of the file.
     ///
     /// # Errors
     /// Any I/O error.
-    pub(crate) fn read(&mut self, into: &mut Space) -> io::Result<usize> {
+    pub(crate) fn read(&mut self, into: &mut AlignedBuffer) -> io::Result<usize> {
         let into = into.aligned();
-        let past_memory = self.passes_memory.then(|| read_past_memory(&self.file, into, self.at));
+        let past_memory = self.supports_direct.then(|| read_direct(&self.file, into, self.at));
         let count = match past_memory {
             Some(Ok(count)) => count,
-            Some(Err(error)) if !is_unknown(&error) => return Err(error),
+            Some(Err(error)) if !is_unsupported(&error) => return Err(error),
             _ => {
-                self.passes_memory = false;
+                self.supports_direct = false;
                 self.file.read_at(into, self.at)?
             }
         };
@@ -135,12 +135,12 @@ impl Pieces {
 
 /// A buffer aligned for direct reads.
 #[derive(Debug)]
-pub(crate) struct Space(Vec<u8>);
+pub(crate) struct AlignedBuffer(Vec<u8>);
 
-impl Space {
+impl AlignedBuffer {
     /// Allocates a buffer for chunks of `bytes` bytes.
-    pub(crate) fn new(bytes: usize) -> Space {
-        Space(vec![0; bytes.next_multiple_of(ALIGNED_BYTES) + ALIGNED_BYTES])
+    pub(crate) fn new(bytes: usize) -> AlignedBuffer {
+        AlignedBuffer(vec![0; bytes.next_multiple_of(ALIGNED_BYTES) + ALIGNED_BYTES])
     }
 
     /// Returns the first `len` bytes.
@@ -174,16 +174,16 @@ fn drop_pages(file: &File) {
 /// Returns the offset of the first byte at which the cache differs from the disk, if any.
 fn first_difference(file: &File) -> io::Result<Option<u64>> {
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
-    let mut space = Space::new(length.min(PIECE_BYTES));
+    let mut space = AlignedBuffer::new(length.min(PIECE_BYTES));
     let disk = space.aligned();
     let mut memory = vec![0; disk.len()];
     let mut at = 0;
     loop {
-        let count = match read_past_memory(file, disk, at) {
+        let count = match read_direct(file, disk, at) {
             Ok(0) => return Ok(None),
             Ok(count) => count,
             // Direct reads are unsupported, either at all or at this offset: the unaligned end of a file.
-            Err(error) if is_unknown(&error) => return Ok(None),
+            Err(error) if is_unsupported(&error) => return Ok(None),
             Err(error) => return Err(error),
         };
         let (disk, memory) = (disk.get(..count).unwrap_or_default(), memory.get_mut(..count).unwrap_or_default());
@@ -197,11 +197,11 @@ fn first_difference(file: &File) -> io::Result<Option<u64>> {
 }
 
 /// Whether an error means that direct reads are unsupported, either at all or at this offset.
-fn is_unknown(error: &io::Error) -> bool {
+fn is_unsupported(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported)
 }
 
-fn read_past_memory(file: &File, into: &mut [u8], at: u64) -> io::Result<usize> {
+fn read_direct(file: &File, into: &mut [u8], at: u64) -> io::Result<usize> {
     fcntl_setfl(file, OFlags::DIRECT)?;
     let read = file.read_at(into, at);
     fcntl_setfl(file, OFlags::empty())?;
@@ -221,7 +221,8 @@ mod tests {
             let bytes: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
             fs::write(&path, &bytes).unwrap();
             assert!(read(&path).unwrap() == bytes, "{length}");
-            let (mut pieces, mut space, mut read) = (Pieces::open(&path).unwrap(), Space::new(8192), Vec::new());
+            let (mut pieces, mut space, mut read) =
+                (DirectReader::open(&path).unwrap(), AlignedBuffer::new(8192), Vec::new());
             loop {
                 let len = pieces.read(&mut space).unwrap();
                 if len == 0 {

@@ -23,7 +23,7 @@ use crate::base::id::{Index, ReplicaId, Term};
 use crate::consensus::raft::HardState;
 use crate::edge::storage::direct_read;
 use crate::edge::storage::files::{START_ANEW, sync, unusable};
-use crate::edge::storage::prealloc::{BLOCK_BYTES, LogRoom};
+use crate::edge::storage::prealloc::{BLOCK_BYTES, Prealloc};
 
 type PlainHandle = <DefaultFileSystem as FileSystem>::Handle;
 type PlainFile = <DefaultFileSystem as FileSystem>::Reader;
@@ -178,12 +178,12 @@ impl FileSystem for LogFiles {
 
     fn new_reader(&self, handle: Arc<LogHandle>) -> io::Result<LogFile> {
         let plain = DefaultFileSystem.new_reader(Arc::clone(&handle.plain))?;
-        Ok(LogFile { plain, handle, at: 0, room: LogRoom::default() })
+        Ok(LogFile { plain, handle, at: 0, prealloc: Prealloc::default() })
     }
 
     fn new_writer(&self, handle: Arc<LogHandle>) -> io::Result<LogFile> {
         let plain = DefaultFileSystem.new_writer(Arc::clone(&handle.plain))?;
-        Ok(LogFile { plain, handle, at: 0, room: LogRoom::default() })
+        Ok(LogFile { plain, handle, at: 0, prealloc: Prealloc::default() })
     }
 }
 
@@ -229,7 +229,7 @@ pub(crate) struct LogFile {
     plain: PlainFile,
     handle: Arc<LogHandle>,
     at: u64,
-    room: LogRoom,
+    prealloc: Prealloc,
 }
 
 impl Read for LogFile {
@@ -259,7 +259,7 @@ impl Write for LogFile {
         let record = self.at..self.at + written as u64;
         self.at = record.end;
         // Block by block: the kernel would keep a longer write in one large page, and go through all of it at each sync.
-        for at in self.room.on_record(record).step_by(BLOCK_BYTES as usize) {
+        for at in self.prealloc.on_record(record).step_by(BLOCK_BYTES as usize) {
             // The zeros are only an optimization. A full disk fails the record that needs the space.
             if self.handle.plain.write(at as usize, &[0; BLOCK_BYTES as usize]).is_err() {
                 break;
@@ -276,14 +276,14 @@ impl Write for LogFile {
 impl WriteExt for LogFile {
     fn truncate(&mut self, offset: usize) -> io::Result<()> {
         WriteExt::truncate(&mut self.plain, offset).map_err(|e| self.handle.failed("truncating", e))?;
-        self.room.on_resized(offset as u64);
+        self.prealloc.on_resized(offset as u64);
         self.seek(SeekFrom::Start(offset as u64)).map(drop)
     }
 
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
         self.plain.allocate(offset, size)?;
         // Where the file system reserves nothing, the engine says nothing of it.
-        self.room.on_resized(self.handle.file_size()? as u64);
+        self.prealloc.on_resized(self.handle.file_size()? as u64);
         Ok(())
     }
 }

@@ -15,12 +15,12 @@ const RECORD_BYTES_MAX: u64 = AHEAD_BYTES_MAX / 4;
 
 /// The preallocated space after a file's last record.
 #[derive(Debug, Default)]
-pub(in crate::edge) struct LogRoom {
+pub(in crate::edge) struct Prealloc {
     reserved_end: u64,
     filled_end: u64,
 }
 
-impl LogRoom {
+impl Prealloc {
     /// Records the file's new length after preallocation or truncation.
     pub(super) fn on_resized(&mut self, end: u64) {
         self.reserved_end = end;
@@ -48,7 +48,7 @@ mod tests {
     fn zeros_lie_behind_all_records_and_within_the_file() {
         const END: u64 = 4 * 1024 * 1024 + 69;
         for (bytes, fills) in [(100, 16..26), (4096, 16..26), (5001, 16..26), (RECORD_BYTES_MAX + 1, 0..1)] {
-            let mut room = LogRoom::default();
+            let mut room = Prealloc::default();
             room.on_resized(END);
             let (mut count, mut filled) = (0, 0);
             for start in (0..END / bytes).map(|nth| nth * bytes) {
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn room_that_is_not_reserved_is_not_filled() {
-        let mut room = LogRoom::default();
+        let mut room = Prealloc::default();
         assert!(room.on_record(100_000..100_100).is_empty());
         room.on_resized(1_000_000);
         room.on_resized(100_100);

@@ -23,25 +23,25 @@ const MAX_META_BYTES: usize = 64 * 1024;
 const MAX_MEMBERS: u32 = 1024;
 
 /// An error in the contents of a snapshot file.
-pub(in crate::edge) enum Fault {
+pub(in crate::edge) enum SnapshotFileError {
     /// The file is invalid from this offset on.
     At(u64, String),
     /// The encoded state, which begins at this offset, is invalid.
     State(SnapshotError, u64),
 }
 
-impl Fault {
+impl SnapshotFileError {
     pub(super) fn say(self, path: &Path) -> String {
         let path = path.display();
         match self {
-            Fault::At(byte, what) => format!("{path} is damaged at byte {byte}: {what}"),
-            Fault::State(SnapshotError::Damaged { chunk, offset, what }, head) => {
+            SnapshotFileError::At(byte, what) => format!("{path} is damaged at byte {byte}: {what}"),
+            SnapshotFileError::State(SnapshotError::Damaged { chunk, offset, what }, head) => {
                 format!("{path} is damaged at byte {}: chunk {chunk}: {what}", offset + head)
             }
-            Fault::State(SnapshotError::Version(version), _) => {
+            SnapshotFileError::State(SnapshotError::Version(version), _) => {
                 format!("{path} is of version {version}, which this build does not know")
             }
-            Fault::State(error, _) => format!("{path}: {error}"),
+            SnapshotFileError::State(error, _) => format!("{path}: {error}"),
         }
     }
 }
@@ -57,31 +57,32 @@ pub(in crate::edge) struct FileReader {
 
 impl FileReader {
     /// Decodes the next bytes. The first call must include the whole header, which is shorter than a read chunk.
-    pub(in crate::edge) fn take(&mut self, bytes: &[u8]) -> Result<(), Fault> {
+    pub(in crate::edge) fn take(&mut self, bytes: &[u8]) -> Result<(), SnapshotFileError> {
         self.bytes += bytes.len() as u64;
         let (head, rest) = match self.head {
             Some((_, head)) => (head, bytes),
             None => {
-                let (meta, len) = read_head(bytes).map_err(|(byte, what)| Fault::At(byte, what.to_owned()))?;
+                let (meta, len) =
+                    read_head(bytes).map_err(|(byte, what)| SnapshotFileError::At(byte, what.to_owned()))?;
                 self.head = Some((meta, len as u64));
                 (len as u64, bytes.get(len..).unwrap_or_default())
             }
         };
-        self.state.take(rest).map_err(|error| Fault::State(error, head))
+        self.state.take(rest).map_err(|error| SnapshotFileError::State(error, head))
     }
 
     /// Returns the snapshot after the last byte. `name` is the term and index from the file name, which must match.
-    pub(in crate::edge) fn finish(self, name: Option<(u64, u64)>) -> Result<(SnapshotMeta, State), Fault> {
-        let (meta, head) = self.head.ok_or_else(|| Fault::At(0, "it is empty".to_owned()))?;
+    pub(in crate::edge) fn finish(self, name: Option<(u64, u64)>) -> Result<(SnapshotMeta, State), SnapshotFileError> {
+        let (meta, head) = self.head.ok_or_else(|| SnapshotFileError::At(0, "it is empty".to_owned()))?;
         if name != Some((meta.term.0, meta.index.0)) {
-            return Err(Fault::At(0, "it holds another snapshot than its name says".to_owned()));
+            return Err(SnapshotFileError::At(0, "it holds another snapshot than its name says".to_owned()));
         }
         let state = self.state.finish().map_err(|error| match error {
-            SnapshotError::Truncated => Fault::At(self.bytes, "it ends early".to_owned()),
-            error => Fault::State(error, head),
+            SnapshotError::Truncated => SnapshotFileError::At(self.bytes, "it ends early".to_owned()),
+            error => SnapshotFileError::State(error, head),
         })?;
         if state.index() != meta.index {
-            return Err(Fault::At(head, format!("its state is at entry {}", state.index())));
+            return Err(SnapshotFileError::At(head, format!("its state is at entry {}", state.index())));
         }
         Ok((meta, state))
     }

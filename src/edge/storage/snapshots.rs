@@ -12,7 +12,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use rustix::io::Errno;
 
 use crate::consensus::SnapshotMeta;
-use crate::edge::storage::direct_read::{Pieces, Space};
+use crate::edge::storage::direct_read::{AlignedBuffer, DirectReader};
 use crate::edge::storage::files::{make_private_folder, sync_folder, unusable};
 use crate::edge::storage::snapshot_file::{FileReader, head};
 use crate::state::State;
@@ -29,7 +29,7 @@ const SYNCED_BYTES: usize = 4 * 1024 * 1024;
 
 /// An error reading a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unread {
+pub enum SnapshotReadError {
     /// The file is damaged; the message says where. An older snapshot and the log may make up for it.
     Damaged(String),
     /// The system refused to read the file, so its condition is unknown.
@@ -105,12 +105,12 @@ impl SnapshotFiles {
     ///
     /// # Errors
     /// The file is damaged or unreadable.
-    pub fn read(&self, path: &Path) -> Result<(SnapshotMeta, State), Unread> {
+    pub fn read(&self, path: &Path) -> Result<(SnapshotMeta, State), SnapshotReadError> {
         let refused = |error: io::Error| {
             let said = unusable("reading", path, &error);
             // A disk that has lost a block says so with this number.
             let is_lost = error.raw_os_error() == Some(Errno::IO.raw_os_error());
-            if is_lost { Unread::Damaged(said) } else { Unread::Refused(said) }
+            if is_lost { SnapshotReadError::Damaged(said) } else { SnapshotReadError::Refused(said) }
         };
         let (read, pieces) = bounded(1);
         let (give_back, spare) = bounded(2);
@@ -120,11 +120,11 @@ impl SnapshotFiles {
             let mut reader = FileReader::default();
             for piece in pieces {
                 let (space, len) = piece.map_err(refused)?;
-                reader.take(space.start(len)).map_err(|why| Unread::Damaged(why.say(path)))?;
+                reader.take(space.start(len)).map_err(|why| SnapshotReadError::Damaged(why.say(path)))?;
                 // The send fails once the reader has reached the end of the file.
                 let _ = give_back.send(space);
             }
-            reader.finish(parse_name(path)).map_err(|why| Unread::Damaged(why.say(path)))
+            reader.finish(parse_name(path)).map_err(|why| SnapshotReadError::Damaged(why.say(path)))
         })
     }
 
@@ -160,13 +160,13 @@ fn write_file(path: &Path, meta: &SnapshotMeta, state: &State) -> io::Result<()>
 }
 
 /// Sends a file's chunks until the end of the file, an error, or until the receiver is dropped.
-fn read_pieces(path: &Path, spare: &Receiver<Space>, read: &Sender<io::Result<(Space, usize)>>) {
-    let mut pieces = match Pieces::open(path) {
+fn read_pieces(path: &Path, spare: &Receiver<AlignedBuffer>, read: &Sender<io::Result<(AlignedBuffer, usize)>>) {
+    let mut pieces = match DirectReader::open(path) {
         Ok(pieces) => pieces,
         Err(error) => return drop(read.send(Err(error))),
     };
     loop {
-        let mut space = spare.try_recv().unwrap_or_else(|_| Space::new(PIECE_BYTES));
+        let mut space = spare.try_recv().unwrap_or_else(|_| AlignedBuffer::new(PIECE_BYTES));
         let piece = pieces.read(&mut space);
         if matches!(piece, Ok(0)) || read.send(piece.map(|len| (space, len))).is_err() {
             return;
@@ -225,7 +225,9 @@ mod tests {
             let mut damaged = whole.clone();
             damaged[at] ^= 0x10;
             fs::write(&path, &damaged).unwrap();
-            let Unread::Damaged(why) = files.read(&path).map(|_| ()).unwrap_err() else { panic!("byte {at}") };
+            let SnapshotReadError::Damaged(why) = files.read(&path).map(|_| ()).unwrap_err() else {
+                panic!("byte {at}")
+            };
             assert!(why.contains("2-3.snap is damaged at byte ") || why.contains("is of version"), "{at}: {why}");
             fs::write(&path, &whole[..at]).unwrap();
             assert!(files.read(&path).is_err(), "{at} bytes of {}", whole.len());

@@ -82,7 +82,7 @@ struct Map {
 ///
 /// # Errors
 /// The file system has no extent map, or the sync fails.
-pub(in crate::edge) fn ranges_without_place(file: &File) -> io::Result<Vec<Range<u64>>> {
+pub(in crate::edge) fn unallocated_ranges(file: &File) -> io::Result<Vec<Range<u64>>> {
     const FS_IOC_FIEMAP: Opcode = opcode::read_write::<MapHead>(b'f', 11);
     const FIEMAP_FLAG_SYNC: u32 = 1;
     const FIEMAP_EXTENT_DELALLOC: u32 = 4;
@@ -114,7 +114,7 @@ mod tests {
     fn what_can_be_synced_has_a_place() {
         let mut file = tempfile::tempfile().unwrap();
         io::Write::write_all(&mut file, &[1; 100_000]).unwrap();
-        assert_eq!(ranges_without_place(&file).unwrap_or_default(), []);
+        assert_eq!(unallocated_ranges(&file).unwrap_or_default(), []);
         assert_eq!((size_of::<MapHead>(), size_of::<Map>()), (32, 32 + 56));
     }
 

@@ -19,7 +19,7 @@ use signal_hook::{flag, low_level};
 
 /// Signals received since the last check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Caught {
+pub struct CaughtSignals {
     /// TERM and INT.
     pub stop: usize,
     /// HUP.
@@ -82,10 +82,10 @@ impl Signals {
     }
 
     /// Returns the signals received since the last call.
-    pub fn take(&mut self) -> Caught {
+    pub fn take(&mut self) -> CaughtSignals {
         // Lowered before the bytes are read: a signal between the two is read here too.
         self.stop_waits.store(false, Ordering::SeqCst);
-        Caught {
+        CaughtSignals {
             stop: count(&mut self.stop),
             reload: count(&mut self.reload) > 0,
             dump_metrics: count(&mut self.dump_metrics) > 0,

@@ -19,7 +19,7 @@ use sd_notify::NotifyState;
 use crate::server::io::Listener;
 
 use super::os;
-use crate::edge::net::listener::Ear;
+use crate::edge::net::listener::ListenSocket;
 
 const LOG_TARGET: &str = "holdfast::edge::systemd";
 
@@ -175,13 +175,13 @@ pub(in crate::edge) fn name_of(listener: Listener) -> &'static str {
 }
 
 /// Takes over the inherited `descriptor` as the listener called `name`.
-pub(in crate::edge) fn socket_named(name: &str, descriptor: i32) -> Result<(Listener, Ear), String> {
+pub(in crate::edge) fn socket_named(name: &str, descriptor: i32) -> Result<(Listener, ListenSocket), String> {
     let Some((_, listener)) = NAMES.iter().find(|(known, _)| *known == name) else {
         return Err(format!("descriptor {descriptor} is named {name:?}, not \"rpc\", \"http\" or \"unix\""));
     };
     let socket = match listener {
-        Listener::Local => os::inherited_unix_listener(descriptor).map(Ear::Unix),
-        Listener::Rpc | Listener::Http => os::inherited_listener(descriptor).map(Ear::Tcp),
+        Listener::Local => os::inherited_unix_listener(descriptor).map(ListenSocket::Unix),
+        Listener::Rpc | Listener::Http => os::inherited_listener(descriptor).map(ListenSocket::Tcp),
     };
     let socket = socket.map_err(|error| format!("descriptor {descriptor} ({name}): {error}"))?;
     Ok((*listener, socket))
@@ -192,7 +192,7 @@ pub(in crate::edge) fn socket_named(name: &str, descriptor: i32) -> Result<(List
 ///
 /// # Errors
 /// The environment is malformed, a name is unknown, or a descriptor is not a listening socket of the right kind.
-pub fn inherited_listeners() -> Result<Vec<(Listener, Ear)>, String> {
+pub fn inherited_listeners() -> Result<Vec<(Listener, ListenSocket)>, String> {
     let wrong = |why: &dyn std::fmt::Display| format!("socket activation: {why}");
     let named = sd_notify::listen_fds_with_names().map_err(|error| wrong(&error))?;
     named.into_iter().map(|(descriptor, name)| socket_named(&name, descriptor).map_err(|why| wrong(&why))).collect()
@@ -202,10 +202,10 @@ pub fn inherited_listeners() -> Result<Vec<(Listener, Ear)>, String> {
 ///
 /// # Errors
 /// The socket is a Unix domain socket, or an I/O error occurs.
-pub fn address_of(socket: &Ear) -> io::Result<SocketAddr> {
+pub fn address_of(socket: &ListenSocket) -> io::Result<SocketAddr> {
     match socket {
-        Ear::Tcp(socket) => socket.local_addr(),
-        Ear::Unix(_) => Err(ErrorKind::Unsupported.into()),
+        ListenSocket::Tcp(socket) => socket.local_addr(),
+        ListenSocket::Unix(_) => Err(ErrorKind::Unsupported.into()),
     }
 }
 

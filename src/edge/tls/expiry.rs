@@ -20,7 +20,7 @@ const WARNINGS: [(i64, Level); 3] = [(FEW_DAYS, Level::Warn), (7, Level::Warn), 
 
 /// Expiry time of one certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CertificateEnd {
+pub struct CertificateExpiry {
     /// Name of the file, followed by `#2` and so on for certificates after the first.
     pub name: String,
     /// Seconds since the Unix epoch.
@@ -28,23 +28,23 @@ pub struct CertificateEnd {
 }
 
 /// Returns the expiry times of a file's certificates. Skips those that cannot be parsed, which TLS rejects anyway.
-pub fn ends(file: &Path, certificates: &[CertificateDer<'_>]) -> Vec<CertificateEnd> {
+pub fn ends(file: &Path, certificates: &[CertificateDer<'_>]) -> Vec<CertificateExpiry> {
     certificates.iter().enumerate().filter_map(|(at, certificate)| end(file, at, certificate)).collect()
 }
 
-fn end(file: &Path, at: usize, certificate: &CertificateDer<'_>) -> Option<CertificateEnd> {
+fn end(file: &Path, at: usize, certificate: &CertificateDer<'_>) -> Option<CertificateExpiry> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let name = match at {
         0 => file.display().to_string(),
         _ => format!("{}#{}", file.display(), at + 1),
     };
-    Some(CertificateEnd { name, unix_seconds: parsed.validity().not_after.timestamp() })
+    Some(CertificateExpiry { name, unix_seconds: parsed.validity().not_after.timestamp() })
 }
 
 /// Tracks which expiry warnings have been logged for each certificate.
 #[derive(Debug, Default)]
-pub struct Expiry {
-    ends: Vec<(CertificateEnd, Stage)>,
+pub struct ExpiryWarnings {
+    ends: Vec<(CertificateExpiry, Stage)>,
 }
 
 /// Number of warnings already due: 0 for none, one more for each threshold, and a last one for expiry itself.
@@ -55,13 +55,13 @@ fn stage(seconds_left: i64) -> Stage {
     passed + usize::from(seconds_left <= 0)
 }
 
-impl Expiry {
+impl ExpiryWarnings {
     /// Replaces the watched certificates.
-    pub fn watch(&mut self, ends: &[CertificateEnd]) {
+    pub fn watch(&mut self, ends: &[CertificateExpiry]) {
         self.ends = ends.iter().map(|end| (end.clone(), 0)).collect();
     }
 
-    /// Returns the expiry times in the form of [`crate::server::io::ProcessFacts`].
+    /// Returns the expiry times in the form of [`crate::server::io::ProcessStats`].
     pub fn facts(&self) -> Vec<(String, i64)> {
         self.ends.iter().map(|(end, _)| (end.name.clone(), end.unix_seconds)).collect()
     }
@@ -83,14 +83,14 @@ impl Expiry {
     /// Returns the time until the next warning, or `None` if there will be none.
     pub fn next(&self, now: WallTime) -> Option<Duration> {
         let steps = WARNINGS.iter().map(|(days, _)| days * DAY_SECONDS).chain([0]);
-        let left = |end: &CertificateEnd| end.unix_seconds - now.unix_seconds();
+        let left = |end: &CertificateExpiry| end.unix_seconds - now.unix_seconds();
         let waits = steps.flat_map(|step| self.ends.iter().map(move |(end, _)| left(end) - step));
         let seconds = waits.filter(|wait| *wait > 0).min()?;
         Some(Duration::from_secs(seconds.unsigned_abs()))
     }
 }
 
-fn line(end: &CertificateEnd, seconds_left: i64) -> (Level, String) {
+fn line(end: &CertificateExpiry, seconds_left: i64) -> (Level, String) {
     let when = format_rfc3339(end.unix_seconds, 0);
     if seconds_left <= 0 {
         return (Level::Error, format!("certificate has expired: file={} expired={when}", end.name));
@@ -112,8 +112,8 @@ mod tests {
     // R8.14
     #[test]
     fn each_step_is_said_once() {
-        let mut expiry = Expiry::default();
-        expiry.watch(&[CertificateEnd { name: "server.pem".to_owned(), unix_seconds: 100 * DAY_SECONDS }]);
+        let mut expiry = ExpiryWarnings::default();
+        expiry.watch(&[CertificateExpiry { name: "server.pem".to_owned(), unix_seconds: 100 * DAY_SECONDS }]);
         let mut now = 0;
         let mut said = Vec::new();
         loop {
@@ -132,8 +132,8 @@ mod tests {
 
     #[test]
     fn a_certificate_of_six_days_is_said_at_once_and_only_at_its_step() {
-        let mut expiry = Expiry::default();
-        expiry.watch(&[CertificateEnd { name: "a".to_owned(), unix_seconds: 6 * DAY_SECONDS }]);
+        let mut expiry = ExpiryWarnings::default();
+        expiry.watch(&[CertificateExpiry { name: "a".to_owned(), unix_seconds: 6 * DAY_SECONDS }]);
         assert_eq!(expiry.due(at(0)).len(), 1);
         assert_eq!(expiry.next(at(0)), Some(Duration::from_secs(5 * 86_400)));
         assert_eq!(expiry.facts(), [("a".to_owned(), 6 * DAY_SECONDS)]);

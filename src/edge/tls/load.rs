@@ -29,8 +29,8 @@ use crate::conn::tls::{TlsClient, TlsServer};
 use crate::wire::chain_only::ChainOnly;
 use crate::wire::pem::{self, PemError};
 
-use super::expiry::{self, CertificateEnd};
-use super::validate::{self, Fault, Shown, ShownTo};
+use super::expiry::{self, CertificateExpiry};
+use super::validate::{self, ChainTrust, Fault, PresentedChain};
 
 /// Size of each listener's session cache. The oldest session is evicted first.
 const RESUMABLE_SESSIONS_MAX: usize = 1024;
@@ -49,7 +49,7 @@ pub struct TlsMaterial {
     /// Reasons why peers will reject the certificate, although it can be loaded.
     pub faults: Vec<Fault>,
     /// Expiry times of all certificates and CAs.
-    pub ends: Vec<CertificateEnd>,
+    pub ends: Vec<CertificateExpiry>,
     /// Changes with the keys, the certificates and the authorities, not with the revocation list (R1.13, R8.13).
     pub fingerprint: [u8; 32],
 }
@@ -70,20 +70,20 @@ pub fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<TlsMateri
             material.ends.extend(expiry::ends(trust.ca_file, &trust.authorities));
         }
         let name = config.verify_server_hostname.then(|| format!("server.{region}.nomad"));
-        let mut shown = Shown { cert_file: &identity.cert_file, chain: &identity.chain, trust: None, name };
+        let mut shown = PresentedChain { cert_file: &identity.cert_file, chain: &identity.chain, trust: None, name };
         if config.rpc || config.dials {
             let trust = trust.as_ref().ok_or_else(|| one(missing("tls.ca_file")))?;
             let of_servers = trust.of_servers().map_err(one)?;
-            shown.trust = Some(ShownTo {
+            shown.trust = Some(ChainTrust {
                 ca_file: trust.ca_file,
                 crl_file: config.crl_file.as_deref(),
                 authorities: &trust.authorities,
                 verifier: &of_servers,
             });
-            material.faults = validate::judge(&shown, now);
+            material.faults = validate::validate(&shown, now);
             material.dial = Some(identity.client(Arc::clone(&of_servers), config.verify_server_hostname).map_err(one)?);
             if config.rpc {
-                let verifier = trust.of_clients(Demand::Always).map_err(one)?;
+                let verifier = trust.of_clients(ClientAuth::Required).map_err(one)?;
                 material.rpc = Security {
                     tls: Some(Arc::new(identity.server(Some(verifier)).map_err(one)?)),
                     require_tls: !config.rpc_upgrade_mode,
@@ -91,10 +91,11 @@ pub fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<TlsMateri
                 };
             }
         } else {
-            material.faults = validate::judge(&shown, now);
+            material.faults = validate::validate(&shown, now);
         }
         if config.http {
-            let verifier = trust.as_ref().map(|trust| trust.of_clients(Demand::WhereShown)).transpose().map_err(one)?;
+            let verifier =
+                trust.as_ref().map(|trust| trust.of_clients(ClientAuth::Optional)).transpose().map_err(one)?;
             let tls = identity.server(verifier).map_err(one)?;
             material.http = Security { tls: Some(Arc::new(tls)), require_tls: true, raft_name: None };
         }
@@ -213,11 +214,11 @@ impl Identity {
 
 /// Whether a client certificate is required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Demand {
+enum ClientAuth {
     /// A certificate is required.
-    Always,
+    Required,
     /// A certificate is optional, but must be valid if presented.
-    WhereShown,
+    Optional,
 }
 
 /// The CAs and the optional revocation list that chains are verified against. If there is a list, it must cover every
@@ -249,11 +250,11 @@ impl<'a> Trust<'a> {
         Ok(Trust { ca_file, authorities, roots: Arc::new(roots), revoked, blamed })
     }
 
-    fn of_clients(&self, demand: Demand) -> Result<Arc<dyn ClientCertVerifier>, Fault> {
+    fn of_clients(&self, demand: ClientAuth) -> Result<Arc<dyn ClientCertVerifier>, Fault> {
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
         let builder = match demand {
-            Demand::Always => builder,
-            Demand::WhereShown => builder.allow_unauthenticated(),
+            ClientAuth::Required => builder,
+            ClientAuth::Optional => builder.allow_unauthenticated(),
         };
         builder.with_crls(self.revoked.clone()).build().map_err(|error| self.wrong(&error))
     }

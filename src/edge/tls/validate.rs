@@ -64,18 +64,18 @@ impl fmt::Display for Fault {
 }
 
 /// A configured certificate chain and what it is verified against.
-pub(in crate::edge) struct Shown<'a> {
+pub(in crate::edge) struct PresentedChain<'a> {
     pub(in crate::edge) cert_file: &'a Path,
     /// Our certificate first, then those between it and the authority.
     pub(in crate::edge) chain: &'a [CertificateDer<'static>],
     /// The CAs and the server verifier; `None` if no peer verifies this server with them.
-    pub(super) trust: Option<ShownTo<'a>>,
+    pub(super) trust: Option<ChainTrust<'a>>,
     /// The name that clients expect; `None` if they do not check it.
     pub(in crate::edge) name: Option<String>,
 }
 
 /// The CAs and revocation list with which peers verify the certificate.
-pub(in crate::edge) struct ShownTo<'a> {
+pub(in crate::edge) struct ChainTrust<'a> {
     pub(in crate::edge) ca_file: &'a Path,
     pub(in crate::edge) crl_file: Option<&'a Path>,
     pub(super) authorities: &'a [CertificateDer<'static>],
@@ -83,7 +83,7 @@ pub(in crate::edge) struct ShownTo<'a> {
 }
 
 /// Returns the reasons why peers would reject the certificate at the time `now`.
-pub(super) fn judge(shown: &Shown<'_>, now: WallTime) -> Vec<Fault> {
+pub(super) fn validate(shown: &PresentedChain<'_>, now: WallTime) -> Vec<Fault> {
     let mut faults = Vec::new();
     let (mut from, mut until) = (i64::MIN, i64::MAX);
     for (at, certificate) in shown.chain.iter().enumerate() {
@@ -101,14 +101,14 @@ pub(super) fn judge(shown: &Shown<'_>, now: WallTime) -> Vec<Fault> {
     if let (Some(trust), Some((first, between))) = (&shown.trust, shown.chain.split_first()) {
         // Verify at a time when the chain is valid, so that the name and CA of an expired certificate are checked too.
         let at = now.unix_seconds().min(until.saturating_sub(1)).max(from);
-        faults.extend(judge_chain(shown, trust, first, between, at, now));
+        faults.extend(validate_chain(shown, trust, first, between, at, now));
     }
     faults
 }
 
-fn judge_chain(
-    shown: &Shown<'_>,
-    trust: &ShownTo<'_>,
+fn validate_chain(
+    shown: &PresentedChain<'_>,
+    trust: &ChainTrust<'_>,
     first: &CertificateDer<'_>,
     between: &[CertificateDer<'_>],
     at: i64,
@@ -155,7 +155,7 @@ fn judge_chain(
 
 /// Returns a fault if the chain depends on an expired CA. This server accepts such a CA, but Nomad agents do not.
 fn ended_authority(
-    trust: &ShownTo<'_>,
+    trust: &ChainTrust<'_>,
     verdict: &dyn Fn(&WebPkiServerVerifier) -> Result<(), Error>,
     now: WallTime,
 ) -> Option<Fault> {

@@ -16,13 +16,13 @@ use ring::digest::{SHA256, digest};
 
 use crate::base::time::WallTime;
 use crate::config::Config;
-use crate::server::backups::{Backup, BackupReport, BackupWish};
+use crate::server::tasks::backups::{Backup, BackupReport, BackupRequest};
 use crate::server::tasks::restore::look_through;
 use crate::state::State;
 use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{self, MAX_ARCHIVE_BYTES, Meta};
 
-use super::inbox::{Post, Told};
+use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::storage::direct_read;
 use crate::edge::storage::files::{free_bytes, sync_folder, sync_name, unusable as said};
 use crate::edge::storage::log_store::panic_text;
@@ -47,18 +47,18 @@ pub struct BackupFolder {
 
 /// A file whose name matches the pattern of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Named {
+struct BackupFile {
     at: WallTime,
     name: String,
 }
 
 /// The backups in the directory, newest first.
 #[derive(Debug, Default)]
-struct Found {
-    all: Vec<Named>,
+struct BackupListing {
+    all: Vec<BackupFile>,
     /// Valid backups and their sizes, at most `keep` of them. Older ones were not read.
-    good: Vec<(Named, u64)>,
-    damaged: Vec<(Named, String)>,
+    good: Vec<(BackupFile, u64)>,
+    damaged: Vec<(BackupFile, String)>,
 }
 
 impl BackupFolder {
@@ -68,32 +68,32 @@ impl BackupFolder {
         BackupFolder { path, region: config.region.clone(), floor_bytes: config.min_free_bytes }
     }
 
-    /// Runs a backup request on a new thread, which sends [`Told::BackedUp`] to the event loop.
+    /// Runs a backup request on a new thread, which sends [`InboxMessage::BackedUp`] to the event loop.
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub(in crate::edge) fn start(&self, wish: BackupWish, post: &Post) -> Result<(), String> {
+    pub(in crate::edge) fn start(&self, request: BackupRequest, post: &InboxSender) -> Result<(), String> {
         let (folder, post) = (self.clone(), post.clone());
         let work = move || {
-            let done = catch_unwind(AssertUnwindSafe(|| folder.perform(wish)));
+            let done = catch_unwind(AssertUnwindSafe(|| folder.perform(request)));
             let report = done.unwrap_or_else(|panic| {
                 let error = format!("{}: {}", folder.path.display(), panic_text(&*panic));
                 BackupReport { error: Some(error), ..BackupReport::default() }
             });
-            post.tell(Told::BackedUp(Box::new(report)));
+            post.tell(InboxMessage::BackedUp(Box::new(report)));
         };
         let started = thread::Builder::new().name("backup".to_owned()).spawn(work);
         started.map(drop).map_err(|error| format!("starting the thread for backups: {error}"))
     }
 
-    fn perform(&self, wish: BackupWish) -> BackupReport {
-        let (BackupWish::Look { keep } | BackupWish::Take { keep, .. }) = wish;
+    fn perform(&self, request: BackupRequest) -> BackupReport {
+        let (BackupRequest::Look { keep } | BackupRequest::Take { keep, .. }) = request;
         let mut report = BackupReport::default();
         let mut found = match self.look(keep, &mut report.troubles) {
             Ok(found) => found,
             Err(error) => return BackupReport { error: Some(error), ..report },
         };
-        if let BackupWish::Take { state, meta, at, .. } = wish {
+        if let BackupRequest::Take { state, meta, at, .. } = request {
             match self.take(&found, &state, meta, at) {
                 Ok((named, bytes)) => {
                     report.taken = true;
@@ -115,14 +115,14 @@ impl BackupFolder {
     }
 
     /// Lists the backups and verifies them, newest first, until `keep` good ones are found.
-    fn look(&self, keep: usize, troubles: &mut Vec<String>) -> Result<Found, String> {
+    fn look(&self, keep: usize, troubles: &mut Vec<String>) -> Result<BackupListing, String> {
         // Only the last folder is made: what should lie on a disk that is not mounted is not put elsewhere.
         match DirBuilder::new().mode(0o700).create(&self.path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             Err(error) => return Err(said("making", &self.path, &error)),
             Ok(()) => sync_name(&self.path).map_err(|error| said("syncing the name of", &self.path, &error))?,
         }
-        let mut found = Found { all: self.list(troubles)?, ..Found::default() };
+        let mut found = BackupListing { all: self.list(troubles)?, ..BackupListing::default() };
         for named in &found.all {
             if found.good.len() >= keep {
                 break;
@@ -139,7 +139,7 @@ impl BackupFolder {
     }
 
     /// Lists the backups, newest first, and removes partial files left by a crash.
-    fn list(&self, troubles: &mut Vec<String>) -> Result<Vec<Named>, String> {
+    fn list(&self, troubles: &mut Vec<String>) -> Result<Vec<BackupFile>, String> {
         let listing = |error: io::Error| said("listing", &self.path, &error);
         let mut all = Vec::new();
         for entry in fs::read_dir(&self.path).map_err(listing)? {
@@ -149,7 +149,7 @@ impl BackupFolder {
                 continue;
             }
             if let Some(at) = self.time_of(&name) {
-                all.push(Named { at, name });
+                all.push(BackupFile { at, name });
             } else if name.strip_suffix(UNFINISHED).and_then(|name| self.time_of(name)).is_some() {
                 self.remove(&name, troubles);
             }
@@ -168,13 +168,19 @@ impl BackupFolder {
     }
 
     /// Writes a backup and verifies it by reading it back.
-    fn take(&self, found: &Found, state: &State, meta: Meta, at: WallTime) -> Result<(Named, u64), String> {
-        self.has_room(0)?;
+    fn take(
+        &self,
+        found: &BackupListing,
+        state: &State,
+        meta: Meta,
+        at: WallTime,
+    ) -> Result<(BackupFile, u64), String> {
+        self.check_free_space(0)?;
         let index = meta.index;
         let packed = archive::write_with(meta, || snapshot::write(state), || nomad_rows::write(state));
         let packed = packed.map_err(|error| format!("{}: {error}", self.path.display()))?;
         let bytes: u64 = packed.pieces.iter().map(|piece| piece.len() as u64).sum();
-        self.has_room(bytes)?;
+        self.check_free_space(bytes)?;
         // Names must sort in the order of creation, even if the wall clock was set back.
         let after = found.all.first().map(|newest| newest.at.unix_nanos().saturating_add(ONE_SECOND_NANOS));
         let at = WallTime::from_unix_nanos(after.unwrap_or(i64::MIN).max(at.unix_nanos()));
@@ -198,11 +204,11 @@ impl BackupFolder {
             let _ = fs::remove_file(&path);
             return Err(error);
         }
-        Ok((Named { at: self.time_of(&name).unwrap_or(at), name }, bytes))
+        Ok((BackupFile { at: self.time_of(&name).unwrap_or(at), name }, bytes))
     }
 
     /// Checks that writing `bytes` leaves the configured minimum of free space (R8.17).
-    fn has_room(&self, bytes: u64) -> Result<(), String> {
+    fn check_free_space(&self, bytes: u64) -> Result<(), String> {
         let Some(free) = free_bytes(&self.path) else { return Ok(()) };
         if free >= self.floor_bytes.saturating_add(bytes) {
             return Ok(());
@@ -214,7 +220,7 @@ impl BackupFolder {
 
     /// Removes backups older than the newest `keep` good ones. A backup that was just found damaged stays for another
     /// round, so that an operator can inspect it.
-    fn remove_old(&self, found: &mut Found, keep: usize, troubles: &mut Vec<String>) {
+    fn remove_old(&self, found: &mut BackupListing, keep: usize, troubles: &mut Vec<String>) {
         found.good.truncate(keep);
         let Some((oldest, _)) = found.good.get(keep.saturating_sub(1)) else { return };
         for old in found.all.iter().filter(|one| *one < oldest) {

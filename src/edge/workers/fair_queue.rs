@@ -9,19 +9,19 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use crate::server::io::Job;
 
 /// One queue per key, served round-robin.
-struct Lines<K, L> {
+struct RoundRobin<K, L> {
     lines: BTreeMap<K, L>,
     /// Keys whose line is not empty, the next one first.
     turns: VecDeque<K>,
 }
 
-impl<K, L> Default for Lines<K, L> {
-    fn default() -> Lines<K, L> {
-        Lines { lines: BTreeMap::new(), turns: VecDeque::new() }
+impl<K, L> Default for RoundRobin<K, L> {
+    fn default() -> RoundRobin<K, L> {
+        RoundRobin { lines: BTreeMap::new(), turns: VecDeque::new() }
     }
 }
 
-impl<K: Ord + Copy, L: Default> Lines<K, L> {
+impl<K: Ord + Copy, L: Default> RoundRobin<K, L> {
     /// Returns the queue of `key`, creating it if necessary. The caller must add an item.
     fn line(&mut self, key: K) -> &mut L {
         self.lines.entry(key).or_insert_with(|| {
@@ -46,12 +46,12 @@ impl<K: Ord + Copy, L: Default> Lines<K, L> {
 
 /// The jobs of one address, by the ports of its connections.
 #[derive(Default)]
-struct OfAddress {
-    by_port: Lines<u16, VecDeque<Job>>,
+struct AddressQueue {
+    by_port: RoundRobin<u16, VecDeque<Job>>,
     count: usize,
 }
 
-impl OfAddress {
+impl AddressQueue {
     fn pop(&mut self) -> Option<Job> {
         let job = self.by_port.next(|_| true, |line| (line.pop_front(), !line.is_empty()))?;
         self.count -= 1;
@@ -61,7 +61,7 @@ impl OfAddress {
 
 #[derive(Default)]
 struct Waiting {
-    by_address: Lines<IpAddr, OfAddress>,
+    by_address: RoundRobin<IpAddr, AddressQueue>,
     count: usize,
     /// Jobs that were taken and are not done, by address.
     running: BTreeMap<IpAddr, usize>,
@@ -69,7 +69,7 @@ struct Waiting {
 }
 
 /// A bounded queue between the loop and the threads.
-pub(in crate::edge) struct Turns {
+pub(in crate::edge) struct FairQueue {
     waiting: Mutex<Waiting>,
     filled: Condvar,
     most: usize,
@@ -77,16 +77,16 @@ pub(in crate::edge) struct Turns {
     at_once: usize,
 }
 
-impl std::fmt::Debug for Turns {
+impl std::fmt::Debug for FairQueue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Turns").field("waiting", &self.len()).finish_non_exhaustive()
     }
 }
 
-impl Turns {
+impl FairQueue {
     /// Creates a queue that holds `most` jobs and lets `at_once` jobs of one address run concurrently.
-    pub(in crate::edge) fn new(most: usize, at_once: usize) -> Turns {
-        Turns { waiting: Mutex::default(), filled: Condvar::new(), most, at_once }
+    pub(in crate::edge) fn new(most: usize, at_once: usize) -> FairQueue {
+        FairQueue { waiting: Mutex::default(), filled: Condvar::new(), most, at_once }
     }
 
     /// Queues a job, or returns it if there is no space. An address may hold only as many slots as remain free, so that
@@ -107,7 +107,7 @@ impl Turns {
         Ok(())
     }
 
-    /// Blocks until a job is available, or returns `None` once the queue is closed. Call [`Turns::done`] after the job.
+    /// Blocks until a job is available, or returns `None` once the queue is closed. Call [`FairQueue::done`] after the job.
     pub(in crate::edge) fn pop(&self) -> Option<Job> {
         let mut waiting = self.lock();
         loop {

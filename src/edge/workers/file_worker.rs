@@ -11,7 +11,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError};
 use crate::server::io::ClusterFile;
 use crate::wire::raft::{KeyFile, SecretFile};
 
-use super::inbox::{Post, Told};
+use super::inbox::{InboxMessage, InboxSender};
 use super::keyring::Keyring;
 use crate::edge::storage::cluster_file;
 use crate::edge::storage::secret_file;
@@ -27,21 +27,21 @@ const KEYS_MAX: usize = 64;
 
 /// A request to the file worker.
 #[derive(Debug)]
-pub(in crate::edge) enum Wish {
-    /// Writes the cluster file. Answered with [`Told::ClusterKept`] only once the file is durable, so possibly never.
+pub(in crate::edge) enum FileRequest {
+    /// Writes the cluster file. Answered with [`InboxMessage::ClusterKept`] only once the file is durable, so possibly never.
     KeepCluster(ClusterFile),
-    /// Writes the cluster secret. Answered with [`Told::SecretKept`] only once the file is durable.
+    /// Writes the cluster secret. Answered with [`InboxMessage::SecretKept`] only once the file is durable.
     KeepSecret(SecretFile),
-    /// Answered with [`Told::KeyFiles`].
+    /// Answered with [`InboxMessage::KeyFiles`].
     ReadKeys(Vec<String>),
-    /// Answered with [`Told::KeyKept`].
+    /// Answered with [`InboxMessage::KeyKept`].
     KeepKey(String, KeyFile),
 }
 
 /// Handle to the file worker thread, which ends when this is dropped.
 #[derive(Debug)]
 pub struct FileWorker {
-    wishes: Sender<Wish>,
+    requests: Sender<FileRequest>,
     /// Dropping this interrupts the thread's wait between retries.
     _stop: Sender<()>,
 }
@@ -51,19 +51,19 @@ impl FileWorker {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(data_dir: &Path, post: &Post) -> io::Result<FileWorker> {
-        let (wishes, receiver) = crossbeam_channel::bounded(WAITING_MAX);
+    pub fn start(data_dir: &Path, post: &InboxSender) -> io::Result<FileWorker> {
+        let (requests, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         let (stop, stopped) = crossbeam_channel::bounded(0);
         let worker =
             Worker { data_dir: data_dir.to_owned(), keyring: Keyring::new(data_dir), post: post.clone(), stopped };
         thread::Builder::new().name("files".to_owned()).spawn(move || worker.run(&receiver))?;
-        Ok(FileWorker { wishes, _stop: stop })
+        Ok(FileWorker { requests, _stop: stop })
     }
 
     /// Queues a request. Returns it if the queue is full.
-    pub(in crate::edge) fn ask(&self, wish: Wish) -> Result<(), Wish> {
-        self.wishes.try_send(wish).map_err(|error| match error {
-            TrySendError::Full(wish) | TrySendError::Disconnected(wish) => wish,
+    pub(in crate::edge) fn ask(&self, request: FileRequest) -> Result<(), FileRequest> {
+        self.requests.try_send(request).map_err(|error| match error {
+            TrySendError::Full(request) | TrySendError::Disconnected(request) => request,
         })
     }
 }
@@ -71,37 +71,37 @@ impl FileWorker {
 struct Worker {
     data_dir: PathBuf,
     keyring: Keyring,
-    post: Post,
+    post: InboxSender,
     stopped: Receiver<()>,
 }
 
 impl Worker {
-    fn run(&self, wishes: &Receiver<Wish>) {
-        for wish in wishes {
-            let Some(told) = self.perform(wish) else { return };
+    fn run(&self, requests: &Receiver<FileRequest>) {
+        for request in requests {
+            let Some(told) = self.perform(request) else { return };
             if !self.post.tell(told) {
                 return;
             }
         }
     }
 
-    fn perform(&self, wish: Wish) -> Option<Told> {
-        Some(match wish {
-            Wish::KeepCluster(file) => {
+    fn perform(&self, request: FileRequest) -> Option<InboxMessage> {
+        Some(match request {
+            FileRequest::KeepCluster(file) => {
                 self.keep(|| cluster_file::keep(&self.data_dir, &file))?;
-                Told::ClusterKept
+                InboxMessage::ClusterKept
             }
-            Wish::KeepSecret(file) => {
+            FileRequest::KeepSecret(file) => {
                 self.keep(|| secret_file::keep(&self.data_dir, &file))?;
-                Told::SecretKept
+                InboxMessage::SecretKept
             }
-            Wish::ReadKeys(key_ids) => Told::KeyFiles(self.read_keys(key_ids)),
-            Wish::KeepKey(key_id, secret) => {
+            FileRequest::ReadKeys(key_ids) => InboxMessage::KeyFiles(self.read_keys(key_ids)),
+            FileRequest::KeepKey(key_id, secret) => {
                 let error = self.keyring.keep(&key_id, &secret.0).err();
                 if let Some(error) = &error {
                     log::error!(target: LOG_TARGET, "key not saved: key_id={key_id} error=\"{error}\"");
                 }
-                Told::KeyKept { key_id, error }
+                InboxMessage::KeyKept { key_id, error }
             }
         })
     }

@@ -16,8 +16,8 @@ use crate::server::calls::run::run_job;
 use crate::server::io::{Job, JobOutcome};
 use crate::state::State;
 
-use super::fair_queue::{Turns, address_of};
-use super::inbox::{Post, Told};
+use super::fair_queue::{FairQueue, address_of};
+use super::inbox::{InboxMessage, InboxSender};
 
 /// Maximum number of queued jobs of one client, which is half the total capacity. A further job gets
 /// [`JobOutcome::Overloaded`].
@@ -28,7 +28,7 @@ const STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Threads that run jobs.
 #[derive(Debug)]
 pub struct HandlerPool {
-    queue: Arc<Turns>,
+    queue: Arc<FairQueue>,
     threads: Vec<JoinHandle<()>>,
     /// Channel that carries no messages and disconnects when the last thread has ended.
     all_ended: Receiver<()>,
@@ -52,9 +52,9 @@ impl HandlerPool {
         threads: usize,
         queued_max: usize,
         root: &Arc<ArcSwap<State>>,
-        post: &Post,
+        post: &InboxSender,
     ) -> io::Result<HandlerPool> {
-        let queue = Arc::new(Turns::new(2 * queued_max, threads));
+        let queue = Arc::new(FairQueue::new(2 * queued_max, threads));
         let (ended, all_ended) = crossbeam_channel::bounded::<()>(0);
         let mut pool = HandlerPool { queue, threads: Vec::new(), all_ended };
         for number in 0..=threads {
@@ -90,11 +90,11 @@ impl HandlerPool {
     }
 }
 
-fn work(jobs: &Turns, root: &ArcSwap<State>, post: &Post) {
+fn work(jobs: &FairQueue, root: &ArcSwap<State>, post: &InboxSender) {
     while let Some(job) = jobs.pop() {
         let outcome = run_job(&job, &root.load());
         jobs.done(address_of(&job));
-        if !post.tell(Told::Ran { job: job.id, outcome: Box::new(outcome) }) {
+        if !post.tell(InboxMessage::Ran { job: job.id, outcome: Box::new(outcome) }) {
             return;
         }
     }
@@ -106,14 +106,14 @@ mod tests {
     use std::sync::Mutex;
 
     use crate::api::outcome::{Outcome, Reply, ReplyResult};
-    use crate::api::{Access, Caller, Ctx, Method, Request, ServerFacts, Weight};
+    use crate::api::{Access, Caller, Ctx, Method, Request, ServerInfo, Weight};
     use crate::base::id::CallId;
     use crate::base::time::WallTime;
-    use crate::edge::workers::inbox::Bell;
+    use crate::edge::workers::inbox::LoopWaker;
     use crate::server::io::Work;
 
     fn ctx() -> Ctx {
-        let server = ServerFacts {
+        let server = ServerInfo {
             name: "hf1".to_owned(),
             id: String::new(),
             region: "global".to_owned(),
@@ -126,7 +126,7 @@ mod tests {
             acl_enabled: false,
             variables_max_bytes: 65_536,
             locks_min_ttl: Duration::from_secs(10),
-            shares: crate::api::quotas::Shares::default(),
+            shares: crate::api::quotas::Quotas::default(),
             entropy: crate::api::auth::secrets::Entropy([7; 32]),
             config_json: "{}".into(),
         };
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn clients_take_turns_and_none_takes_all_places() {
-        let turns = Turns::new(100, 100);
+        let turns = FairQueue::new(100, 100);
         let (busy, other, third) = ("10.0.0.1:1", "10.0.0.1:2", "10.0.0.2:1");
         let pushed = (0..100).filter(|id| turns.push(job_of(busy, *id, &WAITS)).is_ok()).count();
         assert_eq!(pushed, 50);
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn no_client_has_all_threads() {
-        let turns = Turns::new(100, 2);
+        let turns = FairQueue::new(100, 2);
         let (busy, other) = ("10.0.0.1:1", "10.0.0.2:1");
         for (peer, id) in [(busy, 1), (busy, 2), (busy, 3), (busy, 4), (other, 5)] {
             assert!(turns.push(job_of(peer, id, &WAITS)).is_ok());
@@ -208,8 +208,8 @@ mod tests {
     #[test]
     fn a_full_queue_answers_at_once_and_a_panic_harms_only_its_own() {
         let poll = mio::Poll::new().unwrap();
-        let bell = Arc::new(Bell::new(poll.registry(), mio::Token(0)).unwrap());
-        let (post, inbox) = Post::new(bell);
+        let bell = Arc::new(LoopWaker::new(poll.registry(), mio::Token(0)).unwrap());
+        let (post, inbox) = InboxSender::new(bell);
         let root = Arc::new(ArcSwap::from_pointee(State::default()));
         let pool = HandlerPool::start(2, 3, &root, &post).unwrap();
         let gate = GATE.lock().unwrap();
@@ -228,8 +228,8 @@ mod tests {
         assert!((3..=5).contains(&taken) && refused == CallId(taken));
         assert!(inbox.is_empty());
         drop(gate);
-        let told = |inbox: &Receiver<Told>| match inbox.recv_timeout(Duration::from_secs(60)).unwrap() {
-            Told::Ran { job, outcome } => (job.0, *outcome),
+        let told = |inbox: &Receiver<InboxMessage>| match inbox.recv_timeout(Duration::from_secs(60)).unwrap() {
+            InboxMessage::Ran { job, outcome } => (job.0, *outcome),
             other => panic!("{other:?}"),
         };
         let mut done: Vec<u64> = (0..taken)

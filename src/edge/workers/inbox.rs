@@ -11,14 +11,14 @@ use crossbeam_channel::{Receiver, Sender};
 use mio::{Registry, Token, Waker};
 
 use crate::api::auth::identity::Signer;
-use crate::api::var::encryption::Sealer;
+use crate::api::var::encryption::VariableCipher;
 use crate::base::id::CallId;
-use crate::server::backups::BackupReport;
 use crate::server::io::JobOutcome;
+use crate::server::tasks::backups::BackupReport;
 use crate::state::State;
 use crate::wire::raft::KeyFile;
 
-use super::reload::Reloaded;
+use super::reload::LoadedConfig;
 
 /// Capacity of the inbox; further senders block. It is small because a message may hold a large reply, and one handler
 /// per core is enough to keep the loop busy.
@@ -26,37 +26,37 @@ pub const INBOX_MESSAGES_MAX: usize = 16;
 
 /// Wakes the event loop, with one system call for any number of wake-ups in a turn.
 #[derive(Debug)]
-pub struct Bell {
+pub struct LoopWaker {
     waker: Waker,
-    rung: AtomicBool,
+    woken: AtomicBool,
 }
 
-impl Bell {
+impl LoopWaker {
     /// Creates the waker of a poll. A poll may have only one.
     ///
     /// # Errors
     /// The process is out of descriptors.
-    pub fn new(registry: &Registry, token: Token) -> io::Result<Bell> {
-        Ok(Bell { waker: Waker::new(registry, token)?, rung: AtomicBool::new(false) })
+    pub fn new(registry: &Registry, token: Token) -> io::Result<LoopWaker> {
+        Ok(LoopWaker { waker: Waker::new(registry, token)?, woken: AtomicBool::new(false) })
     }
 
     /// Makes the loop check its channels. Call it after sending.
     pub fn ring(&self) {
-        if !self.rung.swap(true, Ordering::SeqCst) {
+        if !self.woken.swap(true, Ordering::SeqCst) {
             // It fails only when the poll is gone, and then nobody is left to be woken.
             let _ = self.waker.wake();
         }
     }
 
     /// Rearms the waker. The loop calls this before it drains its channels, so that any later send wakes it again.
-    pub(in crate::edge) fn hush(&self) {
-        self.rung.store(false, Ordering::SeqCst);
+    pub(in crate::edge) fn rearm(&self) {
+        self.woken.store(false, Ordering::SeqCst);
     }
 }
 
 /// A message from another thread to the event loop.
 #[derive(Debug)]
-pub enum Told {
+pub enum InboxMessage {
     /// A job has run.
     Ran {
         /// ID of the job.
@@ -71,7 +71,7 @@ pub enum Told {
         /// Whether a new key was requested.
         fresh: bool,
         /// The signer and the encryption keys, or an error message.
-        result: Result<(Arc<Signer>, Arc<Sealer>), String>,
+        result: Result<(Arc<Signer>, Arc<VariableCipher>), String>,
     },
     /// The system's resolver has answered for a host name that is being dialled.
     Resolved {
@@ -116,32 +116,32 @@ pub enum Told {
     /// A backup request has finished.
     BackedUp(Box<BackupReport>),
     /// The configuration was reloaded, or had these errors, one per line.
-    Reloaded(Result<Box<Reloaded>, Vec<String>>),
+    Reloaded(Result<Box<LoadedConfig>, Vec<String>>),
 }
 
 /// Sender to the event loop's inbox. Each thread has its own clone.
 #[derive(Clone, Debug)]
-pub struct Post {
-    sender: Sender<Told>,
-    bell: Arc<Bell>,
+pub struct InboxSender {
+    sender: Sender<InboxMessage>,
+    bell: Arc<LoopWaker>,
 }
 
-impl Post {
+impl InboxSender {
     /// Creates an inbox and returns its sender and receiver.
-    pub fn new(bell: Arc<Bell>) -> (Post, Receiver<Told>) {
+    pub fn new(bell: Arc<LoopWaker>) -> (InboxSender, Receiver<InboxMessage>) {
         let (sender, receiver) = crossbeam_channel::bounded(INBOX_MESSAGES_MAX);
-        (Post { sender, bell }, receiver)
+        (InboxSender { sender, bell }, receiver)
     }
 
     /// Sends a message and wakes the loop, blocking while the inbox is full. Returns `false` if the loop has ended.
-    pub fn tell(&self, what: Told) -> bool {
+    pub fn tell(&self, what: InboxMessage) -> bool {
         let told = self.sender.send(what).is_ok();
         self.bell.ring();
         told
     }
 
     /// Returns the loop's waker, for use with other channels.
-    pub fn bell(&self) -> &Arc<Bell> {
+    pub fn bell(&self) -> &Arc<LoopWaker> {
         &self.bell
     }
 }

@@ -11,9 +11,9 @@ use ring::rand::SystemRandom;
 use ring::signature::Ed25519KeyPair;
 
 use crate::api::auth::identity::Signer;
-use crate::api::var::encryption::{Sealer, SealingKey};
+use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 
-use super::inbox::{Post, Told};
+use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::storage::direct_read;
 use crate::edge::storage::files::{make_private_folder, sync_folder, unusable, write_whole};
 use crate::edge::sys::entropy;
@@ -78,7 +78,7 @@ impl Keyring {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn fetch(&self, wanted: Option<String>, fresh: bool, post: &Post) -> std::io::Result<()> {
+    pub fn fetch(&self, wanted: Option<String>, fresh: bool, post: &InboxSender) -> std::io::Result<()> {
         let (keyring, post) = (self.clone(), post.clone());
         thread::Builder::new().name("signing-key".to_owned()).spawn(move || {
             let signer = if fresh { keyring.make_another() } else { keyring.load_or_make(wanted.as_deref()) };
@@ -86,7 +86,7 @@ impl Keyring {
                 let sealer = keyring.sealer(signer.key_id())?;
                 Ok((Arc::new(signer), Arc::new(sealer)))
             });
-            post.tell(Told::SigningKey { wanted, fresh, result });
+            post.tell(InboxMessage::SigningKey { wanted, fresh, result });
         })?;
         Ok(())
     }
@@ -175,15 +175,15 @@ impl Keyring {
     }
 
     /// Loads all keys on disk for decryption, with `active` as the key that encrypts.
-    fn sealer(&self, active: &str) -> Result<Sealer, String> {
+    fn sealer(&self, active: &str) -> Result<VariableCipher, String> {
         let mut keys = Vec::new();
         for key_id in self.ids()? {
             let path = self.path_of(&key_id);
             // Skip a key that was deleted since the listing.
             let Some(bytes) = read_file(&path)? else { continue };
-            keys.push(SealingKey::derive(&key_id, &bytes)?);
+            keys.push(EncryptionKey::derive(&key_id, &bytes)?);
         }
-        Sealer::new(keys, active).ok_or_else(|| format!("{}: key {active} is missing", self.folder.display()))
+        VariableCipher::new(keys, active).ok_or_else(|| format!("{}: key {active} is missing", self.folder.display()))
     }
 
     /// Returns the lexicographically first key ID, so that the choice does not depend on directory order.

@@ -21,7 +21,7 @@ use log::{Level, LevelFilter, Log, Metadata, Record};
 use crate::base::time::{WallTime, format_rfc3339};
 use crate::server::io::LogLine;
 
-use super::inbox::Bell;
+use super::inbox::LoopWaker;
 use crate::edge::sys::clock;
 use crate::edge::sys::receive::next_message;
 
@@ -62,7 +62,7 @@ enum Queued {
 
 struct Tap {
     lines: Sender<Arc<LogLine>>,
-    bell: Arc<Bell>,
+    bell: Arc<LoopWaker>,
 }
 
 struct Inner {
@@ -140,7 +140,7 @@ impl Logs {
 
     /// Returns the receiver of log lines for monitors. Lines are sent once [`Logs::monitor`] sets a level. Call it only
     /// once per process.
-    pub fn connect_tap(&self, bell: &Arc<Bell>) -> Receiver<Arc<LogLine>> {
+    pub fn connect_tap(&self, bell: &Arc<LoopWaker>) -> Receiver<Arc<LogLine>> {
         let (lines, receiver) = crossbeam_channel::bounded(TAPPED_LINES_MAX);
         // A second tap would get nothing: its sender is dropped, and its receiver says so.
         let _ = self.inner.tap.set(Tap { lines, bell: Arc::clone(bell) });
@@ -357,7 +357,7 @@ mod tests {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let logs = Logs::start("warn", Style::Journald, ours).unwrap();
         let poll = mio::Poll::new().unwrap();
-        let bell = Arc::new(Bell::new(poll.registry(), mio::Token(0)).unwrap());
+        let bell = Arc::new(LoopWaker::new(poll.registry(), mio::Token(0)).unwrap());
         let tapped = logs.connect_tap(&bell);
         let mut read = BufReader::new(theirs);
         let mut next = || {

@@ -11,7 +11,7 @@ use crate::base::encoding;
 use crate::config::{Config, Overrides};
 use crate::server::io::Reload;
 
-use super::inbox::{Post, Told};
+use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::net::own_address;
 use crate::edge::storage::secret_file;
 use crate::edge::sys::clock;
@@ -33,7 +33,7 @@ pub struct ConfigSource {
 
 /// A configuration together with the contents of the files it names.
 #[derive(Clone, Debug)]
-pub struct Reloaded {
+pub struct LoadedConfig {
     /// The settings.
     pub config: Config,
     /// Certificates and keys.
@@ -64,7 +64,7 @@ impl ConfigSource {
     ///
     /// # Errors
     /// As [`ConfigSource::read_all`], plus the faults of the certificate.
-    pub fn read_strictly(&self) -> Result<Reloaded, Vec<String>> {
+    pub fn read_strictly(&self) -> Result<LoadedConfig, Vec<String>> {
         let read = self.read_all()?;
         if read.tls.faults.is_empty() { Ok(read) } else { Err(lines(&read.tls.faults)) }
     }
@@ -84,7 +84,7 @@ impl ConfigSource {
         }
         secret_file::given(read.config.secret_file.as_deref()).map_err(|why| vec![why])?;
         let mut known = read.config.warnings();
-        known.extend(own_address::told(&read.config).into_iter().map(|(key, bound, told)| match told {
+        known.extend(own_address::implicit_advertised(&read.config).into_iter().map(|(key, bound, told)| match told {
             Some(told) => {
                 format!("{key} is not set: advertising {told}, the address of the default route")
             }
@@ -98,13 +98,13 @@ impl ConfigSource {
     ///
     /// # Errors
     /// As [`ConfigSource::read`], or a certificate, key or log filter is invalid.
-    pub fn read_all(&self) -> Result<Reloaded, Vec<String>> {
+    pub fn read_all(&self) -> Result<LoadedConfig, Vec<String>> {
         let config = self.read()?;
         if let Some(filter) = &config.log_filter {
             super::logging::check_filter(filter).map_err(|error| vec![format!("--log: {error}")])?;
         }
         let tls = tls::load::load(&config.tls, &config.region, clock::wall()).map_err(|faults| lines(&faults))?;
-        Ok(Reloaded { config, tls })
+        Ok(LoadedConfig { config, tls })
     }
 }
 
@@ -116,7 +116,7 @@ fn lines(faults: &[Fault]) -> Vec<String> {
 #[derive(Debug)]
 pub struct Reloader {
     source: ConfigSource,
-    in_force: Reloaded,
+    in_force: LoadedConfig,
     reading: bool,
     /// Whether another reload was requested during the current one.
     again: bool,
@@ -124,7 +124,7 @@ pub struct Reloader {
 
 impl Reloader {
     /// Creates a reloader, given the configuration currently in effect.
-    pub fn new(source: ConfigSource, in_force: Reloaded) -> Reloader {
+    pub fn new(source: ConfigSource, in_force: LoadedConfig) -> Reloader {
         Reloader { source, in_force, reading: false, again: false }
     }
 
@@ -132,14 +132,14 @@ impl Reloader {
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(&mut self, post: &Post) -> std::io::Result<bool> {
+    pub fn start(&mut self, post: &InboxSender) -> std::io::Result<bool> {
         if self.reading {
             self.again = true;
             return Ok(false);
         }
         let (source, post) = (self.source.clone(), post.clone());
         thread::Builder::new().name("reload".to_owned()).spawn(move || {
-            post.tell(Told::Reloaded(source.read_strictly().map(Box::new)));
+            post.tell(InboxMessage::Reloaded(source.read_strictly().map(Box::new)));
         })?;
         self.reading = true;
         Ok(true)
@@ -153,7 +153,7 @@ impl Reloader {
 
     /// Adopts a new configuration. Returns the settings to pass to the server, and whether anything changed that needs
     /// a restart.
-    pub fn take(&mut self, new: Reloaded) -> (Reload, bool) {
+    pub fn take(&mut self, new: LoadedConfig) -> (Reload, bool) {
         let reload = Reload {
             rpc_security: new.tls.rpc.clone(),
             http_security: new.tls.http.clone(),

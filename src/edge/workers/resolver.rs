@@ -12,7 +12,7 @@ use crossbeam_channel::{Receiver, Sender, TrySendError};
 
 use crate::base::time::{Clock, Instant};
 
-use super::inbox::{Post, Told};
+use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::sys::clock::SystemClock;
 
 /// Threads that ask the system. More than one, so that a name whose servers are silent holds up no other.
@@ -21,7 +21,7 @@ const THREADS: usize = 2;
 const WAITING_MAX: usize = 64;
 
 /// A name to be resolved.
-struct Question {
+struct ResolveRequest {
     ticket: u64,
     host: String,
     port: u16,
@@ -32,7 +32,7 @@ struct Question {
 /// Handle to the resolver threads. They end when this is dropped or, if blocked in a lookup, with the process.
 #[derive(Debug)]
 pub(in crate::edge) struct Resolver {
-    questions: Sender<Question>,
+    questions: Sender<ResolveRequest>,
 }
 
 impl Resolver {
@@ -40,10 +40,10 @@ impl Resolver {
     ///
     /// # Errors
     /// A thread cannot be spawned.
-    pub(in crate::edge) fn start(clock: SystemClock, post: &Post) -> io::Result<Resolver> {
+    pub(in crate::edge) fn start(clock: SystemClock, post: &InboxSender) -> io::Result<Resolver> {
         let (questions, receiver) = crossbeam_channel::bounded(WAITING_MAX);
         for _ in 0..THREADS {
-            let (receiver, post): (Receiver<Question>, Post) = (receiver.clone(), post.clone());
+            let (receiver, post): (Receiver<ResolveRequest>, InboxSender) = (receiver.clone(), post.clone());
             thread::Builder::new().name("resolver".to_owned()).spawn(move || {
                 for question in receiver {
                     let Some(told) = answer(question, clock.now()) else { continue };
@@ -56,7 +56,7 @@ impl Resolver {
         Ok(Resolver { questions })
     }
 
-    /// Queues a lookup, whose result is sent to the event loop as [`Told::Resolved`].
+    /// Queues a lookup, whose result is sent to the event loop as [`InboxMessage::Resolved`].
     ///
     /// # Errors
     /// Too many lookups are queued.
@@ -67,7 +67,7 @@ impl Resolver {
         port: u16,
         deadline: Instant,
     ) -> Result<(), &'static str> {
-        let question = Question { ticket, host: host.to_owned(), port, deadline };
+        let question = ResolveRequest { ticket, host: host.to_owned(), port, deadline };
         self.questions.try_send(question).map_err(|error| match error {
             TrySendError::Full(_) => "too many names wait to be resolved",
             TrySendError::Disconnected(_) => "the resolver has ended",
@@ -76,7 +76,7 @@ impl Resolver {
 }
 
 /// Resolves a name. Returns `None` if the deadline has already passed.
-fn answer(question: Question, now: Instant) -> Option<Told> {
+fn answer(question: ResolveRequest, now: Instant) -> Option<InboxMessage> {
     if now >= question.deadline {
         return None;
     }
@@ -84,13 +84,13 @@ fn answer(question: Question, now: Instant) -> Option<Told> {
     let result = match found.map(Iterator::collect::<Vec<SocketAddr>>) {
         Ok(addresses) if addresses.is_empty() => Err("no such host".to_owned()),
         Ok(addresses) => Ok(addresses),
-        Err(error) => Err(words(&error)),
+        Err(error) => Err(go_error_text(&error)),
     };
-    Some(Told::Resolved { ticket: question.ticket, result })
+    Some(InboxMessage::Resolved { ticket: question.ticket, result })
 }
 
 /// Translates a resolver error into the wording of Go's `net` package.
-fn words(error: &io::Error) -> String {
+fn go_error_text(error: &io::Error) -> String {
     let text = error.to_string();
     let none = ["Name or service not known", "No address associated", "Name does not resolve", "nodename nor servname"];
     if none.iter().any(|known| text.contains(known)) {
@@ -109,9 +109,9 @@ mod tests {
 
     fn ask(host: &str, now: Instant) -> Option<Result<Vec<SocketAddr>, String>> {
         let deadline = Instant::ZERO + Duration::from_secs(1);
-        let question = Question { ticket: 7, host: host.to_owned(), port: 4647, deadline };
+        let question = ResolveRequest { ticket: 7, host: host.to_owned(), port: 4647, deadline };
         answer(question, now).map(|told| match told {
-            Told::Resolved { ticket: 7, result } => result,
+            InboxMessage::Resolved { ticket: 7, result } => result,
             other => panic!("{other:?}"),
         })
     }
@@ -135,7 +135,7 @@ mod tests {
             ("Temporary failure in name resolution", "server misbehaving"),
             ("Memory allocation failure", "Memory allocation failure"),
         ] {
-            assert_eq!(words(&wrapped(text)), wanted);
+            assert_eq!(go_error_text(&wrapped(text)), wanted);
         }
     }
 }

@@ -18,7 +18,7 @@ use crossbeam_channel::{Receiver, Sender};
 use crate::state::State;
 use crate::state::snapshot::StateReader;
 
-use super::inbox::{Post, Told};
+use super::inbox::{InboxMessage, InboxSender};
 
 /// Chunks that may wait for the disk.
 const WAITING_MAX: usize = 128;
@@ -30,43 +30,43 @@ const PIECE_BYTES: usize = 1024 * 1024;
 
 /// A request to the thread.
 #[derive(Debug)]
-enum Wish {
+enum ChunkRequest {
     Keep { ticket: u64, number: u32, bytes: Vec<u8>, last: bool },
     Forget(u64),
 }
 
 /// Handle to the thread that stores incoming snapshots, which ends when this is dropped.
 #[derive(Debug)]
-pub struct SnapshotKeeper {
-    wishes: Sender<Wish>,
+pub struct SnapshotReceiver {
+    requests: Sender<ChunkRequest>,
 }
 
-impl SnapshotKeeper {
+impl SnapshotReceiver {
     /// Starts the thread, which creates its files in `<data_dir>/snapshots`.
     ///
     /// # Errors
     /// The thread cannot be spawned.
-    pub fn start(data_dir: &Path, post: &Post) -> io::Result<SnapshotKeeper> {
-        let (wishes, receiver) = crossbeam_channel::bounded(WAITING_MAX);
-        let mut keeper = Keeper { folder: data_dir.join("snapshots"), incoming: BTreeMap::new() };
+    pub fn start(data_dir: &Path, post: &InboxSender) -> io::Result<SnapshotReceiver> {
+        let (requests, receiver) = crossbeam_channel::bounded(WAITING_MAX);
+        let mut keeper = ChunkWriter { folder: data_dir.join("snapshots"), incoming: BTreeMap::new() };
         let post = post.clone();
         thread::Builder::new().name("snapshot-in".to_owned()).spawn(move || keeper.run(&receiver, &post))?;
-        Ok(SnapshotKeeper { wishes })
+        Ok(SnapshotReceiver { requests })
     }
 
     /// Queues a chunk for writing. The last chunk, and any that cannot be stored, is answered with
-    /// [`Told::SnapshotWhole`].
+    /// [`InboxMessage::SnapshotWhole`].
     ///
     /// # Errors
     /// The queue is full because the disk is too slow. The transfer must restart.
     pub(in crate::edge) fn keep(&self, ticket: u64, number: u32, bytes: Vec<u8>, last: bool) -> Result<(), String> {
-        let kept = self.wishes.try_send(Wish::Keep { ticket, number, bytes, last });
+        let kept = self.requests.try_send(ChunkRequest::Keep { ticket, number, bytes, last });
         kept.map_err(|_| "the disk takes its chunks too slowly".to_owned())
     }
 
     /// Discards a snapshot's chunks. Returns whether the request could be queued.
     pub(in crate::edge) fn forget(&self, ticket: u64) -> bool {
-        self.wishes.try_send(Wish::Forget(ticket)).is_ok()
+        self.requests.try_send(ChunkRequest::Forget(ticket)).is_ok()
     }
 }
 
@@ -86,23 +86,23 @@ impl Drop for Incoming {
     }
 }
 
-struct Keeper {
+struct ChunkWriter {
     folder: PathBuf,
     incoming: BTreeMap<u64, Incoming>,
 }
 
-impl Keeper {
-    fn run(&mut self, wishes: &Receiver<Wish>, post: &Post) {
-        for wish in wishes {
-            let (ticket, result) = match wish {
-                Wish::Keep { ticket, number, bytes, last } => (ticket, self.keep(ticket, number, &bytes, last)),
-                Wish::Forget(ticket) => {
+impl ChunkWriter {
+    fn run(&mut self, requests: &Receiver<ChunkRequest>, post: &InboxSender) {
+        for request in requests {
+            let (ticket, result) = match request {
+                ChunkRequest::Keep { ticket, number, bytes, last } => (ticket, self.keep(ticket, number, &bytes, last)),
+                ChunkRequest::Forget(ticket) => {
                     self.incoming.remove(&ticket);
                     continue;
                 }
             };
             let Some(result) = result.transpose() else { continue };
-            if !post.tell(Told::SnapshotWhole { ticket, result: result.map(Arc::new) }) {
+            if !post.tell(InboxMessage::SnapshotWhole { ticket, result: result.map(Arc::new) }) {
                 return;
             }
         }
@@ -178,9 +178,9 @@ mod tests {
         snapshot::write(&large_state()).collect()
     }
 
-    fn keeper() -> (tempfile::TempDir, Keeper) {
+    fn keeper() -> (tempfile::TempDir, ChunkWriter) {
         let folder = tempfile::tempdir().unwrap();
-        let keeper = Keeper { folder: folder.path().to_owned(), incoming: BTreeMap::new() };
+        let keeper = ChunkWriter { folder: folder.path().to_owned(), incoming: BTreeMap::new() };
         (folder, keeper)
     }
 
@@ -188,7 +188,7 @@ mod tests {
         fs::read_dir(folder.path()).unwrap().count()
     }
 
-    fn give(keeper: &mut Keeper, ticket: u64, chunks: &[Vec<u8>], from: usize) -> Result<Option<State>, String> {
+    fn give(keeper: &mut ChunkWriter, ticket: u64, chunks: &[Vec<u8>], from: usize) -> Result<Option<State>, String> {
         let mut last = Ok(None);
         for (number, chunk) in chunks.iter().enumerate().skip(from) {
             last = keeper.keep(ticket, number as u32, chunk, number + 1 == chunks.len());

@@ -13,7 +13,7 @@ use crossbeam_channel::{Receiver, Sender};
 use crate::state::State;
 use crate::state::snapshot;
 
-use super::inbox::{Post, Told};
+use super::inbox::{InboxMessage, InboxSender};
 
 const LOG_TARGET: &str = "holdfast::edge::snapshot_out";
 
@@ -25,7 +25,7 @@ const READERS_MAX: usize = 4;
 const WAITING_MAX: usize = 16;
 
 /// Maximum number of chunk requests queued for one encoder. The server asks for one at a time.
-const WISHES_MAX: usize = 64;
+const REQUESTS_MAX: usize = 64;
 
 /// A snapshot that is waiting for an encoder thread.
 #[derive(Debug)]
@@ -40,13 +40,13 @@ struct Waiting {
 /// All states that are being sent.
 #[derive(Debug)]
 pub(in crate::edge) struct SnapshotReaders {
-    post: Post,
+    post: InboxSender,
     readers: BTreeMap<u64, Sender<()>>,
     waiting: VecDeque<Waiting>,
 }
 
 impl SnapshotReaders {
-    pub(in crate::edge) fn new(post: &Post) -> SnapshotReaders {
+    pub(in crate::edge) fn new(post: &InboxSender) -> SnapshotReaders {
         SnapshotReaders { post: post.clone(), readers: BTreeMap::new(), waiting: VecDeque::new() }
     }
 
@@ -61,7 +61,7 @@ impl SnapshotReaders {
         self.start_waiting();
     }
 
-    /// Requests the next chunk, which is sent to the event loop as [`Told::SnapshotChunk`].
+    /// Requests the next chunk, which is sent to the event loop as [`InboxMessage::SnapshotChunk`].
     pub(in crate::edge) fn next(&mut self, ticket: u64) {
         match self.readers.get(&ticket) {
             // A full channel means that as many chunks are on their way already.
@@ -70,7 +70,7 @@ impl SnapshotReaders {
             }
             None => {
                 if let Some(waiting) = self.waiting.iter_mut().find(|waiting| waiting.ticket == ticket) {
-                    waiting.asked = (waiting.asked + 1).min(WISHES_MAX);
+                    waiting.asked = (waiting.asked + 1).min(REQUESTS_MAX);
                 }
             }
         }
@@ -86,14 +86,14 @@ impl SnapshotReaders {
     fn start_waiting(&mut self) {
         while self.readers.len() < READERS_MAX {
             let Some(next) = self.waiting.pop_front() else { return };
-            let (wishes, receiver) = crossbeam_channel::bounded(WISHES_MAX);
+            let (requests, receiver) = crossbeam_channel::bounded(REQUESTS_MAX);
             for _ in 0..next.asked {
-                let _ = wishes.try_send(());
+                let _ = requests.try_send(());
             }
             let (post, ticket) = (self.post.clone(), next.ticket);
             let job = move || give_chunks(next.ticket, &next.state, next.from, &receiver, &post);
             match thread::Builder::new().name("snapshot-out".to_owned()).spawn(job) {
-                Ok(_) => drop(self.readers.insert(ticket, wishes)),
+                Ok(_) => drop(self.readers.insert(ticket, requests)),
                 // The requester times out and asks again.
                 Err(error) => log::error!(target: LOG_TARGET, "cannot send a snapshot: error=\"{error}\""),
             }
@@ -102,14 +102,14 @@ impl SnapshotReaders {
 }
 
 /// Sends one chunk per request, until the last chunk or until the requests end.
-fn give_chunks(ticket: u64, state: &State, from: u32, wishes: &Receiver<()>, post: &Post) {
+fn give_chunks(ticket: u64, state: &State, from: u32, requests: &Receiver<()>, post: &InboxSender) {
     let mut parts = snapshot::write(state);
     let mut chunks = std::iter::from_fn(|| join(&mut parts)).skip(from as usize).peekable();
-    for (number, ()) in (from..).zip(wishes) {
+    for (number, ()) in (from..).zip(requests) {
         // An empty chunk follows the end, so that every request is answered.
         let bytes = chunks.next().unwrap_or_default();
         let last = chunks.peek().is_none();
-        if !post.tell(Told::SnapshotChunk { ticket, number, bytes, last }) || last {
+        if !post.tell(InboxMessage::SnapshotChunk { ticket, number, bytes, last }) || last {
             return;
         }
     }
@@ -125,7 +125,7 @@ fn join(parts: &mut impl Iterator<Item = Vec<u8>>) -> Option<Vec<u8>> {
 
 #[cfg(test)]
 pub(in crate::edge) mod tests {
-    use super::super::inbox::Bell;
+    use super::super::inbox::LoopWaker;
     use super::*;
     use crate::base::id::{Index, Term};
     use crate::wire::entry::server::ServerRecord;
@@ -144,16 +144,16 @@ pub(in crate::edge) mod tests {
         state
     }
 
-    fn inbox() -> (Post, Receiver<Told>, mio::Poll) {
+    fn inbox() -> (InboxSender, Receiver<InboxMessage>, mio::Poll) {
         let poll = mio::Poll::new().unwrap();
-        let bell = Arc::new(Bell::new(poll.registry(), mio::Token(0)).unwrap());
-        let (post, told) = Post::new(bell);
+        let bell = Arc::new(LoopWaker::new(poll.registry(), mio::Token(0)).unwrap());
+        let (post, told) = InboxSender::new(bell);
         (post, told, poll)
     }
 
-    fn take(told: &Receiver<Told>, wanted: u64) -> (u32, Vec<u8>, bool) {
+    fn take(told: &Receiver<InboxMessage>, wanted: u64) -> (u32, Vec<u8>, bool) {
         match told.recv_timeout(Duration::from_secs(60)).unwrap() {
-            Told::SnapshotChunk { ticket, number, bytes, last } if ticket == wanted => (number, bytes, last),
+            InboxMessage::SnapshotChunk { ticket, number, bytes, last } if ticket == wanted => (number, bytes, last),
             other => panic!("{other:?}"),
         }
     }
@@ -209,9 +209,9 @@ pub(in crate::edge) mod tests {
         assert!(told.is_empty());
     }
 
-    fn ticket_of(told: &Receiver<Told>) -> u64 {
+    fn ticket_of(told: &Receiver<InboxMessage>) -> u64 {
         match told.recv_timeout(Duration::from_secs(60)).unwrap() {
-            Told::SnapshotChunk { ticket, number: 0, last: false, .. } => ticket,
+            InboxMessage::SnapshotChunk { ticket, number: 0, last: false, .. } => ticket,
             other => panic!("{other:?}"),
         }
     }

@@ -1,6 +1,6 @@
 //! Opens outgoing streams, optionally with an ID reserved in advance, and probes how far the peer has read.
 
-use super::{FrameType, Instant, MuxSession, OpenError, PROBE, SYN, Stream, StreamId, Uptake, arm, deadline};
+use super::{FrameType, Instant, MuxSession, OpenError, OpenState, PROBE, SYN, Stream, StreamId, arm, deadline};
 
 /// The highest id that is opened, as in Go's library (`ErrStreamsExhausted`).
 const LAST_ID: u32 = u32::MAX - 2;
@@ -37,7 +37,7 @@ impl MuxSession {
     pub fn open_reserved(&mut self, now: Instant, stream: StreamId) -> Result<(), OpenError> {
         self.may_open()?;
         let StreamId(id) = stream;
-        let mut stream = Stream::new(id, self.limits.window_bytes, Uptake::Proposed);
+        let mut stream = Stream::new(id, self.limits.window_bytes, OpenState::Proposed);
         arm(&mut self.timers, &mut stream, deadline(now, self.limits.stream_open_timeout));
         self.streams.insert(stream);
         self.proposed += 1;

@@ -12,15 +12,15 @@ use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::wire::class::{LEADERSHIP_LOST, OUTCOME_UNKNOWN};
 
-use crate::server::context::Reach;
+use crate::server::context::ServerContext;
 use crate::server::forwarding::caller_of_stream;
 use crate::server::io::Output;
-use crate::server::streams::Sources;
+use crate::server::streams::ServedStreams;
 use crate::server::tables::calls::{Call, Origin, Phase, Written};
 use crate::server::tables::parked::Query;
 
 /// The data for one audit line.
-struct Told<'a> {
+struct AuditRecord<'a> {
     method: &'a str,
     via: &'static str,
     body: &'a [u8],
@@ -30,12 +30,12 @@ struct Told<'a> {
     index: u64,
 }
 
-impl<'a> Told<'a> {
+impl<'a> AuditRecord<'a> {
     /// Returns the record for an answered call, or `None` if the call is not audited.
-    fn of(call: &'a Call, parked: Option<&'a Query>, error: &'a str, is_refusal: bool) -> Option<Told<'a>> {
+    fn of(call: &'a Call, parked: Option<&'a Query>, error: &'a str, is_refusal: bool) -> Option<AuditRecord<'a>> {
         let (query, written) = match &call.phase {
             // The server that served the call has audited it.
-            Phase::Active(active) if active.carried => return None,
+            Phase::Active(active) if active.answered_remotely => return None,
             Phase::Active(active) => (&active.query, active.written),
             Phase::Parked { .. } => (parked?, None),
         };
@@ -56,7 +56,15 @@ impl<'a> Told<'a> {
             Origin::Http { .. } => "http",
         };
         let index = written.map_or(0, |written| written.index);
-        Some(Told { method: query.method.name, via, body: &query.body, caller: &query.caller, result, error, index })
+        Some(AuditRecord {
+            method: query.method.name,
+            via,
+            body: &query.body,
+            caller: &query.caller,
+            result,
+            error,
+            index,
+        })
     }
 
     /// Formats the record as one JSON object.
@@ -93,47 +101,48 @@ impl<'a> Told<'a> {
 }
 
 /// Audits a call that is about to be answered, and counts it if it was denied.
-pub(in crate::server) fn answer(r: &mut Reach<'_>, call: &Call, parked: Option<&Query>, result: &ReplyResult) {
+pub(in crate::server) fn answer(cx: &mut ServerContext<'_>, call: &Call, parked: Option<&Query>, result: &ReplyResult) {
     let error = match result {
         ReplyResult::Body(_) => "",
         ReplyResult::Error(text) | ReplyResult::BadArguments(text) => text.as_str(),
     };
     let refusal = audit::refusal(error);
     if let Some(reason) = refusal {
-        r.voice.metrics.count_labelled(Id::Refused, reason);
+        cx.outputs.metrics.count_labelled(Id::Refused, reason);
     }
-    if r.settings.audit
-        && let Some(told) = Told::of(call, parked, error, refusal.is_some())
+    if cx.settings.audit
+        && let Some(record) = AuditRecord::of(call, parked, error, refusal.is_some())
     {
-        write(r, &told);
+        write(cx, &record);
     }
 }
 
 /// Counts and audits a streaming call that is refused with `message`, if that is a denial.
-pub(in crate::server) fn refused_stream(r: &mut Reach<'_>, sources: &Sources, key: Key, message: &[u8]) {
+pub(in crate::server) fn refused_stream(cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key, message: &[u8]) {
     // The error text appears verbatim in the message, whatever the wrapper.
     let message = String::from_utf8_lossy(message);
     let Some(reason) = audit::refusal(&message) else { return };
-    r.voice.metrics.count_labelled(Id::Refused, reason);
-    if !r.settings.audit {
+    cx.outputs.metrics.count_labelled(Id::Refused, reason);
+    if !cx.settings.audit {
         return;
     }
     let Some((conn, via, method, body)) = sources.starting(key) else { return };
-    let Some(caller) = caller_of_stream(r, conn, &body) else { return };
+    let Some(caller) = caller_of_stream(cx, conn, &body) else { return };
     let error = match reason {
         "permission denied" => "Permission denied",
         "token expired" => "ACL token expired",
         _ => "ACL token not found",
     };
-    let told = Told { method: method.name, via, body: &body, caller: &caller, result: "refused", error, index: 0 };
-    write(r, &told);
+    let record =
+        AuditRecord { method: method.name, via, body: &body, caller: &caller, result: "refused", error, index: 0 };
+    write(cx, &record);
 }
 
-fn write(r: &mut Reach<'_>, told: &Told<'_>) {
-    let subject = audit::subject(told.method, told.body, &r.root.load(), r.ctx, told.caller);
-    let line = told.line(&r.ctx.wall.rfc3339(), &r.settings.region, &r.settings.name, &subject);
-    r.voice.metrics.count(Id::AuditLines);
-    r.voice.output(Output::Audit(line));
+fn write(cx: &mut ServerContext<'_>, record: &AuditRecord<'_>) {
+    let subject = audit::subject(record.method, record.body, &cx.current_state.load(), cx.ctx, record.caller);
+    let line = record.line(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, &subject);
+    cx.outputs.metrics.count(Id::AuditLines);
+    cx.outputs.output(Output::Audit(line));
 }
 
 /// Adds a field; an empty one is left out.

@@ -9,8 +9,8 @@ use log::Level;
 
 use crate::api::auth::identity::Signer;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
-use crate::api::var::encryption::Sealer;
-use crate::api::{self, Access, Caller, Ctx, Method, Request, ServerEntry, ServerFacts, Weight};
+use crate::api::var::encryption::VariableCipher;
+use crate::api::{self, Access, Caller, Ctx, Method, Request, ServerEntry, ServerInfo, Weight};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::WallTime;
@@ -19,8 +19,8 @@ use crate::state::State;
 use crate::wire::body::query::{RouteFields, has_filter, route_fields};
 
 use super::run::panic_text;
-use crate::server::context::Reach;
-use crate::server::forwarding::as_told;
+use crate::server::context::ServerContext;
+use crate::server::forwarding::effective_caller;
 use crate::server::io::Settings;
 use crate::server::tables::calls::Origin;
 use crate::server::tables::parked::Query;
@@ -29,8 +29,8 @@ use crate::server::tables::parked::Query;
 const SMALL_STATE_ROWS: usize = 64;
 
 /// Returns the handler context of a server that has just started.
-pub(in crate::server) fn first_ctx(settings: &Settings, wall: WallTime) -> Ctx {
-    let facts = ServerFacts {
+pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx {
+    let facts = ServerInfo {
         name: settings.name.clone(),
         id: settings.server_id.clone(),
         region: settings.region.clone(),
@@ -64,7 +64,7 @@ pub(in crate::server) fn first_ctx(settings: &Settings, wall: WallTime) -> Ctx {
 }
 
 /// Installs the keys that handlers sign and encrypt with.
-pub(in crate::server) fn use_keys(ctx: &mut Ctx, state: &State, signer: Arc<Signer>, sealer: Arc<Sealer>) {
+pub(in crate::server) fn use_keys(ctx: &mut Ctx, state: &State, signer: Arc<Signer>, sealer: Arc<VariableCipher>) {
     let before = ctx.signer.replace(signer);
     let is_another = before.as_ref().map(|key| key.key_id()) != ctx.signer.as_ref().map(|key| key.key_id());
     // A replaced key that was itself too new to sign does not displace the older signer.
@@ -84,19 +84,20 @@ pub(in crate::server) fn is_heavy(root: &ArcSwap<State>, query: &Query) -> bool 
 }
 
 /// Runs a handler on the loop.
-pub(in crate::server) fn run_light(r: &mut Reach<'_>, query: &Query, last_run: bool) -> Outcome {
+pub(in crate::server) fn run_light(cx: &mut ServerContext<'_>, query: &Query, last_run: bool) -> Outcome {
     let request =
         Request { method: query.method.name, body: &query.body, base: query.base, caller: &query.caller, last_run };
-    let state = r.root.load();
+    let state = cx.current_state.load();
     // Everything is shared and immutable here, so that a panic leaves nothing half done.
-    let run = AssertUnwindSafe(|| (query.method.run)(&request, &state, r.ctx));
+    let run = AssertUnwindSafe(|| (query.method.run)(&request, &state, cx.ctx));
     match catch_unwind(run) {
         Ok(outcome) => outcome,
         Err(payload) => {
             drop(state);
-            r.voice.metrics.count(Id::HandlerPanic);
+            cx.outputs.metrics.count(Id::HandlerPanic);
             let text = panic_text(payload.as_ref());
-            r.voice.log(Level::Error, format!("a handler failed, please report this: {}: {text}", query.method.name));
+            cx.outputs
+                .log(Level::Error, format!("a handler failed, please report this: {}: {text}", query.method.name));
             let result = ReplyResult::Error("internal error".to_owned());
             Outcome::Reply(Reply { result, effects: Vec::new() })
         }
@@ -105,22 +106,22 @@ pub(in crate::server) fn run_light(r: &mut Reach<'_>, query: &Query, last_run: b
 
 /// Adds a call to the table of calls, with its routing fields and its original caller.
 pub(in crate::server) fn begin(
-    r: &mut Reach<'_>,
+    cx: &mut ServerContext<'_>,
     origin: Origin,
     method: &'static Method,
     body: Arc<[u8]>,
     base: u64,
     caller: Arc<Caller>,
 ) -> CallId {
-    r.voice.metrics.count(Id::RpcRequest);
+    cx.outputs.metrics.count(Id::RpcRequest);
     // An undecodable body is routed as a local one, so that its handler refuses it with the decoder's error.
     let fields = match method.access {
         Access::Local => RouteFields::default(),
         _ => route_fields(&body, base)
-            .unwrap_or_else(|_| RouteFields { region: r.settings.region.clone(), ..RouteFields::default() }),
+            .unwrap_or_else(|_| RouteFields { region: cx.settings.region.clone(), ..RouteFields::default() }),
     };
-    let caller = as_told(caller, fields.caller.as_deref(), &r.root.load(), r.ctx);
-    r.calls.begin(r.now, origin, Query { method, body, base, caller }, fields)
+    let caller = effective_caller(caller, fields.caller.as_deref(), &cx.current_state.load(), cx.ctx);
+    cx.calls.begin(cx.now, origin, Query { method, body, base, caller }, fields)
 }
 
 /// Returns the caller identity for work that the server starts itself.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use log::Level;
 
-use crate::api::http::{HttpFacts, Marks, Plan, View};
+use crate::api::http::{HttpInfo, Plan, RenderOptions, SessionFields};
 use crate::api::outcome::ReplyResult;
 use crate::api::{Method, http as paths};
 use crate::base::id::ConnId;
@@ -19,15 +19,15 @@ use crate::forward::patch::{Patch, patched};
 use crate::wire::http::{HttpReply, HttpRequest};
 
 use super::run::panic_text;
-use crate::server::conns::http_cache::{Shared, pack, text_reply};
-use crate::server::streams::context::Hands;
-use crate::server::streams::http_stream::{Form, HttpCall};
+use crate::server::conns::http_cache::{CachedResponse, compress, text_reply};
+use crate::server::streams::context::StreamContext;
+use crate::server::streams::http_stream::{HttpCall, ResponseKind};
 
 const JSON: &str = "application/json";
 
 /// Largest reply, in bytes of msgpack, that is rendered on the event loop. Larger ones go to the handler pool, since
 /// rendering and compressing run at about 100 MB/s.
-const SHOWN_HERE_MAX_BYTES: usize = 64 * 1024;
+const RENDER_INLINE_MAX_BYTES: usize = 64 * 1024;
 
 /// Largest response, in bytes, that is cached for other calls that wait for the same reply.
 const SHARED_MAX_BYTES: usize = 64 * 1024;
@@ -36,54 +36,57 @@ const SHARED_MAX_BYTES: usize = 64 * 1024;
 const CLASSES: [&str; 4] = ["2xx", "3xx", "4xx", "5xx"];
 
 /// A reply that a handler thread renders into an HTTP response.
-pub(in crate::server) struct Showing {
+pub(in crate::server) struct RenderJob {
     pub(in crate::server) conn: ConnId,
-    pub(in crate::server) view: View,
+    pub(in crate::server) view: RenderOptions,
     pub(in crate::server) result: ReplyResult,
 }
 
 /// The work needed for an HTTP request that cannot be answered at once.
-pub(in crate::server) enum Need {
+pub(in crate::server) enum HttpWork {
     /// The metrics.
     Metrics { prometheus: bool, pretty: bool, gzip: bool },
     /// A call.
-    Call { method: &'static Method, body: Vec<u8>, view: View },
+    Call { method: &'static Method, body: Vec<u8>, view: RenderOptions },
     /// A streaming call.
     Stream(HttpCall),
 }
 
-impl Hands<'_> {
+impl StreamContext<'_> {
     /// Handles an HTTP request. Returns the work that it needs, or `None` if it has been answered or rejected.
-    pub(in crate::server) fn on_http(&mut self, conn: ConnId, request: HttpRequest) -> Option<Need> {
-        self.voice.metrics.count(Id::HttpRequest);
-        if !self.conns.admit_request(self.now, self.voice, conn, &request) {
+    pub(in crate::server) fn on_http(&mut self, conn: ConnId, request: HttpRequest) -> Option<HttpWork> {
+        self.outputs.metrics.count(Id::HttpRequest);
+        if !self.conns.admit_request(self.now, self.outputs, conn, &request) {
             return None;
         }
-        if self.voice.is_heard(Level::Debug) {
+        if self.outputs.log_enabled(Level::Debug) {
             self.conns.note_request(self.now, conn, &request);
         }
-        let facts = HttpFacts { is_loopback: self.conns.is_plain_loopback(conn), ..self.http.facts.clone() };
+        let facts = HttpInfo { is_loopback: self.conns.is_plain_loopback(conn), ..self.http.facts.clone() };
         match self.guarded(conn, || paths::plan(&request, &facts))? {
             Plan::Reply(reply) => {
                 self.http_send(conn, reply, paths::accepts_gzip(&request));
                 None
             }
             Plan::Metrics { prometheus, pretty } => {
-                Some(Need::Metrics { prometheus, pretty, gzip: paths::accepts_gzip(&request) })
+                Some(HttpWork::Metrics { prometheus, pretty, gzip: paths::accepts_gzip(&request) })
             }
             Plan::Call { method, body, marks, view } => {
-                let Some(body) = marked(body, asks_consistent(&request), &marks) else {
+                let Some(body) = patch_request(body, asks_consistent(&request), &marks) else {
                     self.http_fail(conn, "internal error");
                     return None;
                 };
-                Some(Need::Call { method, body, view })
+                Some(HttpWork::Call { method, body, view })
             }
-            Plan::Stream { method, argument, body } => {
-                Some(Need::Stream(HttpCall { method, argument, form: Form::Body(body), upload: (Vec::new(), false) }))
-            }
+            Plan::Stream { method, argument, body } => Some(HttpWork::Stream(HttpCall {
+                method,
+                argument,
+                form: ResponseKind::Body(body),
+                upload: (Vec::new(), false),
+            })),
             Plan::Upload { method, argument } => {
                 let upload = (request.body, !request.upload);
-                Some(Need::Stream(HttpCall { method, argument, form: Form::Restored, upload }))
+                Some(HttpWork::Stream(HttpCall { method, argument, form: ResponseKind::Restored, upload }))
             }
         }
     }
@@ -94,36 +97,36 @@ impl Hands<'_> {
     pub(in crate::server) fn http_answer(
         &mut self,
         conn: ConnId,
-        view: View,
+        view: RenderOptions,
         result: &ReplyResult,
         shared: bool,
         warning: &str,
-    ) -> Option<Showing> {
+    ) -> Option<RenderJob> {
         if let ReplyResult::Body(body) = result {
-            if body.len() > SHOWN_HERE_MAX_BYTES {
-                return Some(Showing { conn, view, result: result.clone() });
+            if body.len() > RENDER_INLINE_MAX_BYTES {
+                return Some(RenderJob { conn, view, result: result.clone() });
             }
-            let same = |shared: &&Shared| Arc::ptr_eq(&shared.body, body) && shared.view == view;
+            let same = |shared: &&CachedResponse| Arc::ptr_eq(&shared.body, body) && shared.view == view;
             if let Some(reply) = self.http.shared.as_ref().filter(same).map(|shared| shared.reply.clone()) {
-                self.http_send_packed(conn, reply);
+                self.http_send_encoded(conn, reply);
                 return None;
             }
         }
         let reply = self.guarded(conn, || paths::render_warned(&view, result, warning))?;
-        let reply = pack(&mut self.http.packer, reply, view.gzip);
+        let reply = compress(&mut self.http.packer, reply, view.gzip);
         if let ReplyResult::Body(body) = result
             && shared
             && reply.body.len() <= SHARED_MAX_BYTES
         {
-            self.http.shared = Some(Shared { body: Arc::clone(body), view, reply: reply.clone() });
+            self.http.shared = Some(CachedResponse { body: Arc::clone(body), view, reply: reply.clone() });
         }
-        self.http_send_packed(conn, reply);
+        self.http_send_encoded(conn, reply);
         None
     }
 
     /// Renders a large reply on the event loop because the handler pool is full. The call has already taken effect, so
     /// it must not fail as overloaded.
-    pub(in crate::server) fn show_here(&mut self, Showing { conn, view, result }: &Showing) {
+    pub(in crate::server) fn render_here(&mut self, RenderJob { conn, view, result }: &RenderJob) {
         let Some(reply) = self.guarded(*conn, || paths::render(view, result)) else { return };
         self.http_send(*conn, reply, view.gzip);
     }
@@ -138,9 +141,9 @@ impl Hands<'_> {
         match catch_unwind(AssertUnwindSafe(run)) {
             Ok(value) => Some(value),
             Err(payload) => {
-                self.voice.metrics.count(Id::HandlerPanic);
+                self.outputs.metrics.count(Id::HandlerPanic);
                 let text = panic_text(payload.as_ref());
-                self.voice.log(Level::Error, format!("an HTTP request failed, please report this: {text}"));
+                self.outputs.log(Level::Error, format!("an HTTP request failed, please report this: {text}"));
                 self.http_fail(conn, "internal error");
                 None
             }
@@ -154,37 +157,37 @@ impl Hands<'_> {
                 return text_reply(415, "Prometheus is not enabled");
             }
             let headers = vec![("Content-Type", "text/plain; version=0.0.4; charset=utf-8".to_owned())];
-            return HttpReply { status: 200, headers, body: self.voice.metrics.prometheus().into_bytes() };
+            return HttpReply { status: 200, headers, body: self.outputs.metrics.prometheus().into_bytes() };
         }
-        let value = self.voice.metrics.json(&go_time_text(self.wall));
+        let value = self.outputs.metrics.json(&go_time_text(self.wall));
         let body = if pretty { pretty_json(&value) } else { value.to_string() };
         HttpReply { status: 200, headers: vec![("Content-Type", JSON.to_owned())], body: body.into_bytes() }
     }
 
     /// Sends a response, compressed if `gzip` is set.
     pub(in crate::server) fn http_send(&mut self, conn: ConnId, reply: HttpReply, gzip: bool) {
-        let reply = pack(&mut self.http.packer, reply, gzip);
-        self.http_send_packed(conn, reply);
+        let reply = compress(&mut self.http.packer, reply, gzip);
+        self.http_send_encoded(conn, reply);
     }
 
-    pub(in crate::server) fn http_send_packed(&mut self, conn: ConnId, mut reply: HttpReply) {
+    pub(in crate::server) fn http_send_encoded(&mut self, conn: ConnId, mut reply: HttpReply) {
         self.count_answer(conn, reply.status);
         reply.headers.push(("Date", self.http.date(self.wall)));
-        self.with(conn, |now, c| c.http_reply(now, reply));
+        self.with_conn(conn, |now, c| c.http_reply(now, reply));
     }
 
     /// Begins a streamed response with status 200.
     pub(in crate::server) fn http_begin(&mut self, conn: ConnId, mut headers: Vec<(&'static str, String)>) {
         self.count_answer(conn, 200);
         headers.push(("Date", self.http.date(self.wall)));
-        self.with(conn, |now, c| c.http_begin(now, 200, &headers));
+        self.with_conn(conn, |now, c| c.http_begin(now, 200, &headers));
     }
 
     fn count_answer(&mut self, conn: ConnId, status: u16) {
-        if self.voice.is_heard(Level::Debug)
+        if self.outputs.log_enabled(Level::Debug)
             && let Some(line) = self.conns.answered_request(self.now, conn, status)
         {
-            self.voice.log(Level::Debug, line);
+            self.outputs.log(Level::Debug, line);
         }
         let [success, redirection, client_fault, server_fault] = CLASSES;
         let class = match status {
@@ -193,7 +196,7 @@ impl Hands<'_> {
             400..=499 => client_fault,
             _ => server_fault,
         };
-        self.voice.metrics.count_labelled(Id::HttpAnswer, class);
+        self.outputs.metrics.count_labelled(Id::HttpAnswer, class);
     }
 }
 
@@ -213,8 +216,8 @@ fn asks_consistent(request: &HttpRequest) -> bool {
 /// Patches the consistency flag, session sequence number and last seen index into a request body.
 ///
 /// Returns `None` if the body cannot be patched, since a write must not proceed without its sequence number.
-fn marked(body: Vec<u8>, consistent: bool, marks: &Marks) -> Option<Vec<u8>> {
-    if !consistent && *marks == Marks::default() {
+fn patch_request(body: Vec<u8>, consistent: bool, marks: &SessionFields) -> Option<Vec<u8>> {
+    if !consistent && *marks == SessionFields::default() {
         return Some(body);
     }
     let patch = Patch { consistent, stamp: marks.stamp.as_ref(), seen: marks.seen, ..Patch::default() };
@@ -242,9 +245,9 @@ fn pretty_json(value: &serde_json::Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::http::Visitors;
-    use crate::server::conns::http_cache::HttpDesk;
-    use crate::wire::gzip::Packer;
+    use crate::api::http::OriginPolicy;
+    use crate::server::conns::http_cache::HttpState;
+    use crate::wire::gzip::Compressor;
 
     #[test]
     fn timestamps_look_like_gos() {
@@ -253,7 +256,7 @@ mod tests {
 
     #[test]
     fn the_date_is_made_once_a_second() {
-        let mut desk = HttpDesk::new("global", Visitors::default(), true);
+        let mut desk = HttpState::new("global", OriginPolicy::default(), true);
         let at = |nanos: i64| WallTime::from_unix_nanos(1_795_261_910_000_000_000 + nanos);
         assert_eq!(desk.date(at(0)), "Sat, 21 Nov 2026 11:51:50 GMT");
         assert_eq!(desk.date(at(999_999_999)), "Sat, 21 Nov 2026 11:51:50 GMT");
@@ -263,15 +266,15 @@ mod tests {
 
     #[test]
     fn a_body_is_packed_for_whoever_takes_it_so_and_an_empty_one_never() {
-        let mut packer = Packer::default();
-        let packed = pack(&mut packer, text_reply(404, "no"), true);
+        let mut packer = Compressor::default();
+        let packed = compress(&mut packer, text_reply(404, "no"), true);
         assert!(
             packed.body.starts_with(&[0x1f, 0x8b])
                 && packed.headers.iter().any(|(name, _)| *name == "Content-Encoding")
         );
         for (reply, gzip) in [(text_reply(404, "no"), false), (HttpReply { status: 204, ..HttpReply::default() }, true)]
         {
-            assert_eq!(pack(&mut packer, reply.clone(), gzip), reply);
+            assert_eq!(compress(&mut packer, reply.clone(), gzip), reply);
         }
     }
 }

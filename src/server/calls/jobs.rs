@@ -7,11 +7,11 @@ use crate::api::{Caller, Ctx};
 use crate::base::id::CallId;
 use crate::base::slab::Key;
 
-use super::http::Showing;
+use super::http::RenderJob;
 use crate::server::io::{Job, Work};
 
 /// The purpose of a job, which determines where its result goes.
-pub(in crate::server) enum Wanted {
+pub(in crate::server) enum JobPurpose {
     /// A call.
     Call(CallId),
     /// A group of identical parked queries, and the index up to which they have seen every change.
@@ -19,7 +19,7 @@ pub(in crate::server) enum Wanted {
     /// A streaming call.
     Stream(Key),
     /// Rendering an HTTP response.
-    Show(Showing),
+    Show(RenderJob),
     /// Re-encrypting variables under a new key, with the number of the run.
     Reseal(u64),
     /// Unpacking an archive to restore, with the number of the run.
@@ -31,13 +31,13 @@ pub(in crate::server) enum Wanted {
 /// The jobs that are on the handler pool.
 #[derive(Default)]
 pub(in crate::server) struct Jobs {
-    wanted: BTreeMap<CallId, Wanted>,
+    wanted: BTreeMap<CallId, JobPurpose>,
     last: u64,
 }
 
 impl Jobs {
     /// Registers a job and returns it, with a copy of `ctx` for its handler.
-    pub(in crate::server) fn begin(&mut self, work: Work, caller: Arc<Caller>, ctx: &Ctx, wanted: Wanted) -> Job {
+    pub(in crate::server) fn begin(&mut self, work: Work, caller: Arc<Caller>, ctx: &Ctx, wanted: JobPurpose) -> Job {
         self.last += 1;
         let id = CallId(self.last);
         self.wanted.insert(id, wanted);
@@ -45,7 +45,7 @@ impl Jobs {
     }
 
     /// Removes a finished job and returns its purpose.
-    pub(in crate::server) fn end(&mut self, job: CallId) -> Option<Wanted> {
+    pub(in crate::server) fn end(&mut self, job: CallId) -> Option<JobPurpose> {
         self.wanted.remove(&job)
     }
 }

@@ -13,17 +13,17 @@ use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
 
 use super::sessions::entry_stamp;
-use crate::server::context::{Next, Reach};
-use crate::server::forwarding::{Stamps, is_repeatable};
-use crate::server::outputs::Voice;
+use crate::server::context::{Next, ServerContext};
+use crate::server::forwarding::{OwnSessions, is_repeatable};
+use crate::server::outputs::Outputs;
 use crate::server::tables::calls::{Step, Written};
 
 /// Proposes a call's write. The call waits until the proposal is resolved.
-pub(in crate::server) fn propose(r: &mut Reach<'_>, id: CallId, command: Command, finish: Finish) {
-    let Some(active) = r.calls.active(id) else { return };
+pub(in crate::server) fn propose(cx: &mut ServerContext<'_>, id: CallId, command: Command, finish: Finish) {
+    let Some(active) = cx.calls.active(id) else { return };
     let session = active.stamp.as_ref().map(|stamp| entry_stamp(stamp, &finish));
-    r.calls.enter(id, Step::Proposing(finish));
-    r.writes.propose(Proposal { id, session, command });
+    cx.calls.enter(id, Step::Proposing(finish));
+    cx.writes.propose(Proposal { id, session, command });
 }
 
 /// Handles the resolution of a call's write.
@@ -31,25 +31,25 @@ pub(in crate::server) fn propose(r: &mut Reach<'_>, id: CallId, command: Command
 /// Returns `Continue` with the input for the handler's second half if the write has just been applied, and otherwise
 /// `Break` with the call's next step.
 pub(in crate::server) fn settle(
-    r: &mut Reach<'_>,
-    stamps: &mut Stamps,
+    cx: &mut ServerContext<'_>,
+    stamps: &mut OwnSessions,
     id: CallId,
     resolution: Resolution,
 ) -> ControlFlow<Next, (Finish, Resolved)> {
-    let Some(active) = r.calls.active(id) else { return ControlFlow::Break(Next::Wait) };
+    let Some(active) = cx.calls.active(id) else { return ControlFlow::Break(Next::Wait) };
     let Some(finish) = active.take_finish() else { return ControlFlow::Break(Next::Wait) };
     ControlFlow::Break(match resolution {
         Resolution::Applied { result: ApplyResult::Repeated(answered), .. } => {
             active.written = Some(Written::of(answered.index, &answered.result));
             Next::Repeat(answered)
         }
-        Resolution::Applied { result: ApplyResult::OutOfPlace(text), .. } => stamps.on_refused(r, id, &text),
+        Resolution::Applied { result: ApplyResult::OutOfPlace(text), .. } => stamps.on_refused(cx, id, &text),
         Resolution::Applied { index, result } => {
             active.written = Some(Written::of(index, &result));
             active.decided_at = index.0;
             let resolved = Resolved { index, result };
-            if r.voice.is_heard(Level::Debug) {
-                tell_of_lock(r.voice, &finish, &resolved);
+            if cx.outputs.log_enabled(Level::Debug) {
+                log_lock_result(cx.outputs, &finish, &resolved);
             }
             return ControlFlow::Continue((finish, resolved));
         }
@@ -59,7 +59,7 @@ pub(in crate::server) fn settle(
         // A write with a session sequence number is applied at most once, so it can be retried on any server. A
         // forwarded one is retried by the server that forwarded it, which learns of the new leader sooner.
         Resolution::Unknown if active.stamp.is_some() && !active.fields.hop => {
-            active.unsure = true;
+            active.maybe_applied = true;
             Next::Hold
         }
         Resolution::Unknown if is_repeatable(active.query.method) && !active.fields.hop => Next::Hold,
@@ -68,7 +68,7 @@ pub(in crate::server) fn settle(
 }
 
 /// Logs the result of a lock operation, to help find out why a client does not hold a lock.
-fn tell_of_lock(voice: &mut Voice, finish: &Finish, resolved: &Resolved) {
+fn log_lock_result(outputs: &mut Outputs, finish: &Finish, resolved: &Resolved) {
     let (what, namespace, path) = match finish {
         Finish::VarApply(of) if of.kind == VarOpKind::LockAcquire => ("acquired", &of.namespace, &of.path),
         Finish::VarApply(of) if of.kind == VarOpKind::LockRelease => ("released", &of.namespace, &of.path),
@@ -77,5 +77,5 @@ fn tell_of_lock(voice: &mut Voice, finish: &Finish, resolved: &Resolved) {
     };
     let not = if resolved.result.is_refusal() { "not " } else { "" };
     let text = format!("lock {not}{what}: namespace={namespace} path={path:?} index={}", resolved.index);
-    voice.log(Level::Debug, text);
+    outputs.log(Level::Debug, text);
 }

@@ -13,7 +13,7 @@ use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::forward::patch::text_at;
 
-use crate::server::context::Reach;
+use crate::server::context::ServerContext;
 
 /// Fraction of its quota from which a namespace is warned about.
 const NEARLY: f64 = 0.8;
@@ -29,19 +29,19 @@ const NEW_NODES_MAX: usize = 262_144;
 
 /// The recent quota warnings and the recent registrations of new nodes.
 #[derive(Debug, Default)]
-pub(in crate::server) struct Watched {
+pub(in crate::server) struct QuotaMonitor {
     told: BTreeMap<Arc<str>, Instant>,
-    newcomers: Newcomers,
+    newcomers: NewNodes,
 }
 
 /// Recently registered new nodes, by address.
 #[derive(Debug, Default)]
-struct Newcomers {
+struct NewNodes {
     by_address: BTreeMap<IpAddr, BTreeSet<Box<str>>>,
     in_order: VecDeque<(Instant, IpAddr, Box<str>)>,
 }
 
-impl Newcomers {
+impl NewNodes {
     /// Counts a new node. Returns `false` if its address has already registered `most`.
     fn admit(&mut self, now: Instant, address: IpAddr, node_id: &str, most: u64) -> bool {
         while let Some((since, ..)) = self.in_order.front()
@@ -68,11 +68,11 @@ impl Newcomers {
     }
 }
 
-impl Watched {
+impl QuotaMonitor {
     /// Updates the gauge of the fullest namespace and, on the leader, warns of those that are nearly full.
-    pub(in crate::server) fn look(&mut self, r: &mut Reach<'_>) {
-        let shares = r.ctx.server.shares;
-        let state = r.root.load_full();
+    pub(in crate::server) fn check_namespaces(&mut self, cx: &mut ServerContext<'_>) {
+        let shares = cx.ctx.server.shares;
+        let state = cx.current_state.load_full();
         let taken = state.used().map(|(namespace, used)| (namespace, shares.taken(used)));
         let mut fullest: f64 = 0.0;
         let mut nearly = Vec::new();
@@ -82,11 +82,11 @@ impl Watched {
                 nearly.push((Arc::clone(namespace), taken));
             }
         }
-        r.voice.metrics.set(Id::FullestNamespace, fullest);
-        if !r.ctx.is_leader {
+        cx.outputs.metrics.set(Id::FullestNamespace, fullest);
+        if !cx.ctx.is_leader {
             return;
         }
-        self.told.retain(|_, at| r.now.since(*at) < TOLD_EVERY);
+        self.told.retain(|_, at| cx.now.since(*at) < TOLD_EVERY);
         for (namespace, taken) in nearly {
             if self.told.contains_key(&namespace) || self.told.len() >= TOLD_MAX {
                 continue;
@@ -94,28 +94,28 @@ impl Watched {
             let percent = taken * 100.0;
             let limits = "limits.variables_per_namespace, limits.variable_bytes_per_namespace";
             let text = format!("namespace is nearly full: namespace={namespace} taken={percent:.0}% limits={limits:?}");
-            r.voice.log(Level::Warn, text);
-            self.told.insert(namespace, r.now);
+            cx.outputs.log(Level::Warn, text);
+            self.told.insert(namespace, cx.now);
         }
     }
 
     /// Returns the error for a registration if it is of a new node and its address has exceeded the quota for those.
-    pub(in crate::server) fn refuse_newcomer(
+    pub(in crate::server) fn refuse_new_node(
         &mut self,
-        r: &mut Reach<'_>,
+        cx: &mut ServerContext<'_>,
         id: CallId,
         from_server: bool,
     ) -> Option<String> {
         // A forwarding server has already checked the call; a relay has not.
-        let active = r.calls.active(id).filter(|active| !(active.fields.forwarded && from_server))?;
+        let active = cx.calls.active(id).filter(|active| !(active.fields.forwarded && from_server))?;
         let (body, address) = (&active.query.body, active.query.caller.peer.ip());
-        let most = r.ctx.server.shares.new_nodes;
+        let most = cx.ctx.server.shares.new_nodes;
         let node_id = text_at(body, &["Node", "ID"])?;
-        if most == 0 || r.root.load().node(node_id).is_some() {
+        if most == 0 || cx.current_state.load().node(node_id).is_some() {
             return None;
         }
         let address = address.to_canonical();
-        let is_in = self.newcomers.admit(r.now, address, node_id, most);
+        let is_in = self.newcomers.admit(cx.now, address, node_id, most);
         let why = "which is limits.new_nodes_per_client: the next ones may come later, or from another address";
         (!is_in).then(|| format!("address {address} has registered {most} new nodes within an hour, {why}"))
     }
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn an_address_registers_so_many_new_nodes_an_hour() {
-        let mut newcomers = Newcomers::default();
+        let mut newcomers = NewNodes::default();
         let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
         let (one, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
         assert!((0..3).all(|nth| newcomers.admit(at(nth), one, &nth.to_string(), 3)));

@@ -11,7 +11,7 @@ use crate::wire::body::session::WriteStamp;
 use crate::wire::class::{Class, OUTCOME_UNKNOWN};
 
 use super::audit;
-use crate::server::context::Reach;
+use crate::server::context::ServerContext;
 use crate::server::tables::calls::{Call, Origin, Phase};
 use crate::server::tables::parked::Query;
 
@@ -19,21 +19,21 @@ use crate::server::tables::parked::Query;
 ///
 /// If an earlier attempt of the write may have been applied, the error is reported as an unknown outcome, not as a
 /// refusal.
-pub(in crate::server) fn own_error(r: &mut Reach<'_>, id: CallId, text: &str) -> String {
-    let unsure = match r.calls.active(id) {
-        Some(active) if active.unsure && Class::of_text(text) != Class::OutcomeUnknown => {
-            Some(unsure_text(active.stamp.as_deref(), text))
+pub(in crate::server) fn own_error(cx: &mut ServerContext<'_>, id: CallId, text: &str) -> String {
+    let unsure = match cx.calls.active(id) {
+        Some(active) if active.maybe_applied && Class::of_text(text) != Class::OutcomeUnknown => {
+            Some(unknown_outcome_text(active.stamp.as_deref(), text))
         }
         _ => None,
     };
     if unsure.is_some() {
-        r.voice.metrics.count(Id::OutcomeUnknown);
+        cx.outputs.metrics.count(Id::OutcomeUnknown);
     }
     unsure.unwrap_or_else(|| text.to_owned())
 }
 
 /// Returns the error text for a write of which an earlier attempt may have been applied.
-fn unsure_text(stamp: Option<&WriteStamp>, text: &str) -> String {
+fn unknown_outcome_text(stamp: Option<&WriteStamp>, text: &str) -> String {
     let place = stamp.map(|stamp| format!(" (session {}, write {})", stamp.id, stamp.sequence));
     format!("{OUTCOME_UNKNOWN}: an earlier try may have been applied{}: {text}", place.unwrap_or_default())
 }
@@ -50,7 +50,7 @@ pub(in crate::server) fn class_of(result: &ReplyResult) -> Class {
 ///
 /// Only an RPC's reply is written here. The response to an HTTP request is left to the caller.
 pub(in crate::server) fn deliver(
-    r: &mut Reach<'_>,
+    cx: &mut ServerContext<'_>,
     call: &Call,
     parked: Option<&Query>,
     result: &ReplyResult,
@@ -61,31 +61,31 @@ pub(in crate::server) fn deliver(
         Phase::Active(active) => active.fields.hop || active.fields.stamp.is_some(),
         Phase::Parked { .. } => false,
     };
-    audit::answer(r, call, parked, result);
+    audit::answer(cx, call, parked, result);
     let mut name = parked.map_or("", |query| query.method.name);
     if let Phase::Active(active) = &call.phase {
         name = active.query.method.name;
         let kind = match active.query.method.access {
             // The other server may have parked it.
-            _ if active.carried => None,
+            _ if active.answered_remotely => None,
             Access::Write => Some("write"),
             Access::AnyServer => Some("node"),
             Access::Local | Access::LocalRegion | Access::Read => Some("read"),
         };
         if let Some(kind) = kind {
-            r.voice.metrics.observe(Id::CallTime, kind, r.now.since(active.since));
+            cx.outputs.metrics.observe(Id::CallTime, kind, cx.now.since(active.since));
         }
     }
     if matches!(result, ReplyResult::BadArguments(_)) {
-        r.voice.metrics.count(Id::RpcRequestError);
+        cx.outputs.metrics.count(Id::RpcRequestError);
     }
-    if r.voice.is_heard(Level::Debug) {
-        tell_of_call(r, call, name, result);
+    if cx.outputs.log_enabled(Level::Debug) {
+        log_call(cx, call, name, result);
     }
     match call.origin {
         Origin::Rpc { conn, stream, seq } => {
-            r.conns.set_busy(conn, stream, None);
-            r.conns.with(r.now, conn, |now, c| {
+            cx.conns.set_busy(conn, stream, None);
+            cx.conns.with(cx.now, conn, |now, c| {
                 let answer = match result {
                     ReplyResult::Body(body) => Answer::Body(body),
                     ReplyResult::Error(text) if knows_us => Answer::Classed(text, class),
@@ -95,16 +95,16 @@ pub(in crate::server) fn deliver(
                 c.reply(now, stream, seq, name, answer);
             });
         }
-        Origin::Http { conn, .. } => r.conns.set_busy(conn, StreamId(0), None),
+        Origin::Http { conn, .. } => cx.conns.set_busy(conn, StreamId(0), None),
     }
 }
 
 /// Logs a completed RPC at debug level. HTTP requests are logged separately.
-fn tell_of_call(r: &mut Reach<'_>, call: &Call, name: &str, result: &ReplyResult) {
+fn log_call(cx: &mut ServerContext<'_>, call: &Call, name: &str, result: &ReplyResult) {
     let Origin::Rpc { conn, .. } = call.origin else { return };
-    let Some(caller) = r.conns.caller_of(conn) else { return };
+    let Some(caller) = cx.conns.caller_of(conn) else { return };
     let took = match &call.phase {
-        Phase::Active(active) => format!(" duration={:?}", r.now.since(active.since)),
+        Phase::Active(active) => format!(" duration={:?}", cx.now.since(active.since)),
         // It waited for a change.
         Phase::Parked { .. } => String::new(),
     };
@@ -113,5 +113,5 @@ fn tell_of_call(r: &mut Reach<'_>, call: &Call, name: &str, result: &ReplyResult
         ReplyResult::Error(text) | ReplyResult::BadArguments(text) => format!(" error={text:?}"),
     };
     let text = format!("rpc: request complete: method={name} remote_addr={}{took}{error}", caller.peer);
-    r.voice.log(Level::Debug, text);
+    cx.outputs.log(Level::Debug, text);
 }

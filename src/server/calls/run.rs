@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::api::Request;
 use crate::state::State;
 
-use crate::server::conns::http_cache::show;
+use crate::server::conns::http_cache::render_response;
 use crate::server::io::{Job, JobOutcome, Work};
 use crate::server::tasks::reencrypt::reseal;
 use crate::server::tasks::restore::unpack;
@@ -36,7 +36,7 @@ fn run_work(job: &Job, state: &State) -> JobOutcome {
             let request = Request { method: method.name, body, base: *base, caller: &job.caller, last_run: true };
             JobOutcome::Streaming((method.run)(&request, state, &job.ctx))
         }
-        Work::Show { view, result } => JobOutcome::Shown(show(view, result)),
+        Work::Show { view, result } => JobOutcome::Shown(render_response(view, result)),
         Work::Reseal { most } => JobOutcome::Resealed(reseal(*most, state, &job.ctx)),
         Work::Digest { index, state } => JobOutcome::Digested { index: *index, digest: state.table_digests() },
         Work::Restore { archive } => JobOutcome::Unpacked(unpack(archive).map(Arc::new)),

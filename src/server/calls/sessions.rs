@@ -6,13 +6,13 @@ use crate::api::outcome::{Finish, Outcome};
 use crate::api::replay::{self, kept};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
-use crate::state::session::Place;
-use crate::state::session::results::Answered;
+use crate::state::session::SequenceStatus;
+use crate::state::session::results::StoredResult;
 use crate::wire::body::session::WriteStamp;
 use crate::wire::entry::session::SessionStamp;
 
-use crate::server::context::{Next, Reach};
-use crate::server::forwarding::{Stamping, Stamps};
+use crate::server::context::{Next, ServerContext};
+use crate::server::forwarding::{OwnSessions, SequenceGrant};
 use crate::server::tables::parked::Query;
 
 pub use crate::server::forwarding::OWN_TTL;
@@ -20,31 +20,32 @@ pub use crate::server::forwarding::OWN_TTL;
 /// Checks or assigns the session sequence number of a call that is about to run here. Returns the call's next step
 /// instead if it must not run.
 pub(in crate::server) fn before_run(
-    r: &mut Reach<'_>,
-    stamps: &mut Stamps,
+    cx: &mut ServerContext<'_>,
+    stamps: &mut OwnSessions,
     id: CallId,
     has_other_voters: bool,
 ) -> Option<Next> {
-    let Some(stamp) = r.calls.active(id)?.stamp.clone() else {
+    let Some(stamp) = cx.calls.active(id)?.stamp.clone() else {
         // A sequence number from our own session saves a write when leadership is lost, which matters only if another
         // server could lead. A draining server holds no call for a session. A new number needs no duplicate check.
-        let waits = has_other_voters && stamps.give(r, id, !r.ending.is_draining()) == Stamping::Waits;
+        let waits =
+            has_other_voters && stamps.assign_sequence(cx, id, !cx.shutdown.is_draining()) == SequenceGrant::Waits;
         return waits.then_some(Next::Hold);
     };
-    match replay::place(&stamp, &r.root.load()) {
-        Ok(Place::Free) => None,
-        Ok(Place::Answered(answered)) => Some(Next::Repeat(answered)),
-        Ok(Place::Refused(text)) => Some(Next::fail(text)),
-        Err(text) => Some(stamps.on_refused(r, id, text)),
+    match replay::place(&stamp, &cx.current_state.load()) {
+        Ok(SequenceStatus::Free) => None,
+        Ok(SequenceStatus::Answered(answered)) => Some(Next::Repeat(answered)),
+        Ok(SequenceStatus::Refused(text)) => Some(Next::fail(text)),
+        Err(text) => Some(stamps.on_refused(cx, id, text)),
     }
 }
 
 /// Rebuilds the reply to a write that has already been applied.
-pub(in crate::server) fn answer_again(r: &mut Reach<'_>, query: &Query, answered: &Answered) -> Outcome {
-    r.voice.metrics.count(Id::SessionRepeats);
+pub(in crate::server) fn answer_again(cx: &mut ServerContext<'_>, query: &Query, answered: &StoredResult) -> Outcome {
+    cx.outputs.metrics.count(Id::SessionRepeats);
     let Query { method, body, base, caller } = query;
     let request = Request { method: method.name, body, base: *base, caller, last_run: true };
-    replay::repeat(method, &request, answered, &r.root.load(), r.ctx)
+    replay::repeat(method, &request, answered, &cx.current_state.load(), cx.ctx)
 }
 
 /// Converts a write's session ID and sequence number to the form stored in its log entry.

@@ -14,15 +14,15 @@ use crate::base::time::Instant;
 use crate::conn::Conn;
 use crate::conn::report::Cause;
 use crate::conn::tls::PeerCertificate;
-use crate::server::conns::admit::{CountedBy, Places};
+use crate::server::conns::admit::{ClientKey, ConnCounts};
 use crate::server::conns::http_cache::bare_reply;
 use crate::server::io::{Listener, Settings};
-use crate::server::outputs::Voice;
+use crate::server::outputs::Outputs;
 use crate::wire::http::HttpRequest;
 
+use super::ConnInfo;
+use super::ConnOrigin;
 use super::Connections;
-use super::Facts;
-use super::Via;
 
 /// The answer to a connection over a limit, in the words of Nomad's agents.
 const TOO_MANY_TEXT: &str = "Your IP is issuing too many concurrent connections, please rate limit your calls";
@@ -36,15 +36,15 @@ const fn option_of(listener: Listener) -> &'static str {
 }
 
 impl Connections {
-    fn places(&mut self, listener: Listener) -> &mut Places {
+    fn counts(&mut self, listener: Listener) -> &mut ConnCounts {
         match listener {
-            Listener::Rpc | Listener::Local => &mut self.rpc_places,
-            Listener::Http => &mut self.http_places,
+            Listener::Rpc | Listener::Local => &mut self.rpc_counts,
+            Listener::Http => &mut self.http_counts,
         }
     }
 
-    fn count_accepted(voice: &mut Voice, listener: Listener) {
-        voice.metrics.count(match listener {
+    fn count_accepted(outputs: &mut Outputs, listener: Listener) {
+        outputs.metrics.count(match listener {
             Listener::Rpc | Listener::Local => Id::RpcAcceptConn,
             Listener::Http => Id::HttpAcceptConn,
         });
@@ -55,7 +55,7 @@ impl Connections {
         &mut self,
         now: Instant,
         settings: &Settings,
-        voice: &mut Voice,
+        outputs: &mut Outputs,
         (id, listener, peer): (ConnId, Listener, SocketAddr),
     ) {
         if listener == Listener::Local {
@@ -64,13 +64,13 @@ impl Connections {
             if self.is_draining {
                 conn.drain(now);
             }
-            Connections::count_accepted(voice, listener);
-            return self.table.insert(id, conn, Facts::new(Via::Accepted(listener), peer, None));
+            Connections::count_accepted(outputs, listener);
+            return self.table.insert(id, conn, ConnInfo::new(ConnOrigin::Accepted(listener), peer, None));
         }
         let proxied = settings.proxy_protocol_from.iter().any(|network| network.contains(peer.ip()));
-        let mut place = if proxied { CountedBy::Unnamed(peer.ip()) } else { CountedBy::Address(peer.ip()) };
-        if !self.places(listener).enter(&place) && !self.enter_crowd(now, voice, id, listener, &mut place) {
-            self.tell_crowded(now, voice, listener, peer, &place);
+        let mut place = if proxied { ClientKey::Unnamed(peer.ip()) } else { ClientKey::Address(peer.ip()) };
+        if !self.counts(listener).enter(&place) && !self.admit_over_limit(now, outputs, id, listener, &mut place) {
+            self.report_rejected(now, outputs, listener, peer, &place);
             let answer = (listener == Listener::Http).then(|| bare_reply(429, TOO_MANY_TEXT));
             return self.table.refuse(id, answer);
         }
@@ -82,29 +82,29 @@ impl Connections {
             (Listener::Http, true) => Conn::accept_proxied(now, limits, &settings.http_security, true),
         };
         if !proxied {
-            Connections::count_accepted(voice, listener);
+            Connections::count_accepted(outputs, listener);
         }
         if self.is_draining {
             conn.drain(now);
         }
-        self.table.insert(id, conn, Facts::new(Via::Accepted(listener), peer, Some(place)));
+        self.table.insert(id, conn, ConnInfo::new(ConnOrigin::Accepted(listener), peer, Some(place)));
     }
 
     /// Handles a load balancer's PROXY header. From here on the connection is attributed to the client that it names.
     pub(in crate::server) fn on_proxied(
         &mut self,
         now: Instant,
-        voice: &mut Voice,
+        outputs: &mut Outputs,
         id: ConnId,
         client: Option<SocketAddr>,
     ) {
-        let Some(facts) = self.facts(id) else { return };
-        let Via::Accepted(listener) = facts.via else { return };
+        let Some(facts) = self.info_mut(id) else { return };
+        let ConnOrigin::Accepted(listener) = facts.via else { return };
         let peer = client.unwrap_or(facts.peer);
         facts.peer = peer;
         facts.caller = Arc::new(Caller { peer, ..(*facts.caller).clone() });
-        if self.take_place(now, voice, id, listener, CountedBy::Address(peer.ip())) {
-            Connections::count_accepted(voice, listener);
+        if self.count_under(now, outputs, id, listener, ClientKey::Address(peer.ip())) {
+            Connections::count_accepted(outputs, listener);
             self.with(now, id, |now, c| c.admit(now));
         }
     }
@@ -114,50 +114,50 @@ impl Connections {
     pub(in crate::server) fn on_secured(
         &mut self,
         now: Instant,
-        voice: &mut Voice,
+        outputs: &mut Outputs,
         id: ConnId,
         certificate: Option<&PeerCertificate>,
     ) {
-        let Some(facts) = self.facts(id) else { return };
+        let Some(facts) = self.info_mut(id) else { return };
         let tls_names = certificate.map(|certificate| certificate.names.clone());
         facts.caller = Arc::new(Caller { tls_names, ..(*facts.caller).clone() });
         let name = certificate.and_then(|certificate| certificate.counted_name.clone());
-        if let (Via::Accepted(listener), Some(name)) = (&facts.via, name) {
-            let (listener, place) = (*listener, CountedBy::Certificate(facts.peer.ip(), name));
-            self.take_place(now, voice, id, listener, place);
+        if let (ConnOrigin::Accepted(listener), Some(name)) = (&facts.via, name) {
+            let (listener, place) = (*listener, ClientKey::Certificate(facts.peer.ip(), name));
+            self.count_under(now, outputs, id, listener, place);
         }
     }
 
     /// Counts a connection under another key. If that key is at its limit, rejects the connection and returns `false`,
     /// unless it can stay for health checks.
-    fn take_place(
+    fn count_under(
         &mut self,
         now: Instant,
-        voice: &mut Voice,
+        outputs: &mut Outputs,
         id: ConnId,
         listener: Listener,
-        mut place: CountedBy,
+        mut place: ClientKey,
     ) -> bool {
-        if !self.places(listener).enter(&place) {
-            if self.is_crowded(id) {
+        if !self.counts(listener).enter(&place) {
+            if self.is_over_limit(id) {
                 return true;
             }
-            if !self.enter_crowd(now, voice, id, listener, &mut place) {
-                self.turn_away(now, voice, id, listener, &place);
+            if !self.admit_over_limit(now, outputs, id, listener, &mut place) {
+                self.turn_away(now, outputs, id, listener, &place);
                 return false;
             }
         }
-        let old = self.facts(id).and_then(|facts| facts.place.replace(place));
+        let old = self.info_mut(id).and_then(|facts| facts.client_key.replace(place));
         if let Some(old) = old {
-            self.give_back(id, listener, &old, false);
+            self.release_count(id, listener, &old, false);
             self.unread.forget(&old, id);
         }
         true
     }
 
-    fn turn_away(&mut self, now: Instant, voice: &mut Voice, id: ConnId, listener: Listener, place: &CountedBy) {
-        let Some(peer) = self.facts(id).map(|facts| facts.peer) else { return };
-        self.tell_crowded(now, voice, listener, peer, place);
+    fn turn_away(&mut self, now: Instant, outputs: &mut Outputs, id: ConnId, listener: Listener, place: &ClientKey) {
+        let Some(peer) = self.info_mut(id).map(|facts| facts.peer) else { return };
+        self.report_rejected(now, outputs, listener, peer, place);
         self.with(now, id, |now, c| match listener {
             Listener::Rpc | Listener::Local => c.close(now),
             Listener::Http => c.turn_away(now, &bare_reply(429, TOO_MANY_TEXT)),
@@ -166,34 +166,34 @@ impl Connections {
 
     /// Admits an HTTP connection beyond its client's limit, for health checks only. If necessary, evicts the client's
     /// oldest idle connection of that kind.
-    fn enter_crowd(
+    fn admit_over_limit(
         &mut self,
         now: Instant,
-        voice: &mut Voice,
+        outputs: &mut Outputs,
         id: ConnId,
         listener: Listener,
-        place: &mut CountedBy,
+        place: &mut ClientKey,
     ) -> bool {
-        let (Listener::Http, CountedBy::Address(address) | CountedBy::Certificate(address, _)) = (listener, &*place)
+        let (Listener::Http, ClientKey::Address(address) | ClientKey::Certificate(address, _)) = (listener, &*place)
         else {
             return false;
         };
         let address = *address;
-        if !self.crowd.enter(address, id) {
-            let waiting = self.crowd.of(address).to_vec();
+        if !self.over_limit.enter(address, id) {
+            let waiting = self.over_limit.of(address).to_vec();
             let Some(silent) = waiting.into_iter().find(|other| !self.is_busy(*other)) else { return false };
-            self.turn_away(now, voice, silent, listener, place);
-            self.crowd.leave(address, silent);
-            if !self.crowd.enter(address, id) {
+            self.turn_away(now, outputs, silent, listener, place);
+            self.over_limit.leave(address, silent);
+            if !self.over_limit.enter(address, id) {
                 return false;
             }
         }
-        *place = CountedBy::Crowded(address);
+        *place = ClientKey::Crowded(address);
         true
     }
 
-    fn is_crowded(&mut self, id: ConnId) -> bool {
-        self.facts(id).is_some_and(|facts| matches!(facts.place, Some(CountedBy::Crowded(_))))
+    fn is_over_limit(&mut self, id: ConnId) -> bool {
+        self.info_mut(id).is_some_and(|facts| matches!(facts.client_key, Some(ClientKey::Crowded(_))))
     }
 
     /// Returns whether to serve an HTTP request.
@@ -203,31 +203,31 @@ impl Connections {
     pub(in crate::server) fn admit_request(
         &mut self,
         now: Instant,
-        voice: &mut Voice,
+        outputs: &mut Outputs,
         id: ConnId,
         request: &HttpRequest,
     ) -> bool {
-        if !self.is_crowded(id) {
+        if !self.is_over_limit(id) {
             return true;
         }
         let Some((conn, facts)) = self.table.get(id) else { return false };
         let (address, certificate) = (facts.peer.ip(), conn.certificate());
         let place = match certificate.and_then(|certificate| certificate.counted_name.clone()) {
-            Some(name) => CountedBy::Certificate(address, name),
-            None => CountedBy::Address(address),
+            Some(name) => ClientKey::Certificate(address, name),
+            None => ClientKey::Address(address),
         };
-        if self.http_places.enter(&place) {
-            self.crowd.leave(address, id);
-            if let Some(facts) = self.facts(id) {
-                facts.place = Some(place);
+        if self.http_counts.enter(&place) {
+            self.over_limit.leave(address, id);
+            if let Some(facts) = self.info_mut(id) {
+                facts.client_key = Some(place);
             }
-            self.unread.forget(&CountedBy::Crowded(address), id);
+            self.unread.forget(&ClientKey::Crowded(address), id);
             return true;
         }
         if is_health_check(request) {
             return true;
         }
-        self.turn_away(now, voice, id, Listener::Http, &place);
+        self.turn_away(now, outputs, id, Listener::Http, &place);
         false
     }
 
@@ -238,17 +238,17 @@ impl Connections {
         facts.is_some_and(|(conn, facts)| facts.peer.ip().to_canonical().is_loopback() && !conn.is_tls())
     }
 
-    fn give_back(&mut self, id: ConnId, listener: Listener, place: &CountedBy, streaming: bool) {
+    fn release_count(&mut self, id: ConnId, listener: Listener, place: &ClientKey, streaming: bool) {
         match place {
-            CountedBy::Crowded(address) => self.crowd.leave(*address, id),
-            _ => self.places(listener).leave(place, streaming),
+            ClientKey::Crowded(address) => self.over_limit.leave(*address, id),
+            _ => self.counts(listener).leave(place, streaming),
         }
     }
 
     /// Releases the counts of a connection that has ended.
-    pub(in crate::server) fn leave_place(&mut self, id: ConnId, facts: &Facts) {
-        if let (Via::Accepted(listener), Some(place)) = (&facts.via, &facts.place) {
-            self.give_back(id, *listener, place, facts.streaming_place);
+    pub(in crate::server) fn release_counts(&mut self, id: ConnId, facts: &ConnInfo) {
+        if let (ConnOrigin::Accepted(listener), Some(place)) = (&facts.via, &facts.client_key) {
+            self.release_count(id, *listener, place, facts.counted_as_streaming);
             if facts.has_unread {
                 self.unread.forget(place, id);
             }
@@ -256,49 +256,49 @@ impl Connections {
     }
 
     /// Counts a streaming connection against the lower streaming limit, or closes it if that limit is reached.
-    pub(in crate::server) fn admit_streaming(&mut self, now: Instant, voice: &mut Voice, id: ConnId) {
-        let Some(facts) = self.facts(id) else { return };
-        let (peer, place) = (facts.peer, facts.place.clone());
+    pub(in crate::server) fn admit_streaming(&mut self, now: Instant, outputs: &mut Outputs, id: ConnId) {
+        let Some(facts) = self.info_mut(id) else { return };
+        let (peer, place) = (facts.peer, facts.client_key.clone());
         let Some(place) = place else {
             self.with(now, id, |now, c| c.admit(now));
             return;
         };
-        if self.rpc_places.enter_streaming(&place) {
-            if let Some(facts) = self.facts(id) {
-                facts.streaming_place = true;
+        if self.rpc_counts.enter_streaming(&place) {
+            if let Some(facts) = self.info_mut(id) {
+                facts.counted_as_streaming = true;
             }
             self.with(now, id, |now, c| c.admit(now));
             return;
         }
-        let limit = self.rpc_places.streaming_limit().unwrap_or_default();
+        let limit = self.rpc_counts.streaming_limit().unwrap_or_default();
         let (cause, option, key) = (Cause::StreamingCrowded, option_of(Listener::Rpc), place.to_string());
         let text = format!("{}: remote_addr={peer} stream_limit={limit} option={option} key={key:?}", cause.text());
-        voice.log_limited(now, cause, cause.level(), text);
+        outputs.log_limited(now, cause, cause.level(), text);
         self.with(now, id, |now, c| c.close(now));
     }
 
     /// Logs and counts a rejected connection, naming the limit and the client.
-    fn tell_crowded(
+    fn report_rejected(
         &mut self,
         now: Instant,
-        voice: &mut Voice,
+        outputs: &mut Outputs,
         listener: Listener,
         peer: SocketAddr,
-        place: &CountedBy,
+        place: &ClientKey,
     ) {
         let (cause, rejected) = match listener {
             Listener::Rpc | Listener::Local => (Cause::RpcCrowded, Id::RpcRejectConn),
             Listener::Http => (Cause::HttpCrowded, Id::HttpRejectConn),
         };
-        voice.metrics.count(rejected);
-        let (limit, key) = (self.places(listener).limit_of(place), place.to_string());
+        outputs.metrics.count(rejected);
+        let (limit, key) = (self.counts(listener).limit_of(place), place.to_string());
         let option = match place {
-            CountedBy::Unnamed(_) => String::new(),
-            CountedBy::Address(_) | CountedBy::Certificate(..) | CountedBy::Crowded(_) => {
+            ClientKey::Unnamed(_) => String::new(),
+            ClientKey::Address(_) | ClientKey::Certificate(..) | ClientKey::Crowded(_) => {
                 format!(" option={}", option_of(listener))
             }
         };
         let text = format!("{}: remote_addr={peer} limit={limit}{option} key={key:?}", cause.text());
-        voice.log_limited(now, cause, cause.level(), text);
+        outputs.log_limited(now, cause, cause.level(), text);
     }
 }

@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::base::id::ConnId;
-pub use crate::server::outputs::LogLimiter;
 
 /// Number of a client's connections that streaming may not use, so that plain calls can always connect (R1.2).
 const RESERVED_FROM_STREAMING: usize = 20;
@@ -20,14 +19,14 @@ const RESERVED_FROM_STREAMING: usize = 20;
 const UNNAMED_MAX: usize = 4096;
 
 /// Number of connections that each client may have beyond its limit, for health checks.
-const CROWD_MAX: usize = 4;
+const OVER_LIMIT_PER_CLIENT_MAX: usize = 4;
 
 /// Maximum number of over-limit connections of all clients together.
-const CROWDS_MAX: usize = 1024;
+const OVER_LIMIT_TOTAL_MAX: usize = 1024;
 
 /// The key under which a connection counts towards a limit.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum CountedBy {
+pub enum ClientKey {
     /// A balancer's address, until its PROXY header is there.
     Unnamed(IpAddr),
     /// The client's address.
@@ -35,32 +34,32 @@ pub enum CountedBy {
     /// The client's address and certificate name. Clients that share an address get separate limits, and a fleet that
     /// shares a certificate is still counted by address.
     Certificate(IpAddr, Arc<str>),
-    /// The address of a client that has reached its limit: see [`Crowd`].
+    /// The address of a client that has reached its limit: see [`OverLimitConns`].
     Crowded(IpAddr),
 }
 
-impl fmt::Display for CountedBy {
+impl fmt::Display for ClientKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CountedBy::Unnamed(address) => write!(f, "address {address} before its PROXY headers"),
-            CountedBy::Address(address) => write!(f, "address {address}"),
-            CountedBy::Certificate(address, name) => write!(f, "certificate {name} at {address}"),
-            CountedBy::Crowded(address) => write!(f, "address {address} beyond its places"),
+            ClientKey::Unnamed(address) => write!(f, "address {address} before its PROXY headers"),
+            ClientKey::Address(address) => write!(f, "address {address}"),
+            ClientKey::Certificate(address, name) => write!(f, "certificate {name} at {address}"),
+            ClientKey::Crowded(address) => write!(f, "address {address} beyond its places"),
         }
     }
 }
 
 /// Connection counts per client, for one listener.
 #[derive(Clone, Debug, Default)]
-pub struct Places {
+pub struct ConnCounts {
     limit: usize,
-    taken: BTreeMap<CountedBy, (usize, usize)>,
+    taken: BTreeMap<ClientKey, (usize, usize)>,
 }
 
-impl Places {
+impl ConnCounts {
     /// Creates empty counts with a limit of `limit` connections per client; 0 for no limit.
-    pub fn new(limit: usize) -> Places {
-        Places { limit, taken: BTreeMap::new() }
+    pub fn new(limit: usize) -> ConnCounts {
+        ConnCounts { limit, taken: BTreeMap::new() }
     }
 
     /// Changes the limit. Existing connections are not closed (R1.12).
@@ -74,11 +73,11 @@ impl Places {
     }
 
     /// Returns the connection limit for a key; 0 for no limit.
-    pub fn limit_of(&self, place: &CountedBy) -> usize {
+    pub fn limit_of(&self, place: &ClientKey) -> usize {
         match place {
-            CountedBy::Unnamed(_) => UNNAMED_MAX,
-            CountedBy::Address(_) | CountedBy::Certificate(..) => self.limit,
-            CountedBy::Crowded(_) => CROWD_MAX,
+            ClientKey::Unnamed(_) => UNNAMED_MAX,
+            ClientKey::Address(_) | ClientKey::Certificate(..) => self.limit,
+            ClientKey::Crowded(_) => OVER_LIMIT_PER_CLIENT_MAX,
         }
     }
 
@@ -88,7 +87,7 @@ impl Places {
     }
 
     /// Counts a connection. Returns `false`, without counting it, if the key is at its limit.
-    pub fn enter(&mut self, place: &CountedBy) -> bool {
+    pub fn enter(&mut self, place: &ClientKey) -> bool {
         let limit = self.limit_of(place);
         let (all, _) = self.taken.entry(place.clone()).or_default();
         if limit > 0 && *all >= limit {
@@ -99,7 +98,7 @@ impl Places {
     }
 
     /// Counts an admitted connection as streaming. Returns `false` if the key is at its streaming limit.
-    pub fn enter_streaming(&mut self, place: &CountedBy) -> bool {
+    pub fn enter_streaming(&mut self, place: &ClientKey) -> bool {
         let limit = self.streaming_limit();
         let (_, streaming) = self.taken.entry(place.clone()).or_default();
         if limit.is_some_and(|limit| *streaming >= limit) {
@@ -110,7 +109,7 @@ impl Places {
     }
 
     /// Stops counting a connection. `streaming` says whether it was also counted as streaming.
-    pub fn leave(&mut self, place: &CountedBy, streaming: bool) {
+    pub fn leave(&mut self, place: &ClientKey, streaming: bool) {
         if let Some((all, of_streaming)) = self.taken.get_mut(place) {
             *all = all.saturating_sub(1);
             *of_streaming = of_streaming.saturating_sub(usize::from(streaming));
@@ -126,15 +125,15 @@ impl Places {
 ///
 /// Each client gets a few. They are kept in arrival order, because an idle one is evicted to admit the next.
 #[derive(Clone, Debug, Default)]
-pub struct Crowd {
+pub struct OverLimitConns {
     waiting: BTreeMap<IpAddr, Vec<ConnId>>,
     all: usize,
 }
 
-impl Crowd {
+impl OverLimitConns {
     /// Adds a connection. Returns `false`, without adding it, if the client's or the total limit is reached.
     pub fn enter(&mut self, address: IpAddr, conn: ConnId) -> bool {
-        if self.all >= CROWDS_MAX || self.of(address).len() >= CROWD_MAX {
+        if self.all >= OVER_LIMIT_TOTAL_MAX || self.of(address).len() >= OVER_LIMIT_PER_CLIENT_MAX {
             return false;
         }
         self.waiting.entry(address).or_default().push(conn);
@@ -163,15 +162,15 @@ impl Crowd {
 mod tests {
     use super::*;
 
-    fn address(last: u8) -> CountedBy {
-        CountedBy::Address([127, 0, 0, last].into())
+    fn address(last: u8) -> ClientKey {
+        ClientKey::Address([127, 0, 0, last].into())
     }
 
     #[test]
     fn an_address_has_its_places_and_no_more() {
         // R1.8, R1.9, R1.10
         let (a, b) = (address(1), address(2));
-        let mut places = Places::new(26);
+        let mut places = ConnCounts::new(26);
         assert!((0..26).all(|_| places.enter(&a)));
         assert!(!places.enter(&a) && places.enter(&b));
         places.leave(&a, false);
@@ -186,12 +185,12 @@ mod tests {
     #[test]
     fn names_at_an_address_have_places_of_their_own() {
         // R8.12
-        let at = |last: u8, name: &str| CountedBy::Certificate([127, 0, 0, last].into(), name.into());
-        let mut places = Places::new(26);
+        let at = |last: u8, name: &str| ClientKey::Certificate([127, 0, 0, last].into(), name.into());
+        let mut places = ConnCounts::new(26);
         for place in [address(1), at(1, "web-1"), at(1, "web-2"), at(2, "web-1")] {
             assert!((0..26).all(|_| places.enter(&place)) && !places.enter(&place), "{place}");
         }
-        let unnamed = CountedBy::Unnamed([127, 0, 0, 1].into());
+        let unnamed = ClientKey::Unnamed([127, 0, 0, 1].into());
         assert!((0..UNNAMED_MAX).all(|_| places.enter(&unnamed)) && !places.enter(&unnamed));
         // They have a limit of their own, also where clients have none.
         places.set_limit(0);
@@ -209,7 +208,7 @@ mod tests {
     fn streaming_leaves_room_for_calls() {
         // R1.28
         let a = address(1);
-        let mut places = Places::new(30);
+        let mut places = ConnCounts::new(30);
         assert!((0..11).all(|_| places.enter(&a)));
         assert!((0..10).all(|_| places.enter_streaming(&a)));
         assert!(!places.enter_streaming(&a));
@@ -220,7 +219,7 @@ mod tests {
     #[test]
     fn a_crowd_is_bounded_for_each_and_for_all() {
         let address = |number: u32| IpAddr::from(number.to_be_bytes());
-        let mut crowd = Crowd::default();
+        let mut crowd = OverLimitConns::default();
         assert!((0..4).all(|conn| crowd.enter(address(1), ConnId(conn))));
         assert!(!crowd.enter(address(1), ConnId(4)) && crowd.enter(address(2), ConnId(5)));
         assert_eq!(crowd.of(address(1)), [0, 1, 2, 3].map(ConnId));
@@ -229,7 +228,7 @@ mod tests {
         assert!(crowd.enter(address(1), ConnId(4)));
         assert_eq!(crowd.of(address(1)), [1, 2, 3, 4].map(ConnId));
         let entered = (0..10_000).filter(|number| crowd.enter(address(100 + number), ConnId(6))).count();
-        assert_eq!(entered, CROWDS_MAX - 5);
+        assert_eq!(entered, OVER_LIMIT_TOTAL_MAX - 5);
         (0..10_000).for_each(|number| crowd.leave(address(100 + number), ConnId(6)));
         (1..5).for_each(|conn| crowd.leave(address(1), ConnId(conn)));
         crowd.leave(address(2), ConnId(5));

@@ -8,19 +8,19 @@ use crate::api::outcome::ReplyResult;
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
-use crate::server::outputs::Voice;
+use crate::server::outputs::Outputs;
 use crate::server::tables::calls::{Calls, Origin, Phase};
 use crate::server::tables::parked::Query;
 
 use super::Connections;
-use super::unread::{COUNTED_BYTES_MIN, READING, UNREAD_BYTES_MAX, Verdict};
+use super::unread::{COUNTED_BYTES_MIN, READING, UNREAD_BYTES_MAX, UnreadVerdict};
 
 /// Replies up to this size are always kept.
 const SMALL_BYTES: usize = 64 * 1024;
 
 /// The calls of one connection whose replies were dropped for lack of buffer space.
 #[derive(Debug, Default)]
-pub(super) struct Late {
+pub(super) struct DeferredCalls {
     /// The calls, oldest first, each with the size of its dropped reply. The next run's reply may differ in size.
     waiting: Vec<(CallId, StreamId, usize)>,
     /// The call that is currently running again.
@@ -33,7 +33,7 @@ impl Connections {
     ///
     /// Writes never run twice: their replies are small and always kept. `seen` is the last index that the parked
     /// queries have been notified of.
-    pub(in crate::server) fn is_too_late(
+    pub(in crate::server) fn defer_large_reply(
         &mut self,
         now: Instant,
         calls: &mut Calls,
@@ -59,13 +59,13 @@ impl Connections {
             return false;
         }
         let query = query.clone();
-        if self.has_room(now, conn, stream, body.len()) {
+        if self.can_buffer(now, conn, stream, body.len()) {
             return false;
         }
         // The query has finished blocking, so its next run must not wait.
-        calls.take_up(id, now, query, seen, now);
-        if let Some(facts) = self.facts(conn) {
-            let late = facts.late.get_or_insert_default();
+        calls.reactivate(id, now, query, seen, now);
+        if let Some(facts) = self.info_mut(conn) {
+            let late = facts.deferred.get_or_insert_default();
             late.running = late.running.filter(|running| *running != id);
             late.waiting.push((id, stream, body.len()));
         }
@@ -73,20 +73,20 @@ impl Connections {
     }
 
     /// Returns a deferred call whose reply would fit by now. Only one runs at a time, since each may use all the space.
-    fn make_up(&mut self, now: Instant, calls: &Calls, conn: ConnId) -> Option<CallId> {
-        let mut late = self.facts(conn)?.late.take()?;
+    fn next_deferred(&mut self, now: Instant, calls: &Calls, conn: ConnId) -> Option<CallId> {
+        let mut late = self.info_mut(conn)?.deferred.take()?;
         late.waiting.retain(|(id, _, _)| calls.get(*id).is_some());
         late.running = late.running.filter(|id| calls.get(*id).is_some());
         let mut next = None;
         if late.running.is_none() {
-            let fits = late.waiting.iter().position(|(_, stream, bytes)| self.has_room(now, conn, *stream, *bytes));
+            let fits = late.waiting.iter().position(|(_, stream, bytes)| self.can_buffer(now, conn, *stream, *bytes));
             next = fits.map(|at| late.waiting.remove(at).0);
             late.running = next;
         }
         if (late.running.is_some() || !late.waiting.is_empty())
-            && let Some(facts) = self.facts(conn)
+            && let Some(facts) = self.info_mut(conn)
         {
-            facts.late = Some(late);
+            facts.deferred = Some(late);
         }
         next
     }
@@ -96,31 +96,31 @@ impl Connections {
     pub(in crate::server) fn on_settled(
         &mut self,
         now: Instant,
-        voice: &mut Voice,
+        outputs: &mut Outputs,
         calls: &Calls,
         id: ConnId,
     ) -> Option<CallId> {
         let (conn, facts) = self.table.get(id)?;
-        if !facts.has_unread && facts.late.is_none() && facts.unread_bytes(conn) < COUNTED_BYTES_MIN {
+        if !facts.has_unread && facts.deferred.is_none() && facts.unread_bytes(conn) < COUNTED_BYTES_MIN {
             return None;
         }
-        self.count_unread(now, voice, id);
-        self.make_up(now, calls, id)
+        self.count_unread(now, outputs, id);
+        self.next_deferred(now, calls, id)
     }
 
     /// Returns whether a connection accepts a reply of this size.
     ///
     /// A connection that is not being read accepts everything, until its client exceeds the limit and loses its
     /// longest-unread connection. Deferring instead would hold up all of its further requests.
-    fn has_room(&mut self, now: Instant, id: ConnId, stream: StreamId, bytes: usize) -> bool {
+    fn can_buffer(&mut self, now: Instant, id: ConnId, stream: StreamId, bytes: usize) -> bool {
         let Some((conn, facts)) = self.table.get(id) else { return true };
         // Many calls may come at once: what the first ones got counts for the next.
         let own = facts.unread_bytes(conn);
         let spare = |place| self.unread.spare_bytes(place, id, own);
-        if conn.has_room(stream, bytes, facts.place.as_ref().map_or(usize::MAX, spare)) {
+        if conn.has_room(stream, bytes, facts.client_key.as_ref().map_or(usize::MAX, spare)) {
             return true;
         }
-        let Some(place) = facts.place.clone() else { return false };
+        let Some(place) = facts.client_key.clone() else { return false };
         // The latest data may not have reached the socket yet, so wait longer if the client's whole limit would be
         // used.
         let patience = if own.saturating_add(bytes) <= UNREAD_BYTES_MAX { READING } else { READING * 2 };
@@ -136,34 +136,34 @@ impl Connections {
     /// Records that a streaming call's queued bytes, such as those of a snapshot, changed from `before` to `now`.
     pub(in crate::server) fn count_source_bytes(&mut self, conn: ConnId, before: usize, now: usize) {
         if before != now
-            && let Some(facts) = self.facts(conn)
+            && let Some(facts) = self.info_mut(conn)
         {
             facts.source_bytes = facts.source_bytes.saturating_sub(before).saturating_add(now);
         }
     }
 
     /// Records a connection's unread bytes, and closes one of its client's connections if the client is over the limit.
-    pub(super) fn count_unread(&mut self, now: Instant, voice: &mut Voice, id: ConnId) {
+    pub(super) fn count_unread(&mut self, now: Instant, outputs: &mut Outputs, id: ConnId) {
         let Some((conn, facts)) = self.table.get(id) else { return };
         let (bytes, (_, taken)) = (facts.unread_bytes(conn), conn.unread());
         if (bytes < COUNTED_BYTES_MIN && !facts.has_unread) || facts.carries_raft(conn) {
             return;
         }
         facts.has_unread = bytes >= COUNTED_BYTES_MIN;
-        let Some(place) = facts.place.clone() else { return };
+        let Some(place) = facts.client_key.clone() else { return };
         self.unread.note(now, &place, id, bytes, taken);
         match self.unread.judge(now, &place) {
-            Verdict::Fine => {}
-            Verdict::LookAgain(other, at) => self.table.look_at(at, other),
-            Verdict::Close(other, all) => {
+            UnreadVerdict::Fine => {}
+            UnreadVerdict::LookAgain(other, at) => self.table.look_at(at, other),
+            UnreadVerdict::Close(other, all) => {
                 self.unread.forget(&place, other);
-                let Some(peer) = self.facts(other).map(|facts| facts.peer) else { return };
+                let Some(peer) = self.info_mut(other).map(|facts| facts.peer) else { return };
                 let (cause, key) = (Cause::Unread, place.to_string());
                 let text = format!(
                     "{}: remote_addr={peer} unread_bytes={all} limit_bytes={UNREAD_BYTES_MAX} key={key:?}",
                     cause.text()
                 );
-                voice.log_limited(now, cause, cause.level(), text);
+                outputs.log_limited(now, cause, cause.level(), text);
                 self.with(now, other, |now, c| c.close(now));
             }
         }

@@ -11,9 +11,9 @@ use crate::conn::Conn;
 use crate::forward::servers::Servers;
 use crate::wire::proxy;
 
-use super::{Connections, Via};
+use super::{ConnOrigin, Connections};
 use crate::server::io::{ClusterOutput, Settings};
-use crate::server::outputs::Voice;
+use crate::server::outputs::Outputs;
 
 /// A dial is given up after this (R1.76).
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,45 +24,52 @@ const LINK_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Dials under way.
 #[derive(Debug, Default)]
 pub(in crate::server) struct Dials {
-    by_ticket: BTreeMap<u64, Via>,
+    by_ticket: BTreeMap<u64, ConnOrigin>,
     last: u64,
 }
 
 impl Dials {
     /// Requests a connection for the purpose `via`. The connection itself later reports when it is ready and when it
     /// ends.
-    pub(in crate::server) fn dial(&mut self, voice: &mut Voice, via: Via) {
-        let (Via::Raft(address) | Via::Pool(address) | Via::Node(_, address)) = &via else { return };
-        let is_link = matches!(via, Via::Raft(_));
+    pub(in crate::server) fn dial(&mut self, outputs: &mut Outputs, via: ConnOrigin) {
+        let (ConnOrigin::Raft(address) | ConnOrigin::Pool(address) | ConnOrigin::Node(_, address)) = &via else {
+            return;
+        };
+        let is_link = matches!(via, ConnOrigin::Raft(_));
         self.last += 1;
         let (ticket, address) = (self.last, address.to_string());
-        tell_of_dial(voice, &via, "dialling");
+        log_dial(outputs, &via, "dialling");
         self.by_ticket.insert(ticket, via);
         let timeout = if is_link { LINK_DIAL_TIMEOUT } else { DIAL_TIMEOUT };
-        voice.output(ClusterOutput::Dial { ticket, address, timeout });
+        outputs.output(ClusterOutput::Dial { ticket, address, timeout });
     }
 
     /// Ends a dial, with `error` if it failed, and returns its purpose.
-    pub(in crate::server) fn end(&mut self, voice: &mut Voice, ticket: u64, error: Option<&str>) -> Option<Via> {
+    pub(in crate::server) fn end(
+        &mut self,
+        outputs: &mut Outputs,
+        ticket: u64,
+        error: Option<&str>,
+    ) -> Option<ConnOrigin> {
         let via = self.by_ticket.remove(&ticket)?;
         match error {
-            None => tell_of_dial(voice, &via, "dialled"),
-            Some(error) => tell_of_dial(voice, &via, &format!("dial failed, {error}")),
+            None => log_dial(outputs, &via, "dialled"),
+            Some(error) => log_dial(outputs, &via, &format!("dial failed, {error}")),
         }
         Some(via)
     }
 }
 
 /// Logs a dial at debug level, to help find out why servers cannot reach each other.
-fn tell_of_dial(voice: &mut Voice, via: &Via, what: &str) {
+fn log_dial(outputs: &mut Outputs, via: &ConnOrigin, what: &str) {
     let (what_for, address) = match via {
-        Via::Raft(address) => ("raft", address),
-        Via::Pool(address) => ("calls", address),
-        Via::Node(_, address) => ("a node", address),
-        Via::Accepted(_) => return,
+        ConnOrigin::Raft(address) => ("raft", address),
+        ConnOrigin::Pool(address) => ("calls", address),
+        ConnOrigin::Node(_, address) => ("a node", address),
+        ConnOrigin::Accepted(_) => return,
     };
-    if voice.is_heard(Level::Debug) {
-        voice.log(Level::Debug, format!("{what}: address={address} for={what_for:?}"));
+    if outputs.log_enabled(Level::Debug) {
+        outputs.log(Level::Debug, format!("{what}: address={address} for={what_for:?}"));
     }
 }
 
@@ -72,26 +79,28 @@ pub(in crate::server) fn open(
     settings: &Settings,
     conns: &mut Connections,
     servers: &Servers,
-    via: &Via,
+    via: &ConnOrigin,
     peer: SocketAddr,
 ) -> Option<Conn> {
     let limits = conns.limits();
     let tls = settings.dial_tls.clone();
     let region = match via {
-        Via::Raft(_) | Via::Accepted(_) => settings.region.clone(),
-        Via::Pool(address) | Via::Node(_, address) => servers.region_of(address).unwrap_or(&settings.region).to_owned(),
+        ConnOrigin::Raft(_) | ConnOrigin::Accepted(_) => settings.region.clone(),
+        ConnOrigin::Pool(address) | ConnOrigin::Node(_, address) => {
+            servers.region_of(address).unwrap_or(&settings.region).to_owned()
+        }
     };
     let name = format!("server.{region}.nomad");
     let tls = tls.as_ref().map(|tls| (tls, name.as_str()));
     let conn = match via {
-        Via::Raft(_) => Conn::dial_raft(now, limits, tls),
-        Via::Pool(_) => Conn::dial_mux(now, limits, tls),
-        Via::Node(..) => Conn::dial_for_node(now, limits, tls),
-        Via::Accepted(_) => return None,
+        ConnOrigin::Raft(_) => Conn::dial_raft(now, limits, tls),
+        ConnOrigin::Pool(_) => Conn::dial_mux(now, limits, tls),
+        ConnOrigin::Node(..) => Conn::dial_for_node(now, limits, tls),
+        ConnOrigin::Accepted(_) => return None,
     };
     let conn = if settings.relay.as_ref().is_some_and(|relay| relay.says_who) {
         let client = match via {
-            Via::Node(node_id, _) => conns.client_of_node(node_id),
+            ConnOrigin::Node(node_id, _) => conns.client_of_node(node_id),
             _ => None,
         };
         conn.beginning_with(&proxy::header(client, peer))

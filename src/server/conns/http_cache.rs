@@ -3,37 +3,37 @@
 use std::sync::Arc;
 
 use crate::api::http as paths;
-use crate::api::http::{HttpFacts, View, Visitors};
+use crate::api::http::{HttpInfo, OriginPolicy, RenderOptions};
 use crate::api::outcome::ReplyResult;
 use crate::base::time::WallTime;
-use crate::wire::gzip::Packer;
+use crate::wire::gzip::Compressor;
 use crate::wire::http::HttpReply;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The settings and caches for serving HTTP.
-pub(in crate::server) struct HttpDesk {
-    pub(in crate::server) facts: HttpFacts,
-    pub(in crate::server) packer: Packer,
+pub(in crate::server) struct HttpState {
+    pub(in crate::server) facts: HttpInfo,
+    pub(in crate::server) packer: Compressor,
     /// The Unix time in seconds that `date` was formatted for.
     date_second: i64,
     date: String,
     /// The last response that many calls waited for.
-    pub(in crate::server) shared: Option<Shared>,
+    pub(in crate::server) shared: Option<CachedResponse>,
 }
 
 /// A rendered response, with the reply body and view that it was made from.
-pub(in crate::server) struct Shared {
+pub(in crate::server) struct CachedResponse {
     pub(in crate::server) body: Arc<[u8]>,
-    pub(in crate::server) view: View,
+    pub(in crate::server) view: RenderOptions,
     pub(in crate::server) reply: HttpReply,
 }
 
-impl HttpDesk {
-    pub(in crate::server) fn new(region: &str, visitors: Visitors, ui: bool) -> HttpDesk {
-        HttpDesk {
-            facts: HttpFacts { region: region.into(), visitors: Arc::new(visitors), is_loopback: false, ui },
-            packer: Packer::default(),
+impl HttpState {
+    pub(in crate::server) fn new(region: &str, visitors: OriginPolicy, ui: bool) -> HttpState {
+        HttpState {
+            facts: HttpInfo { region: region.into(), visitors: Arc::new(visitors), is_loopback: false, ui },
+            packer: Compressor::default(),
             date_second: i64::MIN,
             date: String::new(),
             shared: None,
@@ -50,12 +50,12 @@ impl HttpDesk {
 }
 
 /// Renders a call's reply as an HTTP response, compressed if requested. Runs on the handler pool.
-pub(in crate::server) fn show(view: &View, result: &ReplyResult) -> HttpReply {
-    pack(&mut Packer::default(), paths::render(view, result), view.gzip)
+pub(in crate::server) fn render_response(view: &RenderOptions, result: &ReplyResult) -> HttpReply {
+    compress(&mut Compressor::default(), paths::render(view, result), view.gzip)
 }
 
 /// Compresses the response's body if the client accepts gzip.
-pub(in crate::server) fn pack(packer: &mut Packer, mut reply: HttpReply, gzip: bool) -> HttpReply {
+pub(in crate::server) fn compress(packer: &mut Compressor, mut reply: HttpReply, gzip: bool) -> HttpReply {
     if gzip && !reply.body.is_empty() {
         reply.body = packer.pack(&reply.body);
         reply.headers.push(("Content-Encoding", "gzip".to_owned()));

@@ -30,16 +30,16 @@ use crate::wire::body::operator::{ConnectionStub, ConnectionsResponse};
 use crate::wire::first_byte::FirstByte;
 use crate::wire::http::HttpRequest;
 
-use self::admit::{CountedBy, Crowd, Places};
-use self::backpressure::Late;
+use self::admit::{ClientKey, ConnCounts, OverLimitConns};
+use self::backpressure::DeferredCalls;
 use self::nodes::NodeConns;
 use self::unread::Unread;
 use super::io::{Listener, Settings};
-use super::outputs::Voice;
+use super::outputs::Outputs;
 
 /// The call or streaming call that occupies a stream, and must be notified when the stream ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Busy {
+pub(super) enum StreamUse {
     /// A call in progress.
     Call(CallId),
     /// A streaming call, on either its own stream or the one that it is bridged to.
@@ -48,7 +48,7 @@ pub(super) enum Busy {
 
 /// The way in which a connection was established.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Via {
+pub(super) enum ConnOrigin {
     /// Accepted on this listener.
     Accepted(Listener),
     /// Dialled to this address, for Raft.
@@ -60,46 +60,46 @@ pub(super) enum Via {
 }
 
 /// The server's own data about a connection.
-pub(super) struct Facts {
-    pub(super) via: Via,
+pub(super) struct ConnInfo {
+    pub(super) via: ConnOrigin,
     peer: SocketAddr,
     caller: Arc<Caller>,
     pub(super) node: Option<Arc<str>>,
-    pub(super) busy: BTreeMap<StreamId, Busy>,
+    pub(super) busy: BTreeMap<StreamId, StreamUse>,
     /// The key that the connection is counted under; `None` for dialled and local connections.
-    place: Option<CountedBy>,
-    streaming_place: bool,
+    client_key: Option<ClientKey>,
+    counted_as_streaming: bool,
     /// Bytes that streaming calls have queued, in addition to those in the connection's own buffers.
     source_bytes: usize,
     /// Whether the connection counts towards its client's limit of unread bytes.
     has_unread: bool,
     /// Calls whose replies wait for buffer space.
-    late: Option<Box<Late>>,
+    deferred: Option<Box<DeferredCalls>>,
     /// The current HTTP request, if requests are being logged.
-    asked: Option<Box<Asked>>,
+    logged_request: Option<Box<LoggedRequest>>,
 }
 
 /// The details of an HTTP request that its log line needs.
-pub(super) struct Asked {
+pub(super) struct LoggedRequest {
     since: Instant,
     method: Box<str>,
     path: Box<str>,
 }
 
-impl Facts {
-    fn new(via: Via, peer: SocketAddr, place: Option<CountedBy>) -> Facts {
-        Facts {
+impl ConnInfo {
+    fn new(via: ConnOrigin, peer: SocketAddr, place: Option<ClientKey>) -> ConnInfo {
+        ConnInfo {
             via,
             peer,
             caller: Arc::new(Caller { peer, tls_names: None, proven_node: None }),
             node: None,
             busy: BTreeMap::new(),
-            place,
-            streaming_place: false,
+            client_key: place,
+            counted_as_streaming: false,
             source_bytes: 0,
             has_unread: false,
-            late: None,
-            asked: None,
+            deferred: None,
+            logged_request: None,
         }
     }
 
@@ -114,14 +114,14 @@ impl Facts {
     }
 
     fn carries_raft(&self, conn: &Conn) -> bool {
-        matches!(self.via, Via::Raft(_)) || conn.protocol() == Protocol::Rpc(FirstByte::Raft)
+        matches!(self.via, ConnOrigin::Raft(_)) || conn.protocol() == Protocol::Rpc(FirstByte::Raft)
     }
 
     /// Frees a stream and returns its occupant.
     ///
     /// An empty `BTreeMap` keeps its last node allocated. That is released, since most connections are idle most of the
     /// time.
-    fn take_busy(&mut self, stream: StreamId) -> Option<Busy> {
+    fn take_busy(&mut self, stream: StreamId) -> Option<StreamUse> {
         let taken = self.busy.remove(&stream);
         if self.busy.is_empty() {
             self.busy = BTreeMap::new();
@@ -135,15 +135,15 @@ const LISTED_MAX: usize = 10_000;
 
 /// All connections of a server, with their per-client limits.
 pub(super) struct Connections {
-    pub(super) table: Table<Facts>,
+    pub(super) table: Table<ConnInfo>,
     /// Index of the connections that lead to each node.
     pub(super) nodes: NodeConns,
     /// Whether the server is shutting down, so that new connections are drained at once.
     pub(super) is_draining: bool,
     limits: Arc<Limits>,
-    rpc_places: Places,
-    http_places: Places,
-    crowd: Crowd,
+    rpc_counts: ConnCounts,
+    http_counts: ConnCounts,
+    over_limit: OverLimitConns,
     unread: Unread,
 }
 
@@ -154,9 +154,9 @@ impl Connections {
             nodes: NodeConns::default(),
             is_draining: false,
             limits: Arc::new(settings.conn.clone()),
-            rpc_places: Places::new(settings.rpc_max_conns_per_client),
-            http_places: Places::new(settings.http_max_conns_per_client),
-            crowd: Crowd::default(),
+            rpc_counts: ConnCounts::new(settings.rpc_max_conns_per_client),
+            http_counts: ConnCounts::new(settings.http_max_conns_per_client),
+            over_limit: OverLimitConns::default(),
             unread: Unread::default(),
         }
     }
@@ -168,18 +168,18 @@ impl Connections {
 
     /// Sets the number of connections that a client may have to each listener; 0 for no limit.
     pub(super) fn set_limits(&mut self, rpc: usize, http: usize) {
-        self.rpc_places.set_limit(rpc);
-        self.http_places.set_limit(http);
+        self.rpc_counts.set_limit(rpc);
+        self.http_counts.set_limit(http);
     }
 
     /// Adds a connection that this server dialled.
-    pub(super) fn adopt(&mut self, id: ConnId, via: Via, peer: SocketAddr, conn: Conn) {
-        self.table.insert(id, conn, Facts::new(via, peer, None));
+    pub(super) fn adopt(&mut self, id: ConnId, via: ConnOrigin, peer: SocketAddr, conn: Conn) {
+        self.table.insert(id, conn, ConnInfo::new(via, peer, None));
     }
 
     /// Frees a stream that has ended, and returns its occupant.
-    pub(super) fn take_busy(&mut self, id: ConnId, stream: StreamId) -> Option<Busy> {
-        self.facts(id)?.take_busy(stream)
+    pub(super) fn take_busy(&mut self, id: ConnId, stream: StreamId) -> Option<StreamUse> {
+        self.info_mut(id)?.take_busy(stream)
     }
 
     /// Makes every HTTP connection close after its current request.
@@ -202,7 +202,7 @@ impl Connections {
         }
     }
 
-    fn facts(&mut self, id: ConnId) -> Option<&mut Facts> {
+    fn info_mut(&mut self, id: ConnId) -> Option<&mut ConnInfo> {
         self.table.get(id).map(|(_, facts)| facts)
     }
 
@@ -210,7 +210,7 @@ impl Connections {
     /// only serve the accepted ones.
     pub(super) fn accepted(&self) -> usize {
         let is_of_others =
-            |facts: &Facts, conn: &Conn| matches!(facts.via, Via::Accepted(_)) && !facts.carries_raft(conn);
+            |facts: &ConnInfo, conn: &Conn| matches!(facts.via, ConnOrigin::Accepted(_)) && !facts.carries_raft(conn);
         self.table.iter().filter(|(_, conn, facts)| is_of_others(facts, conn)).count()
     }
 
@@ -240,9 +240,9 @@ impl Connections {
     }
 
     /// Removes a connection that has ended, and releases its count and its node binding.
-    pub(super) fn remove(&mut self, id: ConnId) -> Option<(Conn, Facts)> {
+    pub(super) fn remove(&mut self, id: ConnId) -> Option<(Conn, ConnInfo)> {
         let (conn, facts) = self.table.remove(id)?;
-        self.leave_place(id, &facts);
+        self.release_counts(id, &facts);
         if let Some(node) = &facts.node {
             self.nodes.unbind(node, id);
         }
@@ -253,11 +253,11 @@ impl Connections {
 
     /// Returns whether any stream of a connection is occupied.
     pub(super) fn is_busy(&mut self, id: ConnId) -> bool {
-        self.facts(id).is_some_and(|facts| facts.is_busy())
+        self.info_mut(id).is_some_and(|facts| facts.is_busy())
     }
 
-    pub(super) fn via(&mut self, id: ConnId) -> Option<Via> {
-        self.facts(id).map(|facts| facts.via.clone())
+    pub(super) fn via(&mut self, id: ConnId) -> Option<ConnOrigin> {
+        self.info_mut(id).map(|facts| facts.via.clone())
     }
 
     /// Returns a connection's remote address as text, for log lines.
@@ -268,15 +268,15 @@ impl Connections {
     /// Returns the server address of a pooled connection, or an empty string for any other connection.
     pub(super) fn server_of(&self, id: ConnId) -> Arc<str> {
         match self.table.own(id).map(|facts| &facts.via) {
-            Some(Via::Pool(address)) => Arc::clone(address),
+            Some(ConnOrigin::Pool(address)) => Arc::clone(address),
             _ => "".into(),
         }
     }
 
     /// Returns the ID of the node on whose behalf this relay dialled a connection.
-    pub(super) fn stands_for(&mut self, id: ConnId) -> Option<Arc<str>> {
-        match &self.facts(id)?.via {
-            Via::Node(node_id, _) => Some(Arc::clone(node_id)),
+    pub(super) fn represented_node(&mut self, id: ConnId) -> Option<Arc<str>> {
+        match &self.info_mut(id)?.via {
+            ConnOrigin::Node(node_id, _) => Some(Arc::clone(node_id)),
             _ => None,
         }
     }
@@ -284,21 +284,21 @@ impl Connections {
     /// Returns the remote address of a node's newest connection.
     pub(super) fn client_of_node(&mut self, node_id: &str) -> Option<SocketAddr> {
         let (conn, _) = self.nodes.of(node_id).next()?;
-        self.facts(conn).map(|facts| facts.peer)
+        self.info_mut(conn).map(|facts| facts.peer)
     }
 
     /// Returns the pooled connections whose address matches `is_meant`.
     pub(super) fn pooled(&self, is_meant: impl Fn(&str) -> bool) -> Vec<ConnId> {
-        let leads_there = |facts: &Facts| matches!(&facts.via, Via::Pool(address) if is_meant(address));
+        let leads_there = |facts: &ConnInfo| matches!(&facts.via, ConnOrigin::Pool(address) if is_meant(address));
         self.table.iter().filter(|(.., facts)| leads_there(facts)).map(|(id, ..)| id).collect()
     }
 
-    pub(super) fn busy(&mut self, id: ConnId, stream: StreamId) -> Option<Busy> {
-        self.facts(id)?.busy.get(&stream).copied()
+    pub(super) fn busy(&mut self, id: ConnId, stream: StreamId) -> Option<StreamUse> {
+        self.info_mut(id)?.busy.get(&stream).copied()
     }
 
-    pub(super) fn set_busy(&mut self, id: ConnId, stream: StreamId, busy: Option<Busy>) {
-        if let Some(facts) = self.facts(id) {
+    pub(super) fn set_busy(&mut self, id: ConnId, stream: StreamId, busy: Option<StreamUse>) {
+        if let Some(facts) = self.info_mut(id) {
             match busy {
                 Some(busy) => facts.busy.insert(stream, busy),
                 None => facts.take_busy(stream),
@@ -309,11 +309,11 @@ impl Connections {
     // Caller identity.
 
     pub(super) fn caller_of(&mut self, id: ConnId) -> Option<Arc<Caller>> {
-        self.facts(id).map(|facts| facts.caller.clone())
+        self.info_mut(id).map(|facts| facts.caller.clone())
     }
 
     pub(super) fn prove_node(&mut self, id: ConnId, node: ProvenNode) {
-        if let Some(facts) = self.facts(id)
+        if let Some(facts) = self.info_mut(id)
             && facts.caller.proven_node.as_ref() != Some(&node)
         {
             facts.caller = Arc::new(Caller { proven_node: Some(node), ..(*facts.caller).clone() });
@@ -330,7 +330,7 @@ impl Connections {
 
     /// Stops using a connection as a route to a node.
     pub(super) fn unbind_node(&mut self, id: ConnId, node_id: &str) {
-        if let Some(facts) = self.facts(id) {
+        if let Some(facts) = self.info_mut(id) {
             facts.node = None;
         }
         self.nodes.unbind(node_id, id);
@@ -343,7 +343,7 @@ impl Connections {
         now: Instant,
         wall: WallTime,
         settings: &Settings,
-        voice: &mut Voice,
+        outputs: &mut Outputs,
         tls_changed: bool,
     ) {
         for id in self.conn_ids() {
@@ -351,7 +351,7 @@ impl Connections {
             let certificate = conn.certificate().cloned();
             let (peer, via) = (facts.peer, facts.via.clone());
             let security = match via {
-                Via::Accepted(Listener::Http) => &settings.http_security,
+                ConnOrigin::Accepted(Listener::Http) => &settings.http_security,
                 _ => &settings.rpc_security,
             };
             let revoked = match (&certificate, &security.tls) {
@@ -362,7 +362,7 @@ impl Connections {
                 let text = format!(
                     "closing a connection, its certificate is no longer accepted: remote_addr={peer} error={reason:?}"
                 );
-                voice.log(Level::Warn, text);
+                outputs.log(Level::Warn, text);
                 self.with(now, id, |now, c| c.close(now));
             } else if tls_changed {
                 self.with(now, id, |now, c| c.drain(now));
@@ -375,17 +375,18 @@ impl Connections {
     /// Records the start of an HTTP request, for its log line.
     pub(super) fn note_request(&mut self, now: Instant, id: ConnId, request: &HttpRequest) {
         // The query string is left out, as it may contain secrets.
-        let asked = Asked { since: now, method: request.method.as_str().into(), path: request.path.as_str().into() };
-        if let Some(facts) = self.facts(id) {
-            facts.asked = Some(Box::new(asked));
+        let asked =
+            LoggedRequest { since: now, method: request.method.as_str().into(), path: request.path.as_str().into() };
+        if let Some(facts) = self.info_mut(id) {
+            facts.logged_request = Some(Box::new(asked));
         }
     }
 
     /// Returns the log line for an HTTP request that has been answered, if its start was recorded.
     pub(super) fn answered_request(&mut self, now: Instant, id: ConnId, status: u16) -> Option<String> {
-        let facts = self.facts(id)?;
-        let asked = facts.asked.take()?;
-        let Asked { since, method, path } = *asked;
+        let facts = self.info_mut(id)?;
+        let asked = facts.logged_request.take()?;
+        let LoggedRequest { since, method, path } = *asked;
         let (peer, took) = (facts.peer, now.since(since));
         Some(format!(
             "http: request complete: method={method} path={path} remote_addr={peer} status={status} duration={took:?}"
@@ -393,17 +394,17 @@ impl Connections {
     }
 
     /// Logs and counts a problem that a connection reported.
-    pub(super) fn report(&mut self, now: Instant, voice: &mut Voice, id: ConnId, report: &Report) {
+    pub(super) fn report(&mut self, now: Instant, outputs: &mut Outputs, id: ConnId, report: &Report) {
         match report.cause {
-            Cause::Rpc => voice.metrics.count(Id::RpcRequestError),
-            Cause::StreamingRpc => voice.metrics.count(Id::StreamingRequestError),
-            Cause::Proxy => voice.metrics.count(Id::ProxyReject),
+            Cause::Rpc => outputs.metrics.count(Id::RpcRequestError),
+            Cause::StreamingRpc => outputs.metrics.count(Id::StreamingRequestError),
+            Cause::Proxy => outputs.metrics.count(Id::ProxyReject),
             _ => {}
         }
-        let Some(facts) = self.facts(id) else { return };
+        let Some(facts) = self.info_mut(id) else { return };
         let (peer, space) = (facts.peer, if report.fields.is_empty() { "" } else { " " });
         let text = format!("{}: remote_addr={peer}{space}{}{}", report.cause.text(), report.fields, report.remark());
-        voice.log_limited(now, report.cause, report.cause.level(), text);
+        outputs.log_limited(now, report.cause, report.cause.level(), text);
     }
 
     /// Lists the open connections (R1.3).
@@ -415,7 +416,7 @@ impl Connections {
             certificate_names: facts.caller.tls_names.as_deref().unwrap_or_default().to_vec(),
             node_id: facts.node.as_deref().unwrap_or_default().to_owned(),
             streams: conn.streams() as u64,
-            calls: facts.busy.values().filter(|busy| matches!(busy, Busy::Call(_))).count() as u64,
+            calls: facts.busy.values().filter(|busy| matches!(busy, StreamUse::Call(_))).count() as u64,
         });
         ConnectionsResponse { connections: connections.collect(), total: self.table.len() as u64 }
     }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use crate::base::id::ConnId;
 use crate::base::time::WallTime;
-use crate::base::unordered_map::Lookup;
+use crate::base::unordered_map::UnorderedMap;
 
 /// Connections by node, the latest last.
 #[derive(Clone, Debug, Default)]
 pub struct NodeConns {
-    by_node: Lookup<Arc<str>, Vec<(ConnId, WallTime)>>,
+    by_node: UnorderedMap<Arc<str>, Vec<(ConnId, WallTime)>>,
 }
 
 impl NodeConns {

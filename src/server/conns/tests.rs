@@ -80,7 +80,7 @@ fn a_balancer_never_runs_out_of_places_by_what_has_ended() {
         assert_eq!(rig.server.conns.table.len(), 0, "{number}");
     }
     assert_eq!(rig.server.metrics().counter(Id::RpcRejectConn), 0);
-    assert!(rig.server.conns.rpc_places.is_empty());
+    assert!(rig.server.conns.rpc_counts.is_empty());
 }
 
 #[test]
@@ -112,5 +112,5 @@ fn headers_that_do_not_come_have_a_cap_of_their_own() {
     rig.now += Duration::from_secs(5);
     rig.feed(Input::Timeout);
     assert_eq!(rig.server.conns.table.len(), 0);
-    assert!(rig.server.conns.rpc_places.is_empty());
+    assert!(rig.server.conns.rpc_counts.is_empty());
 }

@@ -1,7 +1,7 @@
 //! Counts each client's unread reply bytes across its connections, and picks the connection to close when there are too
 //! many.
 //!
-//! Clients are identified as for the connection limits ([`CountedBy`]): by address, by the address that a load balancer
+//! Clients are identified as for the connection limits ([`ClientKey`]): by address, by the address that a load balancer
 //! reports, and by certificate.
 
 use std::collections::BTreeMap;
@@ -9,21 +9,21 @@ use std::time::Duration;
 
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
-use crate::conn::HARDLY_ANY_BYTES;
-use crate::server::conns::admit::CountedBy;
+use crate::conn::NEGLIGIBLE_BACKLOG_BYTES;
+use crate::server::conns::admit::ClientKey;
 
 /// Unread replies that one client may have on all of its connections together, RPC and HTTP, bytes.
 pub(in crate::server) const UNREAD_BYTES_MAX: usize = 48 * 1024 * 1024;
 
 /// Unread bytes below which a connection is not counted, so that ordinary replies cost no lookup.
-pub(in crate::server) const COUNTED_BYTES_MIN: usize = HARDLY_ANY_BYTES;
+pub(in crate::server) const COUNTED_BYTES_MIN: usize = NEGLIGIBLE_BACKLOG_BYTES;
 
 /// A connection whose client has read anything within this time is considered active and is not closed.
 pub(in crate::server) const READING: Duration = Duration::from_secs(1);
 
 /// The unread bytes of one connection.
 #[derive(Clone, Copy, Debug)]
-struct Waiting {
+struct UnreadConn {
     bytes: usize,
     /// A counter that changes whenever the client reads.
     taken: u64,
@@ -33,7 +33,7 @@ struct Waiting {
 
 /// The decision about a client's unread bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum Verdict {
+pub(in crate::server) enum UnreadVerdict {
     /// The client is within its limit.
     Fine,
     /// The client is over its limit but still reading. Check this connection again at this time.
@@ -45,20 +45,20 @@ pub(in crate::server) enum Verdict {
 /// The unread bytes of each client, by connection.
 #[derive(Clone, Debug, Default)]
 pub(in crate::server) struct Unread {
-    places: BTreeMap<CountedBy, BTreeMap<ConnId, Waiting>>,
+    by_client: BTreeMap<ClientKey, BTreeMap<ConnId, UnreadConn>>,
 }
 
 impl Unread {
     /// Records a connection's unread bytes and read progress.
-    pub(in crate::server) fn note(&mut self, now: Instant, place: &CountedBy, conn: ConnId, bytes: usize, taken: u64) {
+    pub(in crate::server) fn note(&mut self, now: Instant, place: &ClientKey, conn: ConnId, bytes: usize, taken: u64) {
         if bytes < COUNTED_BYTES_MIN {
             return self.forget(place, conn);
         }
-        let conns = match self.places.get_mut(place) {
+        let conns = match self.by_client.get_mut(place) {
             Some(conns) => conns,
-            None => self.places.entry(place.clone()).or_default(),
+            None => self.by_client.entry(place.clone()).or_default(),
         };
-        let waiting = conns.entry(conn).or_insert(Waiting { bytes, taken, since: now });
+        let waiting = conns.entry(conn).or_insert(UnreadConn { bytes, taken, since: now });
         waiting.bytes = bytes;
         if waiting.taken != taken {
             (waiting.taken, waiting.since) = (taken, now);
@@ -66,40 +66,42 @@ impl Unread {
     }
 
     /// Stops counting a connection that has closed or is attributed to another client.
-    pub(in crate::server) fn forget(&mut self, place: &CountedBy, conn: ConnId) {
-        if let Some(conns) = self.places.get_mut(place) {
+    pub(in crate::server) fn forget(&mut self, place: &ClientKey, conn: ConnId) {
+        if let Some(conns) = self.by_client.get_mut(place) {
             conns.remove(&conn);
             if conns.is_empty() {
-                self.places.remove(place);
+                self.by_client.remove(place);
             }
         }
     }
 
     /// Returns the time since which a counted connection has not been read.
-    pub(in crate::server) fn unread_since(&self, place: &CountedBy, conn: ConnId) -> Option<Instant> {
-        self.places.get(place)?.get(&conn).map(|waiting| waiting.since)
+    pub(in crate::server) fn unread_since(&self, place: &ClientKey, conn: ConnId) -> Option<Instant> {
+        self.by_client.get(place)?.get(&conn).map(|waiting| waiting.since)
     }
 
     /// Returns how many more unread bytes a client may have, given that `conn` currently has `bytes`.
-    pub(in crate::server) fn spare_bytes(&self, place: &CountedBy, conn: ConnId, bytes: usize) -> usize {
-        let noted = self.places.get(place).and_then(|conns| conns.get(&conn)).map_or(0, |waiting| waiting.bytes);
+    pub(in crate::server) fn spare_bytes(&self, place: &ClientKey, conn: ConnId, bytes: usize) -> usize {
+        let noted = self.by_client.get(place).and_then(|conns| conns.get(&conn)).map_or(0, |waiting| waiting.bytes);
         let others = self.bytes(place).saturating_sub(noted);
         UNREAD_BYTES_MAX.saturating_sub(others.saturating_add(bytes))
     }
 
-    fn bytes(&self, place: &CountedBy) -> usize {
-        self.places.get(place).into_iter().flat_map(BTreeMap::values).map(|waiting| waiting.bytes).sum()
+    fn bytes(&self, place: &ClientKey) -> usize {
+        self.by_client.get(place).into_iter().flat_map(BTreeMap::values).map(|waiting| waiting.bytes).sum()
     }
 
     /// Checks a client against its limit, and selects its longest-unread connection if it is over.
-    pub(in crate::server) fn judge(&self, now: Instant, place: &CountedBy) -> Verdict {
-        let Some(conns) = self.places.get(place) else { return Verdict::Fine };
+    pub(in crate::server) fn judge(&self, now: Instant, place: &ClientKey) -> UnreadVerdict {
+        let Some(conns) = self.by_client.get(place) else { return UnreadVerdict::Fine };
         let bytes = self.bytes(place);
-        let Some((conn, waiting)) = conns.iter().min_by_key(|(_, waiting)| waiting.since) else { return Verdict::Fine };
+        let Some((conn, waiting)) = conns.iter().min_by_key(|(_, waiting)| waiting.since) else {
+            return UnreadVerdict::Fine;
+        };
         match (bytes > UNREAD_BYTES_MAX, waiting.since + READING) {
-            (false, _) => Verdict::Fine,
-            (true, at) if at > now => Verdict::LookAgain(*conn, at),
-            (true, _) => Verdict::Close(*conn, bytes),
+            (false, _) => UnreadVerdict::Fine,
+            (true, at) if at > now => UnreadVerdict::LookAgain(*conn, at),
+            (true, _) => UnreadVerdict::Close(*conn, bytes),
         }
     }
 }
@@ -116,30 +118,30 @@ mod tests {
 
     #[test]
     fn the_connection_that_was_not_read_for_the_longest_time_goes() {
-        let (one, other) = (CountedBy::Address([127, 0, 0, 1].into()), CountedBy::Address([127, 0, 0, 2].into()));
+        let (one, other) = (ClientKey::Address([127, 0, 0, 1].into()), ClientKey::Address([127, 0, 0, 2].into()));
         let mut unread = Unread::default();
         for number in 0..3 {
             unread.note(at(number), &one, ConnId(number), 15 * MIB, 0);
             unread.note(at(number), &other, ConnId(10 + number), 15 * MIB, 0);
         }
-        assert_eq!(unread.judge(at(5000), &one), Verdict::Fine);
+        assert_eq!(unread.judge(at(5000), &one), UnreadVerdict::Fine);
         unread.note(at(5000), &one, ConnId(3), 15 * MIB, 0);
         // The first one has been read from since.
         unread.note(at(5000), &one, ConnId(0), 14 * MIB, 1);
-        assert_eq!(unread.judge(at(5000), &one), Verdict::Close(ConnId(1), 59 * MIB));
-        assert_eq!(unread.judge(at(5000), &other), Verdict::Fine);
+        assert_eq!(unread.judge(at(5000), &one), UnreadVerdict::Close(ConnId(1), 59 * MIB));
+        assert_eq!(unread.judge(at(5000), &other), UnreadVerdict::Fine);
         unread.forget(&one, ConnId(1));
-        assert_eq!(unread.judge(at(5000), &one), Verdict::Fine);
+        assert_eq!(unread.judge(at(5000), &one), UnreadVerdict::Fine);
         // Little counts for nothing.
         for number in 0..4 {
             unread.note(at(5000), &one, ConnId(number), 1000, 2);
         }
-        assert!(!unread.places.contains_key(&one));
+        assert!(!unread.by_client.contains_key(&one));
     }
 
     #[test]
     fn a_client_that_reads_is_left_in_peace() {
-        let place = CountedBy::Address([127, 0, 0, 1].into());
+        let place = ClientKey::Address([127, 0, 0, 1].into());
         let mut unread = Unread::default();
         for round in 0..10 {
             for number in 0..4 {
@@ -147,10 +149,10 @@ mod tests {
             }
             assert_eq!(
                 unread.judge(at(round * 900), &place),
-                Verdict::LookAgain(ConnId(0), at(round * 900 + 1000)),
+                UnreadVerdict::LookAgain(ConnId(0), at(round * 900 + 1000)),
                 "{round}"
             );
         }
-        assert_eq!(unread.judge(at(9100), &place), Verdict::Close(ConnId(0), 80 * MIB));
+        assert_eq!(unread.judge(at(9100), &place), UnreadVerdict::Close(ConnId(0), 80 * MIB));
     }
 }

@@ -26,7 +26,7 @@ pub(in crate::server) struct Leader {
 
 /// The changes that a leadership update brought.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) struct LeaderNews {
+pub(in crate::server) struct LeaderChange {
     /// Whether the leader is a different server than before, or there is none any more.
     pub(in crate::server) is_another: bool,
     /// Whether this server was elected or deposed.
@@ -37,9 +37,9 @@ pub(in crate::server) struct LeaderNews {
 
 impl Leader {
     /// Applies a leadership update from the consensus thread, and returns the changes.
-    pub(in crate::server) fn on_leadership(&mut self, now: Instant, wall: WallTime, known: Leadership) -> LeaderNews {
+    pub(in crate::server) fn on_leadership(&mut self, now: Instant, wall: WallTime, known: Leadership) -> LeaderChange {
         let known = if self.diverged { Leadership { term: known.term, ..Leadership::default() } } else { known };
-        let news = LeaderNews {
+        let news = LeaderChange {
             is_another: known.leader != self.known.leader,
             is_about_self: known.is_self != self.known.is_self,
             begins: known.is_self && known.ready && !self.known.ready,
@@ -72,7 +72,7 @@ impl Leader {
     }
 
     /// Returns whether this server leads, is ready and holds the lease, so that no other server can lead.
-    pub(in crate::server) fn leads_alone(&self, now: Instant) -> bool {
+    pub(in crate::server) fn leads_with_lease(&self, now: Instant) -> bool {
         self.serves() && now < self.lease
     }
 

@@ -20,73 +20,73 @@ use crate::base::rng::Rng;
 use crate::base::time::Instant;
 use crate::conn::Conn;
 use crate::state::State;
-use crate::state::session::results::Answered;
+use crate::state::session::results::StoredResult;
 use crate::wire::class::Class;
 
 use self::leader::Leader;
-use self::shutdown::Ending;
-use self::space::Space;
-use self::writing::Writes;
+use self::shutdown::Shutdown;
+use self::space::SpaceMonitor;
+use self::writing::ConsensusQueue;
 use super::conns::dials::Dials;
-use super::conns::{Connections, Via};
+use super::conns::{ConnOrigin, Connections};
 use super::io::Settings;
-use super::outputs::Voice;
+use super::outputs::Outputs;
 use super::tables::calls::{Call, Calls, Origin};
 
 /// The parts of the server that a state machine may read, and the tables and queues it may write, during one input.
 ///
 /// None of them calls back into a state machine.
-pub(super) struct Reach<'a> {
+pub(super) struct ServerContext<'a> {
     pub(super) now: Instant,
     pub(super) settings: &'a Settings,
-    pub(super) root: &'a ArcSwap<State>,
+    pub(super) current_state: &'a ArcSwap<State>,
     pub(super) ctx: &'a Ctx,
     pub(super) leader: &'a Leader,
-    pub(super) ending: &'a Ending,
-    pub(super) space: &'a Space,
+    pub(super) shutdown: &'a Shutdown,
+    pub(super) space: &'a SpaceMonitor,
     /// Index of the last entry whose changes the parked queries have been notified of.
     pub(super) notified_index: u64,
     pub(super) calls: &'a mut Calls,
     pub(super) conns: &'a mut Connections,
     pub(super) dials: &'a mut Dials,
-    pub(super) writes: &'a mut Writes,
-    pub(super) voice: &'a mut Voice,
+    pub(super) writes: &'a mut ConsensusQueue,
+    pub(super) outputs: &'a mut Outputs,
     pub(super) rng: &'a mut Rng,
 }
 
-/// Borrows a [`Reach`] from the fields of its owner. This is a macro because a method would borrow the whole owner,
+/// Borrows a [`ServerContext`] from the fields of its owner. This is a macro because a method would borrow the whole owner,
 /// including its state machines.
-macro_rules! reach {
+macro_rules! context {
     ($owner:expr, $now:expr) => {
-        &mut $crate::server::context::Reach {
+        &mut $crate::server::context::ServerContext {
             now: $now,
             settings: &$owner.settings,
-            root: &$owner.root,
+            current_state: &$owner.current_state,
             ctx: &$owner.ctx,
             leader: &$owner.leader,
-            ending: &$owner.ending,
+            shutdown: &$owner.shutdown,
             space: &$owner.space,
             notified_index: $owner.notified_index,
             calls: &mut $owner.calls,
             conns: &mut $owner.conns,
             dials: &mut $owner.dials,
             writes: &mut $owner.writes,
-            voice: &mut $owner.voice,
+            outputs: &mut $owner.outputs,
             rng: &mut $owner.rng,
         }
     };
 }
-pub(super) use reach;
+pub(super) use context;
 
-impl Reach<'_> {
+impl ServerContext<'_> {
     /// Runs `work` on a connection, whose events are handled later. Returns `None` if the connection is gone.
-    pub(super) fn with<R>(&mut self, id: ConnId, work: impl FnOnce(Instant, &mut Conn) -> R) -> Option<R> {
+    pub(super) fn with_conn<R>(&mut self, id: ConnId, work: impl FnOnce(Instant, &mut Conn) -> R) -> Option<R> {
         self.conns.with(self.now, id, work)
     }
 
     /// Requests an outbound connection.
-    pub(super) fn dial(&mut self, via: Via) {
-        self.dials.dial(self.voice, via);
+    pub(super) fn dial(&mut self, via: ConnOrigin) {
+        self.dials.dial(self.outputs, via);
     }
 
     /// Returns whether the caller is gone, or closed its sending half before the call began to wait (R1.97). In the
@@ -99,7 +99,7 @@ impl Reach<'_> {
         if !self.conns.has_peer_finished(conn) {
             return false;
         }
-        self.with(conn, |now, c| c.close(now));
+        self.with_conn(conn, |now, c| c.close(now));
         true
     }
 }
@@ -121,7 +121,7 @@ pub(super) enum Next {
     /// Send this reply.
     Answer(Reply),
     /// Repeat the original reply to a write that has already been applied.
-    Repeat(Arc<Answered>),
+    Repeat(Arc<StoredResult>),
     /// Fail the call with an error of this server.
     Fail(String),
     /// Fail the call with another server's error and its class.

@@ -8,7 +8,7 @@ use crate::base::time::Instant;
 
 /// The next stage of shutdown to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum Act {
+pub(in crate::server) enum ShutdownAction {
     /// Leadership is being transferred. Keep serving until the new leader can take over the calls.
     HandOver,
     /// Stop accepting work, and answer the calls that wait.
@@ -19,25 +19,25 @@ pub(in crate::server) enum Act {
 
 /// The progress of shutdown.
 #[derive(Debug)]
-pub(in crate::server) struct Ending {
+pub(in crate::server) struct Shutdown {
     /// Timeouts of the leadership transfer and of the drain.
     limits: (Duration, Duration),
     /// Leadership is being handed over before the drain, until this time at most.
     handing_over: Option<Instant>,
     draining: Option<Instant>,
     /// Whether the listeners are being closed, so that connections accepted just before may still be reported.
-    closing_doors: bool,
+    closing_listeners: bool,
     ended: bool,
 }
 
-impl Ending {
-    pub(in crate::server) fn new(handing_over: Duration, draining: Duration) -> Ending {
+impl Shutdown {
+    pub(in crate::server) fn new(handing_over: Duration, draining: Duration) -> Shutdown {
         let limits = (handing_over, draining);
-        Ending { limits, handing_over: None, draining: None, closing_doors: false, ended: false }
+        Shutdown { limits, handing_over: None, draining: None, closing_listeners: false, ended: false }
     }
 
     /// Whether the process is about to stop.
-    pub(in crate::server) fn is_leaving(&self) -> bool {
+    pub(in crate::server) fn is_stopping(&self) -> bool {
         self.draining.is_some() || self.handing_over.is_some()
     }
 
@@ -47,19 +47,19 @@ impl Ending {
     }
 
     /// Handles a stop request. `has_heir` is true if another server has been asked to take over leadership.
-    pub(in crate::server) fn on_stop(&mut self, now: Instant, has_heir: bool) -> Option<Act> {
-        if self.is_leaving() {
+    pub(in crate::server) fn on_stop(&mut self, now: Instant, has_heir: bool) -> Option<ShutdownAction> {
+        if self.is_stopping() {
             return self.exit(0);
         }
         if has_heir {
             self.handing_over = Some(now + self.limits.0);
-            return Some(Act::HandOver);
+            return Some(ShutdownAction::HandOver);
         }
         Some(self.drain(now))
     }
 
     /// Begins the drain once another server leads or the transfer has timed out.
-    pub(in crate::server) fn on_leader(&mut self, now: Instant, is_another: bool) -> Option<Act> {
+    pub(in crate::server) fn on_leader(&mut self, now: Instant, is_another: bool) -> Option<ShutdownAction> {
         let until = self.handing_over?;
         if !is_another && now < until {
             return None;
@@ -68,21 +68,25 @@ impl Ending {
         Some(self.drain(now))
     }
 
-    fn drain(&mut self, now: Instant) -> Act {
+    fn drain(&mut self, now: Instant) -> ShutdownAction {
         self.draining = Some(now + self.limits.1);
-        self.closing_doors = true;
-        Act::Drain
+        self.closing_listeners = true;
+        ShutdownAction::Drain
     }
 
     /// Notes that every connection accepted before the listeners closed has been reported.
     pub(in crate::server) fn on_due(&mut self) {
-        self.closing_doors = false;
+        self.closing_listeners = false;
     }
 
     /// Returns the exit action once the drain is complete, as `is_deserted` reports, or has timed out.
-    pub(in crate::server) fn look(&mut self, now: Instant, is_deserted: impl FnOnce() -> bool) -> Option<Act> {
+    pub(in crate::server) fn poll_exit(
+        &mut self,
+        now: Instant,
+        is_deserted: impl FnOnce() -> bool,
+    ) -> Option<ShutdownAction> {
         let until = self.draining?;
-        if self.ended || self.closing_doors {
+        if self.ended || self.closing_listeners {
             return None;
         }
         if is_deserted() {
@@ -90,19 +94,19 @@ impl Ending {
         }
         (now >= until).then(|| {
             self.ended = true;
-            Act::Exit { status: 0, in_time: false }
+            ShutdownAction::Exit { status: 0, in_time: false }
         })
     }
 
     /// Returns the action to exit at once, unless the process is already exiting.
-    pub(in crate::server) fn exit(&mut self, status: u8) -> Option<Act> {
+    pub(in crate::server) fn exit(&mut self, status: u8) -> Option<ShutdownAction> {
         let is_news = !std::mem::replace(&mut self.ended, true);
-        is_news.then_some(Act::Exit { status, in_time: true })
+        is_news.then_some(ShutdownAction::Exit { status, in_time: true })
     }
 
-    /// Returns the times at which to call [`Ending::on_due`] and [`Ending::on_leader`].
+    /// Returns the times at which to call [`Shutdown::on_due`] and [`Shutdown::on_leader`].
     pub(in crate::server) fn deadlines(&self) -> [(&'static str, Option<Instant>); 2] {
-        let draining = if self.closing_doors { Some(Instant::ZERO) } else { self.draining };
+        let draining = if self.closing_listeners { Some(Instant::ZERO) } else { self.draining };
         [("draining", draining), ("handing over", self.handing_over)]
     }
 }
@@ -111,32 +115,32 @@ impl Ending {
 mod tests {
     use super::*;
 
-    const EXIT: Option<Act> = Some(Act::Exit { status: 0, in_time: true });
+    const EXIT: Option<ShutdownAction> = Some(ShutdownAction::Exit { status: 0, in_time: true });
 
     fn at(seconds: u64) -> Instant {
         Instant::ZERO + Duration::from_secs(seconds)
     }
 
-    fn ending() -> Ending {
-        Ending::new(Duration::from_secs(2), Duration::from_secs(10))
+    fn ending() -> Shutdown {
+        Shutdown::new(Duration::from_secs(2), Duration::from_secs(10))
     }
 
     #[test]
     fn a_process_goes_when_nobody_is_left_or_time_is_up() {
         for (deserted_at, gone_at, in_time) in [(3, 3, true), (99, 11, false)] {
             let mut ending = ending();
-            assert_eq!(ending.look(at(0), || true), None, "nobody wants it to end");
-            assert_eq!(ending.on_stop(at(1), false), Some(Act::Drain));
+            assert_eq!(ending.poll_exit(at(0), || true), None, "nobody wants it to end");
+            assert_eq!(ending.on_stop(at(1), false), Some(ShutdownAction::Drain));
             // Somebody may have connected just before.
-            assert_eq!(ending.look(at(1), || true), None);
+            assert_eq!(ending.poll_exit(at(1), || true), None);
             assert_eq!(ending.deadlines()[0].1, Some(Instant::ZERO));
             ending.on_due();
             for now in 2..gone_at {
-                assert_eq!(ending.look(at(now), || now >= deserted_at), None);
+                assert_eq!(ending.poll_exit(at(now), || now >= deserted_at), None);
             }
-            let act = ending.look(at(gone_at), || gone_at >= deserted_at);
-            assert_eq!(act, Some(Act::Exit { status: 0, in_time }));
-            assert_eq!((ending.look(at(99), || true), ending.exit(3)), (None, None), "it ends once");
+            let action = ending.poll_exit(at(gone_at), || gone_at >= deserted_at);
+            assert_eq!(action, Some(ShutdownAction::Exit { status: 0, in_time }));
+            assert_eq!((ending.poll_exit(at(99), || true), ending.exit(3)), (None, None), "it ends once");
         }
     }
 
@@ -145,10 +149,10 @@ mod tests {
         for (now, is_another) in [(1, true), (2, false)] {
             let mut ending = ending();
             assert_eq!(ending.on_leader(at(0), true), None);
-            assert_eq!(ending.on_stop(at(0), true), Some(Act::HandOver));
-            assert!(ending.is_leaving() && !ending.is_draining());
+            assert_eq!(ending.on_stop(at(0), true), Some(ShutdownAction::HandOver));
+            assert!(ending.is_stopping() && !ending.is_draining());
             assert_eq!(ending.on_leader(at(1), false), None);
-            assert_eq!(ending.on_leader(at(now), is_another), Some(Act::Drain));
+            assert_eq!(ending.on_leader(at(now), is_another), Some(ShutdownAction::Drain));
             assert!(ending.is_draining());
         }
     }

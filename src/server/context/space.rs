@@ -13,7 +13,7 @@ use crate::api::{ServerEntry, ServerStatus};
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::consensus::raft::Disks;
-use crate::wire::raft::DiskRoom;
+use crate::wire::raft::DiskStatus;
 
 /// Minimum interval between attempts to transfer leadership for lack of space.
 const RETRY: Duration = Duration::from_secs(5);
@@ -22,9 +22,9 @@ const LAG_MAX: u64 = 1000;
 
 /// The free space on this server's disk, and the conclusions drawn from that of all servers.
 #[derive(Debug, Default)]
-pub(in crate::server) struct Space {
+pub(in crate::server) struct SpaceMonitor {
     /// This server's disk; `None` before the first reading, or if it cannot be measured.
-    pub(in crate::server) own: Option<DiskRoom>,
+    pub(in crate::server) own: Option<DiskStatus>,
     /// The disk status last sent to the consensus thread.
     told: Disks,
     /// Whether snapshots from the leader are declined, because they might not fit.
@@ -37,7 +37,7 @@ pub(in crate::server) struct Space {
     handing_over: bool,
     /// Earliest time of the next transfer attempt.
     again_at: Option<Instant>,
-    acts: VecDeque<Act>,
+    actions: VecDeque<SpaceAction>,
 }
 
 /// Returns whether a disk is short of space: from when it falls below the floor until it is a tenth above it again.
@@ -45,7 +45,7 @@ pub fn is_short(was_short: bool, free_bytes: u64, floor_bytes: u64) -> bool {
     free_bytes < if was_short { floor_bytes.saturating_add(floor_bytes / 10) } else { floor_bytes }
 }
 
-fn lacks_room(server: &ServerEntry) -> bool {
+fn is_short_of_space(server: &ServerEntry) -> bool {
     server.disk.is_some_and(|disk| disk.is_short)
 }
 
@@ -57,7 +57,7 @@ fn next_leader(servers: &[ServerEntry], own: u64) -> Option<&ServerEntry> {
     let is_lax = itself.is_some_and(|server| server.lax.is_some());
     let able = servers.iter().filter(|server| {
         let is_there = server.voter && server.status == ServerStatus::Alive && server.replica != own;
-        let is_fit = server.lax.is_none() && (is_lax || !lacks_room(server));
+        let is_fit = server.lax.is_none() && (is_lax || !is_short_of_space(server));
         is_there && is_fit && server.matched > 0 && server.matched.saturating_add(LAG_MAX) >= end
     });
     able.max_by_key(|server| server.matched)
@@ -67,7 +67,7 @@ fn next_leader(servers: &[ServerEntry], own: u64) -> Option<&ServerEntry> {
 /// its last report.
 fn too_many_are_short(servers: &[ServerEntry]) -> bool {
     let voters = || servers.iter().filter(|server| server.voter);
-    let short = voters().filter(|server| lacks_room(server)).count();
+    let short = voters().filter(|server| is_short_of_space(server)).count();
     short > 0 && short * 2 >= voters().count()
 }
 
@@ -82,7 +82,7 @@ fn too_few_take_entries(servers: &[ServerEntry]) -> bool {
 /// Returns the reason why this server must refuse users' writes, if it must.
 fn refusal(servers: &[ServerEntry], own: u64, leads: bool) -> Option<String> {
     let itself = servers.iter().find(|server| server.replica == own)?;
-    if let Some(DiskRoom { free_bytes, floor_bytes, is_short: true }) = itself.disk {
+    if let Some(DiskStatus { free_bytes, floor_bytes, is_short: true }) = itself.disk {
         let name = &itself.name;
         return Some(format!(
             "writes are refused: the disk of the data folder of {name} has {free_bytes} bytes free and needs \
@@ -97,7 +97,7 @@ fn refusal(servers: &[ServerEntry], own: u64, leads: bool) -> Option<String> {
 }
 
 /// The cluster status that free space is evaluated against.
-pub(in crate::server) struct Servers<'a> {
+pub(in crate::server) struct SpaceContext<'a> {
     pub(in crate::server) all: &'a [ServerEntry],
     /// This server's replica ID.
     pub(in crate::server) own: ReplicaId,
@@ -111,7 +111,7 @@ pub(in crate::server) struct Servers<'a> {
 
 /// An action that the space monitor asks the server to perform.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::server) enum Act {
+pub(in crate::server) enum SpaceAction {
     /// Report, in the log and the unit's status, that users' writes are refused (`true`) or accepted again.
     Refuses(bool, String),
     /// Send this disk status to the consensus thread.
@@ -120,29 +120,29 @@ pub(in crate::server) enum Act {
     LeadElsewhere(ReplicaId, String),
 }
 
-impl Space {
+impl SpaceMonitor {
     /// Returns the next action.
-    pub(in crate::server) fn poll_act(&mut self) -> Option<Act> {
-        self.acts.pop_front()
+    pub(in crate::server) fn poll_action(&mut self) -> Option<SpaceAction> {
+        self.actions.pop_front()
     }
 
     /// Records a reading of this server's disk. Returns whether it became short of space or ceased to be.
     pub(in crate::server) fn read(&mut self, free_bytes: u64, floor_bytes: u64) -> bool {
         let was_short = self.own.is_some_and(|disk| disk.is_short);
         let is_short = is_short(was_short, free_bytes, floor_bytes);
-        self.own = Some(DiskRoom { free_bytes, floor_bytes, is_short });
+        self.own = Some(DiskStatus { free_bytes, floor_bytes, is_short });
         is_short != was_short
     }
 
     /// Evaluates all servers' disks: updates the refusal and the warning, informs consensus, and may transfer
     /// leadership.
-    pub(in crate::server) fn look(&mut self, now: Instant, servers: &Servers<'_>) {
+    pub(in crate::server) fn evaluate(&mut self, now: Instant, servers: &SpaceContext<'_>) {
         let refusal = refusal(servers.all, servers.own.0, servers.leads);
         let was_refused = std::mem::replace(&mut self.refusal, refusal).is_some();
         if self.refusal.is_some() != was_refused {
             let free = self.own.unwrap_or_default().free_bytes;
             let text = self.refusal.clone().unwrap_or_else(|| format!("writes are accepted again: free_bytes={free}"));
-            self.acts.push_back(Act::Refuses(!was_refused, text));
+            self.actions.push_back(SpaceAction::Refuses(!was_refused, text));
         }
         let short: Vec<String> = servers.all.iter().filter_map(ServerEntry::refuses_writes).collect();
         if !short.is_empty() || !self.warning.is_empty() {
@@ -151,7 +151,7 @@ impl Space {
         if servers.is_alone {
             return;
         }
-        let unfit = servers.all.iter().filter(|server| lacks_room(server) || server.lax.is_some());
+        let unfit = servers.all.iter().filter(|server| is_short_of_space(server) || server.lax.is_some());
         let short: BTreeSet<ReplicaId> = unfit.map(|server| ReplicaId(server.replica)).collect();
         // If there is no majority without this server, it keeps accepting entries: users' writes are refused, and a
         // leader needs to commit little in order to serve reads.
@@ -161,13 +161,13 @@ impl Space {
         let disks = Disks { short, is_full };
         if disks != self.told {
             self.told = disks.clone();
-            self.acts.push_back(Act::Tell(disks));
+            self.actions.push_back(SpaceAction::Tell(disks));
         }
         self.lead_elsewhere(now, servers);
     }
 
     /// Transfers leadership if this server is short of space or has laxer rules, and another is eligible.
-    fn lead_elsewhere(&mut self, now: Instant, servers: &Servers<'_>) {
+    fn lead_elsewhere(&mut self, now: Instant, servers: &SpaceContext<'_>) {
         let is_short = self.own.is_some_and(|disk| disk.is_short);
         let is_soon = self.again_at.is_some_and(|at| now < at);
         if !(is_short || servers.is_lax) || !servers.may_hand_over || self.handing_over || is_soon {
@@ -179,7 +179,7 @@ impl Space {
         let what = format!("handing leadership over, {why}: to={name} id={id}");
         self.handing_over = true;
         self.again_at = Some(now + RETRY);
-        self.acts.push_back(Act::LeadElsewhere(ReplicaId(next.replica), what));
+        self.actions.push_back(SpaceAction::LeadElsewhere(ReplicaId(next.replica), what));
     }
 
     /// Notes that the leadership transfer has ended, successfully or not.
@@ -209,7 +209,7 @@ impl Space {
     pub(in crate::server) fn status(&self) -> Option<String> {
         self.refusal.as_ref()?;
         Some(match self.own {
-            Some(DiskRoom { free_bytes, floor_bytes, is_short: true }) => {
+            Some(DiskStatus { free_bytes, floor_bytes, is_short: true }) => {
                 format!("writes refused: {} MiB free, at least {} MiB needed", free_bytes >> 20, floor_bytes >> 20)
             }
             _ => "writes refused: the disks of other servers are short of room".to_owned(),
@@ -225,7 +225,7 @@ mod tests {
 
     /// Returns a voter with this replica ID, free space and last log index.
     fn voter(replica: u64, free_bytes: u64, matched: u64) -> ServerEntry {
-        let disk = DiskRoom { free_bytes, floor_bytes: LEAST, is_short: free_bytes < LEAST };
+        let disk = DiskStatus { free_bytes, floor_bytes: LEAST, is_short: free_bytes < LEAST };
         ServerEntry {
             name: format!("s{replica}"),
             replica,
@@ -304,25 +304,31 @@ mod tests {
     // R8.17
     #[test]
     fn a_leader_without_room_refuses_until_another_can_lead() {
-        let mut space = Space::default();
-        let look = |space: &mut Space, now: u64, all: &[ServerEntry]| {
+        let mut space = SpaceMonitor::default();
+        let look = |space: &mut SpaceMonitor, now: u64, all: &[ServerEntry]| {
             let (own, now) = (ReplicaId(1), Instant::ZERO + Duration::from_secs(now));
-            let servers = Servers { all, own, is_alone: false, leads: true, may_hand_over: true, is_lax: false };
-            space.look(now, &servers);
-            std::iter::from_fn(|| space.poll_act()).collect::<Vec<_>>()
+            let servers = SpaceContext { all, own, is_alone: false, leads: true, may_hand_over: true, is_lax: false };
+            space.evaluate(now, &servers);
+            std::iter::from_fn(|| space.poll_action()).collect::<Vec<_>>()
         };
         assert!(space.read(900, LEAST) && !space.read(800, LEAST));
         let full = [voter(1, 800, 9), voter(2, 900, 9), voter(3, 900, 9)];
-        let acts = look(&mut space, 0, &full);
-        assert!(matches!(&acts[..], [Act::Refuses(true, _), Act::Tell(disks)] if disks.short.len() == 3), "{acts:?}");
+        let actions = look(&mut space, 0, &full);
+        assert!(
+            matches!(&actions[..], [SpaceAction::Refuses(true, _), SpaceAction::Tell(disks)] if disks.short.len() == 3),
+            "{actions:?}"
+        );
         assert!(space.refusal().is_some() && look(&mut space, 1, &full).is_empty());
         let one = [voter(1, 800, 9), voter(2, 9000, 9), voter(3, 900, 9)];
-        let acts = look(&mut space, 2, &one);
-        assert!(matches!(&acts[..], [Act::Tell(_), Act::LeadElsewhere(ReplicaId(2), _)]), "{acts:?}");
+        let actions = look(&mut space, 2, &one);
+        assert!(
+            matches!(&actions[..], [SpaceAction::Tell(_), SpaceAction::LeadElsewhere(ReplicaId(2), _)]),
+            "{actions:?}"
+        );
         // On its way there nothing is refused; when that fails it is tried again, after a while.
         assert_eq!(space.refusal(), None);
         space.on_led_elsewhere();
         assert!(space.refusal().is_some() && look(&mut space, 3, &one).is_empty());
-        assert!(matches!(look(&mut space, 8, &one)[..], [Act::LeadElsewhere(..)]));
+        assert!(matches!(look(&mut space, 8, &one)[..], [SpaceAction::LeadElsewhere(..)]));
     }
 }

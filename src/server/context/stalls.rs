@@ -20,14 +20,14 @@ const LATE: Duration = Duration::from_secs(1);
 
 /// The stall detector, and the event loop's read progress.
 #[derive(Debug, Default)]
-pub(in crate::server) struct Listening {
+pub(in crate::server) struct StallDetector {
     /// Time up to which all input has been delivered. `None` if the driver never reports it, and so is never behind.
     heard: Option<Instant>,
     last_input: Instant,
     pulse: Option<Instant>,
 }
 
-impl Listening {
+impl StallDetector {
     /// Returns the time by which the next input is due.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
         self.pulse
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn only_a_pulse_that_was_missed_is_a_standstill() {
-        let mut listening = Listening::default();
+        let mut listening = StallDetector::default();
         assert_eq!((listening.step(at(0), false), listening.next()), (None, None));
         assert_eq!(listening.step(at(60_000), true), None, "nobody was awaited: it may have slept");
         assert_eq!(listening.next(), Some(at(61_000)));

@@ -9,13 +9,13 @@ use crate::wire::body::session::SessionKey;
 use crate::wire::entry::Command;
 use crate::wire::raft::RaftMessage;
 
-use crate::server::tasks::Errand;
+use crate::server::tasks::WritePurpose;
 
 /// The purpose of a proposal that the server makes for itself.
 #[derive(Clone, Debug)]
-pub(in crate::server) enum Internal {
+pub(in crate::server) enum OwnProposal {
     /// A leader task's write.
-    Chore(Errand),
+    Task(WritePurpose),
     /// Adds a new key to the key ring.
     NewKey,
     /// A step of the restore with this ID.
@@ -35,27 +35,27 @@ const FIRST_OWN: u64 = 1 << 62;
 
 /// The proposals and inputs queued for the consensus thread, and the purposes of the server's unresolved own proposals.
 #[derive(Default)]
-pub(in crate::server) struct Writes {
+pub(in crate::server) struct ConsensusQueue {
     proposals: Vec<Proposal>,
-    own: BTreeMap<CallId, Internal>,
+    own: BTreeMap<CallId, OwnProposal>,
     last_own: u64,
     inputs: Vec<consensus::Input>,
 }
 
-impl Writes {
+impl ConsensusQueue {
     /// Queues a call's proposal.
     pub(in crate::server) fn propose(&mut self, proposal: Proposal) {
         self.proposals.push(proposal);
     }
 
     /// Queues a proposal of the server's own.
-    pub(in crate::server) fn propose_own(&mut self, command: Command, internal: Internal) {
+    pub(in crate::server) fn propose_own(&mut self, command: Command, internal: OwnProposal) {
         let id = self.id_of(internal);
         self.proposals.push(Proposal { id, session: None, command });
     }
 
     /// Allocates an ID for one of the server's own requests that the consensus thread will resolve.
-    pub(in crate::server) fn id_of(&mut self, internal: Internal) -> CallId {
+    pub(in crate::server) fn id_of(&mut self, internal: OwnProposal) -> CallId {
         self.last_own += 1;
         let id = CallId(FIRST_OWN + self.last_own);
         self.own.insert(id, internal);
@@ -68,20 +68,20 @@ impl Writes {
     }
 
     /// Removes a resolved request and returns its purpose, or `None` if it was not the server's own.
-    pub(in crate::server) fn settle(&mut self, id: CallId) -> Option<Internal> {
+    pub(in crate::server) fn settle(&mut self, id: CallId) -> Option<OwnProposal> {
         self.own.remove(&id)
     }
 
     /// Queues an input other than a proposal for the consensus thread.
-    pub(in crate::server) fn tell(&mut self, input: consensus::Input) {
+    pub(in crate::server) fn send_input(&mut self, input: consensus::Input) {
         self.inputs.push(input);
     }
 
     /// Queues a Raft message for the consensus thread. Consecutive messages are batched into one input.
-    pub(in crate::server) fn tell_message(&mut self, message: RaftMessage) {
+    pub(in crate::server) fn send_message(&mut self, message: RaftMessage) {
         match self.inputs.last_mut() {
             Some(consensus::Input::Raft(raft::Input::Messages(batch))) => batch.push(message),
-            _ => self.tell(raft::Input::Messages(vec![message]).into()),
+            _ => self.send_input(raft::Input::Messages(vec![message]).into()),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A call enters at `on_call` or `on_http`. `route_call` decides which server serves it, `run_call` runs its handler,
 //! and `on_outcome` acts on the handler's result. A write continues in `on_resolved` and `finish` once its entry is
-//! applied. `answer` sends the reply. Between these steps, the state machines return a [`Next`], which `go_on` carries
+//! applied. `answer` sends the reply. Between these steps, the state machines return a [`Next`], which `advance_call` carries
 //! out.
 
 use std::ops::ControlFlow;
@@ -16,22 +16,22 @@ use crate::conn::{Answer, RpcCall};
 use crate::consensus::Resolution;
 use crate::server::Server;
 use crate::server::calls::handlers::{self, is_heavy};
-use crate::server::calls::http::Need;
-use crate::server::calls::jobs::Wanted;
+use crate::server::calls::http::HttpWork;
+use crate::server::calls::jobs::JobPurpose;
 use crate::server::calls::proposing;
 use crate::server::calls::reply;
 use crate::server::calls::sessions;
-use crate::server::conns::Busy;
-use crate::server::context::writing::Internal;
-use crate::server::context::{Next, reach};
-use crate::server::forwarding::{Opening, is_of_a_server};
+use crate::server::conns::StreamUse;
+use crate::server::context::writing::OwnProposal;
+use crate::server::context::{Next, context};
+use crate::server::forwarding::{SessionOpenResult, is_cluster_server};
 use crate::server::io::{Output, Work};
 use crate::server::relay;
-use crate::server::tables::calls::{Due, Origin, Phase, Step};
+use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step};
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
 use crate::server::waiting::holding;
-use crate::state::session::results::Answered;
+use crate::state::session::results::StoredResult;
 use crate::wire::class::Class;
 use crate::wire::http::HttpRequest;
 
@@ -39,23 +39,24 @@ impl Server {
     /// Adds an incoming RPC to the table of calls and routes it.
     pub(super) fn on_call(&mut self, now: Instant, conn: ConnId, call: RpcCall) {
         let known = api::method(&call.method);
-        let method = match known.or_else(|unknown| self.scout.foreign_method(&call.method, &call.body).ok_or(unknown)) {
-            Ok(method) => method,
-            Err(unknown) => {
-                self.voice.metrics.count(Id::RpcRequestError);
-                self.conns.with(now, conn, |now, c| {
-                    c.reply(now, call.stream, call.seq, &call.method, Answer::LastError(&unknown.0));
-                });
-                return;
-            }
-        };
+        let method =
+            match known.or_else(|unknown| self.discovery.foreign_method(&call.method, &call.body).ok_or(unknown)) {
+                Ok(method) => method,
+                Err(unknown) => {
+                    self.outputs.metrics.count(Id::RpcRequestError);
+                    self.conns.with(now, conn, |now, c| {
+                        c.reply(now, call.stream, call.seq, &call.method, Answer::LastError(&unknown.0));
+                    });
+                    return;
+                }
+            };
         let Some(caller) = self.conns.caller_of(conn) else { return };
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
-        let registrar = (method.name == "Node.Register").then(|| is_of_a_server(&caller, &self.ctx));
-        let id = handlers::begin(reach!(self, now), origin, method, call.body.into(), call.base, caller);
-        self.conns.set_busy(conn, call.stream, Some(Busy::Call(id)));
+        let registrar = (method.name == "Node.Register").then(|| is_cluster_server(&caller, &self.ctx));
+        let id = handlers::begin(context!(self, now), origin, method, call.body.into(), call.base, caller);
+        self.conns.set_busy(conn, call.stream, Some(StreamUse::Call(id)));
         if let Some(from_server) = registrar
-            && let Some(why) = self.watched.refuse_newcomer(reach!(self, now), id, from_server)
+            && let Some(why) = self.quotas.refuse_new_node(context!(self, now), id, from_server)
         {
             return self.answer_error(now, id, &why);
         }
@@ -64,34 +65,34 @@ impl Server {
 
     /// Handles an HTTP request, which is answered at once or becomes a call or a stream.
     pub(super) fn on_http(&mut self, now: Instant, conn: ConnId, request: HttpRequest) {
-        match self.hands(now).1.on_http(conn, request) {
+        match self.stream_context(now).1.on_http(conn, request) {
             None => {}
-            Some(Need::Metrics { prometheus, pretty, gzip }) => {
+            Some(HttpWork::Metrics { prometheus, pretty, gzip }) => {
                 self.refresh_gauges();
-                let mut hands = self.hands(now).1;
+                let mut hands = self.stream_context(now).1;
                 hands.http_send(conn, hands.http_metrics(prometheus, pretty), gzip);
             }
-            Some(Need::Call { method, body, view }) => {
+            Some(HttpWork::Call { method, body, view }) => {
                 let Some(caller) = self.conns.caller_of(conn) else { return };
                 let id =
-                    handlers::begin(reach!(self, now), Origin::Http { conn, view }, method, body.into(), 0, caller);
-                self.conns.set_busy(conn, StreamId(0), Some(Busy::Call(id)));
+                    handlers::begin(context!(self, now), Origin::Http { conn, view }, method, body.into(), 0, caller);
+                self.conns.set_busy(conn, StreamId(0), Some(StreamUse::Call(id)));
                 self.route_call(now, id);
             }
-            Some(Need::Stream(call)) => self.streams(now, |sources, h| sources.begin_http(h, conn, call)),
+            Some(HttpWork::Stream(call)) => self.with_streams(now, |sources, cx| sources.begin_http(cx, conn, call)),
         }
     }
 
     /// Carries out the next step that a state machine returned for a call.
-    pub(super) fn go_on(&mut self, now: Instant, id: CallId, next: Next) {
+    pub(super) fn advance_call(&mut self, now: Instant, id: CallId, next: Next) {
         match next {
             Next::Wait => {}
             Next::Route => self.route_call(now, id),
             Next::Run => self.run_call(now, id),
-            Next::Hold => self.forward(now, id, |forwarding, r| holding::hold(r, id, forwarding.known_leader(r))),
+            Next::Hold => self.forward(now, id, |forwarding, cx| holding::hold(cx, id, forwarding.known_leader(cx))),
             Next::Sent(effects) => {
                 self.effects_for(now, id, effects);
-                self.follow_outbound(now);
+                self.process_outbound(now);
             }
             Next::Answer(Reply { result, effects }) => {
                 self.effects_for(now, id, effects);
@@ -106,11 +107,11 @@ impl Server {
     /// Decides which server serves a call, then runs, forwards, holds or refuses it.
     pub(super) fn route_call(&mut self, now: Instant, id: CallId) {
         if self.settings.is_relay()
-            && let Some(wish) = self.calls.active(id).and_then(|active| relay::calls::wish_of(&active.query))
+            && let Some(wish) = self.calls.active(id).and_then(|active| relay::calls::parse_request(&active.query))
         {
             return self.on_relay_call(now, id, wish);
         }
-        self.forward(now, id, |forwarding, r| forwarding.route_call(r, id));
+        self.forward(now, id, |forwarding, cx| forwarding.route_call(cx, id));
     }
 
     /// Routes all held calls again, in arrival order, because some may compete with each other.
@@ -124,25 +125,26 @@ impl Server {
 
     /// Runs a call's handler: light ones now, heavy ones on the pool.
     pub(super) fn run_call(&mut self, now: Instant, id: CallId) {
-        let (seen, decided_at) = (self.notified_index, self.root.load().index().0);
+        let (seen, decided_at) = (self.notified_index, self.current_state.load().index().0);
         self.calls.enter(id, Step::Running { seen });
         let Some(active) = self.calls.active(id) else { return };
         active.decided_at = decided_at;
         let (query, last_run) = (active.query.clone(), active.last_run);
         let has_other_voters = self.peers.has_other_voters();
-        if let Some(next) = sessions::before_run(reach!(self, now), &mut self.forwarding.stamps, id, has_other_voters) {
-            return self.go_on(now, id, next);
+        if let Some(next) = sessions::before_run(context!(self, now), &mut self.forwarding.stamps, id, has_other_voters)
+        {
+            return self.advance_call(now, id, next);
         }
-        let heavy = is_heavy(&self.root, &query);
-        if heavy && let Some(park) = self.calls.active(id).and_then(|active| self.parking.like_another(active)) {
+        let heavy = is_heavy(&self.current_state, &query);
+        if heavy && let Some(park) = self.calls.active(id).and_then(|active| self.parking.park_like_twin(active)) {
             return self.park(now, id, park);
         }
         if matches!(query.method.access, Access::Read | Access::AnyServer) && !last_run {
-            self.voice.metrics.count(Id::RpcQuery);
+            self.outputs.metrics.count(Id::RpcQuery);
         }
         self.ctx.stamp = self.calls.active(id).and_then(|active| active.stamp.clone());
         if heavy {
-            self.run_heavy(query, last_run, Wanted::Call(id));
+            self.run_heavy(query, last_run, JobPurpose::Call(id));
             self.ctx.stamp = None;
         } else {
             let outcome = self.run_light(now, &query, last_run);
@@ -152,12 +154,12 @@ impl Server {
     }
 
     /// Answers a write that has already been applied with its original result.
-    fn answer_again(&mut self, now: Instant, id: CallId, answered: &Answered) {
+    fn answer_again(&mut self, now: Instant, id: CallId, answered: &StoredResult) {
         let Some(active) = self.calls.active(id) else { return };
         let (query, stamp) = (active.query.clone(), active.stamp.clone());
-        self.fresh_ctx(query.method.heartbeat);
+        self.refresh_ctx(query.method.heartbeat);
         self.ctx.stamp = stamp;
-        let outcome = sessions::answer_again(reach!(self, now), &query, answered);
+        let outcome = sessions::answer_again(context!(self, now), &query, answered);
         self.ctx.stamp = None;
         self.on_outcome(now, id, outcome);
     }
@@ -165,52 +167,54 @@ impl Server {
     /// Acts on a handler's outcome: replies, or starts the wait or write that the handler asked for.
     pub(in crate::server) fn on_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) {
         match outcome {
-            Outcome::Reply(reply) => self.forward(now, id, |forwarding, r| forwarding.on_reply(r, id, reply)),
+            Outcome::Reply(reply) => self.forward(now, id, |forwarding, cx| forwarding.on_reply(cx, id, reply)),
             Outcome::Park(park) => self.park(now, id, park),
             Outcome::Propose { command, finish } => {
-                let may_free = self.chores.ends.ends_locks();
-                if self.with_lines(now, |lines, r| lines.must_wait(r, id, &finish, may_free)) {
+                let may_free = self.tasks.expiry.ends_locks();
+                if self.with_lock_queue(now, |lines, cx| lines.must_wait(cx, id, &finish, may_free)) {
                     return;
                 }
-                if let Some(text) = self.space.refusal().or_else(|| self.peers.all_know(command.tag()).err()) {
+                if let Some(text) = self.space.refusal().or_else(|| self.peers.check_all_support(command.tag()).err()) {
                     return self.answer_error(now, id, &text);
                 }
                 self.lock_queue.note_write(id, &command);
-                proposing::propose(reach!(self, now), id, command, finish);
+                proposing::propose(context!(self, now), id, command, finish);
             }
-            Outcome::ToNode(to_node) => self.forward(now, id, |forwarding, r| forwarding.call_node(r, id, &to_node)),
-            Outcome::Queue(queue) => self.with_lines(now, |lines, r| lines.queue(r, id, queue)),
+            Outcome::ToNode(to_node) => self.forward(now, id, |forwarding, cx| forwarding.call_node(cx, id, &to_node)),
+            Outcome::Queue(queue) => self.with_lock_queue(now, |lines, cx| lines.queue(cx, id, queue)),
             Outcome::MakeKey { finish } => self.make_key(now, id, finish),
             Outcome::Cluster { change, reply } => {
-                let next = self.with_peers(now, |peers, r| peers.change_cluster(r, id, change, *reply));
-                self.go_on(now, id, next);
+                let next = self.with_peers(now, |peers, cx| peers.change_cluster(cx, id, change, *reply));
+                self.advance_call(now, id, next);
             }
         }
     }
 
     /// Passes the resolution of a proposal to the call or the internal task that proposed it.
     pub(super) fn on_resolved(&mut self, now: Instant, id: CallId, resolution: Resolution) {
-        self.lock_queue.is_settled(id);
+        self.lock_queue.on_settled(id);
         match self.writes.settle(id) {
-            None => match proposing::settle(reach!(self, now), &mut self.forwarding.stamps, id, resolution) {
+            None => match proposing::settle(context!(self, now), &mut self.forwarding.stamps, id, resolution) {
                 ControlFlow::Continue((finish, resolved)) => self.finish(now, id, &finish, &resolved),
-                ControlFlow::Break(next) => self.go_on(now, id, next),
+                ControlFlow::Break(next) => self.advance_call(now, id, next),
             },
-            Some(Internal::Chore(errand)) => self.do_chores(now, tasks::Input::Settled(errand, &resolution)),
-            Some(Internal::NewKey) => self.keyring(now, |keys, _| keys.on_settled(resolution)),
-            Some(Internal::Restore(id)) => self.restores(now, |restores| restores.on_settled(id, resolution)),
-            Some(Internal::ServerWritten) => self.with_peers(now, |peers, _| peers.on_server_written()),
-            Some(Internal::Member) => self.with_peers(now, |peers, r| peers.on_change_resolved(r, id, resolution)),
-            Some(Internal::OwnSession(key)) => self.on_opening(now, Opening::settled(key, resolution)),
-            Some(Internal::Other) => {}
+            Some(OwnProposal::Task(purpose)) => self.drive_tasks(now, tasks::Input::Settled(purpose, &resolution)),
+            Some(OwnProposal::NewKey) => self.with_keyring(now, |keys, _| keys.on_settled(resolution)),
+            Some(OwnProposal::Restore(id)) => self.with_restores(now, |restores| restores.on_settled(id, resolution)),
+            Some(OwnProposal::ServerWritten) => self.with_peers(now, |peers, _| peers.on_server_written()),
+            Some(OwnProposal::Member) => self.with_peers(now, |peers, cx| peers.on_change_resolved(cx, id, resolution)),
+            Some(OwnProposal::OwnSession(key)) => {
+                self.on_session_open_result(now, SessionOpenResult::settled(key, resolution))
+            }
+            Some(OwnProposal::Other) => {}
         }
     }
 
     /// Runs the second half of a handler.
     pub(super) fn finish(&mut self, now: Instant, id: CallId, finish: &Finish, resolved: &Resolved) {
         let heartbeat = self.calls.active(id).is_some_and(|active| active.query.method.heartbeat);
-        self.fresh_ctx(heartbeat);
-        let outcome = api::finish(finish, resolved, &self.root.load(), &self.ctx);
+        self.refresh_ctx(heartbeat);
+        let outcome = api::finish(finish, resolved, &self.current_state.load(), &self.ctx);
         self.on_outcome(now, id, outcome);
     }
 
@@ -220,7 +224,7 @@ impl Server {
         if self.writes.is_own(id) {
             self.on_resolved(now, id, Resolution::Rejected(text.to_owned()));
         } else {
-            self.lock_queue.is_settled(id);
+            self.lock_queue.on_settled(id);
             self.answer_error(now, id, text);
         }
     }
@@ -229,21 +233,23 @@ impl Server {
     pub(super) fn on_call_due(&mut self, now: Instant, id: CallId) {
         match self.calls.due(now, id) {
             // R1.89: a timeout is not an error. The query runs a last time, on the current leader.
-            Some(Due::Parked) if self.parking.unpark(reach!(self, now), id) => self.route_call(now, id),
-            Some(Due::Held) => self.route_call(now, id),
-            Some(Due::Elsewhere) => self.forward(now, id, |forwarding, r| forwarding.on_elsewhere_due(r, id)),
-            Some(Due::Queued) => self.with_lines(now, |lines, r| lines.run_turn(r, id, true)),
-            Some(Due::AtNode) => self.forward(now, id, |forwarding, r| forwarding.on_node_due(r, id)),
-            Some(Due::Parked) | None => {}
+            Some(ExpiredWait::Parked) if self.parking.unpark(context!(self, now), id) => self.route_call(now, id),
+            Some(ExpiredWait::Held) => self.route_call(now, id),
+            Some(ExpiredWait::Forwarded) => {
+                self.forward(now, id, |forwarding, cx| forwarding.on_forward_timeout(cx, id))
+            }
+            Some(ExpiredWait::Queued) => self.with_lock_queue(now, |lines, cx| lines.run_turn(cx, id, true)),
+            Some(ExpiredWait::AtNode) => self.forward(now, id, |forwarding, cx| forwarding.on_node_due(cx, id)),
+            Some(ExpiredWait::Parked) | None => {}
         }
     }
 
     /// Drops a call whose caller is gone (R1.97).
     pub(super) fn abandon(&mut self, now: Instant, id: CallId) {
-        self.parking.unpark(reach!(self, now), id);
-        self.with_lines(now, |lines, r| lines.leave_line(r, id));
-        self.forwarding.leave_node(reach!(self, now), id);
-        self.forwarding.leave_elsewhere(reach!(self, now), id);
+        self.parking.unpark(context!(self, now), id);
+        self.with_lock_queue(now, |lines, cx| lines.leave_line(cx, id));
+        self.forwarding.cancel_node_call(context!(self, now), id);
+        self.forwarding.cancel_forward(context!(self, now), id);
         if let Some(call) = self.calls.remove(id) {
             self.forwarding.stamps.call_is_over(&call);
         }
@@ -251,7 +257,7 @@ impl Server {
 
     /// Ends a call with an error of this server.
     pub(super) fn answer_error(&mut self, now: Instant, id: CallId, text: &str) {
-        let text = reply::own_error(reach!(self, now), id, text);
+        let text = reply::own_error(context!(self, now), id, text);
         let class = Class::of_text(&text);
         self.answer(now, id, None, &ReplyResult::Error(text), class);
     }
@@ -265,19 +271,19 @@ impl Server {
         result: &ReplyResult,
         class: Class,
     ) {
-        if self.conns.is_too_late(now, &mut self.calls, self.notified_index, id, parked, result) {
+        if self.conns.defer_large_reply(now, &mut self.calls, self.notified_index, id, parked, result) {
             return;
         }
-        self.with_lines(now, |lines, r| lines.leave_line(r, id));
+        self.with_lock_queue(now, |lines, cx| lines.leave_line(cx, id));
         let Some(call) = self.calls.remove(id) else { return };
         self.forwarding.stamps.call_is_over(&call);
-        reply::deliver(reach!(self, now), &call, parked, result, class);
+        reply::deliver(context!(self, now), &call, parked, result, class);
         let Origin::Http { conn, view } = call.origin else { return };
         let (is_shared, warning) = (matches!(call.phase, Phase::Parked { .. }), self.space.warning());
-        if let Some(large) = self.hands(now).1.http_answer(conn, view, result, is_shared, &warning)
+        if let Some(large) = self.stream_context(now).1.http_answer(conn, view, result, is_shared, &warning)
             && let Some(caller) = self.conns.caller_of(conn)
         {
-            self.hand_over_job(Work::Show { view, result: result.clone() }, caller, Wanted::Show(large));
+            self.submit_job(Work::Show { view, result: result.clone() }, caller, JobPurpose::Show(large));
         }
     }
 
@@ -295,20 +301,20 @@ impl Server {
             Effect::ProveNode(node_id) => self.conns.prove_node(conn, node_id),
             Effect::BindNode(node_id) => {
                 self.conns.bind_node(conn, &node_id, self.ctx.wall);
-                self.stand_ins.stand_for(reach!(self, now), conn, &node_id);
+                self.node_sessions.ensure_session(context!(self, now), conn, &node_id);
             }
             Effect::ResetHeartbeat(node_id) => {
                 if self.leader.view().is_self {
-                    self.chores.silence.heartbeats.reset(now, &node_id, self.ctx.heartbeat_ttl, passed_on);
+                    self.tasks.heartbeat_expiry.heartbeats.reset(now, &node_id, self.ctx.heartbeat_ttl, passed_on);
                 }
             }
-            Effect::ClearHeartbeat(node_id) => self.chores.silence.heartbeats.clear(&node_id),
-            Effect::Propose(command) => self.writes.propose_own(command, Internal::Other),
-            Effect::Reload => self.voice.output(Output::Reload),
+            Effect::ClearHeartbeat(node_id) => self.tasks.heartbeat_expiry.heartbeats.clear(&node_id),
+            Effect::Propose(command) => self.writes.propose_own(command, OwnProposal::Other),
+            Effect::Reload => self.outputs.output(Output::Reload),
             // The caller is answered before the server stops.
-            Effect::Drain => self.voice.output(Output::Stop),
-            Effect::Reseal => self.do_chores(now, tasks::Input::Reseal),
-            Effect::ForgetKey(key_id) => self.voice.output(Output::ForgetKey { key_id }),
+            Effect::Drain => self.outputs.output(Output::Stop),
+            Effect::Reseal => self.drive_tasks(now, tasks::Input::Reseal),
+            Effect::ForgetKey(key_id) => self.outputs.output(Output::ForgetKey { key_id }),
         }
     }
 }

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use log::Level;
 
-use crate::api::ServerFacts;
+use crate::api::ServerInfo;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::consensus::{self, Leadership, lease, raft};
 use crate::server::Server;
 use crate::server::calls::handlers::use_keys;
 use crate::server::context::space;
-use crate::server::context::writing::Internal;
-use crate::server::context::{Reach, reach};
+use crate::server::context::writing::OwnProposal;
+use crate::server::context::{ServerContext, context};
 use crate::server::io::Output;
-use crate::server::peers::keyring::Keys;
-use crate::server::peers::{News, Peers};
+use crate::server::peers::keyring::KeyManager;
+use crate::server::peers::{PeerEvent, Peers};
 use crate::server::tasks;
 use crate::state::node::NodeStatus;
 use crate::wire::entry::Command;
@@ -25,32 +25,32 @@ impl Server {
     pub(in crate::server) fn with_peers<R>(
         &mut self,
         now: Instant,
-        work: impl FnOnce(&mut Peers, &mut Reach<'_>) -> R,
+        work: impl FnOnce(&mut Peers, &mut ServerContext<'_>) -> R,
     ) -> R {
-        let result = work(&mut self.peers, reach!(self, now));
-        while let Some(news) = self.peers.poll_news() {
-            self.on_news(now, news);
+        let result = work(&mut self.peers, context!(self, now));
+        while let Some(news) = self.peers.poll_event() {
+            self.on_peer_event(now, news);
         }
         result
     }
 
-    fn on_news(&mut self, now: Instant, news: News) {
+    fn on_peer_event(&mut self, now: Instant, news: PeerEvent) {
         match news {
-            News::Servers => self.refresh_servers(now),
-            News::Regions(regions) => self.learn_regions(&regions),
-            News::Waits(text) => {
+            PeerEvent::Servers => self.refresh_servers(now),
+            PeerEvent::Regions(regions) => self.learn_regions(&regions),
+            PeerEvent::Waits(text) => {
                 self.status.waits_for(&text);
-                self.voice.log(Level::Info, text);
-                self.status.say(reach!(self, now));
+                self.outputs.log(Level::Info, text);
+                self.status.report(context!(self, now));
             }
-            News::LeaderHeard => self.leader.heard = Some(now),
-            News::Keys(signer, sealer) => {
-                use_keys(&mut self.ctx, &self.root.load(), signer, sealer);
+            PeerEvent::LeaderHeard => self.leader.heard = Some(now),
+            PeerEvent::Keys(signer, sealer) => {
+                use_keys(&mut self.ctx, &self.current_state.load(), signer, sealer);
                 self.begin_to_serve(now);
             }
-            News::Call(id, next) => self.go_on(now, id, next),
-            News::LedElsewhere => self.space.on_led_elsewhere(),
-            News::Diverged => {
+            PeerEvent::Call(id, next) => self.advance_call(now, id, next),
+            PeerEvent::SpaceTransferEnded => self.space.on_led_elsewhere(),
+            PeerEvent::Diverged => {
                 self.leader.diverged = true;
                 self.on_leadership(now, self.leader.known.clone());
             }
@@ -59,22 +59,22 @@ impl Server {
 
     /// Refreshes everything derived from the list of servers: the handlers' view, the routes and the leader's address.
     fn refresh_servers(&mut self, now: Instant) {
-        let mut entries = self.peers.entries(reach!(self, now));
-        let (lax, is_barred) = self.peers.compare_rules(reach!(self, now), &mut entries);
+        let mut entries = self.peers.entries(context!(self, now));
+        let (lax, is_barred) = self.peers.compare_rules(context!(self, now), &mut entries);
         self.note_own_rules(now, lax, is_barred);
         self.ctx.servers = entries.into();
-        self.tell_neighbours(now);
+        self.refresh_neighbours(now);
         let passes = self.peers.machine.passes();
         if *self.ctx.passes != passes {
             self.ctx.passes = passes.into();
         }
-        self.look_at_space(now);
-        let address = self.peers.leader_rpc_addr(reach!(self, now));
+        self.check_space(now);
+        let address = self.peers.leader_rpc_addr(context!(self, now));
         if *self.ctx.leader_rpc_addr != *address {
             let known = !address.is_empty();
             self.ctx.leader_rpc_addr = address.into();
             if known {
-                self.on_leader_news(now);
+                self.reroute_after_leader_change(now);
                 self.begin_to_follow(now);
             }
         }
@@ -83,13 +83,13 @@ impl Server {
     fn note_own_rules(&mut self, now: Instant, lax: Option<String>, is_barred: bool) {
         if lax != self.leader.lax {
             match &lax {
-                Some(text) => self.voice.log(Level::Error, text.clone()),
+                Some(text) => self.outputs.log(Level::Error, text.clone()),
                 None => {
-                    self.voice.log(Level::Info, "this server accepts no more than the others: it may lead".to_owned())
+                    self.outputs.log(Level::Info, "this server accepts no more than the others: it may lead".to_owned())
                 }
             }
             self.leader.lax = lax;
-            self.status.say(reach!(self, now));
+            self.status.report(context!(self, now));
         }
         if is_barred != self.leader.is_barred {
             self.leader.is_barred = is_barred;
@@ -100,8 +100,8 @@ impl Server {
         }
     }
 
-    pub(in crate::server) fn tell_neighbours(&mut self, now: Instant) {
-        if self.forwarding.note_neighbours(reach!(self, now)) {
+    pub(in crate::server) fn refresh_neighbours(&mut self, now: Instant) {
+        if self.forwarding.note_neighbours(context!(self, now)) {
             self.parking.wake_relays();
         }
     }
@@ -112,19 +112,19 @@ impl Server {
         self.peers.machine.regions = self.forwarding.servers.table().into_iter().collect();
         if is_new {
             let regions = self.forwarding.servers.names();
-            self.ctx.server = Arc::new(ServerFacts { regions, ..(*self.ctx.server).clone() });
+            self.ctx.server = Arc::new(ServerInfo { regions, ..(*self.ctx.server).clone() });
         }
     }
 
     pub(super) fn on_leadership(&mut self, now: Instant, known: Leadership) {
         let news = self.leader.on_leadership(now, self.ctx.wall, known);
         let view = self.leader.view();
-        self.tell_neighbours(now);
+        self.refresh_neighbours(now);
         if news.is_another {
             self.forwarding.leader_changed();
         }
         self.peers.link_to_leader(now, &self.leader.known);
-        self.ctx.leader_rpc_addr = self.peers.leader_rpc_addr(reach!(self, now)).into();
+        self.ctx.leader_rpc_addr = self.peers.leader_rpc_addr(context!(self, now)).into();
         self.ctx.is_leader = self.leader.serves();
         self.ctx.known_leader = self.leader.known.leader.is_some();
         if news.is_about_self {
@@ -133,23 +133,23 @@ impl Server {
         }
         if news.begins {
             let term = self.leader.known.term;
-            self.voice.log(Level::Info, format!("cluster leadership acquired: term={term}"));
+            self.outputs.log(Level::Info, format!("cluster leadership acquired: term={term}"));
             self.begin_to_lead(now);
         } else if news.is_about_self && !view.is_self {
-            self.voice.log(Level::Info, "cluster leadership lost".to_owned());
-            self.chores.silence.heartbeats.clear_all();
-            self.run_lines(now, false);
-            self.chores.resealing.stop();
+            self.outputs.log(Level::Info, "cluster leadership lost".to_owned());
+            self.tasks.heartbeat_expiry.heartbeats.clear_all();
+            self.run_lock_waiters(now, false);
+            self.tasks.resealing.stop();
             self.peers.keys.stop_spreading();
-            self.with_peers(now, |peers, r| peers.transfers(r, |sent, _| sent.end_all()));
+            self.with_peers(now, |peers, cx| peers.transfers(cx, |sent, _| sent.end_all()));
         }
-        self.end_when_led_elsewhere(now);
-        self.backups_lead(now);
+        self.drain_after_handover(now);
+        self.update_backup_role(now);
         if !self.peers.is_alone() {
             self.refresh_servers(now);
         }
         self.begin_to_follow(now);
-        self.status.say(reach!(self, now));
+        self.status.report(context!(self, now));
         if view.ready || news.is_about_self {
             self.retry_held(now);
         }
@@ -159,7 +159,7 @@ impl Server {
     /// previous lease had expired.
     pub(super) fn on_lease(&mut self, now: Instant, until: Instant) {
         if until == Instant::ZERO {
-            self.writes.tell(consensus::Input::Lease(lease::io::Input::StoodDown));
+            self.writes.send_input(consensus::Input::Lease(lease::io::Input::StoodDown));
         }
         if self.leader.on_lease(now, until) {
             self.retry_held(now);
@@ -168,19 +168,19 @@ impl Server {
 
     pub(super) fn begin_to_lead(&mut self, now: Instant) {
         // Locks get their grace first: renewals that waited for a leader come behind it in the log.
-        self.do_chores(now, tasks::Input::Begins);
-        let state = self.root.load_full();
+        self.drive_tasks(now, tasks::Input::Begins);
+        let state = self.current_state.load_full();
         let alive = state.nodes_from("").filter(|node| node.status != NodeStatus::Down);
-        self.chores.silence.heartbeats.lead(now, alive.map(|node| &node.id));
+        self.tasks.heartbeat_expiry.heartbeats.lead(now, alive.map(|node| &node.id));
         for node in state.nodes_from("").filter(|node| node.drain.is_some()) {
             let node_id = node.id.to_string();
-            self.writes.propose_own(Command::NodeDrainComplete { node_id }, Internal::Other);
+            self.writes.propose_own(Command::NodeDrainComplete { node_id }, OwnProposal::Other);
         }
         if self.peers.shares_keys() {
-            return self.keyring(now, Keys::use_shared);
+            return self.with_keyring(now, KeyManager::use_shared);
         }
         let key_id = state.signing_keys().last().map(|key| key.key_id.clone());
-        self.voice.output(Output::MakeSigningKey { key_id, fresh: false });
+        self.outputs.output(Output::MakeSigningKey { key_id, fresh: false });
     }
 
     /// Starts serving as leader once the keys are loaded. Held calls are served then, so that no caller has to retry.
@@ -189,17 +189,17 @@ impl Server {
             return;
         }
         self.ctx.is_leader = self.leader.serves();
-        self.backups_lead(now);
+        self.update_backup_role(now);
         self.with_peers(now, Peers::look_at_secret);
-        self.status.say_ready(reach!(self, now), self.forwarding.servers.neighbours().len());
-        self.status.say(reach!(self, now));
+        self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
+        self.status.report(context!(self, now));
         self.retry_held(now);
     }
 
     /// Reports readiness once another server leads and its address is known, so that calls can be forwarded.
     fn begin_to_follow(&mut self, now: Instant) {
         if self.leader.is_another() && !self.ctx.leader_rpc_addr.is_empty() {
-            self.status.say_ready(reach!(self, now), self.forwarding.servers.neighbours().len());
+            self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
         }
     }
 
@@ -208,41 +208,43 @@ impl Server {
         let Some(free_bytes) = free else { return };
         let floor_bytes = self.settings.min_free_bytes;
         let is_news = self.space.read(free_bytes, floor_bytes);
-        self.voice.metrics.set(Id::DiskFree, free_bytes as f64);
-        self.voice.metrics.set(Id::DiskFloor, floor_bytes as f64);
+        self.outputs.metrics.set(Id::DiskFree, free_bytes as f64);
+        self.outputs.metrics.set(Id::DiskFloor, floor_bytes as f64);
         let mut servers = self.ctx.servers.to_vec();
         let itself = servers.iter_mut().filter(|server| server.id == self.settings.server_id);
         itself.for_each(|server| server.disk = self.space.own);
         self.ctx.servers = servers.into();
-        self.look_at_space(now);
+        self.check_space(now);
         if is_news && !self.peers.is_alone() {
             // Tell the other servers at once, so that they know before any election.
-            self.with_peers(now, Peers::say_how_it_is);
+            self.with_peers(now, Peers::broadcast_status);
         }
     }
 
     /// Evaluates the free space of all servers, and refuses writes or transfers leadership if necessary.
-    fn look_at_space(&mut self, now: Instant) {
+    fn check_space(&mut self, now: Instant) {
         let leads = self.leader.known.is_self;
-        let servers = space::Servers {
+        let servers = space::SpaceContext {
             all: &self.ctx.servers,
             own: self.settings.replica,
             is_alone: self.peers.is_alone(),
             leads,
-            may_hand_over: leads && self.leader.known.ready && !self.ending.is_leaving(),
+            may_hand_over: leads && self.leader.known.ready && !self.shutdown.is_stopping(),
             is_lax: self.leader.lax.is_some(),
         };
-        self.space.look(now, &servers);
-        while let Some(act) = self.space.poll_act() {
-            match act {
-                space::Act::Refuses(refuses, text) => {
-                    self.voice.metrics.set(Id::WritesRefused, f64::from(u8::from(refuses)));
-                    self.voice.log(if refuses { Level::Error } else { Level::Info }, text);
-                    self.status.say(reach!(self, now));
+        self.space.evaluate(now, &servers);
+        while let Some(action) = self.space.poll_action() {
+            match action {
+                space::SpaceAction::Refuses(refuses, text) => {
+                    self.outputs.metrics.set(Id::WritesRefused, f64::from(u8::from(refuses)));
+                    self.outputs.log(if refuses { Level::Error } else { Level::Info }, text);
+                    self.status.report(context!(self, now));
                 }
-                space::Act::Tell(disks) => self.writes.tell(consensus::Input::Raft(raft::Input::Disks(disks))),
-                space::Act::LeadElsewhere(to, what) => {
-                    self.voice.log(Level::Warn, what.clone());
+                space::SpaceAction::Tell(disks) => {
+                    self.writes.send_input(consensus::Input::Raft(raft::Input::Disks(disks)))
+                }
+                space::SpaceAction::LeadElsewhere(to, what) => {
+                    self.outputs.log(Level::Warn, what.clone());
                     self.peers.transfer_for_space(&mut self.writes, to, what);
                 }
             }

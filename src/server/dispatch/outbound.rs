@@ -8,11 +8,11 @@ use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::table::Table;
-use crate::forward::outbound::{self, Ended, Outbound, Ticket};
+use crate::forward::outbound::{self, Outbound, OutboundResult, Ticket};
 use crate::server::Server;
-use crate::server::conns::{Facts, Via};
-use crate::server::context::{Next, Reach, reach};
-use crate::server::forwarding::{Forwarding, Opening, Purpose, Verdict, Who};
+use crate::server::conns::{ConnInfo, ConnOrigin};
+use crate::server::context::{Next, ServerContext, context};
+use crate::server::forwarding::{Forwarding, Purpose, SearchOwner, SearchResult, SessionOpenResult};
 
 impl Server {
     /// Runs `work` on the forwarding state machine, then carries out the step that it returns for the call.
@@ -20,151 +20,157 @@ impl Server {
         &mut self,
         now: Instant,
         id: CallId,
-        work: impl FnOnce(&mut Forwarding, &mut Reach<'_>) -> Next,
+        work: impl FnOnce(&mut Forwarding, &mut ServerContext<'_>) -> Next,
     ) {
-        let next = work(&mut self.forwarding, reach!(self, now));
-        self.go_on(now, id, next);
+        let next = work(&mut self.forwarding, context!(self, now));
+        self.advance_call(now, id, next);
     }
 
     pub(super) fn on_forwarding_due(&mut self, now: Instant) {
-        self.call_out(now, |calls, conns| calls.on_due(now, conns, Facts::is_busy));
-        self.forwarding.ask_regions(reach!(self, now));
-        self.follow_outbound(now);
-        while self.scout.ask_next(reach!(self, now), &mut self.forwarding) {
-            self.follow_outbound(now);
+        self.with_outbound(now, |calls, conns| calls.on_due(now, conns, ConnInfo::is_busy));
+        self.forwarding.ask_regions(context!(self, now));
+        self.process_outbound(now);
+        while self.discovery.ask_next(context!(self, now), &mut self.forwarding) {
+            self.process_outbound(now);
         }
-        self.stand_ins.on_due(reach!(self, now), &mut self.forwarding.servers);
+        self.node_sessions.on_due(context!(self, now), &mut self.forwarding.servers);
         while let Some(verdict) = self.forwarding.asks.pop_due(now) {
-            self.on_found(now, verdict);
+            self.on_node_located(now, verdict);
         }
         for key in self.forwarding.due_streams(now) {
-            self.forward_stream(now, key, |forwarding, r, sources| forwarding.on_stream_due(r, sources, key));
+            self.forward_stream(now, key, |forwarding, cx, sources| forwarding.on_stream_due(cx, sources, key));
         }
         self.forwarding.stamps.on_due(now);
     }
 
     /// Runs `work` on the outbound calls, then handles their outputs.
-    pub(in crate::server) fn call_out<R>(
+    pub(in crate::server) fn with_outbound<R>(
         &mut self,
         now: Instant,
-        work: impl FnOnce(&mut Outbound<Purpose>, &mut Table<Facts>) -> R,
+        work: impl FnOnce(&mut Outbound<Purpose>, &mut Table<ConnInfo>) -> R,
     ) -> R {
         let result = work(&mut self.forwarding.outbound, &mut self.conns.table);
-        self.follow_outbound(now);
+        self.process_outbound(now);
         result
     }
 
     /// Handles the outputs of the outbound calls: dials, metrics, and the results of finished calls.
-    pub(super) fn follow_outbound(&mut self, now: Instant) {
+    pub(super) fn process_outbound(&mut self, now: Instant) {
         while let Some(output) = self.forwarding.outbound.poll_output() {
             match output {
-                outbound::Output::Dial(address) => self.dials.dial(&mut self.voice, Via::Pool(address)),
+                outbound::Output::Dial(address) => self.dials.dial(&mut self.outputs, ConnOrigin::Pool(address)),
                 outbound::Output::Sent(ticket, Purpose::Call(id)) => {
-                    self.forwarding.on_carried(reach!(self, now), id, ticket)
+                    self.forwarding.on_forward_sent(context!(self, now), id, ticket)
                 }
                 outbound::Output::Sent(..) => {}
                 outbound::Output::Ended { ticket, purpose, to, how } => {
                     self.on_outbound(now, ticket, purpose, &to, how)
                 }
-                outbound::Output::Count(id) => self.voice.metrics.count(id),
+                outbound::Output::Count(id) => self.outputs.metrics.count(id),
                 outbound::Output::Discarded { to, idle, reason } => {
-                    self.voice.metrics.count_labelled(Id::PoolDiscard, reason);
+                    self.outputs.metrics.count_labelled(Id::PoolDiscard, reason);
                     let millis = idle.as_millis();
                     let text = format!("closing bad idle connection: server={to} idle_ms={millis} error={reason:?}");
-                    self.voice.log(Level::Debug, text);
+                    self.outputs.log(Level::Debug, text);
                 }
             }
         }
     }
 
     /// Dispatches the result of an outbound call according to its purpose.
-    fn on_outbound(&mut self, now: Instant, ticket: Ticket, purpose: Purpose, to: &Arc<str>, how: Ended) {
+    fn on_outbound(&mut self, now: Instant, ticket: Ticket, purpose: Purpose, to: &Arc<str>, how: OutboundResult) {
         match (purpose, how) {
             (Purpose::Call(id), how) => {
-                self.forward(now, id, |forwarding, r| forwarding.on_carried_end(r, id, ticket, how))
+                self.forward(now, id, |forwarding, cx| forwarding.on_forward_result(cx, id, ticket, how))
             }
             (Purpose::NodeCall(id), how) => {
-                self.forward(now, id, |forwarding, r| forwarding.on_node_answer(r, id, how))
+                self.forward(now, id, |forwarding, cx| forwarding.on_node_answer(cx, id, how))
             }
-            (Purpose::Stream(key), Ended::Opened(at, argument)) => {
-                self.forwarding.stop_waiting(reach!(self, now), key);
-                self.streams(now, |sources, h| sources.bridge_to_server(h, key, at, argument));
+            (Purpose::Stream(key), OutboundResult::Opened(at, argument)) => {
+                self.forwarding.stop_waiting(context!(self, now), key);
+                self.with_streams(now, |sources, cx| sources.bridge_to_server(cx, key, at, argument));
             }
-            (Purpose::Stream(key), Ended::Unsent { error, .. }) => {
-                self.forward_stream(now, key, |forwarding, r, sources| {
-                    forwarding.on_stream_unsent(r, sources, key, ticket, &error)
+            (Purpose::Stream(key), OutboundResult::Unsent { error, .. }) => {
+                self.forward_stream(now, key, |forwarding, cx, sources| {
+                    forwarding.on_stream_unsent(cx, sources, key, ticket, &error)
                 })
             }
             (Purpose::Stream(_), _) => {}
-            (Purpose::Ask(ask), how) => {
+            (Purpose::NodeSearch(ask), how) => {
                 let result = how.answer().map_err(|refusal| refusal.text);
                 if let Some(verdict) = self.forwarding.asks.on_answer(now, ask, to, result) {
-                    self.on_found(now, verdict);
+                    self.on_node_located(now, verdict);
                 }
             }
             (Purpose::Peers(region), how) => {
                 let result = how.answer().map_err(|refusal| refusal.text);
                 if let Err(error) = self.forwarding.on_peers(now, &region, result) {
                     let text = format!("servers of a region could not be asked for: region={region} server={to}");
-                    self.voice.log(Level::Debug, format!("{text} error={error:?}"));
+                    self.outputs.log(Level::Debug, format!("{text} error={error:?}"));
                 }
                 self.peers.machine.regions.extend([self.forwarding.servers.row(region)]);
             }
-            (Purpose::Introduced(node_id, conn), how) => {
-                self.stand_ins.on_introduced(reach!(self, now), &node_id, conn, how)
+            (Purpose::NodeSession(node_id, conn), how) => {
+                self.node_sessions.on_introduced(context!(self, now), &node_id, conn, how)
             }
             (Purpose::Table(nth), how) => self.on_table(now, nth, to, how.answer()),
-            (Purpose::Session, Ended::Answered(result)) => self.on_opening(now, Opening::answered(result)),
-            (Purpose::Session, _) => self.on_opening(now, Opening::Unsent),
-            (Purpose::SessionSign(id), Ended::Answered(result)) => self.forwarding.stamps.on_sign(id, &result),
+            (Purpose::Session, OutboundResult::Answered(result)) => {
+                self.on_session_open_result(now, SessionOpenResult::answered(result))
+            }
+            (Purpose::Session, _) => self.on_session_open_result(now, SessionOpenResult::Unsent),
+            (Purpose::SessionUpkeep(id), OutboundResult::Answered(result)) => {
+                self.forwarding.stamps.on_upkeep_reply(id, &result)
+            }
             // The next keepalive will do as well, and a session that failed to close expires by itself.
-            (Purpose::SessionSign(_), _) => {}
+            (Purpose::SessionUpkeep(_), _) => {}
         }
     }
 
     /// Continues a call or stream once the search for its node's server has ended, with or without success.
-    fn on_found(&mut self, now: Instant, verdict: Verdict) {
+    fn on_node_located(&mut self, now: Instant, verdict: SearchResult) {
         match verdict.who {
-            Who::Call(id) => self.forward(now, id, |forwarding, r| forwarding.on_found_for_call(r, id, verdict)),
-            Who::Stream(key) => self.forward_stream(now, key, |forwarding, r, sources| {
-                forwarding.on_found_for_stream(r, sources, key, verdict)
+            SearchOwner::Call(id) => {
+                self.forward(now, id, |forwarding, cx| forwarding.on_found_for_call(cx, id, verdict))
+            }
+            SearchOwner::Stream(key) => self.forward_stream(now, key, |forwarding, cx, sources| {
+                forwarding.on_found_for_stream(cx, sources, key, verdict)
             }),
         }
     }
 
     /// Sends the leader the pending requests of this server's own sessions: open, keepalive and close.
-    pub(super) fn see_to_sessions(&mut self, now: Instant) {
-        if self.leader.leads_alone(now) && self.forwarding.stamps.wishes_to_open() {
-            self.fresh_ctx(false);
+    pub(super) fn drive_own_sessions(&mut self, now: Instant) {
+        if self.leader.leads_with_lease(now) && self.forwarding.stamps.next_action_opens() {
+            self.refresh_ctx(false);
         }
         // Not from the handler context, which is not filled in until a handler has run.
         let cluster_id = self.peers.machine.cluster_id();
         let pass = self.leader.known.leader.map(|leader| self.peers.machine.own_pass(leader.0));
-        self.forwarding.see_to_sessions(reach!(self, now), cluster_id, pass.unwrap_or_default());
-        self.follow_outbound(now);
+        self.forwarding.send_session_action(context!(self, now), cluster_id, pass.unwrap_or_default());
+        self.process_outbound(now);
     }
 
     /// Handles the result of opening one of this server's own sessions.
-    pub(super) fn on_opening(&mut self, now: Instant, opening: Opening) {
-        if let Opening::Refused(text) = &opening {
-            self.voice.log(Level::Debug, format!("no session for forwarded writes: error={text:?}"));
+    pub(super) fn on_session_open_result(&mut self, now: Instant, opening: SessionOpenResult) {
+        if let SessionOpenResult::Refused(text) = &opening {
+            self.outputs.log(Level::Debug, format!("no session for forwarded writes: error={text:?}"));
         }
-        if self.forwarding.stamps.on_opening(now, opening) {
+        if self.forwarding.stamps.on_open_result(now, opening) {
             self.retry_held(now);
         }
     }
 
     /// Reroutes parked, forwarded and held calls after the leader or its address may have changed.
-    pub(super) fn on_leader_news(&mut self, now: Instant) {
+    pub(super) fn reroute_after_leader_change(&mut self, now: Instant) {
         let view = self.leader.view();
         if !view.is_self {
-            self.parking.leave_to_leader();
+            self.parking.reroute_to_leader();
         }
         if !view.is_self && self.forwarding.servers.leader().is_none() && !self.settings.is_relay() {
             return;
         }
-        for id in self.forwarding.carried_to(|_| true) {
-            self.forward(now, id, |forwarding, r| forwarding.take_back(r, id));
+        for id in self.forwarding.forwarded_to(|_| true) {
+            self.forward(now, id, |forwarding, cx| forwarding.reroute_forward(cx, id));
         }
         for key in self.forwarding.streams_for_leader() {
             self.route_stream(now, key);
@@ -172,7 +178,7 @@ impl Server {
         // A stalled server sends nothing on its streams either, so move them.
         let servers = &self.forwarding.servers;
         for conn in self.conns.pooled(|address| !servers.is_alive(address)) {
-            self.streams(now, |sources, h| sources.leave_server(h, conn));
+            self.with_streams(now, |sources, cx| sources.leave_server(cx, conn));
         }
         self.retry_held(now);
     }

@@ -8,10 +8,10 @@ use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::handlers::{is_heavy, own_caller};
-use crate::server::calls::jobs::Wanted;
+use crate::server::calls::jobs::JobPurpose;
 use crate::server::calls::reply;
 use crate::server::conns::rechecks;
-use crate::server::context::{Reach, reach};
+use crate::server::context::{ServerContext, context};
 use crate::server::tables::calls::{Call, Phase};
 use crate::server::waiting::lock_queue::LockQueue;
 use crate::server::waiting::parking::{self, Fanout};
@@ -19,32 +19,33 @@ use crate::state::watch::{Touched, WatchKey};
 
 impl Server {
     pub(super) fn park(&mut self, now: Instant, id: CallId, park: Park) {
-        let next = match parking::deadline(reach!(self, now), id, park.max_query_time) {
+        let next = match parking::deadline(context!(self, now), id, park.max_query_time) {
             Ok(deadline) => {
                 self.effects_for(now, id, park.effects);
                 self.parking.park(&mut self.calls, id, &park.keys, deadline)
             }
             Err(next) => next,
         };
-        self.go_on(now, id, next);
+        self.advance_call(now, id, next);
     }
 
     /// Does one bounded batch of work on the parked queries: reroutes some, runs woken groups and sends replies.
     pub(super) fn step_parked(&mut self, now: Instant) {
         for id in self.parking.take_moving() {
-            let next = self.parking.move_on(reach!(self, now), id);
-            self.go_on(now, id, next);
+            let next = self.parking.reroute(context!(self, now), id);
+            self.advance_call(now, id, next);
         }
         for _ in 0..parking::RUNS_A_STEP {
             let Some(group) = self.parking.pop_woken() else { break };
             self.run_group(now, group);
         }
         for Fanout { query, result, waiters } in self.parking.take_answers() {
-            let (is_true_now, class) = (parking::is_true_now(reach!(self, now), &query), reply::class_of(&result));
+            let (is_true_now, class) =
+                (parking::may_answer_locally(context!(self, now), &query), reply::class_of(&result));
             for id in waiters {
                 if !is_true_now {
-                    let next = parking::pass_on(reach!(self, now), id, &query);
-                    self.go_on(now, id, next);
+                    let next = parking::reroute_stale(context!(self, now), id, &query);
+                    self.advance_call(now, id, next);
                 } else if let Some(Call { phase: Phase::Parked { .. }, .. }) = self.calls.get(id) {
                     self.answer(now, id, Some(&query), &result, class);
                 }
@@ -54,10 +55,10 @@ impl Server {
 
     fn run_group(&mut self, now: Instant, group: Key) {
         let Some(query) = self.parking.start(group) else { return };
-        self.voice.metrics.count(Id::RpcQuery);
+        self.outputs.metrics.count(Id::RpcQuery);
         let seen = self.notified_index;
-        if is_heavy(&self.root, &query) {
-            self.run_heavy(query, false, Wanted::Group(group, seen));
+        if is_heavy(&self.current_state, &query) {
+            self.run_heavy(query, false, JobPurpose::Group(group, seen));
         } else {
             let outcome = self.run_light(now, &query, false);
             self.on_group_outcome(now, group, seen, outcome);
@@ -65,25 +66,29 @@ impl Server {
     }
 
     pub(super) fn on_group_outcome(&mut self, now: Instant, group: Key, seen: u64, outcome: Outcome) {
-        if self.parking.on_outcome(reach!(self, now), group, seen, outcome) {
+        if self.parking.on_outcome(context!(self, now), group, seen, outcome) {
             self.run_group(now, group);
         }
     }
 
     /// Runs `work` on the lock queues, then continues the calls whose turn has come.
-    pub(super) fn with_lines<R>(&mut self, now: Instant, work: impl FnOnce(&mut LockQueue, &mut Reach<'_>) -> R) -> R {
-        let result = work(&mut self.lock_queue, reach!(self, now));
+    pub(super) fn with_lock_queue<R>(
+        &mut self,
+        now: Instant,
+        work: impl FnOnce(&mut LockQueue, &mut ServerContext<'_>) -> R,
+    ) -> R {
+        let result = work(&mut self.lock_queue, context!(self, now));
         while let Some((id, next)) = self.lock_queue.poll_next() {
-            self.go_on(now, id, next);
+            self.advance_call(now, id, next);
         }
         result
     }
 
     /// Runs every call that is queued at a lock. The calls keep their positions and are held until there is a leader,
     /// or, with `last`, are answered with the lock's current state.
-    pub(super) fn run_lines(&mut self, now: Instant, last: bool) {
+    pub(super) fn run_lock_waiters(&mut self, now: Instant, last: bool) {
         for id in self.lock_queue.all() {
-            self.with_lines(now, |lines, r| lines.run_turn(r, id, last));
+            self.with_lock_queue(now, |lines, cx| lines.run_turn(cx, id, last));
         }
     }
 
@@ -91,32 +96,32 @@ impl Server {
     pub(super) fn on_touched(&mut self, now: Instant, index: Index, touched: &Touched) {
         self.notified_index = self.notified_index.max(index.0);
         self.parking.touch(touched, index);
-        self.with_lines(now, |lines, r| lines.step_lines(r, &touched.vars, touched.everything));
+        self.with_lock_queue(now, |lines, cx| lines.step_lines(cx, &touched.vars, touched.everything));
         if touched.everything {
             self.sources.events.begin_anew(index.0);
-            self.streams(now, |sources, h| sources.close_subscribers(h, index.0));
-            self.chores.ends.grace_again();
-            self.recheck_rights(now);
-            let index = self.root.load().index();
+            self.with_streams(now, |sources, cx| sources.close_subscribers(cx, index.0));
+            self.tasks.expiry.grace_again();
+            self.recheck_permissions(now);
+            let index = self.current_state.load().index();
             for id in self.conns.nodes.ids() {
                 self.recheck_node(now, index, &id);
             }
         } else if touched.keys.contains(&WatchKey::acl()) {
-            self.recheck_rights(now);
+            self.recheck_permissions(now);
         }
     }
 
     /// Rechecks the permissions of subscriptions, streams and parked queries after a token, policy or role has changed
     /// or a token has expired.
-    pub(super) fn recheck_rights(&mut self, now: Instant) {
+    pub(super) fn recheck_permissions(&mut self, now: Instant) {
         if !self.settings.acl_enabled {
             return;
         }
-        self.fresh_ctx(false);
-        let (state, ctx, caller) = (self.root.load_full(), self.ctx.clone(), own_caller());
-        self.streams(now, |sources, h| {
-            sources.recheck_subscribers(h, &state, &ctx);
-            sources.recheck_streams(h, &state, &ctx, &caller);
+        self.refresh_ctx(false);
+        let (state, ctx, caller) = (self.current_state.load_full(), self.ctx.clone(), own_caller());
+        self.with_streams(now, |sources, cx| {
+            sources.recheck_subscribers(cx, &state, &ctx);
+            sources.recheck_streams(cx, &state, &ctx, &caller);
         });
         // Skip the nodes' queries: their secrets authorize them, and there may be very many.
         self.parking.recheck(|query| !is_of_nodes(query.method.name));
@@ -124,8 +129,8 @@ impl Server {
 
     /// Unbinds the connections of a previous holder of this node ID, and runs the node's parked query again.
     pub(super) fn recheck_node(&mut self, now: Instant, index: Index, id: &str) {
-        for conn in rechecks::unbind_others(&mut self.conns, &self.root.load(), id) {
-            self.streams(now, |sources, h| sources.end_bridges_over(h, conn));
+        for conn in rechecks::unbind_others(&mut self.conns, &self.current_state.load(), id) {
+            self.with_streams(now, |sources, cx| sources.end_bridges_over(cx, conn));
         }
         self.parking.touch(&Touched::from([WatchKey::node_allocs(id)]), index);
     }

@@ -9,10 +9,10 @@ use crate::base::time::Instant;
 use crate::conn::{Answer, Refusal, RpcCall};
 use crate::server::Server;
 use crate::server::calls::handlers;
-use crate::server::conns::Busy;
-use crate::server::context::{Next, reach};
+use crate::server::conns::StreamUse;
+use crate::server::context::{Next, context};
 use crate::server::relay;
-use crate::server::relay::calls::Wish;
+use crate::server::relay::calls::RelayRequest;
 use crate::server::relay::node_sessions::NO_PATH;
 use crate::server::tables::calls::Origin;
 use crate::wire::body::query::GenericResponse;
@@ -20,45 +20,45 @@ use crate::wire::msgpack::Msg;
 
 impl Server {
     /// Serves a call that is about this relay.
-    pub(super) fn on_relay_call(&mut self, now: Instant, id: CallId, wish: Result<Wish, String>) {
+    pub(super) fn on_relay_call(&mut self, now: Instant, id: CallId, wish: Result<RelayRequest, String>) {
         let body = match wish {
             Err(text) => return self.answer_error(now, id, &text),
-            Ok(Wish::Run) => return self.run_call(now, id),
-            Ok(Wish::Table) => {
-                relay::calls::table(&self.forwarding, &self.stand_ins, &self.sources, &self.conns).to_shared()
+            Ok(RelayRequest::Run) => return self.run_call(now, id),
+            Ok(RelayRequest::Table) => {
+                relay::calls::table(&self.forwarding, &self.node_sessions, &self.sources, &self.conns).to_shared()
             }
-            Ok(Wish::Leave(server)) => {
+            Ok(RelayRequest::Leave(server)) => {
                 self.leave(now, &server);
                 GenericResponse::default().to_shared()
             }
         };
-        self.go_on(now, id, Next::answer(ReplyResult::Body(body)));
+        self.advance_call(now, id, Next::answer(ReplyResult::Body(body)));
     }
 
     /// Moves traffic off a server at an operator's request. Calls and streams that cannot move stay there.
     fn leave(&mut self, now: Instant, server: &str) {
         self.forwarding.servers.leave(server);
         for conn in self.conns.pooled(|address| address == server) {
-            self.streams(now, |sources, h| sources.leave_server(h, conn));
+            self.with_streams(now, |sources, cx| sources.leave_server(cx, conn));
         }
-        self.stand_ins.leave_servers(reach!(self, now), |to| to == server);
-        for id in self.forwarding.carried_to(|to| to == server) {
-            self.forward(now, id, |forwarding, r| forwarding.recall_query(r, id));
+        self.node_sessions.leave_servers(context!(self, now), |to| to == server);
+        for id in self.forwarding.forwarded_to(|to| to == server) {
+            self.forward(now, id, |forwarding, cx| forwarding.recall_query(cx, id));
         }
     }
 
     /// Handles a server's reply to a request for the server table, or the failure of that request.
     pub(super) fn on_table(&mut self, now: Instant, nth: usize, to: &Arc<str>, result: Result<Box<[u8]>, Refusal>) {
-        if self.scout.on_answer(reach!(self, now), &mut self.forwarding, (nth, to), result) {
-            self.ctx.leader_rpc_addr = Arc::clone(&self.scout.leader);
-            self.ctx.known_leader = !self.scout.leader.is_empty();
-            self.follow_outbound(now);
-            self.stand_ins.leave_servers(reach!(self, now), |to| !self.forwarding.servers.is_alive(to));
-            self.on_leader_news(now);
+        if self.discovery.on_answer(context!(self, now), &mut self.forwarding, (nth, to), result) {
+            self.ctx.leader_rpc_addr = Arc::clone(&self.discovery.leader);
+            self.ctx.known_leader = !self.discovery.leader.is_empty();
+            self.process_outbound(now);
+            self.node_sessions.leave_servers(context!(self, now), |to| !self.forwarding.servers.is_alive(to));
+            self.reroute_after_leader_change(now);
         }
         if self.forwarding.servers.alive().next().is_some() {
-            self.status.say_ready(reach!(self, now), self.forwarding.servers.neighbours().len());
-            self.status.say(reach!(self, now));
+            self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
+            self.status.report(context!(self, now));
         }
     }
 
@@ -73,8 +73,8 @@ impl Server {
         };
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
         let body: Arc<[u8]> = call.body.into();
-        let id = handlers::begin(reach!(self, now), origin, method, Arc::clone(&body), call.base, caller);
-        self.conns.set_busy(conn, call.stream, Some(Busy::Call(id)));
+        let id = handlers::begin(context!(self, now), origin, method, Arc::clone(&body), call.base, caller);
+        self.conns.set_busy(conn, call.stream, Some(StreamUse::Call(id)));
         let to_node = ToNode { node_id, method: call.method, body, no_path: NO_PATH.into() };
         self.on_outcome(now, id, Outcome::ToNode(to_node));
     }

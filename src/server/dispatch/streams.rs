@@ -3,24 +3,24 @@
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::server::Server;
-use crate::server::calls::jobs::Wanted;
-use crate::server::context::{Reach, reach};
+use crate::server::calls::jobs::JobPurpose;
+use crate::server::context::{ServerContext, context};
 use crate::server::forwarding::{Forwarding, StreamNext, caller_of_stream};
 use crate::server::io::Work;
-use crate::server::streams::context::Hands;
-use crate::server::streams::{self, Sources};
+use crate::server::streams::context::StreamContext;
+use crate::server::streams::{self, ServedStreams};
 
 impl Server {
     /// Borrows the table of served streams together with the context that it works in.
-    pub(super) fn hands(&mut self, now: Instant) -> (&mut Sources, Hands<'_>) {
-        let hands = Hands {
+    pub(super) fn stream_context(&mut self, now: Instant) -> (&mut ServedStreams, StreamContext<'_>) {
+        let hands = StreamContext {
             now,
             wall: self.ctx.wall,
             is_leader: self.ctx.is_leader,
             settings: &self.settings,
-            index: self.root.load().index(),
+            index: self.current_state.load().index(),
             conns: &mut self.conns,
-            voice: &mut self.voice,
+            outputs: &mut self.outputs,
             http: &mut self.http,
             restores: &mut self.restores,
         };
@@ -28,32 +28,34 @@ impl Server {
     }
 
     /// Runs `work` on the served streams, then performs their actions.
-    pub(in crate::server) fn streams<R>(
+    pub(in crate::server) fn with_streams<R>(
         &mut self,
         now: Instant,
-        work: impl FnOnce(&mut Sources, &mut Hands<'_>) -> R,
+        work: impl FnOnce(&mut ServedStreams, &mut StreamContext<'_>) -> R,
     ) -> R {
-        let (sources, mut hands) = self.hands(now);
+        let (sources, mut hands) = self.stream_context(now);
         let result = work(sources, &mut hands);
-        self.follow_sources(now);
+        self.apply_stream_actions(now);
         result
     }
 
-    fn follow_sources(&mut self, now: Instant) {
-        while let Some(act) = self.sources.poll_act() {
-            match act {
-                streams::Act::Route(key) => self.route_stream(now, key),
-                streams::Act::NoNode(key, to_node) => self.forward_stream(now, key, |forwarding, r, sources| {
-                    forwarding.no_node_here(r, sources, key, &to_node)
-                }),
+    fn apply_stream_actions(&mut self, now: Instant) {
+        while let Some(action) = self.sources.poll_action() {
+            match action {
+                streams::StreamAction::Route(key) => self.route_stream(now, key),
+                streams::StreamAction::NoNode(key, to_node) => {
+                    self.forward_stream(now, key, |forwarding, cx, sources| {
+                        forwarding.no_node_here(cx, sources, key, &to_node)
+                    })
+                }
             }
         }
-        self.restores(now, |_| ());
+        self.with_restores(now, |_| ());
     }
 
     /// Decides which server serves a streaming call, then runs, forwards, holds or refuses it.
     pub(super) fn route_stream(&mut self, now: Instant, key: Key) {
-        self.forward_stream(now, key, |forwarding, r, sources| forwarding.route_stream(r, sources, key));
+        self.forward_stream(now, key, |forwarding, cx, sources| forwarding.route_stream(cx, sources, key));
     }
 
     /// Runs `work` on the forwarding state machine, then carries out the step that it returns for the stream.
@@ -61,26 +63,28 @@ impl Server {
         &mut self,
         now: Instant,
         key: Key,
-        work: impl FnOnce(&mut Forwarding, &mut Reach<'_>, &Sources) -> StreamNext,
+        work: impl FnOnce(&mut Forwarding, &mut ServerContext<'_>, &ServedStreams) -> StreamNext,
     ) {
-        match work(&mut self.forwarding, reach!(self, now), &self.sources) {
+        match work(&mut self.forwarding, context!(self, now), &self.sources) {
             StreamNext::Wait => {}
-            StreamNext::Sent => self.follow_outbound(now),
+            StreamNext::Sent => self.process_outbound(now),
             StreamNext::Run => self.run_streaming(now, key),
-            StreamNext::ToNode(to_node) => self.streams(now, |sources, h| sources.send_to_node(h, key, &to_node)),
-            StreamNext::Refuse(text) => self.streams(now, |sources, h| sources.refuse(h, key, &text)),
+            StreamNext::ToNode(to_node) => {
+                self.with_streams(now, |sources, cx| sources.send_to_node(cx, key, &to_node))
+            }
+            StreamNext::Refuse(text) => self.with_streams(now, |sources, cx| sources.refuse(cx, key, &text)),
         }
     }
 
     /// Submits the handler of a streaming call to the handler pool.
     fn run_streaming(&mut self, now: Instant, key: Key) {
         let Some((conn, _, method, body)) = self.sources.starting(key) else { return };
-        let Some(caller) = caller_of_stream(reach!(self, now), conn, &body) else { return };
-        self.fresh_ctx(false);
-        self.hand_over_job(
+        let Some(caller) = caller_of_stream(context!(self, now), conn, &body) else { return };
+        self.refresh_ctx(false);
+        self.submit_job(
             Work::Streaming { method, body, base: self.sources.base_of(key) },
             caller,
-            Wanted::Stream(key),
+            JobPurpose::Stream(key),
         );
     }
 }

@@ -12,13 +12,13 @@ use crate::api::outcome::Effect;
 use crate::api::{Caller, Ctx, ProvenNode};
 use crate::base::id::ConnId;
 use crate::forward::patch::{Patch, patched, text_at};
-use crate::server::context::Reach;
+use crate::server::context::ServerContext;
 use crate::server::io::Settings;
-use crate::server::tables::calls::Active;
+use crate::server::tables::calls::ActiveCall;
 use crate::server::tables::parked::Query;
 use crate::state::State;
 use crate::wire::body::node_call::{NodeServerInfo, NodeUpdateResponse};
-use crate::wire::body::query::{CallerNote, route_fields};
+use crate::wire::body::query::{CallerInfo, route_fields};
 use crate::wire::msgpack::Msg;
 
 /// Returns whether the connection is from a server of the cluster or a relay, which are trusted to name other callers.
@@ -27,13 +27,13 @@ use crate::wire::msgpack::Msg;
 /// among the load balancers. Other programs on a server's host share its address, and could name a false caller to the
 /// audit log. They gain no permission by that, since permissions depend on certificate names only where those are
 /// verified.
-fn is_believed(caller: &Caller, ctx: &Ctx) -> bool {
+fn is_trusted_forwarder(caller: &Caller, ctx: &Ctx) -> bool {
     let is_of_a_relay = || ctx.server.proxies.iter().any(|network| network.contains(caller.peer.ip()));
-    is_of_a_server(caller, ctx) || (!ctx.server.verify_tls_names && is_of_a_relay())
+    is_cluster_server(caller, ctx) || (!ctx.server.verify_tls_names && is_of_a_relay())
 }
 
 /// Returns whether the connection is from a server of the cluster.
-pub(in crate::server) fn is_of_a_server(caller: &Caller, ctx: &Ctx) -> bool {
+pub(in crate::server) fn is_cluster_server(caller: &Caller, ctx: &Ctx) -> bool {
     if ctx.server.verify_tls_names {
         let name = format!("server.{}.nomad", ctx.server.region);
         return caller.tls_names.iter().flat_map(|names| names.iter()).any(|other| *other == name);
@@ -45,8 +45,8 @@ pub(in crate::server) fn is_of_a_server(caller: &Caller, ctx: &Ctx) -> bool {
 }
 
 /// Builds the note that identifies a caller to another server, with the node's secret if the call is a node's own.
-pub(super) fn note_of(caller: &Caller, node: Option<&ProvenNode>) -> CallerNote {
-    CallerNote {
+pub(super) fn note_of(caller: &Caller, node: Option<&ProvenNode>) -> CallerInfo {
+    CallerInfo {
         peer: caller.peer.to_string(),
         names: caller.tls_names.as_ref().map(|names| names.to_vec()),
         node_secret_id: node.map_or_else(String::new, |node| node.secret_id.to_string()),
@@ -68,7 +68,7 @@ pub(super) fn node_of<'q>(query: &'q Query, region: &str, own_region: &str, stat
 
 /// Returns the token to add to a node's own call that has none, as with agents of the 1.1 series.
 ///
-/// The token is the node's SecretID, which servers understand even if they do not know [`CallerNote`].
+/// The token is the node's SecretID, which servers understand even if they do not know [`CallerInfo`].
 pub(super) fn token_for<'q>(query: &Query, node: &'q ProvenNode) -> Option<&'q str> {
     let body = &query.body;
     let names_it = match query.method.name {
@@ -83,12 +83,17 @@ pub(super) fn token_for<'q>(query: &Query, node: &'q ProvenNode) -> Option<&'q s
 
 /// Returns the effective caller of a request: the connection's own, or the one in a trusted forwarder's note. A valid
 /// node secret in the note is accepted from anyone.
-pub(in crate::server) fn as_told(own: Arc<Caller>, note: Option<&CallerNote>, state: &State, ctx: &Ctx) -> Arc<Caller> {
+pub(in crate::server) fn effective_caller(
+    own: Arc<Caller>,
+    note: Option<&CallerInfo>,
+    state: &State,
+    ctx: &Ctx,
+) -> Arc<Caller> {
     let Some(note) = note else { return own };
     let node = Some(&note.node_secret_id).filter(|secret| !secret.is_empty());
     let node = node.and_then(|secret| state.node_by_secret(secret)).map(|node| ProvenNode::of(node));
     match note.peer.parse::<SocketAddr>() {
-        Ok(peer) if is_believed(&own, ctx) => {
+        Ok(peer) if is_trusted_forwarder(&own, ctx) => {
             let tls_names = note.names.as_ref().map(|names| names.as_slice().into());
             Arc::new(Caller { peer, tls_names, proven_node: node })
         }
@@ -100,7 +105,7 @@ pub(in crate::server) fn as_told(own: Arc<Caller>, note: Option<&CallerNote>, st
 /// Returns the effects that can be applied to a call's connection before the reply arrives.
 ///
 /// A node's blocking query waits long at the leader, but its secret shows at once whose connection it is.
-pub(super) fn early_effects(active: &Active, own_region: &str, state: &State) -> Vec<Effect> {
+pub(super) fn early_effects(active: &ActiveCall, own_region: &str, state: &State) -> Vec<Effect> {
     let (query, fields) = (&active.query, &active.fields);
     if query.method.name != "Node.GetClientAllocs" || fields.region != own_region || fields.forwarded {
         return Vec::new();
@@ -115,7 +120,7 @@ pub(super) fn early_effects(active: &Active, own_region: &str, state: &State) ->
 
 /// Returns the effects that another server's successful reply implies for the call's connection: it is proven to be the
 /// node's, and is bound to the node. A node of another region is never bound.
-pub(super) fn effects_of(active: &Active, own_region: &str, state: &State) -> Vec<Effect> {
+pub(super) fn effects_of(active: &ActiveCall, own_region: &str, state: &State) -> Vec<Effect> {
     if active.fields.forwarded {
         return Vec::new();
     }
@@ -151,10 +156,14 @@ pub(super) fn effects_of(active: &Active, own_region: &str, state: &State) -> Ve
 }
 
 /// Returns the effective caller of a stream that arrived on `conn` with this argument.
-pub(in crate::server) fn caller_of_stream(r: &mut Reach<'_>, conn: ConnId, argument: &[u8]) -> Option<Arc<Caller>> {
-    let own = r.conns.caller_of(conn)?;
+pub(in crate::server) fn caller_of_stream(
+    cx: &mut ServerContext<'_>,
+    conn: ConnId,
+    argument: &[u8],
+) -> Option<Arc<Caller>> {
+    let own = cx.conns.caller_of(conn)?;
     let note = route_fields(argument, 0).ok().and_then(|fields| fields.caller);
-    Some(as_told(own, note.as_deref(), &r.root.load(), r.ctx))
+    Some(effective_caller(own, note.as_deref(), &cx.current_state.load(), cx.ctx))
 }
 
 /// Rewrites a server's reply for a client of this relay. Agents connect to the servers that a reply lists, so the list
@@ -198,7 +207,7 @@ mod tests {
             let mut settings = settings();
             settings.verify_tls_names = verify_tls_names;
             let rig = rig_with(settings);
-            let told = as_told(Arc::new(caller(peer, name)), Some(&note), &rig.root.load(), &rig.server.ctx);
+            let told = effective_caller(Arc::new(caller(peer, name)), Some(&note), &rig.root.load(), &rig.server.ctx);
             let expected = if believed { caller("192.0.2.7:4000", "cli.global.nomad") } else { caller(peer, name) };
             assert_eq!(*told, expected, "{peer} {name}");
         }

@@ -19,21 +19,21 @@ use crate::base::id::{CallId, ConnId};
 use crate::base::metric::{Id, Metrics};
 use crate::base::slab::Key;
 use crate::base::time::Instant;
-use crate::forward::outbound::{Letter, Outbound, Ticket};
+use crate::forward::outbound::{Outbound, OutboundRequest, Ticket};
 use crate::forward::patch::{Patch, patched};
 use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::msgpack::Msg;
 
-use self::node_search::Asks;
-use self::streams::Streams;
-use super::context::Reach;
+use self::node_search::NodeSearches;
+use self::streams::PendingStreams;
+use super::context::ServerContext;
 use super::io::Settings;
 
-pub(super) use self::callers::{as_told, caller_of_stream, is_of_a_server};
+pub(super) use self::callers::{caller_of_stream, effective_caller, is_cluster_server};
 pub(super) use self::calls::is_repeatable;
-pub(super) use self::node_search::{Verdict, Who};
+pub(super) use self::node_search::{SearchOwner, SearchResult};
 pub use self::own_sessions::OWN_TTL;
-pub(super) use self::own_sessions::{Opening, Stamping, Stamps};
+pub(super) use self::own_sessions::{OwnSessions, SequenceGrant, SessionOpenResult};
 pub(super) use self::streams::StreamNext;
 
 /// Interval at which the server lists of other regions are refreshed.
@@ -46,9 +46,9 @@ const REFRESH_AGAIN: Duration = Duration::from_secs(5);
 pub(super) struct Forwarding {
     pub(super) outbound: Outbound<Purpose>,
     pub(super) servers: Servers,
-    pub(super) asks: Asks,
-    streams: Streams,
-    pub(super) stamps: Stamps,
+    pub(super) asks: NodeSearches,
+    streams: PendingStreams,
+    pub(super) stamps: OwnSessions,
     refresh_at: Option<Instant>,
 }
 
@@ -62,17 +62,17 @@ pub(super) enum Purpose {
     /// A client's streaming call, forwarded to another server.
     Stream(Key),
     /// A query whether a node is connected to a server, with the ID of the search.
-    Ask(u64),
+    NodeSearch(u64),
     /// A query for the servers of the named region.
     Peers(String),
     /// This relay's query for the server table, with the number of the discovery slot that sent it.
     Table(usize),
     /// A call that tells a server which node a relay's connection represents.
-    Introduced(Arc<str>, ConnId),
+    NodeSession(Arc<str>, ConnId),
     /// A request to the leader to open a session for this server.
     Session,
     /// A keepalive or close request for this server's session with this ID.
-    SessionSign(u64),
+    SessionUpkeep(u64),
 }
 
 impl Forwarding {
@@ -82,9 +82,9 @@ impl Forwarding {
         Forwarding {
             outbound: Outbound::new(settings.pool_idle_timeout),
             servers,
-            asks: Asks::default(),
-            streams: Streams::default(),
-            stamps: Stamps::default(),
+            asks: NodeSearches::default(),
+            streams: PendingStreams::default(),
+            stamps: OwnSessions::default(),
             refresh_at,
         }
     }
@@ -102,15 +102,21 @@ impl Forwarding {
     }
 
     /// Makes a call to another server.
-    pub(super) fn call(&mut self, r: &mut Reach<'_>, to: &Arc<str>, purpose: Purpose, letter: Letter) -> Ticket {
-        self.outbound.call(r.now, &mut r.conns.table, to, purpose, letter)
+    pub(super) fn call(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        to: &Arc<str>,
+        purpose: Purpose,
+        letter: OutboundRequest,
+    ) -> Ticket {
+        self.outbound.call(cx.now, &mut cx.conns.table, to, purpose, letter)
     }
 
     /// Copies the current list of this region's other servers into the routing table. Returns whether it changed.
-    pub(super) fn note_neighbours(&mut self, r: &mut Reach<'_>) -> bool {
-        let known = &r.leader.known;
+    pub(super) fn note_neighbours(&mut self, cx: &mut ServerContext<'_>) -> bool {
+        let known = &cx.leader.known;
         let leader = known.leader.map(|leader| leader.0);
-        let others = r.ctx.servers.iter().filter(|server| server.id != r.settings.server_id);
+        let others = cx.ctx.servers.iter().filter(|server| server.id != cx.settings.server_id);
         let neighbours = others.filter(|server| !server.rpc_addr.is_empty()).map(|server| Neighbour {
             address: server.rpc_addr.as_str().into(),
             id: server.id.clone(),
@@ -139,16 +145,16 @@ impl Forwarding {
     }
 
     /// Asks a server of each other region for its peers, when that is due.
-    pub(super) fn ask_regions(&mut self, r: &mut Reach<'_>) {
-        if self.refresh_at.is_none_or(|at| at > r.now) {
+    pub(super) fn ask_regions(&mut self, cx: &mut ServerContext<'_>) {
+        if self.refresh_at.is_none_or(|at| at > cx.now) {
             return;
         }
-        self.refresh_at = Some(r.now + REFRESH);
+        self.refresh_at = Some(cx.now + REFRESH);
         for (region, _) in self.servers.table() {
-            let Some(address) = self.servers.drawn(&region, r.rng).pop() else { continue };
+            let Some(address) = self.servers.drawn(&region, cx.rng).pop() else { continue };
             let patch = Patch { forwarded: true, region: Some(&region), ..Patch::default() };
-            let letter = Letter::call("Status.Peers", patched(&[], &patch).unwrap_or_default().into());
-            self.call(r, &address, Purpose::Peers(region), letter);
+            let letter = OutboundRequest::call("Status.Peers", patched(&[], &patch).unwrap_or_default().into());
+            self.call(cx, &address, Purpose::Peers(region), letter);
         }
     }
 

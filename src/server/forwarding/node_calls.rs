@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use crate::api::outcome::{ReplyResult, ToNode};
 use crate::base::id::{CallId, ConnId};
-use crate::forward::outbound::Ended;
-use crate::server::context::{Next, Reach};
+use crate::forward::outbound::OutboundResult;
+use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::Step;
 
 use super::Forwarding;
 use super::Purpose;
-use super::Who;
+use super::SearchOwner;
 
 /// Time allowed for a node to answer a call.
 const NODE_CALL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -20,50 +20,57 @@ const NODE_LOST: &str = "connection to the node ended before it answered";
 
 impl Forwarding {
     /// Sends a call to its node, or searches the other servers if the node is not connected here.
-    pub(in crate::server) fn call_node(&mut self, r: &mut Reach<'_>, id: CallId, to_node: &ToNode) -> Next {
-        let conns: Vec<ConnId> = r.conns.nodes.of(&to_node.node_id).map(|(conn, _)| conn).collect();
+    pub(in crate::server) fn call_node(&mut self, cx: &mut ServerContext<'_>, id: CallId, to_node: &ToNode) -> Next {
+        let conns: Vec<ConnId> = cx.conns.nodes.of(&to_node.node_id).map(|(conn, _)| conn).collect();
         for conn in conns {
             let letter = (to_node.method.as_ref(), to_node.body.as_ref());
             let outbound = &mut self.outbound;
-            if let Some(ticket) = outbound.call_over(r.now, &mut r.conns.table, conn, Purpose::NodeCall(id), letter) {
-                r.calls.enter(id, Step::AtNode { ticket, deadline: r.now + NODE_CALL_TIMEOUT });
+            if let Some(ticket) = outbound.call_over(cx.now, &mut cx.conns.table, conn, Purpose::NodeCall(id), letter) {
+                cx.calls.enter(id, Step::AtNode { ticket, deadline: cx.now + NODE_CALL_TIMEOUT });
                 return Next::Wait;
             }
         }
         // None here: another server may have one (R1.61).
-        let is_relay = r.settings.is_relay();
-        match r.calls.active(id) {
-            Some(active) if !active.fields.hop && !is_relay => match self.ask_for_node(r, Who::Call(id), to_node) {
-                Some(verdict) => self.on_found_for_call(r, id, verdict),
-                None => Next::Sent(Vec::new()),
-            },
+        let is_relay = cx.settings.is_relay();
+        match cx.calls.active(id) {
+            Some(active) if !active.fields.hop && !is_relay => {
+                match self.locate_node(cx, SearchOwner::Call(id), to_node) {
+                    Some(verdict) => self.on_found_for_call(cx, id, verdict),
+                    None => Next::Sent(Vec::new()),
+                }
+            }
             _ => Next::fail(to_node.no_path.as_str()),
         }
     }
 
     /// Answers a call with the node's reply, or with an error if the stream was lost.
-    pub(in crate::server) fn on_node_answer(&mut self, r: &mut Reach<'_>, id: CallId, how: Ended) -> Next {
-        if !self.leave_node(r, id) {
+    pub(in crate::server) fn on_node_answer(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        id: CallId,
+        how: OutboundResult,
+    ) -> Next {
+        if !self.cancel_node_call(cx, id) {
             return Next::Wait;
         }
         Next::answer(match how {
-            Ended::Answered(Ok(body)) => ReplyResult::Body(body.into()),
-            Ended::Answered(Err(refusal)) => ReplyResult::Error(refusal.text),
+            OutboundResult::Answered(Ok(body)) => ReplyResult::Body(body.into()),
+            OutboundResult::Answered(Err(refusal)) => ReplyResult::Error(refusal.text),
             _ => ReplyResult::Error(NODE_LOST.to_owned()),
         })
     }
 
     /// Fails a call that the node did not answer in time.
-    pub(in crate::server) fn on_node_due(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
-        if self.leave_node(r, id) { Next::fail("node did not answer in time") } else { Next::Wait }
+    pub(in crate::server) fn on_node_due(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
+        if self.cancel_node_call(cx, id) { Next::fail("node did not answer in time") } else { Next::Wait }
     }
 
     /// Cancels a call to a node. Returns `false` if the call was not waiting for one.
-    pub(in crate::server) fn leave_node(&mut self, r: &mut Reach<'_>, id: CallId) -> bool {
-        let Some(Step::AtNode { ticket, .. }) = r.calls.active(id).map(|active| active.step()) else { return false };
+    pub(in crate::server) fn cancel_node_call(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
+        let Some(Step::AtNode { ticket, .. }) = cx.calls.active(id).map(|active| active.step()) else { return false };
         let ticket = *ticket;
-        r.calls.enter(id, Step::Running { seen: 0 });
-        self.outbound.give_up(r.now, &mut r.conns.table, ticket);
+        cx.calls.enter(id, Step::Running { seen: 0 });
+        self.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
         true
     }
 }

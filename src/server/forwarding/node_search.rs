@@ -8,9 +8,9 @@ use crate::api::outcome::ToNode;
 use crate::base::id::CallId;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
-use crate::forward::outbound::Letter;
-use crate::server::context::{Next, Reach};
-use crate::server::tables::calls::{Step, Toward};
+use crate::forward::outbound::OutboundRequest;
+use crate::server::context::{Next, ServerContext};
+use crate::server::tables::calls::{Destination, Step};
 use crate::wire::body::node::go_time_unix_nanos;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::QueryOptions;
@@ -27,14 +27,14 @@ const MAX_ASKED: usize = 16;
 
 /// The searches for nodes that are in progress.
 #[derive(Debug, Default)]
-pub(in crate::server) struct Asks {
-    by_id: BTreeMap<u64, Asked>,
+pub(in crate::server) struct NodeSearches {
+    by_id: BTreeMap<u64, NodeSearch>,
     last: u64,
 }
 
 #[derive(Debug)]
-struct Asked {
-    who: Who,
+struct NodeSearch {
+    who: SearchOwner,
     no_path: String,
     left: usize,
     /// The newest connection reported so far: when it was established, in Unix nanoseconds, and its server.
@@ -45,16 +45,16 @@ struct Asked {
 
 /// The call or stream that waits for a search.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::server) enum Who {
+pub(in crate::server) enum SearchOwner {
     Call(CallId),
     Stream(Key),
 }
 
 /// The result of a search for a node.
 #[derive(Debug)]
-pub(in crate::server) struct Verdict {
+pub(in crate::server) struct SearchResult {
     ask: u64,
-    pub(in crate::server) who: Who,
+    pub(in crate::server) who: SearchOwner,
     /// The server that the node is connected to; `None` when there is none.
     pub(super) to: Option<Arc<str>>,
     no_path: String,
@@ -62,17 +62,17 @@ pub(in crate::server) struct Verdict {
     pub(super) error: String,
 }
 
-impl Asks {
+impl NodeSearches {
     /// Returns the earliest deadline. All searches have the same time limit, so it is that of the oldest.
     pub(super) fn next(&self) -> Option<Instant> {
         self.by_id.values().next().map(|asked| asked.deadline)
     }
 
     /// Registers a search that expects `left` replies, and returns its ID.
-    fn begin(&mut self, now: Instant, who: Who, no_path: &str, left: usize) -> u64 {
+    fn begin(&mut self, now: Instant, who: SearchOwner, no_path: &str, left: usize) -> u64 {
         self.last += 1;
         let deadline = now + ASK_LIMIT;
-        let asked = Asked { who, no_path: no_path.to_owned(), left, newest: None, errors: Vec::new(), deadline };
+        let asked = NodeSearch { who, no_path: no_path.to_owned(), left, newest: None, errors: Vec::new(), deadline };
         self.by_id.insert(self.last, asked);
         self.last
     }
@@ -84,7 +84,7 @@ impl Asks {
         ask: u64,
         address: &Arc<str>,
         result: Result<Box<[u8]>, String>,
-    ) -> Option<Verdict> {
+    ) -> Option<SearchResult> {
         let asked = self.by_id.get_mut(&ask)?;
         asked.left = asked.left.saturating_sub(1);
         match result.and_then(|body| NodeConnQueryResponse::from_bytes(&body).map_err(|error| error.to_string())) {
@@ -101,46 +101,56 @@ impl Asks {
     }
 
     /// Ends the oldest search if it has timed out, and returns its result.
-    pub(in crate::server) fn pop_due(&mut self, now: Instant) -> Option<Verdict> {
+    pub(in crate::server) fn pop_due(&mut self, now: Instant) -> Option<SearchResult> {
         let ask = *self.by_id.first_key_value().filter(|(_, asked)| asked.deadline <= now)?.0;
         self.end(now, ask)
     }
 
     /// Ends a search and returns its result, if all servers have answered or it has timed out.
-    fn end(&mut self, now: Instant, ask: u64) -> Option<Verdict> {
+    fn end(&mut self, now: Instant, ask: u64) -> Option<SearchResult> {
         self.by_id.get(&ask).filter(|asked| asked.left == 0 || now >= asked.deadline)?;
-        let Asked { who, no_path, newest, errors, .. } = self.by_id.remove(&ask)?;
+        let NodeSearch { who, no_path, newest, errors, .. } = self.by_id.remove(&ask)?;
         let error = if errors.is_empty() { no_path.clone() } else { errors.join("; ") };
-        Some(Verdict { ask, who, to: newest.map(|(_, to)| to), no_path, error })
+        Some(SearchResult { ask, who, to: newest.map(|(_, to)| to), no_path, error })
     }
 }
 
 impl Forwarding {
     /// Asks the other servers for a node that is not connected here. Returns the result at once if there are none to
     /// ask.
-    pub(super) fn ask_for_node(&mut self, r: &mut Reach<'_>, who: Who, to_node: &ToNode) -> Option<Verdict> {
+    pub(super) fn locate_node(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        who: SearchOwner,
+        to_node: &ToNode,
+    ) -> Option<SearchResult> {
         let others: Vec<Arc<str>> = self.servers.alive().take(MAX_ASKED).cloned().collect();
-        let ask = self.asks.begin(r.now, who, &to_node.no_path, others.len());
-        if let Who::Call(id) = who {
-            r.calls.enter(id, Step::Asking { ask });
+        let ask = self.asks.begin(cx.now, who, &to_node.no_path, others.len());
+        if let SearchOwner::Call(id) = who {
+            cx.calls.enter(id, Step::LocatingNode { ask });
         }
-        let query = QueryOptions { region: r.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
+        let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
         let request = NodeSpecificRequest { node_id: to_node.node_id.to_string(), query, ..Default::default() };
         let body: Arc<[u8]> = request.to_shared();
         for address in &others {
-            let letter = Letter::call("Status.HasNodeConn", Arc::clone(&body));
-            self.call(r, address, Purpose::Ask(ask), letter);
+            let letter = OutboundRequest::call("Status.HasNodeConn", Arc::clone(&body));
+            self.call(cx, address, Purpose::NodeSearch(ask), letter);
         }
-        self.asks.end(r.now, ask)
+        self.asks.end(cx.now, ask)
     }
 
     /// Forwards a call to the server that the search found, or fails it if there is none.
-    pub(in crate::server) fn on_found_for_call(&mut self, r: &mut Reach<'_>, id: CallId, verdict: Verdict) -> Next {
+    pub(in crate::server) fn on_found_for_call(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        id: CallId,
+        verdict: SearchResult,
+    ) -> Next {
         // The call may be gone, or its slot reused.
-        let step = r.calls.active(id).map(|active| active.step());
+        let step = cx.calls.active(id).map(|active| active.step());
         match verdict.to {
-            _ if !matches!(step, Some(Step::Asking { ask }) if *ask == verdict.ask) => Next::Wait,
-            Some(to) => self.carry(r, id, to, Toward::Node { no_path: verdict.no_path }),
+            _ if !matches!(step, Some(Step::LocatingNode { ask }) if *ask == verdict.ask) => Next::Wait,
+            Some(to) => self.forward_to(cx, id, to, Destination::Node { no_path: verdict.no_path }),
             None => Next::Fail(verdict.error),
         }
     }

@@ -15,9 +15,9 @@ use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::consensus::Resolution;
-use crate::forward::outbound::Letter;
-use crate::server::context::writing::Internal;
-use crate::server::context::{Next, Reach};
+use crate::forward::outbound::OutboundRequest;
+use crate::server::context::writing::OwnProposal;
+use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{Call, Phase};
 use crate::wire::body::query::WriteRequest;
 use crate::wire::body::session::{SessionKey, SessionOpenRequest, SessionReply, SessionRequest, WriteStamp};
@@ -54,7 +54,7 @@ const NO_SUCH_METHOD: &str = "rpc: can't find ";
 
 /// A session request to send to the leader.
 #[derive(Debug)]
-enum Act {
+enum SessionAction {
     /// Open a session.
     Open,
     /// Close this session.
@@ -64,7 +64,7 @@ enum Act {
 }
 
 /// The result of a request to open a session.
-pub(in crate::server) enum Opening {
+pub(in crate::server) enum SessionOpenResult {
     /// The session was opened, with this ID and key.
     Opened(u64, SessionKey),
     /// The leader refused, with this error.
@@ -74,38 +74,38 @@ pub(in crate::server) enum Opening {
     Unsent,
 }
 
-impl Opening {
+impl SessionOpenResult {
     /// Interprets the leader's reply to `Session.Open`.
-    pub(in crate::server) fn answered(result: Result<Box<[u8]>, Refusal>) -> Opening {
+    pub(in crate::server) fn answered(result: Result<Box<[u8]>, Refusal>) -> SessionOpenResult {
         match result {
             Ok(body) => match SessionReply::from_bytes(&body) {
-                Ok(reply) => Opening::Opened(reply.id, reply.key),
-                Err(error) => Opening::Refused(error.to_string()),
+                Ok(reply) => SessionOpenResult::Opened(reply.id, reply.key),
+                Err(error) => SessionOpenResult::Refused(error.to_string()),
             },
-            Err(Refusal { class: Class::Refused, text }) => Opening::Refused(text),
-            Err(_) => Opening::Unsent,
+            Err(Refusal { class: Class::Refused, text }) => SessionOpenResult::Refused(text),
+            Err(_) => SessionOpenResult::Unsent,
         }
     }
 
     /// Interprets the resolution of an entry that this server proposed as leader.
-    pub(in crate::server) fn settled(key: SessionKey, resolution: Resolution) -> Opening {
+    pub(in crate::server) fn settled(key: SessionKey, resolution: Resolution) -> SessionOpenResult {
         match resolution {
-            Resolution::Applied { index: Index(id), .. } => Opening::Opened(id, key),
-            Resolution::Rejected(text) => Opening::Refused(text),
-            Resolution::NotLeader | Resolution::Unknown => Opening::Unsent,
+            Resolution::Applied { index: Index(id), .. } => SessionOpenResult::Opened(id, key),
+            Resolution::Rejected(text) => SessionOpenResult::Refused(text),
+            Resolution::NotLeader | Resolution::Unknown => SessionOpenResult::Unsent,
         }
     }
 }
 
 /// The sessions of this server.
 #[derive(Debug, Default)]
-pub(in crate::server) struct Stamps {
+pub(in crate::server) struct OwnSessions {
     /// Whether the servers behind this relay lack support for sessions.
-    pub(in crate::server) are_unknown: bool,
-    acts: VecDeque<Act>,
-    current: Option<Own>,
+    pub(in crate::server) unsupported: bool,
+    actions: VecDeque<SessionAction>,
+    current: Option<OwnSession>,
     /// Sessions that take no new writes but still have some in flight.
-    retiring: Vec<Own>,
+    retiring: Vec<OwnSession>,
     /// Time until which no further session is requested, because a request is pending or was just refused.
     opening: Option<Instant>,
     /// Number of consecutive refusals by the current leader.
@@ -116,7 +116,7 @@ pub(in crate::server) struct Stamps {
 
 /// One of this server's sessions.
 #[derive(Debug)]
-struct Own {
+struct OwnSession {
     id: u64,
     key: SessionKey,
     next: u64,
@@ -127,7 +127,7 @@ struct Own {
 
 /// The result of asking for a sequence number for a write.
 #[derive(Clone, Debug, PartialEq)]
-pub(in crate::server) enum Stamping {
+pub(in crate::server) enum SequenceGrant {
     /// The write has this session ID and sequence number.
     Given(Arc<WriteStamp>),
     /// The write must wait for a session, up to the hold timeout.
@@ -136,7 +136,7 @@ pub(in crate::server) enum Stamping {
     Without,
 }
 
-impl Own {
+impl OwnSession {
     fn lowest(&self) -> u64 {
         self.in_flight.first().copied().unwrap_or(self.next)
     }
@@ -155,7 +155,7 @@ impl Own {
     }
 }
 
-impl Stamps {
+impl OwnSessions {
     /// Returns the time of the next keepalive check.
     pub(super) fn next(&self) -> Option<Instant> {
         self.keep_alive_at
@@ -169,33 +169,33 @@ impl Stamps {
 
     /// Allocates a sequence number, and requests a session if one is needed. With `may_wait`, the write goes without
     /// one only if the leader has refused to open sessions.
-    fn stamp(&mut self, now: Instant, may_wait: bool) -> Stamping {
-        let span = self.current.as_ref().map(Own::span);
+    fn stamp(&mut self, now: Instant, may_wait: bool) -> SequenceGrant {
+        let span = self.current.as_ref().map(OwnSession::span);
         let is_refused = self.refused_until.is_some_and(|until| now < until);
         if span.is_none_or(|span| span >= SPAN) && self.opening.is_none_or(|until| until <= now) && !is_refused {
             self.opening = Some(now + OPEN_WAIT);
-            self.acts.push_back(Act::Open);
+            self.actions.push_back(SessionAction::Open);
         }
         match &mut self.current {
-            Some(own) if own.span() < MAX_SPAN => Stamping::Given(own.stamp(now)),
-            _ if may_wait && !is_refused => Stamping::Waits,
-            _ => Stamping::Without,
+            Some(own) if own.span() < MAX_SPAN => SequenceGrant::Given(own.stamp(now)),
+            _ if may_wait && !is_refused => SequenceGrant::Waits,
+            _ => SequenceGrant::Without,
         }
     }
 
     /// Handles the result of opening a session. Returns whether the writes that wait for one must be retried.
-    pub(in crate::server) fn on_opening(&mut self, now: Instant, opening: Opening) -> bool {
+    pub(in crate::server) fn on_open_result(&mut self, now: Instant, opening: SessionOpenResult) -> bool {
         match opening {
-            Opening::Opened(id, key) => {
+            SessionOpenResult::Opened(id, key) => {
                 (self.opening, self.refusals) = (None, 0);
                 self.keep_alive_at = Some(now + KEEP_ALIVE);
-                let fresh = Own { id, key, next: 1, in_flight: BTreeSet::new(), used: now };
+                let fresh = OwnSession { id, key, next: 1, in_flight: BTreeSet::new(), used: now };
                 if let Some(before) = self.current.replace(fresh) {
                     self.retire(before);
                 }
                 true
             }
-            Opening::Refused(text) => {
+            SessionOpenResult::Refused(text) => {
                 self.opening = Some(now + ASK_AGAIN);
                 self.refusals += 1;
                 let is_unknown = without_prefixes(&text).starts_with(NO_SUCH_METHOD);
@@ -206,7 +206,7 @@ impl Stamps {
                 self.refused_until = Some(now + REFUSED_PAUSE);
                 true
             }
-            Opening::Unsent => {
+            SessionOpenResult::Unsent => {
                 self.opening = None;
                 false
             }
@@ -214,9 +214,9 @@ impl Stamps {
     }
 
     /// Stops using a session for new writes, and closes it once none is in flight.
-    fn retire(&mut self, own: Own) {
+    fn retire(&mut self, own: OwnSession) {
         if own.in_flight.is_empty() {
-            self.acts.push_back(Act::Close(own.id, own.key));
+            self.actions.push_back(SessionAction::Close(own.id, own.key));
         } else {
             self.retiring.push(own);
         }
@@ -245,7 +245,7 @@ impl Stamps {
     }
 
     /// Handles the reply to a keepalive or close request: drops the session if it has expired.
-    pub(in crate::server) fn on_sign(&mut self, id: u64, result: &Result<Box<[u8]>, Refusal>) {
+    pub(in crate::server) fn on_upkeep_reply(&mut self, id: u64, result: &Result<Box<[u8]>, Refusal>) {
         if result.as_ref().is_err_and(|refusal| refusal.class == Class::SessionExpired) {
             self.forget(id);
         }
@@ -257,28 +257,33 @@ impl Stamps {
             return;
         }
         self.keep_alive_at = Some(now + KEEP_ALIVE);
-        let is_unused = |own: &mut Own| own.in_flight.is_empty() && now.since(own.used) >= UNUSED;
+        let is_unused = |own: &mut OwnSession| own.in_flight.is_empty() && now.since(own.used) >= UNUSED;
         if let Some(own) = self.current.take_if(is_unused) {
             self.keep_alive_at = None;
             return self.retire(own);
         }
         let silent = self.current.iter().chain(&self.retiring).filter(|own| now.since(own.used) >= KEEP_ALIVE);
-        self.acts.extend(silent.map(|own| Act::KeepAlive(own.id, own.key.clone())));
+        self.actions.extend(silent.map(|own| SessionAction::KeepAlive(own.id, own.key.clone())));
     }
 }
 
 // The calls that are stamped.
-impl Stamps {
+impl OwnSessions {
     /// Stamps a call with a sequence number from this server's session, if it is a write that can take one and has
     /// none.
-    pub(in crate::server) fn give(&mut self, r: &mut Reach<'_>, id: CallId, may_wait: bool) -> Stamping {
-        if self.are_unknown || !r.calls.active(id).is_some_and(|active| active.can_be_stamped()) {
-            return Stamping::Without;
+    pub(in crate::server) fn assign_sequence(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        id: CallId,
+        may_wait: bool,
+    ) -> SequenceGrant {
+        if self.unsupported || !cx.calls.active(id).is_some_and(|active| active.can_be_stamped()) {
+            return SequenceGrant::Without;
         }
-        let stamping = self.stamp(r.now, may_wait);
-        if let Stamping::Given(stamp) = &stamping {
-            r.voice.metrics.count(Id::Stamped);
-            if let Some(active) = r.calls.active(id) {
+        let stamping = self.stamp(cx.now, may_wait);
+        if let SequenceGrant::Given(stamp) = &stamping {
+            cx.outputs.metrics.count(Id::Stamped);
+            if let Some(active) = cx.calls.active(id) {
                 active.stamp = Some(Arc::clone(stamp));
             }
         }
@@ -289,11 +294,11 @@ impl Stamps {
     ///
     /// If the session is this server's, drops it when expired, and retries the write unless an earlier attempt may have
     /// been applied.
-    pub(in crate::server) fn on_refused(&mut self, r: &mut Reach<'_>, id: CallId, text: &str) -> Next {
-        let Some(active) = r.calls.active(id) else { return Next::Wait };
+    pub(in crate::server) fn on_refused(&mut self, cx: &mut ServerContext<'_>, id: CallId, text: &str) -> Next {
+        let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let ours = active.stamp.take_if(|_| active.fields.stamp.is_none());
         let Some(stamp) = ours else { return Next::fail(text) };
-        let unsure = active.unsure;
+        let unsure = active.maybe_applied;
         if unsure {
             active.stamp = Some(Arc::clone(&stamp));
         }
@@ -318,25 +323,30 @@ impl Stamps {
     }
 
     /// Returns whether a session request is waiting to be sent to the leader.
-    pub(in crate::server) fn has_wish(&self) -> bool {
-        !self.acts.is_empty()
+    pub(in crate::server) fn has_action(&self) -> bool {
+        !self.actions.is_empty()
     }
 
     /// Returns whether the next request opens a session, which needs fresh randomness for its key.
-    pub(in crate::server) fn wishes_to_open(&self) -> bool {
-        matches!(self.acts.front(), Some(Act::Open))
+    pub(in crate::server) fn next_action_opens(&self) -> bool {
+        matches!(self.actions.front(), Some(SessionAction::Open))
     }
 }
 
 impl Forwarding {
     /// Sends the next session request to the leader, without waiting for the result. `cluster_id` and `pass` prove to
     /// the leader that the request comes from a server.
-    pub(in crate::server) fn see_to_sessions(&mut self, r: &mut Reach<'_>, cluster_id: &str, pass: SessionKey) {
-        let Some(act) = self.stamps.acts.pop_front() else { return };
-        if self.known_leader(r).here {
-            let (command, internal) = match act {
-                Act::Open => {
-                    let (key, settings) = (api::session_key(r.ctx), r.settings);
+    pub(in crate::server) fn send_session_action(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        cluster_id: &str,
+        pass: SessionKey,
+    ) {
+        let Some(action) = self.stamps.actions.pop_front() else { return };
+        if self.known_leader(cx).here {
+            let (command, internal) = match action {
+                SessionAction::Open => {
+                    let (key, settings) = (api::session_key(cx.ctx), cx.settings);
                     let open = SessionOpen {
                         key: key.clone(),
                         ttl: go_duration(OWN_TTL),
@@ -344,43 +354,43 @@ impl Forwarding {
                         server_id: settings.server_id.clone(),
                         accessor_id: String::new(),
                     };
-                    (Command::SessionOpen(open), Internal::OwnSession(key))
+                    (Command::SessionOpen(open), OwnProposal::OwnSession(key))
                 }
-                Act::Close(id, _) => (Command::SessionClose { id }, Internal::Other),
-                Act::KeepAlive(id, _) => (Command::SessionKeepAlive { id }, Internal::Other),
+                SessionAction::Close(id, _) => (Command::SessionClose { id }, OwnProposal::Other),
+                SessionAction::KeepAlive(id, _) => (Command::SessionKeepAlive { id }, OwnProposal::Other),
             };
-            r.writes.propose_own(command, internal);
+            cx.writes.propose_own(command, internal);
             return;
         }
-        let relay = r.settings.relay.as_ref();
+        let relay = cx.settings.relay.as_ref();
         let auth_token = relay.map(|relay| relay.token.0.clone()).unwrap_or_default();
-        let region = r.settings.region.clone();
+        let region = cx.settings.region.clone();
         let write = WriteRequest { region, forwarded: true, auth_token, ..WriteRequest::default() };
-        let (purpose, method, body) = match act {
-            Act::Open => {
+        let (purpose, method, body) = match action {
+            SessionAction::Open => {
                 let request = SessionOpenRequest {
                     ttl: go_duration(OWN_TTL),
-                    name: r.settings.name.clone(),
+                    name: cx.settings.name.clone(),
                     // A relay is a client like others.
-                    server_id: if relay.is_some() { String::new() } else { r.settings.server_id.clone() },
+                    server_id: if relay.is_some() { String::new() } else { cx.settings.server_id.clone() },
                     cluster_id: cluster_id.to_owned(),
                     pass,
                     write,
                 };
                 (Purpose::Session, "Session.Open", request.to_bytes())
             }
-            Act::Close(id, key) => {
-                (Purpose::SessionSign(id), "Session.Close", SessionRequest { id, key, write }.to_bytes())
+            SessionAction::Close(id, key) => {
+                (Purpose::SessionUpkeep(id), "Session.Close", SessionRequest { id, key, write }.to_bytes())
             }
-            Act::KeepAlive(id, key) => {
-                (Purpose::SessionSign(id), "Session.KeepAlive", SessionRequest { id, key, write }.to_bytes())
+            SessionAction::KeepAlive(id, key) => {
+                (Purpose::SessionUpkeep(id), "Session.KeepAlive", SessionRequest { id, key, write }.to_bytes())
             }
         };
         let servers = &self.servers;
         match servers.leader().or_else(|| relay.and_then(|_| servers.alive().next())).cloned() {
             Some(to) => {
-                let letter = Letter::call(method, body.into());
-                self.call(r, &to, purpose, letter);
+                let letter = OutboundRequest::call(method, body.into());
+                self.call(cx, &to, purpose, letter);
             }
             None => self.stamps.opening = None,
         }
@@ -396,21 +406,21 @@ fn go_duration(duration: Duration) -> i64 {
 mod tests {
     use super::*;
 
-    fn open(stamps: &mut Stamps, id: u64) {
-        stamps.on_opening(Instant::ZERO, Opening::Opened(id, SessionKey(vec![1])));
+    fn open(stamps: &mut OwnSessions, id: u64) {
+        stamps.on_open_result(Instant::ZERO, SessionOpenResult::Opened(id, SessionKey(vec![1])));
     }
 
     // R2.25, R2.31
     #[test]
     fn numbers_rise_and_what_is_answered_is_acknowledged() {
-        let mut stamps = Stamps::default();
+        let mut stamps = OwnSessions::default();
         open(&mut stamps, 7);
         let mut stamp = || stamps.current.as_mut().map(|own| own.stamp(Instant::ZERO)).unwrap_or_default();
         let (one, two, three) = (stamp(), stamp(), stamp());
         assert_eq!((one.sequence, two.sequence, three.acknowledged_below), (1, 2, 1));
         stamps.release(&two);
         stamps.release(&one);
-        assert!(stamps.acts.is_empty());
+        assert!(stamps.actions.is_empty());
         let mut stamp = || stamps.current.as_mut().map(|own| own.stamp(Instant::ZERO)).unwrap_or_default();
         assert_eq!((stamp().acknowledged_below, stamp().sequence), (3, 5));
     }
@@ -418,7 +428,7 @@ mod tests {
     // R2.25: one write that waits for long does not fill the session.
     #[test]
     fn a_session_with_a_wide_span_is_replaced_and_ends_with_its_last_write() {
-        let mut stamps = Stamps::default();
+        let mut stamps = OwnSessions::default();
         open(&mut stamps, 7);
         let slow = stamps.current.as_mut().map(|own| own.stamp(Instant::ZERO)).unwrap_or_default();
         for _ in 0..SPAN {
@@ -430,8 +440,8 @@ mod tests {
         assert_eq!(stamps.retiring.len(), 1);
         open(&mut stamps, 9);
         stamps.release(&slow);
-        let acts: Vec<Act> = stamps.acts.drain(..).collect();
-        assert!(matches!(acts.as_slice(), [Act::Close(9, _), Act::Close(7, _)]), "{acts:?}");
+        let actions: Vec<SessionAction> = stamps.actions.drain(..).collect();
+        assert!(matches!(actions.as_slice(), [SessionAction::Close(9, _), SessionAction::Close(7, _)]), "{actions:?}");
         assert!(stamps.retiring.is_empty() && stamps.current.as_ref().is_some_and(|own| own.id == 9));
         stamps.forget(9);
         assert!(stamps.current.is_none());

@@ -10,39 +10,39 @@ use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
-use crate::forward::outbound::{Letter, Ticket};
+use crate::forward::outbound::{OutboundRequest, Ticket};
 use crate::forward::patch::{Patch, patched, text_at};
 use crate::forward::retry;
-use crate::forward::route::{Decision, Known, route};
+use crate::forward::route::{Decision, RouteStatus, route};
 use crate::forward::servers::Servers;
-use crate::server::context::Reach;
-use crate::server::streams::Sources;
+use crate::server::context::ServerContext;
+use crate::server::streams::ServedStreams;
 use crate::server::waiting::holding::JITTER_FRACTION;
-use crate::wire::body::query::{CallerNote, RouteFields, route_fields};
+use crate::wire::body::query::{CallerInfo, RouteFields, route_fields};
 use crate::wire::class::NO_LEADER;
 
 use super::Forwarding;
 use super::Purpose;
-use super::Who;
+use super::SearchOwner;
 use super::caller_of_stream;
 use super::callers::note_of;
-use super::node_search::Verdict;
+use super::node_search::SearchResult;
 
 /// Time allowed for opening a stream to another server.
 const OPEN_LIMIT: Duration = Duration::from_secs(11);
 
 /// The streaming calls that are held, or wait for their upstream stream to open.
 #[derive(Debug, Default)]
-pub(super) struct Streams {
-    waiting: BTreeMap<Key, Waiting>,
+pub(super) struct PendingStreams {
+    waiting: BTreeMap<Key, PendingStream>,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingStream {
     /// ID of the outbound call that opens the stream. `None` while the stream is held.
     ticket: Option<Ticket>,
     to: Arc<str>,
-    toward: Toward,
+    toward: StreamDestination,
     /// Time at which the call began to wait.
     since: Instant,
     /// Time of the next retry or timeout.
@@ -51,7 +51,7 @@ struct Waiting {
 
 /// The destination of a streaming call.
 #[derive(Clone, Debug)]
-enum Toward {
+enum StreamDestination {
     /// None yet, because there is no leader.
     Nobody,
     Leader,
@@ -63,12 +63,12 @@ enum Toward {
     Region(Vec<Arc<str>>, Vec<String>),
 }
 
-impl Streams {
+impl PendingStreams {
     pub(super) fn next(&self) -> Option<Instant> {
         self.waiting.values().map(|waiting| waiting.next).min()
     }
 
-    fn keys(&self, is_meant: impl Fn(&Waiting) -> bool) -> Vec<Key> {
+    fn keys(&self, is_meant: impl Fn(&PendingStream) -> bool) -> Vec<Key> {
         self.waiting.iter().filter(|(_, waiting)| is_meant(waiting)).map(|(key, _)| *key).collect()
     }
 }
@@ -90,85 +90,92 @@ pub(in crate::server) enum StreamNext {
 
 impl Forwarding {
     /// Decides which server serves a streaming call, and starts forwarding it if that is another one.
-    pub(in crate::server) fn route_stream(&mut self, r: &mut Reach<'_>, sources: &Sources, key: Key) -> StreamNext {
+    pub(in crate::server) fn route_stream(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        sources: &ServedStreams,
+        key: Key,
+    ) -> StreamNext {
         let Some((conn, _, method, body)) = sources.starting(key) else { return StreamNext::Wait };
-        if let Some(node_id) = r.conns.stands_for(conn) {
+        if let Some(node_id) = cx.conns.represented_node(conn) {
             let to_node =
                 ToNode { node_id, method: method.name.to_owned(), body, no_path: "No path to node".to_owned() };
             return StreamNext::ToNode(to_node);
         }
         let told = route_fields(&body, 0).unwrap_or_default();
-        let own = r.settings.region.clone();
+        let own = cx.settings.region.clone();
         // No region means this one, and no stream waits until this replica has caught up.
         let region = if told.region.is_empty() { own.clone() } else { told.region };
         let fields = RouteFields { region, consistent: false, seen: 0, ..told };
         let is_monitor = method.name == "Agent.Monitor";
         // A server that is barred for not requiring ACL tokens still streams its own log, but nothing else.
-        let known = self.known_leader(r);
-        let known = Known { is_barred: known.is_barred && !is_monitor, ..known };
+        let known = self.known_leader(cx);
+        let known = RouteStatus { is_barred: known.is_barred && !is_monitor, ..known };
         match route(method.access, &fields, &own, known) {
             Decision::Here | Decision::HereOnceCaughtUp => match named_server(&self.servers, &body) {
-                Some(to) if is_monitor && !fields.hop => self.open_stream(r, sources, key, to, Toward::Server(true)),
-                _ => self.serve_stream(r, key),
+                Some(to) if is_monitor && !fields.hop => {
+                    self.open_stream(cx, sources, key, to, StreamDestination::Server(true))
+                }
+                _ => self.serve_stream(cx, key),
             },
             Decision::Leader => match self.servers.leader().cloned() {
-                Some(to) => self.open_stream(r, sources, key, to, Toward::Leader),
-                None => self.hold_stream(r, sources, key),
+                Some(to) => self.open_stream(cx, sources, key, to, StreamDestination::Leader),
+                None => self.hold_stream(cx, sources, key),
             },
             Decision::AnyServer => {
-                let mut rest = self.servers.alive_drawn(r.rng);
+                let mut rest = self.servers.alive_drawn(cx.rng);
                 match rest.pop() {
-                    Some(to) => self.open_stream(r, sources, key, to, Toward::Any(rest)),
-                    None => self.hold_stream(r, sources, key),
+                    Some(to) => self.open_stream(cx, sources, key, to, StreamDestination::Any(rest)),
+                    None => self.hold_stream(cx, sources, key),
                 }
             }
             Decision::Region if self.servers.knows(&fields.region) => {
-                let mut rest = self.servers.drawn(&fields.region, r.rng);
-                r.voice.metrics.count_labelled(Id::RpcCrossRegion, &fields.region);
+                let mut rest = self.servers.drawn(&fields.region, cx.rng);
+                cx.outputs.metrics.count_labelled(Id::RpcCrossRegion, &fields.region);
                 match rest.pop() {
-                    Some(to) => self.open_stream(r, sources, key, to, Toward::Region(rest, Vec::new())),
-                    None => self.serve_stream(r, key),
+                    Some(to) => self.open_stream(cx, sources, key, to, StreamDestination::Region(rest, Vec::new())),
+                    None => self.serve_stream(cx, key),
                 }
             }
             Decision::Region | Decision::NoPathToRegion => {
                 // The handler tells the caller.
                 let text = format!("{}: region={:?} method={}", Cause::Region.text(), fields.region, method.name);
-                r.voice.log_limited(r.now, Cause::Region, Cause::Region.level(), text);
-                self.serve_stream(r, key)
+                cx.outputs.log_limited(cx.now, Cause::Region, Cause::Region.level(), text);
+                self.serve_stream(cx, key)
             }
             // The forwarder gets the handler's error.
-            Decision::Hold | Decision::Refuse(_) if fields.hop && !known.is_barred => self.serve_stream(r, key),
-            Decision::Hold => self.hold_stream(r, sources, key),
+            Decision::Hold | Decision::Refuse(_) if fields.hop && !known.is_barred => self.serve_stream(cx, key),
+            Decision::Hold => self.hold_stream(cx, sources, key),
             Decision::Refuse(text) => StreamNext::Refuse(text.to_owned()),
         }
     }
 
     /// Stops holding a streaming call or opening its upstream stream. Returns the time at which it began to wait.
-    pub(in crate::server) fn stop_waiting(&mut self, r: &mut Reach<'_>, key: Key) -> Option<Instant> {
+    pub(in crate::server) fn stop_waiting(&mut self, cx: &mut ServerContext<'_>, key: Key) -> Option<Instant> {
         let waiting = self.streams.waiting.remove(&key)?;
         if let Some(ticket) = waiting.ticket {
-            self.outbound.give_up(r.now, &mut r.conns.table, ticket);
+            self.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
         }
         Some(waiting.since)
     }
 
-    fn serve_stream(&mut self, r: &mut Reach<'_>, key: Key) -> StreamNext {
-        self.stop_waiting(r, key);
+    fn serve_stream(&mut self, cx: &mut ServerContext<'_>, key: Key) -> StreamNext {
+        self.stop_waiting(cx, key);
         StreamNext::Run
     }
 
     /// Holds a streaming call while there is no leader. After the hold timeout, the local handler runs and reports the
     /// error; a relay or a barred server refuses the call instead.
-    fn hold_stream(&mut self, r: &mut Reach<'_>, sources: &Sources, key: Key) -> StreamNext {
-        let now = r.now;
-        let since = self.stop_waiting(r, key).unwrap_or(now);
-        let hold = if sources.is_moving(key) { r.settings.transfer_timeout() } else { r.settings.hold_timeout };
-        if now.since(since) >= hold || r.ending.is_draining() {
-            let is_barred = r.leader.is_barred || r.settings.is_relay();
-            return if is_barred { StreamNext::Refuse(NO_LEADER.to_owned()) } else { self.serve_stream(r, key) };
+    fn hold_stream(&mut self, cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key) -> StreamNext {
+        let now = cx.now;
+        let since = self.stop_waiting(cx, key).unwrap_or(now);
+        let hold = if sources.is_moving(key) { cx.settings.transfer_timeout() } else { cx.settings.hold_timeout };
+        if now.since(since) >= hold || cx.shutdown.is_draining() {
+            let is_barred = cx.leader.is_barred || cx.settings.is_relay();
+            return if is_barred { StreamNext::Refuse(NO_LEADER.to_owned()) } else { self.serve_stream(cx, key) };
         }
-        let next = now + r.rng.jitter(hold / JITTER_FRACTION);
-        let waiting = Waiting { ticket: None, to: "".into(), toward: Toward::Nobody, since, next };
+        let next = now + cx.rng.jitter(hold / JITTER_FRACTION);
+        let waiting = PendingStream { ticket: None, to: "".into(), toward: StreamDestination::Nobody, since, next };
         self.streams.waiting.insert(key, waiting);
         StreamNext::Wait
     }
@@ -176,37 +183,41 @@ impl Forwarding {
     /// Opens a stream to another server for a streaming call.
     fn open_stream(
         &mut self,
-        r: &mut Reach<'_>,
-        sources: &Sources,
+        cx: &mut ServerContext<'_>,
+        sources: &ServedStreams,
         key: Key,
         to: Arc<str>,
-        toward: Toward,
+        toward: StreamDestination,
     ) -> StreamNext {
-        let now = r.now;
+        let now = cx.now;
         let Some((conn, _, method, body)) = sources.starting(key) else { return StreamNext::Wait };
-        let Some(caller) = caller_of_stream(r, conn, &body) else { return StreamNext::Wait };
-        let in_region = !matches!(toward, Toward::Region(..) | Toward::Any(_));
-        let server_id = matches!(toward, Toward::Server(true)).then_some("");
-        let resumes = method.name == "Event.Stream" && r.settings.migrates();
-        let note = CallerNote { resumes, ..note_of(&caller, None) };
+        let Some(caller) = caller_of_stream(cx, conn, &body) else { return StreamNext::Wait };
+        let in_region = !matches!(toward, StreamDestination::Region(..) | StreamDestination::Any(_));
+        let server_id = matches!(toward, StreamDestination::Server(true)).then_some("");
+        let resumes = method.name == "Event.Stream" && cx.settings.migrates();
+        let note = CallerInfo { resumes, ..note_of(&caller, None) };
         let patch = Patch { forwarded: true, hop: in_region, server_id, caller: Some(&note), ..Patch::default() };
         let Some(argument) = patched(&body, &patch) else {
-            return self.serve_stream(r, key);
+            return self.serve_stream(cx, key);
         };
-        let since = self.stop_waiting(r, key).unwrap_or(now);
-        let next = if matches!(toward, Toward::Leader) { since + r.settings.hold_timeout } else { now + OPEN_LIMIT };
-        let letter = Letter { is_stream: true, ..Letter::call(method.name, argument.into()) };
+        let since = self.stop_waiting(cx, key).unwrap_or(now);
+        let next = if matches!(toward, StreamDestination::Leader) {
+            since + cx.settings.hold_timeout
+        } else {
+            now + OPEN_LIMIT
+        };
+        let letter = OutboundRequest { is_stream: true, ..OutboundRequest::call(method.name, argument.into()) };
         let outbound = &mut self.outbound;
-        let ticket = Some(outbound.call(now, &mut r.conns.table, &to, Purpose::Stream(key), letter));
-        self.streams.waiting.insert(key, Waiting { ticket, to, toward, since, next });
+        let ticket = Some(outbound.call(now, &mut cx.conns.table, &to, Purpose::Stream(key), letter));
+        self.streams.waiting.insert(key, PendingStream { ticket, to, toward, since, next });
         StreamNext::Sent
     }
 
     /// Handles a failure to open the upstream stream: tries the next candidate server, holds the call or refuses it.
     pub(in crate::server) fn on_stream_unsent(
         &mut self,
-        r: &mut Reach<'_>,
-        sources: &Sources,
+        cx: &mut ServerContext<'_>,
+        sources: &ServedStreams,
         key: Key,
         ticket: Ticket,
         error: &str,
@@ -216,26 +227,26 @@ impl Forwarding {
             return StreamNext::Wait;
         }
         match waiting.toward.clone() {
-            Toward::Leader | Toward::Nobody => self.hold_stream(r, sources, key),
-            Toward::Any(mut rest) => match rest.pop() {
-                Some(next) => self.open_stream(r, sources, key, next, Toward::Any(rest)),
-                None => self.hold_stream(r, sources, key),
+            StreamDestination::Leader | StreamDestination::Nobody => self.hold_stream(cx, sources, key),
+            StreamDestination::Any(mut rest) => match rest.pop() {
+                Some(next) => self.open_stream(cx, sources, key, next, StreamDestination::Any(rest)),
+                None => self.hold_stream(cx, sources, key),
             },
-            Toward::Server(_) => {
-                self.stop_waiting(r, key);
+            StreamDestination::Server(_) => {
+                self.stop_waiting(cx, key);
                 StreamNext::Refuse(retry::no_connection(error))
             }
-            Toward::Region(mut rest, mut causes) => {
+            StreamDestination::Region(mut rest, mut causes) => {
                 causes.push(format!("{}: {error}", waiting.to));
                 if let Some(next) = rest.pop() {
-                    return self.open_stream(r, sources, key, next, Toward::Region(rest, causes));
+                    return self.open_stream(cx, sources, key, next, StreamDestination::Region(rest, causes));
                 }
-                self.stop_waiting(r, key);
+                self.stop_waiting(cx, key);
                 // R8.24
                 let body = sources.starting(key).map(|(_, _, _, body)| body).unwrap_or_default();
                 let region = route_fields(&body, 0).unwrap_or_default().region;
                 let text = format!("no server of a region can be reached: region={region} tried={causes:?}");
-                r.voice.log_limited(r.now, Cause::Region, log::Level::Warn, text);
+                cx.outputs.log_limited(cx.now, Cause::Region, log::Level::Warn, text);
                 StreamNext::Refuse(retry::no_connection(error))
             }
         }
@@ -247,51 +258,58 @@ impl Forwarding {
     }
 
     /// Routes a held streaming call again, or fails the attempt to open its upstream stream.
-    pub(in crate::server) fn on_stream_due(&mut self, r: &mut Reach<'_>, sources: &Sources, key: Key) -> StreamNext {
+    pub(in crate::server) fn on_stream_due(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        sources: &ServedStreams,
+        key: Key,
+    ) -> StreamNext {
         if sources.starting(key).is_none() {
-            self.stop_waiting(r, key);
+            self.stop_waiting(cx, key);
         }
         match self.streams.waiting.get(&key).map(|waiting| waiting.ticket) {
             None => StreamNext::Wait,
-            Some(None) => self.route_stream(r, sources, key),
+            Some(None) => self.route_stream(cx, sources, key),
             Some(Some(ticket)) => {
-                self.outbound.give_up(r.now, &mut r.conns.table, ticket);
-                self.on_stream_unsent(r, sources, key, ticket, "i/o timeout")
+                self.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
+                self.on_stream_unsent(cx, sources, key, ticket, "i/o timeout")
             }
         }
     }
 
     /// Returns the streaming calls that must be routed again when the leader changes.
     pub(in crate::server) fn streams_for_leader(&self) -> Vec<Key> {
-        self.streams.keys(|waiting| matches!(waiting.toward, Toward::Leader | Toward::Nobody | Toward::Any(_)))
+        self.streams.keys(|waiting| {
+            matches!(waiting.toward, StreamDestination::Leader | StreamDestination::Nobody | StreamDestination::Any(_))
+        })
     }
 
     /// Searches the other servers for a stream's node, which is not connected here. Refuses the stream instead on a
     /// relay, or if another server forwarded it.
     pub(in crate::server) fn no_node_here(
         &mut self,
-        r: &mut Reach<'_>,
-        sources: &Sources,
+        cx: &mut ServerContext<'_>,
+        sources: &ServedStreams,
         key: Key,
         to_node: &ToNode,
     ) -> StreamNext {
-        if r.settings.is_relay() || route_fields(&to_node.body, 0).is_ok_and(|fields| fields.hop) {
+        if cx.settings.is_relay() || route_fields(&to_node.body, 0).is_ok_and(|fields| fields.hop) {
             return StreamNext::Refuse(to_node.no_path.clone());
         }
-        let verdict = self.ask_for_node(r, Who::Stream(key), to_node);
-        verdict.map_or(StreamNext::Sent, |verdict| self.on_found_for_stream(r, sources, key, verdict))
+        let verdict = self.locate_node(cx, SearchOwner::Stream(key), to_node);
+        verdict.map_or(StreamNext::Sent, |verdict| self.on_found_for_stream(cx, sources, key, verdict))
     }
 
     /// Forwards a stream to the server that the search found, or refuses it if there is none.
     pub(in crate::server) fn on_found_for_stream(
         &mut self,
-        r: &mut Reach<'_>,
-        sources: &Sources,
+        cx: &mut ServerContext<'_>,
+        sources: &ServedStreams,
         key: Key,
-        verdict: Verdict,
+        verdict: SearchResult,
     ) -> StreamNext {
         match verdict.to {
-            Some(to) => self.open_stream(r, sources, key, to, Toward::Server(false)),
+            Some(to) => self.open_stream(cx, sources, key, to, StreamDestination::Server(false)),
             None => StreamNext::Refuse(verdict.error),
         }
     }

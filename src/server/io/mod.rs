@@ -10,9 +10,9 @@ use std::time::Duration;
 use log::Level;
 
 use crate::api::auth::identity::Signer;
-use crate::api::http::View;
+use crate::api::http::RenderOptions;
 use crate::api::outcome::{Outcome, ReplyResult, StreamOutcome};
-use crate::api::var::encryption::Sealer;
+use crate::api::var::encryption::VariableCipher;
 use crate::api::{Caller, Ctx, Method, StreamingMethod};
 use crate::base::id::{CallId, ConnId};
 use crate::base::network::Network;
@@ -25,10 +25,10 @@ use crate::wire::http::HttpReply;
 use crate::wire::raft::KeyFile;
 
 pub use self::cluster::ClusterOutput;
-pub use self::settings::{Belonging, Relay, Settings, Token};
+pub use self::settings::{ClusterSecrets, Relay, Settings, Token};
 
-use super::tasks::backups::{BackupReport, BackupWish};
-use super::tasks::reencrypt::Batch;
+use super::tasks::backups::{BackupReport, BackupRequest};
+use super::tasks::reencrypt::ReencryptedBatch;
 use super::tasks::restore::Unpacked;
 
 /// The listener that accepted a connection.
@@ -141,7 +141,7 @@ pub enum Input<'a> {
         /// Signs identities.
         signer: Arc<Signer>,
         /// Encrypts and decrypts the items of variables.
-        sealer: Arc<Sealer>,
+        sealer: Arc<VariableCipher>,
     },
     /// A fresh key could not be put on disk.
     NoKey {
@@ -162,7 +162,7 @@ pub enum Input<'a> {
     /// A deadline may be due.
     Timeout,
     /// Gauges that only the I/O layer can sample, every 10 s: memory, descriptors, certificate expiry.
-    Process(ProcessFacts),
+    Process(ProcessStats),
 }
 
 /// One line of the log.
@@ -207,7 +207,7 @@ pub struct Reload {
 
 /// Gauges of the process, sampled by the I/O layer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ProcessFacts {
+pub struct ProcessStats {
     /// Resident memory, bytes.
     pub resident_bytes: u64,
     /// Open descriptors.
@@ -267,7 +267,7 @@ pub enum Work {
     /// Renders the large reply of a call as an HTTP response, and compresses it.
     Show {
         /// The view that renders the reply.
-        view: View,
+        view: RenderOptions,
         /// The call's answer.
         result: ReplyResult,
     },
@@ -293,14 +293,14 @@ pub enum Work {
 /// The result of a job.
 #[derive(Clone, Debug, PartialEq)]
 pub enum JobOutcome {
-    /// Result of [`Work::Show`].
+    /// Result of [`Work::Rendering`].
     Shown(HttpReply),
     /// Result of a call, or of the second half of a write.
     Call(Outcome),
     /// Result of a streaming call.
     Streaming(StreamOutcome),
     /// Result of [`Work::Reseal`].
-    Resealed(Batch),
+    Resealed(ReencryptedBatch),
     /// Result of [`Work::Digest`].
     Digested {
         /// Index of the last entry applied to the digested state.
@@ -358,7 +358,7 @@ pub enum Output {
     /// Writes a line to the audit log.
     Audit(String),
     /// Scans the backup directory or takes a backup. Answered with [`Input::BackedUp`].
-    Backup(BackupWish),
+    Backup(BackupRequest),
     /// Reloads the configuration, as SIGHUP does.
     Reload,
     /// Begins a graceful shutdown, as SIGTERM does. Answered with [`Input::Stop`].

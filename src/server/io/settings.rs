@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::auth::secrets::Entropy;
-use crate::api::quotas::Shares;
-use crate::base::host::{Host, Trusted};
+use crate::api::quotas::Quotas;
+use crate::base::host::{Host, TrustedOrigin};
 use crate::base::id::ReplicaId;
 use crate::base::network::Network;
 use crate::config::{Config, Overrides};
@@ -31,7 +31,7 @@ const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The secrets with which servers prove to each other that they belong to the same cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Belonging {
+pub struct ClusterSecrets {
     /// The cluster secret as stored on disk.
     pub kept: SecretFile,
     /// The secret that an operator gave this server; empty for none.
@@ -93,7 +93,7 @@ pub struct Settings {
     /// Cluster metadata read from disk.
     pub cluster: ClusterFile,
     /// Secrets with which this server proves that it belongs to the cluster.
-    pub belonging: Belonging,
+    pub belonging: ClusterSecrets,
     /// TLS configuration for dialling servers; `None` for plaintext.
     pub dial_tls: Option<TlsClient>,
     /// Time after which a silent server is removed, if the others can do without it; zero: never.
@@ -125,7 +125,7 @@ pub struct Settings {
     /// Names and addresses of the server, as a Host header may have them.
     pub http_names: Vec<Host>,
     /// Origins and host names that are trusted without ACLs.
-    pub http_origins: Vec<Trusted>,
+    pub http_origins: Vec<TrustedOrigin>,
     /// Whether the HTTP port serves the web UI.
     pub ui: bool,
     /// Maximum time that a request waits for a leader.
@@ -159,7 +159,7 @@ pub struct Settings {
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
     /// Quotas per namespace and per client.
-    pub shares: Shares,
+    pub shares: Quotas,
     /// Whether the server emits [`Output::Audit`](super::Output::Audit).
     pub audit: bool,
     /// Time between two backups; zero: none are taken.
@@ -214,7 +214,7 @@ impl Settings {
             acl_enabled: config.acl_enabled,
             variables_max_bytes: config.variables_max_size_bytes,
             locks_min_ttl: config.locks_min_ttl,
-            shares: Shares {
+            shares: Quotas {
                 variables: config.variables_per_namespace,
                 variable_bytes: config.variable_bytes_per_namespace,
                 new_nodes: config.new_nodes_per_client,
@@ -231,7 +231,7 @@ impl Settings {
             relay: None,
             replica: ReplicaId(0),
             cluster: ClusterFile::default(),
-            belonging: Belonging::default(),
+            belonging: ClusterSecrets::default(),
             dial_tls: None,
             rpc_security: Security::default(),
             http_security: Security::default(),
@@ -269,7 +269,7 @@ impl Settings {
             http_max_conns_per_client: 0,
             events_buffer_bytes: 1024 * 1024,
             prometheus: false,
-            shares: Shares::default(),
+            shares: Quotas::default(),
             backup_keep: 1,
             version: "test".to_owned(),
             ..defaults

@@ -13,7 +13,7 @@
 use crate::base::id::ReplicaId;
 use crate::server::io::{ClusterFile, cluster_id_of};
 
-use super::table::Book;
+use super::table::PeerTable;
 
 /// Whether `bootstrap_expect` is more than half of the `servers` that the configuration names.
 pub(super) fn is_majority(bootstrap_expect: u64, servers: usize) -> bool {
@@ -33,7 +33,7 @@ enum Disk {
 
 /// The state of cluster bootstrap.
 #[derive(Debug)]
-pub(super) struct Founding {
+pub(super) struct Bootstrap {
     expect: u64,
     own_id: String,
     /// The cluster file as it is on disk. Only this version may be announced.
@@ -49,22 +49,22 @@ pub(super) struct Founding {
 
 /// The next step of bootstrap.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    /// Log the line and persist the file, then call [`Founding::kept`].
+pub(super) enum BootstrapStep {
+    /// Log the line and persist the file, then call [`Bootstrap::kept`].
     Keep(ClusterFile, String),
     /// Bootstrap the group with these voters.
-    Found(Vec<ReplicaId>),
+    BootstrapGroup(Vec<ReplicaId>),
 }
 
-impl Founding {
-    pub(super) fn new(expect: u64, own_id: &str, kept: ClusterFile, allowed: bool) -> Founding {
+impl Bootstrap {
+    pub(super) fn new(expect: u64, own_id: &str, kept: ClusterFile, allowed: bool) -> Bootstrap {
         let mut kept = kept;
         // A server that bootstraps alone needs no promise; the cluster ID derives from its own ID.
         if expect == 1 && kept.cluster_id.is_empty() {
             kept.cluster_id = cluster_id_of(&[own_id.to_owned()]);
         }
         let own_id = own_id.to_owned();
-        Founding { expect, own_id, kept, keeping: None, disk: Disk::Unread, founded: false, allowed }
+        Bootstrap { expect, own_id, kept, keeping: None, disk: Disk::Unread, founded: false, allowed }
     }
 
     /// Returns the ID of this server's cluster, or an empty string if it has none.
@@ -125,17 +125,17 @@ impl Founding {
     }
 
     /// Returns the next step, if any. `is_linked` says whether a server is currently reachable.
-    pub(super) fn step(&mut self, book: &Book, is_linked: impl Fn(&str) -> bool) -> Option<Step> {
+    pub(super) fn step(&mut self, book: &PeerTable, is_linked: impl Fn(&str) -> bool) -> Option<BootstrapStep> {
         if self.keeping.is_some() {
             return None;
         }
         if !self.kept.cluster_id.is_empty() {
-            return self.found(book);
+            return self.bootstrap_group(book);
         }
         if self.disk == Disk::Unread {
             return None;
         }
-        if let Some(step) = self.take_over(book) {
+        if let Some(step) = self.join_existing(book) {
             return Some(step);
         }
         if self.disk != Disk::Empty || !self.allowed {
@@ -144,16 +144,16 @@ impl Founding {
         if self.kept.founders.is_empty() {
             return self.promise(book, is_linked);
         }
-        self.conclude(book).or_else(|| self.give_way(book))
+        self.conclude(book).or_else(|| self.replace_promise(book))
     }
 
-    fn keep(&mut self, file: ClusterFile, line: String) -> Option<Step> {
+    fn keep(&mut self, file: ClusterFile, line: String) -> Option<BootstrapStep> {
         self.keeping = Some(file.clone());
-        Some(Step::Keep(file, line))
+        Some(BootstrapStep::Keep(file, line))
     }
 
     /// Returns the step that bootstraps the group, once the founders have agreed and this replica is still empty.
-    fn found(&mut self, book: &Book) -> Option<Step> {
+    fn bootstrap_group(&mut self, book: &PeerTable) -> Option<BootstrapStep> {
         let founders = &self.kept.founders;
         let is_founder = founders.contains(&self.own_id) && self.kept.cluster_id == cluster_id_of(founders);
         if self.founded || self.disk != Disk::Empty || !is_founder {
@@ -168,11 +168,11 @@ impl Founding {
             founders.iter().map(replica).collect::<Option<Vec<u64>>>()?.into_iter().map(ReplicaId).collect();
         voters.sort_unstable();
         self.founded = true;
-        Some(Step::Found(voters))
+        Some(BootstrapStep::BootstrapGroup(voters))
     }
 
     /// Joins the cluster of another server, unless this server has promised a different group that may still form.
-    fn take_over(&mut self, book: &Book) -> Option<Step> {
+    fn join_existing(&mut self, book: &PeerTable) -> Option<BootstrapStep> {
         let told = book.peers().filter_map(|(id, peer)| Some((id, peer.told.as_ref()?)));
         let mut clusters = told.filter(|(_, told)| !told.cluster_id.is_empty() && !told.removed);
         let promised = !self.kept.founders.is_empty();
@@ -189,7 +189,7 @@ impl Founding {
 
     /// Whether the promised group can never form, because one of its founders belongs to another cluster or has
     /// promised a smaller set.
-    fn is_void(&self, book: &Book) -> bool {
+    fn is_void(&self, book: &PeerTable) -> bool {
         let own = cluster_id_of(&self.kept.founders);
         self.kept.founders.iter().filter_map(|id| book.peer(id)?.told.as_ref()).any(|told| {
             let gave_way = !told.founders.is_empty() && told.founders < self.kept.founders;
@@ -198,13 +198,13 @@ impl Founding {
     }
 
     /// Whether a server has no cluster yet and has the same `bootstrap_expect` as this one.
-    fn fits(&self, book: &Book, id: &str) -> bool {
+    fn fits(&self, book: &PeerTable, id: &str) -> bool {
         let told = book.peer(id).and_then(|peer| peer.told.as_ref());
         told.is_some_and(|told| told.cluster_id.is_empty() && told.bootstrap_expect == self.expect)
     }
 
     /// Returns the smallest set that includes this server and that another server has promised.
-    fn proposed<'a>(&self, book: &'a Book) -> Option<&'a Vec<String>> {
+    fn proposed<'a>(&self, book: &'a PeerTable) -> Option<&'a Vec<String>> {
         let expect = usize::try_from(self.expect).ok()?;
         let proposed = book.peers().filter(|(id, _)| self.fits(book, id)).filter_map(|(id, peer)| {
             let founders = &peer.told.as_ref()?.founders;
@@ -215,7 +215,7 @@ impl Founding {
     }
 
     /// Replaces the promise with a smaller set, once the promised group can never form.
-    fn give_way(&mut self, book: &Book) -> Option<Step> {
+    fn replace_promise(&mut self, book: &PeerTable) -> Option<BootstrapStep> {
         let smaller = self.proposed(book).filter(|founders| **founders < self.kept.founders && self.is_void(book))?;
         let line = format!("founding a cluster together with others instead: servers={}", smaller.join(","));
         let file = ClusterFile { founders: smaller.clone(), ..self.kept.clone() };
@@ -224,7 +224,7 @@ impl Founding {
 
     /// Makes the first promise: the set that another server proposed or, if enough servers are linked and this one has
     /// the lowest ID, the servers with the lowest IDs.
-    fn promise(&mut self, book: &Book, is_linked: impl Fn(&str) -> bool) -> Option<Step> {
+    fn promise(&mut self, book: &PeerTable, is_linked: impl Fn(&str) -> bool) -> Option<BootstrapStep> {
         let expect = usize::try_from(self.expect).ok()?;
         let founders = match self.proposed(book) {
             Some(founders) => founders.clone(),
@@ -246,7 +246,7 @@ impl Founding {
     }
 
     /// Assigns the cluster ID once all founders have promised the same set.
-    fn conclude(&mut self, book: &Book) -> Option<Step> {
+    fn conclude(&mut self, book: &PeerTable) -> Option<BootstrapStep> {
         let agreed = |id: &String| {
             *id == self.own_id
                 || book
@@ -263,7 +263,7 @@ impl Founding {
     }
 
     /// Returns a message that tells operators what bootstrap is waiting for.
-    pub(super) fn missing(&self, book: &Book) -> String {
+    pub(super) fn missing(&self, book: &PeerTable) -> String {
         let name = |id: &str| match book.peer(id) {
             Some(peer) => peer.server.name.clone(),
             None => id.to_owned(),

@@ -8,14 +8,14 @@ use crate::api::outcome::{ClusterChange, Reply};
 use crate::base::id::{CallId, ReplicaId};
 use crate::consensus::raft::{self, MemberChange};
 use crate::consensus::{self, Resolution};
-use crate::server::context::writing::{Internal, Writes};
-use crate::server::context::{Next, Reach};
+use crate::server::context::writing::{ConsensusQueue, OwnProposal};
+use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::Written;
 use crate::wire::class::LEADERSHIP_LOST;
 
-use super::News;
+use super::PeerEvent;
 use super::Peers;
-use super::members::LOOK;
+use super::members::MEMBER_CHECK_INTERVAL;
 
 /// Time after which an unresolved change no longer blocks others. The next check shows whether it took effect.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -35,36 +35,41 @@ pub(super) struct Change {
 
 impl Peers {
     /// Starts a membership change that the periodic check found necessary.
-    pub(super) fn change_unasked(&mut self, r: &mut Reach<'_>, change: MemberChange, what: String) {
+    pub(super) fn start_automatic_change(&mut self, cx: &mut ServerContext<'_>, change: MemberChange, what: String) {
         let removes = if let MemberChange::Remove(replica) = change { Some(replica.0) } else { None };
-        r.voice.log(Level::Info, format!("changing the members of the cluster: {what}"));
-        self.change_member(r, change, Change { removes, ..Change::own(what) });
+        cx.outputs.log(Level::Info, format!("changing the members of the cluster: {what}"));
+        self.change_member(cx, change, Change { removes, ..Change::own(what) });
     }
 
-    fn change_member(&mut self, r: &mut Reach<'_>, change: MemberChange, waits: Change) {
-        self.changes.under_way = Some(r.now + CHANGE_TIMEOUT);
-        let id = r.writes.id_of(Internal::Member);
+    fn change_member(&mut self, cx: &mut ServerContext<'_>, change: MemberChange, waits: Change) {
+        self.changes.under_way = Some(cx.now + CHANGE_TIMEOUT);
+        let id = cx.writes.id_of(OwnProposal::Member);
         self.unsettled.insert(id, waits);
-        r.writes.tell(consensus::Input::Raft(raft::Input::ChangeMember { id, change }));
+        cx.writes.send_input(consensus::Input::Raft(raft::Input::ChangeMember { id, change }));
     }
 
     /// Handles the resolution of a change, and resumes the call that waits for it.
-    pub(in crate::server) fn on_change_resolved(&mut self, r: &mut Reach<'_>, id: CallId, resolution: Resolution) {
+    pub(in crate::server) fn on_change_resolved(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        id: CallId,
+        resolution: Resolution,
+    ) {
         let Some(change) = self.unsettled.remove(&id) else { return };
         // What was refused would be refused again at once: it is tried at the next look.
         let is_done = matches!(resolution, Resolution::Applied { .. });
-        self.changes.under_way = (!is_done).then_some(r.now + LOOK);
+        self.changes.under_way = (!is_done).then_some(cx.now + MEMBER_CHECK_INTERVAL);
         if change.for_space {
-            self.news.push_back(News::LedElsewhere);
+            self.news.push_back(PeerEvent::SpaceTransferEnded);
         }
         if let (Some(replica), Resolution::Applied { .. }) = (change.removes, &resolution) {
             self.changes.removed.insert(replica);
         }
         let (level, text) = change.told(&resolution);
-        r.voice.log(level, text);
-        self.look_soon(r);
+        cx.outputs.log(level, text);
+        self.schedule_member_check(cx);
         let Some((call, reply)) = change.call else { return };
-        let Some(active) = r.calls.active(call) else { return };
+        let Some(active) = cx.calls.active(call) else { return };
         let next = match resolution {
             Resolution::Applied { .. } if change.again => Next::Hold,
             Resolution::Applied { index, .. } => {
@@ -75,74 +80,74 @@ impl Peers {
             Resolution::Rejected(why) => Next::Fail(why),
             Resolution::Unknown => Next::fail(LEADERSHIP_LOST),
         };
-        self.news.push_back(News::Call(call, next));
+        self.news.push_back(PeerEvent::Call(call, next));
     }
 
     /// Starts a change that an operator requested. Holds the call if this server is not the leader.
     pub(in crate::server) fn change_cluster(
         &mut self,
-        r: &mut Reach<'_>,
+        cx: &mut ServerContext<'_>,
         call: CallId,
         change: ClusterChange,
         reply: Reply,
     ) -> Next {
-        if !r.leader.view().is_self {
+        if !cx.leader.view().is_self {
             return Next::Hold;
         }
         let (id, is_transfer) = match &change {
             ClusterChange::RemovePeer { id } => (id, false),
             ClusterChange::TransferLeadership { to: Some(id) } => (id, true),
             ClusterChange::TransferLeadership { to: None } => {
-                self.transfer(r.writes, None, Change::asked(call, reply, "handing leadership over".to_owned()));
+                self.transfer(cx.writes, None, Change::asked(call, reply, "handing leadership over".to_owned()));
                 return Next::Wait;
             }
-            ClusterChange::RotateSecret => return self.rotate_secret(r, call, reply),
+            ClusterChange::RotateSecret => return self.rotate_secret(cx, call, reply),
         };
-        let server = r.ctx.servers.iter().find(|server| server.id == *id && server.is_member);
+        let server = cx.ctx.servers.iter().find(|server| server.id == *id && server.is_member);
         let replica = server.map(|server| ReplicaId(server.replica));
         let Some(replica) = replica else {
             let text = format!("id {id:?} was not found in the Raft configuration");
             return Next::fail(text);
         };
-        let is_self = replica == r.settings.replica;
+        let is_self = replica == cx.settings.replica;
         match is_transfer {
             true if is_self => return Next::Answer(reply),
             true => {
                 let what = format!("handing leadership over: to={id}");
-                self.transfer(r.writes, Some(replica), Change::asked(call, reply, what));
+                self.transfer(cx.writes, Some(replica), Change::asked(call, reply, what));
             }
             false if is_self => {
                 let what = format!("handing leadership over before removal: id={id}");
-                self.transfer(r.writes, None, Change { again: true, ..Change::asked(call, reply, what) });
+                self.transfer(cx.writes, None, Change { again: true, ..Change::asked(call, reply, what) });
             }
             false => {
                 let what = format!("removing a server as asked: id={id}");
                 let waits = Change { removes: Some(replica.0), ..Change::asked(call, reply, what) };
-                self.change_member(r, MemberChange::Remove(replica), waits);
+                self.change_member(cx, MemberChange::Remove(replica), waits);
             }
         }
         Next::Wait
     }
 
-    fn transfer(&mut self, writes: &mut Writes, to: Option<ReplicaId>, waits: Change) {
-        let id = writes.id_of(Internal::Member);
+    fn transfer(&mut self, writes: &mut ConsensusQueue, to: Option<ReplicaId>, waits: Change) {
+        let id = writes.id_of(OwnProposal::Member);
         self.unsettled.insert(id, waits);
-        writes.tell(consensus::Input::Transfer { id, to });
+        writes.send_input(consensus::Input::Transfer { id, to });
     }
 
     /// Hands leadership over before this server stops. False when there is nobody to hand it to.
-    pub(in crate::server) fn hand_over(&mut self, r: &mut Reach<'_>) -> bool {
+    pub(in crate::server) fn hand_over(&mut self, cx: &mut ServerContext<'_>) -> bool {
         let voters = self.members.as_ref().map_or(0, |members| members.voters.len());
-        if !r.leader.known.is_self || voters < 2 {
+        if !cx.leader.known.is_self || voters < 2 {
             return false;
         }
         let what = "handing leadership over before the stop".to_owned();
-        self.transfer(r.writes, None, Change::own(what));
+        self.transfer(cx.writes, None, Change::own(what));
         true
     }
 
     /// Transfers leadership to a server that has more free disk space.
-    pub(in crate::server) fn transfer_for_space(&mut self, writes: &mut Writes, to: ReplicaId, what: String) {
+    pub(in crate::server) fn transfer_for_space(&mut self, writes: &mut ConsensusQueue, to: ReplicaId, what: String) {
         self.transfer(writes, Some(to), Change { for_space: true, ..Change::own(what) });
     }
 }

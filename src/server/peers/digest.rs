@@ -11,12 +11,12 @@ use log::Level;
 use crate::base::id::Index;
 use crate::base::metric::Id;
 use crate::consensus::{self};
-use crate::server::context::Reach;
-use crate::server::context::writing::Internal;
+use crate::server::context::ServerContext;
+use crate::server::context::writing::OwnProposal;
 use crate::state::snapshot::digests::differing_tables;
 use crate::wire::entry::Command;
 
-use super::News;
+use super::PeerEvent;
 use super::Peers;
 
 /// Marks whose digests are remembered.
@@ -91,53 +91,53 @@ impl Peers {
     }
 
     /// Records this server's digest for a mark and compares it with the others'.
-    pub(in crate::server) fn on_digested(&mut self, r: &mut Reach<'_>, index: u64, digest: Vec<u8>) {
-        let own = r.settings.replica.0;
+    pub(in crate::server) fn on_digested(&mut self, cx: &mut ServerContext<'_>, index: u64, digest: Vec<u8>) {
+        let own = cx.settings.replica.0;
         let digests = &mut self.digests;
         digests.running = None;
         digests.note(index, own, &digest);
         digests.own = Some((index, digest));
-        self.compare(r);
+        self.compare(cx);
     }
 
     /// Compares the digests received in heartbeats and, on the leader, proposes the next mark when it is due.
-    pub(super) fn look_at_digests(&mut self, r: &mut Reach<'_>) {
+    pub(super) fn look_at_digests(&mut self, cx: &mut ServerContext<'_>) {
         let mut news = false;
-        for (_, peer) in self.machine.book.peers() {
+        for (_, peer) in self.machine.peer_table.peers() {
             let beat = &peer.beat;
             news |= self.digests.note(beat.digest_index, peer.server.replica, &beat.digest);
         }
         if news {
-            self.compare(r);
+            self.compare(cx);
         }
-        let (every, index) = (r.settings.digest_entries, r.notified_index);
-        let leads = r.leader.known.is_self && r.leader.known.ready && self.shares_keys();
+        let (every, index) = (cx.settings.digest_entries, cx.notified_index);
+        let leads = cx.leader.known.is_self && cx.leader.known.ready && self.shares_keys();
         if leads && every > 0 && index >= self.digests.marked_at.saturating_add(every) {
             self.digests.marked_at = index;
-            r.writes.propose_own(Command::DigestMark, Internal::Other);
+            cx.writes.propose_own(Command::DigestMark, OwnProposal::Other);
         }
     }
 
-    fn compare(&mut self, r: &mut Reach<'_>) {
-        if r.leader.diverged {
+    fn compare(&mut self, cx: &mut ServerContext<'_>) {
+        if cx.leader.diverged {
             return;
         }
         let Some(members) = &self.members else { return };
         let voters: Vec<u64> = members.voters.iter().map(|replica| replica.0).collect();
-        let leader = r.leader.known.leader.map_or(0, |leader| leader.0);
-        let own = r.settings.replica.0;
+        let leader = cx.leader.known.leader.map_or(0, |leader| leader.0);
+        let own = cx.settings.replica.0;
         let Some((mark, theirs)) = self.digests.verdict(own, &voters, leader) else { return };
         let mine = self.digests.by_mark.get(&mark).and_then(|found| found.get(&own));
         let tables = differing_tables(mine.map_or(&[], Vec::as_slice), theirs).join(", ");
         let text = "this server's state differs from the others', it stops serving; start it with an empty data folder and \
                     the cluster's secret";
-        r.voice.log(Level::Error, format!("{text}: index={mark} tables={tables:?}"));
-        r.voice.metrics.set(Id::RaftDiverged, 1.0);
-        if r.leader.known.is_self {
-            let _ = self.hand_over(r);
-            r.writes.tell(consensus::Input::Stop);
+        cx.outputs.log(Level::Error, format!("{text}: index={mark} tables={tables:?}"));
+        cx.outputs.metrics.set(Id::RaftDiverged, 1.0);
+        if cx.leader.known.is_self {
+            let _ = self.hand_over(cx);
+            cx.writes.send_input(consensus::Input::Stop);
         }
-        self.news.push_back(News::Diverged);
+        self.news.push_back(PeerEvent::Diverged);
     }
 }
 

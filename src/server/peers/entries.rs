@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use crate::api::{ServerEntry, ServerStatus};
-use crate::server::context::Reach;
+use crate::server::context::ServerContext;
 use crate::wire::entry::server::ServerRecord;
 
 use super::Peers;
-use super::links::Pace;
+use super::links::LinkTiming;
 use super::table::Peer;
 
 /// A server that was not heard for so long counts as failed, or longer with a long election timeout.
@@ -18,19 +18,19 @@ impl Peers {
     pub(in crate::server) fn is_alone(&self) -> bool {
         let members = self.members.as_ref();
         let several = members.is_some_and(|members| members.voters.len() + members.learners.len() > 1);
-        !several && self.machine.links.is_empty() && self.machine.book.peers().next().is_none()
+        !several && self.machine.links.is_empty() && self.machine.peer_table.peers().next().is_none()
     }
 
     /// Returns an entry for every server, including this one. Cheap enough for each heartbeat, since servers are few.
-    pub(in crate::server) fn entries(&self, r: &Reach<'_>) -> Vec<ServerEntry> {
-        let state = r.root.load_full();
-        let mut entries = vec![self.own_entry(r)];
+    pub(in crate::server) fn entries(&self, cx: &ServerContext<'_>) -> Vec<ServerEntry> {
+        let state = cx.current_state.load_full();
+        let mut entries = vec![self.own_entry(cx)];
         let cluster_id = self.machine.cluster_id();
-        for (id, peer) in self.machine.book.peers() {
+        for (id, peer) in self.machine.peer_table.peers() {
             let is_ours = peer.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == cluster_id);
             let replica = peer.server.replica;
             if self.is_member(replica) || state.server(id).is_some() || is_ours {
-                entries.push(self.peer_entry(r, peer));
+                entries.push(self.peer_entry(cx, peer));
             }
         }
         for record in state.servers() {
@@ -43,55 +43,55 @@ impl Peers {
     }
 
     /// Returns the leader's RPC address, from the peer table or else from the consensus engine. Empty if unknown.
-    pub(in crate::server) fn leader_rpc_addr(&self, r: &Reach<'_>) -> String {
-        let known = &r.leader.known;
+    pub(in crate::server) fn leader_rpc_addr(&self, cx: &ServerContext<'_>) -> String {
+        let known = &cx.leader.known;
         if known.is_self {
-            return r.settings.advertise_rpc.clone();
+            return cx.settings.advertise_rpc.clone();
         }
-        let peer = known.leader.and_then(|leader| self.machine.book.by_replica(leader.0));
+        let peer = known.leader.and_then(|leader| self.machine.peer_table.by_replica(leader.0));
         peer.map_or_else(|| known.address.clone(), |peer| peer.server.rpc_addr.clone())
     }
 
-    fn own_entry(&self, r: &Reach<'_>) -> ServerEntry {
-        let own = r.settings.replica;
+    fn own_entry(&self, cx: &ServerContext<'_>) -> ServerEntry {
+        let own = cx.settings.replica;
         // A server that knows of no configuration yet is shown as a voter, as a lone one is.
         let knows = self.members.as_ref().is_some_and(|members| !members.voters.is_empty());
-        let index = r.notified_index;
+        let index = cx.notified_index;
         ServerEntry {
-            name: r.settings.name.clone(),
-            id: r.settings.server_id.clone(),
-            rpc_addr: r.settings.advertise_rpc.clone(),
-            datacenter: r.settings.datacenter.clone(),
+            name: cx.settings.name.clone(),
+            id: cx.settings.server_id.clone(),
+            rpc_addr: cx.settings.advertise_rpc.clone(),
+            datacenter: cx.settings.datacenter.clone(),
             voter: !knows || self.is_voter(own.0),
             is_member: !knows || self.is_member(own.0),
             replica: own.0,
-            http_addr: r.settings.advertise_http.clone(),
-            build: r.settings.version.clone(),
-            status: match self.machine.is_removed() || r.ending.is_leaving() {
+            http_addr: cx.settings.advertise_http.clone(),
+            build: cx.settings.version.clone(),
+            status: match self.machine.is_removed() || cx.shutdown.is_stopping() {
                 true => ServerStatus::Left,
                 false => ServerStatus::Alive,
             },
             last_heard: Some(Duration::ZERO),
-            patience: Pace::of(r.settings.election_timeout).beat * 2,
+            patience: LinkTiming::of(cx.settings.election_timeout).beat * 2,
             last_index: index,
-            last_term: r.leader.known.term.0,
+            last_term: cx.leader.known.term.0,
             // Use the same report as for the others, up to a second old; otherwise they would all seem to lag.
             matched: match self.progress.get(&own.0) {
-                _ if !r.leader.known.is_self => 0,
+                _ if !cx.leader.known.is_self => 0,
                 Some(progress) => progress.matched.0,
                 None => index,
             },
-            stable_since: r.leader.since,
-            disk: r.space.own,
+            stable_since: cx.leader.since,
+            disk: cx.space.own,
             lax: None,
         }
     }
 
-    fn peer_entry(&self, r: &Reach<'_>, peer: &Peer) -> ServerEntry {
+    fn peer_entry(&self, cx: &ServerContext<'_>, peer: &Peer) -> ServerEntry {
         let server = &peer.server;
-        let progress = self.progress.get(&server.replica).filter(|_| r.leader.known.is_self);
-        let heard = peer.heard.max(progress.and_then(|progress| progress.heard)).map(|heard| r.now.since(heard));
-        let limit = FAILED_AFTER.max(r.settings.election_timeout * 3);
+        let progress = self.progress.get(&server.replica).filter(|_| cx.leader.known.is_self);
+        let heard = peer.heard.max(progress.and_then(|progress| progress.heard)).map(|heard| cx.now.since(heard));
+        let limit = FAILED_AFTER.max(cx.settings.election_timeout * 3);
         let has_left = peer.beat.leaving || peer.told.as_ref().is_some_and(|told| told.removed);
         let status = match heard {
             _ if has_left => ServerStatus::Left,
@@ -110,7 +110,7 @@ impl Peers {
             build: server.build.clone(),
             status,
             last_heard: heard,
-            patience: Pace::of(r.settings.election_timeout).beat * 2,
+            patience: LinkTiming::of(cx.settings.election_timeout).beat * 2,
             last_index: peer.beat.last_index.max(progress.map_or(0, |progress| progress.matched.0)),
             last_term: peer.beat.term,
             matched: progress.map_or(0, |progress| progress.matched.0),

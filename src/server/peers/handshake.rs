@@ -15,8 +15,8 @@ use crate::wire::body::session::SessionKey;
 use crate::wire::entry::NEWEST_COMMAND;
 use crate::wire::raft::{Hello, KeyFile, RaftFrame, ServerHello};
 
-use super::links::Kind;
-use super::machine::{Act, Machine, Passed};
+use super::links::LinkKind;
+use super::machine::{FrameOutcome, PeerAction, PeerMachine};
 use super::proof::NO_PROOF;
 
 /// Version of the protocol between servers.
@@ -24,19 +24,19 @@ const VERSION: u64 = 1;
 /// Maximum characters logged of another server's reason for refusing this one.
 const REASON_MAX: usize = 400;
 
-impl Machine {
+impl PeerMachine {
     /// Builds this server's hello for a link.
     pub(super) fn hello(&mut self, conn: ConnId) -> Hello {
-        let cluster_id = self.founding.cluster_id().to_owned();
+        let cluster_id = self.bootstrap.cluster_id().to_owned();
         let is_dialled = self.links.address_of(conn).is_some();
         let challenge = self.proofs.greet(conn, is_dialled, &cluster_id);
         Hello {
             version: VERSION,
             cluster_id,
-            server: self.book.own().clone(),
-            bootstrap_expect: self.founding.expect(),
-            founders: self.founding.founders().to_vec(),
-            known: self.book.known(),
+            server: self.peer_table.own().clone(),
+            bootstrap_expect: self.bootstrap.expect(),
+            founders: self.bootstrap.founders().to_vec(),
+            known: self.peer_table.known(),
             // No receiver keeps more regions than this, and a hello has a size limit.
             regions: self.regions.iter().take(MAX_REGIONS).map(|(name, at)| (name.clone(), at.clone())).collect(),
             removed: self.removed,
@@ -60,16 +60,22 @@ impl Machine {
     /// Sends a new proof on every established link, after the secret has changed.
     pub(super) fn prove_again(&mut self) {
         for conn in self.links.greeted() {
-            if matches!(self.links.kind(conn), Some(Kind::Outgoing(Some(_)) | Kind::Incoming(Some(_)))) {
+            if matches!(self.links.kind(conn), Some(LinkKind::Outgoing(Some(_)) | LinkKind::Incoming(Some(_)))) {
                 self.send_proof(conn);
             }
         }
     }
 
-    pub(super) fn on_hello(&mut self, now: Instant, conn: ConnId, kind: &Kind, hello: &Hello) -> Option<Passed> {
-        let (Kind::Outgoing(known) | Kind::Incoming(known)) = kind;
-        let is_incoming = matches!(kind, Kind::Incoming(_));
-        if hello.server.id == self.book.own().id {
+    pub(super) fn on_hello(
+        &mut self,
+        now: Instant,
+        conn: ConnId,
+        kind: &LinkKind,
+        hello: &Hello,
+    ) -> Option<FrameOutcome> {
+        let (LinkKind::Outgoing(known) | LinkKind::Incoming(known)) = kind;
+        let is_incoming = matches!(kind, LinkKind::Incoming(_));
+        if hello.server.id == self.peer_table.own().id {
             self.on_own_hello(now, conn, is_incoming, hello);
             return None;
         }
@@ -80,7 +86,7 @@ impl Machine {
             return None;
         }
         if known.is_some() {
-            return self.welcome(now, conn, kind, hello);
+            return self.on_admitted_hello(now, conn, kind, hello);
         }
         // Create our challenge before recording theirs: the proofs sign both sides' first hellos.
         let answer = if is_incoming { Some(self.hello(conn)) } else { None };
@@ -101,36 +107,48 @@ impl Machine {
     }
 
     /// Handles the other side's proof of the cluster's secret.
-    pub(super) fn on_proof(&mut self, now: Instant, conn: ConnId, kind: &Kind, macs: Vec<u8>) -> Option<Passed> {
+    pub(super) fn on_proof(
+        &mut self,
+        now: Instant,
+        conn: ConnId,
+        kind: &LinkKind,
+        macs: Vec<u8>,
+    ) -> Option<FrameOutcome> {
         let hello = self.proofs.on_proof(conn, macs)?;
         // It may be another cluster's by now.
         if let Some(why) = self.objection(&hello) {
-            self.refuse(now, conn, matches!(kind, Kind::Incoming(_)), &hello, why);
+            self.refuse(now, conn, matches!(kind, LinkKind::Incoming(_)), &hello, why);
             return None;
         }
         self.judge(now, conn, kind, &hello)
     }
 
     /// Admits or refuses the other side of a link.
-    fn judge(&mut self, now: Instant, conn: ConnId, kind: &Kind, hello: &Hello) -> Option<Passed> {
-        let is_incoming = matches!(kind, Kind::Incoming(_));
-        if !self.lets_in(conn, &hello.server) {
+    fn judge(&mut self, now: Instant, conn: ConnId, kind: &LinkKind, hello: &Hello) -> Option<FrameOutcome> {
+        let is_incoming = matches!(kind, LinkKind::Incoming(_));
+        if !self.admits(conn, &hello.server) {
             self.refuse(now, conn, is_incoming, hello, NO_PROOF.to_owned());
             return None;
         }
         if is_incoming {
             self.send_proof(conn);
         }
-        self.welcome(now, conn, kind, hello)
+        self.on_admitted_hello(now, conn, kind, hello)
     }
 
     /// Handles a hello from an admitted server: records its contents and establishes the link.
-    fn welcome(&mut self, now: Instant, conn: ConnId, kind: &Kind, hello: &Hello) -> Option<Passed> {
-        let (Kind::Outgoing(known) | Kind::Incoming(known)) = kind;
-        let is_incoming = matches!(kind, Kind::Incoming(_));
-        self.hello_is_old |= self.book.hear(now, hello);
+    fn on_admitted_hello(
+        &mut self,
+        now: Instant,
+        conn: ConnId,
+        kind: &LinkKind,
+        hello: &Hello,
+    ) -> Option<FrameOutcome> {
+        let (LinkKind::Outgoing(known) | LinkKind::Incoming(known)) = kind;
+        let is_incoming = matches!(kind, LinkKind::Incoming(_));
+        self.hello_is_old |= self.peer_table.hear(now, hello);
         if !hello.regions.is_empty() {
-            self.acts.push_back(Act::Regions(hello.regions.clone()));
+            self.actions.push_back(PeerAction::Regions(hello.regions.clone()));
         }
         let (id, replica) = (&hello.server.id, hello.server.replica);
         if is_incoming {
@@ -149,11 +167,11 @@ impl Machine {
             let address = self.links.address_of(conn).map(|address| address.to_string()).unwrap_or_default();
             self.log(Level::Info, format!("linked to a server: name={} id={id} address={address}", hello.server.name));
         }
-        Some(if is_new { Passed::Up(replica) } else { Passed::News })
+        Some(if is_new { FrameOutcome::Up(replica) } else { FrameOutcome::Changed })
     }
 
-    fn lets_in(&self, conn: ConnId, server: &ServerHello) -> bool {
-        self.proofs.lets_in(conn, server.replica, self.links.is_named(conn, &server.id))
+    fn admits(&self, conn: ConnId, server: &ServerHello) -> bool {
+        self.proofs.admits(conn, server.replica, self.links.is_named(conn, &server.id))
     }
 
     /// Whether this server, which is linked, may become a member.
@@ -163,7 +181,7 @@ impl Machine {
     }
 
     fn objection(&self, hello: &Hello) -> Option<String> {
-        self.book.objection(hello, VERSION, self.founding.cluster_id())
+        self.peer_table.refusal_reason(hello, VERSION, self.bootstrap.cluster_id())
     }
 
     fn refuse(&mut self, now: Instant, conn: ConnId, is_incoming: bool, hello: &Hello, why: String) {
@@ -190,8 +208,8 @@ impl Machine {
             self.links.refuse(now, conn);
             return;
         }
-        if hello.server == *self.book.own() {
-            self.links.is_itself(conn);
+        if hello.server == *self.peer_table.own() {
+            self.links.mark_own_address(conn);
         } else {
             let text =
                 format!("another server has this server's id, a copied data folder? address={}", hello.server.rpc_addr);
@@ -225,7 +243,7 @@ impl Machine {
     /// sent on their inbound links.
     pub(in crate::server) fn passes(&self) -> BTreeMap<String, SessionKey> {
         let linked = self.links.greeted().into_iter().filter_map(|conn| match self.links.kind(conn)? {
-            Kind::Incoming(Some(id)) => Some((id, SessionKey(self.proofs.own_challenge(conn)))),
+            LinkKind::Incoming(Some(id)) => Some((id, SessionKey(self.proofs.own_challenge(conn)))),
             _ => None,
         });
         linked.collect()
@@ -242,7 +260,7 @@ impl Machine {
     /// Schedules a recheck of the links, leaving the other servers time to prove a new secret.
     pub(super) fn check_soon(&mut self, now: Instant) {
         if !self.links.is_empty() {
-            self.check_at = Some(now + super::secret::PATIENCE);
+            self.check_at = Some(now + super::secret::PROOF_GRACE);
         }
     }
 
@@ -254,12 +272,12 @@ impl Machine {
         self.check_at = None;
         for conn in self.links.greeted() {
             let (id, is_incoming) = match self.links.kind(conn) {
-                Some(Kind::Outgoing(Some(id))) => (id, false),
-                Some(Kind::Incoming(Some(id))) => (id, true),
+                Some(LinkKind::Outgoing(Some(id))) => (id, false),
+                Some(LinkKind::Incoming(Some(id))) => (id, true),
                 _ => continue,
             };
-            let Some(server) = self.book.peer(&id).map(|peer| peer.server.clone()) else { continue };
-            if !self.lets_in(conn, &server) {
+            let Some(server) = self.peer_table.peer(&id).map(|peer| peer.server.clone()) else { continue };
+            if !self.admits(conn, &server) {
                 let text = format!(
                     "a server is not a member of this cluster: name={} address={}",
                     server.name, server.rpc_addr

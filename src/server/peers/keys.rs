@@ -11,24 +11,24 @@ use std::time::Duration;
 use log::Level;
 
 use crate::api::auth::identity::Signer;
-use crate::api::var::encryption::Sealer;
+use crate::api::var::encryption::VariableCipher;
 use crate::base::id::{ConnId, ReplicaId};
 use crate::base::time::Instant;
 use crate::state::State;
 use crate::wire::entry::Command;
 use crate::wire::raft::{KeyFile, RaftFrame};
 
-use super::link_sender::Lines;
-use crate::server::context::writing::Internal;
+use super::link_sender::LinkSender;
+use crate::server::context::writing::OwnProposal;
 use crate::server::io::ClusterOutput;
 
 /// Longest interval between requests for missing keys, and the interval for resending a new key.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(1);
 /// First retry interval for missing keys; it doubles each time. It is short because the other server may simply not
 /// know the membership yet.
-const SOON: Duration = Duration::from_millis(25);
+const RETRY_MIN: Duration = Duration::from_millis(25);
 /// Time after which a leader that cannot obtain the newest key creates another. No request is served without a key.
-const ANOTHER_AFTER: Duration = Duration::from_secs(15);
+const REPLACE_KEY_AFTER: Duration = Duration::from_secs(15);
 /// Maximum size of a key file. A real one has about 100 bytes.
 const FILE_BYTES_MAX: usize = 4096;
 /// Maximum number of keys requested in one frame, and of keys being written to disk.
@@ -38,7 +38,7 @@ const READS_MAX: usize = 64;
 
 /// The state of key distribution between servers.
 #[derive(Debug, Default)]
-pub(in crate::server) struct Exchange {
+pub(in crate::server) struct KeyExchange {
     /// Index of the signing keys at the last check of which keys are on the local disk.
     checked: Option<u64>,
     /// IDs of the keys that the log names and the local disk lacks.
@@ -46,19 +46,19 @@ pub(in crate::server) struct Exchange {
     ask_at: Option<Instant>,
     /// Delay before the request that follows the one at `ask_at`.
     pause: Duration,
-    another: Another,
+    another: ReplacementKey,
     reads: VecDeque<(Read, Vec<String>)>,
     /// Whether the first of `reads` is in progress.
     reading: bool,
     /// Keys being written to disk, each with the link on which to acknowledge it.
     keeping: BTreeMap<String, Option<ConnId>>,
     spread: Option<Spread>,
-    acts: VecDeque<Act>,
+    actions: VecDeque<KeyAction>,
 }
 
 /// Whether this leader creates a replacement for a key that it cannot obtain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Another {
+enum ReplacementKey {
     #[default]
     No,
     /// Create one at this time, unless a key has arrived by then.
@@ -79,7 +79,7 @@ enum Read {
 }
 
 /// A key that was made on this server.
-pub(in crate::server) struct Fresh {
+pub(in crate::server) struct FreshKey {
     /// Replica ID of this server.
     pub(in crate::server) replica: u64,
     /// ID of the key.
@@ -87,9 +87,9 @@ pub(in crate::server) struct Fresh {
     /// Command to propose once the key is on enough disks.
     pub(in crate::server) command: Command,
     /// Purpose of that proposal.
-    pub(in crate::server) internal: Internal,
+    pub(in crate::server) internal: OwnProposal,
     /// Keys to start using at the same time.
-    pub(in crate::server) keys: Option<(Arc<Signer>, Arc<Sealer>)>,
+    pub(in crate::server) keys: Option<(Arc<Signer>, Arc<VariableCipher>)>,
 }
 
 /// A new key that is being distributed to a majority.
@@ -101,9 +101,9 @@ struct Spread {
     again_at: Instant,
     /// Command to propose once a majority has the key.
     command: Command,
-    internal: Internal,
+    internal: OwnProposal,
     /// Keys to start using once a majority has the key.
-    keys: Option<(Arc<Signer>, Arc<Sealer>)>,
+    keys: Option<(Arc<Signer>, Arc<VariableCipher>)>,
 }
 
 impl std::fmt::Debug for Spread {
@@ -112,30 +112,30 @@ impl std::fmt::Debug for Spread {
     }
 }
 
-impl std::fmt::Debug for Act {
+impl std::fmt::Debug for KeyAction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // Some of them hold keys.
         f.write_str("Act")
     }
 }
 
-impl Exchange {
+impl KeyExchange {
     /// Returns the next deadline.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
         let spread = self.spread.as_ref().map(|spread| spread.again_at);
-        let another = if let Another::At(at) = self.another { Some(at) } else { None };
+        let another = if let ReplacementKey::At(at) = self.another { Some(at) } else { None };
         [self.ask_at, another, spread].into_iter().flatten().min()
     }
 
     /// Abandons the distribution of a new key when leadership is lost. The next leader creates its own if needed.
     pub(in crate::server) fn stop_spreading(&mut self) {
         self.spread = None;
-        self.another = Another::No;
+        self.another = ReplacementKey::No;
     }
 }
 
 /// The view of the cluster that key distribution needs.
-pub(in crate::server) struct Ring<'a> {
+pub(in crate::server) struct KeyContext<'a> {
     pub(in crate::server) now: Instant,
     /// Current state, which lists the keys.
     pub(in crate::server) state: &'a State,
@@ -150,27 +150,27 @@ pub(in crate::server) struct Ring<'a> {
 }
 
 /// An action for the owner of the key exchange to perform.
-pub(in crate::server) enum Act {
+pub(in crate::server) enum KeyAction {
     /// Perform a file operation.
-    Want(ClusterOutput),
+    File(ClusterOutput),
     /// Load the keys that are on this disk, this one as the newest; another is made when it is not there.
     Load(String),
     /// Propose this command, because the key is on enough disks.
-    Propose(Command, Internal),
+    Propose(Command, OwnProposal),
     /// Start using these keys.
-    Use(Arc<Signer>, Arc<Sealer>),
+    Use(Arc<Signer>, Arc<VariableCipher>),
     /// Write a log line.
     Log(Level, String),
 }
 
-impl Exchange {
+impl KeyExchange {
     /// Returns the next action for the owner.
-    pub(in crate::server) fn poll_act(&mut self) -> Option<Act> {
-        self.acts.pop_front()
+    pub(in crate::server) fn poll_action(&mut self) -> Option<KeyAction> {
+        self.actions.pop_front()
     }
 
     /// Checks that every key named in the log is on the local disk and that the newest is in use.
-    pub(in crate::server) fn look(&mut self, ring: &Ring<'_>) {
+    pub(in crate::server) fn look(&mut self, ring: &KeyContext<'_>) {
         let index = ring.state.signing_keys_index().0;
         let is_checked = self.checked == Some(index);
         let is_asked = self.reads.iter().any(|(what, _)| matches!(what, Read::Check(_)));
@@ -181,12 +181,12 @@ impl Exchange {
         self.read(Read::Check(index), key_ids);
     }
 
-    /// Like [`Exchange::look`], but ignores the previous result. Also starts the timer for a replacement key if this
+    /// Like [`KeyExchange::look`], but ignores the previous result. Also starts the timer for a replacement key if this
     /// leader has none.
-    pub(in crate::server) fn look_anew(&mut self, ring: &Ring<'_>) {
+    pub(in crate::server) fn look_anew(&mut self, ring: &KeyContext<'_>) {
         self.checked = None;
-        if ring.waits && self.another == Another::No {
-            self.another = Another::At(ring.now + ANOTHER_AFTER);
+        if ring.waits && self.another == ReplacementKey::No {
+            self.another = ReplacementKey::At(ring.now + REPLACE_KEY_AFTER);
         }
         self.look(ring);
     }
@@ -203,15 +203,15 @@ impl Exchange {
             && let Some((_, key_ids)) = self.reads.front()
         {
             self.reading = true;
-            self.acts.push_back(Act::Want(ClusterOutput::ReadKeys(key_ids.clone())));
+            self.actions.push_back(KeyAction::File(ClusterOutput::ReadKeys(key_ids.clone())));
         }
     }
 
     /// Handles the result of reading key files.
     pub(in crate::server) fn on_files(
         &mut self,
-        ring: &Ring<'_>,
-        lines: &mut impl Lines,
+        ring: &KeyContext<'_>,
+        lines: &mut impl LinkSender,
         files: Vec<(String, KeyFile)>,
     ) {
         self.reading = false;
@@ -238,8 +238,8 @@ impl Exchange {
     /// Handles the result of a check: loads the newest key if it is present, and requests the missing ones.
     fn on_checked(
         &mut self,
-        ring: &Ring<'_>,
-        lines: &mut impl Lines,
+        ring: &KeyContext<'_>,
+        lines: &mut impl LinkSender,
         index: u64,
         key_ids: &[String],
         files: &[(String, KeyFile)],
@@ -253,24 +253,24 @@ impl Exchange {
             && !self.wanted.contains(newest)
         {
             // This loads the older keys too, for data that is still encrypted with them.
-            self.acts.push_back(Act::Load(newest.clone()));
+            self.actions.push_back(KeyAction::Load(newest.clone()));
         }
         if self.wanted.is_empty() {
             self.ask_at = None;
         } else if more > 0 {
             let text = format!("asking other servers for missing keys: keys={}", self.wanted.len());
-            self.acts.push_back(Act::Log(Level::Info, text));
-            (self.ask_at, self.pause) = (Some(ring.now), SOON);
+            self.actions.push_back(KeyAction::Log(Level::Info, text));
+            (self.ask_at, self.pause) = (Some(ring.now), RETRY_MIN);
             self.ask(ring.now, lines);
         }
     }
 
-    fn ask(&mut self, now: Instant, lines: &mut impl Lines) {
+    fn ask(&mut self, now: Instant, lines: &mut impl LinkSender) {
         if self.ask_at.is_none_or(|at| now < at) {
             return;
         }
         self.ask_at = Some(now + self.pause);
-        self.pause = (self.pause * 2).min(AGAIN);
+        self.pause = (self.pause * 2).min(RETRY_MAX);
         let key_ids: Vec<String> = self.wanted.iter().take(KEYS_MAX).cloned().collect();
         for conn in lines.usable() {
             lines.send(conn, &RaftFrame::KeysWanted { key_ids: key_ids.clone() });
@@ -280,8 +280,8 @@ impl Exchange {
     /// Handles a key frame from a member. Replies go to `conn`.
     pub(in crate::server) fn on_frame(
         &mut self,
-        ring: &Ring<'_>,
-        lines: &mut impl Lines,
+        ring: &KeyContext<'_>,
+        lines: &mut impl LinkSender,
         conn: ConnId,
         replica: u64,
         frame: RaftFrame,
@@ -299,7 +299,7 @@ impl Exchange {
                 let fits = secret.0.len() <= FILE_BYTES_MAX && key_id.len() == 36 && self.keeping.len() < KEYS_MAX;
                 if fits && !self.keeping.contains_key(&key_id) {
                     self.keeping.insert(key_id.clone(), Some(conn));
-                    self.acts.push_back(Act::Want(ClusterOutput::KeepKey { key_id, secret }));
+                    self.actions.push_back(KeyAction::File(ClusterOutput::KeepKey { key_id, secret }));
                 }
             }
             RaftFrame::KeyKept { key_id } => {
@@ -317,22 +317,23 @@ impl Exchange {
     /// Handles the result of writing a key received from another server.
     pub(in crate::server) fn on_kept(
         &mut self,
-        ring: &Ring<'_>,
-        lines: &mut impl Lines,
+        ring: &KeyContext<'_>,
+        lines: &mut impl LinkSender,
         key_id: &str,
         error: Option<String>,
     ) {
         let conn = self.keeping.remove(key_id).flatten();
         if let Some(error) = error {
             let text = format!("key not saved: key_id={key_id} error={error:?}");
-            return self.acts.push_back(Act::Log(Level::Error, text));
+            return self.actions.push_back(KeyAction::Log(Level::Error, text));
         }
         if let Some(conn) = conn {
             lines.send(conn, &RaftFrame::KeyKept { key_id: key_id.to_owned() });
         }
         if self.wanted.remove(key_id) {
             if self.wanted.is_empty() {
-                self.acts.push_back(Act::Log(Level::Info, "keys that were missing are on this server now".to_owned()));
+                self.actions
+                    .push_back(KeyAction::Log(Level::Info, "keys that were missing are on this server now".to_owned()));
                 self.ask_at = None;
             }
             self.look_anew(ring);
@@ -340,12 +341,12 @@ impl Exchange {
     }
 
     /// Distributes a new key, and proposes it once a majority has it on disk. A lone server proposes it immediately.
-    pub(in crate::server) fn spread(&mut self, ring: &Ring<'_>, fresh: Fresh) {
+    pub(in crate::server) fn spread(&mut self, ring: &KeyContext<'_>, fresh: FreshKey) {
         if self.spread.as_ref().is_some_and(|spread| spread.key_id == fresh.key_id) {
             return;
         }
-        let Fresh { replica, key_id, command, internal, keys } = fresh;
-        let (kept, again_at) = ([replica].into(), ring.now + AGAIN);
+        let FreshKey { replica, key_id, command, internal, keys } = fresh;
+        let (kept, again_at) = ([replica].into(), ring.now + RETRY_MAX);
         let spread = Spread { key_id: key_id.clone(), file: None, kept, again_at, command, internal, keys };
         if !ring.is_shared {
             return self.end(spread);
@@ -355,7 +356,7 @@ impl Exchange {
     }
 
     /// Sends the new key to the voters that lack it, or proposes it if a majority has it.
-    fn spread_on(&mut self, ring: &Ring<'_>, lines: &mut impl Lines) {
+    fn spread_on(&mut self, ring: &KeyContext<'_>, lines: &mut impl LinkSender) {
         let Some(spread) = &mut self.spread else { return };
         let (kept, mut lacking): (Vec<u64>, Vec<u64>) =
             ring.voters.iter().map(|replica| replica.0).partition(|replica| spread.kept.contains(replica));
@@ -372,7 +373,7 @@ impl Exchange {
         if ring.now < spread.again_at {
             return;
         }
-        spread.again_at = ring.now + AGAIN;
+        spread.again_at = ring.now + RETRY_MAX;
         let key_id = spread.key_id.clone();
         let Some(secret) = spread.file.clone() else { return self.read(Read::Spread, vec![key_id]) };
         for conn in lacking.into_iter().filter_map(|replica| lines.to_replica(replica)).collect::<Vec<_>>() {
@@ -381,17 +382,17 @@ impl Exchange {
     }
 
     fn end(&mut self, spread: Spread) {
-        self.acts.push_back(Act::Propose(spread.command, spread.internal));
-        self.acts.extend(spread.keys.map(|(signer, sealer)| Act::Use(signer, sealer)));
+        self.actions.push_back(KeyAction::Propose(spread.command, spread.internal));
+        self.actions.extend(spread.keys.map(|(signer, sealer)| KeyAction::Use(signer, sealer)));
     }
 
     /// Handles any deadlines that have passed.
-    pub(in crate::server) fn on_due(&mut self, ring: &Ring<'_>, lines: &mut impl Lines) {
+    pub(in crate::server) fn on_due(&mut self, ring: &KeyContext<'_>, lines: &mut impl LinkSender) {
         self.ask(ring.now, lines);
-        if matches!(self.another, Another::At(at) if at <= ring.now) {
-            self.another = Another::Asked;
+        if matches!(self.another, ReplacementKey::At(at) if at <= ring.now) {
+            self.another = ReplacementKey::Asked;
             let newest = ring.state.signing_keys().last().filter(|_| ring.waits && self.spread.is_none());
-            self.acts.extend(newest.map(|key| Act::Load(key.key_id.clone())));
+            self.actions.extend(newest.map(|key| KeyAction::Load(key.key_id.clone())));
         }
         if self.spread.as_ref().is_some_and(|spread| spread.again_at <= ring.now) {
             self.spread_on(ring, lines);

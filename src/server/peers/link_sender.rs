@@ -5,11 +5,11 @@ use crate::base::time::Instant;
 use crate::conn::table::Table;
 use crate::wire::raft::RaftFrame;
 
-use super::super::conns::Facts;
+use super::super::conns::ConnInfo;
 use super::links::Links;
 
 /// Lookup of links by replica, and sending on them.
-pub(in crate::server) trait Lines {
+pub(in crate::server) trait LinkSender {
     /// The link to a replica.
     fn to_replica(&self, replica: u64) -> Option<ConnId>;
     /// Returns all established outbound links.
@@ -22,15 +22,15 @@ pub(in crate::server) trait Lines {
     fn has_room(&self) -> bool;
 }
 
-/// The implementation of [`Lines`] on a server's connection table.
-pub(in crate::server) struct ServerLines<'a> {
+/// The implementation of [`LinkSender`] on a server's connection table.
+pub(in crate::server) struct ServerLinkSender<'a> {
     pub(in crate::server) now: Instant,
     pub(in crate::server) links: &'a Links,
-    pub(in crate::server) conns: &'a mut Table<Facts>,
+    pub(in crate::server) conns: &'a mut Table<ConnInfo>,
     pub(in crate::server) has_room: bool,
 }
 
-impl Lines for ServerLines<'_> {
+impl LinkSender for ServerLinkSender<'_> {
     fn to_replica(&self, replica: u64) -> Option<ConnId> {
         self.links.to_replica(replica)
     }

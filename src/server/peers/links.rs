@@ -35,23 +35,23 @@ const TARGETS_MAX: usize = 128;
 
 /// Heartbeat timing of links, derived from the election timeout.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
+pub(super) struct LinkTiming {
     /// Interval between heartbeats.
     pub(super) beat: Duration,
     /// A link without an answer for so long is dead.
     pub(super) dead: Duration,
 }
 
-impl Pace {
-    pub(in crate::server) fn of(election_timeout: Duration) -> Pace {
+impl LinkTiming {
+    pub(in crate::server) fn of(election_timeout: Duration) -> LinkTiming {
         let beat = (election_timeout / 2).clamp(Duration::from_millis(100), Duration::from_millis(500));
-        Pace { beat, dead: (election_timeout * 2).max(Duration::from_secs(1)) }
+        LinkTiming { beat, dead: (election_timeout * 2).max(Duration::from_secs(1)) }
     }
 }
 
 /// Dialling state of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Dialling {
+enum DialState {
     /// Dialled again at this time.
     Idle(Instant),
     /// A dial has been in progress since this time. With a connection, it is in the TLS handshake.
@@ -65,10 +65,10 @@ enum Dialling {
 #[derive(Debug)]
 struct Target {
     /// Whether the address comes from the configuration, in which case it is never forgotten.
-    joined: bool,
+    is_configured: bool,
     /// ID of the server that was found, or is reported to be, at the address.
     id: Option<String>,
-    state: Dialling,
+    state: DialState,
     failures: u32,
     /// Refusals in a row.
     refusals: u32,
@@ -100,7 +100,7 @@ struct Incoming {
 
 /// Direction of a link and the identity of its peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum LinkKind {
     /// An outbound link, with the peer's ID once it has identified itself.
     Outgoing(Option<String>),
     /// An inbound link, with the peer's ID once it has identified itself.
@@ -109,7 +109,7 @@ pub(super) enum Kind {
 
 /// An action that a link's timer requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Want {
+pub(super) enum LinkAction {
     /// Dial this address.
     Dial(Arc<str>),
     /// End this link, for this reason.
@@ -121,7 +121,7 @@ pub(super) enum Want {
 /// All links, and the addresses to dial.
 #[derive(Debug)]
 pub(in crate::server) struct Links {
-    pace: Pace,
+    pace: LinkTiming,
     rng: Rng,
     own_address: String,
     targets: BTreeMap<Arc<str>, Target>,
@@ -133,7 +133,7 @@ pub(in crate::server) struct Links {
 }
 
 impl Links {
-    pub(super) fn new(pace: Pace, rng: Rng, own_address: &str) -> Links {
+    pub(super) fn new(pace: LinkTiming, rng: Rng, own_address: &str) -> Links {
         Links {
             pace,
             rng,
@@ -154,19 +154,19 @@ impl Links {
         if let Some(target) = self.targets.get_mut(address) {
             if let Some(id) = id
                 && target.id.as_deref() != Some(id)
-                && !matches!(target.state, Dialling::Up(_))
+                && !matches!(target.state, DialState::Up(_))
             {
                 target.id = Some(id.to_owned());
                 target.failures = 0;
-                if matches!(target.state, Dialling::Idle(_)) {
-                    target.state = Dialling::Idle(now);
+                if matches!(target.state, DialState::Idle(_)) {
+                    target.state = DialState::Idle(now);
                 }
             }
             return;
         }
         if self.targets.len() < TARGETS_MAX {
             let id = id.map(str::to_owned);
-            let target = Target { joined, id, state: Dialling::Idle(now), failures: 0, refusals: 0 };
+            let target = Target { is_configured: joined, id, state: DialState::Idle(now), failures: 0, refusals: 0 };
             self.targets.insert(address.into(), target);
         }
     }
@@ -174,13 +174,13 @@ impl Links {
     /// Forgets addresses that are neither of the configuration nor wanted any more.
     pub(super) fn retain_targets(&mut self, wanted: impl Fn(&str) -> bool) {
         self.targets.retain(|address, target| {
-            target.joined || !matches!(target.state, Dialling::Idle(_) | Dialling::Itself) || wanted(address)
+            target.is_configured || !matches!(target.state, DialState::Idle(_) | DialState::Itself) || wanted(address)
         });
     }
 
     /// Whether nothing is to be dialled and nobody is connected.
     pub(super) fn is_empty(&self) -> bool {
-        let is_itself = |target: &Target| target.state == Dialling::Itself;
+        let is_itself = |target: &Target| target.state == DialState::Itself;
         self.targets.values().all(is_itself) && self.outgoing.is_empty() && self.incoming.is_empty()
     }
 
@@ -189,14 +189,14 @@ impl Links {
     /// Records that the connection to an address is open and in its TLS handshake.
     pub(in crate::server) fn on_dialled(&mut self, now: Instant, address: &Arc<str>, conn: ConnId) {
         if let Some(target) = self.targets.get_mut(address) {
-            target.state = Dialling::Underway(now, Some(conn));
+            target.state = DialState::Underway(now, Some(conn));
         }
     }
 
     /// Registers an outbound link that is ready for its hello.
     pub(super) fn on_ready(&mut self, now: Instant, conn: ConnId, address: &Arc<str>) {
         if let Some(target) = self.targets.get_mut(address) {
-            target.state = Dialling::Up(conn);
+            target.state = DialState::Up(conn);
         }
         let link = Outgoing {
             address: Arc::clone(address),
@@ -242,9 +242,9 @@ impl Links {
         for (other, target) in &mut self.targets {
             if Some(other) != address
                 && target.id.as_deref() == Some(id.as_str())
-                && matches!(target.state, Dialling::Idle(_))
+                && matches!(target.state, DialState::Idle(_))
             {
-                target.state = Dialling::Idle(now + self.rng.jitter(REDIAL_MIN));
+                target.state = DialState::Idle(now + self.rng.jitter(REDIAL_MIN));
             }
         }
         Some(id)
@@ -252,7 +252,7 @@ impl Links {
 
     fn redial_later(&mut self, now: Instant, address: &Arc<str>, settled: bool) {
         let Some(target) = self.targets.get_mut(address) else { return };
-        if target.state == Dialling::Itself {
+        if target.state == DialState::Itself {
             return;
         }
         if settled {
@@ -263,16 +263,16 @@ impl Links {
             refusals => (REDIAL_MAX * 2u32.saturating_pow((refusals - 1).min(8))).min(REFUSED_MAX),
         };
         target.failures += 1;
-        target.state = Dialling::Idle(now + wait / 2 + self.rng.jitter(wait / 2));
+        target.state = DialState::Idle(now + wait / 2 + self.rng.jitter(wait / 2));
     }
 
     /// Returns the kind of a link, or `None` if it is unknown or closing.
-    pub(super) fn kind(&self, conn: ConnId) -> Option<Kind> {
+    pub(super) fn kind(&self, conn: ConnId) -> Option<LinkKind> {
         if let Some(link) = self.outgoing.get(&conn) {
-            return (!link.over).then(|| Kind::Outgoing(link.id.clone()));
+            return (!link.over).then(|| LinkKind::Outgoing(link.id.clone()));
         }
         let link = self.incoming.get(&conn)?;
-        (!link.over).then(|| Kind::Incoming(link.id.clone()))
+        (!link.over).then(|| LinkKind::Incoming(link.id.clone()))
     }
 
     /// Returns the replica at the other end of an established inbound link.
@@ -335,11 +335,11 @@ impl Links {
     }
 
     /// Marks the address of an outbound link as leading to this server.
-    pub(super) fn is_itself(&mut self, conn: ConnId) {
+    pub(super) fn mark_own_address(&mut self, conn: ConnId) {
         if let Some(link) = self.outgoing.get(&conn)
             && let Some(target) = self.targets.get_mut(&link.address)
         {
-            target.state = Dialling::Itself;
+            target.state = DialState::Itself;
         }
     }
 
@@ -391,9 +391,9 @@ impl Links {
     /// found to lead to it.
     pub(super) fn is_named(&self, conn: ConnId, id: &str) -> bool {
         let dialled = self.outgoing.get(&conn).and_then(|link| self.targets.get(&link.address));
-        let mut up = self.targets.values().filter(|target| matches!(target.state, Dialling::Up(_)));
-        dialled.is_some_and(|target| target.joined)
-            || up.any(|target| target.joined && target.id.as_deref() == Some(id))
+        let mut up = self.targets.values().filter(|target| matches!(target.state, DialState::Up(_)));
+        dialled.is_some_and(|target| target.is_configured)
+            || up.any(|target| target.is_configured && target.id.as_deref() == Some(id))
     }
 
     /// All links that we dialled and that can be used.
@@ -419,8 +419,8 @@ impl Links {
     /// Returns the next deadline.
     pub(super) fn next(&self) -> Option<Instant> {
         let targets = self.targets.values().filter_map(|target| match target.state {
-            Dialling::Idle(at) if self.is_wanted(target) => Some(at),
-            Dialling::Underway(since, Some(_)) => Some(since + SETTLE_TIMEOUT),
+            DialState::Idle(at) if self.is_wanted(target) => Some(at),
+            DialState::Underway(since, Some(_)) => Some(since + SETTLE_TIMEOUT),
             _ => None,
         });
         let outgoing = self.outgoing.values().filter(|link| !link.over).map(|link| match link.id {
@@ -444,23 +444,23 @@ impl Links {
     }
 
     /// Returns the actions whose deadlines have passed.
-    pub(super) fn due(&mut self, now: Instant) -> Vec<Want> {
+    pub(super) fn due(&mut self, now: Instant) -> Vec<LinkAction> {
         let mut wants = Vec::new();
         for (address, target) in &mut self.targets {
             match target.state {
-                Dialling::Idle(at) if at <= now => {
+                DialState::Idle(at) if at <= now => {
                     let wanted = target.id.as_ref().is_none_or(|id| !self.by_id.contains_key(id));
                     if wanted {
-                        target.state = Dialling::Underway(now, None);
-                        wants.push(Want::Dial(Arc::clone(address)));
+                        target.state = DialState::Underway(now, None);
+                        wants.push(LinkAction::Dial(Arc::clone(address)));
                     } else {
-                        target.state = Dialling::Idle(now + ALIAS_LOOK);
+                        target.state = DialState::Idle(now + ALIAS_LOOK);
                     }
                 }
-                Dialling::Underway(since, Some(conn)) if since + SETTLE_TIMEOUT <= now => {
+                DialState::Underway(since, Some(conn)) if since + SETTLE_TIMEOUT <= now => {
                     // The address is redialled once the close is reported.
-                    target.state = Dialling::Underway(now, Some(conn));
-                    wants.push(Want::Close(conn, "no handshake in time"));
+                    target.state = DialState::Underway(now, Some(conn));
+                    wants.push(LinkAction::Close(conn, "no handshake in time"));
                 }
                 _ => {}
             }
@@ -472,18 +472,20 @@ impl Links {
             }
             if link.answered + limit <= now {
                 link.over = true;
-                wants
-                    .push(Want::Close(*conn, if link.id.is_some() { "no answer in time" } else { "no hello in time" }));
+                wants.push(LinkAction::Close(
+                    *conn,
+                    if link.id.is_some() { "no answer in time" } else { "no hello in time" },
+                ));
             } else if link.id.is_some() && link.beat_at <= now {
                 link.number += 1;
                 link.beat_at = now + self.pace.beat;
-                wants.push(Want::Beat(*conn, link.number));
+                wants.push(LinkAction::Beat(*conn, link.number));
             }
         }
         for (conn, link) in &mut self.incoming {
             if !link.over && link.deadline <= now {
                 link.over = true;
-                wants.push(Want::Close(*conn, "nothing heard in time"));
+                wants.push(LinkAction::Close(*conn, "nothing heard in time"));
             }
         }
         wants

@@ -14,10 +14,10 @@ use crate::consensus::Membership;
 use crate::server::io::{ClusterFile, Settings};
 use crate::wire::raft::{Beat, RaftFrame, Rules, SecretFile, ServerHello};
 
-use super::bootstrap::{Founding, Step, is_majority};
-use super::links::{Kind, Links, Pace, Want};
+use super::bootstrap::{Bootstrap, BootstrapStep, is_majority};
+use super::links::{LinkAction, LinkKind, LinkTiming, Links};
 use super::proof::Proofs;
-use super::table::Book;
+use super::table::PeerTable;
 
 /// Reason that a leader sends to a server that has been removed from the cluster.
 pub(super) const REMOVED: &str = "this server was removed from the cluster";
@@ -30,7 +30,7 @@ const LINES_MAX: usize = 64;
 
 /// An action for the state machine's owner to perform.
 #[derive(Debug, PartialEq)]
-pub(super) enum Act {
+pub(super) enum PeerAction {
     /// Dial this address for raft.
     Dial(Arc<str>),
     /// Admit an inbound link.
@@ -39,12 +39,12 @@ pub(super) enum Act {
     Send(ConnId, RaftFrame),
     /// End a link at once.
     Close(ConnId),
-    /// Keep this on disk, then call [`Machine::on_kept`].
+    /// Keep this on disk, then call [`PeerMachine::on_kept`].
     Keep(ClusterFile),
-    /// Keep the cluster's secret on disk, then call [`Machine::on_secret_kept`].
+    /// Keep the cluster's secret on disk, then call [`PeerMachine::on_secret_kept`].
     KeepSecret(SecretFile),
     /// Bootstrap the group with these voters.
-    Found(Vec<ReplicaId>),
+    BootstrapGroup(Vec<ReplicaId>),
     /// Take in what another server knows of other regions.
     Regions(Vec<(String, Vec<String>)>),
     /// Write a line to the log.
@@ -55,25 +55,25 @@ pub(super) enum Act {
 
 /// The result of a frame that the state machine passes on to its owner.
 #[derive(Debug, PartialEq)]
-pub(super) enum Passed {
+pub(super) enum FrameOutcome {
     /// The link to this replica can be used from now on.
     Up(u64),
     /// Information about servers or their status has changed.
-    News,
+    Changed,
     /// A frame for the owner from this replica. `incoming` is true if it arrived on a link that the replica dialled.
     Frame { replica: u64, incoming: bool, frame: RaftFrame },
 }
 
 /// The state machine for known servers, the links to them, and bootstrap.
 #[derive(Debug)]
-pub(in crate::server) struct Machine {
-    pub(in crate::server) book: Book,
+pub(in crate::server) struct PeerMachine {
+    pub(in crate::server) peer_table: PeerTable,
     pub(in crate::server) links: Links,
-    pub(super) founding: Founding,
+    pub(super) bootstrap: Bootstrap,
     /// The cluster's secret and the proofs received on each link.
     pub(super) proofs: Proofs,
     /// Version of the secret file that each replica has on disk.
-    pub(super) told: BTreeMap<u64, u64>,
+    pub(super) secret_versions: BTreeMap<u64, u64>,
     /// Time of the next recheck of the links, which may close some.
     pub(super) check_at: Option<Instant>,
     /// This server's acceptance rules, which the others compare with their own.
@@ -84,7 +84,7 @@ pub(in crate::server) struct Machine {
     pub(super) removed: bool,
     /// Servers of other regions, by region, as sent in hellos.
     pub(in crate::server) regions: BTreeMap<String, Vec<String>>,
-    pub(super) acts: VecDeque<Act>,
+    pub(super) actions: VecDeque<PeerAction>,
     said: BTreeMap<String, Instant>,
     /// Whether the contents of the hello have changed since it was last sent.
     pub(super) hello_is_old: bool,
@@ -92,8 +92,8 @@ pub(in crate::server) struct Machine {
     waiting_at: Instant,
 }
 
-impl Machine {
-    pub(super) fn new(settings: &Settings, now: Instant, wall: WallTime) -> Machine {
+impl PeerMachine {
+    pub(super) fn new(settings: &Settings, now: Instant, wall: WallTime) -> PeerMachine {
         let own = ServerHello {
             id: settings.server_id.clone(),
             replica: settings.replica.0,
@@ -107,21 +107,21 @@ impl Machine {
         };
         let named = settings.join.iter().filter(|address| **address != settings.advertise_rpc).count();
         let allowed = is_majority(settings.bootstrap_expect, named + 1);
-        let founding = Founding::new(settings.bootstrap_expect, &own.id, settings.cluster.clone(), allowed);
+        let founding = Bootstrap::new(settings.bootstrap_expect, &own.id, settings.cluster.clone(), allowed);
         let rng = Rng::from_seed(settings.seed ^ settings.replica.0.rotate_left(17));
-        let mut links = Links::new(Pace::of(settings.election_timeout), rng, &own.rpc_addr);
+        let mut links = Links::new(LinkTiming::of(settings.election_timeout), rng, &own.rpc_addr);
         for address in &settings.join {
             links.add_target(now, address, None, true);
         }
         for (id, address) in settings.cluster.known.iter().filter(|(id, _)| *id != own.id) {
             links.add_target(now, address, Some(id), false);
         }
-        Machine {
-            book: Book::new(own),
+        PeerMachine {
+            peer_table: PeerTable::new(own),
             links,
-            founding,
+            bootstrap: founding,
             proofs: Proofs::new(settings),
-            told: BTreeMap::new(),
+            secret_versions: BTreeMap::new(),
             check_at: None,
             rules: Rules {
                 acl_enabled: settings.acl_enabled,
@@ -131,7 +131,7 @@ impl Machine {
             own_beat: Beat::default(),
             removed: false,
             regions: settings.regions.iter().cloned().collect(),
-            acts: VecDeque::new(),
+            actions: VecDeque::new(),
             said: BTreeMap::new(),
             hello_is_old: false,
             waiting_at: now + FIRST_WAIT,
@@ -139,19 +139,19 @@ impl Machine {
     }
 
     /// Returns the next action for the owner.
-    pub(super) fn poll_act(&mut self) -> Option<Act> {
-        self.acts.pop_front()
+    pub(super) fn poll_action(&mut self) -> Option<PeerAction> {
+        self.actions.pop_front()
     }
 
-    /// Returns the time at which [`Machine::on_due`] must next be called.
+    /// Returns the time at which [`PeerMachine::on_due`] must next be called.
     pub(super) fn next(&self) -> Option<Instant> {
-        let waiting = (self.founding.is_waiting() && !self.links.is_empty()).then_some(self.waiting_at);
+        let waiting = (self.bootstrap.is_waiting() && !self.links.is_empty()).then_some(self.waiting_at);
         self.links.next().into_iter().chain(waiting).chain(self.check_at).min()
     }
 
     /// Returns the ID of this server's cluster, or an empty string if it has none.
     pub(in crate::server) fn cluster_id(&self) -> &str {
-        self.founding.cluster_id()
+        self.bootstrap.cluster_id()
     }
 
     /// Whether this server was a member and is none any more.
@@ -161,7 +161,7 @@ impl Machine {
 
     /// Queues a frame for sending.
     pub(super) fn send(&mut self, conn: ConnId, frame: RaftFrame) {
-        self.acts.push_back(Act::Send(conn, frame));
+        self.actions.push_back(PeerAction::Send(conn, frame));
     }
 
     /// Sends a heartbeat on every outbound link immediately.
@@ -171,7 +171,7 @@ impl Machine {
     }
 
     pub(super) fn log(&mut self, level: Level, text: String) {
-        self.acts.push_back(Act::Log(level, text));
+        self.actions.push_back(PeerAction::Log(level, text));
     }
 
     /// Logs a line unless it was logged recently.
@@ -187,8 +187,8 @@ impl Machine {
 
     /// Handles the initial membership or a change to it.
     pub(super) fn on_members(&mut self, now: Instant, members: &Membership) {
-        let own = ReplicaId(self.book.own().replica);
-        self.founding.on_members(&members.voters, own);
+        let own = ReplicaId(self.peer_table.own().replica);
+        self.bootstrap.on_members(&members.voters, own);
         let all = [&members.voters, &members.learners, &members.voters_outgoing];
         self.proofs.on_members(all.into_iter().flatten().map(|replica| replica.0).collect());
         self.check_soon(now);
@@ -197,24 +197,24 @@ impl Machine {
 
     /// Handles the completion of an [`Act::Keep`].
     pub(super) fn on_kept(&mut self, now: Instant) {
-        let (cluster, founders) = (self.founding.cluster_id().to_owned(), self.founding.founders().to_vec());
-        self.founding.kept();
-        self.hello_is_old |= self.founding.cluster_id() != cluster || self.founding.founders() != founders;
+        let (cluster, founders) = (self.bootstrap.cluster_id().to_owned(), self.bootstrap.founders().to_vec());
+        self.bootstrap.kept();
+        self.hello_is_old |= self.bootstrap.cluster_id() != cluster || self.bootstrap.founders() != founders;
         self.step(now);
     }
 
     /// Advances bootstrap, and resends hellos if their contents have changed.
     pub(super) fn step(&mut self, now: Instant) {
         let links = &self.links;
-        match self.founding.step(&self.book, |id| links.to_server(id).is_some()) {
-            Some(Step::Keep(file, line)) => {
+        match self.bootstrap.step(&self.peer_table, |id| links.to_server(id).is_some()) {
+            Some(BootstrapStep::Keep(file, line)) => {
                 self.log(Level::Info, line);
-                self.acts.push_back(Act::Keep(file));
+                self.actions.push_back(PeerAction::Keep(file));
             }
-            Some(Step::Found(voters)) => {
-                let (cluster, count) = (self.founding.cluster_id().to_owned(), voters.len());
+            Some(BootstrapStep::BootstrapGroup(voters)) => {
+                let (cluster, count) = (self.bootstrap.cluster_id().to_owned(), voters.len());
                 self.log(Level::Info, format!("cluster founded: cluster_id={cluster} servers={count}"));
-                self.acts.push_back(Act::Found(voters));
+                self.actions.push_back(PeerAction::BootstrapGroup(voters));
             }
             None => self.remember(),
         }
@@ -222,7 +222,7 @@ impl Machine {
             // Inbound links too, so that an older hello in flight there is superseded.
             for conn in self.links.greeted() {
                 let hello = self.hello(conn);
-                self.acts.push_back(Act::Send(conn, RaftFrame::Hello(Box::new(hello))));
+                self.actions.push_back(PeerAction::Send(conn, RaftFrame::Hello(Box::new(hello))));
             }
         }
         self.add_targets(now);
@@ -230,26 +230,26 @@ impl Machine {
 
     /// Persists the other servers' addresses for the next start.
     fn remember(&mut self) {
-        if self.founding.is_waiting() {
+        if self.bootstrap.is_waiting() {
             return;
         }
-        let heard = self.book.peers().filter(|(_, peer)| peer.told.is_some());
+        let heard = self.peer_table.peers().filter(|(_, peer)| peer.told.is_some());
         let known = heard.map(|(id, peer)| (id.clone(), peer.server.rpc_addr.clone())).collect::<Vec<_>>();
         if known.is_empty() {
             return;
         }
-        if let Some(file) = self.founding.remember(known) {
-            self.acts.push_back(Act::Keep(file));
+        if let Some(file) = self.bootstrap.remember(known) {
+            self.actions.push_back(PeerAction::Keep(file));
         }
     }
 
     fn add_targets(&mut self, now: Instant) {
-        for (id, peer) in self.book.peers() {
-            if self.book.at_address(&peer.server.rpc_addr) == Some(id.as_str()) {
+        for (id, peer) in self.peer_table.peers() {
+            if self.peer_table.at_address(&peer.server.rpc_addr) == Some(id.as_str()) {
                 self.links.add_target(now, &peer.server.rpc_addr, Some(id), false);
             }
         }
-        let book = &self.book;
+        let book = &self.peer_table;
         self.links.retain_targets(|address| book.at_address(address).is_some() || book.peers().next().is_none());
     }
 
@@ -257,15 +257,15 @@ impl Machine {
 
     /// Admits an inbound link, or closes it if there are too many.
     pub(super) fn on_accepted(&mut self, now: Instant, conn: ConnId) {
-        let act = if self.links.on_accepted(now, conn) { Act::Admit(conn) } else { Act::Close(conn) };
-        self.acts.push_back(act);
+        let action = if self.links.on_accepted(now, conn) { PeerAction::Admit(conn) } else { PeerAction::Close(conn) };
+        self.actions.push_back(action);
     }
 
     /// Sends the hello on an outbound link that has become ready.
     pub(super) fn on_ready(&mut self, now: Instant, conn: ConnId, address: &Arc<str>) {
         self.links.on_ready(now, conn, address);
         let hello = self.hello(conn);
-        self.acts.push_back(Act::Send(conn, RaftFrame::Hello(Box::new(hello))));
+        self.actions.push_back(PeerAction::Send(conn, RaftFrame::Hello(Box::new(hello))));
     }
 
     pub(super) fn on_dial_failed(&mut self, now: Instant, address: &Arc<str>, error: &str) {
@@ -278,7 +278,7 @@ impl Machine {
     pub(super) fn on_closed(&mut self, now: Instant, conn: ConnId, address: Option<&Arc<str>>) -> Option<String> {
         self.proofs.on_closed(conn);
         let id = self.links.on_closed(now, conn, address);
-        if let Some(peer) = id.as_deref().and_then(|id| self.book.peer(id)) {
+        if let Some(peer) = id.as_deref().and_then(|id| self.peer_table.peer(id)) {
             let text = format!("link to a server ended: name={} id={}", peer.server.name, peer.server.id);
             self.log(Level::Info, text);
         }
@@ -286,50 +286,50 @@ impl Machine {
     }
 
     /// Handles a frame, and returns anything that the owner must act on.
-    pub(super) fn on_frame(&mut self, now: Instant, conn: ConnId, frame: RaftFrame) -> Option<Passed> {
+    pub(super) fn on_frame(&mut self, now: Instant, conn: ConnId, frame: RaftFrame) -> Option<FrameOutcome> {
         let kind = self.links.kind(conn)?;
         self.links.on_heard(now, conn);
         let (id, frame) = match (&kind, frame) {
             (_, RaftFrame::Hello(hello)) => return self.on_hello(now, conn, &kind, &hello),
             (_, RaftFrame::Proof { macs }) => return self.on_proof(now, conn, &kind, macs),
-            (Kind::Outgoing(_), RaftFrame::Refused { reason }) => {
+            (LinkKind::Outgoing(_), RaftFrame::Refused { reason }) => {
                 self.on_refused(now, conn, &reason);
                 return None;
             }
-            (Kind::Incoming(None), _) | (Kind::Outgoing(None), _) => {
+            (LinkKind::Incoming(None), _) | (LinkKind::Outgoing(None), _) => {
                 // Nothing counts before a hello.
                 self.close(conn);
                 return None;
             }
-            (Kind::Outgoing(Some(id)) | Kind::Incoming(Some(id)), RaftFrame::Secret(file)) => {
+            (LinkKind::Outgoing(Some(id)) | LinkKind::Incoming(Some(id)), RaftFrame::Secret(file)) => {
                 self.on_secret(conn, id, *file);
                 return None;
             }
-            (Kind::Outgoing(Some(id)) | Kind::Incoming(Some(id)), RaftFrame::SecretKept { number }) => {
-                let replica = self.book.peer(id)?.server.replica;
-                self.told.insert(replica, number);
-                return Some(Passed::News);
+            (LinkKind::Outgoing(Some(id)) | LinkKind::Incoming(Some(id)), RaftFrame::SecretKept { number }) => {
+                let replica = self.peer_table.peer(id)?.server.replica;
+                self.secret_versions.insert(replica, number);
+                return Some(FrameOutcome::Changed);
             }
-            (Kind::Outgoing(Some(id)), RaftFrame::Beat(beat)) => {
+            (LinkKind::Outgoing(Some(id)), RaftFrame::Beat(beat)) => {
                 self.hear(now, id, Some(beat));
                 return None;
             }
-            (Kind::Incoming(Some(id)), RaftFrame::Beat(beat)) => {
+            (LinkKind::Incoming(Some(id)), RaftFrame::Beat(beat)) => {
                 let number = beat.number;
                 self.hear(now, id, Some(beat));
                 self.answer(now, conn, Some(number));
                 return None;
             }
-            (Kind::Incoming(Some(id)), RaftFrame::Refused { reason }) => {
+            (LinkKind::Incoming(Some(id)), RaftFrame::Refused { reason }) => {
                 self.on_told_removed(now, id, &reason);
                 return None;
             }
-            (Kind::Outgoing(Some(id)), frame) => {
+            (LinkKind::Outgoing(Some(id)), frame) => {
                 self.hear(now, id, None);
-                let replica = self.book.peer(id)?.server.replica;
-                return Some(Passed::Frame { replica, incoming: false, frame });
+                let replica = self.peer_table.peer(id)?.server.replica;
+                return Some(FrameOutcome::Frame { replica, incoming: false, frame });
             }
-            (Kind::Incoming(Some(id)), frame) => (id.clone(), frame),
+            (LinkKind::Incoming(Some(id)), frame) => (id.clone(), frame),
         };
         self.hear(now, &id, None);
         self.answer(now, conn, None);
@@ -341,7 +341,7 @@ impl Machine {
             self.log_seldom(now, Level::Warn, text);
             return None;
         }
-        Some(Passed::Frame { replica, incoming: true, frame })
+        Some(FrameOutcome::Frame { replica, incoming: true, frame })
     }
 
     /// Sends a heartbeat back on an inbound link if one is due. `asked` is the number of the heartbeat being answered,
@@ -349,12 +349,12 @@ impl Machine {
     fn answer(&mut self, now: Instant, conn: ConnId, asked: Option<u64>) {
         if self.links.answers(now, conn, asked.is_some()) {
             let beat = Beat { number: asked.unwrap_or(0), ..self.own_beat.clone() };
-            self.acts.push_back(Act::Send(conn, RaftFrame::Beat(beat)));
+            self.actions.push_back(PeerAction::Send(conn, RaftFrame::Beat(beat)));
         }
     }
 
     fn hear(&mut self, now: Instant, id: &str, beat: Option<Beat>) {
-        if let Some(peer) = self.book.peer_mut(id) {
+        if let Some(peer) = self.peer_table.peer_mut(id) {
             peer.heard = Some(now);
             if let Some(beat) = beat {
                 peer.beat = beat;
@@ -364,12 +364,12 @@ impl Machine {
 
     pub(super) fn close(&mut self, conn: ConnId) {
         self.links.mark_over(conn);
-        self.acts.push_back(Act::Close(conn));
+        self.actions.push_back(PeerAction::Close(conn));
     }
 
     /// Handles a notice that this server was removed. It is believed only from a leader whose term is not stale.
     fn on_told_removed(&mut self, now: Instant, id: &str, reason: &str) {
-        let Some(peer) = self.book.peer(id) else { return };
+        let Some(peer) = self.peer_table.peer(id) else { return };
         let leads = peer.beat.leader == peer.server.replica && peer.beat.term >= self.own_beat.term;
         if reason == REMOVED && leads {
             let by = peer.server.name.clone();
@@ -395,25 +395,25 @@ impl Machine {
     pub(super) fn on_due(&mut self, now: Instant) {
         for want in self.links.due(now) {
             match want {
-                Want::Dial(address) => self.acts.push_back(Act::Dial(address)),
-                Want::Beat(conn, number) => {
+                LinkAction::Dial(address) => self.actions.push_back(PeerAction::Dial(address)),
+                LinkAction::Beat(conn, number) => {
                     let beat = Beat { number, ..self.own_beat.clone() };
-                    self.acts.push_back(Act::Send(conn, RaftFrame::Beat(beat)));
+                    self.actions.push_back(PeerAction::Send(conn, RaftFrame::Beat(beat)));
                 }
-                Want::Close(conn, why) => {
+                LinkAction::Close(conn, why) => {
                     if let Some(address) = self.links.address_of(conn) {
                         let text = format!("closing the link to a server: address={address} error={why:?}");
                         self.log_seldom(now, Level::Warn, text);
                     }
-                    self.acts.push_back(Act::Close(conn));
+                    self.actions.push_back(PeerAction::Close(conn));
                 }
             }
         }
         self.check_links(now);
-        if self.founding.is_waiting() && self.waiting_at <= now {
+        if self.bootstrap.is_waiting() && self.waiting_at <= now {
             self.waiting_at = now + SAME_LINE;
-            let missing = self.founding.missing(&self.book);
-            self.acts.push_back(Act::Waits(missing));
+            let missing = self.bootstrap.missing(&self.peer_table);
+            self.actions.push_back(PeerAction::Waits(missing));
         }
     }
 }

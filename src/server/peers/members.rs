@@ -10,8 +10,8 @@ use crate::base::id::ReplicaId;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Membership;
 use crate::consensus::raft::{MemberChange, Progress};
-use crate::server::context::Reach;
-use crate::server::context::writing::Internal;
+use crate::server::context::ServerContext;
+use crate::server::context::writing::OwnProposal;
 use crate::server::io::Settings;
 use crate::state::State;
 use crate::wire::body::operator::AutopilotConfig;
@@ -19,12 +19,12 @@ use crate::wire::entry::Command;
 use crate::wire::entry::server::ServerRecord;
 use crate::wire::raft::{Beat, RaftFrame, ServerHello};
 
-use super::News;
+use super::PeerEvent;
 use super::Peers;
 use super::machine::REMOVED;
 
 /// Interval between the leader's membership checks.
-pub(super) const LOOK: Duration = Duration::from_secs(1);
+pub(super) const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The leader's bookkeeping for membership changes.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ pub(in crate::server) struct Changes {
 
 impl Changes {
     /// Restarts the silence timers after this server has stalled, as if its leadership began now.
-    pub(in crate::server) fn stood_still(&mut self, now: Instant) {
+    pub(in crate::server) fn on_stall(&mut self, now: Instant) {
         self.leads_since = self.leads_since.map(|_| now);
     }
 }
@@ -96,7 +96,7 @@ fn is_same(known: &ServerRecord, new: &ServerRecord) -> bool {
 }
 
 /// The inputs of one membership check.
-struct Look<'a> {
+struct MemberCheck<'a> {
     now: Instant,
     wall: WallTime,
     state: &'a State,
@@ -105,14 +105,20 @@ struct Look<'a> {
 
 impl Peers {
     /// Updates the time since which each server has been reachable and caught up.
-    fn note_stability(&mut self, at: &Look<'_>) {
+    fn note_stability(&mut self, at: &MemberCheck<'_>) {
         let (now, wall, own_index) = (at.now, at.wall, self.progress_index);
         let (config, limit) = (at.state.autopilot_config(), at.settings.election_timeout * 2);
         let links = &self.machine.links;
-        let linked: BTreeSet<String> =
-            self.machine.book.peers().map(|(id, _)| id).filter(|id| links.to_server(id).is_some()).cloned().collect();
+        let linked: BTreeSet<String> = self
+            .machine
+            .peer_table
+            .peers()
+            .map(|(id, _)| id)
+            .filter(|id| links.to_server(id).is_some())
+            .cloned()
+            .collect();
         let progress = &self.progress;
-        self.machine.book.each(|peer| {
+        self.machine.peer_table.each(|peer| {
             let known = progress.get(&peer.server.replica);
             let heard = peer.heard.max(known.and_then(|known| known.heard));
             let matched = known.map_or(0, |known| known.matched.0);
@@ -126,7 +132,7 @@ impl Peers {
     /// Notifies removed servers of their removal. A non-member of this cluster with a non-empty log was once a member.
     fn tell_removed(&mut self) {
         let machine = &self.machine;
-        let gone = machine.book.peers().filter(|(_, peer)| {
+        let gone = machine.peer_table.peers().filter(|(_, peer)| {
             let told = peer.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == machine.cluster_id());
             told && peer.beat.last_index > 0 && !self.is_member(peer.server.replica)
         });
@@ -144,11 +150,11 @@ impl Peers {
     fn records(&self, state: &State) -> Vec<Command> {
         let machine = &self.machine;
         let mut commands = Vec::new();
-        let heard = machine.book.peers().filter(|(id, peer)| {
+        let heard = machine.peer_table.peers().filter(|(id, peer)| {
             let is_ours = peer.told.as_ref().is_some_and(|told| told.cluster_id == machine.cluster_id());
             is_ours && machine.links.to_server(id).is_some()
         });
-        let servers = heard.map(|(_, peer)| &peer.server).chain([machine.book.own()]);
+        let servers = heard.map(|(_, peer)| &peer.server).chain([machine.peer_table.own()]);
         for server in servers.filter(|server| self.is_member(server.replica)) {
             let record = record_of(server);
             if state.server(&record.id).is_none_or(|known| !is_same(known, &record)) {
@@ -156,7 +162,7 @@ impl Peers {
             }
         }
         for record in state.servers() {
-            let joins = machine.book.peer(&record.id).is_some_and(|peer| {
+            let joins = machine.peer_table.peer(&record.id).is_some_and(|peer| {
                 peer.told.as_ref().is_some_and(|told| !told.removed) && machine.links.to_server(&record.id).is_some()
             });
             if !self.is_member(record.replica) && (!joins || self.changes.removed.contains(&record.replica)) {
@@ -167,7 +173,7 @@ impl Peers {
     }
 
     /// Returns the next change to raft's configuration, if any, with a description for the log.
-    fn next_change(&self, at: &Look<'_>) -> Option<(MemberChange, String)> {
+    fn next_change(&self, at: &MemberCheck<'_>) -> Option<(MemberChange, String)> {
         let config = at.state.autopilot_config();
         self.joining()
             .or_else(|| self.promotion(at.now, &config))
@@ -176,7 +182,7 @@ impl Peers {
 
     fn joining(&self) -> Option<(MemberChange, String)> {
         let machine = &self.machine;
-        let (_, peer) = machine.book.peers().find(|(id, peer)| {
+        let (_, peer) = machine.peer_table.peers().find(|(id, peer)| {
             let replica = peer.server.replica;
             let joins = peer.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == machine.cluster_id());
             let is_new = peer.beat.number > 0 && peer.beat.last_index == 0 && !self.is_member(replica);
@@ -190,19 +196,19 @@ impl Peers {
         let wait = Duration::from_nanos(u64::try_from(config.server_stabilization_time).unwrap_or(0));
         let learners = &self.members.as_ref()?.learners;
         let peer = learners.iter().find_map(|replica| {
-            let peer = self.machine.book.by_replica(replica.0)?;
+            let peer = self.machine.peer_table.by_replica(replica.0)?;
             peer.stable.is_some_and(|(since, _)| now.since(since) >= wait).then_some(peer)
         })?;
         let what = format!("making a server a voter: name={} id={}", peer.server.name, peer.server.id);
         Some((MemberChange::Promote(ReplicaId(peer.server.replica)), what))
     }
 
-    fn removal(&self, at: &Look<'_>) -> Option<(MemberChange, String)> {
+    fn removal(&self, at: &MemberCheck<'_>) -> Option<(MemberChange, String)> {
         let members = self.members.as_ref()?;
         let since = self.changes.leads_since?;
         let (now, own) = (at.now, at.settings.replica);
         let health = |replica: &ReplicaId, voter: bool| {
-            let peer = self.machine.book.by_replica(replica.0);
+            let peer = self.machine.peer_table.by_replica(replica.0);
             let progress = self.progress.get(&replica.0).and_then(|progress| progress.heard);
             // Nobody is silent for longer than this server has been listening as the leader.
             let heard = peer.and_then(|peer| peer.heard).max(progress).unwrap_or(since).max(since);
@@ -217,7 +223,7 @@ impl Peers {
         let all: Vec<Health> = voters.chain(members.learners.iter().map(|replica| health(replica, false))).collect();
         let alive = at.settings.election_timeout * 2;
         let dead = dead_member(&all, at.settings.dead_server_after, alive, at.settings.bootstrap_expect)?;
-        let name = self.machine.book.by_replica(dead).map(|peer| peer.server.name.clone()).unwrap_or_default();
+        let name = self.machine.peer_table.by_replica(dead).map(|peer| peer.server.name.clone()).unwrap_or_default();
         let after = at.settings.dead_server_after;
         let what = format!("removing a server that is not responding: name={name} replica={dead} limit={after:?}");
         Some((MemberChange::Remove(ReplicaId(dead)), what))
@@ -225,85 +231,85 @@ impl Peers {
 }
 
 impl Peers {
-    pub(in crate::server) fn on_members(&mut self, r: &mut Reach<'_>, members: Membership) {
-        let now = r.now;
-        let own = r.settings.replica;
+    pub(in crate::server) fn on_members(&mut self, cx: &mut ServerContext<'_>, members: Membership) {
+        let now = cx.now;
+        let own = cx.settings.replica;
         let was = self.is_member(own.0);
         self.machine.on_members(now, &members);
         self.members = Some(members);
         if was && !self.is_member(own.0) {
             self.machine.set_removed(now, "the log");
         }
-        self.perform(r);
-        self.news.push_back(News::Servers);
-        self.look_soon(r);
-        self.exchange(r, |keys, ring, _| keys.look(ring));
+        self.perform(cx);
+        self.news.push_back(PeerEvent::Servers);
+        self.schedule_member_check(cx);
+        self.exchange(cx, |keys, ring, _| keys.look(ring));
     }
 
-    pub(in crate::server) fn on_progress(&mut self, r: &mut Reach<'_>, progress: Vec<Progress>) {
+    pub(in crate::server) fn on_progress(&mut self, cx: &mut ServerContext<'_>, progress: Vec<Progress>) {
         // Entries written after this report do not count as lag.
-        self.progress_index = r.notified_index;
+        self.progress_index = cx.notified_index;
         self.progress = progress.into_iter().map(|one| (one.replica.0, one)).collect();
-        self.news.push_back(News::Servers);
+        self.news.push_back(PeerEvent::Servers);
     }
 
     /// Resets the membership bookkeeping when this server gains or loses leadership.
-    pub(in crate::server) fn on_leading(&mut self, r: &mut Reach<'_>) {
-        let leads = r.leader.known.is_self;
-        self.changes = Changes { leads_since: leads.then_some(r.now), ..Changes::default() };
+    pub(in crate::server) fn on_leading(&mut self, cx: &mut ServerContext<'_>) {
+        let leads = cx.leader.known.is_self;
+        self.changes = Changes { leads_since: leads.then_some(cx.now), ..Changes::default() };
         if !leads {
             self.progress.clear();
-            self.look_at_secret(r);
+            self.look_at_secret(cx);
         }
-        self.machine.book.each(|peer| peer.stable = None);
-        self.look_soon(r);
+        self.machine.peer_table.each(|peer| peer.stable = None);
+        self.schedule_member_check(cx);
     }
 
     /// Schedules an immediate membership check if this server is the leader.
-    pub(super) fn look_soon(&mut self, r: &mut Reach<'_>) {
-        if r.leader.known.is_self && !self.is_alone() {
-            self.changes.look_at = Some(r.now);
+    pub(super) fn schedule_member_check(&mut self, cx: &mut ServerContext<'_>) {
+        if cx.leader.known.is_self && !self.is_alone() {
+            self.changes.look_at = Some(cx.now);
         }
     }
 
     /// Runs the membership check on the leader, if it is due.
-    pub(super) fn look_at_members(&mut self, r: &mut Reach<'_>) {
-        let now = r.now;
+    pub(super) fn check_members(&mut self, cx: &mut ServerContext<'_>) {
+        let now = cx.now;
         if self.changes.look_at.is_none_or(|at| now < at) {
             return;
         }
         self.changes.look_at = None;
-        if !r.leader.known.is_self || self.is_alone() {
+        if !cx.leader.known.is_self || self.is_alone() {
             return;
         }
-        self.changes.look_at = Some(now + LOOK);
-        if !r.leader.known.ready {
+        self.changes.look_at = Some(now + MEMBER_CHECK_INTERVAL);
+        if !cx.leader.known.ready {
             return;
         }
-        let state = r.root.load_full();
-        let look = Look { now, wall: r.ctx.wall, state: &state, settings: r.settings };
+        let state = cx.current_state.load_full();
+        let look = MemberCheck { now, wall: cx.ctx.wall, state: &state, settings: cx.settings };
         self.note_stability(&look);
         let change = self.next_change(&look);
         self.tell_removed();
-        self.look_at_secret(r);
+        self.look_at_secret(cx);
         if self.changes.writing == 0 {
             let commands = self.records(&state);
             self.changes.writing = commands.len();
-            commands.into_iter().for_each(|command| r.writes.propose_own(command, Internal::ServerWritten));
+            commands.into_iter().for_each(|command| cx.writes.propose_own(command, OwnProposal::ServerWritten));
         }
-        if self.changes.under_way.is_some_and(|until| now < until) || r.ending.is_draining() {
+        if self.changes.under_way.is_some_and(|until| now < until) || cx.shutdown.is_draining() {
             return;
         }
         self.changes.under_way = None;
         if let Some((change, what)) = change {
-            self.change_unasked(r, change, what);
+            self.start_automatic_change(cx, change, what);
         }
     }
 
     /// Handles the resolution of a proposed server record, successful or not.
     pub(in crate::server) fn on_server_written(&mut self) {
         self.changes.writing = self.changes.writing.saturating_sub(1);
-        self.news.push_back(News::Servers);
+        self.news.push_back(PeerEvent::Servers);
     }
 }
 

@@ -1,6 +1,6 @@
 //! The other servers of the region: discovery, the raft links to them, and cluster membership.
 //!
-//! [`machine::Machine`] makes the decisions about links, handshakes and bootstrap. This module connects it to the
+//! [`machine::PeerMachine`] makes the decisions about links, handshakes and bootstrap. This module connects it to the
 //! connection table and the consensus thread.
 
 mod bootstrap;
@@ -29,7 +29,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::api::auth::identity::Signer;
-use crate::api::var::encryption::Sealer;
+use crate::api::var::encryption::VariableCipher;
 use crate::base::id::{CallId, ConnId, ReplicaId};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::raft::{self, Progress};
@@ -39,27 +39,27 @@ use crate::wire::raft::{Beat, RaftFrame, RaftMessage};
 
 use self::change::Change;
 use self::digest::Digests;
-use self::keys::{Exchange, Ring};
-use self::link_sender::ServerLines;
-use self::machine::{Act, Machine, Passed};
+use self::keys::{KeyContext, KeyExchange};
+use self::link_sender::ServerLinkSender;
+use self::machine::{FrameOutcome, PeerAction, PeerMachine};
 use self::members::Changes;
 use self::secret::Rotation;
 use self::snapshots::Transfers;
 use self::table::Peer;
-use super::conns::Via;
-use super::context::{Next, Reach};
+use super::conns::ConnOrigin;
+use super::context::{Next, ServerContext};
 use super::io::{ClusterOutput, Output, Settings};
 
-pub(super) use self::keys::Fresh;
+pub(super) use self::keys::FreshKey;
 
 /// Interval between checks of servers, keys and digests while other servers exist.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Silence after which a server may be stalled. Servers send several heartbeats a second.
 const SERVER_SILENCE: Duration = Duration::from_secs(2);
 
 /// An event for the rest of the server.
-pub(super) enum News {
+pub(super) enum PeerEvent {
     /// The result of [`Peers::entries`] may have changed.
     Servers,
     /// Another server reported these regions and their servers.
@@ -69,18 +69,18 @@ pub(super) enum News {
     /// A message from the leader arrived.
     LeaderHeard,
     /// Keys that are on enough disks to be used.
-    Keys(Arc<Signer>, Arc<Sealer>),
+    Keys(Arc<Signer>, Arc<VariableCipher>),
     /// An operator's call has finished waiting and continues with this step.
     Call(CallId, Next),
     /// A leadership transfer to a server with free disk space has ended, successfully or not.
-    LedElsewhere,
+    SpaceTransferEnded,
     /// This server's state differs from the others'.
     Diverged,
 }
 
 /// This server's knowledge of the other servers, and the operations in progress with them.
 pub(super) struct Peers {
-    pub(super) machine: Machine,
+    pub(super) machine: PeerMachine,
     /// The membership, once consensus has reported it.
     pub(super) members: Option<Membership>,
     /// Replication progress of each member. Empty except on the leader.
@@ -88,12 +88,12 @@ pub(super) struct Peers {
     /// This server's applied index when `progress` was reported.
     pub(super) progress_index: u64,
     pub(super) changes: Changes,
-    pub(super) keys: Exchange,
+    pub(super) keys: KeyExchange,
     pub(super) transfers: Transfers,
     pub(super) digests: Digests,
     /// Cluster changes that the consensus thread has not resolved yet.
     unsettled: BTreeMap<CallId, Change>,
-    news: VecDeque<News>,
+    news: VecDeque<PeerEvent>,
     rotations: Vec<Rotation>,
     /// Replicas already reported to the consensus thread as unreachable. A successful send, a new link or the periodic
     /// check clears the mark.
@@ -107,12 +107,12 @@ pub(super) struct Peers {
 impl Peers {
     pub(super) fn new(settings: &Settings, now: Instant, wall: WallTime) -> Peers {
         Peers {
-            machine: Machine::new(settings, now, wall),
+            machine: PeerMachine::new(settings, now, wall),
             members: None,
             progress: BTreeMap::new(),
             progress_index: 0,
             changes: Changes::default(),
-            keys: Exchange::default(),
+            keys: KeyExchange::default(),
             transfers: Transfers::default(),
             digests: Digests::default(),
             unsettled: BTreeMap::new(),
@@ -139,9 +139,9 @@ impl Peers {
     ///
     /// # Errors
     /// Returns a message that names a member with an older build.
-    pub(super) fn all_know(&self, command: u64) -> Result<(), String> {
+    pub(super) fn check_all_support(&self, command: u64) -> Result<(), String> {
         let is_old = |peer: &&Peer| peer.told.as_ref().is_some_and(|told| !is_known_to(told.newest_command, command));
-        let mut peers = self.machine.book.peers().map(|(_, peer)| peer);
+        let mut peers = self.machine.peer_table.peers().map(|(_, peer)| peer);
         match peers.find(|peer| is_old(peer) && self.is_member(peer.server.replica)) {
             None => Ok(()),
             Some(peer) => {
@@ -179,148 +179,154 @@ impl Peers {
 // Links, and what travels on them.
 impl Peers {
     /// Returns the next event for the rest of the server.
-    pub(super) fn poll_news(&mut self) -> Option<News> {
+    pub(super) fn poll_event(&mut self) -> Option<PeerEvent> {
         self.news.pop_front()
     }
 
     /// Handles due deadlines. Link timeouts are measured against `heard`, the time up to which all input has been read.
-    pub(super) fn on_due(&mut self, r: &mut Reach<'_>, heard: Instant) {
-        let now = r.now;
+    pub(super) fn on_due(&mut self, cx: &mut ServerContext<'_>, heard: Instant) {
+        let now = cx.now;
 
         if self.next().is_none_or(|due| heard < due) {
             return;
         }
-        self.refresh_own_beat(r);
+        self.refresh_own_beat(cx);
         self.machine.on_due(heard);
-        self.perform(r);
-        self.transfers(r, |transfers, lines| transfers.on_due(now, lines));
-        self.exchange(r, |keys, ring, lines| keys.on_due(ring, lines));
-        self.look_at_members(r);
+        self.perform(cx);
+        self.transfers(cx, |transfers, lines| transfers.on_due(now, lines));
+        self.exchange(cx, |keys, ring, lines| keys.on_due(ring, lines));
+        self.check_members(cx);
         if self.look_at.is_some_and(|at| at <= now) {
             self.look_at = None;
             self.unreachable.clear();
-            self.exchange(r, |keys, ring, _| keys.look(ring));
-            self.look_at_digests(r);
-            self.news.push_back(News::Servers);
+            self.exchange(cx, |keys, ring, _| keys.look(ring));
+            self.look_at_digests(cx);
+            self.news.push_back(PeerEvent::Servers);
         }
-        self.perform(r);
+        self.perform(cx);
     }
 
     /// Updates the status that this server sends in its heartbeats.
-    fn refresh_own_beat(&mut self, r: &mut Reach<'_>) {
-        let (known, own) = (&r.leader.known, r.settings.replica.0);
+    fn refresh_own_beat(&mut self, cx: &mut ServerContext<'_>) {
+        let (known, own) = (&cx.leader.known, cx.settings.replica.0);
         let (digest_index, digest) = self.digests.own();
         self.machine.own_beat = Beat {
             number: 0,
             term: known.term.0,
-            applied: r.notified_index,
+            applied: cx.notified_index,
             // With a shared log, having applied entries does not imply having been a member.
-            last_index: if r.settings.shares_log && !self.is_member(own) { 0 } else { r.notified_index },
+            last_index: if cx.settings.shares_log && !self.is_member(own) { 0 } else { cx.notified_index },
             leader: known.leader.map_or(0, |leader| leader.0),
-            leaving: r.ending.is_leaving(),
+            leaving: cx.shutdown.is_stopping(),
             digest_index,
             digest,
-            disk: r.space.own,
+            disk: cx.space.own,
         };
     }
 
     /// Performs the state machine's pending actions.
-    fn perform(&mut self, r: &mut Reach<'_>) {
+    fn perform(&mut self, cx: &mut ServerContext<'_>) {
         if self.look_at.is_none() && !self.is_alone() {
-            self.look_at = Some(r.now + LOOK);
+            self.look_at = Some(cx.now + CHECK_INTERVAL);
         }
-        while let Some(act) = self.machine.poll_act() {
-            match act {
-                Act::Dial(address) => r.dial(Via::Raft(address)),
-                Act::Admit(conn) => {
-                    r.with(conn, |now, c| c.admit(now));
+        while let Some(action) = self.machine.poll_action() {
+            match action {
+                PeerAction::Dial(address) => cx.dial(ConnOrigin::Raft(address)),
+                PeerAction::Admit(conn) => {
+                    cx.with_conn(conn, |now, c| c.admit(now));
                 }
-                Act::Send(conn, frame) => {
-                    r.with(conn, |now, c| c.send_raft(now, &frame));
+                PeerAction::Send(conn, frame) => {
+                    cx.with_conn(conn, |now, c| c.send_raft(now, &frame));
                 }
-                Act::Close(conn) => {
-                    r.with(conn, |now, c| c.close(now));
+                PeerAction::Close(conn) => {
+                    cx.with_conn(conn, |now, c| c.close(now));
                 }
-                Act::Keep(file) => r.voice.output(ClusterOutput::KeepCluster(file)),
-                Act::KeepSecret(file) => r.voice.output(ClusterOutput::KeepSecret(file)),
-                Act::Found(voters) => r.writes.tell(consensus::Input::Raft(raft::Input::Bootstrap(voters))),
-                Act::Regions(regions) => self.news.push_back(News::Regions(regions)),
-                Act::Log(level, text) => r.voice.log(level, text),
-                Act::Waits(text) => self.news.push_back(News::Waits(text)),
+                PeerAction::Keep(file) => cx.outputs.output(ClusterOutput::KeepCluster(file)),
+                PeerAction::KeepSecret(file) => cx.outputs.output(ClusterOutput::KeepSecret(file)),
+                PeerAction::BootstrapGroup(voters) => {
+                    cx.writes.send_input(consensus::Input::Raft(raft::Input::Bootstrap(voters)))
+                }
+                PeerAction::Regions(regions) => self.news.push_back(PeerEvent::Regions(regions)),
+                PeerAction::Log(level, text) => cx.outputs.log(level, text),
+                PeerAction::Waits(text) => self.news.push_back(PeerEvent::Waits(text)),
             }
         }
     }
 
     /// Handles an incoming raft link from a peer that is not authenticated yet. Its frames arrive once it is admitted.
-    pub(super) fn on_raft_accepted(&mut self, r: &mut Reach<'_>, id: ConnId) {
-        self.machine.on_accepted(r.now, id);
-        self.perform(r);
+    pub(super) fn on_raft_accepted(&mut self, cx: &mut ServerContext<'_>, id: ConnId) {
+        self.machine.on_accepted(cx.now, id);
+        self.perform(cx);
     }
 
     /// Starts the handshake on an outbound link that has become ready.
-    pub(super) fn on_raft_ready(&mut self, r: &mut Reach<'_>, id: ConnId, address: &Arc<str>) {
-        self.machine.on_ready(r.now, id, address);
-        self.perform(r);
+    pub(super) fn on_raft_ready(&mut self, cx: &mut ServerContext<'_>, id: ConnId, address: &Arc<str>) {
+        self.machine.on_ready(cx.now, id, address);
+        self.perform(cx);
     }
 
-    pub(super) fn on_raft_dial_failed(&mut self, r: &mut Reach<'_>, address: &Arc<str>, error: &str) {
-        self.machine.on_dial_failed(r.now, address, error);
-        self.perform(r);
+    pub(super) fn on_raft_dial_failed(&mut self, cx: &mut ServerContext<'_>, address: &Arc<str>, error: &str) {
+        self.machine.on_dial_failed(cx.now, address, error);
+        self.perform(cx);
     }
 
     /// Handles the end of a link. `address` is set if we dialled it.
-    pub(super) fn on_raft_closed(&mut self, r: &mut Reach<'_>, id: ConnId, address: Option<&Arc<str>>) {
-        let now = r.now;
+    pub(super) fn on_raft_closed(&mut self, cx: &mut ServerContext<'_>, id: ConnId, address: Option<&Arc<str>>) {
+        let now = cx.now;
         let server = self.machine.on_closed(now, id, address);
-        let replica = server.and_then(|id| Some(self.machine.book.peer(&id)?.server.replica));
+        let replica = server.and_then(|id| Some(self.machine.peer_table.peer(&id)?.server.replica));
         if let Some(replica) = replica {
-            self.transfers(r, |transfers, _| transfers.pause(replica));
+            self.transfers(cx, |transfers, _| transfers.pause(replica));
         }
-        self.perform(r);
+        self.perform(cx);
     }
 
-    pub(super) fn on_raft_frame(&mut self, r: &mut Reach<'_>, id: ConnId, frame: RaftFrame) {
-        let now = r.now;
-        self.refresh_own_beat(r);
+    pub(super) fn on_raft_frame(&mut self, cx: &mut ServerContext<'_>, id: ConnId, frame: RaftFrame) {
+        let now = cx.now;
+        self.refresh_own_beat(cx);
         let passed = self.machine.on_frame(now, id, frame);
-        self.perform(r);
+        self.perform(cx);
         match passed {
             None => {}
-            Some(Passed::News) => {
-                self.news.push_back(News::Servers);
-                self.look_soon(r);
+            Some(FrameOutcome::Changed) => {
+                self.news.push_back(PeerEvent::Servers);
+                self.schedule_member_check(cx);
             }
-            Some(Passed::Up(replica)) => {
+            Some(FrameOutcome::Up(replica)) => {
                 self.unreachable.remove(&replica);
-                self.transfers(r, |transfers, lines| transfers.begin(lines, replica));
-                self.warn_of_clear_keys(r);
-                self.news.push_back(News::Servers);
-                self.look_soon(r);
+                self.transfers(cx, |transfers, lines| transfers.begin(lines, replica));
+                self.warn_of_clear_keys(cx);
+                self.news.push_back(PeerEvent::Servers);
+                self.schedule_member_check(cx);
             }
-            Some(Passed::Frame { replica, incoming, frame }) => match frame {
-                RaftFrame::Message(message) if incoming => self.take_message(r, replica, *message),
+            Some(FrameOutcome::Frame { replica, incoming, frame }) => match frame {
+                RaftFrame::Message(message) if incoming => self.take_message(cx, replica, *message),
                 RaftFrame::KeysWanted { .. } | RaftFrame::Key { .. } | RaftFrame::KeyKept { .. } => {
                     // Keys are for members alone.
                     if self.is_member(replica) {
-                        self.exchange(r, |keys, ring, lines| keys.on_frame(ring, lines, id, replica, frame));
+                        self.exchange(cx, |keys, ring, lines| keys.on_frame(ring, lines, id, replica, frame));
                     }
                 }
-                _ => self.transfers(r, |transfers, lines| transfers.on_frame(now, lines, id, replica, frame)),
+                _ => self.transfers(cx, |transfers, lines| transfers.on_frame(now, lines, id, replica, frame)),
             },
         }
     }
 
     /// Runs `work` on the snapshot transfers, then performs the resulting actions.
-    pub(super) fn transfers(&mut self, r: &mut Reach<'_>, work: impl FnOnce(&mut Transfers, &mut ServerLines<'_>)) {
-        let now = r.now;
-        let has_room = r.space.takes_snapshots();
+    pub(super) fn transfers(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        work: impl FnOnce(&mut Transfers, &mut ServerLinkSender<'_>),
+    ) {
+        let now = cx.now;
+        let has_room = cx.space.takes_snapshots();
         let Peers { transfers, machine, .. } = self;
-        work(transfers, &mut ServerLines { now, links: &machine.links, conns: &mut r.conns.table, has_room });
-        while let Some(act) = self.transfers.poll_act() {
-            match act {
-                snapshots::Act::Want(output) => r.voice.output(output),
-                snapshots::Act::Tell(input) => r.writes.tell(input.into()),
-                snapshots::Act::Log(level, text) => r.voice.log(level, text),
+        work(transfers, &mut ServerLinkSender { now, links: &machine.links, conns: &mut cx.conns.table, has_room });
+        while let Some(action) = self.transfers.poll_action() {
+            match action {
+                snapshots::TransferAction::File(output) => cx.outputs.output(output),
+                snapshots::TransferAction::Consensus(input) => cx.writes.send_input(input.into()),
+                snapshots::TransferAction::Log(level, text) => cx.outputs.log(level, text),
             }
         }
     }
@@ -328,76 +334,77 @@ impl Peers {
     /// Runs `work` on the key exchange, then performs the resulting actions.
     pub(super) fn exchange(
         &mut self,
-        r: &mut Reach<'_>,
-        work: impl FnOnce(&mut Exchange, &Ring<'_>, &mut ServerLines<'_>),
+        cx: &mut ServerContext<'_>,
+        work: impl FnOnce(&mut KeyExchange, &KeyContext<'_>, &mut ServerLinkSender<'_>),
     ) {
-        let now = r.now;
-        let (state, is_shared, has_room) = (r.root.load_full(), self.shares_keys(), r.space.takes_snapshots());
-        let (shares_log, waits) = (r.settings.shares_log, r.leader.lacks_keys());
+        let now = cx.now;
+        let (state, is_shared, has_room) =
+            (cx.current_state.load_full(), self.shares_keys(), cx.space.takes_snapshots());
+        let (shares_log, waits) = (cx.settings.shares_log, cx.leader.lacks_keys());
         let Peers { keys, machine, members, .. } = self;
         let voters = members.as_ref().map_or(&[][..], |members| &members.voters);
-        let mut lines = ServerLines { now, links: &machine.links, conns: &mut r.conns.table, has_room };
-        let ring = Ring { now, state: &state, voters, is_shared, shares_log, waits };
+        let mut lines = ServerLinkSender { now, links: &machine.links, conns: &mut cx.conns.table, has_room };
+        let ring = KeyContext { now, state: &state, voters, is_shared, shares_log, waits };
         work(keys, &ring, &mut lines);
-        while let Some(act) = self.keys.poll_act() {
-            match act {
-                keys::Act::Want(output) => r.voice.output(output),
-                keys::Act::Load(key_id) => {
-                    r.voice.output(Output::MakeSigningKey { key_id: Some(key_id), fresh: false })
+        while let Some(action) = self.keys.poll_action() {
+            match action {
+                keys::KeyAction::File(output) => cx.outputs.output(output),
+                keys::KeyAction::Load(key_id) => {
+                    cx.outputs.output(Output::MakeSigningKey { key_id: Some(key_id), fresh: false })
                 }
-                keys::Act::Propose(command, internal) => r.writes.propose_own(command, internal),
-                keys::Act::Use(signer, sealer) => self.news.push_back(News::Keys(signer, sealer)),
-                keys::Act::Log(level, text) => r.voice.log(level, text),
+                keys::KeyAction::Propose(command, internal) => cx.writes.propose_own(command, internal),
+                keys::KeyAction::Use(signer, sealer) => self.news.push_back(PeerEvent::Keys(signer, sealer)),
+                keys::KeyAction::Log(level, text) => cx.outputs.log(level, text),
             }
         }
     }
 
     /// Sends a heartbeat to all servers immediately, to announce a shutdown or low disk space.
-    pub(super) fn say_how_it_is(&mut self, r: &mut Reach<'_>) {
-        self.refresh_own_beat(r);
-        self.machine.beat_now(r.now);
-        self.perform(r);
+    pub(super) fn broadcast_status(&mut self, cx: &mut ServerContext<'_>) {
+        self.refresh_own_beat(cx);
+        self.machine.beat_now(cx.now);
+        self.perform(cx);
     }
 
     /// Warns once if links do not use TLS, because an eavesdropper can then read the keys.
-    fn warn_of_clear_keys(&mut self, r: &mut Reach<'_>) {
-        if r.settings.dial_tls.is_none() && !std::mem::replace(&mut self.warned_of_clear_keys, true) {
+    fn warn_of_clear_keys(&mut self, cx: &mut ServerContext<'_>) {
+        if cx.settings.dial_tls.is_none() && !std::mem::replace(&mut self.warned_of_clear_keys, true) {
             let text = "the servers connect without TLS: they send each other the keys of the key ring unencrypted";
-            r.voice.log(Level::Warn, text.to_owned());
+            cx.outputs.log(Level::Warn, text.to_owned());
         }
     }
 
     /// Hands a message to the consensus thread.
-    fn take_message(&mut self, r: &mut Reach<'_>, from: u64, message: RaftMessage) {
-        if r.leader.known.leader == Some(ReplicaId(from)) {
-            self.news.push_back(News::LeaderHeard);
+    fn take_message(&mut self, cx: &mut ServerContext<'_>, from: u64, message: RaftMessage) {
+        if cx.leader.known.leader == Some(ReplicaId(from)) {
+            self.news.push_back(PeerEvent::LeaderHeard);
         }
-        r.writes.tell_message(message);
+        cx.writes.send_message(message);
     }
 
     /// Sends a raft message, or reports its recipient as unreachable.
-    pub(super) fn on_raft_send(&mut self, r: &mut Reach<'_>, message: RaftMessage) {
+    pub(super) fn on_raft_send(&mut self, cx: &mut ServerContext<'_>, message: RaftMessage) {
         let to = message.to;
         let link = self.machine.links.to_replica(to);
         let link = link.filter(|_| !self.machine.removed);
         let frame = RaftFrame::Message(Box::new(message));
-        if link.and_then(|conn| r.with(conn, |now, c| c.send_raft(now, &frame))) == Some(true) {
+        if link.and_then(|conn| cx.with_conn(conn, |now, c| c.send_raft(now, &frame))) == Some(true) {
             self.unreachable.remove(&to);
         } else if self.unreachable.insert(to) {
-            r.writes.tell(consensus::Input::Raft(raft::Input::Unreachable(ReplicaId(to))));
+            cx.writes.send_input(consensus::Input::Raft(raft::Input::Unreachable(ReplicaId(to))));
         }
     }
 
-    pub(super) fn on_cluster_kept(&mut self, r: &mut Reach<'_>) {
-        self.machine.on_kept(r.now);
-        self.perform(r);
-        self.news.push_back(News::Servers);
-        self.look_soon(r);
+    pub(super) fn on_cluster_kept(&mut self, cx: &mut ServerContext<'_>) {
+        self.machine.on_kept(cx.now);
+        self.perform(cx);
+        self.news.push_back(PeerEvent::Servers);
+        self.schedule_member_check(cx);
     }
 
     /// Returns the latest time at which any currently silent member was heard, or `None` if no member is silent.
     pub(super) fn silent_server(&self, heard: Instant) -> Option<Instant> {
-        let peers = self.machine.book.peers().map(|(_, peer)| peer);
+        let peers = self.machine.peer_table.peers().map(|(_, peer)| peer);
         let members = peers.filter(|peer| self.is_member(peer.server.replica));
         members.filter_map(|peer| peer.heard).filter(|word| heard.since(*word) > SERVER_SILENCE).max()
     }

@@ -13,7 +13,7 @@ use ring::hmac;
 
 use crate::base::id::ConnId;
 use crate::conn::Security;
-use crate::server::io::{Belonging, Settings};
+use crate::server::io::{ClusterSecrets, Settings};
 use crate::wire::raft::{Hello, KeyFile, SecretFile};
 
 /// Bytes of a secret, of a challenge and of a signature.
@@ -27,7 +27,7 @@ pub(super) const NO_PROOF: &str = "it does not show the cluster's secret: on a m
 
 /// The secret that a link's peer has proved it knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shown {
+enum ProvedSecret {
     Nothing,
     /// The previous secret, which is still accepted from members.
     Before,
@@ -36,24 +36,24 @@ enum Shown {
 }
 
 /// The signed fields of one side's first hello on a link.
-struct Said {
+struct SignedHello {
     id: String,
     cluster_id: String,
     challenge: Vec<u8>,
 }
 
 /// The handshake state of a link.
-struct Greeting {
+struct Handshake {
     is_dialled: bool,
-    own: Said,
-    other: Option<Said>,
+    own: SignedHello,
+    other: Option<SignedHello>,
     /// The other side's hello, held until its proof arrives.
     waits: Option<Box<Hello>>,
     /// The other side's latest proof.
     macs: Vec<u8>,
 }
 
-impl Greeting {
+impl Handshake {
     /// Returns the bytes that the dialler, or else the acceptor, signs on this link.
     fn text(&self, by_dialler: bool) -> Option<Vec<u8>> {
         let other = self.other.as_ref().filter(|other| !other.challenge.is_empty())?;
@@ -86,18 +86,18 @@ pub(super) struct Proofs {
     has_cluster: bool,
     /// Replica IDs of the members, including this server; `None` until consensus reports them.
     members: Option<BTreeSet<u64>>,
-    greetings: BTreeMap<ConnId, Greeting>,
+    handshakes: BTreeMap<ConnId, Handshake>,
 }
 
 impl std::fmt::Debug for Proofs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Proofs(version {} of the secret, {} links)", self.kept.number, self.greetings.len())
+        write!(f, "Proofs(version {} of the secret, {} links)", self.kept.number, self.handshakes.len())
     }
 }
 
 impl Proofs {
     pub(super) fn new(settings: &Settings) -> Proofs {
-        let Belonging { kept, given } = settings.belonging.clone();
+        let ClusterSecrets { kept, given } = settings.belonging.clone();
         let mut proofs = Proofs {
             own_id: settings.server_id.clone(),
             entropy: hmac::Key::new(hmac::HMAC_SHA256, &settings.entropy.0),
@@ -109,7 +109,7 @@ impl Proofs {
             by_certificate: false,
             has_cluster: !settings.cluster.cluster_id.is_empty(),
             members: None,
-            greetings: BTreeMap::new(),
+            handshakes: BTreeMap::new(),
         };
         proofs.on_security(&settings.rpc_security);
         proofs
@@ -183,21 +183,22 @@ impl Proofs {
     /// Returns this server's challenge for a link, creating it on first use. Every hello on the link carries the same
     /// one.
     pub(super) fn greet(&mut self, conn: ConnId, is_dialled: bool, cluster_id: &str) -> Vec<u8> {
-        if let Some(greeting) = self.greetings.get(&conn) {
+        if let Some(greeting) = self.handshakes.get(&conn) {
             return greeting.own.challenge.clone();
         }
         let challenge = self.draw("challenge");
-        let own = Said { id: self.own_id.clone(), cluster_id: cluster_id.to_owned(), challenge: challenge.clone() };
-        self.greetings.insert(conn, Greeting { is_dialled, own, other: None, waits: None, macs: Vec::new() });
+        let own =
+            SignedHello { id: self.own_id.clone(), cluster_id: cluster_id.to_owned(), challenge: challenge.clone() };
+        self.handshakes.insert(conn, Handshake { is_dialled, own, other: None, waits: None, macs: Vec::new() });
         challenge
     }
 
     /// Records the other side's hello. Returns whether it is the first on this link, which must be answered.
     pub(super) fn hear(&mut self, conn: ConnId, hello: &Hello) -> bool {
-        let Some(greeting) = self.greetings.get_mut(&conn) else { return false };
+        let Some(greeting) = self.handshakes.get_mut(&conn) else { return false };
         let is_first = greeting.other.is_none();
         if is_first {
-            greeting.other = Some(Said {
+            greeting.other = Some(SignedHello {
                 id: hello.server.id.clone(),
                 cluster_id: hello.cluster_id.clone(),
                 challenge: hello.challenge.0.clone(),
@@ -211,19 +212,19 @@ impl Proofs {
 
     /// Records the other side's proof. Returns its hello, if that was waiting for the proof.
     pub(super) fn on_proof(&mut self, conn: ConnId, macs: Vec<u8>) -> Option<Box<Hello>> {
-        let greeting = self.greetings.get_mut(&conn)?;
+        let greeting = self.handshakes.get_mut(&conn)?;
         greeting.macs = macs;
         greeting.macs.truncate(MACS_MAX * BYTES);
         greeting.waits.take()
     }
 
     pub(super) fn on_closed(&mut self, conn: ConnId) {
-        self.greetings.remove(&conn);
+        self.handshakes.remove(&conn);
     }
 
     /// Returns this server's proof for a link, or `None` if the other side sent no challenge.
     pub(super) fn own_proof(&self, conn: ConnId) -> Option<Vec<u8>> {
-        let greeting = self.greetings.get(&conn)?;
+        let greeting = self.handshakes.get(&conn)?;
         let text = greeting.text(greeting.is_dialled)?;
         let mut secrets = vec![&self.kept.secret, &self.kept.before, &self.given];
         secrets.retain(|secret| !secret.0.is_empty());
@@ -232,25 +233,25 @@ impl Proofs {
 
     /// Returns the challenge that the other side of a link sent.
     pub(super) fn challenge_of_other(&self, conn: ConnId) -> Option<Vec<u8>> {
-        Some(self.greetings.get(&conn)?.other.as_ref()?.challenge.clone())
+        Some(self.handshakes.get(&conn)?.other.as_ref()?.challenge.clone())
     }
 
     /// Returns the challenge that this server sent on a link, or an empty one if the other side does not support
     /// proofs.
     pub(super) fn own_challenge(&self, conn: ConnId) -> Vec<u8> {
-        let greeting = self.greetings.get(&conn).filter(|_| self.knows_proofs(conn));
+        let greeting = self.handshakes.get(&conn).filter(|_| self.knows_proofs(conn));
         greeting.map(|greeting| greeting.own.challenge.clone()).unwrap_or_default()
     }
 
     /// Whether the other side of a link supports proofs, and therefore secrets.
     pub(super) fn knows_proofs(&self, conn: ConnId) -> bool {
-        let other = self.greetings.get(&conn).and_then(|greeting| greeting.other.as_ref());
+        let other = self.handshakes.get(&conn).and_then(|greeting| greeting.other.as_ref());
         other.is_some_and(|other| !other.challenge.is_empty())
     }
 
-    fn shown(&self, conn: ConnId) -> Shown {
-        let Some(greeting) = self.greetings.get(&conn) else { return Shown::Nothing };
-        let Some(text) = greeting.text(!greeting.is_dialled) else { return Shown::Nothing };
+    fn shown(&self, conn: ConnId) -> ProvedSecret {
+        let Some(greeting) = self.handshakes.get(&conn) else { return ProvedSecret::Nothing };
+        let Some(text) = greeting.text(!greeting.is_dialled) else { return ProvedSecret::Nothing };
         let shows = |secret: &KeyFile| {
             let key = key(secret);
             let mut macs = greeting.macs.chunks(BYTES);
@@ -259,28 +260,28 @@ impl Proofs {
         // A secret from the members supersedes the operator's, which may have been rotated because it leaked.
         let in_force = if self.kept.number == 0 { &self.given } else { &self.kept.secret };
         if shows(in_force) {
-            Shown::Secret
+            ProvedSecret::Secret
         } else if shows(&self.kept.before) {
-            Shown::Before
+            ProvedSecret::Before
         } else {
-            Shown::Nothing
+            ProvedSecret::Nothing
         }
     }
 
     /// Whether the link's peer may become a member. `is_named` says that the configuration lists its address.
     pub(super) fn may_join(&self, conn: ConnId, is_named: bool) -> bool {
-        self.by_certificate || self.shown(conn) == Shown::Secret || is_named && self.is_founding()
+        self.by_certificate || self.shown(conn) == ProvedSecret::Secret || is_named && self.is_bootstrapping()
     }
 
     /// Whether servers that list each other in their configuration need no further proof. This holds until all members
     /// have the cluster's first secret, and only if the operator supplied none.
-    pub(super) fn is_founding(&self) -> bool {
+    pub(super) fn is_bootstrapping(&self) -> bool {
         !self.kept.is_strict && self.given.0.is_empty() && self.names_others
     }
 
     /// Whether `replica` is admitted, or may stay, given the proof on its link. `is_named` says that the configuration
     /// lists its address.
-    pub(super) fn lets_in(&self, conn: ConnId, replica: u64, is_named: bool) -> bool {
+    pub(super) fn admits(&self, conn: ConnId, replica: u64, is_named: bool) -> bool {
         let has_group = match &self.members {
             Some(members) => !members.is_empty(),
             None => self.has_cluster || self.kept.number > 0,
@@ -290,9 +291,11 @@ impl Proofs {
             return true;
         }
         match self.shown(conn) {
-            Shown::Secret => true,
-            Shown::Before => self.is_member(replica),
-            Shown::Nothing => !self.kept.is_strict && self.is_member(replica) || is_named && self.is_founding(),
+            ProvedSecret::Secret => true,
+            ProvedSecret::Before => self.is_member(replica),
+            ProvedSecret::Nothing => {
+                !self.kept.is_strict && self.is_member(replica) || is_named && self.is_bootstrapping()
+            }
         }
     }
 }

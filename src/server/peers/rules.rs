@@ -8,7 +8,7 @@
 use std::cmp::Reverse;
 
 use crate::api::{ServerEntry, ServerStatus};
-use crate::server::context::Reach;
+use crate::server::context::ServerContext;
 use crate::wire::raft::Rules;
 
 use super::Peers;
@@ -54,12 +54,12 @@ impl Peers {
     /// whether this server is barred from answering requests.
     pub(in crate::server) fn compare_rules(
         &self,
-        r: &Reach<'_>,
+        cx: &ServerContext<'_>,
         entries: &mut [ServerEntry],
     ) -> (Option<String>, bool) {
         let machine = &self.machine;
-        let rules_of = |id: &str| match machine.book.peer(id) {
-            _ if id == r.settings.server_id => Some(&machine.rules),
+        let rules_of = |id: &str| match machine.peer_table.peer(id) {
+            _ if id == cx.settings.server_id => Some(&machine.rules),
             peer => peer?.told.as_ref()?.rules.as_ref(),
         };
         let voters = entries.iter().filter(|entry| entry.voter && entry.is_member);
@@ -78,16 +78,16 @@ impl Peers {
         let is_open = !machine.rules.acl_enabled
             && stricter(&machine.rules, &known, count).is_some_and(|other| other.rules.acl_enabled);
         // No member has reported its rules yet. If ACLs were ever bootstrapped, the others may require tokens.
-        let members = entries.iter().filter(|entry| entry.is_member && entry.id != r.settings.server_id);
-        let is_told = |entry: &ServerEntry| machine.book.peer(&entry.id).is_some_and(|peer| peer.told.is_some());
+        let members = entries.iter().filter(|entry| entry.is_member && entry.id != cx.settings.server_id);
+        let is_told = |entry: &ServerEntry| machine.peer_table.peer(&entry.id).is_some_and(|peer| peer.told.is_some());
         let is_unsure = !machine.rules.acl_enabled
             && members.clone().next().is_some()
             && !members.clone().any(is_told)
-            && r.root.load().acl_bootstrap_index().0 > 0;
+            && cx.current_state.load().acl_bootstrap_index().0 > 0;
         for (entry, lax) in entries.iter_mut().zip(all) {
             entry.lax = lax;
         }
-        let own = entries.iter().find(|entry| entry.id == r.settings.server_id);
+        let own = entries.iter().find(|entry| entry.id == cx.settings.server_id);
         (own.and_then(|entry| entry.lax.clone()), is_open || is_unsure)
     }
 }

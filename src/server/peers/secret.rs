@@ -12,21 +12,21 @@ use log::Level;
 use crate::api::outcome::Reply;
 use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
-use crate::server::context::{Next, Reach};
+use crate::server::context::{Next, ServerContext};
 use crate::wire::raft::{KeyFile, RaftFrame, SecretFile};
 
-use super::News;
+use super::PeerEvent;
 use super::Peers;
-use super::machine::{Act, Machine};
+use super::machine::{PeerAction, PeerMachine};
 
 /// Time that a linked server has to prove a secret that it was sent.
-pub(super) const PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const PROOF_GRACE: Duration = Duration::from_secs(3);
 
 /// Version numbers reserved per term. A leader's first version derives from its term, so two leaders never create the
 /// same one.
 const VERSIONS_A_TERM: u64 = 1 << 16;
 
-impl Machine {
+impl PeerMachine {
     /// Advances the creation or distribution of the secret, as the leader of `term`.
     pub(super) fn look_at_secret(&mut self, term: u64) {
         if self.proofs.is_keeping() {
@@ -39,7 +39,7 @@ impl Machine {
             return self.next_secret(term, SecretFile { secret, is_strict: self.others().is_empty(), ..kept });
         }
         let others = self.others();
-        let lacking = others.iter().filter(|replica| self.told.get(replica) != Some(&kept.number));
+        let lacking = others.iter().filter(|replica| self.secret_versions.get(replica) != Some(&kept.number));
         let lacking: Vec<u64> = lacking.copied().collect();
         if lacking.is_empty() && self.expects_founders() {
             return;
@@ -62,8 +62,8 @@ impl Machine {
     pub(super) fn rotate_secret(&mut self, term: u64) -> Result<u64, String> {
         let kept = self.proofs.kept().clone();
         if self.proofs.is_keeping() || kept.number == 0 || !kept.is_strict || !kept.before.0.is_empty() {
-            let lacks = |replica: &u64| self.told.get(replica) != Some(&kept.number);
-            let name = |replica| match self.book.by_replica(replica) {
+            let lacks = |replica: &u64| self.secret_versions.get(replica) != Some(&kept.number);
+            let name = |replica| match self.peer_table.by_replica(replica) {
                 Some(peer) => peer.server.name.clone(),
                 None => format!("{replica:016x}"),
             };
@@ -83,15 +83,18 @@ impl Machine {
     /// Whether most members have this version or a newer one on disk.
     pub(super) fn most_have_secret(&self, number: u64) -> bool {
         let others = self.others();
-        let have = others.iter().filter(|replica| self.told.get(replica).is_some_and(|told| *told >= number)).count();
+        let have = others
+            .iter()
+            .filter(|replica| self.secret_versions.get(replica).is_some_and(|told| *told >= number))
+            .count();
         self.proofs.kept().number >= number && (have + 1) * 2 > others.len() + 1
     }
 
     /// Whether configured servers are linked but not yet members. The configuration may list more servers than
     /// bootstrap the cluster.
     fn expects_founders(&self) -> bool {
-        let mut others = self.book.peers().filter(|(_, peer)| !self.proofs.is_member(peer.server.replica));
-        self.proofs.is_founding()
+        let mut others = self.peer_table.peers().filter(|(_, peer)| !self.proofs.is_member(peer.server.replica));
+        self.proofs.is_bootstrapping()
             && others.any(|(id, peer)| {
                 let joins =
                     peer.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == self.cluster_id());
@@ -100,7 +103,7 @@ impl Machine {
     }
 
     fn others(&self) -> Vec<u64> {
-        let own = self.book.own().replica;
+        let own = self.peer_table.own().replica;
         self.proofs.members().filter(|replica| *replica != own).collect()
     }
 
@@ -111,7 +114,7 @@ impl Machine {
 
     fn keep_secret(&mut self, file: SecretFile) {
         self.proofs.keep(file.clone());
-        self.acts.push_back(Act::KeepSecret(file));
+        self.actions.push_back(PeerAction::KeepSecret(file));
     }
 
     fn give_secret(&mut self, conn: ConnId) {
@@ -124,7 +127,7 @@ impl Machine {
     /// Handles a secret file from a member: stores a newer one, acknowledges an equal one, and answers an older one
     /// with ours.
     pub(super) fn on_secret(&mut self, conn: ConnId, id: &str, file: SecretFile) {
-        let is_member = self.book.peer(id).is_some_and(|peer| self.proofs.is_member(peer.server.replica));
+        let is_member = self.peer_table.peer(id).is_some_and(|peer| self.proofs.is_member(peer.server.replica));
         if !is_member || self.proofs.is_keeping() || file.secret.0.is_empty() {
             return;
         }
@@ -139,7 +142,7 @@ impl Machine {
         }
     }
 
-    /// Handles the completion of an [`Act::KeepSecret`].
+    /// Handles the completion of an [`PeerAction::KeepSecret`].
     pub(super) fn on_secret_kept(&mut self, now: Instant) {
         self.proofs.on_kept();
         let number = self.proofs.kept().number;
@@ -164,31 +167,31 @@ pub(super) struct Rotation {
 impl Peers {
     /// Advances the secret's distribution on the leader and answers completed rotations. On another server, holds the
     /// waiting calls for the next leader.
-    pub(in crate::server) fn look_at_secret(&mut self, r: &mut Reach<'_>) {
-        if !r.leader.serves() {
+    pub(in crate::server) fn look_at_secret(&mut self, cx: &mut ServerContext<'_>) {
+        if !cx.leader.serves() {
             // The calls are retried at the next leader.
-            self.news.extend(self.rotations.drain(..).map(|rotation| News::Call(rotation.call, Next::Hold)));
+            self.news.extend(self.rotations.drain(..).map(|rotation| PeerEvent::Call(rotation.call, Next::Hold)));
             return;
         }
-        self.machine.look_at_secret(r.leader.known.term.0);
-        self.perform(r);
+        self.machine.look_at_secret(cx.leader.known.term.0);
+        self.perform(cx);
         let machine = &self.machine;
         let done = self.rotations.extract_if(.., |rotation| machine.most_have_secret(rotation.number));
-        self.news.extend(done.map(|rotation| News::Call(rotation.call, Next::Answer(*rotation.reply))));
+        self.news.extend(done.map(|rotation| PeerEvent::Call(rotation.call, Next::Answer(*rotation.reply))));
     }
 
-    pub(in crate::server) fn on_secret_kept(&mut self, r: &mut Reach<'_>) {
-        self.machine.on_secret_kept(r.now);
-        self.perform(r);
-        self.look_at_secret(r);
+    pub(in crate::server) fn on_secret_kept(&mut self, cx: &mut ServerContext<'_>) {
+        self.machine.on_secret_kept(cx.now);
+        self.perform(cx);
+        self.look_at_secret(cx);
     }
 
     /// Starts a rotation that an operator requested from this leader.
-    pub(super) fn rotate_secret(&mut self, r: &mut Reach<'_>, call: CallId, reply: Reply) -> Next {
-        match self.machine.rotate_secret(r.leader.known.term.0) {
+    pub(super) fn rotate_secret(&mut self, cx: &mut ServerContext<'_>, call: CallId, reply: Reply) -> Next {
+        match self.machine.rotate_secret(cx.leader.known.term.0) {
             Ok(number) => {
                 self.rotations.push(Rotation { number, call, reply: Box::new(reply) });
-                self.perform(r);
+                self.perform(cx);
                 Next::Wait
             }
             Err(why) => Next::fail(why),

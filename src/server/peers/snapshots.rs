@@ -2,7 +2,7 @@
 //!
 //! The sender reads a chunk only when the previous one was accepted and the link's queue is short, so that raft's
 //! messages are not delayed. The receiver stores the chunks beside its current data until all have arrived. Links are
-//! accessed only through [`Lines`].
+//! accessed only through [`LinkSender`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::consensus::raft;
 use crate::state::State;
 use crate::wire::raft::{CHUNK_BYTES_MAX, RaftFrame, RaftMessage};
 
-use super::link_sender::Lines;
+use super::link_sender::LinkSender;
 use crate::server::io::ClusterOutput;
 
 /// Snapshots that go out at once, at most.
@@ -42,16 +42,16 @@ pub(in crate::server) struct Transfers {
     /// more: a further offer means that this replica could not use the snapshot and needs it again.
     done: Option<u64>,
     last_ticket: u64,
-    acts: VecDeque<Act>,
+    actions: VecDeque<TransferAction>,
 }
 
 /// An action for the owner of the transfers to perform.
 #[derive(Debug)]
-pub(in crate::server) enum Act {
+pub(in crate::server) enum TransferAction {
     /// Perform a file operation.
-    Want(ClusterOutput),
+    File(ClusterOutput),
     /// Pass an input to the consensus thread.
-    Tell(raft::Input),
+    Consensus(raft::Input),
     /// Write a log line.
     Log(Level, String),
 }
@@ -122,16 +122,16 @@ impl Transfers {
 
 impl Transfers {
     /// Returns the next action for the owner.
-    pub(in crate::server) fn poll_act(&mut self) -> Option<Act> {
-        self.acts.pop_front()
+    pub(in crate::server) fn poll_action(&mut self) -> Option<TransferAction> {
+        self.actions.pop_front()
     }
 
     fn log(&mut self, level: Level, text: String) {
-        self.acts.push_back(Act::Log(level, text));
+        self.actions.push_back(TransferAction::Log(level, text));
     }
 
     fn want(&mut self, output: ClusterOutput) {
-        self.acts.push_back(Act::Want(output));
+        self.actions.push_back(TransferAction::File(output));
     }
 
     // The sender's side.
@@ -140,7 +140,7 @@ impl Transfers {
     pub(in crate::server) fn send(
         &mut self,
         now: Instant,
-        lines: &mut impl Lines,
+        lines: &mut impl LinkSender,
         message: RaftMessage,
         state: Arc<State>,
     ) {
@@ -173,7 +173,7 @@ impl Transfers {
     }
 
     /// Announces the transfer to its receiver, initially and after a lost link.
-    pub(in crate::server) fn begin(&mut self, lines: &mut impl Lines, to: u64) {
+    pub(in crate::server) fn begin(&mut self, lines: &mut impl LinkSender, to: u64) {
         let Some(one) = self.sending.get(&to) else { return };
         let frame = RaftFrame::SnapshotBegin { transfer: one.transfer, message: one.message.clone() };
         if let Some(conn) = lines.to_replica(to) {
@@ -190,7 +190,14 @@ impl Transfers {
         }
     }
 
-    fn on_ack(&mut self, now: Instant, lines: &mut impl Lines, to: u64, transfer: u64, (next, window): (u32, u32)) {
+    fn on_ack(
+        &mut self,
+        now: Instant,
+        lines: &mut impl LinkSender,
+        to: u64,
+        transfer: u64,
+        (next, window): (u32, u32),
+    ) {
         let Some(one) = self.sending.get_mut(&to).filter(|one| one.transfer == transfer) else { return };
         one.progress = now;
         one.limit = next.saturating_add(window.min(WINDOW * 4));
@@ -205,7 +212,7 @@ impl Transfers {
     }
 
     /// Handles a chunk that has been read for sending.
-    pub(in crate::server) fn on_chunk(&mut self, now: Instant, lines: &mut impl Lines, ticket: u64, chunk: Chunk) {
+    pub(in crate::server) fn on_chunk(&mut self, now: Instant, lines: &mut impl LinkSender, ticket: u64, chunk: Chunk) {
         let Some((to, one)) = self.sending.iter_mut().find(|(_, one)| one.ticket == Some(ticket)) else { return };
         one.asked = false;
         one.chunk = Some(chunk);
@@ -214,7 +221,7 @@ impl Transfers {
     }
 
     /// Sends the chunk that is there, and asks for the next one while the receiver takes more.
-    fn send_chunks(&mut self, now: Instant, lines: &mut impl Lines, to: u64) {
+    fn send_chunks(&mut self, now: Instant, lines: &mut impl LinkSender, to: u64) {
         let Some(one) = self.sending.get_mut(&to) else { return };
         one.look_at = None;
         if let Some((number, bytes, last)) = one.chunk.take() {
@@ -251,7 +258,7 @@ impl Transfers {
     }
 
     fn tell_sent(&mut self, to: u64, ok: bool) {
-        self.acts.push_back(Act::Tell(raft::Input::SnapshotSent { to: ReplicaId(to), ok }));
+        self.actions.push_back(TransferAction::Consensus(raft::Input::SnapshotSent { to: ReplicaId(to), ok }));
     }
 
     fn end(&mut self, to: u64) {
@@ -271,7 +278,7 @@ impl Transfers {
     fn on_begin(
         &mut self,
         now: Instant,
-        lines: &mut impl Lines,
+        lines: &mut impl LinkSender,
         conn: ConnId,
         transfer: u64,
         message: Box<RaftMessage>,
@@ -297,7 +304,7 @@ impl Transfers {
         lines.send(conn, &RaftFrame::SnapshotAck { transfer, next: one.next, window: WINDOW });
     }
 
-    fn take_chunk(&mut self, now: Instant, lines: &mut impl Lines, conn: ConnId, transfer: u64, chunk: Chunk) {
+    fn take_chunk(&mut self, now: Instant, lines: &mut impl LinkSender, conn: ConnId, transfer: u64, chunk: Chunk) {
         let Some(one) = self.receiving.as_mut().filter(|one| one.transfer == transfer) else { return };
         let (number, bytes, last) = chunk;
         if !lines.has_room() || number != one.next || one.ended || bytes.len() > CHUNK_BYTES_MAX {
@@ -310,9 +317,9 @@ impl Transfers {
     }
 
     /// Handles the result of decoding a completely received snapshot, and reports it to the sender.
-    pub(in crate::server) fn on_whole(
+    pub(in crate::server) fn on_received(
         &mut self,
-        lines: &mut impl Lines,
+        lines: &mut impl LinkSender,
         ticket: u64,
         result: Result<Arc<State>, String>,
     ) {
@@ -321,7 +328,10 @@ impl Transfers {
         let error = match result {
             Ok(state) => {
                 self.done = Some(one.transfer);
-                self.acts.push_back(Act::Tell(raft::Input::SnapshotReceived { message: one.message, state }));
+                self.actions.push_back(TransferAction::Consensus(raft::Input::SnapshotReceived {
+                    message: one.message,
+                    state,
+                }));
                 String::new()
             }
             Err(error) => {
@@ -344,7 +354,7 @@ impl Transfers {
     pub(in crate::server) fn on_frame(
         &mut self,
         now: Instant,
-        lines: &mut impl Lines,
+        lines: &mut impl LinkSender,
         conn: ConnId,
         from: u64,
         frame: RaftFrame,
@@ -365,7 +375,7 @@ impl Transfers {
     }
 
     /// Handles any deadlines that have passed.
-    pub(in crate::server) fn on_due(&mut self, now: Instant, lines: &mut impl Lines) {
+    pub(in crate::server) fn on_due(&mut self, now: Instant, lines: &mut impl LinkSender) {
         let which = |is_due: &dyn Fn(&Sending) -> bool| -> Vec<u64> {
             self.sending.iter().filter(|(_, one)| is_due(one)).map(|(to, _)| *to).collect()
         };

@@ -17,7 +17,7 @@ pub(in crate::server) struct Peer {
     /// Identity and addresses of the server.
     pub(in crate::server) server: ServerHello,
     /// Details from the server's last hello to this process; `None` if it is known only through others.
-    pub(in crate::server) told: Option<Told>,
+    pub(in crate::server) told: Option<HelloInfo>,
     /// Time of the last frame from the server.
     pub(in crate::server) heard: Option<Instant>,
     /// Status from the server's last heartbeat.
@@ -28,7 +28,7 @@ pub(in crate::server) struct Peer {
 
 /// Details that are taken only from a server's own hello.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::server) struct Told {
+pub(in crate::server) struct HelloInfo {
     pub(in crate::server) cluster_id: String,
     pub(in crate::server) bootstrap_expect: u64,
     pub(in crate::server) founders: Vec<String>,
@@ -41,14 +41,14 @@ pub(in crate::server) struct Told {
 
 /// All servers of the region that are known.
 #[derive(Debug)]
-pub(in crate::server) struct Book {
+pub(in crate::server) struct PeerTable {
     own: ServerHello,
     peers: BTreeMap<String, Peer>,
 }
 
-impl Book {
-    pub(super) fn new(own: ServerHello) -> Book {
-        Book { own, peers: BTreeMap::new() }
+impl PeerTable {
+    pub(super) fn new(own: ServerHello) -> PeerTable {
+        PeerTable { own, peers: BTreeMap::new() }
     }
 
     /// This server.
@@ -109,7 +109,7 @@ impl Book {
             news |= self.learn(other);
         }
         let Some(peer) = self.peers.get_mut(&hello.server.id) else { return news };
-        let told = Told {
+        let told = HelloInfo {
             cluster_id: hello.cluster_id.clone(),
             bootstrap_expect: hello.bootstrap_expect,
             founders: hello.founders.clone(),
@@ -130,7 +130,7 @@ impl Book {
     }
 
     /// Returns the reason, if any, to refuse the server that sent `hello`.
-    pub(super) fn objection(&self, hello: &Hello, version: u64, cluster_id: &str) -> Option<String> {
+    pub(super) fn refusal_reason(&self, hello: &Hello, version: u64, cluster_id: &str) -> Option<String> {
         let server = &hello.server;
         if hello.version != version {
             return Some(format!("it speaks version {} of the servers' protocol, not {version}", hello.version));
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn the_newer_address_counts() {
         // R8.19
-        let mut book = Book::new(server("a", 1, "a:1", 1));
+        let mut book = PeerTable::new(server("a", 1, "a:1", 1));
         for (said, news, address) in [
             (server("b", 2, "b:1", 5), true, "b:1"),
             (server("b", 2, "b:0", 4), false, "b:1"),
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn the_book_is_bounded() {
         // R6.9
-        let mut book = Book::new(server("a", 1, "a:1", 1));
+        let mut book = PeerTable::new(server("a", 1, "a:1", 1));
         for n in 2..200 {
             book.learn(&server(&format!("s{n}"), n, "x:1", 1));
         }
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn strangers_are_refused() {
-        let mut book = Book::new(server("a", 1, "a:1", 1));
+        let mut book = PeerTable::new(server("a", 1, "a:1", 1));
         book.learn(&server("c", 3, "c:1", 1));
         let hello = |change: fn(&mut Hello)| {
             let mut hello =
@@ -220,7 +220,7 @@ mod tests {
             ("clash", |h| h.server.replica = 3, Some("another server")),
         ];
         for (name, change, expected) in cases {
-            let got = book.objection(&hello(change), 1, "x");
+            let got = book.refusal_reason(&hello(change), 1, "x");
             match expected {
                 None => assert_eq!(got, None, "{name}"),
                 Some(part) => assert!(got.as_ref().is_some_and(|text| text.contains(part)), "{name}: {got:?}"),

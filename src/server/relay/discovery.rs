@@ -17,20 +17,20 @@ use crate::api::{Access, Method, Weight};
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::conn::report::Cause;
-use crate::forward::outbound::{Letter, Ticket};
+use crate::forward::outbound::{OutboundRequest, Ticket};
 use crate::forward::patch::has_field;
 use crate::forward::servers::Neighbour;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
 use crate::wire::msgpack::Msg;
 
-use crate::server::context::Reach;
+use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::io::Relay;
-use crate::server::outputs::Voice;
+use crate::server::outputs::Outputs;
 
 /// Number of servers watched at a time.
-const LOOKOUTS: usize = 2;
+const WATCHES: usize = 2;
 /// Bounds of the exponential backoff before another server is asked after a failure.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ const NAME_BYTES_MAX: usize = 128;
 
 /// A watch on one server's table of servers.
 #[derive(Debug, Default)]
-struct Lookout {
+struct ServerWatch {
     /// The server being asked and the ID of the outbound call, while a query is in flight.
     asked: Option<(Arc<str>, Option<Ticket>)>,
     /// The server that last answered, and the mark of the table that it returned.
@@ -59,28 +59,28 @@ struct Lookout {
 
 /// The state machine that keeps a relay's table of servers current. Idle on a server.
 #[derive(Debug, Default)]
-pub(in crate::server) struct Scout {
+pub(in crate::server) struct Discovery {
     /// The configured server addresses; empty on a server.
-    given: Vec<Arc<str>>,
-    lookouts: [Lookout; LOOKOUTS],
+    configured: Vec<Arc<str>>,
+    watches: [ServerWatch; WATCHES],
     /// Term of the newest table received.
     term: u64,
     pub(in crate::server) leader: Arc<str>,
     turn: usize,
     /// Whether the servers are not holdfast's, and so neither support sessions nor report the leader.
-    are_others: bool,
+    servers_are_nomad: bool,
     /// Methods that only the servers know, by name and by whether the call is a read.
     foreign: BTreeMap<(&'static str, bool), &'static Method>,
 }
 
-impl Scout {
-    pub(in crate::server) fn new(relay: Option<&Relay>) -> Scout {
+impl Discovery {
+    pub(in crate::server) fn new(relay: Option<&Relay>) -> Discovery {
         let given = relay.into_iter().flat_map(|relay| &relay.servers).map(|address| address.as_str().into());
-        Scout { given: given.collect(), ..Scout::default() }
+        Discovery { configured: given.collect(), ..Discovery::default() }
     }
 
     fn is_relay(&self) -> bool {
-        !self.given.is_empty()
+        !self.configured.is_empty()
     }
 
     /// Returns a stub for a method that is unknown here, so that a relay can forward it.
@@ -113,8 +113,8 @@ impl Scout {
 
     /// Returns the time at which the next query is due.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
-        let idle = self.lookouts.iter().filter(|lookout| lookout.asked.is_none());
-        idle.map(|lookout| lookout.next_at).min().filter(|_| self.is_relay())
+        let idle = self.watches.iter().filter(|watch| watch.asked.is_none());
+        idle.map(|watch| watch.next_at).min().filter(|_| self.is_relay())
     }
 
     /// Returns the next watch that is due, the server to ask, and the mark of that server's last table.
@@ -124,10 +124,10 @@ impl Scout {
         if !self.is_relay() {
             return None;
         }
-        let is_due = |lookout: &Lookout| lookout.asked.is_none() && lookout.next_at <= now;
-        let nth = self.lookouts.iter().position(is_due)?;
+        let is_due = |watch: &ServerWatch| watch.asked.is_none() && watch.next_at <= now;
+        let nth = self.watches.iter().position(is_due)?;
         let is_asked = |address: &Arc<str>| {
-            self.lookouts.iter().any(|lookout| lookout.asked.as_ref().is_some_and(|(at, _)| at == address))
+            self.watches.iter().any(|watch| watch.asked.as_ref().is_some_and(|(at, _)| at == address))
         };
         let of_table = |is_alive: bool| {
             let those = known.iter().filter(|server| server.is_alive == is_alive).map(|server| &server.address);
@@ -135,35 +135,35 @@ impl Scout {
         };
         let mut free = match known.iter().any(|server| server.is_alive) {
             true => of_table(true),
-            false => self.given.iter().filter(|address| !is_asked(address)).collect(),
+            false => self.configured.iter().filter(|address| !is_asked(address)).collect(),
         };
         if free.is_empty() {
             free = of_table(false);
         }
-        let lookout = self.lookouts.get_mut(nth)?;
+        let watch = self.watches.get_mut(nth)?;
         // Prefer the same server: another would answer at once, since its table is not known yet.
-        let same = free.iter().find(|address| lookout.failures == 0 && ***address == lookout.known.0);
+        let same = free.iter().find(|address| watch.failures == 0 && ***address == watch.known.0);
         self.turn += usize::from(same.is_none());
         let to = same.or_else(|| free.get(self.turn % free.len().max(1))).map(|address| Arc::clone(address));
         let Some(to) = to else {
             // Every known server is already being watched.
-            lookout.next_at = now + LOOK_AGAIN;
+            watch.next_at = now + LOOK_AGAIN;
             return self.pop_due(now, known);
         };
-        lookout.asked = Some((Arc::clone(&to), None));
-        let mark = if lookout.known.0 == to { lookout.known.1 } else { 0 };
+        watch.asked = Some((Arc::clone(&to), None));
+        let mark = if watch.known.0 == to { watch.known.1 } else { 0 };
         Some((nth, to, mark))
     }
 
     /// Ends a watch's query and schedules the next: after the given delay, or with backoff if `after` is `None`.
     fn end(&mut self, now: Instant, nth: usize, after: Option<Duration>) {
-        let Some(lookout) = self.lookouts.get_mut(nth) else { return };
-        lookout.asked = None;
+        let Some(watch) = self.watches.get_mut(nth) else { return };
+        watch.asked = None;
         match after {
-            Some(wait) => (lookout.next_at, lookout.failures) = (now + wait, 0),
+            Some(wait) => (watch.next_at, watch.failures) = (now + wait, 0),
             None => {
-                let wait = RETRY_MIN.saturating_mul(1 << lookout.failures.min(8)).min(RETRY_MAX);
-                (lookout.next_at, lookout.failures) = (now + wait, lookout.failures.saturating_add(1));
+                let wait = RETRY_MIN.saturating_mul(1 << watch.failures.min(8)).min(RETRY_MAX);
+                (watch.next_at, watch.failures) = (now + wait, watch.failures.saturating_add(1));
             }
         }
     }
@@ -175,31 +175,31 @@ impl Scout {
     }
 }
 
-impl Scout {
+impl Discovery {
     /// Handles a server's reply to a table query, or its failure. Returns the servers if the table is current.
     fn on_table(
         &mut self,
         now: Instant,
-        voice: &mut Voice,
+        outputs: &mut Outputs,
         (nth, to): (usize, &Arc<str>),
         result: Result<Box<[u8]>, Refusal>,
     ) -> Option<Vec<Neighbour>> {
         let body = match result {
             Ok(body) => body,
-            Err(refusal) if refusal.text.contains(UNKNOWN_METHOD) && !self.are_others => {
-                voice.log(Level::Info, format!("the servers do not support sessions: server={to}"));
-                self.are_others = true;
+            Err(refusal) if refusal.text.contains(UNKNOWN_METHOD) && !self.servers_are_nomad => {
+                outputs.log(Level::Info, format!("the servers do not support sessions: server={to}"));
+                self.servers_are_nomad = true;
                 self.end(now, nth, Some(Duration::ZERO));
                 return None;
             }
             Err(refusal) => {
                 let text = format!("server cannot be reached: address={to} error={:?}", refusal.text);
-                voice.log_limited(now, Cause::Dialled, Level::Warn, text);
+                outputs.log_limited(now, Cause::Dialled, Level::Warn, text);
                 self.end(now, nth, None);
                 return None;
             }
         };
-        if self.are_others {
+        if self.servers_are_nomad {
             let peers = Vec::<String>::from_bytes(&body).ok();
             self.end(now, nth, peers.is_some().then_some(LOOK_AGAIN));
             let neighbour = |address: String| Neighbour {
@@ -214,8 +214,8 @@ impl Scout {
         let table = ServersResponse::from_bytes(&body).ok();
         self.end(now, nth, table.is_some().then_some(AFTER_NEWS));
         let table = table?;
-        if let Some(lookout) = self.lookouts.get_mut(nth) {
-            lookout.known = (Arc::clone(to), table.mark);
+        if let Some(watch) = self.watches.get_mut(nth) {
+            watch.known = (Arc::clone(to), table.mark);
         }
         if !self.is_news(&table) {
             return None;
@@ -223,7 +223,7 @@ impl Scout {
         let is_other = *self.leader != *table.leader;
         (self.term, self.leader) = (table.term, table.leader.as_str().into());
         if is_other {
-            voice.log(Level::Info, format!("leader of the servers: leader={:?} term={}", table.leader, table.term));
+            outputs.log(Level::Info, format!("leader of the servers: leader={:?} term={}", table.leader, table.term));
         }
         let neighbour = |row: ServerRow| Neighbour {
             leads: row.address == table.leader,
@@ -236,48 +236,48 @@ impl Scout {
     }
 }
 
-impl Scout {
+impl Discovery {
     /// Sends the next table query. Returns `false` if none is due.
-    pub(in crate::server) fn ask_next(&mut self, r: &mut Reach<'_>, forwarding: &mut Forwarding) -> bool {
-        let Some((nth, to, known)) = self.pop_due(r.now, forwarding.servers.neighbours()) else { return false };
-        let query = QueryOptions { region: r.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
-        let letter = if self.are_others {
-            Letter::call("Status.Peers", GenericRequest { query }.to_shared())
+    pub(in crate::server) fn ask_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
+        let Some((nth, to, known)) = self.pop_due(cx.now, forwarding.servers.neighbours()) else { return false };
+        let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
+        let letter = if self.servers_are_nomad {
+            OutboundRequest::call("Status.Peers", GenericRequest { query }.to_shared())
         } else {
-            Letter::call("Holdfast.Servers", ServersRequest { known, query }.to_shared())
+            OutboundRequest::call("Holdfast.Servers", ServersRequest { known, query }.to_shared())
         };
-        let ticket = forwarding.call(r, &to, Purpose::Table(nth), letter);
-        self.lookouts[nth].asked = Some((to, Some(ticket)));
+        let ticket = forwarding.call(cx, &to, Purpose::Table(nth), letter);
+        self.watches[nth].asked = Some((to, Some(ticket)));
         true
     }
 
     /// Applies a server's reply to a table query, or handles its failure. Returns whether the routing table changed.
     pub(in crate::server) fn on_answer(
         &mut self,
-        r: &mut Reach<'_>,
+        cx: &mut ServerContext<'_>,
         forwarding: &mut Forwarding,
         asked: (usize, &Arc<str>),
         result: Result<Box<[u8]>, Refusal>,
     ) -> bool {
-        let (now, leader) = (r.now, Arc::clone(&self.leader));
-        let neighbours = self.on_table(now, r.voice, asked, result);
-        forwarding.stamps.are_unknown = self.are_others;
+        let (now, leader) = (cx.now, Arc::clone(&self.leader));
+        let neighbours = self.on_table(now, cx.outputs, asked, result);
+        forwarding.stamps.unsupported = self.servers_are_nomad;
         if self.leader != leader {
             forwarding.leader_changed();
         }
         if !neighbours.is_some_and(|neighbours| forwarding.servers.set_neighbours(neighbours)) {
             return false;
         }
-        for nth in 0..LOOKOUTS {
-            let lookout = &mut self.lookouts[nth];
-            match &lookout.asked {
+        for nth in 0..WATCHES {
+            let watch = &mut self.watches[nth];
+            match &watch.asked {
                 // The new table may have a server for this idle watch.
-                None => lookout.next_at = lookout.next_at.min(now + AFTER_NEWS),
+                None => watch.next_at = watch.next_at.min(now + AFTER_NEWS),
                 Some((at, _)) if forwarding.servers.is_alive(at) => {}
                 // A stalled server will never answer.
                 Some((_, ticket)) => {
                     if let Some(ticket) = ticket {
-                        forwarding.outbound.give_up(now, &mut r.conns.table, *ticket);
+                        forwarding.outbound.give_up(now, &mut cx.conns.table, *ticket);
                     }
                     self.end(now, nth, Some(Duration::ZERO));
                 }
@@ -291,9 +291,9 @@ impl Scout {
 mod tests {
     use super::*;
 
-    fn scout() -> Scout {
+    fn scout() -> Discovery {
         let servers = vec!["a:1".to_owned(), "b:1".to_owned(), "c:1".to_owned()];
-        Scout::new(Some(&Relay { servers, ..Relay::default() }))
+        Discovery::new(Some(&Relay { servers, ..Relay::default() }))
     }
 
     #[test]
@@ -308,7 +308,7 @@ mod tests {
         assert_eq!(scout.next(), Some(now + RETRY_MIN));
         let again = scout.pop_due(now + RETRY_MIN, &[]);
         assert!(again.is_some_and(|again| other.is_some_and(|other| again.1 != other.1)));
-        assert_eq!(Scout::new(None).next(), None);
+        assert_eq!(Discovery::new(None).next(), None);
     }
 
     #[test]
@@ -318,15 +318,15 @@ mod tests {
         let _other = scout.pop_due(now, &[]);
         for mark in 0..5 {
             let Some((nth, to, _)) = scout.pop_due(now, &[]) else { panic!("nobody is asked") };
-            assert!(mark == 0 || (to.clone(), mark) == scout.lookouts[nth].known, "{to} {mark}");
+            assert!(mark == 0 || (to.clone(), mark) == scout.watches[nth].known, "{to} {mark}");
             scout.end(now, nth, Some(Duration::ZERO));
-            scout.lookouts[nth].known = (to, mark + 1);
+            scout.watches[nth].known = (to, mark + 1);
         }
     }
 
     #[test]
     fn a_lone_server_is_asked_once() {
-        let mut scout = Scout::new(Some(&Relay { servers: vec!["a:1".to_owned()], ..Relay::default() }));
+        let mut scout = Discovery::new(Some(&Relay { servers: vec!["a:1".to_owned()], ..Relay::default() }));
         assert!(scout.pop_due(Instant::ZERO, &[]).is_some());
         assert_eq!(scout.pop_due(Instant::ZERO, &[]), None);
         assert_eq!(scout.next(), Some(Instant::ZERO + LOOK_AGAIN));

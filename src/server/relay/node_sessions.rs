@@ -15,8 +15,8 @@ use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::msgpack::Msg;
 
-use crate::server::conns::Via;
-use crate::server::context::Reach;
+use crate::server::conns::ConnOrigin;
+use crate::server::context::ServerContext;
 use crate::server::forwarding::Purpose;
 
 /// Bounds of the exponential backoff before a node's session is reopened after a failure.
@@ -27,7 +27,7 @@ pub(in crate::server) const NO_PATH: &str = "No path to node";
 
 /// The session of one node.
 #[derive(Debug)]
-struct StandIn {
+struct NodeSession {
     secret_id: Arc<str>,
     /// The session's connection, from when it is dialled until it ends.
     conn: Option<ConnId>,
@@ -40,12 +40,12 @@ struct StandIn {
 
 /// The sessions of all nodes behind this relay.
 #[derive(Debug, Default)]
-pub(in crate::server) struct StandIns {
-    by_node: BTreeMap<Arc<str>, StandIn>,
+pub(in crate::server) struct NodeSessions {
+    by_node: BTreeMap<Arc<str>, NodeSession>,
     due: BTreeSet<(Instant, Arc<str>)>,
 }
 
-impl StandIns {
+impl NodeSessions {
     /// Returns the time at which the next session is due to be dialled.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| *at)
@@ -57,7 +57,7 @@ impl StandIns {
             one.secret_id = Arc::clone(secret_id);
             return;
         }
-        let one = StandIn { secret_id: Arc::clone(secret_id), conn: None, to: "".into(), due: None, failures: 0 };
+        let one = NodeSession { secret_id: Arc::clone(secret_id), conn: None, to: "".into(), due: None, failures: 0 };
         self.by_node.insert(Arc::clone(node_id), one);
         self.set_due(node_id, Some(now));
     }
@@ -77,7 +77,7 @@ impl StandIns {
     }
 
     /// Records the connection that was dialled for a node's session.
-    pub(in crate::server) fn is_dialled(&mut self, node_id: &Arc<str>, conn: ConnId) {
+    pub(in crate::server) fn on_dialled(&mut self, node_id: &Arc<str>, conn: ConnId) {
         if let Some(one) = self.by_node.get_mut(node_id) {
             one.conn = Some(conn);
         }
@@ -111,39 +111,39 @@ impl StandIns {
 }
 
 // Driving the sessions' connections.
-impl StandIns {
+impl NodeSessions {
     /// Ensures, on a relay, that a node that has proven itself on `conn` has a session at a server.
-    pub(in crate::server) fn stand_for(&mut self, r: &mut Reach<'_>, conn: ConnId, node_id: &Arc<str>) {
-        if !r.settings.is_relay() || !r.conns.nodes.of(node_id).any(|(its, _)| its == conn) {
+    pub(in crate::server) fn ensure_session(&mut self, cx: &mut ServerContext<'_>, conn: ConnId, node_id: &Arc<str>) {
+        if !cx.settings.is_relay() || !cx.conns.nodes.of(node_id).any(|(its, _)| its == conn) {
             return;
         }
-        let proven = r.conns.caller_of(conn).and_then(|caller| caller.proven_node.clone());
+        let proven = cx.conns.caller_of(conn).and_then(|caller| caller.proven_node.clone());
         if let Some(proven) = proven.filter(|proven| proven.id == *node_id) {
-            self.enter(r.now, node_id, &proven.secret_id);
+            self.enter(cx.now, node_id, &proven.secret_id);
         }
     }
 
     /// Closes a node's session once its last connection to the relay has ended.
-    pub(in crate::server) fn node_left(&mut self, r: &mut Reach<'_>, node_id: &Arc<str>) {
-        if r.settings.is_relay()
-            && r.conns.nodes.of(node_id).next().is_none()
+    pub(in crate::server) fn node_left(&mut self, cx: &mut ServerContext<'_>, node_id: &Arc<str>) {
+        if cx.settings.is_relay()
+            && cx.conns.nodes.of(node_id).next().is_none()
             && let Some(conn) = self.leave(node_id)
         {
-            r.with(conn, |now, c| c.close(now));
+            cx.with_conn(conn, |now, c| c.close(now));
         }
     }
 
     /// Dials the sessions that are due.
-    pub(in crate::server) fn on_due(&mut self, r: &mut Reach<'_>, servers: &mut Servers) {
-        while let Some(node_id) = self.pop_due(r.now) {
-            let Some(to) = servers.alive_drawn(r.rng).pop() else {
-                self.failed(r.now, &node_id);
+    pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, servers: &mut Servers) {
+        while let Some(node_id) = self.pop_due(cx.now) {
+            let Some(to) = servers.alive_drawn(cx.rng).pop() else {
+                self.failed(cx.now, &node_id);
                 continue;
             };
             if let Some(one) = self.by_node.get_mut(&node_id) {
                 one.to = Arc::clone(&to);
             }
-            r.dial(Via::Node(node_id, to));
+            cx.dial(ConnOrigin::Node(node_id, to));
         }
     }
 
@@ -158,30 +158,30 @@ impl StandIns {
     /// Identifies the node on a newly opened session, by making the query that every node makes.
     pub(in crate::server) fn on_ready(
         &mut self,
-        r: &mut Reach<'_>,
+        cx: &mut ServerContext<'_>,
         outbound: &mut Outbound<Purpose>,
         conn: ConnId,
         node_id: &Arc<str>,
     ) {
-        let region = r.settings.region.clone();
+        let region = cx.settings.region.clone();
         let Some(one) = self.by_node.get_mut(node_id) else {
-            r.with(conn, |now, c| c.close(now));
+            cx.with_conn(conn, |now, c| c.close(now));
             return;
         };
         let secret_id = one.secret_id.to_string();
         let query = QueryOptions { region, auth_token: secret_id.clone(), ..QueryOptions::default() };
         let request = NodeSpecificRequest { node_id: node_id.to_string(), secret_id, query };
-        let (body, purpose) = (request.to_bytes(), Purpose::Introduced(Arc::clone(node_id), conn));
-        outbound.call_over(r.now, &mut r.conns.table, conn, purpose, ("Node.GetClientAllocs", &body));
+        let (body, purpose) = (request.to_bytes(), Purpose::NodeSession(Arc::clone(node_id), conn));
+        outbound.call_over(cx.now, &mut cx.conns.table, conn, purpose, ("Node.GetClientAllocs", &body));
     }
 
     /// Handles the reply to that identifying query: resets the backoff, or closes the session if the query failed.
     pub(in crate::server) fn on_introduced(
         &mut self,
-        r: &mut Reach<'_>,
+        cx: &mut ServerContext<'_>,
         node_id: &Arc<str>,
         conn: ConnId,
-        how: outbound::Ended,
+        how: outbound::OutboundResult,
     ) {
         match how.answer() {
             Ok(_) => {
@@ -189,15 +189,15 @@ impl StandIns {
                     one.failures = 0;
                 }
             }
-            Err(_) => drop(r.with(conn, |now, c| c.close(now))),
+            Err(_) => drop(cx.with_conn(conn, |now, c| c.close(now))),
         }
     }
 
     /// Closes the sessions at servers that match `is_left`, so that they are reopened elsewhere.
-    pub(in crate::server) fn leave_servers(&mut self, r: &mut Reach<'_>, is_left: impl Fn(&str) -> bool) {
+    pub(in crate::server) fn leave_servers(&mut self, cx: &mut ServerContext<'_>, is_left: impl Fn(&str) -> bool) {
         let left = self.by_node.values().filter(|one| is_left(&one.to));
         for conn in left.filter_map(|one| one.conn).collect::<Vec<_>>() {
-            r.with(conn, |now, c| c.close(now));
+            cx.with_conn(conn, |now, c| c.close(now));
         }
     }
 }
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_node_has_one_session_and_gets_another_when_that_ends() {
-        let (mut all, now) = (StandIns::default(), Instant::ZERO);
+        let (mut all, now) = (NodeSessions::default(), Instant::ZERO);
         let (node, secret): (Arc<str>, Arc<str>) = ("n".into(), "s".into());
         all.enter(now, &node, &secret);
         all.enter(now, &node, &secret);

@@ -9,7 +9,7 @@ use log::Level;
 use crate::base::id::Index;
 use crate::state::State;
 
-use crate::server::outputs::Voice;
+use crate::server::outputs::Outputs;
 
 /// Maximum number of policies logged by one check, one line each.
 const TOLD_MAX: usize = 20;
@@ -25,7 +25,7 @@ pub(in crate::server) struct OldPolicies {
 
 impl OldPolicies {
     /// Checks the policies if any has changed, and logs those not yet reported.
-    pub(in crate::server) fn look(&mut self, state: &State, voice: &mut Voice) {
+    pub(in crate::server) fn check(&mut self, state: &State, outputs: &mut Outputs) {
         let index = state.policies_index();
         if self.looked_at.replace(index) == Some(index) {
             return;
@@ -43,11 +43,11 @@ impl OldPolicies {
         }
         for ((name, _), why) in old {
             let text = format!("a stored policy would be refused if it were written now: name={name:?} error={why:?}");
-            voice.log(Level::Warn, text);
+            outputs.log(Level::Warn, text);
         }
         if left_out > 0 {
             let text = format!("more such policies, see \"holdfast acl policy list\": left_out={left_out}");
-            voice.log(Level::Warn, text);
+            outputs.log(Level::Warn, text);
         }
     }
 }

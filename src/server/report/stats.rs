@@ -11,31 +11,36 @@ use serde_json::json;
 use crate::api::ServerStatus;
 use crate::base::metric::{Id, Metrics};
 
-use crate::server::context::Reach;
-use crate::server::io::ProcessFacts;
-use crate::server::outputs::Voice;
+use crate::server::context::ServerContext;
+use crate::server::io::ProcessStats;
+use crate::server::outputs::Outputs;
 use crate::server::peers::Peers;
-use crate::server::streams::Sources;
+use crate::server::streams::ServedStreams;
 use crate::server::tables::parked::Parked;
 
 /// Returns the statistics for `Holdfast.AgentSelf` as JSON.
-pub(in crate::server) fn stats_json(r: &Reach<'_>, peers: &Peers, parked: &Parked, sources: &Sources) -> Arc<str> {
-    let known = &r.leader.known;
-    let state = r.root.load();
+pub(in crate::server) fn stats_json(
+    cx: &ServerContext<'_>,
+    peers: &Peers,
+    parked: &Parked,
+    sources: &ServedStreams,
+) -> Arc<str> {
+    let known = &cx.leader.known;
+    let state = cx.current_state.load();
     let (index, term) = (state.index().0.to_string(), known.term.0.to_string());
     let role = match (known.is_self, known.leader) {
         (true, _) => "Leader",
         (false, Some(_)) => "Follower",
         (false, None) => "Candidate",
     };
-    let last_contact = match r.leader.heard {
+    let last_contact = match cx.leader.heard {
         _ if known.is_self => "0".to_owned(),
-        Some(_) => format!("{:?}", r.ctx.last_contact),
+        Some(_) => format!("{:?}", cx.ctx.last_contact),
         None => "never".to_owned(),
     };
-    let servers = r.ctx.servers.len();
-    let count = |status| r.ctx.servers.iter().filter(|server| server.status == status).count().to_string();
-    let members = r.ctx.servers.iter().filter(|server| server.is_member);
+    let servers = cx.ctx.servers.len();
+    let count = |status| cx.ctx.servers.iter().filter(|server| server.status == status).count().to_string();
+    let members = cx.ctx.servers.iter().filter(|server| server.is_member);
     let voters: Vec<String> = members
         .map(|server| {
             let suffrage = if server.voter { "Voter" } else { "Nonvoter" };
@@ -48,9 +53,9 @@ pub(in crate::server) fn stats_json(r: &Reach<'_>, peers: &Peers, parked: &Parke
         "nomad": {
             "server": "true",
             "leader": known.is_self.to_string(),
-            "leader_addr": &*r.ctx.leader_rpc_addr,
-            "bootstrap": (r.settings.bootstrap_expect == 1).to_string(),
-            "known_regions": r.ctx.server.regions.len().to_string(),
+            "leader_addr": &*cx.ctx.leader_rpc_addr,
+            "bootstrap": (cx.settings.bootstrap_expect == 1).to_string(),
+            "known_regions": cx.ctx.server.regions.len().to_string(),
         },
         "raft": {
             "state": role,
@@ -71,19 +76,19 @@ pub(in crate::server) fn stats_json(r: &Reach<'_>, peers: &Peers, parked: &Parke
             "left": count(ServerStatus::Left),
         },
         "runtime": {
-            "version": r.settings.version,
+            "version": cx.settings.version,
         },
         "holdfast": {
             "nodes": state.node_count().to_string(),
-            "node_connections": r.conns.nodes.len().to_string(),
+            "node_connections": cx.conns.nodes.len().to_string(),
             "variables": state.var_count().to_string(),
             "locks": state.lock_count().to_string(),
-            "connections": r.conns.table.len().to_string(),
-            "calls": r.calls.len().to_string(),
+            "connections": cx.conns.table.len().to_string(),
+            "calls": cx.calls.len().to_string(),
             "parked": parked.waiters().to_string(),
             "subscribers": sources.subscribers().to_string(),
-            "disk_free_bytes": r.space.own.unwrap_or_default().free_bytes.to_string(),
-            "writes_refused": r.space.refusal().unwrap_or_default(),
+            "disk_free_bytes": cx.space.own.unwrap_or_default().free_bytes.to_string(),
+            "writes_refused": cx.space.refusal().unwrap_or_default(),
             "digest_index": digest_index.to_string(),
             "digest": digest,
         },
@@ -92,9 +97,9 @@ pub(in crate::server) fn stats_json(r: &Reach<'_>, peers: &Peers, parked: &Parke
 }
 
 /// Writes all metrics to the log.
-pub(in crate::server) fn dump_metrics(voice: &mut Voice) {
+pub(in crate::server) fn dump_metrics(outputs: &mut Outputs) {
     let mut lines = Vec::new();
-    for (metric, label, value) in voice.metrics.values() {
+    for (metric, label, value) in outputs.metrics.values() {
         let label = label.map(|text| format!("{{{text}}}")).unwrap_or_default();
         let value = match value {
             crate::base::metric::Value::Count(n) => n.to_string(),
@@ -106,12 +111,12 @@ pub(in crate::server) fn dump_metrics(voice: &mut Voice) {
         lines.push(format!("metric: {}{label}={value}", metric.name));
     }
     for line in lines {
-        voice.log(Level::Info, line);
+        outputs.log(Level::Info, line);
     }
 }
 
 /// Sets the gauges of the process.
-pub(in crate::server) fn note_process(metrics: &mut Metrics, facts: &ProcessFacts) {
+pub(in crate::server) fn note_process(metrics: &mut Metrics, facts: &ProcessStats) {
     metrics.set(Id::Resident, facts.resident_bytes as f64);
     metrics.set(Id::Descriptors, facts.descriptors as f64);
     metrics.set(Id::HandlerQueue, facts.handler_queue as f64);

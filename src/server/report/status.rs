@@ -5,14 +5,14 @@ use log::Level;
 use crate::base::time::WallTime;
 use crate::forward::route::LeaderView;
 
-use crate::server::context::Reach;
+use crate::server::context::ServerContext;
 use crate::server::io::Output;
 
 /// Number of days before a certificate's expiry from which the status line warns of it.
 const CERTIFICATE_WARNING_DAYS: i64 = 30;
 
 /// The inputs to the status line.
-struct Facts<'a> {
+struct StatusInputs<'a> {
     is_relay: bool,
     leader: LeaderView,
     has_leader: bool,
@@ -35,34 +35,34 @@ pub(in crate::server) struct UnitStatus {
 
 impl UnitStatus {
     /// Reports, once, that the server is ready. On a relay, the log line gives the number of `servers`.
-    pub(in crate::server) fn say_ready(&mut self, r: &mut Reach<'_>, servers: usize) {
+    pub(in crate::server) fn report_ready(&mut self, cx: &mut ServerContext<'_>, servers: usize) {
         if std::mem::replace(&mut self.is_ready, true) {
             return;
         }
-        let state = r.root.load_full();
+        let state = cx.current_state.load_full();
         let (nodes, variables) = (state.node_count(), state.var_count());
-        let text = if r.settings.is_relay() {
+        let text = if cx.settings.is_relay() {
             format!("serving requests: servers={servers}")
         } else {
             format!("serving requests: nodes={nodes} variables={variables} index={}", state.index())
         };
-        r.voice.log(Level::Info, text);
-        r.voice.output(Output::Ready);
+        cx.outputs.log(Level::Info, text);
+        cx.outputs.output(Output::Ready);
     }
 
     /// Sends the status line to the init system if it has changed.
-    pub(in crate::server) fn say(&mut self, r: &mut Reach<'_>) {
-        let space = r.space.status();
-        let facts = Facts {
-            is_relay: r.settings.is_relay(),
-            leader: r.leader.view(),
-            has_leader: r.leader.known.leader.is_some(),
-            region: &r.settings.region,
-            troubles: [space.as_deref(), r.leader.lax.as_deref()],
-            wall: r.ctx.wall,
+    pub(in crate::server) fn report(&mut self, cx: &mut ServerContext<'_>) {
+        let space = cx.space.status();
+        let facts = StatusInputs {
+            is_relay: cx.settings.is_relay(),
+            leader: cx.leader.view(),
+            has_leader: cx.leader.known.leader.is_some(),
+            region: &cx.settings.region,
+            troubles: [space.as_deref(), cx.leader.lax.as_deref()],
+            wall: cx.ctx.wall,
         };
-        if let Some(line) = self.news(&facts) {
-            r.voice.output(Output::Status(line));
+        if let Some(line) = self.changed_line(&facts) {
+            cx.outputs.output(Output::Status(line));
         }
     }
 
@@ -77,7 +77,7 @@ impl UnitStatus {
     }
 
     /// Builds the status line, and returns it if it has changed.
-    fn news(&mut self, facts: &Facts<'_>) -> Option<String> {
+    fn changed_line(&mut self, facts: &StatusInputs<'_>) -> Option<String> {
         let role = match (facts.leader.is_self, facts.leader.ready) {
             _ if facts.is_relay => "relay",
             (true, true) => "leader",

@@ -4,119 +4,121 @@ use crate::api::StreamingMethod;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::slab::Key;
 
-use super::super::conns::Busy;
-use super::context::Hands;
-use super::{Kind, Source, Sources};
+use super::super::conns::StreamUse;
+use super::context::StreamContext;
+use super::{ServedStream, ServedStreams, StreamKind};
 
-impl Sources {
+impl ServedStreams {
     /// Marks a stream to be half-closed once its queued messages have been sent.
-    pub(super) fn end_after_sending(&mut self, h: &mut Hands<'_>, key: Key) {
+    pub(super) fn end_after_sending(&mut self, cx: &mut StreamContext<'_>, key: Key) {
         self.set_source_timer(key, None);
         if let Some(source) = self.by_key.get_mut(key) {
             source.ending = true;
         }
-        self.pump(h, key);
+        self.pump(cx, key);
     }
 
-    pub(super) fn close_source(&mut self, h: &mut Hands<'_>, key: Key) {
+    pub(super) fn close_source(&mut self, cx: &mut StreamContext<'_>, key: Key) {
         let Some(source) = self.by_key.remove(key) else { return };
         if let Some(at) = source.timer {
             self.timers.cancel(at, key);
         }
         let (conn, stream) = (source.conn, source.stream);
-        h.conns.count_source_bytes(conn, source.counted_bytes, 0);
-        h.conns.set_busy(conn, stream, None);
-        self.answer_ended(h, &source);
-        h.with(conn, |now, c| c.finish(now, stream));
-        self.update_monitor_level(h);
+        cx.conns.count_source_bytes(conn, source.counted_bytes, 0);
+        cx.conns.set_busy(conn, stream, None);
+        self.answer_ended(cx, &source);
+        cx.with_conn(conn, |now, c| c.finish(now, stream));
+        self.update_monitor_level(cx);
     }
 
-    pub(in crate::server) fn on_finished(&mut self, h: &mut Hands<'_>, conn: ConnId, stream: StreamId) {
-        let Some(Busy::Source(key)) = h.conns.busy(conn, stream) else { return };
+    pub(in crate::server) fn on_finished(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, stream: StreamId) {
+        let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
         let Some(source) = self.by_key.get_mut(key) else { return };
         match &mut source.kind {
             // A snapshot call has a single reply, which a caller that half-closes still waits for.
-            Kind::Starting { finished, .. } if is_of_snapshots(source.method) => {
+            StreamKind::Starting { finished, .. } if is_of_snapshots(source.method) => {
                 *finished = true;
                 return;
             }
-            Kind::Restore(_) => {
-                return self.upload(h, key, |restores, upload| restores.on_finished(key, upload));
+            StreamKind::Restore(_) => {
+                return self.upload(cx, key, |restores, upload| restores.on_finished(key, upload));
             }
-            Kind::Bridge(bridge) if is_of_snapshots(source.method) && bridge.to != (conn, stream) => {
-                return self.on_bridged_upload(h, key);
+            StreamKind::Bridge(bridge) if is_of_snapshots(source.method) && bridge.to != (conn, stream) => {
+                return self.on_bridged_upload(cx, key);
             }
             _ => {}
         }
-        if matches!(&source.kind, Kind::Bridge(bridge) if bridge.to == (conn, stream)) && self.go_on_elsewhere(h, key) {
+        if matches!(&source.kind, StreamKind::Bridge(bridge) if bridge.to == (conn, stream))
+            && self.resume_elsewhere(cx, key)
+        {
             return;
         }
         let Some(source) = self.by_key.get(key) else { return };
         let other = match &source.kind {
-            Kind::Bridge(bridge) => Some(bridge.to),
+            StreamKind::Bridge(bridge) => Some(bridge.to),
             _ => None,
         };
         // A caller stops a stream by closing its half; a node ends one by closing its own.
         if let Some((to_conn, to_stream)) = other {
-            h.conns.set_busy(to_conn, to_stream, None);
-            h.with(to_conn, |now, c| c.finish(now, to_stream));
+            cx.conns.set_busy(to_conn, to_stream, None);
+            cx.with_conn(to_conn, |now, c| c.finish(now, to_stream));
         }
-        self.end_after_sending(h, key);
+        self.end_after_sending(cx, key);
     }
 
     /// Handles the reset of a call's own or upstream stream, or the end of that stream's connection.
-    pub(in crate::server) fn on_gone(&mut self, h: &mut Hands<'_>, key: Key, conn: ConnId, stream: StreamId) {
-        if self.far_end_is_lost(h, key, (conn, stream)) {
+    pub(in crate::server) fn on_gone(&mut self, cx: &mut StreamContext<'_>, key: Key, conn: ConnId, stream: StreamId) {
+        if self.on_upstream_lost(cx, key, (conn, stream)) {
             return;
         }
-        self.remove_source(h, key, Some((conn, stream)));
+        self.remove_source(cx, key, Some((conn, stream)));
     }
 
     /// Removes a stream whose HTTP response has ended before its messages did.
-    pub(super) fn drop_source(&mut self, h: &mut Hands<'_>, key: Key) {
+    pub(super) fn drop_source(&mut self, cx: &mut StreamContext<'_>, key: Key) {
         let Some(source) = self.by_key.get(key) else { return };
         let end = (source.conn, source.stream);
-        h.conns.set_busy(end.0, end.1, None);
-        self.remove_source(h, key, Some(end));
+        cx.conns.set_busy(end.0, end.1, None);
+        self.remove_source(cx, key, Some(end));
     }
 
     /// Removes a served stream, and resets its own and its upstream stream except the one that has `ended`.
-    pub(super) fn remove_source(&mut self, h: &mut Hands<'_>, key: Key, ended: Option<(ConnId, StreamId)>) {
+    pub(super) fn remove_source(&mut self, cx: &mut StreamContext<'_>, key: Key, ended: Option<(ConnId, StreamId)>) {
         let Some(source) = self.by_key.remove(key) else { return };
         if let Some(at) = source.timer {
             self.timers.cancel(at, key);
         }
-        if matches!(source.kind, Kind::Restore(_)) {
-            h.restores.abandon(key);
+        if matches!(source.kind, StreamKind::Restore(_)) {
+            cx.restores.abandon(key);
         }
-        h.conns.count_source_bytes(source.conn, source.counted_bytes, 0);
+        cx.conns.count_source_bytes(source.conn, source.counted_bytes, 0);
         let mut ends = vec![(source.conn, source.stream)];
-        if let Kind::Bridge(bridge) = source.kind {
+        if let StreamKind::Bridge(bridge) = source.kind {
             ends.push(bridge.to);
         }
         for (other_conn, other_stream) in ends {
             if Some((other_conn, other_stream)) != ended {
-                h.conns.set_busy(other_conn, other_stream, None);
-                h.with(other_conn, |now, c| c.reset(now, other_stream));
+                cx.conns.set_busy(other_conn, other_stream, None);
+                cx.with_conn(other_conn, |now, c| c.reset(now, other_stream));
             }
         }
-        self.update_monitor_level(h);
+        self.update_monitor_level(cx);
     }
 
     /// Closes the streams gracefully, for shutdown.
-    pub(in crate::server) fn end_all(&mut self, h: &mut Hands<'_>) {
+    pub(in crate::server) fn end_all(&mut self, cx: &mut StreamContext<'_>) {
         for key in self.by_key.keys() {
             // Let a running restore report its result, and a snapshot download finish.
-            if h.restores.is_running(key) || self.by_key.get(key).is_some_and(is_half_saved) {
+            if cx.restores.is_running(key) || self.by_key.get(key).is_some_and(is_half_saved) {
                 continue;
             }
-            h.restores.abandon(key);
-            if let Some(Source { kind: Kind::Bridge(bridge), .. }) = self.by_key.get(key) {
+            cx.restores.abandon(key);
+            if let Some(ServedStream { kind: StreamKind::Bridge(bridge), .. }) = self.by_key.get(key) {
                 let (conn, stream) = bridge.to;
-                h.conns.set_busy(conn, stream, None);
-                h.with(conn, |now, c| c.finish(now, stream));
+                cx.conns.set_busy(conn, stream, None);
+                cx.with_conn(conn, |now, c| c.finish(now, stream));
             }
-            self.end_after_sending(h, key);
+            self.end_after_sending(cx, key);
         }
     }
 }
@@ -127,6 +129,6 @@ fn is_of_snapshots(method: &StreamingMethod) -> bool {
 }
 
 /// Returns whether a snapshot download has begun. Its first part is useless without the rest.
-fn is_half_saved(source: &Source) -> bool {
-    source.method.name == "Operator.SnapshotSave" && !matches!(source.kind, Kind::Starting { .. })
+fn is_half_saved(source: &ServedStream) -> bool {
+    source.method.name == "Operator.SnapshotSave" && !matches!(source.kind, StreamKind::Starting { .. })
 }

@@ -8,13 +8,13 @@ use crate::base::time::{Instant, WallTime};
 use crate::conn::Conn;
 
 use crate::server::conns::Connections;
-use crate::server::conns::http_cache::HttpDesk;
+use crate::server::conns::http_cache::HttpState;
 use crate::server::io::Settings;
-use crate::server::outputs::Voice;
+use crate::server::outputs::Outputs;
 use crate::server::tasks::restore::Restores;
 
 /// The parts of the server that streams and HTTP responses use, borrowed for one input.
-pub(in crate::server) struct Hands<'a> {
+pub(in crate::server) struct StreamContext<'a> {
     pub(in crate::server) now: Instant,
     pub(in crate::server) wall: WallTime,
     pub(in crate::server) is_leader: bool,
@@ -22,14 +22,18 @@ pub(in crate::server) struct Hands<'a> {
     /// Index of the last entry applied to the state.
     pub(in crate::server) index: Index,
     pub(in crate::server) conns: &'a mut Connections,
-    pub(in crate::server) voice: &'a mut Voice,
-    pub(in crate::server) http: &'a mut HttpDesk,
+    pub(in crate::server) outputs: &'a mut Outputs,
+    pub(in crate::server) http: &'a mut HttpState,
     pub(in crate::server) restores: &'a mut Restores,
 }
 
-impl Hands<'_> {
+impl StreamContext<'_> {
     /// Runs `work` on a connection, whose events are handled later. Returns `None` if the connection is gone.
-    pub(in crate::server) fn with<R>(&mut self, id: ConnId, work: impl FnOnce(Instant, &mut Conn) -> R) -> Option<R> {
+    pub(in crate::server) fn with_conn<R>(
+        &mut self,
+        id: ConnId,
+        work: impl FnOnce(Instant, &mut Conn) -> R,
+    ) -> Option<R> {
         self.conns.with(self.now, id, work)
     }
 
@@ -38,7 +42,7 @@ impl Hands<'_> {
         let mut total = 0;
         while let Some((bytes, sent)) = queue.front_mut() {
             let rest = bytes.get(*sent..).unwrap_or(&[]);
-            let taken = self.with(to.0, |now, c| c.send_bytes(now, to.1, rest)).unwrap_or(0);
+            let taken = self.with_conn(to.0, |now, c| c.send_bytes(now, to.1, rest)).unwrap_or(0);
             total += taken;
             *sent += taken;
             if *sent < bytes.len() {

@@ -20,7 +20,7 @@ pub(in crate::server) const BLOCKED_MAX: Duration = Duration::from_secs(40);
 
 /// The kind of HTTP response that a stream's messages are converted to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum Form {
+pub(in crate::server) enum ResponseKind {
     /// A body without a known end, or an archive.
     Body(StreamBody),
     /// The one message of Operator.SnapshotRestore.
@@ -29,7 +29,7 @@ pub(in crate::server) enum Form {
 
 /// An action on the HTTP response, derived from a message.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::server) enum Act {
+pub(in crate::server) enum ResponseAction {
     /// Begin a reply with these headers.
     Begin(Vec<(&'static str, String)>),
     /// Append these bytes to the body.
@@ -37,13 +37,13 @@ pub(in crate::server) enum Act {
     /// Send this as the complete response.
     Reply(HttpReply),
     /// Abort the response, so that the client can tell that it is incomplete.
-    BreakOff,
+    Abort,
 }
 
 /// The state of one streamed HTTP response.
 #[derive(Debug)]
 pub(in crate::server) struct HttpStream {
-    pub(in crate::server) form: Form,
+    pub(in crate::server) form: ResponseKind,
     max_message_bytes: usize,
     messages: Messages,
     begun: bool,
@@ -57,7 +57,7 @@ pub(in crate::server) struct HttpStream {
 
 impl HttpStream {
     /// Creates the state for a stream whose messages have at most `max_message_bytes` each.
-    pub(in crate::server) fn new(form: Form, max_message_bytes: usize) -> HttpStream {
+    pub(in crate::server) fn new(form: ResponseKind, max_message_bytes: usize) -> HttpStream {
         HttpStream {
             form,
             max_message_bytes,
@@ -71,7 +71,7 @@ impl HttpStream {
 
     /// Whether the reply goes on for as long as its client listens.
     pub(super) fn is_endless(&self) -> bool {
-        !matches!(self.form, Form::Restored | Form::Body(StreamBody::Snapshot))
+        !matches!(self.form, ResponseKind::Restored | ResponseKind::Body(StreamBody::Snapshot))
     }
 
     /// Whether the reply has begun, or is whole.
@@ -80,15 +80,15 @@ impl HttpStream {
     }
 
     /// Returns the action that begins the response, unless it has already begun.
-    pub(in crate::server) fn begin(&mut self) -> Option<Act> {
+    pub(in crate::server) fn begin(&mut self) -> Option<ResponseAction> {
         if self.is_answered() {
             return None;
         }
         self.begun = true;
         let content_type = match self.form {
-            Form::Body(StreamBody::Events | StreamBody::MonitorJson) => "application/json",
-            Form::Body(StreamBody::MonitorPlain) => "text/plain",
-            Form::Body(StreamBody::Snapshot) | Form::Restored => "application/x-gzip",
+            ResponseKind::Body(StreamBody::Events | StreamBody::MonitorJson) => "application/json",
+            ResponseKind::Body(StreamBody::MonitorPlain) => "text/plain",
+            ResponseKind::Body(StreamBody::Snapshot) | ResponseKind::Restored => "application/x-gzip",
         };
         let mut headers = vec![("Content-Type", content_type.to_owned())];
         if self.is_endless() {
@@ -96,91 +96,95 @@ impl HttpStream {
             // Otherwise nginx holds back the data until its buffer is full.
             headers.push(("X-Accel-Buffering", "no".to_owned()));
         }
-        Some(Act::Begin(headers))
+        Some(ResponseAction::Begin(headers))
     }
 
     /// Consumes message bytes, split at any point, and returns the resulting actions.
-    pub(in crate::server) fn take(&mut self, bytes: &Arc<[u8]>) -> Vec<Act> {
-        let mut acts = Vec::new();
+    pub(in crate::server) fn take(&mut self, bytes: &Arc<[u8]>) -> Vec<ResponseAction> {
+        let mut actions = Vec::new();
         if self.over {
-            return acts;
+            return actions;
         }
-        if self.begun && self.form == Form::Body(StreamBody::Snapshot) {
-            return vec![Act::Body(Arc::clone(bytes))];
+        if self.begun && self.form == ResponseKind::Body(StreamBody::Snapshot) {
+            return vec![ResponseAction::Body(Arc::clone(bytes))];
         }
         let mut messages = std::mem::take(&mut self.messages);
         messages.push(bytes);
         while !self.over {
             let taken = match messages.next(self.max_message_bytes) {
                 Ok(None) => break,
-                Ok(Some(message)) => self.message(message, &mut acts),
+                Ok(Some(message)) => self.message(message, &mut actions),
                 Err(error) => Err(error),
             };
             if let Err(error) = taken {
-                self.fail(500, &error.to_string(), &mut acts);
+                self.fail(500, &error.to_string(), &mut actions);
             }
-            if self.begun && self.form == Form::Body(StreamBody::Snapshot) {
+            if self.begun && self.form == ResponseKind::Body(StreamBody::Snapshot) {
                 let rest = messages.take_rest();
-                acts.extend((!rest.is_empty()).then(|| Act::Body(rest.into())));
+                actions.extend((!rest.is_empty()).then(|| ResponseAction::Body(rest.into())));
             }
         }
         if !self.over {
             self.messages = messages;
         }
-        acts
+        actions
     }
 
-    fn message(&mut self, message: &[u8], acts: &mut Vec<Act>) -> Result<(), DecodeError> {
+    fn message(&mut self, message: &[u8], actions: &mut Vec<ResponseAction>) -> Result<(), DecodeError> {
         match self.form {
-            Form::Body(StreamBody::Events) => {
+            ResponseKind::Body(StreamBody::Events) => {
                 let EventStreamWrapper { error, event } = EventStreamWrapper::from_bytes(message)?;
                 match error {
-                    Some(error) => self.fail(error.code.unwrap_or(500), &error.message, acts),
+                    Some(error) => self.fail(error.code.unwrap_or(500), &error.message, actions),
                     None => {
                         let mut document = event.unwrap_or_default().data.0;
                         document.push(b'\n');
-                        self.body(document, acts);
+                        self.body(document, actions);
                     }
                 }
             }
-            Form::Body(StreamBody::MonitorPlain | StreamBody::MonitorJson) => {
+            ResponseKind::Body(StreamBody::MonitorPlain | StreamBody::MonitorJson) => {
                 let StreamErrWrapper { error, payload } = StreamErrWrapper::from_bytes(message)?;
                 match error {
-                    Some(error) => self.fail(error.code.unwrap_or(500), &error.message, acts),
-                    None => self.body(payload.unwrap_or_default().0, acts),
+                    Some(error) => self.fail(error.code.unwrap_or(500), &error.message, actions),
+                    None => self.body(payload.unwrap_or_default().0, actions),
                 }
             }
-            Form::Body(StreamBody::Snapshot) => {
+            ResponseKind::Body(StreamBody::Snapshot) => {
                 let first = SnapshotSaveResponse::from_bytes(message)?;
                 if first.error_code != 0 || !first.error_msg.is_empty() {
-                    self.fail(first.error_code, &first.error_msg, acts);
-                } else if let Some(Act::Begin(mut headers)) = self.begin() {
+                    self.fail(first.error_code, &first.error_msg, actions);
+                } else if let Some(ResponseAction::Begin(mut headers)) = self.begin() {
                     headers.push(("Digest", first.snapshot_checksum));
-                    acts.push(Act::Begin(headers));
+                    actions.push(ResponseAction::Begin(headers));
                 }
             }
-            Form::Restored => {
+            ResponseKind::Restored => {
                 let last = SnapshotSaveResponse::from_bytes(message)?;
                 if last.error_code != 0 || !last.error_msg.is_empty() {
-                    self.fail(last.error_code, &last.error_msg, acts);
+                    self.fail(last.error_code, &last.error_msg, actions);
                 } else {
                     self.over = true;
                     let headers = vec![("X-Nomad-Index", last.meta.index.to_string())];
-                    acts.push(Act::Reply(HttpReply { status: 200, headers, body: Vec::new() }));
+                    actions.push(ResponseAction::Reply(HttpReply { status: 200, headers, body: Vec::new() }));
                 }
             }
         }
         Ok(())
     }
 
-    fn body(&mut self, bytes: Vec<u8>, acts: &mut Vec<Act>) {
-        acts.extend(self.begin());
-        acts.push(Act::Body(bytes.into()));
+    fn body(&mut self, bytes: Vec<u8>, actions: &mut Vec<ResponseAction>) {
+        actions.extend(self.begin());
+        actions.push(ResponseAction::Body(bytes.into()));
     }
 
-    fn fail(&mut self, code: i64, text: &str, acts: &mut Vec<Act>) {
+    fn fail(&mut self, code: i64, text: &str, actions: &mut Vec<ResponseAction>) {
         self.over = true;
-        acts.push(if self.begun { Act::BreakOff } else { Act::Reply(render_stream_error(code, text)) });
+        actions.push(if self.begun {
+            ResponseAction::Abort
+        } else {
+            ResponseAction::Reply(render_stream_error(code, text))
+        });
     }
 }
 
@@ -188,7 +192,7 @@ impl HttpStream {
 pub(in crate::server) struct HttpCall {
     pub(in crate::server) method: &'static StreamingMethod,
     pub(in crate::server) argument: Vec<u8>,
-    pub(in crate::server) form: Form,
+    pub(in crate::server) form: ResponseKind,
     /// The part of an upload that has arrived, and whether it is complete.
     pub(in crate::server) upload: (Vec<u8>, bool),
 }
@@ -199,11 +203,11 @@ mod tests {
     use crate::api;
     use crate::wire::msgpack::Bytes;
 
-    const EVENTS: Form = Form::Body(StreamBody::Events);
-    const MONITOR: Form = Form::Body(StreamBody::MonitorPlain);
-    const SNAPSHOT: Form = Form::Body(StreamBody::Snapshot);
+    const EVENTS: ResponseKind = ResponseKind::Body(StreamBody::Events);
+    const MONITOR: ResponseKind = ResponseKind::Body(StreamBody::MonitorPlain);
+    const SNAPSHOT: ResponseKind = ResponseKind::Body(StreamBody::Snapshot);
 
-    fn stream(form: Form) -> HttpStream {
+    fn stream(form: ResponseKind) -> HttpStream {
         HttpStream::new(form, 1000)
     }
 
@@ -215,16 +219,18 @@ mod tests {
     type Came = (Vec<String>, Vec<u8>, Option<(u16, Vec<u8>)>, bool);
 
     /// Feeds `messages` to a stream in pieces, and returns the response that results.
-    fn run(form: Form, messages: &[u8], cut: usize) -> Came {
+    fn run(form: ResponseKind, messages: &[u8], cut: usize) -> Came {
         let mut stream = stream(form);
         let (mut headers, mut body, mut answer, mut broken) = (Vec::new(), Vec::new(), None, false);
         for piece in [&messages[..cut], &messages[cut..]] {
-            for act in stream.take(&piece.into()) {
-                match act {
-                    Act::Begin(with) => headers.extend(with.iter().map(|(name, value)| format!("{name}: {value}"))),
-                    Act::Body(bytes) => body.extend_from_slice(&bytes),
-                    Act::Reply(reply) => answer = Some((reply.status, reply.body)),
-                    Act::BreakOff => broken = true,
+            for action in stream.take(&piece.into()) {
+                match action {
+                    ResponseAction::Begin(with) => {
+                        headers.extend(with.iter().map(|(name, value)| format!("{name}: {value}")))
+                    }
+                    ResponseAction::Body(bytes) => body.extend_from_slice(&bytes),
+                    ResponseAction::Reply(reply) => answer = Some((reply.status, reply.body)),
+                    ResponseAction::Abort => broken = true,
                 }
             }
         }
@@ -250,7 +256,7 @@ mod tests {
                 "a\nb\n",
             ),
             (
-                Form::Body(StreamBody::MonitorJson),
+                ResponseKind::Body(StreamBody::MonitorJson),
                 [payload("{}"), payload("{}")].concat(),
                 vec!["Content-Type: application/json", "Cache-Control: no-cache", "X-Accel-Buffering: no"],
                 "{}{}",
@@ -280,7 +286,7 @@ mod tests {
             (EVENTS, "Event.Stream"),
             (MONITOR, "Agent.Monitor"),
             (SNAPSHOT, "Operator.SnapshotSave"),
-            (Form::Restored, "Operator.SnapshotRestore"),
+            (ResponseKind::Restored, "Operator.SnapshotRestore"),
         ] {
             let error = api::stream_error(method, "RPC Error:: 403,Permission denied");
             for cut in 0..=error.len() {
@@ -298,8 +304,8 @@ mod tests {
     fn what_is_no_message_is_an_error_and_a_message_has_a_cap() {
         for bytes in [&[0xc1][..], &[0xdb, 0, 1, 0, 0], &payload("x")[..1]] {
             let mut stream = stream(MONITOR);
-            let acts = stream.take(&bytes.into());
-            let is_error = matches!(acts.as_slice(), [Act::Reply(HttpReply { status: 500, .. })]);
+            let actions = stream.take(&bytes.into());
+            let is_error = matches!(actions.as_slice(), [ResponseAction::Reply(HttpReply { status: 500, .. })]);
             assert_eq!(is_error, bytes.len() != 1 || bytes[0] == 0xc1, "{bytes:?}");
             assert!(!stream.is_answered() || stream.take(&payload("x").into()).is_empty());
         }
@@ -309,9 +315,9 @@ mod tests {
     fn the_end_of_a_restore_is_an_empty_answer_with_its_index() {
         let mut done = SnapshotSaveResponse::default();
         done.meta.index = 7;
-        let mut stream = stream(Form::Restored);
-        let acts = stream.take(&done.to_shared());
-        let [Act::Reply(reply)] = acts.as_slice() else { panic!("{acts:?}") };
+        let mut stream = stream(ResponseKind::Restored);
+        let actions = stream.take(&done.to_shared());
+        let [ResponseAction::Reply(reply)] = actions.as_slice() else { panic!("{actions:?}") };
         assert_eq!((reply.status, reply.body.len()), (200, 0));
         assert_eq!(reply.headers, [("X-Nomad-Index", "7".to_owned())]);
     }

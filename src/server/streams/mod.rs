@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::api::operator::snapshot;
 use crate::api::outcome::{EventFilter, MonitorOptions, StreamOutcome, ToNode};
+use crate::api::stream_error;
 use crate::api::{self, StreamingMethod};
 use crate::base::bounded::Queue;
 use crate::base::id::{ConnId, StreamId};
@@ -29,18 +29,18 @@ use crate::base::slab::{Key, Slab};
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
 use crate::conn::report::Cause;
-use crate::forward::resumable::{self, Carriage};
+use crate::forward::resumable::{self, ResumableStream};
 use crate::wire::body::query::route_fields;
 
-use self::context::Hands;
+use self::context::StreamContext;
 use self::events::{EventBuffer, Next};
 use self::http_stream::HttpStream;
-use super::conns::Busy;
+use super::conns::StreamUse;
 use super::io::LogLine;
 use super::tasks::restore::{Restores, UPLOAD_IDLE, Upload};
 
 use self::bridge::Bridge;
-use self::subscribers::Telling;
+use self::subscribers::NotifyRound;
 
 /// Interval between the heartbeats of an event stream (Nomad `nomad/event_endpoint.go`).
 const EVENT_HEARTBEAT: Duration = Duration::from_secs(30);
@@ -56,7 +56,7 @@ const SUBSCRIPTION_CLOSED: &str = "subscription closed by server, client should 
 const MONITOR_LINES: usize = 512;
 
 /// A streaming call being served.
-pub(super) struct Source {
+pub(super) struct ServedStream {
     conn: ConnId,
     stream: StreamId,
     method: &'static StreamingMethod,
@@ -73,18 +73,18 @@ pub(super) struct Source {
     /// Whether the stream closes once its queued messages are sent.
     ending: bool,
     /// For an event stream from another server, the state needed to resume it elsewhere.
-    carriage: Option<Box<Carriage>>,
+    resumable: Option<Box<ResumableStream>>,
     /// While the stream is moving to another server: when the move began, and the server that it left.
     moving: Option<(Instant, Arc<str>)>,
     /// The request that was authorized, kept for rechecking the caller's permission.
     granted: Option<Arc<[u8]>>,
-    kind: Kind,
+    kind: StreamKind,
 }
 
-impl Source {
-    fn new(conn: ConnId, stream: StreamId, method: &'static StreamingMethod, kind: Kind) -> Source {
+impl ServedStream {
+    fn new(conn: ConnId, stream: StreamId, method: &'static StreamingMethod, kind: StreamKind) -> ServedStream {
         let unsent = VecDeque::new();
-        Source {
+        ServedStream {
             conn,
             stream,
             method,
@@ -94,7 +94,7 @@ impl Source {
             unsent,
             counted_bytes: 0,
             ending: false,
-            carriage: None,
+            resumable: None,
             moving: None,
             granted: None,
             kind,
@@ -102,7 +102,7 @@ impl Source {
     }
 }
 
-enum Kind {
+enum StreamKind {
     /// The header was acknowledged.
     AwaitsArgument,
     /// The argument has arrived, and the call waits for its handler or for another server to serve it. Bytes that
@@ -135,7 +135,7 @@ fn is_ahead(filter: &EventFilter, index: u64) -> bool {
 }
 
 /// An action that a served stream asks the server to perform.
-pub(super) enum Act {
+pub(super) enum StreamAction {
     /// Route the call, whose argument has arrived.
     Route(Key),
     /// Search other servers for the call's node, which is not connected here.
@@ -143,32 +143,32 @@ pub(super) enum Act {
 }
 
 /// All streaming calls that are being served.
-pub(super) struct Sources {
-    by_key: Slab<Source>,
+pub(super) struct ServedStreams {
+    by_key: Slab<ServedStream>,
     timers: Timers<Key>,
-    telling: Telling,
+    notifying: NotifyRound,
     /// The buffer that event subscribers read from.
     pub(super) events: EventBuffer,
     pub(super) monitor_level: Option<Level>,
-    acts: VecDeque<Act>,
+    actions: VecDeque<StreamAction>,
 }
 
-impl Sources {
+impl ServedStreams {
     /// Creates an empty table that serves events from this buffer.
-    pub(super) fn new(events: EventBuffer) -> Sources {
-        Sources {
+    pub(super) fn new(events: EventBuffer) -> ServedStreams {
+        ServedStreams {
             by_key: Slab::default(),
             timers: Timers::default(),
-            telling: Telling::default(),
+            notifying: NotifyRound::default(),
             events,
             monitor_level: None,
-            acts: VecDeque::new(),
+            actions: VecDeque::new(),
         }
     }
 
     /// Returns the next action.
-    pub(super) fn poll_act(&mut self) -> Option<Act> {
-        self.acts.pop_front()
+    pub(super) fn poll_action(&mut self) -> Option<StreamAction> {
+        self.actions.pop_front()
     }
 
     /// Returns the earliest timer of any stream.
@@ -176,45 +176,45 @@ impl Sources {
         self.timers.next()
     }
 
-    pub(super) fn on_streaming(&mut self, h: &mut Hands<'_>, conn: ConnId, stream: StreamId, name: &str) {
+    pub(super) fn on_streaming(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, stream: StreamId, name: &str) {
         match api::streaming_method(name) {
             Ok(method) => {
-                h.voice.metrics.count(Id::StreamingRequest);
-                let key = self.by_key.insert(Source::new(conn, stream, method, Kind::AwaitsArgument));
-                h.conns.set_busy(conn, stream, Some(Busy::Source(key)));
-                h.with(conn, |now, c| c.streaming_ack(now, stream, ""));
+                cx.outputs.metrics.count(Id::StreamingRequest);
+                let key = self.by_key.insert(ServedStream::new(conn, stream, method, StreamKind::AwaitsArgument));
+                cx.conns.set_busy(conn, stream, Some(StreamUse::Source(key)));
+                cx.with_conn(conn, |now, c| c.streaming_ack(now, stream, ""));
             }
             Err(unknown) => {
-                h.voice.metrics.count(Id::StreamingRequestError);
+                cx.outputs.metrics.count(Id::StreamingRequestError);
                 let text = format!("{}: error={:?}", Cause::StreamingRpc.text(), unknown.0);
-                h.voice.log_limited(h.now, Cause::StreamingRpc, Cause::StreamingRpc.level(), text);
-                h.with(conn, |now, c| c.streaming_ack(now, stream, &unknown.0));
+                cx.outputs.log_limited(cx.now, Cause::StreamingRpc, Cause::StreamingRpc.level(), text);
+                cx.with_conn(conn, |now, c| c.streaming_ack(now, stream, &unknown.0));
             }
         }
     }
 
     pub(super) fn on_argument(
         &mut self,
-        h: &mut Hands<'_>,
+        cx: &mut StreamContext<'_>,
         conn: ConnId,
         stream: StreamId,
         body: Box<[u8]>,
         base: u64,
     ) {
-        let Some(Busy::Source(key)) = h.conns.busy(conn, stream) else { return };
+        let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
         let Some(source) = self.by_key.get_mut(key) else { return };
-        let Kind::AwaitsArgument = source.kind else { return };
-        source.kind = Kind::Starting { body: body.into(), base, early: Vec::new(), finished: false };
-        self.acts.push_back(Act::Route(key));
+        let StreamKind::AwaitsArgument = source.kind else { return };
+        source.kind = StreamKind::Starting { body: body.into(), base, early: Vec::new(), finished: false };
+        self.actions.push_back(StreamAction::Route(key));
     }
 
     /// Starts serving a stream according to its handler's outcome. `since` is the state's index at that time.
-    pub(super) fn on_outcome(&mut self, h: &mut Hands<'_>, key: Key, outcome: StreamOutcome, since: u64) {
+    pub(super) fn on_outcome(&mut self, cx: &mut StreamContext<'_>, key: Key, outcome: StreamOutcome, since: u64) {
         let end = self.events.end();
         let Some(source) = self.by_key.get_mut(key) else { return };
         let (conn, stream) = (source.conn, source.stream);
         let (early, finished, is_passed_on, resumes) = match &mut source.kind {
-            Kind::Starting { body, base, early, finished } => {
+            StreamKind::Starting { body, base, early, finished } => {
                 let fields = route_fields(body, *base).unwrap_or_default();
                 source.granted = (!matches!(outcome, StreamOutcome::Refuse(_))).then(|| Arc::clone(body));
                 // Only a server of this region sets the hop flag; relays and other regions are recognized by the caller
@@ -225,13 +225,13 @@ impl Sources {
         };
         if !matches!(outcome, StreamOutcome::Restore | StreamOutcome::ToNode(_)) && !early.is_empty() {
             let count = early.len();
-            h.with(conn, |now, c| c.consumed(now, stream, count));
+            cx.with_conn(conn, |now, c| c.consumed(now, stream, count));
         }
         let Some(source) = self.by_key.get_mut(key) else { return };
         match outcome {
             StreamOutcome::Refuse(message) => {
                 source.unsent.push_back((message.into(), 0));
-                self.end_after_sending(h, key);
+                self.end_after_sending(cx, key);
             }
             StreamOutcome::Events(filter) => {
                 let (position, gap) = self.events.begin(filter.index);
@@ -242,45 +242,45 @@ impl Sources {
                 };
                 source.unsent.push_back((first, 0));
                 if let Some((from, to)) = gap {
-                    h.voice.metrics.count(Id::EventsGap);
+                    cx.outputs.metrics.count(Id::EventsGap);
                     source.unsent.push_back((events::gap_message(from, to), 0));
                 }
                 debug_assert!(position <= end);
-                let heartbeat_at = h.now + if is_ahead(&filter, since) { AHEAD_MAX } else { EVENT_HEARTBEAT };
-                source.kind = Kind::Events { filter, position, seen, since, heartbeat_at };
+                let heartbeat_at = cx.now + if is_ahead(&filter, since) { AHEAD_MAX } else { EVENT_HEARTBEAT };
+                source.kind = StreamKind::Events { filter, position, seen, since, heartbeat_at };
                 self.set_source_timer(key, Some(heartbeat_at));
-                self.pump(h, key);
+                self.pump(cx, key);
             }
             StreamOutcome::Monitor(options) => {
-                let heartbeat_at = h.now + MONITOR_HEARTBEAT;
+                let heartbeat_at = cx.now + MONITOR_HEARTBEAT;
                 let lines = Queue::new(MONITOR_LINES);
                 if options.plain && is_passed_on {
                     // A plain monitor has no heartbeats, so tell the forwarder that the stream has begun.
                     source.unsent.push_back((monitor::begun(), 0));
                 }
-                source.kind = Kind::Monitor { options, lines, dropped: 0, send_at: None, heartbeat_at };
+                source.kind = StreamKind::Monitor { options, lines, dropped: 0, send_at: None, heartbeat_at };
                 self.set_source_timer(key, Some(heartbeat_at));
-                self.update_monitor_level(h);
-                self.begin_reply(h, key);
-                self.pump(h, key);
+                self.update_monitor_level(cx);
+                self.begin_reply(cx, key);
+                self.pump(cx, key);
             }
-            StreamOutcome::ToNode(to_node) => self.bridge(h, key, &to_node, early),
+            StreamOutcome::ToNode(to_node) => self.bridge(cx, key, &to_node, early),
             StreamOutcome::Send(messages) => {
-                h.voice.metrics.count(Id::SnapshotSaved);
+                cx.outputs.metrics.count(Id::SnapshotSaved);
                 source.unsent.extend(messages.into_iter().map(|message| (message, 0)));
-                self.end_after_sending(h, key);
+                self.end_after_sending(cx, key);
             }
             StreamOutcome::Restore => {
-                let max_frame = source.http.is_none().then_some(h.settings.conn.max_message_bytes);
-                source.kind = Kind::Restore(Upload::new(max_frame));
-                if let Err((code, text)) = h.restores.begin(key, h.is_leader) {
-                    return self.send_last(h, key, snapshot::response(code, &text).into());
+                let max_frame = source.http.is_none().then_some(cx.settings.conn.max_message_bytes);
+                source.kind = StreamKind::Restore(Upload::new(max_frame));
+                if let Err((code, text)) = cx.restores.begin(key, cx.is_leader) {
+                    return self.send_last(cx, key, stream_error::response(code, &text).into());
                 }
-                self.set_source_timer(key, Some(h.now + UPLOAD_IDLE));
-                h.with(conn, |now, c| c.http_continue(now));
-                self.take_upload(h, key, &early);
+                self.set_source_timer(key, Some(cx.now + UPLOAD_IDLE));
+                cx.with_conn(conn, |now, c| c.http_continue(now));
+                self.take_upload(cx, key, &early);
                 if finished {
-                    self.on_finished(h, conn, stream);
+                    self.on_finished(cx, conn, stream);
                 }
             }
         }
@@ -289,56 +289,56 @@ impl Sources {
     // Uploads.
 
     /// Runs `work` on a stream's upload, if it has one.
-    fn upload(&mut self, h: &mut Hands<'_>, key: Key, work: impl FnOnce(&mut Restores, &mut Upload)) {
-        if let Some(Source { kind: Kind::Restore(upload), .. }) = self.by_key.get_mut(key) {
-            work(h.restores, upload);
+    fn upload(&mut self, cx: &mut StreamContext<'_>, key: Key, work: impl FnOnce(&mut Restores, &mut Upload)) {
+        if let Some(ServedStream { kind: StreamKind::Restore(upload), .. }) = self.by_key.get_mut(key) {
+            work(cx.restores, upload);
         }
     }
 
     /// Consumes bytes of an upload, and grants the sender credit for as many.
-    fn take_upload(&mut self, h: &mut Hands<'_>, key: Key, bytes: &[u8]) {
-        self.upload(h, key, |restores, upload| restores.on_bytes(key, upload, bytes));
+    fn take_upload(&mut self, cx: &mut StreamContext<'_>, key: Key, bytes: &[u8]) {
+        self.upload(cx, key, |restores, upload| restores.on_bytes(key, upload, bytes));
         let Some(source) = self.by_key.get(key) else { return };
         let (conn, stream) = (source.conn, source.stream);
-        let idle = !source.ending && !h.restores.is_running(key);
-        self.set_source_timer(key, idle.then(|| h.now + UPLOAD_IDLE));
-        h.with(conn, |now, c| c.consumed(now, stream, bytes.len()));
+        let idle = !source.ending && !cx.restores.is_running(key);
+        self.set_source_timer(key, idle.then(|| cx.now + UPLOAD_IDLE));
+        cx.with_conn(conn, |now, c| c.consumed(now, stream, bytes.len()));
     }
 
     /// Sends a stream's last message.
-    pub(super) fn send_last(&mut self, h: &mut Hands<'_>, key: Key, message: Arc<[u8]>) {
+    pub(super) fn send_last(&mut self, cx: &mut StreamContext<'_>, key: Key, message: Arc<[u8]>) {
         if let Some(source) = self.by_key.get_mut(key) {
             source.unsent.push_back((message, 0));
         }
-        self.end_after_sending(h, key);
+        self.end_after_sending(cx, key);
     }
 
     /// Ends a stream with an error, in the wrapper of its method.
-    pub(super) fn refuse(&mut self, h: &mut Hands<'_>, key: Key, text: &str) {
+    pub(super) fn refuse(&mut self, cx: &mut StreamContext<'_>, key: Key, text: &str) {
         let Some(source) = self.by_key.get_mut(key) else { return };
         if let Some((since, from)) = source.moving.take() {
-            h.voice.metrics.count(Id::Migrations);
-            h.voice.metrics.count(Id::MigrationsLost);
-            h.voice.metrics.observe(Id::MigrationTime, "failure", h.now.since(since));
-            let line = bridge::told_move(h, source, since, &from);
-            h.voice.log(Level::Warn, format!("transfer failed: connection closed: {line} error={text:?}"));
+            cx.outputs.metrics.count(Id::Migrations);
+            cx.outputs.metrics.count(Id::MigrationsLost);
+            cx.outputs.metrics.observe(Id::MigrationTime, "failure", cx.now.since(since));
+            let line = bridge::move_log_fields(cx, source, since, &from);
+            cx.outputs.log(Level::Warn, format!("transfer failed: connection closed: {line} error={text:?}"));
         }
-        let message = api::stream_error(source.method.name, text);
-        self.send_last(h, key, message.into());
+        let message = stream_error(source.method.name, text);
+        self.send_last(cx, key, message.into());
     }
 
-    pub(super) fn on_bytes(&mut self, h: &mut Hands<'_>, conn: ConnId, stream: StreamId, bytes: Vec<u8>) {
-        let Some(Busy::Source(key)) = h.conns.busy(conn, stream) else { return };
+    pub(super) fn on_bytes(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, stream: StreamId, bytes: Vec<u8>) {
+        let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
         let Some(source) = self.by_key.get_mut(key) else { return };
         let from_node = (source.conn, source.stream) != (conn, stream);
         match &mut source.kind {
-            Kind::Bridge(_) => self.on_bridge_bytes(h, key, from_node, bytes),
-            Kind::Starting { early, .. } => early.extend(bytes),
-            Kind::Restore(_) => self.take_upload(h, key, &bytes),
+            StreamKind::Bridge(_) => self.on_bridge_bytes(cx, key, from_node, bytes),
+            StreamKind::Starting { early, .. } => early.extend(bytes),
+            StreamKind::Restore(_) => self.take_upload(cx, key, &bytes),
             // Nothing is expected from the caller of the other kinds; what comes is dropped.
             _ => {
                 let count = bytes.len();
-                h.with(conn, |now, c| c.consumed(now, stream, count));
+                cx.with_conn(conn, |now, c| c.consumed(now, stream, count));
             }
         }
     }
@@ -346,15 +346,15 @@ impl Sources {
     // Sending to the caller.
 
     /// Sends a stream's pending data, as far as flow control allows.
-    fn pump(&mut self, h: &mut Hands<'_>, key: Key) {
+    fn pump(&mut self, cx: &mut StreamContext<'_>, key: Key) {
         loop {
             let Some(source) = self.by_key.get_mut(key) else { return };
             let to = (source.conn, source.stream);
             let mut unsent = std::mem::take(&mut source.unsent);
             let mut http = source.http.take();
             let (sent, over) = match &mut http {
-                Some(http) => self.send_unwrapped(h, to.0, http, &mut unsent),
-                None => (h.send_queue(to, &mut unsent), false),
+                Some(http) => self.send_unwrapped(cx, to.0, http, &mut unsent),
+                None => (cx.send_queue(to, &mut unsent), false),
             };
             let Some(source) = self.by_key.get_mut(key) else { return };
             let blocked = !unsent.is_empty() || http.as_ref().is_some_and(|http| !http.out.is_empty());
@@ -362,31 +362,31 @@ impl Sources {
             let unsent_bytes = queues.map(|(bytes, sent)| bytes.len() - sent).sum();
             let before = std::mem::replace(&mut source.counted_bytes, unsent_bytes);
             (source.unsent, source.http) = (unsent, http);
-            h.conns.count_source_bytes(to.0, before, unsent_bytes);
+            cx.conns.count_source_bytes(to.0, before, unsent_bytes);
             if over {
-                return self.drop_source(h, key);
+                return self.drop_source(cx, key);
             }
             self.set_timer(key);
             let Some(source) = self.by_key.get_mut(key) else { return };
             if source.ending {
                 if !blocked {
-                    self.close_source(h, key);
+                    self.close_source(cx, key);
                 }
                 return;
             }
             match &mut source.kind {
-                Kind::Bridge(bridge) => {
+                StreamKind::Bridge(bridge) => {
                     let (conn, stream) = bridge.to;
-                    let credit = match &source.carriage {
+                    let credit = match &source.resumable {
                         None => sent,
                         Some(carriage) => bridge.passed_on(unsent_bytes + carriage.held()),
                     };
                     if credit > 0 {
-                        h.with(conn, |now, c| c.consumed(now, stream, credit));
+                        cx.with_conn(conn, |now, c| c.consumed(now, stream, credit));
                     }
                     return;
                 }
-                Kind::Events { filter, position, seen, .. } if !blocked => {
+                StreamKind::Events { filter, position, seen, .. } if !blocked => {
                     let message = match self.events.next(*position, *seen, filter) {
                         Next::Nothing => return,
                         Next::Skipped(to) => {
@@ -400,7 +400,7 @@ impl Sources {
                         }
                         Next::Gap { from, to, position: first } => {
                             (*position, *seen) = (first, to);
-                            h.voice.metrics.count(Id::EventsGap);
+                            cx.outputs.metrics.count(Id::EventsGap);
                             events::gap_message(from, to)
                         }
                     };
@@ -411,20 +411,20 @@ impl Sources {
         }
     }
 
-    pub(super) fn on_writable(&mut self, h: &mut Hands<'_>, conn: ConnId, stream: StreamId) {
-        let Some(Busy::Source(key)) = h.conns.busy(conn, stream) else { return };
+    pub(super) fn on_writable(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, stream: StreamId) {
+        let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
         let Some(source) = self.by_key.get(key) else { return };
         if (source.conn, source.stream) == (conn, stream) {
-            self.pump(h, key);
+            self.pump(cx, key);
         } else {
-            self.pump_to_node(h, key);
+            self.pump_upstream(cx, key);
         }
     }
 
     /// Returns the offset of a streaming call's argument in its stream, for the decoder's error messages.
     pub(super) fn base_of(&self, key: Key) -> u64 {
         match self.by_key.get(key).map(|source| &source.kind) {
-            Some(Kind::Starting { base, .. }) => *base,
+            Some(StreamKind::Starting { base, .. }) => *base,
             _ => 0,
         }
     }
@@ -434,7 +434,7 @@ impl Sources {
         let source = self.by_key.get(key)?;
         let via = if source.http.is_some() { "http" } else { "rpc" };
         match &source.kind {
-            Kind::Starting { body, .. } => Some((source.conn, via, source.method, Arc::clone(body))),
+            StreamKind::Starting { body, .. } => Some((source.conn, via, source.method, Arc::clone(body))),
             _ => None,
         }
     }

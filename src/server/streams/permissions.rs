@@ -8,56 +8,57 @@ use crate::base::id::ConnId;
 use crate::base::slab::Key;
 use crate::state::State;
 
-use super::context::Hands;
-use super::{Kind, Source, Sources};
+use super::context::StreamContext;
+use super::{ServedStream, ServedStreams, StreamKind};
 
 /// Error that ends a stream whose caller has lost the permission for it.
 const DENIED: &str = "RPC Error:: 403,Permission denied";
 
-impl Sources {
+impl ServedStreams {
     /// Rechecks the permission that each stream was granted with. Streams that another server serves are checked there.
     pub(in crate::server) fn recheck_streams(
         &mut self,
-        h: &mut Hands<'_>,
+        cx: &mut StreamContext<'_>,
         state: &State,
         ctx: &Ctx,
         caller: &Arc<Caller>,
     ) {
-        let may_go_on = |source: &Source| {
+        let may_go_on = |source: &ServedStream| {
             let Some(body) = &source.granted else { return true };
             let request = Request { method: source.method.name, body, base: 0, caller, last_run: true };
             (source.method.may_go_on)(&request, state, ctx)
         };
         let lost = self.by_key.iter().filter(|(_, source)| !may_go_on(source)).map(|(key, _)| key);
         for key in lost.collect::<Vec<_>>() {
-            self.deny_stream(h, key);
+            self.deny_stream(cx, key);
         }
     }
 
-    fn deny_stream(&mut self, h: &mut Hands<'_>, key: Key) {
+    fn deny_stream(&mut self, cx: &mut StreamContext<'_>, key: Key) {
         // A completely uploaded archive is still restored: the caller had permission throughout the upload.
-        if h.restores.is_running(key) {
+        if cx.restores.is_running(key) {
             return;
         }
-        h.restores.abandon(key);
+        cx.restores.abandon(key);
         let Some(source) = self.by_key.get_mut(key) else { return };
         source.granted = None;
         // Reset instead of sending an error: a bridge knows no message boundaries, and the rest of an archive must not
         // go out.
-        if source.ending || matches!(source.kind, Kind::Bridge(_)) {
-            return self.remove_source(h, key, None);
+        if source.ending || matches!(source.kind, StreamKind::Bridge(_)) {
+            return self.remove_source(cx, key, None);
         }
-        source.kind = Kind::AwaitsArgument;
-        self.update_monitor_level(h);
-        self.refuse(h, key, DENIED);
+        source.kind = StreamKind::AwaitsArgument;
+        self.update_monitor_level(cx);
+        self.refuse(cx, key, DENIED);
     }
 
     /// Ends the bridges over a connection that is no longer bound to its node.
-    pub(in crate::server) fn end_bridges_over(&mut self, h: &mut Hands<'_>, conn: ConnId) {
-        let leads_there = |source: &Source| matches!(&source.kind, Kind::Bridge(bridge) if bridge.to.0 == conn);
+    pub(in crate::server) fn end_bridges_over(&mut self, cx: &mut StreamContext<'_>, conn: ConnId) {
+        let leads_there =
+            |source: &ServedStream| matches!(&source.kind, StreamKind::Bridge(bridge) if bridge.to.0 == conn);
         let bridges = self.by_key.iter().filter(|(_, source)| leads_there(source)).map(|(key, _)| key);
         for key in bridges.collect::<Vec<_>>() {
-            self.remove_source(h, key, None);
+            self.remove_source(cx, key, None);
         }
     }
 }

@@ -5,83 +5,83 @@ use crate::api::event::still_allowed;
 use crate::base::slab::Key;
 use crate::state::State;
 
-use super::context::Hands;
+use super::context::StreamContext;
 use super::events;
-use super::{Kind, SUBSCRIPTION_CLOSED, Source, Sources};
+use super::{SUBSCRIPTION_CLOSED, ServedStream, ServedStreams, StreamKind};
 
 /// Maximum number of subscribers notified in one step, so that the writer and other clients are served in between.
-const TOLD_A_STEP: usize = 256;
+const NOTIFIED_A_STEP: usize = 256;
 
 /// The progress of notifying subscribers of new events.
 #[derive(Default)]
-pub(super) struct Telling {
+pub(super) struct NotifyRound {
     waiting: std::vec::IntoIter<Key>,
     /// Whether more events have arrived since the round began, so that another round is needed.
     again: bool,
 }
 
-impl Sources {
+impl ServedStreams {
     /// Returns whether any subscriber has yet to be notified of new events.
-    pub(in crate::server) fn tells(&self) -> bool {
-        self.telling.waiting.len() > 0 || self.telling.again
+    pub(in crate::server) fn has_pending_notifications(&self) -> bool {
+        self.notifying.waiting.len() > 0 || self.notifying.again
     }
 
     /// Schedules a round that notifies every subscriber of new events in the buffer.
-    pub(in crate::server) fn tell_subscribers(&mut self) {
-        self.telling.again |= !self.by_key.is_empty();
+    pub(in crate::server) fn notify_subscribers(&mut self) {
+        self.notifying.again |= !self.by_key.is_empty();
     }
 
     /// Notifies the next batch of subscribers.
-    pub(in crate::server) fn step_telling(&mut self, h: &mut Hands<'_>) {
-        if self.telling.waiting.len() == 0 && std::mem::take(&mut self.telling.again) {
-            self.telling.waiting = self.by_key.keys().into_iter();
+    pub(in crate::server) fn notify_batch(&mut self, cx: &mut StreamContext<'_>) {
+        if self.notifying.waiting.len() == 0 && std::mem::take(&mut self.notifying.again) {
+            self.notifying.waiting = self.by_key.keys().into_iter();
         }
-        for _ in 0..TOLD_A_STEP {
-            let Some(key) = self.telling.waiting.next() else { return };
-            if matches!(self.by_key.get(key), Some(Source { kind: Kind::Events { .. }, .. })) {
-                self.pump(h, key);
+        for _ in 0..NOTIFIED_A_STEP {
+            let Some(key) = self.notifying.waiting.next() else { return };
+            if matches!(self.by_key.get(key), Some(ServedStream { kind: StreamKind::Events { .. }, .. })) {
+                self.pump(cx, key);
             }
         }
     }
 
     /// Closes the subscriptions to the state that the entry at `index` replaced, so that their clients resubscribe.
     /// Those that began on the new state continue.
-    pub(in crate::server) fn close_subscribers(&mut self, h: &mut Hands<'_>, index: u64) {
+    pub(in crate::server) fn close_subscribers(&mut self, cx: &mut StreamContext<'_>, index: u64) {
         let end = self.events.end();
         for key in self.by_key.keys() {
             match self.by_key.get_mut(key).map(|source| &mut source.kind) {
-                Some(Kind::Events { since, position, seen, .. }) if *since >= index => {
+                Some(StreamKind::Events { since, position, seen, .. }) if *since >= index => {
                     (*position, *seen) = (end, index)
                 }
-                Some(Kind::Events { .. }) => self.close_subscription(h, key, SUBSCRIPTION_CLOSED),
+                Some(StreamKind::Events { .. }) => self.close_subscription(cx, key, SUBSCRIPTION_CLOSED),
                 _ => {}
             }
         }
     }
 
     /// Closes, with an error, the subscriptions whose caller has lost the permission for their events (R1.103).
-    pub(in crate::server) fn recheck_subscribers(&mut self, h: &mut Hands<'_>, state: &State, ctx: &Ctx) {
+    pub(in crate::server) fn recheck_subscribers(&mut self, cx: &mut StreamContext<'_>, state: &State, ctx: &Ctx) {
         let lost: Vec<(Key, String)> = (self.by_key.iter())
             .filter_map(|(key, source)| match &source.kind {
-                Kind::Events { filter, .. } => still_allowed(filter, state, ctx).err().map(|why| (key, why)),
+                StreamKind::Events { filter, .. } => still_allowed(filter, state, ctx).err().map(|why| (key, why)),
                 _ => None,
             })
             .collect();
         for (key, why) in lost {
-            self.close_subscription(h, key, &why);
+            self.close_subscription(cx, key, &why);
         }
     }
 
-    pub(super) fn close_subscription(&mut self, h: &mut Hands<'_>, key: Key, why: &str) {
+    pub(super) fn close_subscription(&mut self, cx: &mut StreamContext<'_>, key: Key, why: &str) {
         if let Some(source) = self.by_key.get_mut(key) {
             // A reader that is behind first gets the queued messages, then the error.
             source.unsent.push_back((events::error_message(why, 500), 0));
         }
-        self.end_after_sending(h, key);
+        self.end_after_sending(cx, key);
     }
 
     /// Returns the number of event subscribers.
     pub(in crate::server) fn subscribers(&self) -> usize {
-        self.by_key.iter().filter(|(_, source)| matches!(source.kind, Kind::Events { .. })).count()
+        self.by_key.iter().filter(|(_, source)| matches!(source.kind, StreamKind::Events { .. })).count()
     }
 }

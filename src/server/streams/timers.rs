@@ -6,12 +6,14 @@ use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 
-use super::context::Hands;
-use super::{EVENT_HEARTBEAT, Kind, MONITOR_BATCH, MONITOR_HEARTBEAT, SUBSCRIPTION_CLOSED, Sources, is_ahead};
+use super::context::StreamContext;
+use super::{
+    EVENT_HEARTBEAT, MONITOR_BATCH, MONITOR_HEARTBEAT, SUBSCRIPTION_CLOSED, ServedStreams, StreamKind, is_ahead,
+};
 use super::{events, monitor};
 use crate::server::io::{LogLine, Output};
 
-impl Sources {
+impl ServedStreams {
     pub(super) fn set_source_timer(&mut self, key: Key, at: Option<Instant>) {
         if let Some(source) = self.by_key.get_mut(key) {
             source.due = at;
@@ -36,18 +38,18 @@ impl Sources {
     }
 
     /// Handles one stream whose timer has expired. Returns `false` if there is none.
-    pub(in crate::server) fn pop_due(&mut self, h: &mut Hands<'_>) -> bool {
-        let Some((_, key)) = self.timers.pop_due(h.now) else { return false };
-        self.on_due(h, key);
+    pub(in crate::server) fn pop_due(&mut self, cx: &mut StreamContext<'_>) -> bool {
+        let Some((_, key)) = self.timers.pop_due(cx.now) else { return false };
+        self.on_due(cx, key);
         true
     }
 
-    fn on_due(&mut self, h: &mut Hands<'_>, key: Key) {
+    fn on_due(&mut self, cx: &mut StreamContext<'_>, key: Key) {
         let Some(source) = self.by_key.get_mut(key) else { return };
         source.timer = None;
-        let is_due = source.due.is_some_and(|due| due <= h.now);
-        if self.gave_up_reading(h.now, key) {
-            return self.remove_source(h, key, None);
+        let is_due = source.due.is_some_and(|due| due <= cx.now);
+        if self.gave_up_reading(cx.now, key) {
+            return self.remove_source(cx, key, None);
         }
         if !is_due {
             return self.set_timer(key);
@@ -55,18 +57,18 @@ impl Sources {
         let Some(source) = self.by_key.get_mut(key) else { return };
         let is_behind = !source.unsent.is_empty() || source.http.as_ref().is_some_and(|http| !http.out.is_empty());
         let next = match &mut source.kind {
-            Kind::Events { heartbeat_at, filter, position, seen, .. } => {
-                if *heartbeat_at <= h.now {
-                    *heartbeat_at = h.now + EVENT_HEARTBEAT;
-                    if is_ahead(filter, h.index.0) {
-                        if !h.is_leader {
+            StreamKind::Events { heartbeat_at, filter, position, seen, .. } => {
+                if *heartbeat_at <= cx.now {
+                    *heartbeat_at = cx.now + EVENT_HEARTBEAT;
+                    if is_ahead(filter, cx.index.0) {
+                        if !cx.is_leader {
                             // Another server may know more.
-                            return self.close_subscription(h, key, SUBSCRIPTION_CLOSED);
+                            return self.close_subscription(cx, key, SUBSCRIPTION_CLOSED);
                         }
                         // The subscriber's index is from another cluster, or from one that has lost its state.
-                        h.voice.metrics.count(Id::EventsGap);
-                        (filter.index, *position, *seen) = (0, self.events.end(), h.index.0);
-                        source.unsent.push_back((events::gap_message(0, h.index.0), 0));
+                        cx.outputs.metrics.count(Id::EventsGap);
+                        (filter.index, *position, *seen) = (0, self.events.end(), cx.index.0);
+                        source.unsent.push_back((events::gap_message(0, cx.index.0), 0));
                     } else if !is_behind {
                         // A reader that is behind needs no heartbeat.
                         source.unsent.push_back((events::heartbeat_message(), 0));
@@ -74,53 +76,55 @@ impl Sources {
                 }
                 Some(*heartbeat_at)
             }
-            Kind::Monitor { options, lines, dropped, send_at, heartbeat_at } => {
+            StreamKind::Monitor { options, lines, dropped, send_at, heartbeat_at } => {
                 if !is_behind {
-                    let due = send_at.is_some_and(|at| at <= h.now);
+                    let due = send_at.is_some_and(|at| at <= cx.now);
                     if due {
                         *send_at = None;
-                        *heartbeat_at = h.now + MONITOR_HEARTBEAT;
+                        *heartbeat_at = cx.now + MONITOR_HEARTBEAT;
                         let messages = monitor::messages(options, lines, std::mem::take(dropped));
                         source.unsent.extend(messages.into_iter().map(|message| (message, 0)));
-                    } else if *heartbeat_at <= h.now {
-                        *heartbeat_at = h.now + MONITOR_HEARTBEAT;
+                    } else if *heartbeat_at <= cx.now {
+                        *heartbeat_at = cx.now + MONITOR_HEARTBEAT;
                         if !options.plain {
                             source.unsent.push_back((monitor::heartbeat(), 0));
                         }
                     }
                 } else {
-                    *heartbeat_at = h.now + MONITOR_HEARTBEAT;
-                    *send_at = send_at.map(|_| h.now + MONITOR_BATCH);
+                    *heartbeat_at = cx.now + MONITOR_HEARTBEAT;
+                    *send_at = send_at.map(|_| cx.now + MONITOR_BATCH);
                 }
                 Some(send_at.map_or(*heartbeat_at, |at| at.min(*heartbeat_at)))
             }
-            Kind::Restore(_) => return self.upload(h, key, |restores, upload| restores.on_silence(key, upload)),
+            StreamKind::Restore(_) => return self.upload(cx, key, |restores, upload| restores.on_silence(key, upload)),
             _ => None,
         };
         self.set_source_timer(key, next);
-        self.pump(h, key);
+        self.pump(cx, key);
     }
 
     /// Requests log lines at the most verbose level that any monitor wants.
-    pub(super) fn update_monitor_level(&mut self, h: &mut Hands<'_>) {
+    pub(super) fn update_monitor_level(&mut self, cx: &mut StreamContext<'_>) {
         let wanted = self
             .by_key
             .iter()
             .filter_map(|(_, source)| match &source.kind {
-                Kind::Monitor { options, .. } => Some(options.level),
+                StreamKind::Monitor { options, .. } => Some(options.level),
                 _ => None,
             })
             .max();
         if wanted != self.monitor_level {
             self.monitor_level = wanted;
-            h.voice.output(Output::Monitor(wanted));
+            cx.outputs.output(Output::Monitor(wanted));
         }
     }
 
-    pub(in crate::server) fn on_log_line(&mut self, h: &mut Hands<'_>, line: &Arc<LogLine>) {
+    pub(in crate::server) fn on_log_line(&mut self, cx: &mut StreamContext<'_>, line: &Arc<LogLine>) {
         for key in self.by_key.keys() {
             let Some(source) = self.by_key.get_mut(key) else { continue };
-            let Kind::Monitor { options, lines, dropped, send_at, heartbeat_at } = &mut source.kind else { continue };
+            let StreamKind::Monitor { options, lines, dropped, send_at, heartbeat_at } = &mut source.kind else {
+                continue;
+            };
             if line.level > options.level {
                 continue;
             }
@@ -128,7 +132,7 @@ impl Sources {
                 *dropped += 1;
             }
             if send_at.is_none() {
-                let at = h.now + MONITOR_BATCH;
+                let at = cx.now + MONITOR_BATCH;
                 *send_at = Some(at);
                 let next = at.min(*heartbeat_at);
                 self.set_source_timer(key, Some(next));

@@ -6,26 +6,26 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::api::http::View;
+use crate::api::http::RenderOptions;
 use crate::api::outcome::Finish;
 use crate::base::id::{CallId, ConnId, Index, StreamId};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
 use crate::forward::outbound::Ticket;
-use crate::forward::retry_budget::Tries;
+use crate::forward::retry_budget::RetryBudget;
 use crate::state::ApplyResult;
 use crate::state::var::VarOutcome;
 use crate::wire::body::query::{RouteFields, route_fields};
 use crate::wire::body::session::WriteStamp;
 
-use super::parked::{Query, Seat};
+use super::parked::{GroupPosition, Query};
 
 /// The connection that a call arrived on, with the details needed to reply.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) enum Origin {
     Rpc { conn: ConnId, stream: StreamId, seq: u64 },
-    Http { conn: ConnId, view: View },
+    Http { conn: ConnId, view: RenderOptions },
 }
 
 /// A call that has not been answered yet.
@@ -36,29 +36,29 @@ pub(in crate::server) struct Call {
 
 /// The state of a call. The parked form is kept small, because very many calls may be parked.
 pub(in crate::server) enum Phase {
-    Active(Box<Active>),
-    Parked { place: Seat, deadline: Instant },
+    Active(Box<ActiveCall>),
+    Parked { place: GroupPosition, deadline: Instant },
 }
 
 /// A call that is being processed, as opposed to parked.
-pub(in crate::server) struct Active {
+pub(in crate::server) struct ActiveCall {
     pub(in crate::server) query: Query,
     pub(in crate::server) fields: RouteFields,
     pub(in crate::server) since: Instant,
     pub(in crate::server) last_run: bool,
     step: Step,
     /// The lock that the call is queued for, if any.
-    pub(in crate::server) turn: Option<Box<Turn>>,
+    pub(in crate::server) lock_wait: Option<Box<LockWait>>,
     /// Index of the state that the handler's last run saw.
     pub(in crate::server) decided_at: u64,
     /// Outcome of the call's log entry, for the audit log.
     pub(in crate::server) written: Option<Written>,
     /// Budget that limits how long the call is held and retried.
-    pub(in crate::server) tries: Tries,
+    pub(in crate::server) retries: RetryBudget,
     /// Deadline of a blocking query, once it has been fixed.
     pub(in crate::server) until: Option<Instant>,
     /// Whether another server answered the call.
-    pub(in crate::server) carried: bool,
+    pub(in crate::server) answered_remotely: bool,
     /// Whether this replica caught up with the leader after the call arrived.
     pub(in crate::server) caught_up: bool,
     /// Time at which the call began to wait for a missing key of the key ring.
@@ -66,10 +66,10 @@ pub(in crate::server) struct Active {
     /// Session ID and sequence number of a write, from the caller's session or from one of this server's own.
     pub(in crate::server) stamp: Option<Arc<WriteStamp>>,
     /// Whether an earlier attempt may have been applied.
-    pub(in crate::server) unsure: bool,
+    pub(in crate::server) maybe_applied: bool,
 }
 
-impl Active {
+impl ActiveCall {
     /// Returns the call's current step.
     pub(in crate::server) fn step(&self) -> &Step {
         &self.step
@@ -87,33 +87,33 @@ impl Active {
         }
     }
 
-    /// Returns the forwarding state, if the call is being forwarded. Change its deadline only with [`Calls::put_off`].
-    pub(in crate::server) fn elsewhere(&mut self) -> Option<&mut Elsewhere> {
+    /// Returns the forwarding state, if the call is being forwarded. Change its deadline only with [`Calls::set_forward_deadline`].
+    pub(in crate::server) fn forwarded_mut(&mut self) -> Option<&mut Forwarded> {
         match &mut self.step {
-            Step::Elsewhere(elsewhere) => Some(elsewhere),
+            Step::Forwarded(elsewhere) => Some(elsewhere),
             _ => None,
         }
     }
 
-    fn new(since: Instant, query: Query, fields: RouteFields) -> Active {
+    fn new(since: Instant, query: Query, fields: RouteFields) -> ActiveCall {
         let step = Step::Running { seen: 0 };
         let stamp = fields.stamp.clone().filter(|_| query.method.takes_stamp());
-        Active {
+        ActiveCall {
             query,
             fields,
             since,
             last_run: false,
             step,
-            turn: None,
+            lock_wait: None,
             decided_at: 0,
             written: None,
-            tries: Tries::new(since),
+            retries: RetryBudget::new(since),
             until: None,
-            carried: false,
+            answered_remotely: false,
             caught_up: false,
             keyless_since: None,
             stamp,
-            unsure: false,
+            maybe_applied: false,
         }
     }
 }
@@ -127,9 +127,9 @@ pub(in crate::server) enum Step {
     /// Waiting for this replica to catch up with the leader.
     CatchingUp { deadline: Instant },
     /// Forwarded to another server, or waiting for a connection to it.
-    Elsewhere(Box<Elsewhere>),
+    Forwarded(Box<Forwarded>),
     /// Waiting to learn which server a node is connected to.
-    Asking { ask: u64 },
+    LocatingNode { ask: u64 },
     /// Waiting for its entry to be applied.
     Proposing(Finish),
     /// Waiting in the queue of a lock.
@@ -141,16 +141,16 @@ pub(in crate::server) enum Step {
 }
 
 /// The state of a call that is forwarded to another server, or waits for a connection to it.
-pub(in crate::server) struct Elsewhere {
+pub(in crate::server) struct Forwarded {
     pub(in crate::server) ticket: Ticket,
     pub(in crate::server) since: Instant,
     pub(in crate::server) to: Arc<str>,
-    pub(in crate::server) toward: Toward,
+    pub(in crate::server) destination: Destination,
     pub(in crate::server) deadline: Instant,
 }
 
 /// The kind of server that a call is forwarded to.
-pub(in crate::server) enum Toward {
+pub(in crate::server) enum Destination {
     /// The leader.
     Leader,
     /// Any server of this region. `rest` holds the remaining candidates.
@@ -162,12 +162,12 @@ pub(in crate::server) enum Toward {
 }
 
 /// The namespace and path of a lock's variable.
-pub(in crate::server) type LockPlace = (Arc<str>, Arc<str>);
+pub(in crate::server) type LockKey = (Arc<str>, Arc<str>);
 
 /// The lock that a call is queued for, and its deadline. Kept while the call's handler runs again.
 #[derive(Clone, Debug)]
-pub(in crate::server) struct Turn {
-    pub(in crate::server) place: LockPlace,
+pub(in crate::server) struct LockWait {
+    pub(in crate::server) lock: LockKey,
     pub(in crate::server) deadline: Instant,
 }
 
@@ -203,8 +203,8 @@ impl Call {
                 Step::CatchingUp { deadline } | Step::Queued { deadline } | Step::AtNode { deadline, .. } => {
                     Some(*deadline)
                 }
-                Step::Elsewhere(elsewhere) => Some(elsewhere.deadline),
-                Step::Running { .. } | Step::Asking { .. } | Step::Proposing(_) | Step::MakingKey => None,
+                Step::Forwarded(elsewhere) => Some(elsewhere.deadline),
+                Step::Running { .. } | Step::LocatingNode { .. } | Step::Proposing(_) | Step::MakingKey => None,
             },
         }
     }
@@ -216,7 +216,7 @@ impl Call {
 
 /// The kind of wait whose deadline has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum Due {
+pub(in crate::server) enum ExpiredWait {
     /// A blocking query's wait for a change.
     Parked,
     /// A wait for a leader, or for this replica to catch up.
@@ -226,7 +226,7 @@ pub(in crate::server) enum Due {
     /// A wait for a node's reply.
     AtNode,
     /// A wait for another server's reply.
-    Elsewhere,
+    Forwarded,
 }
 
 /// The table of calls in progress.
@@ -246,7 +246,7 @@ impl Calls {
         query: Query,
         fields: RouteFields,
     ) -> CallId {
-        let active = Active::new(now, query, fields);
+        let active = ActiveCall::new(now, query, fields);
         CallId(self.table.insert(Call { origin, phase: Phase::Active(Box::new(active)) }))
     }
 
@@ -267,7 +267,7 @@ impl Calls {
     }
 
     /// Returns the call if it is active, or `None` if it is parked or gone.
-    pub(in crate::server) fn active(&mut self, id: CallId) -> Option<&mut Active> {
+    pub(in crate::server) fn active(&mut self, id: CallId) -> Option<&mut ActiveCall> {
         match self.table.get_mut(id.0).map(|call| &mut call.phase) {
             Some(Phase::Active(active)) => Some(active),
             _ => None,
@@ -305,10 +305,10 @@ impl Calls {
     }
 
     /// Sets a new deadline for a forwarded call.
-    pub(in crate::server) fn put_off(&mut self, id: CallId, deadline: Instant) {
+    pub(in crate::server) fn set_forward_deadline(&mut self, id: CallId, deadline: Instant) {
         self.change(id, |call| {
             if let Phase::Active(active) = &mut call.phase
-                && let Some(elsewhere) = active.elsewhere()
+                && let Some(elsewhere) = active.forwarded_mut()
             {
                 elsewhere.deadline = deadline;
             }
@@ -316,12 +316,12 @@ impl Calls {
     }
 
     /// Marks a call as parked at the given position in its group.
-    pub(in crate::server) fn park(&mut self, id: CallId, place: Seat, deadline: Instant) {
+    pub(in crate::server) fn park(&mut self, id: CallId, place: GroupPosition, deadline: Instant) {
         self.change(id, |call| call.phase = Phase::Parked { place, deadline });
     }
 
     /// Records a parked call's new position in its group.
-    pub(in crate::server) fn moves_to(&mut self, id: CallId, at: u32) {
+    pub(in crate::server) fn set_group_position(&mut self, id: CallId, at: u32) {
         if let Some(Call { phase: Phase::Parked { place, .. }, .. }) = self.table.get_mut(id.0) {
             place.at = at;
         }
@@ -330,13 +330,13 @@ impl Calls {
     /// Makes a parked call active again, for its last run unless it is forwarded.
     ///
     /// `seen` is the index up to which it has seen every change, and `until` is the deadline of the blocking query.
-    pub(in crate::server) fn take_up(&mut self, id: CallId, now: Instant, query: Query, seen: u64, until: Instant) {
+    pub(in crate::server) fn reactivate(&mut self, id: CallId, now: Instant, query: Query, seen: u64, until: Instant) {
         let fields = route_fields(&query.body, query.base).unwrap_or_default();
-        let active = Active {
+        let active = ActiveCall {
             last_run: true,
             step: Step::Running { seen },
             until: Some(until),
-            ..Active::new(now, query, fields)
+            ..ActiveCall::new(now, query, fields)
         };
         self.change(id, |call| call.phase = Phase::Active(Box::new(active)));
     }
@@ -369,16 +369,16 @@ impl Calls {
     }
 
     /// Returns the kind of wait that a call is in, if its deadline has passed.
-    pub(in crate::server) fn due(&self, now: Instant, id: CallId) -> Option<Due> {
+    pub(in crate::server) fn due(&self, now: Instant, id: CallId) -> Option<ExpiredWait> {
         let call = self.get(id)?;
         call.deadline().filter(|deadline| *deadline <= now)?;
-        let Phase::Active(active) = &call.phase else { return Some(Due::Parked) };
+        let Phase::Active(active) = &call.phase else { return Some(ExpiredWait::Parked) };
         match active.step {
-            Step::Held { .. } | Step::CatchingUp { .. } => Some(Due::Held),
-            Step::Elsewhere(_) => Some(Due::Elsewhere),
-            Step::Queued { .. } => Some(Due::Queued),
-            Step::AtNode { .. } => Some(Due::AtNode),
-            Step::Running { .. } | Step::Asking { .. } | Step::Proposing(_) | Step::MakingKey => None,
+            Step::Held { .. } | Step::CatchingUp { .. } => Some(ExpiredWait::Held),
+            Step::Forwarded(_) => Some(ExpiredWait::Forwarded),
+            Step::Queued { .. } => Some(ExpiredWait::Queued),
+            Step::AtNode { .. } => Some(ExpiredWait::AtNode),
+            Step::Running { .. } | Step::LocatingNode { .. } | Step::Proposing(_) | Step::MakingKey => None,
         }
     }
 
@@ -432,10 +432,10 @@ mod tests {
         // Its time is over, and it goes on waiting.
         calls.enter(id, Step::CatchingUp { deadline: at(9) });
         assert_eq!(calls.next(), Some(at(9)));
-        calls.park(id, Seat { group: 0, at: 0 }, at(20));
+        calls.park(id, GroupPosition { group: 0, at: 0 }, at(20));
         assert!(calls.is_parked(id) && calls.active(id).is_none() && calls.enter(id, Step::MakingKey).is_none());
         assert_eq!(calls.next(), Some(at(20)));
-        calls.take_up(id, at(12), query(), 3, at(20));
+        calls.reactivate(id, at(12), query(), 3, at(20));
         assert!(calls.next().is_none() && calls.active(id).unwrap().last_run);
         calls.enter(id, Step::Held { next: at(30) });
         assert!(calls.remove(id).is_some() && calls.remove(id).is_none());

@@ -54,39 +54,39 @@ impl Query {
 }
 
 /// A list that usually has one element, which it stores without allocating.
-enum Few<T> {
+enum SmallList<T> {
     One(T),
     Many(Vec<T>),
 }
 
-impl<T: Copy> Few<T> {
-    fn of(items: &[T]) -> Few<T> {
+impl<T: Copy> SmallList<T> {
+    fn of(items: &[T]) -> SmallList<T> {
         match items {
-            [only] => Few::One(*only),
-            several => Few::Many(several.to_vec()),
+            [only] => SmallList::One(*only),
+            several => SmallList::Many(several.to_vec()),
         }
     }
 
     fn as_slice(&self) -> &[T] {
         match self {
-            Few::One(only) => std::slice::from_ref(only),
-            Few::Many(several) => several,
+            SmallList::One(only) => std::slice::from_ref(only),
+            SmallList::Many(several) => several,
         }
     }
 
     fn push(&mut self, item: T) {
         match self {
-            Few::Many(none) if none.is_empty() => *self = Few::One(item),
-            Few::Many(several) => several.push(item),
-            Few::One(first) => *self = Few::Many(vec![*first, item]),
+            SmallList::Many(none) if none.is_empty() => *self = SmallList::One(item),
+            SmallList::Many(several) => several.push(item),
+            SmallList::One(first) => *self = SmallList::Many(vec![*first, item]),
         }
     }
 
     /// Removes an element and moves the last one into its position.
     fn swap_remove(&mut self, at: usize) {
         match self {
-            Few::One(_) => *self = Few::Many(Vec::new()),
-            Few::Many(several) => {
+            SmallList::One(_) => *self = SmallList::Many(Vec::new()),
+            SmallList::Many(several) => {
                 several.swap_remove(at);
             }
         }
@@ -94,8 +94,8 @@ impl<T: Copy> Few<T> {
 
     fn into_vec(self) -> Vec<T> {
         match self {
-            Few::One(only) => vec![only],
-            Few::Many(several) => several,
+            SmallList::One(only) => vec![only],
+            SmallList::Many(several) => several,
         }
     }
 }
@@ -103,8 +103,8 @@ impl<T: Copy> Few<T> {
 struct Group {
     query: Query,
     hash: u64,
-    keys: Few<WatchKey>,
-    waiters: Few<CallId>,
+    keys: SmallList<WatchKey>,
+    waiters: SmallList<CallId>,
     running: bool,
     /// Whether a watched key changed while the group was running.
     touched: bool,
@@ -121,7 +121,7 @@ pub struct Parked {
     /// Number of watched prefixes of each length, so that a write looks up only those lengths.
     lengths: BTreeMap<usize, usize>,
     waiters: usize,
-    recent: Recent,
+    recent: RecentChanges,
 }
 
 /// Wildcard for all namespaces in the watch key of a prefix.
@@ -131,7 +131,7 @@ const EVERY_NAMESPACE: &str = "*";
 const RECENT_TOUCHES: usize = 4096;
 
 #[derive(Default)]
-struct Recent {
+struct RecentChanges {
     last: BTreeMap<WatchKey, u64>,
     /// Recently changed variables, in log order. Each also counts as a change to every prefix of its path.
     vars: VecDeque<(u64, WatchKey, Arc<str>, Arc<str>)>,
@@ -142,7 +142,7 @@ struct Recent {
 
 /// The position of a parked call in its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seat {
+pub struct GroupPosition {
     /// The group.
     pub group: Key,
     /// Index among the group's waiters.
@@ -154,7 +154,7 @@ impl Parked {
     ///
     /// Returns `None` if one of them changed after index `since`. The query's run may have missed that change, so it
     /// must run again.
-    pub fn park(&mut self, call: CallId, query: Query, keys: &[WatchKey], since: u64) -> Option<Seat> {
+    pub fn park(&mut self, call: CallId, query: Query, keys: &[WatchKey], since: u64) -> Option<GroupPosition> {
         if self.recent.touched_after(keys, since) {
             return None;
         }
@@ -166,8 +166,8 @@ impl Parked {
                 let group = Group {
                     query,
                     hash,
-                    keys: Few::of(keys),
-                    waiters: Few::of(&[]),
+                    keys: SmallList::of(keys),
+                    waiters: SmallList::of(&[]),
                     running: false,
                     touched: false,
                     woken: false,
@@ -182,7 +182,7 @@ impl Parked {
         waiters.push(call);
         self.waiters += 1;
         let at = waiters.as_slice().len() as u32 - 1;
-        Some(Seat { group, at })
+        Some(GroupPosition { group, at })
     }
 
     /// Returns whether an identical query is parked and idle, in which case a run would find nothing newer.
@@ -198,7 +198,7 @@ impl Parked {
 
     /// Removes a waiter and returns the one that moved into its position, if any. An idle group is removed with its
     /// last waiter.
-    pub fn leave(&mut self, place: Seat) -> Option<CallId> {
+    pub fn leave(&mut self, place: GroupPosition) -> Option<CallId> {
         let group = self.groups.get_mut(place.group)?;
         let at = place.at as usize;
         if at >= group.waiters.as_slice().len() {
@@ -336,7 +336,7 @@ impl Parked {
             return false;
         }
         if group.keys.as_slice() != keys {
-            let old = std::mem::replace(&mut group.keys, Few::of(keys));
+            let old = std::mem::replace(&mut group.keys, SmallList::of(keys));
             self.unwatch(group_key, old.as_slice());
             self.watch(group_key, keys);
         }
@@ -384,7 +384,7 @@ impl Parked {
     }
 }
 
-impl Recent {
+impl RecentChanges {
     fn note(&mut self, touched: &Touched, index: u64) {
         self.index = self.index.max(index);
         for key in &touched.keys {

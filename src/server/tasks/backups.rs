@@ -1,7 +1,7 @@
 //! Schedules backups: the leader takes one whenever the newest good one is older than the interval (R8.16).
 //!
 //! This module only decides, from leadership, the time and the contents of the backup folder. `edge` handles the files
-//! and answers each [`BackupWish`] with a [`BackupReport`], one request at a time. A new leader first scans its own
+//! and answers each [`BackupRequest`] with a [`BackupReport`], one request at a time. A new leader first scans its own
 //! folder. Only the leader reports the backup gauges.
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::state::State;
 use crate::wire::archive::Meta;
 
-use super::{Act, Acts};
+use super::{TaskAction, TaskActions};
 
 /// Bounds of the retry delay after a failure, which is a tenth of the interval and never longer than the interval.
 const RETRY_MIN: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const RETRY_MAX: Duration = Duration::from_secs(600);
 
 /// A request for work in the backup folder.
 #[derive(Clone, Debug)]
-pub enum BackupWish {
+pub enum BackupRequest {
     /// Verify the existing backups, and remove partial files left by a dead process.
     Look {
         /// Number of backups to keep.
@@ -52,7 +52,7 @@ pub struct Backup {
     pub file: String,
 }
 
-/// The result of a [`BackupWish`].
+/// The result of a [`BackupRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupReport {
     /// Whether the folder was scanned, so that `newest`, `good` and `damaged` describe its contents.
@@ -155,16 +155,16 @@ impl Backups {
     }
 
     /// Emits the request that is due, if any.
-    pub(super) fn on_due(&mut self, now: Instant, acts: &mut Acts) {
+    pub(super) fn on_due(&mut self, now: Instant, actions: &mut TaskActions) {
         if let Some(step) = self.step(now) {
-            acts.push_back(Act::BackUp { keep: self.keep, take: step == Step::Take });
+            actions.push_back(TaskAction::BackUp { keep: self.keep, take: step == Step::Take });
         }
     }
 
     /// Logs and counts the result of a request, and schedules the next.
-    pub(super) fn on_report(&mut self, now: Instant, wall: WallTime, report: &BackupReport, acts: &mut Acts) {
+    pub(super) fn on_report(&mut self, now: Instant, wall: WallTime, report: &BackupReport, actions: &mut TaskActions) {
         let retry = self.end(now, wall, report);
-        let mut say = |level, text| acts.push_back(Act::Say(level, text));
+        let mut say = |level, text| actions.push_back(TaskAction::Log(level, text));
         if report.taken
             && let Some(Backup { bytes, file, .. }) = &report.newest
         {
@@ -181,7 +181,7 @@ impl Backups {
             say(Level::Error, format!("no backup: error={error:?}{retry}"));
         }
         let counts = [(Id::BackupTaken, report.taken), (Id::BackupFailed, report.error.is_some())];
-        acts.extend(counts.into_iter().filter(|(_, is_so)| *is_so).map(|(id, _)| Act::Count(id, 1)));
+        actions.extend(counts.into_iter().filter(|(_, is_so)| *is_so).map(|(id, _)| TaskAction::Count(id, 1)));
     }
 
     /// Returns the values of the backup gauges.

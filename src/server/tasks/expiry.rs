@@ -15,7 +15,7 @@ use crate::state::State;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::LockName;
 
-use super::{Act, Acts, Errand, Moment};
+use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 
 /// Grace period that a new leader grants: no lock expires before it has passed, so that holders who could not reach a
 /// leader can renew (R8.3). Documented in `holdfastd(8)`.
@@ -31,7 +31,7 @@ const LONG_PAUSE: Duration = Duration::from_secs(1);
 
 /// The schedule of lock and token expiry, and its entries in flight.
 #[derive(Debug, Default)]
-pub(in crate::server) struct Ends {
+pub(in crate::server) struct LockAndTokenExpiry {
     time: SteadyTime,
     /// Time of the next check; `None` while nothing can be due.
     next: Option<Instant>,
@@ -53,7 +53,7 @@ enum Grace {
     Given,
 }
 
-impl Ends {
+impl LockAndTokenExpiry {
     /// Returns the time of the next check.
     pub(super) fn next(&self) -> Option<Instant> {
         self.next
@@ -84,7 +84,7 @@ impl Ends {
     }
 
     /// Proposes the expiries that are due and schedules the next check. Cheap if nothing is due.
-    pub(super) fn look(&mut self, at: &Moment<'_>, acts: &mut Acts) {
+    pub(super) fn check(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
         self.next = None;
         // This need not wait for the keys: nothing is encrypted here.
         if !at.leads() {
@@ -94,7 +94,7 @@ impl Ends {
         let (now, state) = (at.now, at.state);
         self.has_holders = state.lock_count() > 0;
         if self.grace == Grace::Wanted {
-            self.give_grace(now, state, acts);
+            self.give_grace(now, state, actions);
         }
         let mut next: Vec<Instant> = self.next.into_iter().collect();
         let (lock, token) = (state.next_lock_due(), state.next_token_expiry());
@@ -114,7 +114,7 @@ impl Ends {
             let unheard = i64::try_from(now.since(at.heard).as_nanos()).unwrap_or(i64::MAX);
             let heard = time.saturating_sub(unheard);
             if when <= now && due <= heard {
-                self.end_locks(now, heard, state, acts);
+                self.end_locks(now, heard, state, actions);
             }
             if self.locks_in_flight == 0 {
                 next.push(when.max(self.locks_not_before));
@@ -125,7 +125,7 @@ impl Ends {
         {
             let when = when(due).max(self.tokens_not_before);
             if when <= now {
-                self.end_tokens(now, time, state, acts);
+                self.end_tokens(now, time, state, actions);
             }
             if !self.tokens_in_flight {
                 next.push(when.max(self.tokens_not_before));
@@ -134,51 +134,58 @@ impl Ends {
         self.next = next.into_iter().min();
     }
 
-    fn give_grace(&mut self, now: Instant, state: &State, acts: &mut Acts) {
+    fn give_grace(&mut self, now: Instant, state: &State, actions: &mut TaskActions) {
         if state.lock_count() == 0 {
             self.grace = Grace::Given;
         } else if now >= self.locks_not_before {
             self.grace = Grace::InFlight;
             let grace = i64::try_from(LOCK_LEADER_GRACE.as_nanos()).unwrap_or(i64::MAX);
-            acts.push_back(Act::Propose(Command::LocksGrace { grace }, Errand::Grace));
+            actions.push_back(TaskAction::Propose(Command::LocksGrace { grace }, WritePurpose::Grace));
         } else {
             self.next = Some(self.locks_not_before);
         }
     }
 
-    fn end_locks(&mut self, now: Instant, time: i64, state: &State, acts: &mut Acts) {
+    fn end_locks(&mut self, now: Instant, time: i64, state: &State, actions: &mut TaskActions) {
         let due = state.locks_due(time, NAMES_AN_ENTRY * ENTRIES_AT_ONCE);
         self.locks_not_before = now + LOCKS_PAUSE;
         for locks in due.chunks(NAMES_AN_ENTRY) {
             self.locks_in_flight += 1;
             let command = Command::LocksExpire { locks: locks.to_vec() };
-            acts.push_back(Act::Propose(command, Errand::LocksExpired(locks.to_vec())));
+            actions.push_back(TaskAction::Propose(command, WritePurpose::LocksExpired(locks.to_vec())));
         }
     }
 
-    fn end_tokens(&mut self, now: Instant, time: i64, state: &State, acts: &mut Acts) {
+    fn end_tokens(&mut self, now: Instant, time: i64, state: &State, actions: &mut TaskActions) {
         let accessor_ids = state.tokens_expired(time, NAMES_AN_ENTRY);
         self.tokens_not_before = now + LONG_PAUSE;
         // Readers with one of these tokens must be told that it has expired, not that it is unknown.
-        acts.push_back(Act::RecheckRights);
+        actions.push_back(TaskAction::RecheckPermissions);
         if !accessor_ids.is_empty() {
             self.tokens_in_flight = true;
-            acts.push_back(Act::Propose(Command::AclExpireTokens { accessor_ids }, Errand::TokensExpired));
+            actions
+                .push_back(TaskAction::Propose(Command::AclExpireTokens { accessor_ids }, WritePurpose::TokensExpired));
         }
     }
 
-    pub(super) fn on_grace(&mut self, at: &Moment<'_>, resolution: &Resolution, acts: &mut Acts) {
+    pub(super) fn on_grace(&mut self, at: &TaskContext<'_>, resolution: &Resolution, actions: &mut TaskActions) {
         if matches!(resolution, Resolution::Applied { .. }) {
             self.grace = Grace::Given;
-            acts.push_back(Act::Count(Id::LockGraces, 1));
+            actions.push_back(TaskAction::Count(Id::LockGraces, 1));
         } else {
             self.grace = Grace::Wanted;
             self.locks_not_before = at.now + LONG_PAUSE;
         }
-        self.look(at, acts);
+        self.check(at, actions);
     }
 
-    pub(super) fn on_locks(&mut self, at: &Moment<'_>, locks: &[LockName], resolution: &Resolution, acts: &mut Acts) {
+    pub(super) fn on_locks(
+        &mut self,
+        at: &TaskContext<'_>,
+        locks: &[LockName],
+        resolution: &Resolution,
+        actions: &mut TaskActions,
+    ) {
         self.locks_in_flight = self.locks_in_flight.saturating_sub(1);
         if matches!(resolution, Resolution::Applied { .. }) {
             let is_over = |name: &&LockName| {
@@ -186,19 +193,19 @@ impl Ends {
                 lock.is_none_or(|lock| *lock.id != *name.lock_id)
             };
             let over: Vec<&LockName> = locks.iter().filter(is_over).collect();
-            acts.push_back(Act::Count(Id::LocksExpired, over.len() as u64));
-            acts.extend(over.into_iter().map(|lock| {
+            actions.push_back(TaskAction::Count(Id::LocksExpired, over.len() as u64));
+            actions.extend(over.into_iter().map(|lock| {
                 let text = format!("lock expired: namespace={} path={:?}", lock.namespace, lock.path);
-                Act::Say(Level::Debug, text)
+                TaskAction::Log(Level::Debug, text)
             }));
         } else {
             self.locks_not_before = at.now + LONG_PAUSE;
         }
-        self.look(at, acts);
+        self.check(at, actions);
     }
 
-    pub(super) fn on_tokens(&mut self, at: &Moment<'_>, acts: &mut Acts) {
+    pub(super) fn on_tokens(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
         self.tokens_in_flight = false;
-        self.look(at, acts);
+        self.check(at, actions);
     }
 }

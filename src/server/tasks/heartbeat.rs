@@ -9,11 +9,11 @@ use crate::base::rng::Rng;
 use crate::base::slab::{Key, Slab};
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
-use crate::base::unordered_map::Lookup;
+use crate::base::unordered_map::UnorderedMap;
 
 /// The heartbeat timing settings.
 #[derive(Clone, Debug)]
-pub struct Times {
+pub struct HeartbeatSettings {
     /// The minimum TTL.
     pub min_ttl: Duration,
     /// Added to the TTL before the node is down.
@@ -28,7 +28,7 @@ struct Timer {
     node_id: Arc<str>,
     at: Instant,
     /// The latest deadline that the node was given, including the grace period.
-    told: Instant,
+    promised: Instant,
     /// Whether the last heartbeat was forwarded by another server.
     passed_on: bool,
     /// Time of the last heartbeat; `None` while a new leader waits for the first.
@@ -37,7 +37,7 @@ struct Timer {
 
 /// A node that missed its heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Missed {
+pub struct MissedHeartbeat {
     /// ID of the node that missed its heartbeat.
     pub node_id: Arc<str>,
     /// Whether the node's last heartbeat was forwarded by another server.
@@ -46,16 +46,16 @@ pub struct Missed {
 
 /// The timers of all nodes that are not down.
 pub struct Heartbeats {
-    times: Times,
+    times: HeartbeatSettings,
     slots: Slab<Timer>,
-    by_node: Lookup<Arc<str>, Key>,
+    by_node: UnorderedMap<Arc<str>, Key>,
     timers: Timers<Key>,
 }
 
 impl Heartbeats {
     /// Creates a table without timers.
-    pub fn new(times: Times) -> Heartbeats {
-        Heartbeats { times, slots: Slab::default(), by_node: Lookup::default(), timers: Timers::default() }
+    pub fn new(times: HeartbeatSettings) -> Heartbeats {
+        Heartbeats { times, slots: Slab::default(), by_node: UnorderedMap::default(), timers: Timers::default() }
     }
 
     /// Returns a TTL to give to a node: at least the minimum, longer if there are many nodes, and randomly up to twice
@@ -78,10 +78,10 @@ impl Heartbeats {
         let at = now + ttl + self.times.grace;
         let key = self.key_of(node_id, at);
         let Some(timer) = self.slots.get_mut(key) else { return };
-        (timer.told, timer.heard, timer.passed_on) = (timer.told.max(at), Some(now), passed_on);
-        if timer.at != timer.told {
+        (timer.promised, timer.heard, timer.passed_on) = (timer.promised.max(at), Some(now), passed_on);
+        if timer.at != timer.promised {
             self.timers.cancel(timer.at, key);
-            timer.at = timer.told;
+            timer.at = timer.promised;
             self.timers.set(timer.at, key);
         }
     }
@@ -120,7 +120,8 @@ impl Heartbeats {
     /// Returns the key of a node's timer, creating one that expires at `at` if there is none.
     fn key_of(&mut self, node_id: &Arc<str>, at: Instant) -> Key {
         *self.by_node.entry(Arc::clone(node_id)).or_insert_with(|| {
-            let timer = Timer { node_id: Arc::clone(node_id), at, told: Instant::ZERO, passed_on: false, heard: None };
+            let timer =
+                Timer { node_id: Arc::clone(node_id), at, promised: Instant::ZERO, passed_on: false, heard: None };
             let key = self.slots.insert(timer);
             self.timers.set(at, key);
             key
@@ -139,16 +140,16 @@ impl Heartbeats {
     /// Removes all timers, as when this server loses leadership.
     pub fn clear_all(&mut self) {
         self.slots = Slab::default();
-        self.by_node = Lookup::default();
+        self.by_node = UnorderedMap::default();
         self.timers.clear();
     }
 
     /// Removes an expired timer and returns its node.
-    pub fn pop_missed(&mut self, now: Instant) -> Option<Missed> {
+    pub fn pop_missed(&mut self, now: Instant) -> Option<MissedHeartbeat> {
         let (_, key) = self.timers.pop_due(now)?;
         let timer = self.slots.remove(key)?;
         self.by_node.remove(&timer.node_id);
-        Some(Missed { node_id: timer.node_id, passed_on: timer.passed_on })
+        Some(MissedHeartbeat { node_id: timer.node_id, passed_on: timer.passed_on })
     }
 
     /// Returns the TTL that a new leader gives every node.
@@ -181,7 +182,7 @@ mod tests {
     }
 
     fn heartbeats() -> Heartbeats {
-        Heartbeats::new(Times {
+        Heartbeats::new(HeartbeatSettings {
             min_ttl: Duration::from_secs(10),
             grace: Duration::from_secs(10),
             max_per_second: 50.0,

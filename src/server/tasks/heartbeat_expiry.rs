@@ -13,8 +13,8 @@ use crate::state::node::NodeStatus;
 use crate::wire::body::node::{NodeEvent, go_time};
 use crate::wire::entry::Command;
 
-use super::heartbeat::{Heartbeats, Missed, Times};
-use super::{Act, Acts, Errand, Moment};
+use super::heartbeat::{HeartbeatSettings, Heartbeats, MissedHeartbeat};
+use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 
 /// Maximum number of node-down entries in flight. Each node gets its own entry, so that no entry grows with the fleet
 /// (R8.22).
@@ -23,14 +23,14 @@ const IN_FLIGHT_MAX: usize = 1024;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The heartbeat timers, and the number of node-down entries in flight.
-pub(in crate::server) struct Silence {
+pub(in crate::server) struct HeartbeatExpiry {
     pub(in crate::server) heartbeats: Heartbeats,
     in_flight: usize,
 }
 
-impl Silence {
-    pub(super) fn new(times: Times) -> Silence {
-        Silence { heartbeats: Heartbeats::new(times), in_flight: 0 }
+impl HeartbeatExpiry {
+    pub(super) fn new(times: HeartbeatSettings) -> HeartbeatExpiry {
+        HeartbeatExpiry { heartbeats: Heartbeats::new(times), in_flight: 0 }
     }
 
     /// Returns the time at which the next heartbeat expires, or `None` while entries are in flight.
@@ -42,11 +42,11 @@ impl Silence {
     ///
     /// While another server is silent, its agents may still be sending heartbeats to it. Nodes whose last heartbeat was
     /// forwarded therefore get the failover TTL to find another server.
-    pub(super) fn on_due(&mut self, at: &Moment<'_>, silent_server: Option<Instant>, acts: &mut Acts) {
+    pub(super) fn on_due(&mut self, at: &TaskContext<'_>, silent_server: Option<Instant>, actions: &mut TaskActions) {
         let patience = silent_server.map(|heard| heard + self.heartbeats.failover_ttl());
         let patience = patience.filter(|until| *until > at.heard);
         while self.in_flight < IN_FLIGHT_MAX
-            && let Some(Missed { node_id, passed_on }) = self.heartbeats.pop_missed(at.heard)
+            && let Some(MissedHeartbeat { node_id, passed_on }) = self.heartbeats.pop_missed(at.heard)
         {
             if let Some(until) = patience.filter(|_| passed_on) {
                 self.heartbeats.retry(until, &node_id);
@@ -56,8 +56,8 @@ impl Silence {
             if node.status == NodeStatus::Down {
                 continue;
             }
-            acts.push_back(Act::Count(Id::HeartbeatInvalidate, 1));
-            acts.push_back(Act::Say(Level::Warn, format!("node TTL expired: node_id={node_id}")));
+            actions.push_back(TaskAction::Count(Id::HeartbeatInvalidate, 1));
+            actions.push_back(TaskAction::Log(Level::Warn, format!("node TTL expired: node_id={node_id}")));
             let event = NodeEvent {
                 message: "Node heartbeat missed".to_owned(),
                 subsystem: "Cluster".to_owned(),
@@ -73,13 +73,13 @@ impl Silence {
                 expected_modify_index: Some(node.modify_index),
             };
             self.in_flight += 1;
-            acts.push_back(Act::Propose(command, Errand::NodeDown(node_id)));
+            actions.push_back(TaskAction::Propose(command, WritePurpose::NodeDown(node_id)));
         }
     }
 
     /// Handles the resolution of a node-down entry. If it was not written, or was refused because the node changed in
     /// the meantime (perhaps by an operator), the leader checks the node again.
-    pub(super) fn on_settled(&mut self, at: &Moment<'_>, node_id: &Arc<str>, resolution: &Resolution) {
+    pub(super) fn on_settled(&mut self, at: &TaskContext<'_>, node_id: &Arc<str>, resolution: &Resolution) {
         self.in_flight = self.in_flight.saturating_sub(1);
         let is_down = matches!(resolution, Resolution::Applied { result: ApplyResult::Done, .. });
         if !is_down && at.is_leader {

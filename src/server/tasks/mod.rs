@@ -1,12 +1,12 @@
 //! The leader's background tasks: marking silent nodes down, expiring locks, tokens and sessions, re-encrypting
 //! variables under the newest key, and scheduling backups.
 //!
-//! Each task is a state machine that reads a [`Moment`] and emits actions. The result of a proposed write comes back
+//! Each task is a state machine that reads a [`TaskContext`] and emits actions. The result of a proposed write comes back
 //! with the write's purpose. No task knows the server, calls or connections.
 
-pub mod backups;
+pub(crate) mod backups;
 pub(crate) mod expiry;
-pub mod heartbeat;
+pub(crate) mod heartbeat;
 mod heartbeat_expiry;
 mod orphans;
 pub(crate) mod reencrypt;
@@ -27,15 +27,15 @@ use crate::wire::entry::Command;
 use crate::wire::entry::var::LockName;
 
 use self::backups::{BackupReport, Backups};
-use self::expiry::Ends;
-use self::heartbeat::Times;
-use self::heartbeat_expiry::Silence;
-use self::orphans::Owners;
-use self::reencrypt::{Batch, Resealing};
-use self::sessions::SessionEnds;
+use self::expiry::LockAndTokenExpiry;
+use self::heartbeat::HeartbeatSettings;
+use self::heartbeat_expiry::HeartbeatExpiry;
+use self::orphans::OrphanedSessions;
+use self::reencrypt::{ReencryptedBatch, Reencryption};
+use self::sessions::SessionExpiry;
 
 /// The time, state and leadership status that a task runs with.
-pub(super) struct Moment<'a> {
+pub(super) struct TaskContext<'a> {
     pub(super) now: Instant,
     pub(super) wall: WallTime,
     /// Time up to which all input from the network has been read.
@@ -48,7 +48,7 @@ pub(super) struct Moment<'a> {
     pub(super) has_acl: bool,
 }
 
-impl Moment<'_> {
+impl TaskContext<'_> {
     /// Returns whether this server is a ready leader, and so runs the tasks.
     fn leads(&self) -> bool {
         self.is_leader && self.is_ready
@@ -64,13 +64,13 @@ pub(super) enum Input<'a> {
     /// A deadline may have passed. If another server is currently silent, `silent_server` is when it was last heard.
     Due { silent_server: Option<Instant> },
     /// A proposed write was resolved.
-    Settled(Errand, &'a Resolution),
+    Settled(WritePurpose, &'a Resolution),
     /// This server was stalled for this long before the current input.
-    StoodStill(Duration),
+    Stalled(Duration),
     /// Re-encrypt all variables under the newest key.
     Reseal,
     /// A batch of re-encrypted variables is ready to be proposed.
-    Resealed { run: u64, batch: Batch },
+    Resealed { run: u64, batch: ReencryptedBatch },
     /// The job to re-encrypt a batch failed.
     NotResealed { run: u64 },
     /// A backup request has finished.
@@ -80,15 +80,15 @@ pub(super) enum Input<'a> {
 /// An action that a leader task asks the server to perform.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant)] // Few wait at once, and not for long.
-pub(super) enum Act {
+pub(super) enum TaskAction {
     /// Propose this command, and report its resolution with this purpose.
-    Propose(Command, Errand),
+    Propose(Command, WritePurpose),
     /// Log this line.
-    Say(Level, String),
+    Log(Level, String),
     /// Add this amount to a counter.
     Count(Id, u64),
     /// Recheck the permissions of open streams and queries, because tokens have expired.
-    RecheckRights,
+    RecheckPermissions,
     /// Re-encrypt a batch from the first `most` variables that are not under the newest key.
     Reseal { run: u64, most: usize },
     /// Scan the backup folder and, with `take`, take a backup.
@@ -96,11 +96,11 @@ pub(super) enum Act {
 }
 
 /// The queue of pending actions.
-type Acts = VecDeque<Act>;
+type TaskActions = VecDeque<TaskAction>;
 
 /// The purpose of a write that a leader task proposed.
 #[derive(Clone, Debug)]
-pub(super) enum Errand {
+pub(super) enum WritePurpose {
     /// Marks down a node that missed its heartbeat.
     NodeDown(Arc<str>),
     /// Grants all locks their grace period.
@@ -118,86 +118,86 @@ pub(super) enum Errand {
 }
 
 /// All leader tasks, and their pending actions.
-pub(super) struct Chores {
-    pub(super) silence: Silence,
-    pub(super) ends: Ends,
-    pub(super) sessions: SessionEnds,
-    owners: Owners,
-    pub(super) resealing: Resealing,
+pub(super) struct LeaderTasks {
+    pub(super) heartbeat_expiry: HeartbeatExpiry,
+    pub(super) expiry: LockAndTokenExpiry,
+    pub(super) sessions: SessionExpiry,
+    owners: OrphanedSessions,
+    pub(super) resealing: Reencryption,
     pub(super) backups: Backups,
-    acts: Acts,
+    actions: TaskActions,
 }
 
-impl Chores {
-    pub(super) fn new(times: Times, backups: Backups) -> Chores {
-        Chores {
-            silence: Silence::new(times),
-            ends: Ends::default(),
-            sessions: SessionEnds::default(),
-            owners: Owners::default(),
-            resealing: Resealing::default(),
+impl LeaderTasks {
+    pub(super) fn new(times: HeartbeatSettings, backups: Backups) -> LeaderTasks {
+        LeaderTasks {
+            heartbeat_expiry: HeartbeatExpiry::new(times),
+            expiry: LockAndTokenExpiry::default(),
+            sessions: SessionExpiry::default(),
+            owners: OrphanedSessions::default(),
+            resealing: Reencryption::default(),
             backups,
-            acts: Acts::new(),
+            actions: TaskActions::new(),
         }
     }
 
-    /// Handles one input. Afterwards, call [`Chores::poll_act`] until it returns `None`.
-    pub(super) fn handle_input(&mut self, at: &Moment<'_>, input: Input<'_>) {
-        let acts = &mut self.acts;
+    /// Handles one input. Afterwards, call [`LeaderTasks::poll_act`] until it returns `None`.
+    pub(super) fn handle_input(&mut self, at: &TaskContext<'_>, input: Input<'_>) {
+        let actions = &mut self.actions;
         match input {
             Input::Begins | Input::Applied => {
                 if matches!(input, Input::Begins) {
-                    self.ends.begin();
+                    self.expiry.begin();
                 }
-                self.ends.look(at, acts);
-                self.sessions.look_again(at, acts);
-                self.owners.look(at, true, acts);
+                self.expiry.check(at, actions);
+                self.sessions.look_again(at, actions);
+                self.owners.look(at, true, actions);
             }
             Input::Due { silent_server } => {
-                self.silence.on_due(at, silent_server, acts);
-                if self.ends.next().is_some_and(|next| next <= at.now) {
-                    self.ends.look(at, acts);
+                self.heartbeat_expiry.on_due(at, silent_server, actions);
+                if self.expiry.next().is_some_and(|next| next <= at.now) {
+                    self.expiry.check(at, actions);
                 }
                 if self.sessions.next().is_some_and(|next| next <= at.now) {
-                    self.owners.look(at, false, acts);
-                    self.sessions.look(at, acts);
+                    self.owners.look(at, false, actions);
+                    self.sessions.look(at, actions);
                 }
-                self.resealing.on_due(at.now, acts);
-                self.backups.on_due(at.now, acts);
+                self.resealing.on_due(at.now, actions);
+                self.backups.on_due(at.now, actions);
             }
-            Input::Settled(errand, resolution) => match errand {
-                Errand::NodeDown(node_id) => self.silence.on_settled(at, &node_id, resolution),
-                Errand::Grace => self.ends.on_grace(at, resolution, acts),
-                Errand::LocksExpired(locks) => self.ends.on_locks(at, &locks, resolution, acts),
-                Errand::TokensExpired => self.ends.on_tokens(at, acts),
-                Errand::SessionsExpired(ids) => self.sessions.on_settled(at, &ids, resolution, acts),
-                Errand::SessionClosed => self.owners.on_closed(at, acts),
-                Errand::Reseal => self.resealing.on_settled(at.now, resolution, acts),
+            Input::Settled(purpose, resolution) => match purpose {
+                WritePurpose::NodeDown(node_id) => self.heartbeat_expiry.on_settled(at, &node_id, resolution),
+                WritePurpose::Grace => self.expiry.on_grace(at, resolution, actions),
+                WritePurpose::LocksExpired(locks) => self.expiry.on_locks(at, &locks, resolution, actions),
+                WritePurpose::TokensExpired => self.expiry.on_tokens(at, actions),
+                WritePurpose::SessionsExpired(ids) => self.sessions.on_settled(at, &ids, resolution, actions),
+                WritePurpose::SessionClosed => self.owners.on_closed(at, actions),
+                WritePurpose::Reseal => self.resealing.on_settled(at.now, resolution, actions),
             },
-            Input::StoodStill(time) => {
-                self.silence.heartbeats.stood_still(at.now, time);
-                self.sessions.stood_still();
+            Input::Stalled(time) => {
+                self.heartbeat_expiry.heartbeats.stood_still(at.now, time);
+                self.sessions.on_stall();
                 // The grace entry must precede the lock renewals that are read next, or they would come too late.
-                self.ends.grace_again();
-                self.ends.look(at, acts);
+                self.expiry.grace_again();
+                self.expiry.check(at, actions);
             }
-            Input::Reseal => self.resealing.start(acts),
-            Input::Resealed { run, batch } => self.resealing.on_batch(at.now, run, batch, acts),
+            Input::Reseal => self.resealing.start(actions),
+            Input::Resealed { run, batch } => self.resealing.on_batch(at.now, run, batch, actions),
             Input::NotResealed { run } => self.resealing.on_failed(at.now, run),
-            Input::BackedUp(report) => self.backups.on_report(at.now, at.wall, report, acts),
+            Input::BackedUp(report) => self.backups.on_report(at.now, at.wall, report, actions),
         }
     }
 
     /// Returns the next action.
-    pub(super) fn poll_act(&mut self) -> Option<Act> {
-        self.acts.pop_front()
+    pub(super) fn poll_action(&mut self) -> Option<TaskAction> {
+        self.actions.pop_front()
     }
 
     /// Returns, for each task by name, the time at which it needs [`Input::Due`].
     pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 5] {
         [
-            ("heartbeats", self.silence.next()),
-            ("locks and tokens", self.ends.next()),
+            ("heartbeats", self.heartbeat_expiry.next()),
+            ("locks and tokens", self.expiry.next()),
             ("sessions", self.sessions.next()),
             ("variables under a new key", self.resealing.next()),
             ("backups", self.backups.next()),
@@ -206,6 +206,6 @@ impl Chores {
 
     /// Returns whether any node, lock or session may expire if this server does not hear from it.
     pub(super) fn awaits_somebody(&self) -> bool {
-        !self.silence.heartbeats.is_empty() || self.ends.awaits_holders() || self.sessions.next().is_some()
+        !self.heartbeat_expiry.heartbeats.is_empty() || self.expiry.awaits_holders() || self.sessions.next().is_some()
     }
 }

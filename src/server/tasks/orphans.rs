@@ -3,23 +3,23 @@
 use crate::state::State;
 use crate::wire::entry::Command;
 
-use super::{Act, Acts, Errand, Moment};
+use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 
 /// Maximum number of sessions closed in one round. The next round starts when those are resolved.
 const AT_ONCE: usize = 256;
 
 /// The progress of the search for sessions without an owner.
 #[derive(Debug, Default)]
-pub(super) struct Owners {
+pub(super) struct OrphanedSessions {
     /// Indexes of the token and node tables at the last check that found nothing to do.
     seen: (u64, u64),
     in_flight: usize,
 }
 
-impl Owners {
+impl OrphanedSessions {
     /// Proposes to close the sessions whose owner is gone, if tokens or nodes have changed. With `tokens_only`, a
     /// change of nodes alone triggers no check.
-    pub(super) fn look(&mut self, at: &Moment<'_>, tokens_only: bool, acts: &mut Acts) {
+    pub(super) fn look(&mut self, at: &TaskContext<'_>, tokens_only: bool, actions: &mut TaskActions) {
         if !at.has_acl || !at.leads() || self.in_flight > 0 {
             return;
         }
@@ -33,13 +33,15 @@ impl Owners {
             return;
         }
         self.in_flight = gone.len();
-        acts.extend(gone.into_iter().map(|id| Act::Propose(Command::SessionClose { id }, Errand::SessionClosed)));
+        actions.extend(
+            gone.into_iter().map(|id| TaskAction::Propose(Command::SessionClose { id }, WritePurpose::SessionClosed)),
+        );
     }
 
     /// Handles the resolution of one close, successful or not.
-    pub(super) fn on_closed(&mut self, at: &Moment<'_>, acts: &mut Acts) {
+    pub(super) fn on_closed(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
         self.in_flight = self.in_flight.saturating_sub(1);
-        self.look(at, false, acts);
+        self.look(at, false, actions);
     }
 }
 

@@ -10,9 +10,9 @@ use crate::base::time::Instant;
 use crate::consensus::Resolution;
 use crate::state::State;
 use crate::wire::entry::Command;
-use crate::wire::entry::var::Resealed;
+use crate::wire::entry::var::ReencryptedVar;
 
-use super::{Act, Acts, Errand};
+use super::{TaskAction, TaskActions, WritePurpose};
 
 /// Maximum number of variables re-encrypted by one entry.
 const BATCH_VARS: usize = 128;
@@ -25,7 +25,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// The progress of re-encryption.
 #[derive(Debug, Default)]
-pub(in crate::server) struct Resealing {
+pub(in crate::server) struct Reencryption {
     step: Step,
     /// Number of variables that could not be decrypted in the last batch.
     damaged: usize,
@@ -44,9 +44,9 @@ enum Step {
 
 /// A batch of variables re-encrypted under the newest key.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Batch {
+pub struct ReencryptedBatch {
     /// The re-encrypted variables, for [`Command::VarReseal`].
-    pub items: Vec<Resealed>,
+    pub items: Vec<ReencryptedVar>,
     /// Number of variables that could not be decrypted.
     pub damaged: usize,
     /// The error for one of those variables.
@@ -54,9 +54,9 @@ pub struct Batch {
 }
 
 /// Re-encrypts variables that are not under the active key: as many of the first `most` as fit into one entry.
-pub(in crate::server) fn reseal(most: usize, state: &State, ctx: &Ctx) -> Batch {
-    let Some(sealer) = &ctx.sealer else { return Batch::default() };
-    let mut batch = Batch::default();
+pub(in crate::server) fn reseal(most: usize, state: &State, ctx: &Ctx) -> ReencryptedBatch {
+    let Some(sealer) = &ctx.sealer else { return ReencryptedBatch::default() };
+    let mut batch = ReencryptedBatch::default();
     let mut bytes = 0;
     for (nth, var) in (0u64..).zip(state.vars_not_under(sealer.active_id(), most)) {
         let Some(old) = &var.sealed else { continue };
@@ -70,7 +70,7 @@ pub(in crate::server) fn reseal(most: usize, state: &State, ctx: &Ctx) -> Batch 
             Ok(sealed) => {
                 bytes += sealed.bytes.0.len();
                 let (namespace, path) = (Arc::clone(&var.namespace), Arc::clone(&var.path));
-                batch.items.push(Resealed { namespace, path, modify_index: var.modify_index, sealed });
+                batch.items.push(ReencryptedVar { namespace, path, modify_index: var.modify_index, sealed });
             }
             Err(error) => {
                 batch.damaged += 1;
@@ -81,17 +81,17 @@ pub(in crate::server) fn reseal(most: usize, state: &State, ctx: &Ctx) -> Batch 
     batch
 }
 
-impl Resealing {
+impl Reencryption {
     /// Returns the time of the next retry.
     pub(super) fn next(&self) -> Option<Instant> {
         if let Step::Waiting(until) = self.step { Some(until) } else { None }
     }
 
     /// Starts re-encryption, unless it is in progress.
-    pub(super) fn start(&mut self, acts: &mut Acts) {
+    pub(super) fn start(&mut self, actions: &mut TaskActions) {
         if self.step == Step::Idle {
             self.damaged = 0;
-            self.go_on(acts);
+            self.go_on(actions);
         }
     }
 
@@ -100,10 +100,10 @@ impl Resealing {
         self.step = Step::Idle;
     }
 
-    fn go_on(&mut self, acts: &mut Acts) {
+    fn go_on(&mut self, actions: &mut TaskActions) {
         self.run += 1;
         self.step = Step::Running;
-        acts.push_back(Act::Reseal { run: self.run, most: BATCH_VARS + self.damaged });
+        actions.push_back(TaskAction::Reseal { run: self.run, most: BATCH_VARS + self.damaged });
     }
 
     fn is_awaited(&self, run: u64) -> bool {
@@ -111,7 +111,7 @@ impl Resealing {
     }
 
     /// Proposes a re-encrypted batch, or finishes if nothing is left to do.
-    pub(super) fn on_batch(&mut self, now: Instant, run: u64, batch: Batch, acts: &mut Acts) {
+    pub(super) fn on_batch(&mut self, now: Instant, run: u64, batch: ReencryptedBatch, actions: &mut TaskActions) {
         if !self.is_awaited(run) {
             return;
         }
@@ -119,20 +119,21 @@ impl Resealing {
         self.damaged = before.max(batch.damaged).min(DAMAGED_MAX);
         if !batch.items.is_empty() {
             self.step = Step::Proposing;
-            return acts.push_back(Act::Propose(Command::VarReseal { items: batch.items }, Errand::Reseal));
+            return actions
+                .push_back(TaskAction::Propose(Command::VarReseal { items: batch.items }, WritePurpose::Reseal));
         }
-        let Batch { damaged, why, .. } = batch;
+        let ReencryptedBatch { damaged, why, .. } = batch;
         if damaged > before && damaged < DAMAGED_MAX {
             // Every variable in this batch is damaged, but others may follow them.
             self.step = Step::Waiting(now);
             return;
         }
         self.step = Step::Idle;
-        acts.push_back(match damaged {
-            0 => Act::Say(Level::Info, "all variables are encrypted with the newest key".to_owned()),
+        actions.push_back(match damaged {
+            0 => TaskAction::Log(Level::Info, "all variables are encrypted with the newest key".to_owned()),
             _ => {
                 let text = format!("variables not encrypted again with the newest key: count={damaged} error={why:?}");
-                Act::Say(Level::Error, text)
+                TaskAction::Log(Level::Error, text)
             }
         });
     }
@@ -145,21 +146,21 @@ impl Resealing {
     }
 
     /// Continues, stops or retries once a batch's entry is resolved.
-    pub(super) fn on_settled(&mut self, now: Instant, resolution: &Resolution, acts: &mut Acts) {
+    pub(super) fn on_settled(&mut self, now: Instant, resolution: &Resolution, actions: &mut TaskActions) {
         if self.step != Step::Proposing {
             return;
         }
         match resolution {
-            Resolution::Applied { .. } => self.go_on(acts),
+            Resolution::Applied { .. } => self.go_on(actions),
             Resolution::NotLeader => self.stop(),
             Resolution::Rejected(_) | Resolution::Unknown => self.step = Step::Waiting(now + RETRY),
         }
     }
 
     /// Resumes re-encryption if the retry delay has passed.
-    pub(super) fn on_due(&mut self, now: Instant, acts: &mut Acts) {
+    pub(super) fn on_due(&mut self, now: Instant, actions: &mut TaskActions) {
         if self.next().is_some_and(|until| until <= now) {
-            self.go_on(acts);
+            self.go_on(actions);
         }
     }
 }
@@ -167,45 +168,53 @@ impl Resealing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::entry::var::Sealed;
+    use crate::wire::entry::var::EncryptedItems;
 
-    fn runs(acts: &mut Acts) -> Vec<(u64, usize)> {
-        let wanted = |act| if let Act::Reseal { run, most } = act { Some((run, most)) } else { None };
-        acts.drain(..).filter_map(wanted).collect()
+    fn runs(actions: &mut TaskActions) -> Vec<(u64, usize)> {
+        let wanted = |action| if let TaskAction::Reseal { run, most } = action { Some((run, most)) } else { None };
+        actions.drain(..).filter_map(wanted).collect()
     }
 
     #[test]
     fn what_comes_too_late_is_not_taken_for_what_is_awaited() {
-        let (mut all, mut acts, now) = (Resealing::default(), Acts::new(), Instant::ZERO);
-        let one = Resealed { namespace: "n".into(), path: "p".into(), modify_index: 1, sealed: Sealed::default() };
-        let batch = Batch { items: vec![one], ..Batch::default() };
-        all.start(&mut acts);
-        all.start(&mut acts);
-        assert_eq!(runs(&mut acts), [(1, BATCH_VARS)], "it goes on already");
+        let (mut all, mut actions, now) = (Reencryption::default(), TaskActions::new(), Instant::ZERO);
+        let one = ReencryptedVar {
+            namespace: "n".into(),
+            path: "p".into(),
+            modify_index: 1,
+            sealed: EncryptedItems::default(),
+        };
+        let batch = ReencryptedBatch { items: vec![one], ..ReencryptedBatch::default() };
+        all.start(&mut actions);
+        all.start(&mut actions);
+        assert_eq!(runs(&mut actions), [(1, BATCH_VARS)], "it goes on already");
         all.stop();
-        all.start(&mut acts);
-        assert_eq!(runs(&mut acts), [(2, BATCH_VARS)]);
-        all.on_batch(now, 1, batch.clone(), &mut acts);
+        all.start(&mut actions);
+        assert_eq!(runs(&mut actions), [(2, BATCH_VARS)]);
+        all.on_batch(now, 1, batch.clone(), &mut actions);
         all.on_failed(now, 1);
-        assert!(acts.is_empty() && all.next().is_none());
-        all.on_batch(now, 2, batch, &mut acts);
-        assert!(matches!(acts.pop_front(), Some(Act::Propose(Command::VarReseal { .. }, Errand::Reseal))));
-        all.on_settled(now, &Resolution::Unknown, &mut acts);
+        assert!(actions.is_empty() && all.next().is_none());
+        all.on_batch(now, 2, batch, &mut actions);
+        assert!(matches!(
+            actions.pop_front(),
+            Some(TaskAction::Propose(Command::VarReseal { .. }, WritePurpose::Reseal))
+        ));
+        all.on_settled(now, &Resolution::Unknown, &mut actions);
         assert_eq!(all.next(), Some(now + RETRY));
-        all.on_due(now + RETRY, &mut acts);
-        assert_eq!(runs(&mut acts), [(3, BATCH_VARS)]);
+        all.on_due(now + RETRY, &mut actions);
+        assert_eq!(runs(&mut actions), [(3, BATCH_VARS)]);
     }
 
     #[test]
     fn damaged_ones_are_passed_over_and_told_of() {
-        let (mut all, mut acts, now) = (Resealing::default(), Acts::new(), Instant::ZERO);
-        let damaged = |damaged| Batch { damaged, why: "no".to_owned(), ..Batch::default() };
-        all.start(&mut acts);
-        all.on_batch(now, 1, damaged(BATCH_VARS), &mut acts);
-        all.on_due(now, &mut acts);
-        assert_eq!(runs(&mut acts), [(1, BATCH_VARS), (2, 2 * BATCH_VARS)], "others may wait behind them");
-        all.on_batch(now, 2, damaged(BATCH_VARS), &mut acts);
-        assert!(matches!(acts.pop_front(), Some(Act::Say(Level::Error, text)) if text.contains("count=128")));
+        let (mut all, mut actions, now) = (Reencryption::default(), TaskActions::new(), Instant::ZERO);
+        let damaged = |damaged| ReencryptedBatch { damaged, why: "no".to_owned(), ..ReencryptedBatch::default() };
+        all.start(&mut actions);
+        all.on_batch(now, 1, damaged(BATCH_VARS), &mut actions);
+        all.on_due(now, &mut actions);
+        assert_eq!(runs(&mut actions), [(1, BATCH_VARS), (2, 2 * BATCH_VARS)], "others may wait behind them");
+        all.on_batch(now, 2, damaged(BATCH_VARS), &mut actions);
+        assert!(matches!(actions.pop_front(), Some(TaskAction::Log(Level::Error, text)) if text.contains("count=128")));
         assert_eq!(all.next(), None);
     }
 }

@@ -35,7 +35,7 @@ const LOST: &str = "leadership lost while restoring the snapshot: nothing was ch
 const UNKNOWN: &str = "leadership lost while restoring the snapshot: whether it was restored is not known";
 
 /// The result of a restore. An error has an HTTP status and a message for the caller.
-pub(in crate::server) type Restored<T> = Result<T, (u16, String)>;
+pub(in crate::server) type RestoreResult<T> = Result<T, (u16, String)>;
 
 /// A restore that is under way.
 struct Restore {
@@ -112,15 +112,15 @@ pub(in crate::server) fn unpack(bytes: &[u8]) -> Result<Unpacked, String> {
 }
 
 /// An action that a restore asks the server to perform.
-pub(in crate::server) enum Act {
+pub(in crate::server) enum RestoreAction {
     /// Unpack this archive, and report the result to [`Restores::on_unpacked`].
     Unpack { run: u64, archive: Arc<Vec<u8>> },
     /// Propose this command, and report the resolution to [`Restores::on_settled`].
     Propose(Command, u64),
     /// The restore has ended. Send the result to the caller, if it is still there.
-    Ended(Option<Key>, Restored<Index>),
+    Ended(Option<Key>, RestoreResult<Index>),
     /// Send this result to the caller and do nothing else, since nothing was changed.
-    Tell(Key, Restored<Index>),
+    Tell(Key, RestoreResult<Index>),
 }
 
 /// The restore that is under way, if one is.
@@ -129,20 +129,20 @@ pub(in crate::server) struct Restores {
     current: Option<Restore>,
     /// Number of the latest unpack job.
     run: u64,
-    acts: VecDeque<Act>,
+    actions: VecDeque<RestoreAction>,
 }
 
 impl Restores {
     /// Returns the next action.
-    pub(in crate::server) fn poll_act(&mut self) -> Option<Act> {
-        self.acts.pop_front()
+    pub(in crate::server) fn poll_action(&mut self) -> Option<RestoreAction> {
+        self.actions.pop_front()
     }
 
     /// Begins to gather an archive.
     ///
     /// # Errors
     /// Another restore is under way, or this server does not lead.
-    pub(in crate::server) fn begin(&mut self, caller: Key, leads: bool) -> Restored<()> {
+    pub(in crate::server) fn begin(&mut self, caller: Key, leads: bool) -> RestoreResult<()> {
         if self.current.is_some() {
             return Err((429, "another snapshot is being restored".to_owned()));
         }
@@ -158,7 +158,7 @@ impl Restores {
     }
 
     /// Appends bytes to the archive, or fails if it grows too large.
-    fn take(&mut self, caller: Key, bytes: &[u8]) -> Restored<()> {
+    fn take(&mut self, caller: Key, bytes: &[u8]) -> RestoreResult<()> {
         let Some(Restore { phase: Phase::Receiving(held), .. }) = self.of(caller) else { return Ok(()) };
         if held.len() + bytes.len() > MAX_ARCHIVE_BYTES {
             self.current = None;
@@ -176,7 +176,7 @@ impl Restores {
         let archive = Arc::new(std::mem::take(bytes));
         restore.phase = Phase::Unpacking(run);
         self.run = run;
-        self.acts.push_back(Act::Unpack { run, archive });
+        self.actions.push_back(RestoreAction::Unpack { run, archive });
     }
 
     /// Detaches a caller that is gone or has given up. A completely uploaded archive is still restored.
@@ -229,7 +229,7 @@ impl Restores {
             writing.in_flight = 1;
             commands.push(Command::RestoreEnd(RestoreEnd { id, sha256: Bytes(unpacked.sha256.to_vec()) }));
         }
-        self.acts.extend(commands.into_iter().map(|command| Act::Propose(command, id)));
+        self.actions.extend(commands.into_iter().map(|command| RestoreAction::Propose(command, id)));
     }
 
     /// Continues or ends the restore once one of its entries is resolved.
@@ -252,9 +252,9 @@ impl Restores {
         }
     }
 
-    fn end(&mut self, result: Restored<Index>) {
+    fn end(&mut self, result: RestoreResult<Index>) {
         if let Some(restore) = self.current.take() {
-            self.acts.push_back(Act::Ended(restore.caller, result));
+            self.actions.push_back(RestoreAction::Ended(restore.caller, result));
         }
     }
 
@@ -320,7 +320,7 @@ impl Restores {
         upload.ended = true;
         upload.frames.clear();
         self.abandon(caller);
-        self.acts.push_back(Act::Tell(caller, Err((code, text.to_owned()))));
+        self.actions.push_back(RestoreAction::Tell(caller, Err((code, text.to_owned()))));
     }
 }
 

@@ -13,7 +13,7 @@ use crate::consensus::Resolution;
 use crate::state::session::Session;
 use crate::wire::entry::Command;
 
-use super::{Act, Acts, Errand, Moment};
+use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 
 /// Sessions named in one entry (R8.22).
 const IDS_AN_ENTRY: usize = 1_024;
@@ -24,7 +24,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// The schedule of session expiry, and the sessions that are overdue.
 #[derive(Debug, Default)]
-pub(in crate::server) struct SessionEnds {
+pub(in crate::server) struct SessionExpiry {
     time: SteadyTime,
     next: Option<Instant>,
     in_flight: bool,
@@ -32,19 +32,19 @@ pub(in crate::server) struct SessionEnds {
     silent: BTreeMap<u64, (i64, Instant)>,
 }
 
-impl SessionEnds {
+impl SessionExpiry {
     /// Returns the time of the next check.
     pub(super) fn next(&self) -> Option<Instant> {
         self.next
     }
 
     /// Restarts the wait for all overdue sessions after a stall, during which no keepalive could be read.
-    pub(super) fn stood_still(&mut self) {
+    pub(super) fn on_stall(&mut self) {
         self.silent.clear();
     }
 
     /// Proposes the expiries that are due and schedules the next check. Cheap if no session can be due.
-    pub(super) fn look(&mut self, at: &Moment<'_>, acts: &mut Acts) {
+    pub(super) fn look(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
         self.next = None;
         if !at.leads() {
             self.silent.clear();
@@ -72,14 +72,17 @@ impl SessionEnds {
         self.next = pause(later);
         if !over.is_empty() {
             self.in_flight = true;
-            acts.push_back(Act::Propose(Command::SessionsExpire { ids: over.clone() }, Errand::SessionsExpired(over)));
+            actions.push_back(TaskAction::Propose(
+                Command::SessionsExpire { ids: over.clone() },
+                WritePurpose::SessionsExpired(over),
+            ));
         }
     }
 
     /// Runs a check unless one is scheduled or in flight. Called when the sessions or the leadership may have changed.
-    pub(super) fn look_again(&mut self, at: &Moment<'_>, acts: &mut Acts) {
+    pub(super) fn look_again(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
         if self.next.is_none() && !self.in_flight {
-            self.look(at, acts);
+            self.look(at, actions);
         }
     }
 
@@ -87,7 +90,7 @@ impl SessionEnds {
     ///
     /// An entry must name no other session: log time may jump before the entry gets its timestamp, which would end a
     /// live one.
-    fn over(&mut self, at: &Moment<'_>, time: i64) -> (Vec<u64>, i64) {
+    fn over(&mut self, at: &TaskContext<'_>, time: i64) -> (Vec<u64>, i64) {
         let silent = &mut self.silent;
         let (mut over, mut later) = (Vec::new(), i64::MAX);
         for session in &at.state.sessions_to_look_at(time, usize::MAX) {
@@ -111,15 +114,21 @@ impl SessionEnds {
         (over, later)
     }
 
-    pub(super) fn on_settled(&mut self, at: &Moment<'_>, ids: &[u64], resolution: &Resolution, acts: &mut Acts) {
+    pub(super) fn on_settled(
+        &mut self,
+        at: &TaskContext<'_>,
+        ids: &[u64],
+        resolution: &Resolution,
+        actions: &mut TaskActions,
+    ) {
         self.in_flight = false;
         // If log time lags behind the estimate, nothing has expired. Estimate it again from the last entry.
         self.time = SteadyTime::default();
         if matches!(resolution, Resolution::Applied { .. }) {
             let over = ids.iter().filter(|id| at.state.session(**id).is_none()).count();
-            acts.push_back(Act::Count(Id::SessionsExpired, over as u64));
+            actions.push_back(TaskAction::Count(Id::SessionsExpired, over as u64));
         }
-        self.look(at, acts);
+        self.look(at, actions);
     }
 }
 

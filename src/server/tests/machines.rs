@@ -11,7 +11,7 @@ use crate::base::id::{CallId, ConnId, Index, StreamId};
 use crate::base::metric::Metrics;
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
-use crate::forward::route::Known;
+use crate::forward::route::RouteStatus;
 use crate::forward::servers::Neighbour;
 use crate::state::State;
 use crate::state::watch::{Touched, WatchKey};
@@ -22,15 +22,15 @@ use crate::wire::msgpack::Msg;
 use super::rig;
 use crate::server::calls::handlers;
 use crate::server::conns::dials::Dials;
-use crate::server::conns::{Connections, Via};
+use crate::server::conns::{ConnOrigin, Connections};
 use crate::server::context::leader::Leader;
-use crate::server::context::shutdown::Ending;
-use crate::server::context::space::Space;
-use crate::server::context::writing::Writes;
-use crate::server::context::{Next, reach};
+use crate::server::context::shutdown::Shutdown;
+use crate::server::context::space::SpaceMonitor;
+use crate::server::context::writing::ConsensusQueue;
+use crate::server::context::{Next, context};
 use crate::server::forwarding::Forwarding;
 use crate::server::io::Settings;
-use crate::server::outputs::Voice;
+use crate::server::outputs::Outputs;
 use crate::server::tables::calls::{Calls, Origin};
 use crate::server::waiting::holding;
 use crate::server::waiting::lock_queue::LockQueue;
@@ -42,17 +42,17 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The tables that a state machine's context borrows, without the rest of the server.
 struct Tables {
     settings: Settings,
-    root: ArcSwap<State>,
+    current_state: ArcSwap<State>,
     ctx: Ctx,
     leader: Leader,
-    ending: Ending,
-    space: Space,
+    shutdown: Shutdown,
+    space: SpaceMonitor,
     notified_index: u64,
     calls: Calls,
     conns: Connections,
     dials: Dials,
-    writes: Writes,
-    voice: Voice,
+    writes: ConsensusQueue,
+    outputs: Outputs,
     rng: Rng,
 }
 
@@ -61,19 +61,19 @@ impl Tables {
         let settings = rig::settings();
         let mut conns = Connections::new(&settings);
         let conn = crate::conn::Conn::dial_mux(NOW, conns.limits(), None);
-        conns.adopt(ConnId(1), Via::Pool("caller".into()), handlers::own_caller().peer, conn);
+        conns.adopt(ConnId(1), ConnOrigin::Pool("caller".into()), handlers::own_caller().peer, conn);
         Tables {
-            root: ArcSwap::from_pointee(State::new()),
-            ctx: handlers::first_ctx(&settings, WallTime::from_unix_nanos(rig::START)),
+            current_state: ArcSwap::from_pointee(State::new()),
+            ctx: handlers::initial_ctx(&settings, WallTime::from_unix_nanos(rig::START)),
             leader: Leader::default(),
-            ending: Ending::new(MINUTE, MINUTE),
-            space: Space::default(),
+            shutdown: Shutdown::new(MINUTE, MINUTE),
+            space: SpaceMonitor::default(),
             notified_index: 0,
             calls: Calls::default(),
             conns,
             dials: Dials::default(),
-            writes: Writes::default(),
-            voice: Voice::new(Metrics::default()),
+            writes: ConsensusQueue::default(),
+            outputs: Outputs::new(Metrics::default()),
             rng: Rng::from_seed(1),
             settings,
         }
@@ -84,7 +84,7 @@ impl Tables {
         let query = QueryOptions { region: self.settings.region.clone(), ..QueryOptions::default() };
         let (method, body) = (api::method("Node.List").unwrap(), GenericRequest { query }.to_shared());
         let origin = Origin::Rpc { conn: ConnId(1), stream: StreamId(1), seq: 0 };
-        handlers::begin(reach!(self, NOW), origin, method, body, 0, handlers::own_caller())
+        handlers::begin(context!(self, NOW), origin, method, body, 0, handlers::own_caller())
     }
 }
 
@@ -92,9 +92,11 @@ impl Tables {
 fn a_call_is_held_until_its_time_is_over() {
     let mut t = Tables::new();
     let (id, end) = (t.call(), NOW + t.settings.hold_timeout);
-    assert!(matches!(holding::hold(reach!(t, NOW), id, Known::default()), Next::Wait));
+    assert!(matches!(holding::hold(context!(t, NOW), id, RouteStatus::default()), Next::Wait));
     assert_eq!(t.calls.all_held(), [id]);
-    assert!(matches!(holding::hold(reach!(t, end), id, Known::default()), Next::Fail(text) if text == NO_LEADER));
+    assert!(
+        matches!(holding::hold(context!(t, end), id, RouteStatus::default()), Next::Fail(text) if text == NO_LEADER)
+    );
 }
 
 #[test]
@@ -103,14 +105,14 @@ fn a_call_follows_the_leader() {
     let (id, mut forwarding) = (t.call(), Forwarding::new(&t.settings));
     let leader =
         |at: &str| vec![Neighbour { address: at.into(), id: at.into(), name: at.into(), leads: true, is_alive: true }];
-    assert!(matches!(forwarding.route_call(reach!(t, NOW), id), Next::Hold));
+    assert!(matches!(forwarding.route_call(context!(t, NOW), id), Next::Hold));
     forwarding.servers.set_neighbours(leader("a"));
-    assert!(matches!(forwarding.route_call(reach!(t, NOW), id), Next::Sent(_)));
-    assert!(matches!(forwarding.take_back(reach!(t, NOW), id), Next::Wait));
-    assert_eq!(forwarding.carried_to(|to| to == "a"), [id]);
+    assert!(matches!(forwarding.route_call(context!(t, NOW), id), Next::Sent(_)));
+    assert!(matches!(forwarding.reroute_forward(context!(t, NOW), id), Next::Wait));
+    assert_eq!(forwarding.forwarded_to(|to| to == "a"), [id]);
     forwarding.servers.set_neighbours(leader("b"));
-    assert!(matches!(forwarding.take_back(reach!(t, NOW), id), Next::Route));
-    assert_eq!(forwarding.carried_to(|_| true), []);
+    assert!(matches!(forwarding.reroute_forward(context!(t, NOW), id), Next::Route));
+    assert_eq!(forwarding.forwarded_to(|_| true), []);
 }
 
 #[test]
@@ -120,15 +122,15 @@ fn equal_queries_are_woken_once_and_answered_in_slices() {
     for id in &ids {
         assert!(matches!(parking.park(&mut t.calls, *id, &[WatchKey::acl()], NOW + MINUTE), Next::Wait));
     }
-    assert!(!parking.goes_on());
+    assert!(!parking.has_work());
     parking.touch(&Touched::from([WatchKey::acl()]), Index(1));
     let group = parking.pop_woken().unwrap();
     assert!(parking.start(group).is_some() && parking.pop_woken().is_none());
-    parking.resolve(&mut t.voice, group, ReplyResult::Body(Arc::default()));
+    parking.resolve(&mut t.outputs, group, ReplyResult::Body(Arc::default()));
     let mut step = || parking.take_answers().into_iter().flat_map(|answer| answer.waiters).collect::<Vec<_>>();
     let steps = [step(), step(), step()];
     assert_eq!(steps.each_ref().map(Vec::len), [256, 256, 88]);
-    assert_eq!((steps.concat(), parking.goes_on()), (ids, false));
+    assert_eq!((steps.concat(), parking.has_work()), (ids, false));
 }
 
 #[test]
@@ -136,12 +138,12 @@ fn only_the_first_in_line_has_its_turn() {
     let (mut t, mut lines) = (Tables::new(), LockQueue::default());
     let ids = [t.call(), t.call(), t.call()];
     for id in ids {
-        lines.queue(reach!(t, NOW), id, Queue { namespace: "default".into(), path: "a".into(), wait: MINUTE });
+        lines.queue(context!(t, NOW), id, Queue { namespace: "default".into(), path: "a".into(), wait: MINUTE });
     }
     for id in ids {
         assert!(matches!(lines.poll_next(), Some((first, Next::Route)) if first == id));
         assert!(lines.poll_next().is_none());
-        lines.leave_line(reach!(t, NOW), id);
+        lines.leave_line(context!(t, NOW), id);
     }
     assert_eq!(lines.len(), 0);
 }

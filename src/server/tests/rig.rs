@@ -2,7 +2,7 @@
 //! come out.
 
 use crate::api::auth::identity::Signer;
-use crate::api::var::encryption::{Sealer, SealingKey};
+use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 use crate::base::id::{ConnId, Index, ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
 use crate::conn::Limits;
@@ -264,9 +264,9 @@ impl Rig {
         vec![Input::Keys { signer: Arc::new(signer), sealer: Arc::new(self.sealer(&id)) }]
     }
 
-    pub(in crate::server) fn sealer(&self, active: &str) -> Sealer {
-        let keys = self.keys.iter().map(|(id, seed)| SealingKey::derive(id, seed).unwrap());
-        Sealer::new(keys.collect(), active).unwrap()
+    pub(in crate::server) fn sealer(&self, active: &str) -> VariableCipher {
+        let keys = self.keys.iter().map(|(id, seed)| EncryptionKey::derive(id, seed).unwrap());
+        VariableCipher::new(keys.collect(), active).unwrap()
     }
 
     /// Passes an input to the server without performing its outputs.

@@ -3,56 +3,56 @@
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::consensus;
-use crate::forward::route::{Known, after_hold};
+use crate::forward::route::{RouteStatus, after_hold};
 
-use crate::server::context::{Next, Reach};
+use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::Step;
 
 /// A held call is retried after a random delay below the hold timeout divided by this (Nomad's JitterFraction).
 pub(in crate::server) const JITTER_FRACTION: u32 = 16;
 
 /// Keeps a call until there is a leader, up to the hold timeout (R1.69).
-pub(in crate::server) fn hold(r: &mut Reach<'_>, id: CallId, known: Known) -> Next {
-    let now = r.now;
-    let (timeout, leader) = (r.settings.hold_timeout, r.leader.view());
-    let jitter = r.rng.jitter(timeout / JITTER_FRACTION);
+pub(in crate::server) fn hold(cx: &mut ServerContext<'_>, id: CallId, known: RouteStatus) -> Next {
+    let now = cx.now;
+    let (timeout, leader) = (cx.settings.hold_timeout, cx.leader.view());
+    let jitter = cx.rng.jitter(timeout / JITTER_FRACTION);
     // A draining server keeps holding only if it has handed over: the new leader just has to become ready.
-    let given_up = r.ending.is_draining() && !known.elsewhere;
-    let Some(active) = r.calls.active(id) else { return Next::Wait };
-    let since = active.tries.wait(now);
+    let given_up = cx.shutdown.is_draining() && !known.elsewhere;
+    let Some(active) = cx.calls.active(id) else { return Next::Wait };
+    let since = active.retries.wait(now);
     if now.since(since) >= timeout || given_up {
         return Next::fail(after_hold(leader));
     }
-    let before = r.calls.enter(id, Step::Held { next: now + jitter });
+    let before = cx.calls.enter(id, Step::Held { next: now + jitter });
     if !matches!(before, Some(Step::Held { .. })) {
-        r.voice.metrics.count(Id::Holds);
+        cx.outputs.metrics.count(Id::Holds);
     }
     Next::Wait
 }
 
 /// Requests a read index, so that the call runs once this replica has applied everything committed so far.
-pub(in crate::server) fn catch_up(r: &mut Reach<'_>, id: CallId) -> Next {
-    let (timeout, leader) = (r.settings.hold_timeout, r.leader.view());
-    let draining = r.ending.is_draining();
-    let Some(active) = r.calls.active(id) else { return Next::Wait };
-    let since = active.tries.wait(r.now);
+pub(in crate::server) fn catch_up(cx: &mut ServerContext<'_>, id: CallId) -> Next {
+    let (timeout, leader) = (cx.settings.hold_timeout, cx.leader.view());
+    let draining = cx.shutdown.is_draining();
+    let Some(active) = cx.calls.active(id) else { return Next::Wait };
+    let since = active.retries.wait(cx.now);
     let deadline = since + timeout;
-    if r.now >= deadline || draining {
+    if cx.now >= deadline || draining {
         return Next::fail(after_hold(leader));
     }
-    r.calls.enter(id, Step::CatchingUp { deadline });
-    r.writes.tell(consensus::Input::ReadIndex { id });
+    cx.calls.enter(id, Step::CatchingUp { deadline });
+    cx.writes.send_input(consensus::Input::ReadIndex { id });
     Next::Wait
 }
 
 /// Continues a call after its read index: runs it if the replica has caught up (`ok`), and otherwise holds it.
-pub(in crate::server) fn on_read_ready(r: &mut Reach<'_>, id: CallId, ok: bool) -> Next {
-    let Some(active) = r.calls.active(id) else { return Next::Wait };
+pub(in crate::server) fn on_read_ready(cx: &mut ServerContext<'_>, id: CallId, ok: bool) -> Next {
+    let Some(active) = cx.calls.active(id) else { return Next::Wait };
     if !matches!(active.step(), Step::CatchingUp { .. }) {
         return Next::Wait;
     }
     if ok {
-        active.tries.start_anew();
+        active.retries.start_anew();
         active.caught_up = true;
     }
     if ok { Next::Run } else { Next::Hold }

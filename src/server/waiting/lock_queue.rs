@@ -24,8 +24,8 @@ use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::msgpack::Msg;
 
-use crate::server::context::{Next, Reach};
-use crate::server::tables::calls::{LockPlace, Step, Turn};
+use crate::server::context::{Next, ServerContext};
+use crate::server::tables::calls::{LockKey, LockWait, Step};
 
 /// Maximum number of callers that wait for locks, in total.
 pub const MAX_LOCK_WAITERS: usize = 10_000;
@@ -41,19 +41,19 @@ const OTHERS_LOOK: Duration = Duration::from_millis(20);
 #[derive(Default)]
 pub(in crate::server) struct LockQueue {
     /// The queue of each lock: calls with their arrival times.
-    lines: BTreeMap<LockPlace, VecDeque<(Instant, CallId)>>,
+    lines: BTreeMap<LockKey, VecDeque<(Instant, CallId)>>,
     waiters: usize,
     /// Queued calls that are idle, and run when their turn comes.
     resting: BTreeSet<CallId>,
     /// Calls whose write is in flight.
     asking: BTreeSet<CallId>,
     /// Writes in flight that may release a lock, by the ID of their call, which may be gone.
-    freeing: BTreeMap<CallId, LockPlace>,
+    freeing: BTreeMap<CallId, LockKey>,
     next: VecDeque<(CallId, Next)>,
 }
 
 /// A call that is about to propose acquiring a lock.
-pub(in crate::server) struct Asks<'a> {
+pub(in crate::server) struct AcquireAttempt<'a> {
     pub(in crate::server) id: CallId,
     pub(in crate::server) since: Instant,
     pub(in crate::server) finish: &'a VarFinish,
@@ -63,9 +63,9 @@ pub(in crate::server) struct Asks<'a> {
 
 /// The decision whether a call may try to acquire a lock.
 #[derive(Debug)]
-pub(in crate::server) enum Ask {
+pub(in crate::server) enum AcquireDecision {
     /// Propose the write. Holds the call's queue entry if it has just joined the queue.
-    Now(Option<Turn>),
+    Now(Option<LockWait>),
     /// Wait in the queue.
     Wait(Queue),
 }
@@ -75,7 +75,7 @@ impl LockQueue {
     ///
     /// # Errors
     /// Returns the error text for the caller if a limit is reached.
-    pub(in crate::server) fn enter(&mut self, place: &LockPlace, since: Instant, id: CallId) -> Result<(), String> {
+    pub(in crate::server) fn enter(&mut self, place: &LockKey, since: Instant, id: CallId) -> Result<(), String> {
         if self.waiters >= MAX_LOCK_WAITERS {
             let text = format!("too many callers wait for locks: {MAX_LOCK_WAITERS} is the limit");
             return Err(format!("RPC Error:: 429,{text}"));
@@ -92,7 +92,7 @@ impl LockQueue {
     }
 
     /// Removes a call from a lock's queue.
-    pub(in crate::server) fn leave(&mut self, place: &LockPlace, id: CallId) {
+    pub(in crate::server) fn leave(&mut self, place: &LockKey, id: CallId) {
         let Some(line) = self.lines.get_mut(place) else { return };
         if let Some(at) = line.iter().position(|(_, held)| *held == id) {
             line.remove(at);
@@ -105,7 +105,7 @@ impl LockQueue {
     }
 
     /// Returns the first call in a lock's queue.
-    pub(in crate::server) fn first(&self, place: &LockPlace) -> Option<CallId> {
+    pub(in crate::server) fn first(&self, place: &LockKey) -> Option<CallId> {
         self.lines.get(place).and_then(|line| line.front()).map(|(_, id)| *id)
     }
 
@@ -113,19 +113,19 @@ impl LockQueue {
     ///
     /// If there are none, the call becomes first in the queue, unless too many wait already. A call that did not ask to
     /// wait bypasses the queue.
-    pub(in crate::server) fn ask(&mut self, state: &State, asks: &Asks<'_>) -> Ask {
+    pub(in crate::server) fn ask(&mut self, state: &State, asks: &AcquireAttempt<'_>) -> AcquireDecision {
         let place = (Arc::clone(&asks.finish.namespace), Arc::clone(&asks.finish.path));
         // The holder renews its lock with the same operation, and must not wait for itself.
         if asks.finish.kind != VarOpKind::LockAcquire || asks.finish.wait.is_zero() || !is_free(state, &place) {
-            return Ask::Now(None);
+            return AcquireDecision::Now(None);
         }
         match self.first(&place) {
-            Some(first) if first == asks.id => Ask::Now(None),
-            Some(_) => Ask::Wait(Queue { namespace: place.0, path: place.1, wait: asks.finish.wait }),
+            Some(first) if first == asks.id => AcquireDecision::Now(None),
+            Some(_) => AcquireDecision::Wait(Queue { namespace: place.0, path: place.1, wait: asks.finish.wait }),
             None => {
                 let is_first = self.enter(&place, asks.since, asks.id).is_ok();
-                let deadline = turn_ends(asks.since, asks.finish.wait, asks.most);
-                Ask::Now(is_first.then_some(Turn { place, deadline }))
+                let deadline = wait_deadline(asks.since, asks.finish.wait, asks.most);
+                AcquireDecision::Now(is_first.then_some(LockWait { lock: place, deadline }))
             }
         }
     }
@@ -134,23 +134,23 @@ impl LockQueue {
     ///
     /// Its entry must follow one that gives the lock to the first call, or to another. `told` is the last index that
     /// waiters were notified of. `may_free` is true if one of this server's own entries in flight may release locks.
-    pub(super) fn lets_the_first_go_first(
+    pub(super) fn must_defer_refusal(
         &self,
         (now, id): (Instant, CallId),
-        turn: &Turn,
+        turn: &LockWait,
         state: &State,
         told: u64,
         may_free: bool,
     ) -> bool {
-        let Some(first) = self.first(&turn.place).filter(|first| *first != id) else { return false };
-        let freed = match state.var(&turn.place.0, &turn.place.1) {
+        let Some(first) = self.first(&turn.lock).filter(|first| *first != id) else { return false };
+        let freed = match state.var(&turn.lock.0, &turn.lock.1) {
             Some(var) if var.lock.is_some() => None,
             var => Some(var.map_or(0, |var| var.modify_index)),
         };
         match freed {
             // An entry in flight may release the lock. The first call would follow it, and this one must come later
             // still.
-            None => may_free || self.freeing.values().any(|place| *place == turn.place),
+            None => may_free || self.freeing.values().any(|place| *place == turn.lock),
             // The first call is about to be notified, and will then request the lock.
             Some(freed_at) if freed_at > told => true,
             Some(_) => !self.asking.contains(&first) && now < turn.deadline + OTHERS_TURN,
@@ -158,7 +158,7 @@ impl LockQueue {
     }
 
     /// Marks a queued call as idle until its turn, or as running.
-    pub(in crate::server) fn rest(&mut self, id: CallId, rests: bool) {
+    pub(in crate::server) fn set_idle(&mut self, id: CallId, rests: bool) {
         if rests {
             self.resting.insert(id);
         } else {
@@ -167,7 +167,7 @@ impl LockQueue {
     }
 
     /// Returns the call whose turn it is: the first in the queue, if it is idle and the lock is free.
-    pub(in crate::server) fn turn(&self, state: &State, place: &LockPlace) -> Option<CallId> {
+    pub(in crate::server) fn turn(&self, state: &State, place: &LockKey) -> Option<CallId> {
         self.first(place).filter(|first| self.resting.contains(first) && is_free(state, place))
     }
 
@@ -190,7 +190,7 @@ impl LockQueue {
     }
 
     /// Records that a call's write has been resolved.
-    pub(in crate::server) fn is_settled(&mut self, id: CallId) {
+    pub(in crate::server) fn on_settled(&mut self, id: CallId) {
         self.freeing.remove(&id);
         self.asking.remove(&id);
     }
@@ -205,7 +205,7 @@ impl LockQueue {
         self.waiters_at(&(namespace.into(), request.path.as_str().into())) as u64
     }
 
-    fn waiters_at(&self, place: &LockPlace) -> usize {
+    fn waiters_at(&self, place: &LockKey) -> usize {
         self.lines.get(place).map_or(0, VecDeque::len)
     }
 
@@ -220,7 +220,7 @@ impl LockQueue {
     }
 
     /// Returns the locks with a queue among the changed variables, or all of them if `everything` changed.
-    fn lines_of(&self, touched: &[LockPlace], everything: bool) -> Vec<LockPlace> {
+    fn lines_of(&self, touched: &[LockKey], everything: bool) -> Vec<LockKey> {
         match everything {
             true => self.lines.keys().cloned().collect(),
             false => touched.iter().filter(|place| self.lines.contains_key(place)).cloned().collect(),
@@ -229,11 +229,11 @@ impl LockQueue {
 }
 
 /// Returns the deadline of a wait for a lock. It counts from the call's arrival, however often the leader changes.
-pub(in crate::server) fn turn_ends(since: Instant, wait: Duration, most: Duration) -> Instant {
+pub(in crate::server) fn wait_deadline(since: Instant, wait: Duration, most: Duration) -> Instant {
     since + wait.min(most)
 }
 
-fn is_free(state: &State, place: &LockPlace) -> bool {
+fn is_free(state: &State, place: &LockKey) -> bool {
     state.var(&place.0, &place.1).is_none_or(|var| var.lock.is_none())
 }
 
@@ -245,25 +245,25 @@ impl LockQueue {
     }
 
     /// Makes a call wait for its turn. A call that is already in the queue keeps its position.
-    pub(in crate::server) fn queue(&mut self, r: &mut Reach<'_>, id: CallId, queue: Queue) {
-        let most = r.settings.max_query_time;
-        let draining = r.ending.is_draining();
-        let Some(active) = r.calls.active(id) else { return };
+    pub(in crate::server) fn queue(&mut self, cx: &mut ServerContext<'_>, id: CallId, queue: Queue) {
+        let most = cx.settings.max_query_time;
+        let draining = cx.shutdown.is_draining();
+        let Some(active) = cx.calls.active(id) else { return };
         if active.last_run {
             // The handler was told not to wait.
             return self.next.push_back((id, Next::fail("internal error")));
         }
         let (decided_at, since) = (active.decided_at, active.since);
-        if r.caller_has_gone(id) {
+        if cx.caller_has_gone(id) {
             return;
         }
-        let Some(active) = r.calls.active(id) else { return };
+        let Some(active) = cx.calls.active(id) else { return };
         let place = (queue.namespace, queue.path);
-        let turn = match active.turn.as_deref() {
-            Some(turn) if turn.place == place => turn.clone(),
+        let turn = match active.lock_wait.as_deref() {
+            Some(turn) if turn.lock == place => turn.clone(),
             _ => {
-                let turn = Turn { place: place.clone(), deadline: turn_ends(since, queue.wait, most) };
-                self.leave_line(r, id);
+                let turn = LockWait { lock: place.clone(), deadline: wait_deadline(since, queue.wait, most) };
+                self.leave_line(cx, id);
                 if let Err(text) = self.enter(&place, since, id) {
                     return self.next.push_back((id, Next::Fail(text)));
                 }
@@ -271,94 +271,94 @@ impl LockQueue {
             }
         };
         let deadline = turn.deadline;
-        self.wait_in_line(r, id, Some(turn), deadline);
-        if draining || deadline <= r.now {
-            return self.run_turn(r, id, true);
+        self.wait_in_line(cx, id, Some(turn), deadline);
+        if draining || deadline <= cx.now {
+            return self.run_turn(cx, id, true);
         }
         // The lock may have been released since the handler ran. The first call runs again only if the state has
         // changed.
-        if self.first(&place) != Some(id) || r.root.load().index().0 > decided_at {
-            self.step_line(r, &place);
+        if self.first(&place) != Some(id) || cx.current_state.load().index().0 > decided_at {
+            self.step_line(cx, &place);
         }
     }
 
-    fn wait_in_line(&mut self, r: &mut Reach<'_>, id: CallId, turn: Option<Turn>, deadline: Instant) {
-        let Some(active) = r.calls.active(id) else { return };
+    fn wait_in_line(&mut self, cx: &mut ServerContext<'_>, id: CallId, turn: Option<LockWait>, deadline: Instant) {
+        let Some(active) = cx.calls.active(id) else { return };
         if let Some(turn) = turn {
-            active.turn = Some(Box::new(turn));
+            active.lock_wait = Some(Box::new(turn));
         }
         // The call is being served, so its hold timeout starts afresh.
-        active.tries.start_anew();
-        r.calls.enter(id, Step::Queued { deadline });
-        self.rest(id, true);
+        active.retries.start_anew();
+        cx.calls.enter(id, Step::Queued { deadline });
+        self.set_idle(id, true);
     }
 
     /// Makes a call that is about to propose an acquisition wait, if it must: behind earlier callers, or until it can
     /// be refused. Returns whether it waits.
     pub(in crate::server) fn must_wait(
         &mut self,
-        r: &mut Reach<'_>,
+        cx: &mut ServerContext<'_>,
         id: CallId,
         finish: &Finish,
         may_free: bool,
     ) -> bool {
         let Finish::VarApply(finish) = finish else { return false };
-        let most = r.settings.max_query_time;
-        let Some(since) = r.calls.active(id).map(|active| active.since) else { return false };
-        match self.ask(&r.root.load(), &Asks { id, since, finish, most }) {
-            Ask::Wait(queue) => {
-                self.queue(r, id, queue);
+        let most = cx.settings.max_query_time;
+        let Some(since) = cx.calls.active(id).map(|active| active.since) else { return false };
+        match self.ask(&cx.current_state.load(), &AcquireAttempt { id, since, finish, most }) {
+            AcquireDecision::Wait(queue) => {
+                self.queue(cx, id, queue);
                 return true;
             }
-            Ask::Now(None) => {}
-            Ask::Now(Some(turn)) => {
-                if let Some(active) = r.calls.active(id) {
-                    active.turn = Some(Box::new(turn));
+            AcquireDecision::Now(None) => {}
+            AcquireDecision::Now(Some(turn)) => {
+                if let Some(active) = cx.calls.active(id) {
+                    active.lock_wait = Some(Box::new(turn));
                 }
             }
         }
-        let turn = r.calls.active(id).and_then(|active| active.turn.clone());
+        let turn = cx.calls.active(id).and_then(|active| active.lock_wait.clone());
         let Some(turn) = turn.filter(|_| finish.kind == VarOpKind::LockAcquire) else { return false };
-        let told = r.notified_index;
-        let waits = self.lets_the_first_go_first((r.now, id), &turn, &r.root.load(), told, may_free);
+        let told = cx.notified_index;
+        let waits = self.must_defer_refusal((cx.now, id), &turn, &cx.current_state.load(), told, may_free);
         if waits {
-            self.wait_in_line(r, id, None, r.now + OTHERS_LOOK);
+            self.wait_in_line(cx, id, None, cx.now + OTHERS_LOOK);
         }
         waits
     }
 
     /// Runs the first call in a lock's queue if the lock is free. Called after the variable or the queue has changed.
-    fn step_line(&mut self, r: &mut Reach<'_>, place: &LockPlace) {
-        let next = self.turn(&r.root.load(), place);
+    fn step_line(&mut self, cx: &mut ServerContext<'_>, place: &LockKey) {
+        let next = self.turn(&cx.current_state.load(), place);
         if let Some(next) = next {
-            self.run_turn(r, next, false);
+            self.run_turn(cx, next, false);
         }
     }
 
     /// Advances the queues of the changed variables, or all queues if `everything` changed.
-    pub(in crate::server) fn step_lines(&mut self, r: &mut Reach<'_>, touched: &[LockPlace], everything: bool) {
+    pub(in crate::server) fn step_lines(&mut self, cx: &mut ServerContext<'_>, touched: &[LockKey], everything: bool) {
         for place in self.lines_of(touched, everything) {
-            self.step_line(r, &place);
+            self.step_line(cx, &place);
         }
     }
 
     /// Routes a queued call again from the start. With `last`, it may not wait any more.
-    pub(in crate::server) fn run_turn(&mut self, r: &mut Reach<'_>, id: CallId, last: bool) {
-        let Some(active) = r.calls.active(id) else { return };
+    pub(in crate::server) fn run_turn(&mut self, cx: &mut ServerContext<'_>, id: CallId, last: bool) {
+        let Some(active) = cx.calls.active(id) else { return };
         if !matches!(active.step(), Step::Queued { .. }) {
             return;
         }
         active.last_run = last;
-        self.rest(id, false);
+        self.set_idle(id, false);
         self.next.push_back((id, Next::Route));
     }
 
     /// Removes a call that is answered or gone from its queue, and advances that queue.
-    pub(in crate::server) fn leave_line(&mut self, r: &mut Reach<'_>, id: CallId) {
-        let Some(active) = r.calls.active(id) else { return };
-        let Some(turn) = active.turn.take() else { return };
-        self.leave(&turn.place, id);
-        self.step_line(r, &turn.place);
+    pub(in crate::server) fn leave_line(&mut self, cx: &mut ServerContext<'_>, id: CallId) {
+        let Some(active) = cx.calls.active(id) else { return };
+        let Some(turn) = active.lock_wait.take() else { return };
+        self.leave(&turn.lock, id);
+        self.step_line(cx, &turn.lock);
     }
 }
 
@@ -369,7 +369,7 @@ mod tests {
     use crate::wire::entry::Entry;
     use crate::wire::entry::var::{VarApply, VarOp};
 
-    fn place(path: &str) -> LockPlace {
+    fn place(path: &str) -> LockKey {
         ("default".into(), path.into())
     }
 
@@ -421,16 +421,16 @@ mod tests {
         for id in [1, 2] {
             queue.enter(&place("a"), at(id), CallId(id)).expect("there is room");
         }
-        let turn = Turn { place: place("a"), deadline: at(10) };
+        let turn = LockWait { lock: place("a"), deadline: at(10) };
         let waits = |queue: &LockQueue, state: &State, now, id, told, may_free| {
-            queue.lets_the_first_go_first((at(now), CallId(id)), &turn, state, told, may_free)
+            queue.must_defer_refusal((at(now), CallId(id)), &turn, state, told, may_free)
         };
         // It is free, and the first one is to ask soon; not for ever, and not when it has asked.
         assert!(!waits(&queue, &state, 10, 1, 0, false), "the first one itself");
         assert!(waits(&queue, &state, 10, 2, 0, false) && !waits(&queue, &state, 11, 2, 0, false));
         queue.note_write(CallId(1), &Command::Noop);
         assert!(!waits(&queue, &state, 10, 2, 0, false));
-        queue.is_settled(CallId(1));
+        queue.on_settled(CallId(1));
         assert!(waits(&queue, &state, 10, 2, 0, false));
         // It is held: only an entry on its way may give it back.
         let taken = VarOp {
@@ -447,7 +447,7 @@ mod tests {
         assert!(!waits(&queue, &state, 10, 2, 9, false) && waits(&queue, &state, 10, 2, 9, true));
         queue.note_write(CallId(9), &Command::LockBreak { namespace: "default".to_owned(), path: "a".to_owned() });
         assert!(waits(&queue, &state, 99, 2, 9, false));
-        queue.is_settled(CallId(9));
+        queue.on_settled(CallId(9));
         assert!(!waits(&queue, &state, 10, 2, 9, false));
     }
 }

@@ -14,9 +14,9 @@ use crate::wire::body::query::route_fields;
 use crate::wire::class::NO_LEADER;
 
 use super::holding::JITTER_FRACTION;
-use crate::server::context::{Next, Reach};
-use crate::server::outputs::Voice;
-use crate::server::tables::calls::{Active, Call, Calls, Phase, Step};
+use crate::server::context::{Next, ServerContext};
+use crate::server::outputs::Outputs;
+use crate::server::tables::calls::{ActiveCall, Call, Calls, Phase, Step};
 use crate::server::tables::parked::{Parked, Query};
 
 /// Maximum number of replies sent in one step of a wake-up, so that other connections are served in between.
@@ -54,47 +54,47 @@ fn needs_leader(query: &Query) -> bool {
 /// Returns whether a local reply to the query is valid: no other server can be leader, or the query needs no leader.
 ///
 /// After a stall, replies are processed before the notice that another server leads.
-pub(in crate::server) fn is_true_now(r: &Reach<'_>, query: &Query) -> bool {
-    r.leader.leads_alone(r.now) || !needs_leader(query)
+pub(in crate::server) fn may_answer_locally(cx: &ServerContext<'_>, query: &Query) -> bool {
+    cx.leader.leads_with_lease(cx.now) || !needs_leader(query)
 }
 
 /// Returns the deadline of a blocking query that asks to wait for `asked`, or its next step if it must not wait.
-pub(in crate::server) fn deadline(r: &mut Reach<'_>, id: CallId, asked: Duration) -> Result<Instant, Next> {
-    let (max, default) = (r.settings.max_query_time, r.settings.default_query_time);
+pub(in crate::server) fn deadline(cx: &mut ServerContext<'_>, id: CallId, asked: Duration) -> Result<Instant, Next> {
+    let (max, default) = (cx.settings.max_query_time, cx.settings.default_query_time);
     let wait = if asked.is_zero() { default } else { asked }.min(max);
     // Jitter comes after the clamp (R1.92).
-    let deadline = r.now + wait + r.rng.jitter(wait / JITTER_FRACTION);
-    let draining = r.ending.is_draining();
-    let Some(active) = r.calls.active(id) else { return Err(Next::Wait) };
+    let deadline = cx.now + wait + cx.rng.jitter(wait / JITTER_FRACTION);
+    let draining = cx.shutdown.is_draining();
+    let Some(active) = cx.calls.active(id) else { return Err(Next::Wait) };
     let Step::Running { .. } = active.step() else { return Err(Next::Wait) };
     // A query that was rerouted from another leader keeps its original deadline.
     let deadline = active.until.unwrap_or(deadline);
-    if draining || deadline <= r.now {
+    if draining || deadline <= cx.now {
         active.last_run = true;
         return Err(Next::Run);
     }
-    if r.caller_has_gone(id) { Err(Next::Wait) } else { Ok(deadline) }
+    if cx.caller_has_gone(id) { Err(Next::Wait) } else { Ok(deadline) }
 }
 
 /// Reroutes a parked query whose group's reply may be stale, so that it keeps waiting on the current leader.
-pub(in crate::server) fn pass_on(r: &mut Reach<'_>, id: CallId, query: &Query) -> Next {
-    let Some(&Call { phase: Phase::Parked { deadline, .. }, .. }) = r.calls.get(id) else { return Next::Wait };
-    r.calls.take_up(id, r.now, query.clone(), r.notified_index, deadline);
-    route_anew(r, id)
+pub(in crate::server) fn reroute_stale(cx: &mut ServerContext<'_>, id: CallId, query: &Query) -> Next {
+    let Some(&Call { phase: Phase::Parked { deadline, .. }, .. }) = cx.calls.get(id) else { return Next::Wait };
+    cx.calls.reactivate(id, cx.now, query.clone(), cx.notified_index, deadline);
+    route_anew(cx, id)
 }
 
 /// Routes a query that was parked here again, so that it keeps waiting on the server that now serves it.
-fn route_anew(r: &mut Reach<'_>, id: CallId) -> Next {
-    if let Some(active) = r.calls.active(id) {
+fn route_anew(cx: &mut ServerContext<'_>, id: CallId) -> Next {
+    if let Some(active) = cx.calls.active(id) {
         active.last_run = false;
     }
-    r.voice.metrics.count(Id::ForwardRetry);
+    cx.outputs.metrics.count(Id::ForwardRetry);
     Next::Route
 }
 
 impl Parking {
     /// Returns whether work is queued, so that another step is due at once.
-    pub(in crate::server) fn goes_on(&self) -> bool {
+    pub(in crate::server) fn has_work(&self) -> bool {
         !self.woken.is_empty() || !self.fanouts.is_empty() || !self.moving.is_empty()
     }
 
@@ -116,22 +116,22 @@ impl Parking {
     /// Returns the outcome that parks a call without running its handler, if an identical query is parked and idle.
     ///
     /// That query's last run found nothing newer, and nothing that it watches has changed since.
-    pub(in crate::server) fn like_another(&self, active: &Active) -> Option<Park> {
+    pub(in crate::server) fn park_like_twin(&self, active: &ActiveCall) -> Option<Park> {
         let max_query_time = Duration::from_nanos(u64::try_from(active.fields.max_query_time).unwrap_or(0));
         let waits = !active.last_run && self.parked.has_idle(&active.query);
         waits.then(|| Park { keys: Vec::new(), max_query_time, effects: Vec::new() })
     }
 
     /// Takes a parked call out of its group, to be run alone.
-    pub(in crate::server) fn unpark(&mut self, r: &mut Reach<'_>, id: CallId) -> bool {
-        let Some(Call { phase: Phase::Parked { place, deadline }, .. }) = r.calls.get(id) else { return false };
+    pub(in crate::server) fn unpark(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> bool {
+        let Some(Call { phase: Phase::Parked { place, deadline }, .. }) = cx.calls.get(id) else { return false };
         let (place, deadline) = (*place, *deadline);
         let query = self.parked.query(place.group).cloned();
         if let Some(moved) = self.parked.leave(place) {
-            r.calls.moves_to(moved, place.at);
+            cx.calls.set_group_position(moved, place.at);
         }
         let Some(query) = query else { return false };
-        r.calls.take_up(id, r.now, query, r.notified_index, deadline);
+        cx.calls.reactivate(id, cx.now, query, cx.notified_index, deadline);
         true
     }
 
@@ -161,23 +161,29 @@ impl Parking {
     }
 
     /// Handles the outcome of a group's run, which saw all changes up to `seen`. Returns `true` if it must run again.
-    pub(in crate::server) fn on_outcome(&mut self, r: &mut Reach<'_>, group: Key, seen: u64, outcome: Outcome) -> bool {
+    pub(in crate::server) fn on_outcome(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        group: Key,
+        seen: u64,
+        outcome: Outcome,
+    ) -> bool {
         match outcome {
             Outcome::Park(park) => return self.parked.wait_on(group, &park.keys, seen),
             // This error is not sent: each waiter is routed again.
             Outcome::Reply(Reply { result: ReplyResult::Error(text), .. }) if api::lacks_a_key(&text) => {
                 self.moving.extend(self.parked.disband(group));
             }
-            Outcome::Reply(_) if self.parked.query(group).is_some_and(|query| !is_true_now(r, query)) => {
+            Outcome::Reply(_) if self.parked.query(group).is_some_and(|query| !may_answer_locally(cx, query)) => {
                 self.moving.extend(self.parked.disband(group));
             }
-            Outcome::Reply(reply) => self.resolve(r.voice, group, reply.result),
+            Outcome::Reply(reply) => self.resolve(cx.outputs, group, reply.result),
             Outcome::Propose { .. }
             | Outcome::ToNode(_)
             | Outcome::Queue(_)
             | Outcome::MakeKey { .. }
             | Outcome::Cluster { .. } => {
-                self.resolve(r.voice, group, ReplyResult::Error("internal error".to_owned()));
+                self.resolve(cx.outputs, group, ReplyResult::Error("internal error".to_owned()));
             }
         }
         false
@@ -185,10 +191,10 @@ impl Parking {
 
     /// Queues a group's reply. The waiters stay parked until their batch is sent, because updating very many of them at
     /// once would delay the writer.
-    pub(in crate::server) fn resolve(&mut self, voice: &mut Voice, group: Key, result: ReplyResult) {
+    pub(in crate::server) fn resolve(&mut self, outputs: &mut Outputs, group: Key, result: ReplyResult) {
         let Some(query) = self.parked.query(group).cloned() else { return };
         let waiters = self.parked.resolve(group);
-        voice.metrics.add(Id::RpcQueryShared, waiters.len().saturating_sub(1) as u64);
+        outputs.metrics.add(Id::RpcQueryShared, waiters.len().saturating_sub(1) as u64);
         self.fanouts.push_back(Fanout { query, result, waiters: waiters.into_iter() });
     }
 
@@ -208,7 +214,7 @@ impl Parking {
 
     /// Queues the parked queries that need the leader for rerouting, because a former leader's replies may be stale
     /// (R1.89, R1.99).
-    pub(in crate::server) fn leave_to_leader(&mut self) {
+    pub(in crate::server) fn reroute_to_leader(&mut self) {
         for group in self.parked.all() {
             let Some(query) = self.parked.query(group) else { continue };
             if needs_leader(query) {
@@ -223,14 +229,14 @@ impl Parking {
     }
 
     /// Unparks a query and routes it again.
-    pub(in crate::server) fn move_on(&mut self, r: &mut Reach<'_>, id: CallId) -> Next {
-        if self.unpark(r, id) { route_anew(r, id) } else { Next::Wait }
+    pub(in crate::server) fn reroute(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
+        if self.unpark(cx, id) { route_anew(cx, id) } else { Next::Wait }
     }
 
     /// Ends a parked call's wait for shutdown, so that it is answered with the current state. Returns `None` if the
     /// call is not parked.
-    pub(in crate::server) fn cut_short(&mut self, r: &mut Reach<'_>, id: CallId) -> Option<Next> {
-        self.unpark(r, id).then(|| match r.calls.active(id) {
+    pub(in crate::server) fn cut_short(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Option<Next> {
+        self.unpark(cx, id).then(|| match cx.calls.active(id) {
             // The server or relay that forwarded the call retries it elsewhere for the remaining time.
             Some(active) if active.fields.caller.is_some() => Next::fail(NO_LEADER),
             _ => Next::Run,

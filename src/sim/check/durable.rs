@@ -8,7 +8,7 @@ use crate::wire::body::node_call::NodeHead;
 use crate::wire::entry::Command;
 use crate::wire::msgpack::{Decoder, Msg};
 
-use super::super::history::{Answered, Asked, Operation, Outcome};
+use super::super::history::{Operation, Outcome, Reply, Request};
 use super::{Case, is_unsure};
 use crate::sim::clients::requests::NONCE;
 use crate::sim::oracle::Step;
@@ -30,7 +30,7 @@ pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
     }
     for operation in case.history.operations.iter().filter(|operation| operation.asked.writes()) {
         match &operation.outcome {
-            Outcome::Done(Answered::Written(index) | Answered::Heard(index, _)) if *index > 0 => {
+            Outcome::Done(Reply::Written(index) | Reply::Heard(index, _)) if *index > 0 => {
                 let there = by_index.get(index).is_some_and(|step| is_of(case, operation, step));
                 if !there {
                     wrongs.push(format!("an acknowledged write is lost: {operation:?}"));
@@ -59,19 +59,19 @@ fn is_of(case: &Case<'_>, operation: &Operation, step: &Step) -> bool {
     same_nonce
         && did_something(step)
         && match (&operation.asked, &step.command) {
-            (Asked::Register { .. }, Command::NodeRegister { .. })
-            | (Asked::Emit { .. }, Command::NodeEmitEvents { .. }) => true,
-            (Asked::Status { status, .. }, Command::NodeUpdateStatus { node_id, status: written, .. }) => {
+            (Request::Register { .. }, Command::NodeRegister { .. })
+            | (Request::Emit { .. }, Command::NodeEmitEvents { .. }) => true,
+            (Request::Status { status, .. }, Command::NodeUpdateStatus { node_id, status: written, .. }) => {
                 node_id == id && written == status.as_str()
             }
-            (Asked::Expire { .. }, Command::NodeUpdateStatus { node_id, status, .. }) => {
+            (Request::Expire { .. }, Command::NodeUpdateStatus { node_id, status, .. }) => {
                 node_id == id && status == "down"
             }
-            (Asked::Deregister { .. }, Command::NodeDeregister { node_ids }) => node_ids == std::slice::from_ref(id),
-            (Asked::Drain { .. }, Command::NodeUpdateDrain { node_id, strategy: Some(_), .. })
-            | (Asked::EndDrain { .. }, Command::NodeUpdateDrain { node_id, strategy: None, .. })
-            | (Asked::DrainComplete { .. }, Command::NodeDrainComplete { node_id }) => node_id == id,
-            (Asked::Eligibility { eligible, .. }, Command::NodeUpdateEligibility { node_id, eligibility }) => {
+            (Request::Deregister { .. }, Command::NodeDeregister { node_ids }) => node_ids == std::slice::from_ref(id),
+            (Request::Drain { .. }, Command::NodeUpdateDrain { node_id, strategy: Some(_), .. })
+            | (Request::EndDrain { .. }, Command::NodeUpdateDrain { node_id, strategy: None, .. })
+            | (Request::DrainComplete { .. }, Command::NodeDrainComplete { node_id }) => node_id == id,
+            (Request::Eligibility { eligible, .. }, Command::NodeUpdateEligibility { node_id, eligibility }) => {
                 node_id == id && (eligibility == "eligible") == *eligible
             }
             _ => false,

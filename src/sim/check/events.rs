@@ -8,10 +8,10 @@ use super::{Case, SLACK};
 use crate::sim::clients::subscriber::hash_of;
 
 /// The events of each log index: kind, key and payload hash.
-type Told = BTreeMap<u64, Vec<(String, String, u64)>>;
+type LogEvents = BTreeMap<u64, Vec<(String, String, u64)>>;
 
 pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
-    let mut told = Told::new();
+    let mut told = LogEvents::new();
     for step in case.steps.iter().filter(|step| !step.events.is_empty()) {
         let one = |event: &crate::state::events::Event| {
             let payload: Option<serde_json::Value> = serde_json::from_str(&event.payload.json()).ok();
@@ -27,7 +27,7 @@ pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
     }
 }
 
-fn check_one(case: &Case<'_>, told: &Told, subscription: &Subscription) -> Result<(), String> {
+fn check_one(case: &Case<'_>, told: &LogEvents, subscription: &Subscription) -> Result<(), String> {
     let id = subscription.node.and_then(|node| case.history.nodes.get(node));
     let wanted = |index: u64| -> Vec<&(String, String, u64)> {
         let events = told.get(&index).map_or(&[][..], Vec::as_slice);

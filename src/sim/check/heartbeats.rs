@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
-use super::super::history::{Answered, Asked, Life, NodeNumber, Operation, Outcome, SERVER};
+use super::super::history::{NodeNumber, Operation, Outcome, ProcessRecord, Reply, Request, SERVER};
 use super::super::options::{FAILOVER_TTL, GRACE, MIN_TTL};
 use super::{Case, WRITE_SLACK};
 
@@ -40,7 +40,7 @@ pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
 /// it does not know of the heartbeats to its predecessor.
 fn check_cluster(case: &Case<'_>, wrongs: &mut Vec<String>) {
     let expiries = case.history.operations.iter().filter(|one| one.client == SERVER);
-    for expiry in expiries.filter(|one| matches!(one.asked, Asked::Expire { .. })) {
+    for expiry in expiries.filter(|one| matches!(one.asked, Request::Expire { .. })) {
         let (node, at) = (expiry.asked.node(), expiry.invoked);
         let reigns = case.history.reigns.iter().filter(|reign| reign.life == expiry.life && reign.from <= at);
         let Some(began) = reigns.map(|reign| reign.from).max() else {
@@ -77,7 +77,7 @@ fn check_node(case: &Case<'_>, life: usize, node: NodeNumber, wrongs: &mut Vec<S
     let of_node = || case.history.operations.iter().filter(|one| one.asked.node() == Some(node));
     let resets: Vec<Reset> = of_node().filter_map(|one| reset_in(one, life, of_life)).collect();
     let expiries = of_node().filter(|one| one.life == life);
-    let expiries = expiries.filter(|one| one.client == SERVER && matches!(one.asked, Asked::Expire { .. }));
+    let expiries = expiries.filter(|one| one.client == SERVER && matches!(one.asked, Request::Expire { .. }));
     for expiry in expiries {
         let at = expiry.invoked;
         let before: Vec<&Reset> = resets.iter().filter(|reset| reset.from <= at).collect();
@@ -96,13 +96,13 @@ fn check_node(case: &Case<'_>, life: usize, node: NodeNumber, wrongs: &mut Vec<S
 }
 
 fn reset(operation: &Operation) -> Option<Reset> {
-    if !matches!(operation.asked, Asked::Register { .. } | Asked::Status { .. }) {
+    if !matches!(operation.asked, Request::Register { .. } | Request::Status { .. }) {
         return None;
     }
     let (from, to) = (operation.invoked, operation.returned);
     match &operation.outcome {
-        Outcome::Done(Answered::Heard(_, 0)) | Outcome::Refused(_) => None,
-        Outcome::Done(Answered::Heard(_, ttl)) => {
+        Outcome::Done(Reply::Heard(_, 0)) | Outcome::Refused(_) => None,
+        Outcome::Done(Reply::Heard(_, ttl)) => {
             let ttl = Duration::from_nanos(*ttl);
             Some(Reset { from, to, least: ttl, most: ttl, sure: true })
         }
@@ -114,7 +114,7 @@ fn reset(operation: &Operation) -> Option<Reset> {
 /// Returns the reset that an operation may have caused in one process. An operation that began before the process
 /// started or returned after it ended may have been served by another process, since a connection can wait for the next
 /// one to accept it.
-fn reset_in(operation: &Operation, number: usize, life: &Life) -> Option<Reset> {
+fn reset_in(operation: &Operation, number: usize, life: &ProcessRecord) -> Option<Reset> {
     let ended = life.ended.unwrap_or(Instant::from_nanos(u64::MAX));
     let reset = reset(operation)?;
     let whole = operation.life == number && reset.to <= ended;
@@ -174,16 +174,16 @@ mod tests {
         let beat = Operation {
             client: 0,
             life,
-            asked: Asked::Status { node: 0, status: NodeStatus::Ready },
+            asked: Request::Status { node: 0, status: NodeStatus::Ready },
             invoked: at(heard.0),
             returned: at(heard.1),
-            outcome: Outcome::Done(Answered::Heard(0, 12_000_000_000)),
+            outcome: Outcome::Done(Reply::Heard(0, 12_000_000_000)),
         };
-        let asked = Asked::Expire { node: 0, expected: 1 };
+        let asked = Request::Expire { node: 0, expected: 1 };
         let expiry = Operation { client: SERVER, life: 1, asked, invoked: at(down), ..beat.clone() };
         let lives = vec![
-            Life { ended: Some(at(10)), ..Life::default() },
-            Life { started: at(12), ready: Some(at(12)), ..Life::default() },
+            ProcessRecord { ended: Some(at(10)), ..ProcessRecord::default() },
+            ProcessRecord { started: at(12), ready: Some(at(12)), ..ProcessRecord::default() },
         ];
         let history =
             History { nodes: vec!["n".to_owned()], operations: vec![beat, expiry], lives, ..History::default() };
@@ -206,12 +206,12 @@ mod tests {
             let beat = Operation {
                 client: 0,
                 life: 0,
-                asked: Asked::Status { node: 0, status: NodeStatus::Ready },
+                asked: Request::Status { node: 0, status: NodeStatus::Ready },
                 invoked: at(5),
                 returned: at(6),
-                outcome: Outcome::Done(Answered::Heard(0, 12_000_000_000)),
+                outcome: Outcome::Done(Reply::Heard(0, 12_000_000_000)),
             };
-            let asked = Asked::Expire { node: 0, expected: 1 };
+            let asked = Request::Expire { node: 0, expected: 1 };
             let expiry = Operation { client: SERVER, asked, invoked: at(down), ..beat.clone() };
             let reigns = vec![
                 Reign { life: 0, term: 1, from: at(1), to: Some(at(10)) },
@@ -220,7 +220,7 @@ mod tests {
             let history = History {
                 nodes: vec!["n".to_owned()],
                 operations: vec![beat, expiry],
-                lives: vec![Life { led, ..Life::default() }],
+                lives: vec![ProcessRecord { led, ..ProcessRecord::default() }],
                 reigns,
                 is_cluster: true,
                 ..History::default()

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use crate::base::time::Instant;
 
-use super::super::history::{Answered, Asked, NodeNumber, Operation, Outcome};
+use super::super::history::{NodeNumber, Operation, Outcome, Reply, Request};
 use super::model::Node;
 use super::{Case, is_unsure};
 
@@ -40,13 +40,13 @@ struct Span<'a> {
 
 fn of_node<'a>(all: &'a [Operation], node: NodeNumber, id: &str) -> Vec<Span<'a>> {
     let touches = |operation: &Operation| match &operation.asked {
-        Asked::List { prefix, .. } => id.starts_with(prefix.as_str()),
-        Asked::CallNode { .. } | Asked::Ping | Asked::Var(_) | Asked::Stamped(_) | Asked::Session(_) => false,
+        Request::List { prefix, .. } => id.starts_with(prefix.as_str()),
+        Request::CallNode { .. } | Request::Ping | Request::Var(_) | Request::Stamped(_) | Request::Session(_) => false,
         asked => asked.node() == Some(node),
     };
     let gone: Vec<(Instant, Instant)> = all
         .iter()
-        .filter(|one| touches(one) && matches!(one.asked, Asked::Deregister { .. }))
+        .filter(|one| touches(one) && matches!(one.asked, Request::Deregister { .. }))
         .filter(|one| !matches!(one.outcome, Outcome::Refused(_)))
         .map(|one| (one.invoked, if matches!(one.outcome, Outcome::Done(_)) { one.returned } else { NEVER }))
         .collect();
@@ -66,7 +66,7 @@ fn of_node<'a>(all: &'a [Operation], node: NodeNumber, id: &str) -> Vec<Span<'a>
         }
         let until = if unsure { NEVER } else { operation.returned };
         let index = match operation.outcome {
-            Outcome::Done(Answered::Written(index) | Answered::Heard(index, _)) if index > 0 => Some(index),
+            Outcome::Done(Reply::Written(index) | Reply::Heard(index, _)) if index > 0 => Some(index),
             _ => None,
         };
         spans.push(Span { operation, until, optional: unsure, reads, index });
@@ -191,10 +191,10 @@ fn search(spans: &[Span<'_>], node: NodeNumber, most: usize, lost_first: bool) -
     Verdict::Wrong(stuck.map(|placed| describe(spans, &placed, node)).unwrap_or_default())
 }
 
-fn same_effect(a: &Asked, b: &Asked) -> bool {
+fn same_effect(a: &Request, b: &Request) -> bool {
     match (a, b) {
-        (Asked::Register { .. }, Asked::Register { .. }) | (Asked::Drain { .. }, Asked::Drain { .. }) => true,
-        (Asked::EndDrain { mark, .. }, Asked::EndDrain { mark: other, .. }) => mark == other,
+        (Request::Register { .. }, Request::Register { .. }) | (Request::Drain { .. }, Request::Drain { .. }) => true,
+        (Request::EndDrain { mark, .. }, Request::EndDrain { mark: other, .. }) => mark == other,
         (a, b) => a == b,
     }
 }
@@ -226,28 +226,28 @@ mod tests {
     use super::*;
     use crate::state::node::NodeStatus;
 
-    fn op(asked: Asked, times: (u64, u64), outcome: Outcome) -> Operation {
+    fn op(asked: Request, times: (u64, u64), outcome: Outcome) -> Operation {
         let at = |seconds: u64| Instant::from_nanos(seconds * 1_000_000_000);
         Operation { client: 0, life: 0, asked, invoked: at(times.0), returned: at(times.1), outcome }
     }
 
     fn register(times: (u64, u64), index: u64) -> Operation {
-        op(Asked::Register { node: 0, nonce: index }, times, Outcome::Done(Answered::Heard(index, 1)))
+        op(Request::Register { node: 0, nonce: index }, times, Outcome::Done(Reply::Heard(index, 1)))
     }
 
     fn eligibility(times: (u64, u64), eligible: bool, outcome: Outcome) -> Operation {
-        op(Asked::Eligibility { node: 0, eligible }, times, outcome)
+        op(Request::Eligibility { node: 0, eligible }, times, outcome)
     }
 
     fn read(times: (u64, u64), eligible: bool, modify_index: u64) -> Operation {
         let status = NodeStatus::Initializing;
         let seen = Seen { status, eligible, draining: false, create_index: 1, modify_index };
-        let outcome = Outcome::Done(Answered::Node(modify_index, Some(seen)));
-        op(Asked::Get { node: 0, min: 0, wait_nanos: 0 }, times, outcome)
+        let outcome = Outcome::Done(Reply::Node(modify_index, Some(seen)));
+        op(Request::Get { node: 0, min: 0, wait_nanos: 0 }, times, outcome)
     }
 
     fn nothing(times: (u64, u64)) -> Operation {
-        op(Asked::Get { node: 0, min: 0, wait_nanos: 0 }, times, Outcome::Done(Answered::Node(1, None)))
+        op(Request::Get { node: 0, min: 0, wait_nanos: 0 }, times, Outcome::Done(Reply::Node(1, None)))
     }
 
     fn fits(operations: &[Operation]) -> bool {
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn what_one_server_can_do_fits() {
-        let written = |index| Outcome::Done(Answered::Written(index));
+        let written = |index| Outcome::Done(Reply::Written(index));
         assert!(fits(&[nothing((0, 1)), register((1, 2), 5), read((3, 4), true, 5)]));
         // At the same time, either order.
         assert!(fits(&[register((1, 4), 5), nothing((2, 3))]));
@@ -274,7 +274,7 @@ mod tests {
 
     #[test]
     fn what_no_server_may_do_does_not() {
-        let written = |index| Outcome::Done(Answered::Written(index));
+        let written = |index| Outcome::Done(Reply::Written(index));
         // Read before and after it was there.
         assert!(!fits(&[register((1, 2), 5), nothing((3, 4))]));
         assert!(!fits(&[read((0, 1), true, 5), register((2, 3), 5)]));

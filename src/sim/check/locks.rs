@@ -7,10 +7,10 @@ use crate::base::time::Instant;
 use crate::server::tasks::expiry::LOCK_LEADER_GRACE;
 use crate::wire::entry::var::VarOpKind;
 
-use super::super::history::{Answered, Asked, Operation, Outcome};
+use super::super::history::{Operation, Outcome, Reply, Request};
 use super::rules::{Hold, Replay};
 use super::{Case, SLACK, WRITE_SLACK};
-use crate::sim::clients::variables::{PATHS, PathNumber, VarAnswered, VarAsked, VarWrite};
+use crate::sim::clients::variables::{PATHS, PathNumber, VarReply, VarRequest, VarWrite};
 
 /// An acknowledged lock acquisition.
 struct Held<'a> {
@@ -27,10 +27,9 @@ struct Held<'a> {
 /// Returns the write, index, success and fence of an answered single write.
 fn written(operation: &Operation) -> Option<(&VarWrite, u64, bool, u64)> {
     match (&operation.asked, &operation.outcome) {
-        (
-            Asked::Var(VarAsked::Apply(write)),
-            Outcome::Done(Answered::Var(VarAnswered::Written { index, ok, fence })),
-        ) => Some((write, *index, *ok, *fence)),
+        (Request::Var(VarRequest::Apply(write)), Outcome::Done(Reply::Var(VarReply::Written { index, ok, fence }))) => {
+            Some((write, *index, *ok, *fence))
+        }
         _ => None,
     }
 }
@@ -58,12 +57,12 @@ fn holds<'a>(case: &Case<'a>, path: PathNumber) -> Vec<Held<'a>> {
         let mut released = None;
         for other in &case.history.operations {
             match &other.asked {
-                Asked::Var(VarAsked::Renew { lock_id, .. })
+                Request::Var(VarRequest::Renew { lock_id, .. })
                     if *lock_id == write.lock_id && matches!(other.outcome, Outcome::Done(_)) =>
                 {
                     until = until.max(other.invoked + write.ttl);
                 }
-                Asked::Var(VarAsked::Apply(one))
+                Request::Var(VarRequest::Apply(one))
                     if one.kind == VarOpKind::LockRelease && one.lock_id == write.lock_id =>
                 {
                     released = released.or(Some(other.invoked));
@@ -114,7 +113,7 @@ fn check_fences(case: &Case<'_>, path: PathNumber, holds: &[Held<'_>], wrongs: &
 /// Checks that waiters acquire a lock in arrival order.
 fn check_turns(case: &Case<'_>, path: PathNumber, wrongs: &mut Vec<String>) {
     let waits = |operation: &&Operation| match &operation.asked {
-        Asked::Var(VarAsked::Apply(write)) => {
+        Request::Var(VarRequest::Apply(write)) => {
             write.path == path && write.kind == VarOpKind::LockAcquire && !write.wait.is_zero()
         }
         _ => false,
@@ -197,8 +196,8 @@ mod tests {
     }
 
     fn op(write: VarWrite, times: (u64, u64), index: u64, ok: bool, fence: u64) -> Operation {
-        let outcome = Outcome::Done(Answered::Var(VarAnswered::Written { index, ok, fence }));
-        let asked = Asked::Var(VarAsked::Apply(write));
+        let outcome = Outcome::Done(Reply::Var(VarReply::Written { index, ok, fence }));
+        let asked = Request::Var(VarRequest::Apply(write));
         Operation { client: 0, life: 0, asked, invoked: at(times.0), returned: at(times.1), outcome }
     }
 
@@ -221,8 +220,8 @@ mod tests {
         assert_eq!(wrongs(vec![acquire("a", (0, 1), 10), acquire("b", (5, 6), 20)]), 1, "in its delay");
         let release = op(write(VarOpKind::LockRelease, "a", 0, 0), (2, 3), 15, true, 10);
         assert_eq!(wrongs(vec![acquire("a", (0, 1), 10), release, acquire("b", (3, 4), 20)]), 0);
-        let asked = Asked::Var(VarAsked::Renew { path: 4, lock_id: "a".to_owned() });
-        let outcome = Outcome::Done(Answered::Var(VarAnswered::Renewed));
+        let asked = Request::Var(VarRequest::Renew { path: 4, lock_id: "a".to_owned() });
+        let outcome = Outcome::Done(Reply::Var(VarReply::Renewed));
         let renewal = Operation { client: 0, life: 0, asked, invoked: at(4), returned: at(5), outcome };
         assert_eq!(wrongs(vec![acquire("a", (0, 1), 10), renewal, acquire("b", (8, 9), 20)]), 1, "it was renewed");
         let again = op(write(VarOpKind::LockAcquire, "b", 0, 0), (8, 9), 20, true, 10);

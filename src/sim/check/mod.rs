@@ -17,7 +17,7 @@ use std::time::Duration;
 use crate::base::time::Instant;
 
 use super::history::{History, Operation, Outcome};
-use super::oracle::{Step, Truth};
+use super::oracle::{Oracle, Step};
 
 /// Upper bound on the delays without faults: network, threads and a process pause.
 pub(crate) const SLACK: Duration = Duration::from_secs(5);
@@ -73,7 +73,7 @@ impl Case<'_> {
 }
 
 /// Runs all checkers. Returns a description of each violation.
-pub fn all(history: &History, truth: &Truth, end: Instant) -> Vec<String> {
+pub fn all(history: &History, truth: &Oracle, end: Instant) -> Vec<String> {
     let steps = truth.replay();
     let case = Case { history, steps: &steps, end };
     let mut wrongs = Vec::new();

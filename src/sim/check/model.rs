@@ -2,7 +2,7 @@
 
 use crate::state::node::NodeStatus;
 
-use super::super::history::{Answered, Asked, NodeNumber, Operation, Outcome, Seen};
+use super::super::history::{NodeNumber, Operation, Outcome, Reply, Request, Seen};
 
 /// The modelled state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,12 +44,10 @@ impl Node {
     /// Returns the state after an operation, or `None` if its result is impossible in this state.
     pub(super) fn after(self, operation: &Operation, node: NodeNumber) -> Option<Node> {
         match (&operation.asked, &operation.outcome) {
-            (Asked::Get { .. }, Outcome::Done(Answered::Node(_, seen))) => self.is_seen(seen.as_ref()),
-            (Asked::List { .. }, Outcome::Done(Answered::Nodes(_, nodes))) => self.is_seen(nodes.get(&node)),
-            (_, Outcome::Done(Answered::Written(0) | Answered::Heard(0, _))) => self.unchanged(&operation.asked),
-            (asked, Outcome::Done(Answered::Written(index) | Answered::Heard(index, _))) => {
-                self.change(asked, Some(*index))
-            }
+            (Request::Get { .. }, Outcome::Done(Reply::Node(_, seen))) => self.is_seen(seen.as_ref()),
+            (Request::List { .. }, Outcome::Done(Reply::Nodes(_, nodes))) => self.is_seen(nodes.get(&node)),
+            (_, Outcome::Done(Reply::Written(0) | Reply::Heard(0, _))) => self.unchanged(&operation.asked),
+            (asked, Outcome::Done(Reply::Written(index) | Reply::Heard(index, _))) => self.change(asked, Some(*index)),
             (asked, Outcome::Refused(text)) => self.refused(asked, text),
             (asked, _) => self.change(asked, None),
         }
@@ -74,54 +72,56 @@ impl Node {
     }
 
     /// Applies a write that reported no change. Returns `None` if it should have changed the node.
-    fn unchanged(self, asked: &Asked) -> Option<Node> {
+    fn unchanged(self, asked: &Request) -> Option<Node> {
         let is_so = match asked {
-            Asked::Status { status, .. } => self.status == *status,
-            Asked::Eligibility { eligible, .. } => self.eligible == *eligible,
+            Request::Status { status, .. } => self.status == *status,
+            Request::Eligibility { eligible, .. } => self.eligible == *eligible,
             _ => false,
         };
         (self.there && is_so).then_some(self)
     }
 
-    fn refused(self, asked: &Asked, text: &str) -> Option<Node> {
+    fn refused(self, asked: &Request, text: &str) -> Option<Node> {
         let may = match (asked, text) {
-            (Asked::DrainComplete { .. } | Asked::Expire { .. }, _) => true,
+            (Request::DrainComplete { .. } | Request::Expire { .. }, _) => true,
             (_, "node not found") => !self.there,
-            (Asked::Eligibility { .. }, text) if text.starts_with("can not set node's") => self.there && self.draining,
+            (Request::Eligibility { .. }, text) if text.starts_with("can not set node's") => {
+                self.there && self.draining
+            }
             _ => true,
         };
         may.then_some(self)
     }
 
-    fn change(mut self, asked: &Asked, index: Option<u64>) -> Option<Node> {
-        if !self.there && !matches!(asked, Asked::Register { .. }) {
+    fn change(mut self, asked: &Request, index: Option<u64>) -> Option<Node> {
+        if !self.there && !matches!(asked, Request::Register { .. }) {
             return None;
         }
         match asked {
-            Asked::Register { .. } => {
+            Request::Register { .. } => {
                 if !self.there {
                     self = Node { there: true, index: None, last: self.last, ..Node::nothing() };
                 }
             }
-            Asked::Status { status, .. } => self.status = *status,
-            Asked::Expire { expected, .. } => {
+            Request::Status { status, .. } => self.status = *status,
+            Request::Expire { expected, .. } => {
                 if self.index.is_some_and(|index| index != *expected) {
                     return None;
                 }
                 self.status = NodeStatus::Down;
             }
-            Asked::Drain { .. } => (self.draining, self.eligible) = (true, false),
-            Asked::EndDrain { mark, .. } => {
+            Request::Drain { .. } => (self.draining, self.eligible) = (true, false),
+            Request::EndDrain { mark, .. } => {
                 self.draining = false;
                 self.eligible |= mark;
             }
-            Asked::DrainComplete { .. } => {
+            Request::DrainComplete { .. } => {
                 if !self.draining {
                     return None;
                 }
                 self.draining = false;
             }
-            Asked::Eligibility { eligible, .. } => {
+            Request::Eligibility { eligible, .. } => {
                 if *eligible && self.draining {
                     return None;
                 }
@@ -130,12 +130,12 @@ impl Node {
                 }
                 self.eligible = *eligible;
             }
-            Asked::Deregister { .. } => self.there = false,
+            Request::Deregister { .. } => self.there = false,
             // The node counts as unchanged.
-            Asked::Emit { .. } => return Some(self),
-            Asked::Ping | Asked::Get { .. } | Asked::List { .. } | Asked::CallNode { .. } => return Some(self),
-            Asked::Var(_) | Asked::Transfer { .. } | Asked::Remove { .. } => return Some(self),
-            Asked::Stamped(_) | Asked::Session(_) => return Some(self),
+            Request::Emit { .. } => return Some(self),
+            Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => return Some(self),
+            Request::Var(_) | Request::Transfer { .. } | Request::Remove { .. } => return Some(self),
+            Request::Stamped(_) | Request::Session(_) => return Some(self),
         }
         self.written(index)
     }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
-use super::super::history::{Answered, Asked, Operation, Outcome};
+use super::super::history::{Operation, Outcome, Reply, Request};
 use super::super::options::HOLD_TIMEOUT;
 use super::{Case, SLACK};
-use crate::sim::clients::variables::{VarAnswered, VarAsked};
+use crate::sim::clients::variables::{VarReply, VarRequest};
 use crate::sim::invariants::Reign;
 use crate::sim::oracle::Step;
 
@@ -37,8 +37,8 @@ pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
 /// The index that a read was answered with.
 fn index_of(operation: &Operation) -> Option<u64> {
     match &operation.outcome {
-        Outcome::Done(Answered::Node(index, _) | Answered::Nodes(index, _)) => Some(*index),
-        Outcome::Done(Answered::Var(VarAnswered::Read(index, _) | VarAnswered::List(index, _))) => Some(*index),
+        Outcome::Done(Reply::Node(index, _) | Reply::Nodes(index, _)) => Some(*index),
+        Outcome::Done(Reply::Var(VarReply::Read(index, _) | VarReply::List(index, _))) => Some(*index),
         _ => None,
     }
 }
@@ -52,10 +52,10 @@ enum Object {
     Vars(&'static str),
 }
 
-fn object_of(asked: &Asked) -> Object {
+fn object_of(asked: &Request) -> Object {
     match asked {
-        Asked::Var(VarAsked::Read { path, .. }) => Object::Var(*path),
-        Asked::Var(VarAsked::List { prefix, .. }) => Object::Vars(prefix),
+        Request::Var(VarRequest::Read { path, .. }) => Object::Var(*path),
+        Request::Var(VarRequest::List { prefix, .. }) => Object::Vars(prefix),
         asked => asked.node().map_or(Object::Nodes, Object::Node),
     }
 }
@@ -123,9 +123,7 @@ fn acknowledged(case: &Case<'_>) -> BTreeMap<u64, Instant> {
     let mut times = BTreeMap::new();
     for operation in &case.history.operations {
         if let Outcome::Done(
-            Answered::Written(index)
-            | Answered::Heard(index, _)
-            | Answered::Var(VarAnswered::Written { index, ok: true, .. }),
+            Reply::Written(index) | Reply::Heard(index, _) | Reply::Var(VarReply::Written { index, ok: true, .. }),
         ) = &operation.outcome
         {
             let at = times.entry(*index).or_insert(operation.returned);
@@ -158,7 +156,7 @@ fn passed_over(
 fn concerns(case: &Case<'_>, operation: &Operation, step: &Step) -> bool {
     let id = operation.asked.node().and_then(|node| case.history.nodes.get(node));
     match (&operation.asked, id) {
-        (Asked::Var(asked), _) => step.vars.iter().any(|path| asked.reads(path)),
+        (Request::Var(asked), _) => step.vars.iter().any(|path| asked.reads(path)),
         (_, Some(id)) => step.touched.contains(id),
         (_, None) => step.touched_nodes,
     }

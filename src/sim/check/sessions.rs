@@ -14,12 +14,12 @@ use crate::state::session::MAX_SERVER_SESSIONS;
 use crate::wire::class::Class;
 use crate::wire::entry::Command;
 
-use super::super::history::{Answered, Asked, Operation, Outcome};
+use super::super::history::{Operation, Outcome, Reply, Request};
 use super::Case;
 use super::rules::Replay;
 use super::vars::check_written;
-use crate::sim::clients::sessions::{SessionAsked, Stamped};
-use crate::sim::clients::variables::VarAnswered;
+use crate::sim::clients::sessions::{SessionOp, Stamped};
+use crate::sim::clients::variables::VarReply;
 use crate::sim::oracle::Step;
 
 /// The modelled state of a session.
@@ -150,12 +150,12 @@ fn first_applied(case: &Case<'_>) -> BTreeMap<u64, Instant> {
 }
 
 /// All attempts at each write, by session ID and sequence number.
-type Tries<'a> = BTreeMap<(u64, u64), Vec<(&'a Operation, &'a Stamped)>>;
+type Attempts<'a> = BTreeMap<(u64, u64), Vec<(&'a Operation, &'a Stamped)>>;
 
-fn tries<'a>(case: &Case<'a>) -> Tries<'a> {
-    let mut tries = Tries::new();
+fn tries<'a>(case: &Case<'a>) -> Attempts<'a> {
+    let mut tries = Attempts::new();
     for operation in &case.history.operations {
-        let Asked::Stamped(stamped) = &operation.asked else { continue };
+        let Request::Stamped(stamped) = &operation.asked else { continue };
         if !stamped.stranger {
             let place = (stamped.stamp.id, stamped.stamp.sequence);
             tries.entry(place).or_default().push((operation, stamped));
@@ -164,9 +164,9 @@ fn tries<'a>(case: &Case<'a>) -> Tries<'a> {
     tries
 }
 
-fn written(operation: &Operation) -> Option<&VarAnswered> {
+fn written(operation: &Operation) -> Option<&VarReply> {
     match &operation.outcome {
-        Outcome::Done(Answered::Var(answered)) => Some(answered),
+        Outcome::Done(Reply::Var(answered)) => Some(answered),
         _ => None,
     }
 }
@@ -181,7 +181,7 @@ fn check_tries(
     let mut answers = tries.iter().filter_map(|(operation, stamped)| Some((*operation, *stamped, written(operation)?)));
     let done_in_log = |operation: &Operation| {
         let nonces: Vec<u64> = match &operation.asked {
-            Asked::Stamped(stamped) => stamped.write.all_writes().iter().map(|one| one.nonce).collect(),
+            Request::Stamped(stamped) => stamped.write.all_writes().iter().map(|one| one.nonce).collect(),
             _ => Vec::new(),
         };
         nonces.iter().any(|nonce| *nonce > 0 && replay.done.contains_key(nonce))
@@ -210,15 +210,15 @@ fn check_told(case: &Case<'_>, sessions: &Sessions, first_applied: &BTreeMap<u64
     // For each session, the time at which each `acknowledged_below` was first sent.
     let mut acknowledged: BTreeMap<u64, BTreeMap<u64, Instant>> = BTreeMap::new();
     for operation in &case.history.operations {
-        if let Asked::Stamped(stamped) = &operation.asked {
+        if let Request::Stamped(stamped) = &operation.asked {
             let of = acknowledged.entry(stamped.stamp.id).or_default();
             of.entry(stamped.stamp.acknowledged_below).or_insert(operation.invoked);
         }
     }
     for operation in &case.history.operations {
         let (id, stamped) = match &operation.asked {
-            Asked::Stamped(stamped) => (stamped.stamp.id, Some(stamped)),
-            Asked::Session(SessionAsked::KeepAlive { id, .. } | SessionAsked::Close { id, .. }) => (*id, None),
+            Request::Stamped(stamped) => (stamped.stamp.id, Some(stamped)),
+            Request::Session(SessionOp::KeepAlive { id, .. } | SessionOp::Close { id, .. }) => (*id, None),
             _ => continue,
         };
         let stranger = stamped.is_some_and(|stamped| stamped.stranger);
@@ -252,7 +252,7 @@ fn check_ends(
     case: &Case<'_>,
     sessions: &Sessions,
     first_applied: &BTreeMap<u64, Instant>,
-    tries: &Tries<'_>,
+    tries: &Attempts<'_>,
     wrongs: &mut Vec<String>,
 ) {
     let mut closed: BTreeMap<u64, Instant> = BTreeMap::new();
@@ -261,14 +261,14 @@ fn check_ends(
     let mut ttls: BTreeMap<u64, Duration> = BTreeMap::new();
     for operation in &case.history.operations {
         match (&operation.asked, &operation.outcome) {
-            (Asked::Session(SessionAsked::Close { id, .. }), _) => {
+            (Request::Session(SessionOp::Close { id, .. }), _) => {
                 closed.entry(*id).or_insert(operation.invoked);
             }
-            (Asked::Session(SessionAsked::Open { ttl }), Outcome::Done(Answered::Session(id, _))) => {
+            (Request::Session(SessionOp::Open { ttl }), Outcome::Done(Reply::Session(id, _))) => {
                 ttls.insert(*id, *ttl);
                 signs.entry(*id).or_default().push((*id, operation.invoked));
             }
-            (Asked::Session(SessionAsked::KeepAlive { id, .. }), Outcome::Done(Answered::Written(index))) => {
+            (Request::Session(SessionOp::KeepAlive { id, .. }), Outcome::Done(Reply::Written(index))) => {
                 signs.entry(*id).or_default().push((*index, operation.invoked))
             }
             _ => {}
@@ -277,7 +277,7 @@ fn check_ends(
     for ((id, _), tries) in tries {
         let first = tries.iter().map(|(operation, _)| operation.invoked).min();
         let index = tries.iter().find_map(|(operation, _)| match written(operation)? {
-            VarAnswered::Written { index, .. } => Some(*index),
+            VarReply::Written { index, .. } => Some(*index),
             _ => None,
         });
         if let (Some(first), Some(index)) = (first, index) {

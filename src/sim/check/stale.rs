@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
-use super::super::history::{Answered, Asked, Life, Operation, Outcome};
+use super::super::history::{Operation, Outcome, ProcessRecord, Reply, Request};
 use super::Case;
 use super::rules::Replay;
 use super::vars::{check_index, meet};
-use crate::sim::clients::variables::{SeenVar, VarAnswered, VarAsked};
+use crate::sim::clients::variables::{SeenVar, VarReply, VarRequest};
 
 pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
     // For each process and path, the time and index of every reply.
     let mut told: BTreeMap<(usize, usize), Vec<(Instant, u64)>> = BTreeMap::new();
     for operation in &case.history.operations {
-        let (Asked::Var(VarAsked::Glance { path }), Outcome::Done(Answered::Var(answered))) =
+        let (Request::Var(VarRequest::Glance { path }), Outcome::Done(Reply::Var(answered))) =
             (&operation.asked, &operation.outcome)
         else {
             continue;
         };
-        let VarAnswered::Glanced { index, seen, last_contact } = answered else { continue };
+        let VarReply::Glanced { index, seen, last_contact } = answered else { continue };
         let Some(life) = case.history.lives.get(operation.life) else { continue };
         let began_before = life.started <= operation.invoked;
         // A server that lacks a key forwards the read to the leader, whose last contact is zero.
@@ -53,7 +53,7 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) 
 
 /// Returns whether the server heard from its presumed leader, or was the leader, `before` its reply. The reply was made
 /// at some moment between the call's start and return; the check allows for clock drift.
-fn was_heard(case: &Case<'_>, operation: &Operation, life: &Life, before: Duration) -> bool {
+fn was_heard(case: &Case<'_>, operation: &Operation, life: &ProcessRecord, before: Duration) -> bool {
     let skew = case.skew(before);
     let back = |from: Instant, by: Duration| Some(Instant::ZERO + from.since(Instant::ZERO).checked_sub(by)?);
     let Some(to) = back(operation.returned + skew, before) else {

@@ -12,10 +12,10 @@ use crate::state::var::VarOutcome;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::{VarOp, VarOpKind};
 
-use super::super::history::{Answered, Asked, Operation, Outcome};
+use super::super::history::{Operation, Outcome, Reply, Request};
 use super::rules::Replay;
 use super::{Case, is_unsure};
-use crate::sim::clients::variables::{PATHS, SeenVar, VarAnswered, VarAsked, VarWrite, sealed_nonce};
+use crate::sim::clients::variables::{PATHS, SeenVar, VarReply, VarRequest, VarWrite, sealed_nonce};
 use crate::sim::oracle::Step;
 
 pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
@@ -26,11 +26,9 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) 
     }
     let by_index: BTreeMap<u64, &Step> = case.steps.iter().map(|step| (step.index, step)).collect();
     for operation in &case.history.operations {
-        let Asked::Var(asked) = &operation.asked else { continue };
+        let Request::Var(asked) = &operation.asked else { continue };
         let verdict = match &operation.outcome {
-            Outcome::Done(Answered::Var(answered)) => {
-                check_answer(&times, replay, &by_index, operation, asked, answered)
-            }
+            Outcome::Done(Reply::Var(answered)) => check_answer(&times, replay, &by_index, operation, asked, answered),
             Outcome::Refused(text) if !is_unsure(text) => {
                 let happened =
                     asked.all_writes().iter().any(|one| one.nonce > 0 && replay.done.contains_key(&one.nonce));
@@ -74,8 +72,8 @@ impl Times {
         let mut acknowledged: Vec<(Instant, u64)> = Vec::new();
         for operation in &case.history.operations {
             let index = match &operation.outcome {
-                Outcome::Done(Answered::Written(index) | Answered::Heard(index, _)) => *index,
-                Outcome::Done(Answered::Var(VarAnswered::Written { index, .. })) => *index,
+                Outcome::Done(Reply::Written(index) | Reply::Heard(index, _)) => *index,
+                Outcome::Done(Reply::Var(VarReply::Written { index, .. })) => *index,
                 _ => continue,
             };
             acknowledged.push((operation.returned, index));
@@ -123,18 +121,18 @@ fn check_answer(
     replay: &Replay,
     by_index: &BTreeMap<u64, &Step>,
     operation: &Operation,
-    asked: &VarAsked,
-    answered: &VarAnswered,
+    asked: &VarRequest,
+    answered: &VarReply,
 ) -> Result<(), String> {
     let (least, most) = times.window(operation);
     match (asked, answered) {
-        (asked, VarAnswered::Written { index, ok, fence }) => {
+        (asked, VarReply::Written { index, ok, fence }) => {
             if *index <= least {
                 return Err(format!("written at an index that is not above {least}"));
             }
             check_entry(by_index.get(index).copied(), replay, asked, (*index, *ok, *fence))
         }
-        (VarAsked::Read { path, .. }, VarAnswered::Read(index, seen)) => {
+        (VarRequest::Read { path, .. }, VarReply::Read(index, seen)) => {
             let expected = seen.map(|SeenVar { modify_index, nonce, locked }| (modify_index, nonce, locked));
             let spans = replay.spans(*path, |version| version.seen == expected);
             let spans = meet(&spans, &[(least, most)]);
@@ -144,7 +142,7 @@ fn check_answer(
             }
             check_index(replay, *index, seen.map(|seen| seen.modify_index), &spans)
         }
-        (VarAsked::List { prefix, .. }, VarAnswered::List(index, listed)) => {
+        (VarRequest::List { prefix, .. }, VarReply::List(index, listed)) => {
             let mut spans = vec![(least, most)];
             for (path, name) in PATHS.iter().enumerate().filter(|(_, name)| name.starts_with(prefix)) {
                 let modify_index = listed.get(&path).copied();
@@ -164,17 +162,17 @@ fn check_answer(
 pub(super) fn check_written(
     case: &Case<'_>,
     replay: &Replay,
-    asked: &VarAsked,
-    answered: &VarAnswered,
+    asked: &VarRequest,
+    answered: &VarReply,
 ) -> Result<(), String> {
-    let VarAnswered::Written { index, ok, fence } = answered else { return Err("no answer to a write".to_owned()) };
+    let VarReply::Written { index, ok, fence } = answered else { return Err("no answer to a write".to_owned()) };
     check_entry(case.steps.iter().find(|step| step.index == *index), replay, asked, (*index, *ok, *fence))
 }
 
 fn check_entry(
     step: Option<&Step>,
     replay: &Replay,
-    asked: &VarAsked,
+    asked: &VarRequest,
     (index, ok, fence): (u64, bool, u64),
 ) -> Result<(), String> {
     let Some(Command::VarApply(body)) = step.map(|step| &step.command) else {

@@ -9,27 +9,27 @@ use crate::base::time::Instant;
 use crate::wire::first_byte::FirstByte;
 
 use super::requests;
-use super::transport::{Heard, Transport};
-use super::workload::{Next, Role};
-use crate::sim::context::{Event, Ground};
-use crate::sim::history::{Asked, OperationId, Outcome};
-use crate::sim::host::site::SiteNumber;
-use crate::sim::network::{Fate, Got, LinkId, Party, Side, Written};
+use super::transport::{Transport, TransportEvent};
+use super::workload::{LaneAction, Role};
+use crate::sim::context::{Event, SimContext};
+use crate::sim::history::{OperationId, Outcome, Request};
+use crate::sim::host::site::HostNumber;
+use crate::sim::network::{LinkFailure, LinkId, Party, ReadResult, Side, WriteResult};
 
 /// Time a client waits for a reply, on top of the wait that the request asks for.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The call or event stream in progress on a lane.
 #[derive(Debug)]
-pub(in crate::sim) enum Busy {
-    Call { operation: OperationId, asked: Asked, stream: u32, seq: u64 },
+pub(in crate::sim) enum InFlight {
+    Call { operation: OperationId, asked: Request, stream: u32, seq: u64 },
     Events { subscription: usize, stream: u32, acked: bool },
 }
 
-impl Busy {
+impl InFlight {
     fn stream(&self) -> u32 {
         match self {
-            Busy::Call { stream, .. } | Busy::Events { stream, .. } => *stream,
+            InFlight::Call { stream, .. } | InFlight::Events { stream, .. } => *stream,
         }
     }
 }
@@ -37,7 +37,7 @@ impl Busy {
 #[derive(Debug)]
 pub(in crate::sim) struct Lane {
     pub(super) role: Role,
-    pub(in crate::sim) busy: Option<Busy>,
+    pub(in crate::sim) busy: Option<InFlight>,
     /// An idle stream kept for the next call.
     stream: Option<u32>,
 }
@@ -53,7 +53,7 @@ pub(in crate::sim) struct Connection {
 pub struct Client {
     pub(in crate::sim) number: usize,
     /// The server that it calls, or called last.
-    pub(in crate::sim) site: SiteNumber,
+    pub(in crate::sim) site: HostNumber,
     kinds: Vec<FirstByte>,
     pub(in crate::sim) lanes: Vec<Lane>,
     pub(in crate::sim) connection: Option<Connection>,
@@ -62,7 +62,7 @@ pub struct Client {
     seq: u64,
     noise: Vec<LinkId>,
     /// The server to dial next, overriding the random choice.
-    aim: Option<SiteNumber>,
+    aim: Option<HostNumber>,
 }
 
 impl Client {
@@ -89,7 +89,7 @@ impl Client {
     }
 
     /// Queues a request on the administrator lane, for the server `at` or for any server.
-    pub fn administer(&mut self, ground: &mut Ground, asked: Asked, at: Option<SiteNumber>) {
+    pub fn administer(&mut self, ground: &mut SimContext, asked: Request, at: Option<HostNumber>) {
         let Some(Role::Administrator(administrator)) = self.lanes.first_mut().map(|lane| &mut lane.role) else {
             return;
         };
@@ -107,31 +107,31 @@ impl Client {
     }
 
     /// Starts the next action of an idle lane.
-    pub fn act(&mut self, ground: &mut Ground, lane: usize) {
+    pub fn act(&mut self, ground: &mut SimContext, lane: usize) {
         if (ground.quiet && !self.has_duties()) || self.lanes.get(lane).is_none_or(|lane| lane.busy.is_some()) {
             return;
         }
         let Some(next) = self.lanes.get_mut(lane).map(|lane| lane.role.next(ground)) else { return };
         match next {
-            Next::Sleep(wait) => self.act_after(ground, lane, wait),
-            Next::Noise => self.make_noise(ground, lane),
-            Next::Ask(asked) => self.ask(ground, lane, asked),
-            Next::Subscribe { node, from } => self.subscribe(ground, lane, node, from),
+            LaneAction::Sleep(wait) => self.act_after(ground, lane, wait),
+            LaneAction::Noise => self.make_noise(ground, lane),
+            LaneAction::Ask(asked) => self.ask(ground, lane, asked),
+            LaneAction::Subscribe { node, from } => self.subscribe(ground, lane, node, from),
         }
     }
 
-    pub(super) fn act_after(&mut self, ground: &mut Ground, lane: usize, wait: Duration) {
+    pub(super) fn act_after(&mut self, ground: &mut SimContext, lane: usize, wait: Duration) {
         let wait = wait + Duration::from_micros(50);
         ground.after(wait, Event::Lane(self.number, lane));
     }
 
-    pub(in crate::sim) fn dial(&mut self, ground: &mut Ground) {
+    pub(in crate::sim) fn dial(&mut self, ground: &mut SimContext) {
         if self.connection.is_some() {
             return;
         }
         let kind = self.kinds.get(ground.rng.below(self.kinds.len() as u64) as usize).copied();
         let kind = kind.unwrap_or(FirstByte::Rpc);
-        let mut fate = Fate::default();
+        let mut fate = LinkFailure::default();
         let (bad, silent) = (ground.rng.chance(ground.options.bad_wires, 100), ground.rng.chance(1, 3));
         let after = Some(ground.rng.below(12_000));
         match (bad && !ground.quiet, silent) {
@@ -147,7 +147,7 @@ impl Client {
     }
 
     /// Picks the server to dial: the requested one, the relay, or else the previous or a random server.
-    fn any_site(&mut self, ground: &mut Ground) -> SiteNumber {
+    fn any_site(&mut self, ground: &mut SimContext) -> HostNumber {
         let servers = ground.options.servers;
         if let Some(site) = self.aim.take() {
             self.site = site;
@@ -164,7 +164,7 @@ impl Client {
         self.site
     }
 
-    fn ask(&mut self, ground: &mut Ground, lane: usize, asked: Asked) {
+    fn ask(&mut self, ground: &mut SimContext, lane: usize, asked: Request) {
         self.dial(ground);
         let now = ground.now;
         let others_busy = self.lanes.iter().any(|lane| lane.busy.is_some());
@@ -186,13 +186,13 @@ impl Client {
         let operation = ground.history.ask(self.number, life, now, asked.clone());
         ground.after(asked.wait() + PATIENCE, Event::Patience(self.number, operation));
         if let Some(lane) = self.lanes.get_mut(lane) {
-            lane.busy = Some(Busy::Call { operation, asked, stream, seq: self.seq });
+            lane.busy = Some(InFlight::Call { operation, asked, stream, seq: self.seq });
         }
         self.flush(ground);
     }
 
     /// Sends random bytes or a truncated message on a separate connection.
-    fn make_noise(&mut self, ground: &mut Ground, lane: usize) {
+    fn make_noise(&mut self, ground: &mut SimContext, lane: usize) {
         for old in std::mem::take(&mut self.noise) {
             match ground.rng.below(3) {
                 0 => ground.close(old, Side::Client),
@@ -201,7 +201,7 @@ impl Client {
             }
         }
         let site = self.any_site(ground);
-        let link = ground.dial(Party::Client(self.number), site, Fate::default());
+        let link = ground.dial(Party::Client(self.number), site, LinkFailure::default());
         ground.set_reading(link, Side::Client, false);
         let mut bytes: Vec<u8> = match ground.rng.below(4) {
             0 => b"\x06\x00\x01\x00\x01\x00\x00\x00\x01\x00\x00\x00\x00".to_vec(),
@@ -222,18 +222,18 @@ impl Client {
     // Network events.
 
     /// Reads from the client's end of a link and handles the result.
-    pub fn read(&mut self, ground: &mut Ground, link: LinkId) {
+    pub fn read(&mut self, ground: &mut SimContext, link: LinkId) {
         if self.connection.as_ref().is_none_or(|connection| connection.link != link) {
             ground.read(link, Side::Client);
             return;
         }
         match ground.read(link, Side::Client) {
-            Got::Nothing => {}
-            Got::Eof => {
+            ReadResult::Nothing => {}
+            ReadResult::Eof => {
                 ground.close(link, Side::Client);
                 self.lost(ground);
             }
-            Got::Bytes(bytes) => {
+            ReadResult::Bytes(bytes) => {
                 ground.trace.step("client read", &[self.number as u64]);
                 let now = ground.now;
                 let heard = match &mut self.connection {
@@ -246,14 +246,14 @@ impl Client {
     }
 
     /// Handles a reset of a link.
-    pub fn broken(&mut self, ground: &mut Ground, link: LinkId) {
+    pub fn broken(&mut self, ground: &mut SimContext, link: LinkId) {
         if self.connection.as_ref().is_some_and(|connection| connection.link == link) {
             self.lost(ground);
         }
     }
 
     /// Writes pending output to the link and schedules the connection's timer.
-    pub fn flush(&mut self, ground: &mut Ground) {
+    pub fn flush(&mut self, ground: &mut SimContext) {
         let Some(connection) = &mut self.connection else { return };
         let link = connection.link;
         loop {
@@ -262,9 +262,9 @@ impl Client {
                 break;
             }
             match ground.write(link, Side::Client, out) {
-                Written::Took(taken) => drop(out.drain(..taken)),
-                Written::Blocked => break,
-                Written::Gone => return self.lost(ground),
+                WriteResult::Took(taken) => drop(out.drain(..taken)),
+                WriteResult::Blocked => break,
+                WriteResult::Gone => return self.lost(ground),
             }
         }
         let deadline = connection.transport.poll_timeout();
@@ -275,7 +275,7 @@ impl Client {
     }
 
     /// Handles the connection's expired timers.
-    pub fn timeout(&mut self, ground: &mut Ground) {
+    pub fn timeout(&mut self, ground: &mut SimContext) {
         self.timer = None;
         let now = ground.now;
         let Some(connection) = &mut self.connection else { return };
@@ -283,35 +283,35 @@ impl Client {
         self.hear_all(ground, heard);
     }
 
-    fn hear_all(&mut self, ground: &mut Ground, heard: Vec<Heard>) {
+    fn hear_all(&mut self, ground: &mut SimContext, heard: Vec<TransportEvent>) {
         for one in heard {
             self.hear(ground, one);
         }
         self.flush(ground);
     }
 
-    fn hear(&mut self, ground: &mut Ground, heard: Heard) {
+    fn hear(&mut self, ground: &mut SimContext, heard: TransportEvent) {
         match heard {
-            Heard::GoAway => {}
-            Heard::Over(why) => {
+            TransportEvent::GoAway => {}
+            TransportEvent::Over(why) => {
                 // Only our own timeouts on a silent link are not the server's fault.
                 if !why.contains("KeepaliveTimeout") && !why.contains("OpenTimeout") {
                     ground.wrong(format!("client {}: the session ended: {why}", self.number));
                 }
                 self.hang_up(ground);
             }
-            Heard::Data(stream) => self.on_data(ground, stream),
-            Heard::Finished(stream) => {
+            TransportEvent::Data(stream) => self.on_data(ground, stream),
+            TransportEvent::Finished(stream) => {
                 if let Some(connection) = &mut self.connection {
                     connection.transport.finish(ground.now, stream);
                 }
                 self.stream_ended(ground, stream);
             }
-            Heard::Gone(stream) => self.stream_ended(ground, stream),
+            TransportEvent::Gone(stream) => self.stream_ended(ground, stream),
         }
     }
 
-    fn on_data(&mut self, ground: &mut Ground, stream: u32) {
+    fn on_data(&mut self, ground: &mut SimContext, stream: u32) {
         let Some(connection) = &mut self.connection else { return };
         if connection.transport.is_incoming(stream) {
             return self.on_request(ground, stream);
@@ -326,15 +326,15 @@ impl Client {
             return;
         };
         match self.lanes.get(lane).and_then(|lane| lane.busy.as_ref()) {
-            Some(Busy::Call { .. }) => self.on_reply(ground, lane),
-            Some(Busy::Events { .. }) => self.on_events(ground, lane),
+            Some(InFlight::Call { .. }) => self.on_reply(ground, lane),
+            Some(InFlight::Events { .. }) => self.on_events(ground, lane),
             None => {}
         }
     }
 
-    fn on_reply(&mut self, ground: &mut Ground, lane: usize) {
+    fn on_reply(&mut self, ground: &mut SimContext, lane: usize) {
         let (Some(connection), Some(held)) = (&mut self.connection, self.lanes.get_mut(lane)) else { return };
-        let Some(Busy::Call { operation, asked, stream, seq }) = &held.busy else { return };
+        let Some(InFlight::Call { operation, asked, stream, seq }) = &held.busy else { return };
         let (operation, stream) = (*operation, *stream);
         let (head, body) = match connection.transport.take_reply(stream) {
             Ok(None) => return,
@@ -367,13 +367,13 @@ impl Client {
             held.stream = Some(stream);
         }
         if ground.rng.chance(ground.options.bad_wires, 2000) {
-            self.walk_away(ground);
+            self.abandon_connection(ground);
         }
         self.act_after(ground, lane, wait);
     }
 
     /// Abandons the connection by a close, a reset or silence, chosen at random.
-    fn walk_away(&mut self, ground: &mut Ground) {
+    fn abandon_connection(&mut self, ground: &mut SimContext) {
         let Some(link) = self.connection.as_ref().map(|connection| connection.link) else { return };
         match ground.rng.below(3) {
             0 => ground.close(link, Side::Client),
@@ -383,12 +383,12 @@ impl Client {
         self.lost(ground);
     }
 
-    pub(super) fn garbled(&mut self, ground: &mut Ground, why: &str) {
+    pub(super) fn garbled(&mut self, ground: &mut SimContext, why: &str) {
         ground.wrong(format!("client {}: {why}", self.number));
         self.hang_up(ground);
     }
 
-    pub(super) fn stream_ended(&mut self, ground: &mut Ground, stream: u32) {
+    pub(super) fn stream_ended(&mut self, ground: &mut SimContext, stream: u32) {
         let now = ground.now;
         let mut ended = Vec::new();
         for (number, lane) in self.lanes.iter_mut().enumerate() {
@@ -398,8 +398,8 @@ impl Client {
             let busy = lane.busy.take_if(|busy| busy.stream() == stream);
             match busy {
                 None => continue,
-                Some(Busy::Call { operation, .. }) => ground.history.end(operation, now, Outcome::Unknown),
-                Some(Busy::Events { subscription, .. }) => {
+                Some(InFlight::Call { operation, .. }) => ground.history.end(operation, now, Outcome::Unknown),
+                Some(InFlight::Events { subscription, .. }) => {
                     if let Some(seen) = ground.history.subscriptions.get_mut(subscription) {
                         seen.ended = Some(now);
                     }
@@ -415,7 +415,7 @@ impl Client {
 
     // Calls of the server's.
 
-    fn on_request(&mut self, ground: &mut Ground, stream: u32) {
+    fn on_request(&mut self, ground: &mut SimContext, stream: u32) {
         let Some(connection) = &mut self.connection else { return };
         match connection.transport.take_request(stream) {
             Ok(None) => {}
@@ -449,7 +449,7 @@ impl Client {
     }
 
     /// Answers a call of the server's, if the connection is still the same.
-    pub fn answer(&mut self, ground: &mut Ground, connection: u64, stream: u32, bytes: &[u8]) {
+    pub fn answer(&mut self, ground: &mut SimContext, connection: u64, stream: u32, bytes: &[u8]) {
         if let Some(held) = self.connection.as_mut().filter(|held| held.number == connection) {
             held.transport.send(stream, bytes);
             held.transport.finish(ground.now, stream);
@@ -460,29 +460,30 @@ impl Client {
     // The end of a connection.
 
     /// Gives up on an operation if it is still unanswered at its deadline.
-    pub fn lose_patience(&mut self, ground: &mut Ground, operation: OperationId) {
-        let waits = |lane: &Lane| matches!(lane.busy, Some(Busy::Call { operation: held, .. }) if held == operation);
+    pub fn lose_patience(&mut self, ground: &mut SimContext, operation: OperationId) {
+        let waits =
+            |lane: &Lane| matches!(lane.busy, Some(InFlight::Call { operation: held, .. }) if held == operation);
         if !self.lanes.iter().any(waits) {
             return;
         }
         let link = self.connection.as_ref().and_then(|connection| ground.network.link(connection.link));
         // A node may never answer; any other call on an intact link must get a reply.
         let is_call =
-            matches!(ground.history.operations.get(operation).map(|o| &o.asked), Some(Asked::CallNode { .. }));
+            matches!(ground.history.operations.get(operation).map(|o| &o.asked), Some(Request::CallNode { .. }));
         let calm =
             ground.history.is_calm(Instant::ZERO + (ground.now - Instant::ZERO).saturating_sub(PATIENCE), ground.now);
         let whole = link.is_some_and(|link| !link.silent) && !is_call && calm;
         let outcome = if whole { Outcome::TimedOut } else { Outcome::Unknown };
         ground.history.end(operation, ground.now, outcome);
-        self.walk_away(ground);
+        self.abandon_connection(ground);
     }
 
     /// Closes the connection gracefully.
-    pub fn hang_up(&mut self, ground: &mut Ground) {
+    pub fn hang_up(&mut self, ground: &mut SimContext) {
         if let Some(link) = self.connection.as_ref().map(|connection| connection.link) {
             let whole = ground.network.link(link).is_some_and(|link| !link.silent);
             for lane in &self.lanes {
-                if let Some(Busy::Events { subscription, .. }) = &lane.busy
+                if let Some(InFlight::Events { subscription, .. }) = &lane.busy
                     && let Some(seen) = ground.history.subscriptions.get_mut(*subscription)
                 {
                     seen.whole = whole;
@@ -494,7 +495,7 @@ impl Client {
     }
 
     /// Closes all connections, including those for noise, and drops queued administrator requests.
-    pub fn hang_up_all(&mut self, ground: &mut Ground) {
+    pub fn hang_up_all(&mut self, ground: &mut SimContext) {
         for link in std::mem::take(&mut self.noise) {
             ground.close(link, Side::Client);
         }
@@ -506,7 +507,7 @@ impl Client {
         self.hang_up(ground);
     }
 
-    fn lost(&mut self, ground: &mut Ground) {
+    fn lost(&mut self, ground: &mut SimContext) {
         self.connection = None;
         let now = ground.now;
         for number in 0..self.lanes.len() {
@@ -514,11 +515,11 @@ impl Client {
             lane.stream = None;
             match lane.busy.take() {
                 None => continue,
-                Some(Busy::Call { operation, asked, .. }) => {
+                Some(InFlight::Call { operation, asked, .. }) => {
                     ground.history.end(operation, now, Outcome::Unknown);
                     lane.role.learn(ground, &asked, &Outcome::Unknown);
                 }
-                Some(Busy::Events { subscription, .. }) => {
+                Some(InFlight::Events { subscription, .. }) => {
                     if let Some(seen) = ground.history.subscriptions.get_mut(subscription) {
                         seen.ended = Some(now);
                     }
@@ -531,6 +532,6 @@ impl Client {
 
     /// Returns whether a call is still unanswered.
     pub fn is_waiting(&self) -> bool {
-        self.lanes.iter().any(|lane| matches!(lane.busy, Some(Busy::Call { .. })))
+        self.lanes.iter().any(|lane| matches!(lane.busy, Some(InFlight::Call { .. })))
     }
 }

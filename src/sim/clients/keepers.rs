@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::wire::entry::var::VarOpKind;
 
-use super::variables::{FIRST_LOCK, PATHS, PREFIXES, PathNumber, VarAnswered, VarAsked, VarWrite};
-use super::workload::Next;
-use crate::sim::context::Ground;
-use crate::sim::history::{Answered, Asked, Outcome};
+use super::variables::{FIRST_LOCK, PATHS, PREFIXES, PathNumber, VarReply, VarRequest, VarWrite};
+use super::workload::LaneAction;
+use crate::sim::context::SimContext;
+use crate::sim::history::{Outcome, Reply, Request};
 
 /// Writes and reads any variable.
 #[derive(Clone, Debug, Default)]
@@ -47,12 +47,12 @@ struct Held {
     stale: bool,
 }
 
-fn pick<T: Copy>(ground: &mut Ground, from: &[T], or: T) -> T {
+fn pick<T: Copy>(ground: &mut SimContext, from: &[T], or: T) -> T {
     from.get(ground.rng.below(from.len() as u64) as usize).copied().unwrap_or(or)
 }
 
 /// Builds a write without conditions, with a nonce if its kind has items.
-pub(in crate::sim) fn write(ground: &mut Ground, kind: VarOpKind, path: PathNumber) -> VarWrite {
+pub(in crate::sim) fn write(ground: &mut SimContext, kind: VarOpKind, path: PathNumber) -> VarWrite {
     let has_items = !matches!(kind, VarOpKind::Delete | VarOpKind::DeleteCas | VarOpKind::LockRelease);
     VarWrite {
         kind,
@@ -69,24 +69,24 @@ pub(in crate::sim) fn write(ground: &mut Ground, kind: VarOpKind, path: PathNumb
 
 impl Keeper {
     /// Chooses the next action.
-    pub fn next(&mut self, ground: &mut Ground) -> Next {
+    pub fn next(&mut self, ground: &mut SimContext) -> LaneAction {
         let path = ground.rng.below(PATHS.len() as u64) as usize;
         if ground.options.servers > 1 && ground.rng.chance(1, 4) {
-            return Next::Ask(Asked::Var(VarAsked::Glance { path }));
+            return LaneAction::Ask(Request::Var(VarRequest::Glance { path }));
         }
         let asked = match ground.rng.below(100) {
-            0..60 => VarAsked::Apply(self.write(ground, path)),
+            0..60 => VarRequest::Apply(self.write(ground, path)),
             60..70 => {
                 let other = (path + 1 + ground.rng.below(PATHS.len() as u64 - 1) as usize) % PATHS.len();
-                VarAsked::Txn(vec![self.write(ground, path), self.write(ground, other)])
+                VarRequest::Txn(vec![self.write(ground, path), self.write(ground, other)])
             }
-            70..86 => VarAsked::Read { path, min: 0, wait_nanos: 0 },
-            _ => VarAsked::List { prefix: pick(ground, &PREFIXES, ""), min: 0, wait_nanos: 0 },
+            70..86 => VarRequest::Read { path, min: 0, wait_nanos: 0 },
+            _ => VarRequest::List { prefix: pick(ground, &PREFIXES, ""), min: 0, wait_nanos: 0 },
         };
-        Next::Ask(Asked::Var(asked))
+        LaneAction::Ask(Request::Var(asked))
     }
 
-    fn write(&self, ground: &mut Ground, path: PathNumber) -> VarWrite {
+    fn write(&self, ground: &mut SimContext, path: PathNumber) -> VarWrite {
         let seen = self.seen.get(&path).copied().unwrap_or(0);
         let (kind, check) = match ground.rng.below(10) {
             0..4 => (VarOpKind::Set, 0),
@@ -98,12 +98,12 @@ impl Keeper {
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, ground: &mut Ground, asked: &VarAsked, outcome: &Outcome) -> Duration {
+    pub fn learn(&mut self, ground: &mut SimContext, asked: &VarRequest, outcome: &Outcome) -> Duration {
         match (asked, outcome) {
-            (VarAsked::Read { path, .. }, Outcome::Done(Answered::Var(VarAnswered::Read(_, seen)))) => {
+            (VarRequest::Read { path, .. }, Outcome::Done(Reply::Var(VarReply::Read(_, seen)))) => {
                 self.seen.insert(*path, seen.map_or(0, |seen| seen.modify_index));
             }
-            (asked, Outcome::Done(Answered::Var(VarAnswered::Written { index, ok: true, .. }))) => {
+            (asked, Outcome::Done(Reply::Var(VarReply::Written { index, ok: true, .. }))) => {
                 for write in asked.all_writes() {
                     self.seen.insert(write.path, if write.nonce > 0 { *index } else { 0 });
                 }
@@ -116,25 +116,25 @@ impl Keeper {
 
 impl Follower {
     /// Chooses the next action.
-    pub fn next(&mut self, ground: &mut Ground) -> Next {
+    pub fn next(&mut self, ground: &mut SimContext) -> LaneAction {
         let wait_nanos = pick(ground, &[2, 9, 20], 2) * 1_000_000_000;
         let min = if ground.rng.chance(1, 20) { 0 } else { self.seen };
-        Next::Ask(Asked::Var(match self.path {
-            Some(path) => VarAsked::Read { path, min, wait_nanos },
-            None => VarAsked::List { prefix: self.prefix, min, wait_nanos },
+        LaneAction::Ask(Request::Var(match self.path {
+            Some(path) => VarRequest::Read { path, min, wait_nanos },
+            None => VarRequest::List { prefix: self.prefix, min, wait_nanos },
         }))
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, ground: &mut Ground, outcome: &Outcome) -> Duration {
-        if let Outcome::Done(Answered::Var(VarAnswered::Read(index, _) | VarAnswered::List(index, _))) = outcome {
+    pub fn learn(&mut self, ground: &mut SimContext, outcome: &Outcome) -> Duration {
+        if let Outcome::Done(Reply::Var(VarReply::Read(index, _) | VarReply::List(index, _))) = outcome {
             self.seen = *index;
         }
         ground.rng.jitter(Duration::from_millis(100))
     }
 
     /// Creates a follower of a random path or prefix.
-    pub fn any(ground: &mut Ground) -> Follower {
+    pub fn any(ground: &mut SimContext) -> Follower {
         let path = ground.rng.below(PATHS.len() as u64) as usize;
         let prefix = pick(ground, &PREFIXES, "");
         let one = ground.rng.chance(1, 2);
@@ -149,10 +149,10 @@ impl Locker {
     }
 
     /// Chooses the next action.
-    pub fn next(&mut self, ground: &mut Ground) -> Next {
+    pub fn next(&mut self, ground: &mut SimContext) -> LaneAction {
         let Some(held) = self.held else { return self.acquire(ground) };
         let path = self.path;
-        let under = |ground: &mut Ground, lock_id: &str| VarWrite {
+        let under = |ground: &mut SimContext, lock_id: &str| VarWrite {
             lock_id: lock_id.to_owned(),
             fence: held.fence,
             ..write(ground, VarOpKind::Set, path)
@@ -161,16 +161,16 @@ impl Locker {
             // Act as if the lock were still held, or as a writer that knows only the fence.
             let what = ground.rng.below(10);
             self.held = None;
-            return Next::Ask(Asked::Var(match what {
-                0..6 => VarAsked::Apply(under(ground, "")),
-                6..8 => VarAsked::Apply(under(ground, &self.lock_id)),
-                8 => VarAsked::Renew { path, lock_id: self.lock_id.clone() },
+            return LaneAction::Ask(Request::Var(match what {
+                0..6 => VarRequest::Apply(under(ground, "")),
+                6..8 => VarRequest::Apply(under(ground, &self.lock_id)),
+                8 => VarRequest::Renew { path, lock_id: self.lock_id.clone() },
                 _ => self.release(ground),
             }));
         }
         match ground.rng.below(100) {
-            0..55 => Next::Ask(Asked::Var(VarAsked::Renew { path, lock_id: self.lock_id.clone() })),
-            55..75 => Next::Ask(Asked::Var(VarAsked::Apply(under(ground, &self.lock_id)))),
+            0..55 => LaneAction::Ask(Request::Var(VarRequest::Renew { path, lock_id: self.lock_id.clone() })),
+            55..75 => LaneAction::Ask(Request::Var(VarRequest::Apply(under(ground, &self.lock_id)))),
             75..88 => {
                 let release = self.release(ground);
                 if ground.rng.chance(1, 2) {
@@ -178,46 +178,46 @@ impl Locker {
                 } else {
                     self.held = Some(Held { stale: true, ..held });
                 }
-                Next::Ask(Asked::Var(release))
+                LaneAction::Ask(Request::Var(release))
             }
             88..94 => {
                 self.held = None;
-                Next::Sleep(ground.rng.jitter(held.ttl))
+                LaneAction::Sleep(ground.rng.jitter(held.ttl))
             }
             _ => {
                 self.held = Some(Held { stale: true, ..held });
-                Next::Sleep(2 * held.ttl + ground.rng.jitter(Duration::from_secs(8)))
+                LaneAction::Sleep(2 * held.ttl + ground.rng.jitter(Duration::from_secs(8)))
             }
         }
     }
 
-    fn acquire(&mut self, ground: &mut Ground) -> Next {
+    fn acquire(&mut self, ground: &mut SimContext) -> LaneAction {
         self.lock_id = ground.rng.uuid();
         let ttl = Duration::from_secs(pick(ground, &[2, 3, 5], 2));
         let delay = Duration::from_millis(pick(ground, &[1, 1000, 2500], 1));
         let wait = Duration::from_secs(pick(ground, &[0, 0, 6, 20], 0));
         let lock_id = self.lock_id.clone();
         let acquire = VarWrite { lock_id, ttl, delay, wait, ..write(ground, VarOpKind::LockAcquire, self.path) };
-        Next::Ask(Asked::Var(VarAsked::Apply(acquire)))
+        LaneAction::Ask(Request::Var(VarRequest::Apply(acquire)))
     }
 
-    fn release(&self, ground: &mut Ground) -> VarAsked {
+    fn release(&self, ground: &mut SimContext) -> VarRequest {
         let lock_id = self.lock_id.clone();
-        VarAsked::Apply(VarWrite { lock_id, ..write(ground, VarOpKind::LockRelease, self.path) })
+        VarRequest::Apply(VarWrite { lock_id, ..write(ground, VarOpKind::LockRelease, self.path) })
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, ground: &mut Ground, asked: &VarAsked, outcome: &Outcome) -> Duration {
+    pub fn learn(&mut self, ground: &mut SimContext, asked: &VarRequest, outcome: &Outcome) -> Duration {
         let acquired = match asked {
-            VarAsked::Apply(write) if write.kind == VarOpKind::LockAcquire => Some(write.ttl),
+            VarRequest::Apply(write) if write.kind == VarOpKind::LockAcquire => Some(write.ttl),
             _ => None,
         };
         match (acquired, outcome) {
-            (Some(ttl), Outcome::Done(Answered::Var(VarAnswered::Written { ok: true, fence, .. }))) => {
+            (Some(ttl), Outcome::Done(Reply::Var(VarReply::Written { ok: true, fence, .. }))) => {
                 self.held = Some(Held { fence: *fence, ttl, stale: false });
             }
             (Some(_), _) | (None, Outcome::Refused(_) | Outcome::Unknown) => self.held = None,
-            (None, Outcome::Done(Answered::Var(VarAnswered::Written { ok: false, .. }))) => self.held = None,
+            (None, Outcome::Done(Reply::Var(VarReply::Written { ok: false, .. }))) => self.held = None,
             _ => {}
         }
         match self.held {
@@ -229,7 +229,7 @@ impl Locker {
 }
 
 /// Picks one of the two lock paths for a locker.
-pub fn lock_path(ground: &mut Ground) -> PathNumber {
+pub fn lock_path(ground: &mut SimContext) -> PathNumber {
     // Usually the same path, to create contention.
     if ground.rng.chance(3, 4) { FIRST_LOCK } else { FIRST_LOCK + 1 }
 }

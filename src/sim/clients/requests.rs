@@ -17,7 +17,7 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result};
 
 use super::{sessions, variables};
 use crate::sim::context::FleetNode;
-use crate::sim::history::{Answered, Asked, NodeNumber, Seen};
+use crate::sim::history::{NodeNumber, Reply, Request, Seen};
 use crate::sim::host::site::server_id;
 use crate::sim::options::REGION;
 
@@ -25,7 +25,7 @@ use crate::sim::options::REGION;
 pub const NONCE: &str = "sim.nonce";
 
 /// Returns the method and encoded body of a request.
-pub fn request(asked: &Asked, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
+pub fn request(asked: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
     let none = || Vec::new();
     let of = |node: &NodeNumber| fleet.get(*node);
     let id = |node: &NodeNumber| of(node).map_or_else(String::new, |node| node.id.clone());
@@ -34,8 +34,8 @@ pub fn request(asked: &Asked, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
     let secret = |node: &NodeNumber| of(node).map_or_else(String::new, |node| node.secret.clone());
     let meta = |nonce: &u64| BTreeMap::from([(NONCE.to_owned(), nonce.to_string())]);
     match asked {
-        Asked::Ping => ("Status.Ping", vec![0x80]),
-        Asked::Register { node, nonce } => {
+        Request::Ping => ("Status.Ping", vec![0x80]),
+        Request::Register { node, nonce } => {
             let raw = of(node).map_or_else(none, |node| node_map(node, *nonce));
             let node_argument = NodeArgument { head: None, raw: Raw(Arc::from(raw)) };
             let request = NodeRegisterRequest {
@@ -45,7 +45,7 @@ pub fn request(asked: &Asked, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
             };
             ("Node.Register", request.to_bytes())
         }
-        Asked::Status { node, status } => {
+        Request::Status { node, status } => {
             let request = NodeUpdateStatusRequest {
                 node_id: id(node),
                 status: status.as_str().to_owned(),
@@ -54,7 +54,7 @@ pub fn request(asked: &Asked, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
             };
             ("Node.UpdateStatus", request.to_bytes())
         }
-        Asked::Emit { node, nonce } => {
+        Request::Emit { node, nonce } => {
             let event = NodeEvent {
                 message: format!("{NONCE} {nonce}"),
                 subsystem: "Driver".to_owned(),
@@ -64,7 +64,7 @@ pub fn request(asked: &Asked, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
             let node_events = BTreeMap::from([(id(node), vec![event])]);
             ("Node.EmitEvents", EmitNodeEventsRequest { node_events, write: write(secret(node)) }.to_bytes())
         }
-        Asked::Drain { node, nonce } => {
+        Request::Drain { node, nonce } => {
             let strategy = DrainStrategy {
                 force_deadline: go_zero_time(),
                 started_at: go_zero_time(),
@@ -79,7 +79,7 @@ pub fn request(asked: &Asked, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
             };
             ("Node.UpdateDrain", request.to_bytes())
         }
-        Asked::EndDrain { node, mark, nonce } => {
+        Request::EndDrain { node, mark, nonce } => {
             let request = NodeUpdateDrainRequest {
                 node_id: id(node),
                 mark_eligible: *mark,
@@ -89,7 +89,7 @@ pub fn request(asked: &Asked, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
             };
             ("Node.UpdateDrain", request.to_bytes())
         }
-        Asked::Eligibility { node, eligible } => {
+        Request::Eligibility { node, eligible } => {
             let request = NodeUpdateEligibilityRequest {
                 node_id: id(node),
                 eligibility: if *eligible { "eligible" } else { "ineligible" }.to_owned(),
@@ -98,32 +98,32 @@ pub fn request(asked: &Asked, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) {
             };
             ("Node.UpdateEligibility", request.to_bytes())
         }
-        Asked::Deregister { node } => {
+        Request::Deregister { node } => {
             ("Node.Deregister", NodeDeregisterRequest { node_id: id(node), write: write(String::new()) }.to_bytes())
         }
-        Asked::Get { node, min, wait_nanos } => {
+        Request::Get { node, min, wait_nanos } => {
             let query = options(*min, *wait_nanos, "");
             ("Node.GetNode", NodeSpecificRequest { node_id: id(node), query, ..Default::default() }.to_bytes())
         }
-        Asked::List { prefix, min, wait_nanos } => {
+        Request::List { prefix, min, wait_nanos } => {
             let query = options(*min, *wait_nanos, prefix);
             ("Node.List", NodeListRequest { query, ..NodeListRequest::default() }.to_bytes())
         }
-        Asked::Transfer { to } => {
+        Request::Transfer { to } => {
             let request =
                 RaftPeerRequest { id: server_id(*to), write: write(String::new()), ..RaftPeerRequest::default() };
             ("Operator.TransferLeadershipToPeer", request.to_bytes())
         }
-        Asked::Remove { site } => {
+        Request::Remove { site } => {
             let request = RaftPeerByIdRequest { id: server_id(*site), write: write(String::new()) };
             ("Operator.RaftRemovePeerByID", request.to_bytes())
         }
-        Asked::Var(asked) => variables::request(asked),
-        Asked::Stamped(stamped) => sessions::stamped_request(stamped),
-        Asked::Session(asked) => sessions::request(asked),
-        Asked::CallNode { node, nonce } => ("ClientStats.Stats", call_body(&id(node), *nonce)),
+        Request::Var(asked) => variables::request(asked),
+        Request::Stamped(stamped) => sessions::stamped_request(stamped),
+        Request::Session(asked) => sessions::request(asked),
+        Request::CallNode { node, nonce } => ("ClientStats.Stats", call_body(&id(node), *nonce)),
         // The server's own are not asked by anybody.
-        Asked::Expire { .. } | Asked::DrainComplete { .. } => ("", none()),
+        Request::Expire { .. } | Request::DrainComplete { .. } => ("", none()),
     }
 }
 
@@ -209,32 +209,32 @@ pub fn read_call_body(body: &[u8]) -> Result<(String, u64)> {
 ///
 /// # Errors
 /// Says why the body is not a valid reply to this request.
-pub fn answer(asked: &Asked, body: &[u8], fleet: &[FleetNode]) -> std::result::Result<Answered, String> {
+pub fn answer(asked: &Request, body: &[u8], fleet: &[FleetNode]) -> std::result::Result<Reply, String> {
     let wrong = |error: crate::wire::msgpack::DecodeError| format!("the answer to {asked:?}: {error}");
     match asked {
-        Asked::Ping => Ok(Answered::Fine),
-        Asked::Register { .. } | Asked::Status { .. } => {
+        Request::Ping => Ok(Reply::Fine),
+        Request::Register { .. } | Request::Status { .. } => {
             let reply = NodeUpdateResponse::from_bytes(body).map_err(wrong)?;
             if reply.servers.is_none_or(|servers| servers.is_empty()) {
                 return Err(format!("the answer to {asked:?} names no server"));
             }
-            Ok(Answered::Heard(reply.meta.index, u64::try_from(reply.heartbeat_ttl).unwrap_or(0)))
+            Ok(Reply::Heard(reply.meta.index, u64::try_from(reply.heartbeat_ttl).unwrap_or(0)))
         }
-        Asked::Deregister { .. } => {
-            NodeUpdateResponse::from_bytes(body).map(|reply| Answered::Written(reply.meta.index)).map_err(wrong)
+        Request::Deregister { .. } => {
+            NodeUpdateResponse::from_bytes(body).map(|reply| Reply::Written(reply.meta.index)).map_err(wrong)
         }
-        Asked::Drain { .. } | Asked::EndDrain { .. } | Asked::Eligibility { .. } => {
-            NodeChangeResponse::from_bytes(body).map(|reply| Answered::Written(reply.meta.index)).map_err(wrong)
+        Request::Drain { .. } | Request::EndDrain { .. } | Request::Eligibility { .. } => {
+            NodeChangeResponse::from_bytes(body).map(|reply| Reply::Written(reply.meta.index)).map_err(wrong)
         }
-        Asked::Emit { .. } => {
-            GenericResponse::from_bytes(body).map(|reply| Answered::Written(reply.meta.index)).map_err(wrong)
+        Request::Emit { .. } => {
+            GenericResponse::from_bytes(body).map(|reply| Reply::Written(reply.meta.index)).map_err(wrong)
         }
-        Asked::Get { .. } => {
+        Request::Get { .. } => {
             let reply = SingleNodeResponse::from_bytes(body).map_err(wrong)?;
             let seen = if reply.node.is_nil() { None } else { Some(seen(&reply.node.0).map_err(wrong)?) };
-            Ok(Answered::Node(reply.meta.index, seen))
+            Ok(Reply::Node(reply.meta.index, seen))
         }
-        Asked::List { prefix, .. } => {
+        Request::List { prefix, .. } => {
             let reply = NodeListResponse::from_bytes(body).map_err(wrong)?;
             let mut nodes = BTreeMap::new();
             for stub in reply.nodes {
@@ -250,23 +250,23 @@ pub fn answer(asked: &Asked, body: &[u8], fleet: &[FleetNode]) -> std::result::R
                 };
                 nodes.insert(number, seen);
             }
-            Ok(Answered::Nodes(reply.meta.index, nodes))
+            Ok(Reply::Nodes(reply.meta.index, nodes))
         }
-        Asked::Transfer { to } => {
+        Request::Transfer { to } => {
             let reply = LeadershipTransferResponse::from_bytes(body).map_err(wrong)?;
             let right = reply.to.id == server_id(*to);
-            if right { Ok(Answered::Fine) } else { Err(format!("{asked:?} was answered with {:?}", reply.to)) }
+            if right { Ok(Reply::Fine) } else { Err(format!("{asked:?} was answered with {:?}", reply.to)) }
         }
-        Asked::Remove { .. } => Ok(Answered::Fine),
-        Asked::Var(asked) => variables::answer(asked, body).map(Answered::Var),
-        Asked::Stamped(stamped) => variables::answer(&stamped.write, body).map(Answered::Var),
-        Asked::Session(asked) => sessions::answer(asked, body),
-        Asked::CallNode { node, nonce } => {
+        Request::Remove { .. } => Ok(Reply::Fine),
+        Request::Var(asked) => variables::answer(asked, body).map(Reply::Var),
+        Request::Stamped(stamped) => variables::answer(&stamped.write, body).map(Reply::Var),
+        Request::Session(asked) => sessions::answer(asked, body),
+        Request::CallNode { node, nonce } => {
             let (id, answered) = read_call_body(body).map_err(wrong)?;
             let right = fleet.get(*node).is_some_and(|node| node.id == id) && answered == *nonce;
-            if right { Ok(Answered::Fine) } else { Err(format!("{asked:?} was answered by {id} with {answered}")) }
+            if right { Ok(Reply::Fine) } else { Err(format!("{asked:?} was answered by {id} with {answered}")) }
         }
-        Asked::Expire { .. } | Asked::DrainComplete { .. } => Err("nobody asks this".to_owned()),
+        Request::Expire { .. } | Request::DrainComplete { .. } => Err("nobody asks this".to_owned()),
     }
 }
 

@@ -14,11 +14,11 @@ use crate::wire::entry::var::VarOpKind;
 use crate::wire::msgpack::Msg;
 
 use super::keepers::write;
-use super::variables::{self, FIRST_LOCK, VarAsked, VarWrite};
-use super::workload::Next;
-use crate::sim::context::Ground;
-use crate::sim::history::{Answered, Asked, Outcome};
-use crate::sim::mutants::fault::Fault;
+use super::variables::{self, FIRST_LOCK, VarRequest, VarWrite};
+use super::workload::LaneAction;
+use crate::sim::context::SimContext;
+use crate::sim::history::{Outcome, Reply, Request};
+use crate::sim::mutants::fault::Mutant;
 use crate::sim::options::REGION;
 
 /// Number of recent writes kept for clients that replay them.
@@ -32,14 +32,14 @@ pub struct Stamped {
     /// The session ID, key and sequence numbers.
     pub stamp: WriteStamp,
     /// The write.
-    pub write: VarAsked,
+    pub write: VarRequest,
     /// Whether the sender does not know the session's key.
     pub stranger: bool,
 }
 
 /// A request about a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SessionAsked {
+pub enum SessionOp {
     /// Session.Open.
     Open {
         /// The session expires after this long without activity.
@@ -62,17 +62,17 @@ pub enum SessionAsked {
 }
 
 /// Returns the method and encoded body of a session request.
-pub fn request(asked: &SessionAsked) -> (&'static str, Vec<u8>) {
+pub fn request(asked: &SessionOp) -> (&'static str, Vec<u8>) {
     let write = WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
     let of = |id: &u64, key: &SessionKey, write| SessionRequest { id: *id, key: key.clone(), write }.to_bytes();
     match asked {
-        SessionAsked::Open { ttl } => {
+        SessionOp::Open { ttl } => {
             let ttl = i64::try_from(ttl.as_nanos()).unwrap_or(i64::MAX);
             let name = "sim".to_owned();
             ("Session.Open", SessionOpenRequest { ttl, name, write, ..SessionOpenRequest::default() }.to_bytes())
         }
-        SessionAsked::KeepAlive { id, key } => ("Session.KeepAlive", of(id, key, write)),
-        SessionAsked::Close { id, key } => ("Session.Close", of(id, key, write)),
+        SessionOp::KeepAlive { id, key } => ("Session.KeepAlive", of(id, key, write)),
+        SessionOp::Close { id, key } => ("Session.Close", of(id, key, write)),
     }
 }
 
@@ -87,28 +87,28 @@ pub fn stamped_request(stamped: &Stamped) -> (&'static str, Vec<u8>) {
 ///
 /// # Errors
 /// Says why the body is not a valid reply to this request.
-pub fn answer(asked: &SessionAsked, body: &[u8]) -> Result<Answered, String> {
+pub fn answer(asked: &SessionOp, body: &[u8]) -> Result<Reply, String> {
     let wrong = |error: crate::wire::msgpack::DecodeError| format!("the answer to {asked:?}: {error}");
     match asked {
-        SessionAsked::Open { .. } => {
+        SessionOp::Open { .. } => {
             let reply = SessionReply::from_bytes(body).map_err(wrong)?;
             let right = reply.id == reply.meta.index && reply.key.0.len() == KEY_BYTES;
-            if right { Ok(Answered::Session(reply.id, reply.key)) } else { Err(format!("{asked:?} gave {reply:?}")) }
+            if right { Ok(Reply::Session(reply.id, reply.key)) } else { Err(format!("{asked:?} gave {reply:?}")) }
         }
-        SessionAsked::KeepAlive { id, .. } => {
+        SessionOp::KeepAlive { id, .. } => {
             let reply = SessionReply::from_bytes(body).map_err(wrong)?;
             let right = reply.id == *id && reply.key.0.is_empty();
-            if right { Ok(Answered::Written(reply.meta.index)) } else { Err(format!("{asked:?} gave {reply:?}")) }
+            if right { Ok(Reply::Written(reply.meta.index)) } else { Err(format!("{asked:?} gave {reply:?}")) }
         }
-        SessionAsked::Close { .. } => {
-            GenericResponse::from_bytes(body).map(|reply| Answered::Written(reply.meta.index)).map_err(wrong)
+        SessionOp::Close { .. } => {
+            GenericResponse::from_bytes(body).map(|reply| Reply::Written(reply.meta.index)).map_err(wrong)
         }
     }
 }
 
 /// One client's session; its lanes share it.
 #[derive(Clone, Debug, Default)]
-pub struct Holder {
+pub struct ClientSession {
     /// ID and key of the open session, if any.
     place: Option<(u64, SessionKey)>,
     ttl: Duration,
@@ -121,10 +121,10 @@ pub struct Holder {
     sent: VecDeque<Stamped>,
 }
 
-impl Holder {
+impl ClientSession {
     /// Creates a holder without a session.
-    pub fn new(ttl: Duration) -> Holder {
-        Holder { ttl, ..Holder::default() }
+    pub fn new(ttl: Duration) -> ClientSession {
+        ClientSession { ttl, ..ClientSession::default() }
     }
 
     fn begin(&mut self, id: u64, key: SessionKey) {
@@ -172,7 +172,7 @@ impl Holder {
 
 /// A lane's role in the session workload.
 #[derive(Clone, Debug)]
-pub enum Once {
+pub enum SessionRole {
     /// Opens a session, keeps it alive, lets it end.
     Keep {
         /// Index of the session's holder.
@@ -189,32 +189,32 @@ pub enum Once {
     Echo,
 }
 
-impl Once {
+impl SessionRole {
     /// Chooses the next action.
-    pub fn next(&mut self, ground: &mut Ground) -> Next {
+    pub fn next(&mut self, ground: &mut SimContext) -> LaneAction {
         match self {
-            Once::Keep { of } => keep(ground, *of),
-            Once::Write { of, pending } => next_write(ground, *of, pending),
-            Once::Echo => echo(ground),
+            SessionRole::Keep { of } => keep(ground, *of),
+            SessionRole::Write { of, pending } => next_write(ground, *of, pending),
+            SessionRole::Echo => echo(ground),
         }
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, ground: &mut Ground, asked: &Asked, outcome: &Outcome) -> Duration {
+    pub fn learn(&mut self, ground: &mut SimContext, asked: &Request, outcome: &Outcome) -> Duration {
         match (self, asked) {
-            (Once::Keep { of }, Asked::Session(asked)) => {
+            (SessionRole::Keep { of }, Request::Session(asked)) => {
                 let Some(holder) = ground.holders.get_mut(*of) else { return LOOKS };
                 match (asked, outcome) {
-                    (_, Outcome::Done(Answered::Session(id, key))) => holder.begin(*id, key.clone()),
+                    (_, Outcome::Done(Reply::Session(id, key))) => holder.begin(*id, key.clone()),
                     // Nobody may count on a session that was perhaps closed.
-                    (SessionAsked::Close { id, .. }, _) => holder.end(*id),
-                    (SessionAsked::KeepAlive { id, .. }, Outcome::Refused(text)) if is_over(text) => holder.end(*id),
+                    (SessionOp::Close { id, .. }, _) => holder.end(*id),
+                    (SessionOp::KeepAlive { id, .. }, Outcome::Refused(text)) if is_over(text) => holder.end(*id),
                     _ => {}
                 }
                 let third = holder.ttl / 3;
                 ground.rng.jitter(third)
             }
-            (Once::Write { of, pending }, Asked::Stamped(_)) => {
+            (SessionRole::Write { of, pending }, Request::Stamped(_)) => {
                 learn_write(ground, *of, pending, outcome);
                 ground.rng.jitter(Duration::from_millis(400))
             }
@@ -227,27 +227,29 @@ fn is_over(text: &str) -> bool {
     Class::of_text(text) == Class::SessionExpired
 }
 
-fn keep(ground: &mut Ground, of: usize) -> Next {
+fn keep(ground: &mut SimContext, of: usize) -> LaneAction {
     let (now, draw, many) = (ground.now, ground.rng.below(100), ground.rng.below(4));
-    let Some(holder) = ground.holders.get_mut(of) else { return Next::Sleep(LOOKS) };
+    let Some(holder) = ground.holders.get_mut(of) else { return LaneAction::Sleep(LOOKS) };
     if let Some(left) = holder.silence(now) {
-        return Next::Sleep(left);
+        return LaneAction::Sleep(left);
     }
     let ttl = holder.ttl;
-    let Some((id, key)) = holder.place.clone() else { return Next::Ask(Asked::Session(SessionAsked::Open { ttl })) };
+    let Some((id, key)) = holder.place.clone() else {
+        return LaneAction::Ask(Request::Session(SessionOp::Open { ttl }));
+    };
     match draw {
-        0..4 => Next::Ask(Asked::Session(SessionAsked::Close { id, key })),
+        0..4 => LaneAction::Ask(Request::Session(SessionOp::Close { id, key })),
         4..12 => {
             holder.silent_until = now + ttl * (u32::try_from(many).unwrap_or(0) + 1);
-            Next::Sleep(ttl)
+            LaneAction::Sleep(ttl)
         }
-        _ => Next::Ask(Asked::Session(SessionAsked::KeepAlive { id, key })),
+        _ => LaneAction::Ask(Request::Session(SessionOp::KeepAlive { id, key })),
     }
 }
 
-fn a_write(ground: &mut Ground) -> VarAsked {
+fn a_write(ground: &mut SimContext) -> VarRequest {
     let path = ground.rng.below(FIRST_LOCK as u64) as usize;
-    let one = |ground: &mut Ground, path| {
+    let one = |ground: &mut SimContext, path| {
         let (kind, check) = match ground.rng.below(10) {
             0..6 => (VarOpKind::Set, 0),
             // Succeeds only if the variable does not exist, so it usually conflicts.
@@ -258,41 +260,41 @@ fn a_write(ground: &mut Ground) -> VarAsked {
     };
     if ground.rng.chance(1, 8) {
         let other = (path + 1) % FIRST_LOCK;
-        return VarAsked::Txn(vec![one(ground, path), one(ground, other)]);
+        return VarRequest::Txn(vec![one(ground, path), one(ground, other)]);
     }
-    VarAsked::Apply(one(ground, path))
+    VarRequest::Apply(one(ground, path))
 }
 
-fn next_write(ground: &mut Ground, of: usize, pending: &mut Option<(Stamped, bool)>) -> Next {
+fn next_write(ground: &mut SimContext, of: usize, pending: &mut Option<(Stamped, bool)>) -> LaneAction {
     let now = ground.now;
-    let Some(holder) = ground.holders.get_mut(of) else { return Next::Sleep(LOOKS) };
+    let Some(holder) = ground.holders.get_mut(of) else { return LaneAction::Sleep(LOOKS) };
     if let Some(left) = holder.silence(now) {
-        return Next::Sleep(left);
+        return LaneAction::Sleep(left);
     }
     // The outcome of a write in an ended session stays unknown (R2.28).
     pending.take_if(|(stamped, _)| !holder.is_in(stamped.stamp.id));
     if let Some((stamped, _)) = pending {
         stamped.stamp.acknowledged_below = holder.lowest();
-        if ground.fault(Fault::NewSequence, 100)
-            && let Some(stamp) = ground.holders.get_mut(of).and_then(Holder::stamp)
+        if ground.fault(Mutant::NewSequence, 100)
+            && let Some(stamp) = ground.holders.get_mut(of).and_then(ClientSession::stamp)
         {
             stamped.stamp = stamp;
         }
-        return Next::Ask(Asked::Stamped(stamped.clone()));
+        return LaneAction::Ask(Request::Stamped(stamped.clone()));
     }
     if holder.place.is_none() {
-        return Next::Sleep(LOOKS);
+        return LaneAction::Sleep(LOOKS);
     }
     let write = a_write(ground);
-    let Some(holder) = ground.holders.get_mut(of) else { return Next::Sleep(LOOKS) };
-    let Some(stamp) = holder.stamp() else { return Next::Sleep(LOOKS) };
+    let Some(holder) = ground.holders.get_mut(of) else { return LaneAction::Sleep(LOOKS) };
+    let Some(stamp) = holder.stamp() else { return LaneAction::Sleep(LOOKS) };
     let stamped = Stamped { stamp, write, stranger: false };
     holder.sending(&stamped);
     *pending = Some((stamped.clone(), false));
-    Next::Ask(Asked::Stamped(stamped))
+    LaneAction::Ask(Request::Stamped(stamped))
 }
 
-fn learn_write(ground: &mut Ground, of: usize, pending: &mut Option<(Stamped, bool)>, outcome: &Outcome) {
+fn learn_write(ground: &mut SimContext, of: usize, pending: &mut Option<(Stamped, bool)>, outcome: &Outcome) {
     let again = ground.rng.chance(1, 8);
     let Some(holder) = ground.holders.get_mut(of) else { return };
     let Some((stamped, was_answered)) = pending else { return };
@@ -315,23 +317,23 @@ fn learn_write(ground: &mut Ground, of: usize, pending: &mut Option<(Stamped, bo
     }
 }
 
-fn echo(ground: &mut Ground) -> Next {
+fn echo(ground: &mut SimContext) -> LaneAction {
     let of = ground.rng.below(ground.holders.len().max(1) as u64) as usize;
     let (nth, is_stranger, ahead) =
         (ground.rng.below(SENT_KEPT as u64) as usize, ground.rng.chance(1, 4), ground.rng.below(3));
     let wait = ground.rng.jitter(Duration::from_secs(1));
     let Some(mut stamped) = ground.holders.get(of).and_then(|holder| holder.sent.get(nth)).cloned() else {
-        return Next::Sleep(wait);
+        return LaneAction::Sleep(wait);
     };
     if is_stranger {
         stamped.stranger = true;
         stamped.write = a_write(ground);
         stamped.stamp.sequence += ahead;
         // Using the real key imitates the mutant: a server that does not check keys.
-        if !ground.fault(Fault::AnyKey, 100) {
+        if !ground.fault(Mutant::AnyKey, 100) {
             let key = ground.rng.next_u64().to_be_bytes();
             stamped.stamp.key = SessionKey([key, key].concat());
         }
     }
-    Next::Ask(Asked::Stamped(stamped))
+    LaneAction::Ask(Request::Stamped(stamped))
 }

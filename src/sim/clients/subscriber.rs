@@ -6,15 +6,15 @@ use crate::base::time::Instant;
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::{EventStreamWrapper, StreamingAck};
 
-use super::client::{Busy, Client};
+use super::client::{Client, InFlight};
 use super::requests;
 use super::workload::Role;
-use crate::sim::context::Ground;
+use crate::sim::context::SimContext;
 use crate::sim::history::{Document, Subscription};
 
 impl Client {
     /// Opens an event stream.
-    pub(super) fn subscribe(&mut self, ground: &mut Ground, lane: usize, node: Option<usize>, from: i64) {
+    pub(super) fn subscribe(&mut self, ground: &mut SimContext, lane: usize, node: Option<usize>, from: i64) {
         self.dial(ground);
         let id = node.and_then(|node| ground.fleet.get(node)).map(|node| node.id.clone());
         let argument = requests::event_stream(from, id.as_deref());
@@ -38,16 +38,16 @@ impl Client {
             whole: false,
         });
         if let Some(lane) = self.lanes.get_mut(lane) {
-            lane.busy = Some(Busy::Events { subscription, stream, acked: false });
+            lane.busy = Some(InFlight::Events { subscription, stream, acked: false });
         }
         self.flush(ground);
     }
 
     /// Decodes and records the messages received on a lane's event stream.
-    pub(super) fn on_events(&mut self, ground: &mut Ground, lane: usize) {
+    pub(super) fn on_events(&mut self, ground: &mut SimContext, lane: usize) {
         loop {
             let (Some(connection), Some(held)) = (&mut self.connection, self.lanes.get_mut(lane)) else { return };
-            let Some(Busy::Events { subscription, stream, acked }) = &mut held.busy else { return };
+            let Some(InFlight::Events { subscription, stream, acked }) = &mut held.busy else { return };
             let value = match connection.transport.take_value(*stream) {
                 Ok(None) => return,
                 Ok(Some(value)) => value,

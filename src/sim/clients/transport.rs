@@ -19,7 +19,7 @@ const MAX_MESSAGE_BYTES: usize = 1024 * 1024;
 
 /// An event on a client's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum TransportEvent {
     /// Bytes were added to a stream's input.
     Data(u32),
     /// The server sends no more on a stream.
@@ -162,12 +162,12 @@ impl Transport {
     }
 
     /// Takes bytes from the wire.
-    pub fn handle_bytes(&mut self, now: Instant, bytes: &[u8]) -> Vec<Heard> {
+    pub fn handle_bytes(&mut self, now: Instant, bytes: &[u8]) -> Vec<TransportEvent> {
         if self.mux.is_none() {
             if let Some(held) = self.streams.get_mut(&0) {
                 held.input.extend(bytes);
             }
-            return vec![Heard::Data(0)];
+            return vec![TransportEvent::Data(0)];
         }
         if let Some(mux) = &mut self.mux {
             mux.handle_bytes(now, bytes);
@@ -176,7 +176,7 @@ impl Transport {
     }
 
     /// Acts on deadlines.
-    pub fn handle_timeout(&mut self, now: Instant) -> Vec<Heard> {
+    pub fn handle_timeout(&mut self, now: Instant) -> Vec<TransportEvent> {
         if let Some(mux) = &mut self.mux {
             mux.handle_timeout(now);
         }
@@ -188,7 +188,7 @@ impl Transport {
         self.mux.as_ref().and_then(MuxSession::poll_timeout)
     }
 
-    fn events(&mut self, now: Instant, bytes: &[u8]) -> Vec<Heard> {
+    fn events(&mut self, now: Instant, bytes: &[u8]) -> Vec<TransportEvent> {
         let mut heard = Vec::new();
         while let Some(event) = self.mux.as_mut().and_then(MuxSession::poll_event) {
             match event {
@@ -202,16 +202,16 @@ impl Transport {
                     let bytes = bytes.get(range).unwrap_or_default();
                     if let Some(held) = self.streams.get_mut(&stream.0) {
                         held.input.extend(bytes);
-                        heard.push(Heard::Data(stream.0));
+                        heard.push(TransportEvent::Data(stream.0));
                     }
                     if let Some(mux) = &mut self.mux {
                         mux.consume(stream, bytes.len());
                     }
                 }
-                MuxEvent::Finished(stream) => heard.push(Heard::Finished(stream.0)),
+                MuxEvent::Finished(stream) => heard.push(TransportEvent::Finished(stream.0)),
                 MuxEvent::Reset(stream) | MuxEvent::Refused(stream) | MuxEvent::Closed(stream) => {
                     self.streams.remove(&stream.0);
-                    heard.push(Heard::Gone(stream.0));
+                    heard.push(TransportEvent::Gone(stream.0));
                 }
                 MuxEvent::Writable(stream) => {
                     self.push(stream.0);
@@ -221,9 +221,9 @@ impl Transport {
                 }
                 MuxEvent::GoAway => {
                     self.gone_away = true;
-                    heard.push(Heard::GoAway);
+                    heard.push(TransportEvent::GoAway);
                 }
-                MuxEvent::Ended(reason) => heard.push(Heard::Over(format!("{reason:?}"))),
+                MuxEvent::Ended(reason) => heard.push(TransportEvent::Over(format!("{reason:?}"))),
             }
         }
         heard

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::api::var::encryption::{Sealer, SealingKey};
+use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::body::var::{
     TxnOp, TxnRequest, TxnResponse, Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse,
     VariablesListResponse, VariablesReadRequest, VariablesReadResponse, VariablesRenewLockRequest,
     VariablesRenewLockResponse,
 };
-use crate::wire::entry::var::{Sealed, VarOpKind};
+use crate::wire::entry::var::{EncryptedItems, VarOpKind};
 use crate::wire::msgpack::Msg;
 
 use crate::sim::options::REGION;
@@ -55,7 +55,7 @@ pub struct VarWrite {
 
 /// A request about variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum VarAsked {
+pub enum VarRequest {
     /// Variables.Apply.
     Apply(VarWrite),
     /// Holdfast.VariablesTxn.
@@ -105,7 +105,7 @@ pub struct SeenVar {
 
 /// A decoded reply about variables.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum VarAnswered {
+pub enum VarReply {
     /// Writes at this index: whether they were done, and the fence of the first where it has one.
     Written {
         /// The index.
@@ -132,16 +132,16 @@ pub enum VarAnswered {
     List(u64, BTreeMap<PathNumber, u64>),
 }
 
-impl VarAsked {
+impl VarRequest {
     /// Whether it may change something.
     pub fn writes(&self) -> bool {
-        matches!(self, VarAsked::Apply(_) | VarAsked::Txn(_) | VarAsked::Renew { .. })
+        matches!(self, VarRequest::Apply(_) | VarRequest::Txn(_) | VarRequest::Renew { .. })
     }
 
     /// MinQueryIndex and MaxQueryTime in nanoseconds of a read.
     pub fn query(&self) -> Option<(u64, u64)> {
         match self {
-            VarAsked::Read { min, wait_nanos, .. } | VarAsked::List { min, wait_nanos, .. } => {
+            VarRequest::Read { min, wait_nanos, .. } | VarRequest::List { min, wait_nanos, .. } => {
                 Some((*min, *wait_nanos))
             }
             _ => None,
@@ -151,7 +151,7 @@ impl VarAsked {
     /// Returns the longest time that the request allows the server to block.
     pub fn wait(&self) -> Duration {
         match self {
-            VarAsked::Apply(write) => write.wait,
+            VarRequest::Apply(write) => write.wait,
             other => other.query().map_or(Duration::ZERO, |(_, nanos)| Duration::from_nanos(nanos / 16 * 17)),
         }
     }
@@ -159,8 +159,8 @@ impl VarAsked {
     /// Returns all writes in the request.
     pub fn all_writes(&self) -> &[VarWrite] {
         match self {
-            VarAsked::Apply(write) => std::slice::from_ref(write),
-            VarAsked::Txn(writes) => writes,
+            VarRequest::Apply(write) => std::slice::from_ref(write),
+            VarRequest::Txn(writes) => writes,
             _ => &[],
         }
     }
@@ -168,8 +168,8 @@ impl VarAsked {
     /// Returns whether the request reads this path.
     pub fn reads(&self, path: &str) -> bool {
         match self {
-            VarAsked::Read { path: own, .. } => PATHS.get(*own) == Some(&path),
-            VarAsked::List { prefix, .. } => path.starts_with(prefix),
+            VarRequest::Read { path: own, .. } => PATHS.get(*own) == Some(&path),
+            VarRequest::List { prefix, .. } => path.starts_with(prefix),
             _ => false,
         }
     }
@@ -192,7 +192,7 @@ fn variable(write: &VarWrite) -> Variable {
 }
 
 /// Returns the method and encoded body of a request.
-pub fn request(asked: &VarAsked) -> (&'static str, Vec<u8>) {
+pub fn request(asked: &VarRequest) -> (&'static str, Vec<u8>) {
     let write = || WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
     let query = |min: u64, wait_nanos: u64, prefix: &str| QueryOptions {
         region: REGION.to_owned(),
@@ -203,7 +203,7 @@ pub fn request(asked: &VarAsked) -> (&'static str, Vec<u8>) {
     };
     let path_of = |path: &PathNumber| PATHS.get(*path).copied().unwrap_or_default().to_owned();
     match asked {
-        VarAsked::Apply(one) => {
+        VarRequest::Apply(one) => {
             let request = VariablesApplyRequest {
                 op: one.kind.as_word().to_owned(),
                 var: Some(variable(one)),
@@ -214,7 +214,7 @@ pub fn request(asked: &VarAsked) -> (&'static str, Vec<u8>) {
             };
             ("Variables.Apply", request.to_bytes())
         }
-        VarAsked::Txn(writes) => {
+        VarRequest::Txn(writes) => {
             let op = |one: &VarWrite| TxnOp {
                 op: one.kind.as_word().to_owned(),
                 var: Some(variable(one)),
@@ -223,19 +223,19 @@ pub fn request(asked: &VarAsked) -> (&'static str, Vec<u8>) {
             let request = TxnRequest { ops: writes.iter().map(op).collect(), write: write() };
             ("Holdfast.VariablesTxn", request.to_bytes())
         }
-        VarAsked::Renew { path, lock_id } => {
+        VarRequest::Renew { path, lock_id } => {
             let request = VariablesRenewLockRequest { path: path_of(path), lock_id: lock_id.clone(), write: write() };
             ("Variables.RenewLock", request.to_bytes())
         }
-        VarAsked::Read { path, min, wait_nanos } => {
+        VarRequest::Read { path, min, wait_nanos } => {
             let request = VariablesReadRequest { path: path_of(path), query: query(*min, *wait_nanos, "") };
             ("Variables.Read", request.to_bytes())
         }
-        VarAsked::Glance { path } => {
+        VarRequest::Glance { path } => {
             let query = QueryOptions { allow_stale: true, ..query(0, 0, "") };
             ("Variables.Read", VariablesReadRequest { path: path_of(path), query }.to_bytes())
         }
-        VarAsked::List { prefix, min, wait_nanos } => {
+        VarRequest::List { prefix, min, wait_nanos } => {
             ("Variables.List", GenericRequest { query: query(*min, *wait_nanos, prefix) }.to_bytes())
         }
     }
@@ -245,33 +245,33 @@ pub fn request(asked: &VarAsked) -> (&'static str, Vec<u8>) {
 ///
 /// # Errors
 /// Says why the body is not a valid reply to this request.
-pub fn answer(asked: &VarAsked, body: &[u8]) -> Result<VarAnswered, String> {
+pub fn answer(asked: &VarRequest, body: &[u8]) -> Result<VarReply, String> {
     let wrong = |error: crate::wire::msgpack::DecodeError| format!("the answer to {asked:?}: {error}");
     match asked {
-        VarAsked::Apply(_) => {
+        VarRequest::Apply(_) => {
             let reply = VariablesApplyResponse::from_bytes(body).map_err(wrong)?;
-            Ok(VarAnswered::Written { index: reply.meta.index, ok: reply.result == "ok", fence: reply.fence })
+            Ok(VarReply::Written { index: reply.meta.index, ok: reply.result == "ok", fence: reply.fence })
         }
-        VarAsked::Txn(writes) => {
+        VarRequest::Txn(writes) => {
             let reply = TxnResponse::from_bytes(body).map_err(wrong)?;
             if reply.results.len() != writes.len() {
                 return Err(format!("the answer to {asked:?} has {} results", reply.results.len()));
             }
-            Ok(VarAnswered::Written { index: reply.meta.index, ok: reply.result == "ok", fence: 0 })
+            Ok(VarReply::Written { index: reply.meta.index, ok: reply.result == "ok", fence: 0 })
         }
-        VarAsked::Renew { .. } => {
-            VariablesRenewLockResponse::from_bytes(body).map(|_| VarAnswered::Renewed).map_err(wrong)
+        VarRequest::Renew { .. } => {
+            VariablesRenewLockResponse::from_bytes(body).map(|_| VarReply::Renewed).map_err(wrong)
         }
-        VarAsked::Read { path, .. } => {
+        VarRequest::Read { path, .. } => {
             let reply = VariablesReadResponse::from_bytes(body).map_err(wrong)?;
-            Ok(VarAnswered::Read(reply.meta.index, seen_in(*path, reply.data)?))
+            Ok(VarReply::Read(reply.meta.index, seen_in(*path, reply.data)?))
         }
-        VarAsked::Glance { path } => {
+        VarRequest::Glance { path } => {
             let reply = VariablesReadResponse::from_bytes(body).map_err(wrong)?;
             let last_contact = Duration::from_nanos(u64::try_from(reply.meta.last_contact).unwrap_or(0));
-            Ok(VarAnswered::Glanced { index: reply.meta.index, seen: seen_in(*path, reply.data)?, last_contact })
+            Ok(VarReply::Glanced { index: reply.meta.index, seen: seen_in(*path, reply.data)?, last_contact })
         }
-        VarAsked::List { prefix, .. } => {
+        VarRequest::List { prefix, .. } => {
             let reply = VariablesListResponse::from_bytes(body).map_err(wrong)?;
             let mut vars = BTreeMap::new();
             for var in reply.data {
@@ -279,7 +279,7 @@ pub fn answer(asked: &VarAsked, body: &[u8]) -> Result<VarAnswered, String> {
                 let number = number.ok_or_else(|| format!("a list of {prefix:?} holds {}", var.path))?;
                 vars.insert(number, var.modify_index);
             }
-            Ok(VarAnswered::List(reply.meta.index, vars))
+            Ok(VarReply::List(reply.meta.index, vars))
         }
     }
 }
@@ -303,12 +303,12 @@ fn nonce_in(items: &BTreeMap<String, String>) -> u64 {
 }
 
 /// Returns the simulation's keyring for one key, whose secret is its ID.
-pub fn sealer(key_id: &str) -> Option<Sealer> {
-    Sealer::new(vec![SealingKey::derive(key_id, key_id.as_bytes()).ok()?], key_id)
+pub fn sealer(key_id: &str) -> Option<VariableCipher> {
+    VariableCipher::new(vec![EncryptionKey::derive(key_id, key_id.as_bytes()).ok()?], key_id)
 }
 
 /// The nonce in the items of an entry; 0 for no items.
-pub fn sealed_nonce(path: &str, sealed: Option<&Sealed>) -> Option<u64> {
+pub fn sealed_nonce(path: &str, sealed: Option<&EncryptedItems>) -> Option<u64> {
     let Some(sealed) = sealed else { return Some(0) };
     let plain = sealer(&sealed.key_id)?.open(NAMESPACE, path, sealed).ok()?;
     let items: BTreeMap<String, String> = Msg::from_bytes(&plain).ok()?;

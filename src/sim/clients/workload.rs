@@ -7,9 +7,9 @@ use crate::base::rng::Rng;
 use crate::state::node::NodeStatus;
 
 use super::keepers::{Follower, Keeper, Locker};
-use super::sessions::Once;
-use crate::sim::context::Ground;
-use crate::sim::history::{Answered, Asked, NodeNumber, Outcome};
+use super::sessions::SessionRole;
+use crate::sim::context::SimContext;
+use crate::sim::history::{NodeNumber, Outcome, Reply, Request};
 use crate::sim::options::{GRACE, MIN_TTL};
 
 /// The workload of a lane.
@@ -56,14 +56,14 @@ pub enum Role {
     /// Transfers leadership and removes members when the simulator asks for it.
     Administrator(Administrator),
     /// Writes exactly once.
-    Once(Once),
+    Once(SessionRole),
 }
 
 /// An operator of the cluster: asks any server, and again until a removal is done.
 #[derive(Clone, Debug, Default)]
 pub struct Administrator {
     /// The queued requests, in order.
-    pub asks: VecDeque<Asked>,
+    pub asks: VecDeque<Request>,
 }
 
 /// Interval at which an administrator polls its queue.
@@ -71,9 +71,9 @@ const ADMINISTRATOR_LOOKS: Duration = Duration::from_millis(100);
 
 /// The next action of a lane.
 #[derive(Clone, Debug)]
-pub enum Next {
+pub enum LaneAction {
     /// Makes a call.
-    Ask(Asked),
+    Ask(Request),
     /// Opens an event stream.
     Subscribe {
         /// Restricts the stream to this node.
@@ -93,18 +93,18 @@ fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> Option<T> {
 
 impl Role {
     /// Chooses the next action.
-    pub fn next(&mut self, ground: &mut Ground) -> Next {
+    pub fn next(&mut self, ground: &mut SimContext) -> LaneAction {
         match self {
             Role::Agent { node, registered, .. } => {
                 let node = *node;
                 if !*registered {
-                    return Next::Ask(Asked::Register { node, nonce: ground.nonce() });
+                    return LaneAction::Ask(Request::Register { node, nonce: ground.nonce() });
                 }
                 match ground.rng.below(100) {
-                    0..80 => Next::Ask(Asked::Status { node, status: NodeStatus::Ready }),
-                    80..91 => Next::Ask(Asked::Emit { node, nonce: ground.nonce() }),
-                    91..96 => Next::Ask(Asked::Register { node, nonce: ground.nonce() }),
-                    _ => Next::Sleep(ground.rng.jitter(2 * MIN_TTL + 2 * GRACE)),
+                    0..80 => LaneAction::Ask(Request::Status { node, status: NodeStatus::Ready }),
+                    80..91 => LaneAction::Ask(Request::Emit { node, nonce: ground.nonce() }),
+                    91..96 => LaneAction::Ask(Request::Register { node, nonce: ground.nonce() }),
+                    _ => LaneAction::Sleep(ground.rng.jitter(2 * MIN_TTL + 2 * GRACE)),
                 }
             }
             Role::Operator => operator(ground),
@@ -116,36 +116,36 @@ impl Role {
                     _ => *seen,
                 };
                 match *node {
-                    Some(node) => Next::Ask(Asked::Get { node, min, wait_nanos }),
-                    None => Next::Ask(Asked::List { prefix: String::new(), min, wait_nanos }),
+                    Some(node) => LaneAction::Ask(Request::Get { node, min, wait_nanos }),
+                    None => LaneAction::Ask(Request::List { prefix: String::new(), min, wait_nanos }),
                 }
             }
-            Role::Subscriber { node, from } => Next::Subscribe { node: *node, from: *from },
+            Role::Subscriber { node, from } => LaneAction::Subscribe { node: *node, from: *from },
             Role::Registrar { node } => match ground.fleet.get(*node) {
-                Some(_) => Next::Ask(Asked::Register { node: *node, nonce: ground.nonce() }),
-                None => Next::Sleep(ground.options.busy),
+                Some(_) => LaneAction::Ask(Request::Register { node: *node, nonce: ground.nonce() }),
+                None => LaneAction::Sleep(ground.options.busy),
             },
             Role::Keeper(keeper) => keeper.next(ground),
             Role::Follower(follower) => follower.next(ground),
             Role::Locker(locker) => locker.next(ground),
-            Role::Noise => Next::Noise,
+            Role::Noise => LaneAction::Noise,
             Role::Once(once) => once.next(ground),
             Role::Administrator(administrator) => match administrator.asks.front() {
-                Some(asked) => Next::Ask(asked.clone()),
-                None => Next::Sleep(ADMINISTRATOR_LOOKS),
+                Some(asked) => LaneAction::Ask(asked.clone()),
+                None => LaneAction::Sleep(ADMINISTRATOR_LOOKS),
             },
         }
     }
 
     /// Handles an outcome. Returns the delay before the next action.
-    pub fn learn(&mut self, ground: &mut Ground, asked: &Asked, outcome: &Outcome) -> Duration {
+    pub fn learn(&mut self, ground: &mut SimContext, asked: &Request, outcome: &Outcome) -> Duration {
         match self {
             Role::Agent { registered, ttl, .. } => match (asked, outcome) {
-                (Asked::Register { .. }, Outcome::Done(Answered::Heard(..))) => {
+                (Request::Register { .. }, Outcome::Done(Reply::Heard(..))) => {
                     *registered = true;
                     ground.rng.jitter(Duration::from_millis(300))
                 }
-                (Asked::Status { .. }, Outcome::Done(Answered::Heard(_, told))) => {
+                (Request::Status { .. }, Outcome::Done(Reply::Heard(_, told))) => {
                     *ttl = Duration::from_nanos(*told);
                     ttl.mul_f64(0.1) + ground.rng.jitter(ttl.mul_f64(0.7))
                 }
@@ -156,7 +156,7 @@ impl Role {
                 _ => ground.rng.jitter(Duration::from_millis(500)),
             },
             Role::Watcher { seen, .. } => {
-                if let Outcome::Done(Answered::Node(index, _) | Answered::Nodes(index, _)) = outcome {
+                if let Outcome::Done(Reply::Node(index, _) | Reply::Nodes(index, _)) = outcome {
                     *seen = *index;
                 }
                 ground.rng.jitter(Duration::from_millis(100))
@@ -166,18 +166,18 @@ impl Role {
                 ground.rng.jitter(Duration::from_millis(20))
             }
             Role::Keeper(keeper) => match asked {
-                Asked::Var(asked) => keeper.learn(ground, asked, outcome),
+                Request::Var(asked) => keeper.learn(ground, asked, outcome),
                 _ => Duration::ZERO,
             },
             Role::Follower(follower) => follower.learn(ground, outcome),
             Role::Locker(locker) => match asked {
-                Asked::Var(asked) => locker.learn(ground, asked, outcome),
+                Request::Var(asked) => locker.learn(ground, asked, outcome),
                 _ => Duration::ZERO,
             },
             Role::Administrator(administrator) => {
                 // A removal is asked for until the server is no member: what became of the last try may be unknown.
                 let again = match (asked, outcome) {
-                    (_, Outcome::Done(_)) | (Asked::Transfer { .. }, _) => false,
+                    (_, Outcome::Done(_)) | (Request::Transfer { .. }, _) => false,
                     (_, Outcome::Refused(text)) => !text.contains("was not found"),
                     _ => true,
                 };
@@ -185,7 +185,7 @@ impl Role {
                     administrator.asks.pop_front();
                 }
                 // A transfer is not asked for again, whatever became of it.
-                if matches!(asked, Asked::Transfer { .. }) { ADMINISTRATOR_LOOKS } else { Duration::from_secs(1) }
+                if matches!(asked, Request::Transfer { .. }) { ADMINISTRATOR_LOOKS } else { Duration::from_secs(1) }
             }
             Role::Once(once) => once.learn(ground, asked, outcome),
             Role::Operator => ground.rng.jitter(Duration::from_millis(1500)),
@@ -194,20 +194,20 @@ impl Role {
     }
 }
 
-fn operator(ground: &mut Ground) -> Next {
+fn operator(ground: &mut SimContext) -> LaneAction {
     let node = ground.rng.below(ground.options.nodes as u64) as usize;
-    Next::Ask(match ground.rng.below(100) {
-        0..12 => Asked::Drain { node, nonce: ground.nonce() },
-        12..22 => Asked::EndDrain { node, mark: ground.rng.chance(1, 2), nonce: ground.nonce() },
-        22..37 => Asked::Eligibility { node, eligible: ground.rng.chance(1, 2) },
-        37..43 => Asked::Deregister { node },
-        43..60 => Asked::Get { node, min: 0, wait_nanos: 0 },
+    LaneAction::Ask(match ground.rng.below(100) {
+        0..12 => Request::Drain { node, nonce: ground.nonce() },
+        12..22 => Request::EndDrain { node, mark: ground.rng.chance(1, 2), nonce: ground.nonce() },
+        22..37 => Request::Eligibility { node, eligible: ground.rng.chance(1, 2) },
+        37..43 => Request::Deregister { node },
+        43..60 => Request::Get { node, min: 0, wait_nanos: 0 },
         60..75 => {
             let letters = ground.rng.below(3) as usize;
             let id = ground.fleet.get(node).map_or("", |node| node.id.as_str());
-            Asked::List { prefix: id.chars().take(letters).collect(), min: 0, wait_nanos: 0 }
+            Request::List { prefix: id.chars().take(letters).collect(), min: 0, wait_nanos: 0 }
         }
-        75..92 => Asked::CallNode { node, nonce: ground.nonce() },
-        _ => Asked::Ping,
+        75..92 => Request::CallNode { node, nonce: ground.nonce() },
+        _ => Request::Ping,
     })
 }

@@ -16,13 +16,13 @@ use super::disk::snapshot_bytes;
 use super::process::Process;
 use super::site::{address, site_of};
 use super::sockets::Socket;
-use crate::sim::context::{Event, Ground, Inner};
-use crate::sim::mutants::fault::Fault;
-use crate::sim::network::{Fate, LinkId, Party, Side};
+use crate::sim::context::{Event, ProcessEvent, SimContext};
+use crate::sim::mutants::fault::Mutant;
+use crate::sim::network::{LinkFailure, LinkId, Party, Side};
 
 /// A background operation that completes after a delay.
 #[derive(Debug)]
-pub enum Errand {
+pub enum BackgroundOp {
     /// Writes the cluster file.
     Cluster(ClusterFile),
     /// Writes the cluster secret.
@@ -39,7 +39,7 @@ pub enum Errand {
 
 /// The dials and snapshot transfers in progress.
 #[derive(Debug, Default)]
-pub(in crate::sim) struct Errands {
+pub(in crate::sim) struct PendingIo {
     /// Ticket and target host of each pending dial, by link.
     dials: BTreeMap<LinkId, (u64, usize)>,
     /// Outgoing snapshots by ticket: the chunks and the position of the next one.
@@ -50,28 +50,28 @@ pub(in crate::sim) struct Errands {
 
 impl Process {
     /// Performs one of the outputs that are about other servers.
-    pub(super) fn run_errand(&mut self, ground: &mut Ground, output: ClusterOutput) {
+    pub(super) fn run_errand(&mut self, ground: &mut SimContext, output: ClusterOutput) {
         match output {
             ClusterOutput::Consensus(inputs) => self.on_lane(ground, inputs),
             ClusterOutput::Dial { ticket, address, timeout } => self.dial(ground, ticket, &address, timeout),
             ClusterOutput::KeepCluster(file) => {
                 ground.watch_cluster(&file.cluster_id);
-                let forgets = ground.fault(Fault::ForgetCluster, 100);
+                let forgets = ground.fault(Mutant::ForgetCluster, 100);
                 if forgets {
                     self.follow_ups.push_back(Input::ClusterKept);
                     return;
                 }
-                self.after_sync(ground, Errand::Cluster(file));
+                self.after_sync(ground, BackgroundOp::Cluster(file));
             }
             ClusterOutput::KeepSecret(file) => {
                 let wait = ground.site(self.site).sync_time;
-                ground.after(wait, Event::Process(self.life, Inner::Done(Errand::Secret(file))));
+                ground.after(wait, Event::Process(self.life, ProcessEvent::Done(BackgroundOp::Secret(file))));
             }
             ClusterOutput::ReadSnapshot { ticket, state, from } => {
                 let chunks = chunks(&state, ground.options.chunk_bytes);
                 self.errands.reading.insert(ticket, (chunks, from as usize));
             }
-            ClusterOutput::NextChunk { ticket } => self.after_a_while(ground, Errand::Chunk(ticket)),
+            ClusterOutput::NextChunk { ticket } => self.after_a_while(ground, BackgroundOp::Chunk(ticket)),
             ClusterOutput::EndSnapshot { ticket } => drop(self.errands.reading.remove(&ticket)),
             ClusterOutput::KeepChunk { ticket, number, bytes, last } => {
                 let kept = self.errands.kept.entry(ticket).or_default();
@@ -81,56 +81,56 @@ impl Process {
                 }
                 kept.push(bytes);
                 if last {
-                    self.after_a_while(ground, Errand::Whole(ticket));
+                    self.after_a_while(ground, BackgroundOp::Whole(ticket));
                 }
             }
             ClusterOutput::ForgetChunks { ticket } => drop(self.errands.kept.remove(&ticket)),
-            ClusterOutput::ReadKeys(ids) => self.after_a_while(ground, Errand::ReadKeys(ids)),
-            ClusterOutput::KeepKey { key_id, secret } => self.after_sync(ground, Errand::KeepKey(key_id, secret)),
+            ClusterOutput::ReadKeys(ids) => self.after_a_while(ground, BackgroundOp::ReadKeys(ids)),
+            ClusterOutput::KeepKey { key_id, secret } => self.after_sync(ground, BackgroundOp::KeepKey(key_id, secret)),
         }
     }
 
-    fn after_a_while(&mut self, ground: &mut Ground, errand: Errand) {
+    fn after_a_while(&mut self, ground: &mut SimContext, errand: BackgroundOp) {
         let wait = ground.a_while(ground.options.thread_delay);
-        ground.after(wait, Event::Process(self.life, Inner::Done(errand)));
+        ground.after(wait, Event::Process(self.life, ProcessEvent::Done(errand)));
     }
 
-    fn after_sync(&mut self, ground: &mut Ground, errand: Errand) {
+    fn after_sync(&mut self, ground: &mut SimContext, errand: BackgroundOp) {
         let wait = ground.site(self.site).sync_time + ground.a_while(Duration::from_millis(50));
-        ground.after(wait, Event::Process(self.life, Inner::Done(errand)));
+        ground.after(wait, Event::Process(self.life, ProcessEvent::Done(errand)));
     }
 
     /// Completes a background operation. Its writes reach the disk only at this point.
-    pub(super) fn errand_done(&mut self, ground: &mut Ground, errand: Errand) {
+    pub(super) fn errand_done(&mut self, ground: &mut SimContext, errand: BackgroundOp) {
         let input = match errand {
-            Errand::Cluster(file) => {
+            BackgroundOp::Cluster(file) => {
                 ground.note(&format!("server {} keeps {file:?}", self.site));
                 ground.site(self.site).cluster = file;
                 Input::ClusterKept
             }
-            Errand::Secret(file) => {
+            BackgroundOp::Secret(file) => {
                 ground.site(self.site).secret = file;
                 Input::SecretKept
             }
-            Errand::Chunk(ticket) => {
+            BackgroundOp::Chunk(ticket) => {
                 let Some((chunks, next)) = self.errands.reading.get_mut(&ticket) else { return };
                 let Some(bytes) = chunks.get(*next).cloned() else { return };
                 let (number, last) = (u32::try_from(*next).unwrap_or(u32::MAX), *next + 1 == chunks.len());
                 *next += 1;
                 Input::SnapshotChunk { ticket, number, bytes, last }
             }
-            Errand::Whole(ticket) => {
+            BackgroundOp::Whole(ticket) => {
                 let Some(kept) = self.errands.kept.get(&ticket) else { return };
                 let read = snapshot::read(&kept.concat()).map_err(|error| error.to_string());
-                let result = read.map(|state| Arc::new(self.cluster_harm.snapshot(ground, state)));
+                let result = read.map(|state| Arc::new(self.cluster_mutants.snapshot(ground, state)));
                 Input::SnapshotWhole { ticket, result }
             }
-            Errand::ReadKeys(ids) => {
+            BackgroundOp::ReadKeys(ids) => {
                 let keys = &ground.site(self.site).signing_keys;
                 let file = |id: String| keys.get(&id).map(|seed| KeyFile(seed.to_vec())).map(|file| (id, file));
                 Input::KeyFiles(ids.into_iter().filter_map(file).collect())
             }
-            Errand::KeepKey(key_id, secret) => {
+            BackgroundOp::KeepKey(key_id, secret) => {
                 let error = match secret.0.first_chunk::<32>() {
                     Some(seed) => {
                         ground.site(self.site).signing_keys.insert(key_id.clone(), *seed);
@@ -146,12 +146,12 @@ impl Process {
 
     // The channel to the consensus thread.
 
-    fn on_lane(&mut self, ground: &mut Ground, inputs: Vec<consensus::Input>) {
+    fn on_lane(&mut self, ground: &mut SimContext, inputs: Vec<consensus::Input>) {
         let mut inputs = inputs;
-        self.cluster_harm.inputs(ground, self.site, &mut inputs);
+        self.cluster_mutants.inputs(ground, self.site, &mut inputs);
         for input in &inputs {
             if let consensus::Input::Raft(raft::Input::Bootstrap(voters)) = input {
-                ground.watch_founding(voters);
+                ground.watch_bootstrap(voters);
             }
         }
         ground.trace.step("lane", &[self.site as u64, inputs.len() as u64]);
@@ -159,29 +159,29 @@ impl Process {
     }
 
     /// Sends inputs to the replica, which handles them before any waiting proposal.
-    pub(super) fn push_lane(&mut self, ground: &mut Ground, inputs: Vec<consensus::Input>) {
+    pub(super) fn push_lane(&mut self, ground: &mut SimContext, inputs: Vec<consensus::Input>) {
         let wait = ground.a_while(ground.options.thread_delay);
         let at = (ground.now + wait).max(self.last_lane_at);
         self.last_lane_at = at;
-        ground.queue.push(at, Event::Process(self.life, Inner::Lane(inputs)));
+        ground.queue.push(at, Event::Process(self.life, ProcessEvent::Lane(inputs)));
     }
 
     // Connections to other servers.
 
-    fn dial(&mut self, ground: &mut Ground, ticket: u64, to: &str, timeout: Duration) {
+    fn dial(&mut self, ground: &mut SimContext, ticket: u64, to: &str, timeout: Duration) {
         ground.trace.step("dial", &[self.site as u64, ticket]);
         match site_of(to).filter(|site| *site < ground.sites.len()) {
             Some(site) => {
-                let link = ground.dial(Party::Site(self.site), site, Fate::default());
+                let link = ground.dial(Party::Site(self.site), site, LinkFailure::default());
                 self.errands.dials.insert(link, (ticket, site));
-                ground.after(timeout, Event::Process(self.life, Inner::DialTimeout(link)));
+                ground.after(timeout, Event::Process(self.life, ProcessEvent::DialTimeout(link)));
             }
             None => self.follow_ups.push_back(dial_failed(ticket, to, "no route to host")),
         }
     }
 
     /// Reports a successful dial to the server.
-    pub(in crate::sim) fn connected(&mut self, ground: &mut Ground, link: LinkId) {
+    pub(in crate::sim) fn connected(&mut self, ground: &mut SimContext, link: LinkId) {
         let Some((ticket, to)) = self.errands.dials.remove(&link) else { return };
         let conn = ConnId(self.ids.insert(()));
         self.sockets.insert(conn, Socket::new(link, Side::Client));
@@ -191,14 +191,14 @@ impl Process {
     }
 
     /// Reports a failed dial to the server. Returns false if the link has no pending dial.
-    pub(super) fn dial_broken(&mut self, ground: &mut Ground, link: LinkId, why: &str) -> bool {
+    pub(super) fn dial_broken(&mut self, ground: &mut SimContext, link: LinkId, why: &str) -> bool {
         let Some((ticket, to)) = self.errands.dials.remove(&link) else { return false };
         self.feed(ground, dial_failed(ticket, &address(to), why));
         true
     }
 
     /// Fails a dial that is still pending at its deadline.
-    pub(super) fn dial_timeout(&mut self, ground: &mut Ground, link: LinkId) {
+    pub(super) fn dial_timeout(&mut self, ground: &mut SimContext, link: LinkId) {
         if self.errands.dials.contains_key(&link) {
             ground.abort(link, Side::Client);
             self.dial_broken(ground, link, "i/o timeout");
@@ -206,7 +206,7 @@ impl Process {
     }
 
     /// Aborts the pending dials of a process that has ended.
-    pub(super) fn end_errands(&mut self, ground: &mut Ground) {
+    pub(super) fn end_errands(&mut self, ground: &mut SimContext) {
         for link in std::mem::take(&mut self.errands).dials.into_keys() {
             ground.abort(link, Side::Client);
         }

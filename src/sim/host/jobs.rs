@@ -11,8 +11,8 @@ use crate::server::calls::run::run_job;
 use crate::server::io::{Job, JobOutcome};
 use crate::state::State;
 
-use crate::sim::context::{Event, Ground, Inner};
-use crate::sim::mutants::fault::Fault;
+use crate::sim::context::{Event, ProcessEvent, SimContext};
+use crate::sim::mutants::fault::Mutant;
 
 /// Number of past states kept for the mutant that reads old ones.
 const OLD_ROOTS: usize = 4;
@@ -28,14 +28,14 @@ pub struct Jobs {
 
 impl Jobs {
     /// Queues a job. If the queue is simulated as full, returns its ID with the outcome `Overloaded`.
-    pub fn take(&mut self, ground: &mut Ground, life: usize, job: Job) -> Option<(CallId, JobOutcome)> {
+    pub fn take(&mut self, ground: &mut SimContext, life: usize, job: Job) -> Option<(CallId, JobOutcome)> {
         if ground.rng.chance(ground.options.pool_full, 100) {
             return Some((job.id, JobOutcome::Overloaded));
         }
         self.next += 1;
         self.waiting.insert(self.next, job);
         let wait = ground.a_while(ground.options.thread_delay);
-        ground.after(wait, Event::Process(life, Inner::RunJob(self.next)));
+        ground.after(wait, Event::Process(life, ProcessEvent::RunJob(self.next)));
         None
     }
 
@@ -53,20 +53,20 @@ impl Jobs {
     }
 
     /// Runs a queued job and schedules the delivery of its outcome.
-    pub fn run(&mut self, ground: &mut Ground, life: usize, key: u64, root: &ArcSwap<State>) {
+    pub fn run(&mut self, ground: &mut SimContext, life: usize, key: u64, root: &ArcSwap<State>) {
         let Some(job) = self.waiting.remove(&key) else { return };
         let mut state = root.load_full();
-        if ground.fault(Fault::OldRoot, 30)
+        if ground.fault(Mutant::OldRoot, 30)
             && let Some(old) = self.old_roots.front()
         {
             state = Arc::clone(old);
         }
         let outcome = run_job(&job, &state);
-        if ground.fault(Fault::LoseOutcome, 10) {
+        if ground.fault(Mutant::LoseOutcome, 10) {
             return;
         }
         let (mut id, mut outcome) = (job.id, outcome);
-        if matches!(outcome, JobOutcome::Call(_)) && ground.fault(Fault::SwapOutcomes, 100) {
+        if matches!(outcome, JobOutcome::Call(_)) && ground.fault(Mutant::SwapOutcomes, 100) {
             match self.held_back.take() {
                 None => {
                     self.held_back = Some((id, outcome));
@@ -84,8 +84,8 @@ impl Jobs {
         self.tell(ground, life, id, outcome);
     }
 
-    fn tell(&mut self, ground: &mut Ground, life: usize, job: CallId, outcome: JobOutcome) {
+    fn tell(&mut self, ground: &mut SimContext, life: usize, job: CallId, outcome: JobOutcome) {
         let wait = ground.a_while(ground.options.thread_delay);
-        ground.after(wait, Event::Process(life, Inner::Ran(job, Box::new(outcome))));
+        ground.after(wait, Event::Process(life, ProcessEvent::Ran(job, Box::new(outcome))));
     }
 }

@@ -14,29 +14,29 @@ use arc_swap::ArcSwap;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 
 use crate::api::auth::identity::Signer;
-use crate::api::var::encryption::{Sealer, SealingKey};
+use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 use crate::base::id::{CallId, ConnId, ReplicaId};
 use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::consensus::{Notice, Proposal, Resolution};
 use crate::server::Server;
-use crate::server::io::{Belonging, Input, Output, ProcessFacts, Settings};
+use crate::server::io::{ClusterSecrets, Input, Output, ProcessStats, Settings};
 use crate::server::machine::Machine;
 use crate::state::State;
 use crate::wire::entry::Command;
 
-use super::background::Errands;
+use super::background::PendingIo;
 use super::jobs::Jobs;
-use super::site::{SiteNumber, replica_id};
+use super::site::{HostNumber, replica_id};
 use super::sockets::Socket;
-use super::writer::Writer;
-use crate::sim::context::{Event, Ground, Inner};
-use crate::sim::history::{Answered, Asked, OperationId, Outcome, SERVER};
-use crate::sim::mutants::cluster::ClusterHarm;
-use crate::sim::mutants::fault::Fault;
-use crate::sim::mutants::relay::RelayHarm;
-use crate::sim::mutants::sessions::OnceHarm;
-use crate::sim::mutants::vars::Harm;
+use super::writer::ConsensusThread;
+use crate::sim::context::{Event, ProcessEvent, SimContext};
+use crate::sim::history::{OperationId, Outcome, Reply, Request, SERVER};
+use crate::sim::mutants::cluster::ClusterMutants;
+use crate::sim::mutants::fault::Mutant;
+use crate::sim::mutants::relay::RelayMutants;
+use crate::sim::mutants::sessions::SessionMutants;
+use crate::sim::mutants::vars::VarMutants;
 use crate::sim::network::{LinkId, Side};
 use crate::sim::options::ELECTION_TIMEOUT;
 
@@ -62,11 +62,11 @@ pub struct Process {
     /// Number of this process among all processes, from 0.
     pub life: usize,
     /// The host that the process runs on.
-    pub site: SiteNumber,
+    pub site: HostNumber,
     /// The state machine of the server or relay.
     pub server: Box<dyn Machine>,
     pub(in crate::sim) root: Arc<ArcSwap<State>>,
-    pub(in crate::sim) writer: Writer,
+    pub(in crate::sim) writer: ConsensusThread,
     pub(in crate::sim) jobs: Jobs,
     pub(in crate::sim) sockets: BTreeMap<ConnId, Socket>,
     pub(in crate::sim) ids: Slab<()>,
@@ -89,11 +89,11 @@ pub struct Process {
     last_commands_at: Instant,
     pub(super) last_lane_at: Instant,
     pub(super) last_notices_at: Instant,
-    pub(in crate::sim) errands: Errands,
-    pub(in crate::sim) harm: Harm,
-    pub(in crate::sim) cluster_harm: ClusterHarm,
-    pub(in crate::sim) once_harm: OnceHarm,
-    pub(in crate::sim) relay_harm: RelayHarm,
+    pub(in crate::sim) errands: PendingIo,
+    pub(in crate::sim) var_mutants: VarMutants,
+    pub(in crate::sim) cluster_mutants: ClusterMutants,
+    pub(in crate::sim) session_mutants: SessionMutants,
+    pub(in crate::sim) relay_mutants: RelayMutants,
     /// A state whose publication a mutant has delayed.
     pub(super) late_root: Option<Arc<State>>,
     /// The leader last reported to the event loop.
@@ -105,19 +105,19 @@ impl Process {
     ///
     /// # Errors
     /// Fails if the recovered data is invalid or differs from what was written.
-    pub fn start(ground: &mut Ground, site: SiteNumber, life: usize) -> Result<Process, String> {
+    pub fn start(ground: &mut SimContext, site: HostNumber, life: usize) -> Result<Process, String> {
         let recovered = ground.site(site).disk.recover()?;
         ground.site(site).log.recover(&recovered)?;
         ground.truth.check_snapshot(&recovered)?;
         let seed = ground.rng.next_u64();
         let (now, shown, wall) = (ground.now, ground.clock(site), ground.wall(site));
         // Mutant: backdate the replica's start, so that it does not wait before voting.
-        let since = if ground.fault(Fault::VoteAtOnce, 100) { ELECTION_TIMEOUT } else { Duration::ZERO };
+        let since = if ground.fault(Mutant::VoteAtOnce, 100) { ELECTION_TIMEOUT } else { Duration::ZERO };
         let began = Instant::from_nanos(shown.as_nanos().saturating_sub(u64::try_from(since.as_nanos()).unwrap_or(0)));
-        let writer = Writer::new(&ground.options, site, seed, recovered, began)?;
+        let writer = ConsensusThread::new(&ground.options, site, seed, recovered, began)?;
         let root = Arc::new(ArcSwap::from(writer.replica_root()));
         let cluster = ground.site(site).cluster.clone();
-        let belonging = Belonging { kept: ground.site(site).secret.clone(), ..ground.options.belonging() };
+        let belonging = ClusterSecrets { kept: ground.site(site).secret.clone(), ..ground.options.belonging() };
         let settings = Settings { belonging, ..ground.options.settings(site, life, cluster) };
         let server = Box::new(Server::new(settings, Arc::clone(&root), shown, wall));
         ground.trace.step("start", &[life as u64, root.load().index().0]);
@@ -144,23 +144,23 @@ impl Process {
             last_commands_at: now,
             last_lane_at: now,
             last_notices_at: now,
-            errands: Errands::default(),
-            harm: Harm::default(),
-            cluster_harm: ClusterHarm::default(),
-            once_harm: OnceHarm::default(),
-            relay_harm: RelayHarm::default(),
+            errands: PendingIo::default(),
+            var_mutants: VarMutants::default(),
+            cluster_mutants: ClusterMutants::default(),
+            session_mutants: SessionMutants::default(),
+            relay_mutants: RelayMutants::default(),
             late_root: None,
             told_leader: None,
         };
-        process.inner(ground, Inner::Facts);
+        process.inner(ground, ProcessEvent::Facts);
         process.turn_writer(ground);
         Ok(process)
     }
 
     /// Returns the virtual time of the process's next timer.
-    pub fn next_at(&self, ground: &Ground) -> Option<Instant> {
+    pub fn next_at(&self, ground: &SimContext) -> Option<Instant> {
         let late =
-            if ground.options.fault == Some(Fault::LateTimeouts) { Duration::from_secs(60) } else { Duration::ZERO };
+            if ground.options.fault == Some(Mutant::LateTimeouts) { Duration::from_secs(60) } else { Duration::ZERO };
         let server = self.server.poll_timeout().map(|at| if at == Instant::ZERO { at } else { at + late });
         let server = server.map(|at| match self.unskewed(ground, at) {
             // What came before the deadline is read first.
@@ -174,10 +174,10 @@ impl Process {
     }
 
     /// Reads the event loop's clock, which one mutant makes jump with the wall clock.
-    pub(in crate::sim) fn loop_now(&self, ground: &Ground) -> Instant {
+    pub(in crate::sim) fn loop_now(&self, ground: &SimContext) -> Instant {
         let shown = ground.clock(self.site);
         match ground.options.fault {
-            Some(Fault::SkewedTimers) => {
+            Some(Mutant::SkewedTimers) => {
                 let offset = ground.sites.get(self.site).map_or(0, |site| site.calendar_offset);
                 shown + Duration::from_nanos(offset.clamp(0, 3_600_000_000_000).unsigned_abs())
             }
@@ -186,54 +186,54 @@ impl Process {
     }
 
     /// Returns the virtual time at which the event loop's clock reads `at`.
-    fn unskewed(&self, ground: &Ground, at: Instant) -> Instant {
+    fn unskewed(&self, ground: &SimContext, at: Instant) -> Instant {
         let skew = self.loop_now(ground).since(ground.clock(self.site));
         let shown = at.as_nanos().saturating_sub(u64::try_from(skew.as_nanos()).unwrap_or(0));
         ground.when(self.site, Instant::from_nanos(shown))
     }
 
     /// Returns the time up to which all input has been read, on the event loop's clock.
-    pub(in crate::sim) fn heard(&self, ground: &Ground) -> Instant {
+    pub(in crate::sim) fn heard(&self, ground: &SimContext) -> Instant {
         let unread = ground.now.since(ground.heard_at(self.site));
         let shown = self.loop_now(ground).as_nanos();
         Instant::from_nanos(shown.saturating_sub(u64::try_from(unread.as_nanos()).unwrap_or(u64::MAX)))
     }
 
     /// Passes an input to the server and performs its outputs, including all follow-up inputs.
-    pub fn feed(&mut self, ground: &mut Ground, input: Input<'_>) {
+    pub fn feed(&mut self, ground: &mut SimContext, input: Input<'_>) {
         self.feed_one(ground, input);
         while let Some(input) = self.follow_ups.pop_front() {
             self.feed_one(ground, input);
         }
     }
 
-    pub(super) fn feed_one(&mut self, ground: &mut Ground, input: Input<'_>) {
+    pub(super) fn feed_one(&mut self, ground: &mut SimContext, input: Input<'_>) {
         trace_input(ground, &input);
         let (now, wall) = (self.loop_now(ground), ground.wall(self.site));
         self.server.handle_input(now, wall, input);
         self.drain_outputs(ground);
     }
 
-    pub(in crate::sim) fn drain_outputs(&mut self, ground: &mut Ground) {
+    pub(in crate::sim) fn drain_outputs(&mut self, ground: &mut SimContext) {
         while let Some(output) = self.server.poll_output() {
             self.perform(ground, output);
         }
     }
 
-    fn perform(&mut self, ground: &mut Ground, output: Output) {
+    fn perform(&mut self, ground: &mut SimContext, output: Output) {
         match output {
             Output::Flush(conn) => {
                 ground.trace.step("flush", &[conn.0]);
                 self.dirty.insert(conn);
                 if !std::mem::replace(&mut self.flush_queued, true) {
                     let wait = ground.a_while(Duration::from_micros(200));
-                    ground.after(wait, Event::Process(self.life, Inner::Flush));
+                    ground.after(wait, Event::Process(self.life, ProcessEvent::Flush));
                 }
             }
             Output::Close { conn, linger, abort } => self.close(ground, conn, linger, abort),
             Output::Read { conn, on } => {
                 ground.trace.step("read", &[conn.0, u64::from(on)]);
-                if let Some(socket) = self.sockets.get(&conn).filter(|socket| socket.parting.is_none()) {
+                if let Some(socket) = self.sockets.get(&conn).filter(|socket| socket.lingering.is_none()) {
                     ground.set_reading(socket.link, socket.side, on);
                 }
             }
@@ -247,7 +247,7 @@ impl Process {
             Output::Propose(proposals) => self.propose(ground, proposals),
             Output::MakeSigningKey { key_id, fresh } => {
                 let wait = ground.a_while(Duration::from_millis(50));
-                ground.after(wait, Event::Process(self.life, Inner::SigningKey(key_id, fresh)));
+                ground.after(wait, Event::Process(self.life, ProcessEvent::SigningKey(key_id, fresh)));
             }
             Output::ForgetKey { key_id } => {
                 ground.trace.bytes(key_id.as_bytes());
@@ -284,9 +284,9 @@ impl Process {
 
     // Proposals.
 
-    fn propose(&mut self, ground: &mut Ground, mut proposals: Vec<Proposal>) {
-        self.harm.proposals(ground, self.site, &self.root.load(), &mut proposals);
-        self.once_harm.proposals(ground, self.site, &self.root.load(), &mut proposals);
+    fn propose(&mut self, ground: &mut SimContext, mut proposals: Vec<Proposal>) {
+        self.var_mutants.proposals(ground, self.site, &self.root.load(), &mut proposals);
+        self.session_mutants.proposals(ground, self.site, &self.root.load(), &mut proposals);
         for proposal in &proposals {
             ground.trace.step("propose", &[proposal.id.0]);
             self.note_own(ground, proposal);
@@ -296,13 +296,13 @@ impl Process {
         self.hand_over(ground);
     }
 
-    fn note_own(&mut self, ground: &mut Ground, proposal: &Proposal) {
+    fn note_own(&mut self, ground: &mut SimContext, proposal: &Proposal) {
         let asked = match &proposal.command {
             Command::NodeUpdateStatus { node_id, expected_modify_index: Some(expected), .. } => {
-                ground.history.number(node_id).map(|node| Asked::Expire { node, expected: *expected })
+                ground.history.number(node_id).map(|node| Request::Expire { node, expected: *expected })
             }
             Command::NodeDrainComplete { node_id } => {
-                ground.history.number(node_id).map(|node| Asked::DrainComplete { node })
+                ground.history.number(node_id).map(|node| Request::DrainComplete { node })
             }
             _ => None,
         };
@@ -313,7 +313,7 @@ impl Process {
     }
 
     /// Moves waiting proposals into the channel while it has space, and refuses those that waited too long.
-    fn hand_over(&mut self, ground: &mut Ground) {
+    fn hand_over(&mut self, ground: &mut SimContext) {
         while self.writer.commands() < ground.options.commands_max
             && let Some(Waiting { since, proposals, .. }) = self.waiting.pop_front()
         {
@@ -321,19 +321,19 @@ impl Process {
             let at = (ground.now + wait).max(self.last_commands_at);
             self.last_commands_at = at;
             self.writer.expect_command();
-            ground.queue.push(at, Event::Process(self.life, Inner::Commands(since, proposals)));
+            ground.queue.push(at, Event::Process(self.life, ProcessEvent::Commands(since, proposals)));
         }
         while self.waiting.front().is_some_and(|one| one.until <= ground.now) {
             let Some(late) = self.waiting.pop_front() else { break };
             self.follow_ups.extend(late.proposals.iter().map(|proposal| Input::NotEnqueued { id: proposal.id }));
         }
         if !self.waiting.is_empty() && !std::mem::replace(&mut self.retry_queued, true) {
-            ground.after(ENQUEUE_RETRY, Event::Process(self.life, Inner::RetryProposals));
+            ground.after(ENQUEUE_RETRY, Event::Process(self.life, ProcessEvent::RetryProposals));
         }
     }
 
     /// Records leadership changes and contacts with the leader in the history.
-    fn note_leadership(&mut self, ground: &mut Ground, notices: &[Notice]) {
+    fn note_leadership(&mut self, ground: &mut SimContext, notices: &[Notice]) {
         let now = ground.now;
         for notice in notices {
             if let Notice::Heard(at) = notice {
@@ -361,7 +361,7 @@ impl Process {
     }
 
     /// Records a contact in the history if the bytes about to be read come from the presumed leader.
-    pub(super) fn note_heard(&self, ground: &mut Ground, from: SiteNumber) {
+    pub(super) fn note_heard(&self, ground: &mut SimContext, from: HostNumber) {
         let now = ground.now;
         if self.told_leader == Some(replica_id(from))
             && let Some(life) = ground.history.lives.get_mut(self.life)
@@ -371,7 +371,7 @@ impl Process {
     }
 
     /// Records the results of the server's own proposals in the history.
-    fn note_resolved(&mut self, ground: &mut Ground, notices: &[Notice]) {
+    fn note_resolved(&mut self, ground: &mut SimContext, notices: &[Notice]) {
         for notice in notices {
             let Notice::Resolved { id, resolution } = notice else { continue };
             let Some(operation) = self.own.remove(id) else { continue };
@@ -380,7 +380,7 @@ impl Process {
                     let _ = index;
                     Outcome::Refused(text.clone())
                 }
-                Resolution::Applied { index, .. } => Outcome::Done(Answered::Written(index.0)),
+                Resolution::Applied { index, .. } => Outcome::Done(Reply::Written(index.0)),
                 Resolution::Unknown => Outcome::Unknown,
                 other => Outcome::Refused(format!("{other:?}")),
             };
@@ -389,51 +389,51 @@ impl Process {
     }
 
     /// Handles a message from another thread, or an internal timer.
-    pub fn inner(&mut self, ground: &mut Ground, inner: Inner) {
+    pub fn inner(&mut self, ground: &mut SimContext, inner: ProcessEvent) {
         match inner {
-            Inner::Commands(since, proposals) => {
+            ProcessEvent::Commands(since, proposals) => {
                 self.writer.command(since, proposals);
                 self.turn_writer(ground);
             }
-            Inner::Lane(inputs) => {
+            ProcessEvent::Lane(inputs) => {
                 self.writer.lane(inputs);
                 self.turn_writer(ground);
             }
-            Inner::Done(errand) => self.errand_done(ground, errand),
-            Inner::DialTimeout(link) => self.dial_timeout(ground, link),
-            Inner::RetryProposals => {
+            ProcessEvent::Done(errand) => self.errand_done(ground, errand),
+            ProcessEvent::DialTimeout(link) => self.dial_timeout(ground, link),
+            ProcessEvent::RetryProposals => {
                 self.retry_queued = false;
                 self.hand_over(ground);
                 while let Some(input) = self.follow_ups.pop_front() {
                     self.feed_one(ground, input);
                 }
             }
-            Inner::LateRoot => {
+            ProcessEvent::LateRoot => {
                 if let Some(root) = self.late_root.take() {
                     self.root.store(root);
                 }
             }
-            Inner::Synced => self.synced(ground),
-            Inner::SnapshotWritten(index) => self.snapshot_written(ground, index),
-            Inner::Notices(notices) => {
+            ProcessEvent::Synced => self.synced(ground),
+            ProcessEvent::SnapshotWritten(index) => self.snapshot_written(ground, index),
+            ProcessEvent::Notices(notices) => {
                 self.note_resolved(ground, &notices);
                 self.note_leadership(ground, &notices);
                 self.feed(ground, Input::Notices(notices));
             }
-            Inner::RunJob(key) => self.jobs.run(ground, self.life, key, &self.root),
-            Inner::Ran(job, outcome) => self.feed(ground, Input::Ran { job, outcome: *outcome }),
-            Inner::SigningKey(wanted, fresh) => self.signing_key(ground, wanted, fresh),
-            Inner::Flush => self.flush(ground),
-            Inner::Parting(link, side) => self.end_parting(ground, link, side),
-            Inner::Facts => {
-                let facts = ProcessFacts { handler_queue: self.jobs.waiting(), ..ProcessFacts::default() };
+            ProcessEvent::RunJob(key) => self.jobs.run(ground, self.life, key, &self.root),
+            ProcessEvent::Ran(job, outcome) => self.feed(ground, Input::Ran { job, outcome: *outcome }),
+            ProcessEvent::SigningKey(wanted, fresh) => self.signing_key(ground, wanted, fresh),
+            ProcessEvent::Flush => self.flush(ground),
+            ProcessEvent::Parting(link, side) => self.end_linger(ground, link, side),
+            ProcessEvent::Facts => {
+                let facts = ProcessStats { handler_queue: self.jobs.waiting(), ..ProcessStats::default() };
                 self.feed(ground, Input::Process(facts));
-                ground.after(FACTS_EVERY, Event::Process(self.life, Inner::Facts));
+                ground.after(FACTS_EVERY, Event::Process(self.life, ProcessEvent::Facts));
             }
         }
     }
 
-    fn signing_key(&mut self, ground: &mut Ground, wanted: Option<String>, fresh: bool) {
+    fn signing_key(&mut self, ground: &mut SimContext, wanted: Option<String>, fresh: bool) {
         let keys = &ground.site(self.site).signing_keys;
         let known = match wanted {
             Some(id) => Some(id).filter(|id| keys.contains_key(id)),
@@ -455,8 +455,8 @@ impl Process {
         let signer = keys.get(&id).and_then(pkcs8).and_then(|bytes| Signer::new(&id, &bytes).ok());
         match signer {
             Some(signer) => {
-                let keys = keys.keys().filter_map(|id| SealingKey::derive(id, id.as_bytes()).ok());
-                let sealer = Sealer::new(keys.collect(), &id);
+                let keys = keys.keys().filter_map(|id| EncryptionKey::derive(id, id.as_bytes()).ok());
+                let sealer = VariableCipher::new(keys.collect(), &id);
                 if let Some(sealer) = sealer {
                     self.feed(ground, Input::Keys { signer: Arc::new(signer), sealer: Arc::new(sealer) });
                 }
@@ -466,10 +466,10 @@ impl Process {
     }
 
     /// Cleans up after the process has ended. Lingering sockets close gracefully; the others close or reset at random.
-    pub fn end(&mut self, ground: &mut Ground) {
+    pub fn end(&mut self, ground: &mut SimContext) {
         for (conn, socket) in std::mem::take(&mut self.sockets) {
             let _ = conn;
-            if socket.parting.is_some() || ground.rng.chance(1, 2) {
+            if socket.lingering.is_some() || ground.rng.chance(1, 2) {
                 ground.close(socket.link, socket.side);
             } else {
                 ground.abort(socket.link, socket.side);
@@ -494,7 +494,7 @@ impl Process {
     }
 }
 
-fn trace_input(ground: &mut Ground, input: &Input<'_>) {
+fn trace_input(ground: &mut SimContext, input: &Input<'_>) {
     let now = ground.now.as_nanos();
     match input {
         Input::Accepted { conn, .. } => ground.trace.step("accepted", &[now, conn.0]),

@@ -12,14 +12,14 @@ use crate::server::io::ClusterFile;
 use crate::wire::raft::SecretFile;
 
 use super::disk::Disk;
-use crate::sim::oracle::Truth;
+use crate::sim::oracle::Oracle;
 
 /// Index of a host.
-pub type SiteNumber = usize;
+pub type HostNumber = usize;
 
 /// A host's monotonic clock, with an offset and drift relative to virtual time.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct SiteClock {
+pub struct HostClock {
     /// The reading at the start of the simulation, in nanoseconds.
     pub offset: u64,
     /// Drift relative to virtual time, in parts per million.
@@ -30,7 +30,7 @@ pub struct SiteClock {
 
 const MILLION: u64 = 1_000_000;
 
-impl SiteClock {
+impl HostClock {
     /// Returns the clock's reading at a virtual time.
     pub fn read(&self, world: Instant) -> Instant {
         // Split off the millions: 128-bit division is slow, and clocks are read all the time.
@@ -57,7 +57,7 @@ impl SiteClock {
 
 /// A simulated host.
 #[derive(Clone, Debug, Default)]
-pub struct Site {
+pub struct Host {
     /// The log and the snapshots.
     pub disk: Disk,
     /// Private signing keys: seed by key ID.
@@ -67,7 +67,7 @@ pub struct Site {
     /// The contents of the cluster secret file.
     pub secret: SecretFile,
     /// The entries that were written here since the last snapshot that was installed; never compacted.
-    pub log: Truth,
+    pub log: Oracle,
     /// Indexes of entries that were applied before their write was observed.
     pub unseen: BTreeSet<u64>,
     /// Minimum duration of a sync.
@@ -77,7 +77,7 @@ pub struct Site {
     /// Offset of the wall clock, in nanoseconds.
     pub calendar_offset: i64,
     /// The monotonic clock.
-    pub clock: SiteClock,
+    pub clock: HostClock,
     /// Index in the history of the process that runs here.
     pub life: Option<usize>,
     /// Whether the host is retired and starts no more processes.
@@ -85,7 +85,7 @@ pub struct Site {
 }
 
 /// The server's id.
-pub fn server_id(site: SiteNumber) -> String {
+pub fn server_id(site: HostNumber) -> String {
     format!("00000000-0000-4000-8000-{:012x}", site + 1)
 }
 
@@ -93,24 +93,24 @@ pub fn server_id(site: SiteNumber) -> String {
 const KEPT_IDS: usize = 16;
 
 /// Returns the raft ID of a host's server in a cluster: the first bytes of the SHA-256 of its server ID.
-pub fn replica_id(site: SiteNumber) -> ReplicaId {
+pub fn replica_id(site: HostNumber) -> ReplicaId {
     static IDS: LazyLock<[ReplicaId; KEPT_IDS]> = LazyLock::new(|| std::array::from_fn(made_replica_id));
     IDS.get(site).copied().unwrap_or_else(|| made_replica_id(site))
 }
 
-fn made_replica_id(site: SiteNumber) -> ReplicaId {
+fn made_replica_id(site: HostNumber) -> ReplicaId {
     let hash = digest(&SHA256, server_id(site).as_bytes());
     let number = hash.as_ref().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
     ReplicaId(number.max(1))
 }
 
 /// Returns the RPC address of a host's server.
-pub fn address(site: SiteNumber) -> String {
+pub fn address(site: HostNumber) -> String {
     format!("10.0.0.{}:4647", site + 1)
 }
 
 /// Returns the host with this RPC address.
-pub fn site_of(address: &str) -> Option<SiteNumber> {
+pub fn site_of(address: &str) -> Option<HostNumber> {
     address.strip_prefix("10.0.0.")?.strip_suffix(":4647")?.parse::<usize>().ok()?.checked_sub(1)
 }
 
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn a_clock_is_read_and_turned_back() {
         for (offset, ppm) in [(0, 0), (5_000_000_000, 0), (77, 500), (1 << 40, -500)] {
-            let clock = SiteClock { offset, ppm, lost: 0 };
+            let clock = HostClock { offset, ppm, lost: 0 };
             for nanos in [0, 1, 999, 1_000_000_007, 86_400_000_000_000] {
                 let world = Instant::from_nanos(nanos);
                 let shown = clock.read(world);
@@ -129,7 +129,7 @@ mod tests {
                 assert!(back <= world && clock.read(back) >= shown, "{offset} {ppm} {nanos}");
             }
         }
-        assert_eq!(SiteClock::default().read(Instant::from_nanos(9)), Instant::from_nanos(9));
+        assert_eq!(HostClock::default().read(Instant::from_nanos(9)), Instant::from_nanos(9));
     }
 
     #[test]

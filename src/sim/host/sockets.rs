@@ -7,13 +7,13 @@ use crate::base::id::ConnId;
 use crate::server::io::{Input, Listener};
 
 use super::process::Process;
-use crate::sim::context::{Event, Ground, Inner, Net};
+use crate::sim::context::{Event, NetEvent, ProcessEvent, SimContext};
 use crate::sim::mutants::cluster::says_just_heard;
-use crate::sim::mutants::fault::Fault;
-use crate::sim::network::{Got, LinkId, Party, Side, Written};
+use crate::sim::mutants::fault::Mutant;
+use crate::sim::network::{LinkId, Party, ReadResult, Side, WriteResult};
 
 /// Time limit for a lingering close to send its remaining bytes.
-const PARTING_WAIT: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One socket.
 pub(in crate::sim) struct Socket {
@@ -21,20 +21,20 @@ pub(in crate::sim) struct Socket {
     /// The process's end of the link.
     pub(in crate::sim) side: Side,
     /// The bytes left to send in a lingering close.
-    pub(super) parting: Option<VecDeque<u8>>,
+    pub(super) lingering: Option<VecDeque<u8>>,
     /// Number of bytes whose write a mutant has concealed from the server.
     pub(in crate::sim) untold: usize,
 }
 
 impl Socket {
     pub(in crate::sim) fn new(link: LinkId, side: Side) -> Socket {
-        Socket { link, side, parting: None, untold: 0 }
+        Socket { link, side, lingering: None, untold: 0 }
     }
 }
 
 impl Process {
     /// Accepts an incoming connection, or resets it if the server has stopped accepting.
-    pub fn accept(&mut self, ground: &mut Ground, link: LinkId) {
+    pub fn accept(&mut self, ground: &mut SimContext, link: LinkId) {
         let Some(from) = ground.network.link(link).map(|link| link.from) else { return };
         if !self.accepting {
             ground.abort(link, Side::Server);
@@ -44,7 +44,7 @@ impl Process {
             Party::Client(client) => [10, 0, 1, (client % 250) as u8],
             Party::Site(site) => {
                 let wait = ground.latency_of(link);
-                ground.after(wait, Event::Net(Net::Connected(link)));
+                ground.after(wait, Event::Net(NetEvent::Connected(link)));
                 [10, 0, 0, (site + 1) as u8]
             }
         };
@@ -57,28 +57,28 @@ impl Process {
     }
 
     /// Reads from the process's end of a link and passes the result to the server.
-    pub fn read(&mut self, ground: &mut Ground, link: LinkId, side: Side) {
+    pub fn read(&mut self, ground: &mut SimContext, link: LinkId, side: Side) {
         let Some(conn) = self.by_link.get(&(link, side)).copied() else { return };
         let got = ground.read(link, side);
-        if self.sockets.get(&conn).is_none_or(|socket| socket.parting.is_some()) {
+        if self.sockets.get(&conn).is_none_or(|socket| socket.lingering.is_some()) {
             return;
         }
         match got {
-            Got::Nothing => {}
-            Got::Bytes(bytes) => {
+            ReadResult::Nothing => {}
+            ReadResult::Bytes(bytes) => {
                 if let Some(Party::Site(from)) = ground.network.link(link).map(|link| link.place(side.other())) {
                     self.note_heard(ground, from);
                 }
-                if side == Side::Server && self.relay_harm.loses(ground, &bytes) {
+                if side == Side::Server && self.relay_mutants.loses(ground, &bytes) {
                     return;
                 }
                 self.feed(ground, Input::Received { conn, bytes: &bytes });
             }
-            Got::Eof => {
+            ReadResult::Eof => {
                 if side == Side::Client {
-                    self.relay_harm.server_lost(ground, self.site);
+                    self.relay_mutants.server_lost(ground, self.site);
                 }
-                if !ground.fault(Fault::LoseEof, 100) {
+                if !ground.fault(Mutant::LoseEof, 100) {
                     self.feed(ground, Input::Eof { conn });
                 }
             }
@@ -86,15 +86,15 @@ impl Process {
     }
 
     /// Handles a reset at the process's end of a link.
-    pub fn broken(&mut self, ground: &mut Ground, link: LinkId, side: Side) {
+    pub fn broken(&mut self, ground: &mut SimContext, link: LinkId, side: Side) {
         if side == Side::Client && self.dial_broken(ground, link, "connect: connection refused") {
             return;
         }
         let Some(conn) = self.by_link.get(&(link, side)).copied() else { return };
-        let told = self.sockets.get(&conn).is_some_and(|socket| socket.parting.is_none());
+        let told = self.sockets.get(&conn).is_some_and(|socket| socket.lingering.is_none());
         self.forget(conn);
         if side == Side::Client {
-            self.relay_harm.server_lost(ground, self.site);
+            self.relay_mutants.server_lost(ground, self.site);
         }
         if told {
             self.feed(ground, Input::Failed { conn, error: "connection reset by peer".to_owned() });
@@ -102,7 +102,7 @@ impl Process {
     }
 
     /// Resumes writing to a socket that has become writable.
-    pub fn writable(&mut self, ground: &mut Ground, link: LinkId, side: Side) {
+    pub fn writable(&mut self, ground: &mut SimContext, link: LinkId, side: Side) {
         if let Some(conn) = self.by_link.get(&(link, side)).copied() {
             self.dirty.insert(conn);
             self.flush(ground);
@@ -116,7 +116,7 @@ impl Process {
         }
     }
 
-    pub(in crate::sim) fn flush(&mut self, ground: &mut Ground) {
+    pub(in crate::sim) fn flush(&mut self, ground: &mut SimContext) {
         self.flush_queued = false;
         for conn in std::mem::take(&mut self.dirty) {
             self.write(ground, conn);
@@ -126,56 +126,56 @@ impl Process {
         }
     }
 
-    fn write(&mut self, ground: &mut Ground, conn: ConnId) {
+    fn write(&mut self, ground: &mut SimContext, conn: ConnId) {
         self.tell_written(ground, conn);
         let leads = self.takes_itself_for_leader();
         loop {
             let Some(socket) = self.sockets.get_mut(&conn) else { return };
             let (link, side) = (socket.link, socket.side);
-            if socket.parting.is_some() {
-                return self.go_on_parting(ground, conn);
+            if socket.lingering.is_some() {
+                return self.continue_linger(ground, conn);
             }
             let bytes = self.server.to_send(conn);
             if bytes.is_empty() {
                 return;
             }
             let mut to = (link, side);
-            if ground.fault(Fault::WrongSocket, 3) {
+            if ground.fault(Mutant::WrongSocket, 3) {
                 to = self.by_link.keys().copied().find(|other| *other != to).unwrap_or(to);
             }
             let whole = bytes.len();
             let said = match side {
                 Side::Server if !leads => {
-                    says_just_heard(ground, bytes).or_else(|| self.relay_harm.torn(ground, bytes))
+                    says_just_heard(ground, bytes).or_else(|| self.relay_mutants.torn(ground, bytes))
                 }
                 Side::Server => None,
                 Side::Client => {
-                    self.once_harm.restamped(ground, bytes).or_else(|| self.relay_harm.altered(ground, bytes))
+                    self.session_mutants.restamped(ground, bytes).or_else(|| self.relay_mutants.altered(ground, bytes))
                 }
             };
             let written = ground.write(to.0, to.1, said.as_deref().unwrap_or(bytes));
             match written {
-                Written::Took(taken) => {
+                WriteResult::Took(taken) => {
                     ground.trace.step("wrote", &[conn.0, taken as u64]);
                     ground.trace.bytes(self.server.to_send(conn).get(..taken).unwrap_or_default());
-                    if taken == whole && side == Side::Client && ground.fault(Fault::RetrySentWrite, 100) {
+                    if taken == whole && side == Side::Client && ground.fault(Mutant::RetrySentWrite, 100) {
                         socket.untold = taken;
                         return;
                     }
-                    let short = taken < whole && ground.fault(Fault::ForgetShortWrite, 30);
+                    let short = taken < whole && ground.fault(Mutant::ForgetShortWrite, 30);
                     let now = self.loop_now(ground);
                     self.server.sent(now, conn, if short { whole } else { taken });
                     self.drain_outputs(ground);
                 }
-                Written::Blocked | Written::Gone => return,
+                WriteResult::Blocked | WriteResult::Gone => return,
             }
         }
     }
 
-    pub(in crate::sim) fn close(&mut self, ground: &mut Ground, conn: ConnId, linger: bool, abort: bool) {
+    pub(in crate::sim) fn close(&mut self, ground: &mut SimContext, conn: ConnId, linger: bool, abort: bool) {
         ground.trace.step("close", &[conn.0, u64::from(linger), u64::from(abort)]);
         let tail = if linger && !abort { self.take_tail(ground, conn) } else { VecDeque::new() };
-        if ground.fault(Fault::LeakSocket, 30) {
+        if ground.fault(Mutant::LeakSocket, 30) {
             return;
         }
         let Some(socket) = self.sockets.get_mut(&conn) else { return };
@@ -184,17 +184,17 @@ impl Process {
             self.forget(conn);
             return ground.abort(link, side);
         }
-        if socket.parting.is_none() {
-            socket.parting = Some(tail);
+        if socket.lingering.is_none() {
+            socket.lingering = Some(tail);
             // What the peer still sends is read and dropped, so that it reads our last bytes.
             ground.set_reading(link, side, true);
-            ground.after(PARTING_WAIT, Event::Process(self.life, Inner::Parting(link, side)));
-            self.go_on_parting(ground, conn);
+            ground.after(LINGER_TIMEOUT, Event::Process(self.life, ProcessEvent::Parting(link, side)));
+            self.continue_linger(ground, conn);
         }
     }
 
     /// Takes all unsent bytes of a connection, so that the server can drop it.
-    fn take_tail(&mut self, ground: &mut Ground, conn: ConnId) -> VecDeque<u8> {
+    fn take_tail(&mut self, ground: &mut SimContext, conn: ConnId) -> VecDeque<u8> {
         self.tell_written(ground, conn);
         let now = self.loop_now(ground);
         let mut tail = VecDeque::new();
@@ -209,15 +209,15 @@ impl Process {
         }
     }
 
-    fn go_on_parting(&mut self, ground: &mut Ground, conn: ConnId) {
+    fn continue_linger(&mut self, ground: &mut SimContext, conn: ConnId) {
         let Some(socket) = self.sockets.get_mut(&conn) else { return };
         let (link, side) = (socket.link, socket.side);
-        let Some(tail) = &mut socket.parting else { return };
+        let Some(tail) = &mut socket.lingering else { return };
         while !tail.is_empty() {
             match ground.write(link, side, tail.make_contiguous()) {
-                Written::Took(taken) => drop(tail.drain(..taken)),
-                Written::Blocked => return,
-                Written::Gone => break,
+                WriteResult::Took(taken) => drop(tail.drain(..taken)),
+                WriteResult::Blocked => return,
+                WriteResult::Gone => break,
             }
         }
         self.forget(conn);
@@ -225,9 +225,9 @@ impl Process {
     }
 
     /// Resets a socket whose lingering close has timed out.
-    pub(super) fn end_parting(&mut self, ground: &mut Ground, link: LinkId, side: Side) {
+    pub(super) fn end_linger(&mut self, ground: &mut SimContext, link: LinkId, side: Side) {
         if let Some(conn) = self.by_link.get(&(link, side)).copied()
-            && self.sockets.get(&conn).is_some_and(|socket| socket.parting.is_some())
+            && self.sockets.get(&conn).is_some_and(|socket| socket.lingering.is_some())
         {
             self.forget(conn);
             ground.abort(link, side);

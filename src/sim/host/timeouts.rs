@@ -7,8 +7,8 @@ use crate::consensus::Notice;
 use crate::server::io::Input;
 
 use super::process::Process;
-use crate::sim::context::Ground;
-use crate::sim::mutants::fault::Fault;
+use crate::sim::context::SimContext;
+use crate::sim::mutants::fault::Mutant;
 
 /// More timeouts than this in one virtual second indicate a busy loop.
 const MOST_TIMEOUTS: u32 = 10_000;
@@ -19,7 +19,7 @@ impl Process {
     /// # Errors
     /// Returns the name of a state machine that asks for timeouts endlessly, which would occupy a core on a real
     /// server.
-    pub fn timeouts(&mut self, ground: &mut Ground) -> Result<(), &'static str> {
+    pub fn timeouts(&mut self, ground: &mut SimContext) -> Result<(), &'static str> {
         let (since, count) = self.timeouts;
         let goes_on = ground.now.since(since) < Duration::from_secs(1);
         self.timeouts = if goes_on { (since, count + 1) } else { (ground.now, 1) };
@@ -29,7 +29,7 @@ impl Process {
     }
 
     /// Returns the name of the state machine with the earliest deadline.
-    fn most_urgent(&self, ground: &Ground) -> &'static str {
+    fn most_urgent(&self, ground: &SimContext) -> &'static str {
         if self.writer.next_at().is_some_and(|at| at <= ground.clock(self.site)) {
             return "consensus";
         }
@@ -37,8 +37,8 @@ impl Process {
         deadlines.min().map_or("nobody", |(_, name)| name)
     }
 
-    fn hand_in_timeouts(&mut self, ground: &mut Ground) {
-        if ground.options.fault == Some(Fault::IgnoreTimeouts) {
+    fn hand_in_timeouts(&mut self, ground: &mut SimContext) {
+        if ground.options.fault == Some(Mutant::IgnoreTimeouts) {
             ground.faults_done += 1;
             return;
         }

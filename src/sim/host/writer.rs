@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::base::id::{CallId, Index};
 use crate::base::time::Instant;
-use crate::consensus::engine::Beginning;
+use crate::consensus::engine::StartParams;
 use crate::consensus::raft::{self, HardState, Persist};
 use crate::consensus::{
     Append, AppendError, Input, Leadership, Notice, Output, Proposal, Recovered, Replica, Resolution, SnapshotMeta,
@@ -19,11 +19,11 @@ use crate::state::watch::Touched;
 
 use super::disk::snapshot_bytes;
 use super::process::Process;
-use super::site::SiteNumber;
-use crate::sim::context::{Event, Ground, Inner, Nemesis};
-use crate::sim::database::Asker;
+use super::site::HostNumber;
+use crate::sim::context::{Event, Nemesis, ProcessEvent, SimContext};
+use crate::sim::database::Requester;
 use crate::sim::mutants;
-use crate::sim::mutants::fault::Fault;
+use crate::sim::mutants::fault::Mutant;
 use crate::sim::options::Options;
 
 /// The bit set in the IDs of proposals that a mutant duplicates.
@@ -33,14 +33,14 @@ const DOUBLED: u64 = 1 << 63;
 const APPENDED: u8 = 4;
 
 /// The state of the consensus thread.
-pub struct Writer {
+pub struct ConsensusThread {
     replica: Box<dyn Replica + Send>,
     /// Inputs that are handled before any proposal.
     lane: VecDeque<Input>,
     commands: Vec<(Instant, Vec<Proposal>)>,
     /// Commands on their way to the thread.
     expected: usize,
-    told: Vec<Notice>,
+    pending_notices: Vec<Notice>,
     /// Replica outputs that a mutant has deferred.
     put_off: VecDeque<Output>,
     /// Whether the thread blocks during a sync.
@@ -60,25 +60,32 @@ struct Installing {
     hard_state: HardState,
 }
 
-impl Writer {
+impl ConsensusThread {
     pub(in crate::sim) fn new(
         options: &Options,
-        site: SiteNumber,
+        site: HostNumber,
         seed: u64,
         recovered: Recovered,
         now: Instant,
-    ) -> Result<Writer, String> {
+    ) -> Result<ConsensusThread, String> {
         let (id, limits, founds_alone) = (options.replica_id(site), options.replica(), options.servers == 1);
-        let replica =
-            options.engine.start(Beginning { id, seed, limits, recovered, founds_alone, lease: options.lease, now })?;
-        Ok(Writer {
+        let replica = options.engine.start(StartParams {
+            id,
+            seed,
+            limits,
+            recovered,
+            founds_alone,
+            lease: options.lease,
+            now,
+        })?;
+        Ok(ConsensusThread {
             replica,
             blocks: options.disk_blocks,
             lane: VecDeque::new(),
             installing: None,
             commands: Vec::new(),
             expected: 0,
-            told: Vec::new(),
+            pending_notices: Vec::new(),
             put_off: VecDeque::new(),
             syncing: None,
             snapshot: None,
@@ -140,7 +147,7 @@ impl Process {
         self.writer.syncing.is_none() && self.writer.snapshot.is_none() && self.writer.commands() == 0
     }
 
-    pub(super) fn turn_writer_timeout(&mut self, ground: &mut Ground) {
+    pub(super) fn turn_writer_timeout(&mut self, ground: &mut SimContext) {
         if !self.writer.waits() && !self.writer.ended {
             self.hand_in(ground, Input::Timeout);
             self.turn_writer(ground);
@@ -148,7 +155,7 @@ impl Process {
     }
 
     /// Performs the replica's outputs and feeds it queued inputs, until none are left or the thread blocks on the disk.
-    pub(super) fn turn_writer(&mut self, ground: &mut Ground) {
+    pub(super) fn turn_writer(&mut self, ground: &mut SimContext) {
         // A relay takes no part in consensus.
         while !self.writer.waits() && !self.writer.ended && !ground.options.is_relay(self.site) {
             if !self.follow_outputs(ground) {
@@ -164,7 +171,7 @@ impl Process {
                 self.hand_in(ground, Input::SnapshotWritten { index });
             } else if !self.writer.commands.is_empty() {
                 let mut batches = std::mem::take(&mut self.writer.commands);
-                if ground.fault(Fault::ProposeTwice, 20) {
+                if ground.fault(Mutant::ProposeTwice, 20) {
                     let doubled: Vec<Proposal> = batches
                         .iter()
                         .flat_map(|(_, proposals)| proposals)
@@ -182,14 +189,14 @@ impl Process {
         }
     }
 
-    fn hand_in(&mut self, ground: &mut Ground, input: Input) {
+    fn hand_in(&mut self, ground: &mut SimContext, input: Input) {
         let (shown, wall) = (ground.clock(self.site), ground.wall(self.site));
         self.writer.replica.handle_input(shown, wall, input);
     }
 
     /// Performs the replica's outputs. Returns false if the thread blocks on the disk or has ended.
-    fn follow_outputs(&mut self, ground: &mut Ground) -> bool {
-        let (asker, is_shared) = (Asker { life: self.life, site: self.site }, ground.options.has_database());
+    fn follow_outputs(&mut self, ground: &mut SimContext) -> bool {
+        let (asker, is_shared) = (Requester { life: self.life, site: self.site }, ground.options.has_database());
         while let Some(output) = self.writer.next_output() {
             match output {
                 Output::Publish { root, notices } => self.publish(ground, root, notices),
@@ -219,7 +226,7 @@ impl Process {
                 Output::WriteSnapshot(meta, state) => {
                     ground.trace.step("snapshot", &[meta.index.0]);
                     let wait = Duration::from_millis(5) + ground.a_while(Duration::from_secs(4));
-                    ground.after(wait, Event::Process(self.life, Inner::SnapshotWritten(meta.index)));
+                    ground.after(wait, Event::Process(self.life, ProcessEvent::SnapshotWritten(meta.index)));
                     self.writer.snapshot = Some((meta, snapshot_bytes(&state)));
                 }
                 Output::Raft(raft::Output::Install { ticket, meta, state, hard_state }) => {
@@ -237,7 +244,7 @@ impl Process {
                         continue;
                     }
                     let end = Index(ground.site(self.site).log.last());
-                    let index = if ground.fault(Fault::CompactTooFar, 100) { end } else { index };
+                    let index = if ground.fault(Mutant::CompactTooFar, 100) { end } else { index };
                     ground.site(self.site).disk.compact(index);
                 }
             }
@@ -246,7 +253,7 @@ impl Process {
         !self.writer.ended
     }
 
-    fn publish(&mut self, ground: &mut Ground, root: Option<Arc<State>>, notices: Vec<Notice>) {
+    fn publish(&mut self, ground: &mut SimContext, root: Option<Arc<State>>, notices: Vec<Notice>) {
         let now = ground.now;
         for notice in &notices {
             ground.watch_notice(self.site, self.life, notice);
@@ -261,39 +268,39 @@ impl Process {
         }
         if let Some(root) = root {
             ground.trace.step("publish", &[root.index().0]);
-            let root = self.cluster_harm.root(ground, root);
-            let root = self.once_harm.root(ground, self.site, root);
+            let root = self.cluster_mutants.root(ground, root);
+            let root = self.session_mutants.root(ground, self.site, root);
             ground.watch_root(self.site, &root);
-            if ground.fault(Fault::NotifyBeforePublish, 50) {
-                self.writer.told.extend(notices);
+            if ground.fault(Mutant::NotifyBeforePublish, 50) {
+                self.writer.pending_notices.extend(notices);
                 self.tell(ground);
                 self.late_root = Some(root);
-                ground.after(Duration::from_millis(300), Event::Process(self.life, Inner::LateRoot));
+                ground.after(Duration::from_millis(300), Event::Process(self.life, ProcessEvent::LateRoot));
                 return;
             }
             self.jobs.published(&root);
             self.late_root = None;
             self.root.store(root);
         }
-        self.writer.told.extend(notices);
+        self.writer.pending_notices.extend(notices);
     }
 
     /// Writes to the log and starts a sync.
-    fn persist(&mut self, ground: &mut Ground, persist: &Persist) {
+    fn persist(&mut self, ground: &mut SimContext, persist: &Persist) {
         ground.trace.step("persist", &[persist.ticket, persist.entries.len() as u64]);
         let mut written = persist.clone();
-        if ground.fault(Fault::ForgetHardState, 100) {
+        if ground.fault(Mutant::ForgetHardState, 100) {
             written.hard_state = None;
         }
-        self.cluster_harm.persist(ground, &mut written);
+        self.cluster_mutants.persist(ground, &mut written);
         let site = ground.site(self.site);
         site.disk.write(&written);
         site.log.write(&persist.entries);
         let sync_time = site.sync_time;
         ground.witness_written(self.site);
         let wait = sync_time + ground.a_while((sync_time * 20).min(Duration::from_secs(1)));
-        ground.after(wait, Event::Process(self.life, Inner::Synced));
-        let early = ground.fault(Fault::AckBeforeSync, 50);
+        ground.after(wait, Event::Process(self.life, ProcessEvent::Synced));
+        let early = ground.fault(Mutant::AckBeforeSync, 50);
         self.writer.syncing = Some((persist.ticket, early));
         if early {
             // Mutant: the replica continues without waiting for the sync.
@@ -309,22 +316,22 @@ impl Process {
     }
 
     /// Starts writing and syncing a leader's snapshot, which then replaces the log.
-    fn install(&mut self, ground: &mut Ground, ticket: u64, installing: Installing) {
+    fn install(&mut self, ground: &mut SimContext, ticket: u64, installing: Installing) {
         ground.trace.step("install", &[installing.meta.index.0]);
         self.writer.installing = Some(installing);
         self.writer.syncing = Some((ticket, false));
         let wait = 2 * ground.site(self.site).sync_time + ground.a_while(Duration::from_millis(500));
-        ground.after(wait, Event::Process(self.life, Inner::Synced));
+        ground.after(wait, Event::Process(self.life, ProcessEvent::Synced));
     }
 
-    fn put_in_place(&mut self, ground: &mut Ground, installing: Installing) {
+    fn put_in_place(&mut self, ground: &mut SimContext, installing: Installing) {
         let site = ground.site(self.site);
         site.disk.install(installing.meta, installing.bytes, installing.hard_state);
         site.log.clear();
     }
 
     /// Decides at random whether a snapshot installation that the process's end interrupted has completed.
-    pub(super) fn end_writer(&mut self, ground: &mut Ground) {
+    pub(super) fn end_writer(&mut self, ground: &mut SimContext) {
         if let Some(installing) = self.writer.installing.take()
             && ground.rng.chance(1, 2)
         {
@@ -332,10 +339,10 @@ impl Process {
         }
     }
 
-    pub(in crate::sim) fn synced(&mut self, ground: &mut Ground) {
+    pub(in crate::sim) fn synced(&mut self, ground: &mut SimContext) {
         let Some((ticket, early)) = self.writer.syncing.take() else { return };
         if let Some(installing) = self.writer.installing.take() {
-            if !ground.fault(Fault::ForgetInstall, 100) {
+            if !ground.fault(Mutant::ForgetInstall, 100) {
                 self.put_in_place(ground, installing);
             }
             self.hand_in(ground, Input::Persisted { ticket });
@@ -343,7 +350,7 @@ impl Process {
         }
         if std::mem::take(&mut ground.site(self.site).disk_fails) {
             ground.inject("failed syncs");
-            let ignored = ground.fault(Fault::IgnoreDiskError, 100);
+            let ignored = ground.fault(Mutant::IgnoreDiskError, 100);
             // Any part of what was written may have come to the disk.
             let reached = ground.torn_at(self.site);
             ground.site(self.site).disk.fail_sync(reached);
@@ -353,7 +360,7 @@ impl Process {
             // The missing data shows only after a power cut.
             let at = ground.now + ground.rng.jitter(Duration::from_millis(20));
             ground.queue.push(at, Event::Nemesis(self.site, Nemesis::CutPower));
-        } else if !ground.fault(Fault::SkipSync, 30) {
+        } else if !ground.fault(Mutant::SkipSync, 30) {
             let site = ground.site(self.site);
             site.disk.sync();
             site.log.synced();
@@ -367,9 +374,9 @@ impl Process {
         self.turn_writer(ground);
     }
 
-    fn fail(&mut self, ground: &mut Ground, ticket: u64, why: &str) {
+    fn fail(&mut self, ground: &mut SimContext, ticket: u64, why: &str) {
         // Mutant: the next process trusts the page cache.
-        let trusts = ground.options.fault == Some(Fault::TrustMemory);
+        let trusts = ground.options.fault == Some(Mutant::TrustMemory);
         ground.faults_done += u64::from(trusts);
         ground.site(self.site).disk.trusts_memory = trusts;
         self.writer.put_off.clear();
@@ -377,10 +384,10 @@ impl Process {
         self.follow_outputs(ground);
     }
 
-    pub(super) fn snapshot_written(&mut self, ground: &mut Ground, index: Index) {
+    pub(super) fn snapshot_written(&mut self, ground: &mut SimContext, index: Index) {
         let Some((meta, bytes)) = self.writer.snapshot.take_if(|(meta, _)| meta.index == index) else { return };
         if ground.options.has_database() {
-            ground.put_snapshot_in_database(Asker { life: self.life, site: self.site }, meta, bytes);
+            ground.put_snapshot_in_database(Requester { life: self.life, site: self.site }, meta, bytes);
         } else {
             ground.site(self.site).disk.put_snapshot(meta, bytes);
         }
@@ -390,7 +397,7 @@ impl Process {
 
     /// Checks that a replica acknowledges no entries that a failed sync left off its disk. Acknowledging entries before
     /// their sync is also a bug, but that shows at a power cut.
-    fn watch_vouched(&self, ground: &mut Ground, notices: &[Notice]) {
+    fn check_acked_entries(&self, ground: &mut SimContext, notices: &[Notice]) {
         let Some(last) = ground.site(self.site).disk.last_on_disk() else { return };
         for notice in notices {
             if let Notice::Raft(raft::Notice::Send(message)) = notice
@@ -405,62 +412,62 @@ impl Process {
     }
 
     /// Sends the pending notices to the event loop.
-    fn tell(&mut self, ground: &mut Ground) {
-        let mut notices = std::mem::take(&mut self.writer.told);
+    fn tell(&mut self, ground: &mut SimContext) {
+        let mut notices = std::mem::take(&mut self.writer.pending_notices);
         if notices.is_empty() {
             return;
         }
         if notices.iter().any(Notice::is_last) {
             self.writer.ended = true;
         }
-        harm_notices(ground, &mut notices);
-        self.cluster_harm.notices(ground, &mut notices);
-        self.once_harm.notices(&mut notices);
-        if let Some(forged) = self.cluster_harm.forged() {
+        mutate_notices(ground, &mut notices);
+        self.cluster_mutants.notices(ground, &mut notices);
+        self.session_mutants.notices(&mut notices);
+        if let Some(forged) = self.cluster_mutants.forged() {
             self.push_lane(ground, vec![forged]);
         }
         for notice in &notices {
             ground.watch_lease(self.site, notice);
         }
-        self.watch_vouched(ground, &notices);
+        self.check_acked_entries(ground, &notices);
         for notice in &mut notices {
             if let Notice::Resolved { id, resolution } = notice {
-                self.harm.resolution(*id, resolution);
+                self.var_mutants.resolution(*id, resolution);
             }
         }
         let wait = ground.a_while(ground.options.thread_delay);
         let at = (ground.now + wait).max(self.last_notices_at);
         self.last_notices_at = at;
-        ground.queue.push(at, Event::Process(self.life, Inner::Notices(notices)));
+        ground.queue.push(at, Event::Process(self.life, ProcessEvent::Notices(notices)));
     }
 }
 
 /// Applies the mutants that alter, drop or duplicate notices to the event loop.
-fn harm_notices(ground: &mut Ground, notices: &mut Vec<Notice>) {
+fn mutate_notices(ground: &mut SimContext, notices: &mut Vec<Notice>) {
     let mut kept = Vec::with_capacity(notices.len());
     for mut notice in std::mem::take(notices) {
         match &mut notice {
             Notice::Applied { touched, events, .. } => {
-                if ground.fault(Fault::DropWakeUp, 20) {
+                if ground.fault(Mutant::DropWakeUp, 20) {
                     *touched = Touched::default();
                 }
-                if ground.fault(Fault::LoseTouchedKey, 50) {
+                if ground.fault(Mutant::LoseTouchedKey, 50) {
                     touched.keys.truncate(1);
                 }
                 mutants::vars::touched(ground, touched);
-                if !events.is_empty() && ground.fault(Fault::DropEvent, 10) {
+                if !events.is_empty() && ground.fault(Mutant::DropEvent, 10) {
                     events.clear();
                 }
             }
             Notice::Resolved { resolution: Resolution::Applied { .. }, .. }
-                if ground.fault(Fault::LoseResolution, 10) =>
+                if ground.fault(Mutant::LoseResolution, 10) =>
             {
                 continue;
             }
             _ => {}
         }
         if matches!(&notice, Notice::Applied { events, .. } if !events.is_empty())
-            && ground.fault(Fault::DuplicateEvent, 10)
+            && ground.fault(Mutant::DuplicateEvent, 10)
         {
             kept.push(notice.clone());
         }

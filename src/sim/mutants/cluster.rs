@@ -13,12 +13,12 @@ use crate::state::State;
 use crate::state::snapshot;
 use crate::wire::raft::RaftMessage;
 
-use super::fault::Fault;
-use crate::sim::context::Ground;
+use super::fault::Mutant;
+use crate::sim::context::SimContext;
 use crate::sim::final_checks::sum;
 use crate::sim::host::disk::snapshot_bytes;
 use crate::sim::host::process::Process;
-use crate::sim::host::site::{SiteNumber, replica_id};
+use crate::sim::host::site::{HostNumber, replica_id};
 
 /// `MsgAppend` of the raft crate.
 const APPEND: u8 = 3;
@@ -40,7 +40,7 @@ const INTEGERS: [(u8, usize); 4] = [(0xce, 4), (0xcf, 8), (0xd2, 4), (0xd3, 8)];
 
 /// Per-process state of the cluster mutants.
 #[derive(Debug, Default)]
-pub(in crate::sim) struct ClusterHarm {
+pub(in crate::sim) struct ClusterMutants {
     /// Index of a membership change that is being written.
     change: Option<u64>,
     /// Whether the server was falsely told that it is the leader.
@@ -49,12 +49,12 @@ pub(in crate::sim) struct ClusterHarm {
     forged: Vec<RaftMessage>,
 }
 
-impl ClusterHarm {
+impl ClusterMutants {
     /// Mutates inputs on their way to the replica.
-    pub(in crate::sim) fn inputs(&mut self, ground: &mut Ground, site: SiteNumber, inputs: &mut [Input]) {
+    pub(in crate::sim) fn inputs(&mut self, ground: &mut SimContext, site: HostNumber, inputs: &mut [Input]) {
         for input in inputs {
             match input {
-                Input::Raft(raft::Input::Bootstrap(voters)) if ground.fault(Fault::FoundAlone, 30) => {
+                Input::Raft(raft::Input::Bootstrap(voters)) if ground.fault(Mutant::FoundAlone, 30) => {
                     *voters = vec![replica_id(site)];
                 }
                 Input::Raft(raft::Input::Messages(messages)) => {
@@ -62,13 +62,13 @@ impl ClusterHarm {
                         let change = message.entries.iter().rev().find(|entry| entry.kind != NORMAL);
                         if let Some(change) = change
                             && message.commit < change.index
-                            && ground.fault(Fault::ChangeAtOnce, 100)
+                            && ground.fault(Mutant::ChangeAtOnce, 100)
                         {
                             message.commit = change.index;
                         }
                     }
                     for message in messages.iter_mut().filter(|one| one.kind == APPEND_RESPONSE) {
-                        if !message.reject && ground.fault(Fault::SwapSender, 50) {
+                        if !message.reject && ground.fault(Mutant::SwapSender, 50) {
                             let other = (0..ground.options.servers)
                                 .find(|other| *other != site && replica_id(*other) != ReplicaId(message.from));
                             message.from = other.map_or(message.from, |other| replica_id(other).0);
@@ -81,35 +81,35 @@ impl ClusterHarm {
     }
 
     /// Mutates notices on their way to the event loop.
-    pub(in crate::sim) fn notices(&mut self, ground: &mut Ground, notices: &mut Vec<Notice>) {
+    pub(in crate::sim) fn notices(&mut self, ground: &mut SimContext, notices: &mut Vec<Notice>) {
         let mut more = Vec::new();
         for notice in notices.iter_mut() {
             match notice {
                 Notice::Raft(raft::Notice::Send(message)) if message.kind == VOTE_RESPONSE && message.reject => {
-                    message.reject = !ground.fault(Fault::VoteTwice, 100);
+                    message.reject = !ground.fault(Mutant::VoteTwice, 100);
                 }
                 Notice::Raft(raft::Notice::Send(message))
-                    if message.kind == HEARTBEAT && ground.fault(Fault::LeadAlone, 100) =>
+                    if message.kind == HEARTBEAT && ground.fault(Mutant::LeadAlone, 100) =>
                 {
                     self.forged.push(answer(message));
                 }
                 Notice::Raft(raft::Notice::Send(message)) if message.kind == APPEND => {
                     let last = message.entries.last_mut().filter(|entry| entry.kind == 0 && !entry.data.is_empty());
                     if let Some(entry) = last
-                        && ground.fault(Fault::AlterEntry, 2)
+                        && ground.fault(Mutant::AlterEntry, 2)
                     {
                         entry.data.clear();
                     }
                 }
-                Notice::Lease(until) if ground.fault(Fault::EndlessLease, 100) => *until = LEASE_FOR_EVER,
+                Notice::Lease(until) if ground.fault(Mutant::EndlessLease, 100) => *until = LEASE_FOR_EVER,
                 Notice::Leadership(known)
-                    if !known.is_self && known.leader.is_some() && ground.fault(Fault::ServeAsFollower, 30) =>
+                    if !known.is_self && known.leader.is_some() && ground.fault(Mutant::ServeAsFollower, 30) =>
                 {
                     (known.is_self, known.ready) = (true, true);
                     more.push(Notice::Lease(LEASE_FOR_EVER));
                 }
                 Notice::Resolved { resolution, .. }
-                    if *resolution == Resolution::Unknown && ground.fault(Fault::UnknownAsRefused, 100) =>
+                    if *resolution == Resolution::Unknown && ground.fault(Mutant::UnknownAsRefused, 100) =>
                 {
                     *resolution = Resolution::NotLeader;
                 }
@@ -127,32 +127,32 @@ impl ClusterHarm {
     }
 
     /// Mutates a write on its way to the log.
-    pub(in crate::sim) fn persist(&mut self, ground: &mut Ground, written: &mut Persist) {
+    pub(in crate::sim) fn persist(&mut self, ground: &mut SimContext, written: &mut Persist) {
         let change = written.entries.iter().rev().find(|entry| entry.kind != NORMAL);
         if let Some(change) = change
-            && ground.fault(Fault::ChangeAtOnce, 100)
+            && ground.fault(Mutant::ChangeAtOnce, 100)
         {
             self.change = Some(change.index.0);
         }
         let leads_nobody = written.hard_state.is_none() && !written.entries.is_empty();
-        if leads_nobody && ground.fault(Fault::AckUnwritten, 5) {
+        if leads_nobody && ground.fault(Mutant::AckUnwritten, 5) {
             written.entries.clear();
         }
         if let Some(hard_state) = &mut written.hard_state
-            && ground.fault(Fault::ForgetTerm, 100)
+            && ground.fault(Mutant::ForgetTerm, 100)
         {
             (hard_state.term, hard_state.vote) = (Term(1), ReplicaId(0));
         }
     }
 
     /// Mutates the state in a received snapshot.
-    pub(in crate::sim) fn snapshot(&mut self, ground: &mut Ground, state: State) -> State {
-        if ground.fault(Fault::SnapshotWithoutTail, 100) { harmed(state) } else { state }
+    pub(in crate::sim) fn snapshot(&mut self, ground: &mut SimContext, state: State) -> State {
+        if ground.fault(Mutant::SnapshotWithoutTail, 100) { corrupted(state) } else { state }
     }
 
     /// Mutates a state that is about to be published.
-    pub(in crate::sim) fn root(&mut self, ground: &mut Ground, root: Arc<State>) -> Arc<State> {
-        if ground.fault(Fault::FlipState, 2) { Arc::new(harmed((*root).clone())) } else { root }
+    pub(in crate::sim) fn root(&mut self, ground: &mut SimContext, root: Arc<State>) -> Arc<State> {
+        if ground.fault(Mutant::FlipState, 2) { Arc::new(corrupted((*root).clone())) } else { root }
     }
 }
 
@@ -169,7 +169,7 @@ fn answer(heartbeat: &RaftMessage) -> RaftMessage {
 }
 
 /// Returns the state with one bit of its timestamp flipped.
-fn harmed(state: State) -> State {
+fn corrupted(state: State) -> State {
     damaged(&state).and_then(|bytes| snapshot::read(&bytes).ok()).unwrap_or(state)
 }
 
@@ -186,8 +186,8 @@ fn damaged(state: &State) -> Option<Vec<u8>> {
 }
 
 /// Sets `LastContact` in outgoing replies to zero. Returns `None` if nothing changed.
-pub(in crate::sim) fn says_just_heard(ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
-    if ground.options.fault != Some(Fault::SayJustHeard) {
+pub(in crate::sim) fn says_just_heard(ground: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
+    if ground.options.fault != Some(Mutant::SayJustHeard) {
         return None;
     }
     let mut said = bytes.to_vec();
@@ -197,7 +197,7 @@ pub(in crate::sim) fn says_just_heard(ground: &mut Ground, bytes: &[u8]) -> Opti
         let length =
             INTEGERS.iter().find(|(marker, _)| said.get(from) == Some(marker)).map_or(0, |(_, length)| *length);
         if let Some(number) = said.get_mut(from + 1..from + 1 + length)
-            && ground.fault(Fault::SayJustHeard, 100)
+            && ground.fault(Mutant::SayJustHeard, 100)
         {
             number.fill(0);
         }
@@ -208,19 +208,19 @@ pub(in crate::sim) fn says_just_heard(ground: &mut Ground, bytes: &[u8]) -> Opti
 impl Process {
     /// Mutant: tells a leader whose lease has expired that the lease is unlimited, while it handles its timers. Returns
     /// the real lease, to be restored afterwards. Acts only when nothing but parked queries waits for the lease.
-    pub(in crate::sim) fn lease_at_deadline(&mut self, ground: &mut Ground) -> Option<Instant> {
-        let planted = ground.options.fault == Some(Fault::StaleAtDeadline) && ground.is_past_its_lease(self.site);
+    pub(in crate::sim) fn lease_at_deadline(&mut self, ground: &mut SimContext) -> Option<Instant> {
+        let planted = ground.options.fault == Some(Mutant::StaleAtDeadline) && ground.is_past_its_lease(self.site);
         if !planted || sum(self, Id::Held) > 0.0 || sum(self, Id::Parked) == 0.0 {
             return None;
         }
-        ground.fault(Fault::StaleAtDeadline, 100);
+        ground.fault(Mutant::StaleAtDeadline, 100);
         self.feed(ground, ServerInput::Notices(vec![Notice::Lease(LEASE_FOR_EVER)]));
         Some(ground.lease_of(self.site))
     }
 
     /// Reports bytes whose write a mutant had concealed from the server. If the connection ends first, the server
     /// believes that they were never sent.
-    pub(in crate::sim) fn tell_written(&mut self, ground: &mut Ground, conn: ConnId) {
+    pub(in crate::sim) fn tell_written(&mut self, ground: &mut SimContext, conn: ConnId) {
         let untold = self.sockets.get_mut(&conn).map_or(0, |socket| std::mem::take(&mut socket.untold));
         if untold > 0 {
             let now = self.loop_now(ground);
@@ -230,14 +230,14 @@ impl Process {
     }
 
     /// Mutant: forges append responses from all followers once a leader's entries are on its own disk.
-    pub(in crate::sim) fn commit_early(&mut self, ground: &mut Ground) -> Option<Input> {
+    pub(in crate::sim) fn commit_early(&mut self, ground: &mut SimContext) -> Option<Input> {
         let known = self.writer.leadership().clone();
-        let change = self.cluster_harm.change.take();
+        let change = self.cluster_mutants.change.take();
         if ground.options.servers < 2 || !known.is_self {
             return None;
         }
         let last = ground.site(self.site).log.last();
-        let last = change.or_else(|| ground.fault(Fault::CommitEarly, 30).then_some(last))?;
+        let last = change.or_else(|| ground.fault(Mutant::CommitEarly, 30).then_some(last))?;
         let itself = replica_id(self.site);
         let others = (0..ground.options.servers).map(replica_id).filter(|id| *id != itself);
         let answer = |from: ReplicaId| RaftMessage {

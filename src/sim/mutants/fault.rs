@@ -3,7 +3,7 @@
 
 /// A mutant: a bug injected into the simulated I/O layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
+pub enum Mutant {
     /// The replica is told that a write is on disk before it was synced.
     AckBeforeSync,
     /// Some syncs do nothing but report success.
@@ -155,95 +155,95 @@ pub enum Fault {
     TakeForSuccess,
 }
 
-impl Fault {
+impl Mutant {
     /// The mutants of a single server.
-    pub const ALL: [Fault; 36] = [
-        Fault::AckBeforeSync,
-        Fault::SkipSync,
-        Fault::DropWakeUp,
-        Fault::LoseTouchedKey,
-        Fault::ProposeTwice,
-        Fault::OldRoot,
-        Fault::NotifyBeforePublish,
-        Fault::SkewedTimers,
-        Fault::ForgetTornTail,
-        Fault::DuplicateEvent,
-        Fault::DropEvent,
-        Fault::SwapOutcomes,
-        Fault::LoseOutcome,
-        Fault::LoseResolution,
-        Fault::ForgetShortWrite,
-        Fault::WrongSocket,
-        Fault::LateTimeouts,
-        Fault::IgnoreTimeouts,
-        Fault::LeakSocket,
-        Fault::CompactTooFar,
-        Fault::ForgetHardState,
-        Fault::IgnoreDiskError,
-        Fault::TrustMemory,
-        Fault::LoseEof,
-        Fault::LosePrefixTouch,
-        Fault::LoseVariableTouch,
-        Fault::ReleaseAnybodysLock,
-        Fault::AcceptStaleLock,
-        Fault::ForgetFence,
-        Fault::LoseFenceOnDelete,
-        Fault::AcquireInDelay,
-        Fault::HalfTransaction,
-        Fault::QueueOutOfOrder,
-        Fault::ForgetRenewal,
-        Fault::ForgetGrace,
-        Fault::ForgetExpiry,
+    pub const ALL: [Mutant; 36] = [
+        Mutant::AckBeforeSync,
+        Mutant::SkipSync,
+        Mutant::DropWakeUp,
+        Mutant::LoseTouchedKey,
+        Mutant::ProposeTwice,
+        Mutant::OldRoot,
+        Mutant::NotifyBeforePublish,
+        Mutant::SkewedTimers,
+        Mutant::ForgetTornTail,
+        Mutant::DuplicateEvent,
+        Mutant::DropEvent,
+        Mutant::SwapOutcomes,
+        Mutant::LoseOutcome,
+        Mutant::LoseResolution,
+        Mutant::ForgetShortWrite,
+        Mutant::WrongSocket,
+        Mutant::LateTimeouts,
+        Mutant::IgnoreTimeouts,
+        Mutant::LeakSocket,
+        Mutant::CompactTooFar,
+        Mutant::ForgetHardState,
+        Mutant::IgnoreDiskError,
+        Mutant::TrustMemory,
+        Mutant::LoseEof,
+        Mutant::LosePrefixTouch,
+        Mutant::LoseVariableTouch,
+        Mutant::ReleaseAnybodysLock,
+        Mutant::AcceptStaleLock,
+        Mutant::ForgetFence,
+        Mutant::LoseFenceOnDelete,
+        Mutant::AcquireInDelay,
+        Mutant::HalfTransaction,
+        Mutant::QueueOutOfOrder,
+        Mutant::ForgetRenewal,
+        Mutant::ForgetGrace,
+        Mutant::ForgetExpiry,
     ];
 
     /// The mutants of a cluster.
-    pub const OF_CLUSTER: [Fault; 28] = [
-        Fault::VoteTwice,
-        Fault::SwapSender,
-        Fault::CommitEarly,
-        Fault::ServeAsFollower,
-        Fault::EndlessLease,
-        Fault::ClockStopsInPause,
-        Fault::FoundAlone,
-        Fault::SnapshotWithoutTail,
-        Fault::ForgetInstall,
-        Fault::FlipState,
-        Fault::AckUnwritten,
-        Fault::ForgetTerm,
-        Fault::UnknownAsRefused,
-        Fault::ForgetCluster,
-        Fault::LeadAlone,
-        Fault::AlterEntry,
-        Fault::RetrySentWrite,
-        Fault::ChangeAtOnce,
-        Fault::VoteAtOnce,
-        Fault::StaleAtDeadline,
-        Fault::SayJustHeard,
-        Fault::NewSequence,
-        Fault::LeaderMemory,
-        Fault::LocalExpiry,
-        Fault::CalendarExpiry,
-        Fault::DropReplies,
-        Fault::Restamp,
-        Fault::AnyKey,
+    pub const OF_CLUSTER: [Mutant; 28] = [
+        Mutant::VoteTwice,
+        Mutant::SwapSender,
+        Mutant::CommitEarly,
+        Mutant::ServeAsFollower,
+        Mutant::EndlessLease,
+        Mutant::ClockStopsInPause,
+        Mutant::FoundAlone,
+        Mutant::SnapshotWithoutTail,
+        Mutant::ForgetInstall,
+        Mutant::FlipState,
+        Mutant::AckUnwritten,
+        Mutant::ForgetTerm,
+        Mutant::UnknownAsRefused,
+        Mutant::ForgetCluster,
+        Mutant::LeadAlone,
+        Mutant::AlterEntry,
+        Mutant::RetrySentWrite,
+        Mutant::ChangeAtOnce,
+        Mutant::VoteAtOnce,
+        Mutant::StaleAtDeadline,
+        Mutant::SayJustHeard,
+        Mutant::NewSequence,
+        Mutant::LeaderMemory,
+        Mutant::LocalExpiry,
+        Mutant::CalendarExpiry,
+        Mutant::DropReplies,
+        Mutant::Restamp,
+        Mutant::AnyKey,
     ];
 
     /// The mutants of a relay.
-    pub const OF_RELAY: [Fault; 4] =
-        [Fault::SkipEntries, Fault::LongerWait, Fault::TearMessage, Fault::LoseWhileMoving];
+    pub const OF_RELAY: [Mutant; 4] =
+        [Mutant::SkipEntries, Mutant::LongerWait, Mutant::TearMessage, Mutant::LoseWhileMoving];
 
     /// The mutants of the database lease engine.
-    pub const OF_DATABASE: [Fault; 6] = [
-        Fault::FenceInMemory,
-        Fault::ShareKeyOnly,
-        Fault::OwnClock,
-        Fault::ReuseEpoch,
-        Fault::EarlyTakeover,
-        Fault::TakeForSuccess,
+    pub const OF_DATABASE: [Mutant; 6] = [
+        Mutant::FenceInMemory,
+        Mutant::ShareKeyOnly,
+        Mutant::OwnClock,
+        Mutant::ReuseEpoch,
+        Mutant::EarlyTakeover,
+        Mutant::TakeForSuccess,
     ];
 
     /// Returns whether the mutant needs several servers.
     pub fn is_of_cluster(self) -> bool {
-        [&Fault::OF_CLUSTER[..], &Fault::OF_RELAY, &Fault::OF_DATABASE].iter().any(|all| all.contains(&self))
+        [&Mutant::OF_CLUSTER[..], &Mutant::OF_RELAY, &Mutant::OF_DATABASE].iter().any(|all| all.contains(&self))
     }
 }

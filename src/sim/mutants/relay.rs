@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use super::fault::Fault;
-use crate::sim::context::Ground;
-use crate::sim::host::site::SiteNumber;
+use super::fault::Mutant;
+use crate::sim::context::SimContext;
+use crate::sim::host::site::HostNumber;
 
 /// Number of entries that a resumed stream skips.
 const SKIPPED: u8 = 3;
@@ -13,19 +13,19 @@ const HEADER: usize = 12;
 
 /// Per-process state of the relay mutants.
 #[derive(Debug, Default)]
-pub(in crate::sim) struct RelayHarm {
+pub(in crate::sim) struct RelayMutants {
     /// Number of event streams requested so far; the first ones come from clients and are not resumptions.
     streams: usize,
     /// Whether a connection to a server has ended and no mutant has acted on that yet.
     moves: bool,
 }
 
-impl RelayHarm {
+impl RelayMutants {
     /// Mutates bytes that a relay sends to a server. Returns `None` if nothing changed.
-    pub(in crate::sim) fn altered(&mut self, ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
+    pub(in crate::sim) fn altered(&mut self, ground: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
         let mut said = bytes.to_vec();
         match ground.options.fault? {
-            Fault::SkipEntries => {
+            Mutant::SkipEntries => {
                 // The argument of an event stream has topics; other requests have none.
                 let topics = find(bytes, b"Topics")?;
                 self.streams += 1;
@@ -39,16 +39,16 @@ impl RelayHarm {
                 };
                 let byte = said.get_mut(at)?;
                 let most = if at == index { 0x7f } else { 0xff };
-                if *byte > most - SKIPPED || self.streams < 2 || !ground.fault(Fault::SkipEntries, 100) {
+                if *byte > most - SKIPPED || self.streams < 2 || !ground.fault(Mutant::SkipEntries, 100) {
                     return None;
                 }
                 *byte += SKIPPED;
             }
-            Fault::LongerWait => {
+            Mutant::LongerWait => {
                 // Eight bytes follow the marker; the fourth counts in steps of four seconds.
                 let at = find(bytes, b"MaxQueryTime")? + b"MaxQueryTime".len();
                 let (mark, byte) = (*bytes.get(at)?, said.get_mut(at + 4)?);
-                if !matches!(mark, 0xcf | 0xd3) || *byte > 0x7f || !ground.fault(Fault::LongerWait, 100) {
+                if !matches!(mark, 0xcf | 0xd3) || *byte > 0x7f || !ground.fault(Mutant::LongerWait, 100) {
                     return None;
                 }
                 *byte |= 0x80;
@@ -59,20 +59,20 @@ impl RelayHarm {
     }
 
     /// Notes that an outgoing connection has ended, which at a relay means that it lost a server.
-    pub(in crate::sim) fn server_lost(&mut self, ground: &Ground, site: SiteNumber) {
+    pub(in crate::sim) fn server_lost(&mut self, ground: &SimContext, site: HostNumber) {
         self.moves = ground.options.is_relay(site);
     }
 
     /// Mutates bytes that a relay sends to a client: half of an event is followed by the same event from its start.
     /// Returns `None` if nothing changed.
-    pub(in crate::sim) fn torn(&mut self, ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
-        if !self.moves || ground.options.fault != Some(Fault::TearMessage) {
+    pub(in crate::sim) fn torn(&mut self, ground: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
+        if !self.moves || ground.options.fault != Some(Mutant::TearMessage) {
             return None;
         }
         let event = payloads(bytes)?.into_iter().find(|payload| {
             bytes.get(payload.clone()).is_some_and(|payload| find(payload, b"\"Events\":[").is_some())
         })?;
-        if !ground.fault(Fault::TearMessage, 100) {
+        if !ground.fault(Mutant::TearMessage, 100) {
             return None;
         }
         self.moves = false;
@@ -83,11 +83,11 @@ impl RelayHarm {
     }
 
     /// Returns whether to drop bytes from a client. Only data frames on open streams are dropped.
-    pub(in crate::sim) fn loses(&mut self, ground: &mut Ground, bytes: &[u8]) -> bool {
+    pub(in crate::sim) fn loses(&mut self, ground: &mut SimContext, bytes: &[u8]) -> bool {
         let lost = self.moves
-            && ground.options.fault == Some(Fault::LoseWhileMoving)
+            && ground.options.fault == Some(Mutant::LoseWhileMoving)
             && payloads(bytes).is_some_and(|payloads| !payloads.is_empty())
-            && ground.fault(Fault::LoseWhileMoving, 100);
+            && ground.fault(Mutant::LoseWhileMoving, 100);
         self.moves &= !lost;
         lost
     }

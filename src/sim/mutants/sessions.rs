@@ -11,9 +11,9 @@ use crate::wire::entry::Command;
 use crate::wire::entry::Entry;
 use crate::wire::msgpack::{Decoder, Msg};
 
-use super::fault::Fault;
-use crate::sim::context::Ground;
-use crate::sim::host::site::SiteNumber;
+use super::fault::Mutant;
+use crate::sim::context::SimContext;
+use crate::sim::host::site::HostNumber;
 
 /// Session ID and sequence number.
 type Stamp = (u64, u64);
@@ -23,7 +23,7 @@ const SEQUENCE: &[u8] = b"Sequence";
 
 /// Per-process state of the session mutants.
 #[derive(Debug, Default)]
-pub(in crate::sim) struct OnceHarm {
+pub(in crate::sim) struct SessionMutants {
     /// Session writes that this process has proposed, with their results once known.
     places: BTreeMap<Stamp, Option<Resolution>>,
     proposed: BTreeMap<CallId, Stamp>,
@@ -37,12 +37,12 @@ pub(in crate::sim) struct OnceHarm {
     own: Option<Arc<State>>,
 }
 
-impl OnceHarm {
+impl SessionMutants {
     /// Mutates proposals as they leave the server.
     pub(in crate::sim) fn proposals(
         &mut self,
-        ground: &mut Ground,
-        site: SiteNumber,
+        ground: &mut SimContext,
+        site: HostNumber,
         state: &State,
         proposals: &mut Vec<Proposal>,
     ) {
@@ -54,12 +54,12 @@ impl OnceHarm {
             }
             if let Some(stamp) = &mut proposal.session
                 && stamp.acknowledged_below < stamp.sequence
-                && ground.fault(Fault::DropReplies, 50)
+                && ground.fault(Mutant::DropReplies, 50)
             {
                 stamp.acknowledged_below = stamp.sequence;
             }
             if let Some(stamp) = &proposal.session
-                && ground.fault(Fault::LeaderMemory, 100)
+                && ground.fault(Mutant::LeaderMemory, 100)
             {
                 let place = (stamp.session, stamp.sequence);
                 if self.places.contains_key(&place) {
@@ -74,7 +74,7 @@ impl OnceHarm {
         }
         let wall = ground.wall(site).unix_nanos();
         for session in state.sessions().filter(|session| session.deadline() <= wall) {
-            if ground.fault(Fault::CalendarExpiry, 100) {
+            if ground.fault(Mutant::CalendarExpiry, 100) {
                 let command = Command::SessionClose { id: session.id };
                 left.push(Proposal { id: CallId(u64::MAX), session: None, command });
             }
@@ -106,8 +106,8 @@ impl OnceHarm {
 
     /// Changes the sequence number of a session write that is forwarded a second time. Returns `None` if nothing
     /// changed.
-    pub(in crate::sim) fn restamped(&mut self, ground: &mut Ground, bytes: &[u8]) -> Option<Vec<u8>> {
-        if ground.options.fault != Some(Fault::Restamp) {
+    pub(in crate::sim) fn restamped(&mut self, ground: &mut SimContext, bytes: &[u8]) -> Option<Vec<u8>> {
+        if ground.options.fault != Some(Mutant::Restamp) {
             return None;
         }
         let mut said = bytes.to_vec();
@@ -125,7 +125,7 @@ impl OnceHarm {
                 _ => (number + 1, 0x80),
             };
             let byte = said.get_mut(at)?;
-            if *byte & bit == 0 && ground.fault(Fault::Restamp, 100) {
+            if *byte & bit == 0 && ground.fault(Mutant::Restamp, 100) {
                 *byte |= bit;
             }
         }
@@ -133,8 +133,8 @@ impl OnceHarm {
     }
 
     /// Mutates a state before it is published: expiry entries are evaluated with this server's wall clock.
-    pub(in crate::sim) fn root(&mut self, ground: &mut Ground, site: SiteNumber, root: Arc<State>) -> Arc<State> {
-        if ground.options.fault != Some(Fault::LocalExpiry) {
+    pub(in crate::sim) fn root(&mut self, ground: &mut SimContext, site: HostNumber, root: Arc<State>) -> Arc<State> {
+        if ground.options.fault != Some(Mutant::LocalExpiry) {
             return root;
         }
         let wall = ground.wall(site).unix_nanos();
@@ -150,7 +150,7 @@ impl OnceHarm {
                 let before = ids.len();
                 ids.retain(|id| own.session(*id).is_none_or(|session| session.deadline() <= wall));
                 if ids.len() != before {
-                    ground.fault(Fault::LocalExpiry, 100);
+                    ground.fault(Mutant::LocalExpiry, 100);
                 }
             }
             own.apply(entry.index, entry.term, &read);
@@ -165,8 +165,8 @@ impl OnceHarm {
 }
 
 /// Returns whether the mutant is harmless to session writes, in which case servers are denied their own sessions.
-fn needs_plain_writes(ground: &Ground) -> bool {
-    matches!(ground.options.fault, Some(Fault::RetrySentWrite | Fault::UnknownAsRefused))
+fn needs_plain_writes(ground: &SimContext) -> bool {
+    matches!(ground.options.fault, Some(Mutant::RetrySentWrite | Mutant::UnknownAsRefused))
 }
 
 fn is_own_session(command: &Command) -> bool {

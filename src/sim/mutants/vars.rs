@@ -13,13 +13,13 @@ use crate::state::watch::{Touched, WatchKey};
 use crate::wire::entry::Command;
 use crate::wire::entry::var::{LockName, VarOp, VarOpKind};
 
-use super::fault::Fault;
-use crate::sim::context::Ground;
-use crate::sim::host::site::SiteNumber;
+use super::fault::Mutant;
+use crate::sim::context::SimContext;
+use crate::sim::host::site::HostNumber;
 
 /// Per-process state of the variable and lock mutants.
 #[derive(Debug, Default)]
-pub(in crate::sim) struct Harm {
+pub(in crate::sim) struct VarMutants {
     /// Transactions truncated to their first write, with their original length.
     halved: BTreeMap<CallId, usize>,
     /// Proposals that were replaced by no-ops and are reported as applied.
@@ -28,12 +28,12 @@ pub(in crate::sim) struct Harm {
     late: BTreeMap<Arc<str>, VarOp>,
 }
 
-impl Harm {
+impl VarMutants {
     /// Mutates proposals as they leave the server.
     pub(in crate::sim) fn proposals(
         &mut self,
-        ground: &mut Ground,
-        site: SiteNumber,
+        ground: &mut SimContext,
+        site: HostNumber,
         state: &State,
         proposals: &mut Vec<Proposal>,
     ) {
@@ -41,24 +41,24 @@ impl Harm {
         for proposal in proposals.iter_mut() {
             match &mut proposal.command {
                 Command::VarApply(body) => {
-                    if body.ops.len() > 1 && ground.fault(Fault::HalfTransaction, 50) {
+                    if body.ops.len() > 1 && ground.fault(Mutant::HalfTransaction, 50) {
                         self.halved.insert(proposal.id, body.ops.len());
                         body.ops.truncate(1);
                     }
                     for op in &mut body.ops {
-                        self.harm_write(ground, state, op);
+                        self.mutate_write(ground, state, op);
                         if let Some(name) = lock_in_delay(ground, site, state, op) {
                             before.push(name);
                         }
                     }
                 }
-                Command::LocksGrace { .. } if ground.fault(Fault::ForgetGrace, 100) => {
+                Command::LocksGrace { .. } if ground.fault(Mutant::ForgetGrace, 100) => {
                     self.left_out.push(proposal.id);
                 }
-                Command::LocksExpire { .. } if ground.fault(Fault::ForgetExpiry, 100) => {
+                Command::LocksExpire { .. } if ground.fault(Mutant::ForgetExpiry, 100) => {
                     self.left_out.push(proposal.id);
                 }
-                Command::LockRenew(_) if ground.fault(Fault::ForgetRenewal, 60) => {
+                Command::LockRenew(_) if ground.fault(Mutant::ForgetRenewal, 60) => {
                     // The holder still gets a successful reply.
                     self.left_out.push(proposal.id);
                 }
@@ -77,14 +77,14 @@ impl Harm {
         proposals.splice(0..0, breaks);
     }
 
-    fn harm_write(&mut self, ground: &mut Ground, state: &State, op: &mut VarOp) {
+    fn mutate_write(&mut self, ground: &mut SimContext, state: &State, op: &mut VarOp) {
         let var = state.var(&op.namespace, &op.path);
         let held = var.and_then(|var| var.lock.as_ref()).map(|lock| lock.id.to_string());
         let other = held.filter(|id| *id != op.lock_id);
         match op.kind {
             VarOpKind::LockRelease => {
                 if let Some(id) = other
-                    && ground.fault(Fault::ReleaseAnybodysLock, 100)
+                    && ground.fault(Mutant::ReleaseAnybodysLock, 100)
                 {
                     op.lock_id = id;
                 }
@@ -92,14 +92,14 @@ impl Harm {
             VarOpKind::Set => {
                 if let Some(id) = other
                     && !op.lock_id.is_empty()
-                    && ground.fault(Fault::AcceptStaleLock, 100)
+                    && ground.fault(Mutant::AcceptStaleLock, 100)
                 {
                     op.lock_id = id;
                 }
-                if op.fence > 0 && ground.fault(Fault::ForgetFence, 100) {
+                if op.fence > 0 && ground.fault(Mutant::ForgetFence, 100) {
                     op.fence = 0;
                 }
-                if op.fence > 0 && var.is_none() && ground.fault(Fault::LoseFenceOnDelete, 100) {
+                if op.fence > 0 && var.is_none() && ground.fault(Mutant::LoseFenceOnDelete, 100) {
                     op.fence = 0;
                 }
             }
@@ -108,7 +108,7 @@ impl Harm {
                     self.late.insert(Arc::clone(&op.path), op.clone());
                 } else if let Some(late) = self.late.remove(&op.path)
                     && late.lock_id != op.lock_id
-                    && ground.fault(Fault::QueueOutOfOrder, 100)
+                    && ground.fault(Mutant::QueueOutOfOrder, 100)
                 {
                     *op = late;
                 }
@@ -129,28 +129,28 @@ impl Harm {
 }
 
 /// Returns an expired lock that is still in its delay, if the mutant is to break it for this acquisition.
-fn lock_in_delay(ground: &mut Ground, site: SiteNumber, state: &State, op: &VarOp) -> Option<LockName> {
+fn lock_in_delay(ground: &mut SimContext, site: HostNumber, state: &State, op: &VarOp) -> Option<LockName> {
     let var = state.var(&op.namespace, &op.path)?;
     let lock = var.lock.as_ref()?;
     let over =
         op.kind == VarOpKind::LockAcquire && *lock.id != *op.lock_id && lock.deadline <= ground.wall(site).unix_nanos();
-    if !over || !ground.fault(Fault::AcquireInDelay, 100) {
+    if !over || !ground.fault(Mutant::AcquireInDelay, 100) {
         return None;
     }
     Some(LockName { namespace: Arc::clone(&op.namespace), path: Arc::clone(&op.path), lock_id: lock.id.to_string() })
 }
 
 /// Mutates the set of keys that an applied entry touched.
-pub(in crate::sim) fn touched(ground: &mut Ground, touched: &mut Touched) {
+pub(in crate::sim) fn touched(ground: &mut SimContext, touched: &mut Touched) {
     if touched.vars.is_empty() {
         return;
     }
-    if ground.fault(Fault::LosePrefixTouch, 60) {
+    if ground.fault(Mutant::LosePrefixTouch, 60) {
         for (namespace, path) in std::mem::take(&mut touched.vars) {
             touched.keys.push(WatchKey::var(&namespace, &path));
         }
     }
-    if ground.fault(Fault::LoseVariableTouch, 60) {
+    if ground.fault(Mutant::LoseVariableTouch, 60) {
         touched.vars.clear();
     }
 }

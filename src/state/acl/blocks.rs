@@ -12,7 +12,7 @@ pub(super) fn failed(why: impl std::fmt::Display) -> String {
 }
 
 /// Returns the items with this name.
-pub(super) fn called<'a>(items: &'a [Item], key: &str) -> impl Iterator<Item = &'a Item> {
+pub(super) fn items_named<'a>(items: &'a [Item], key: &str) -> impl Iterator<Item = &'a Item> {
     items.iter().filter(move |item| item.keys.first().is_some_and(|first| first == key))
 }
 
@@ -35,7 +35,7 @@ fn objects(value: &Value) -> Option<Vec<&[Item]>> {
 /// Returns the blocks with this name, which must have no label.
 pub(super) fn blocks<'a>(items: &'a [Item], key: &str) -> Parsed<Vec<&'a [Item]>> {
     let mut found = Vec::new();
-    for item in called(items, key) {
+    for item in items_named(items, key) {
         match objects(&item.value) {
             Some(objects) if item.keys.len() == 1 => found.extend(objects),
             Some(_) => return Err(failed(format_args!("{key}: a label is not expected"))),
@@ -51,7 +51,7 @@ pub(super) fn blocks<'a>(items: &'a [Item], key: &str) -> Parsed<Vec<&'a [Item]>
 pub(super) fn labelled<'a>(items: &'a [Item], key: &str) -> Parsed<Vec<(&'a str, &'a [Item])>> {
     let wanted = || failed(format_args!("{key}: a block with one label is expected"));
     let mut found = Vec::new();
-    for item in called(items, key) {
+    for item in items_named(items, key) {
         let bodies = objects(&item.value).ok_or_else(wanted)?;
         match &*item.keys {
             [_, label] => found.extend(bodies.into_iter().map(|body| (label.as_str(), body))),

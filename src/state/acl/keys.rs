@@ -8,14 +8,14 @@ use crate::base::suggest::edit_distance;
 use crate::wire::hcl::{self, Item, Value};
 
 /// Maximum number of misspelt keys in one error message.
-const TOLD_MAX: usize = 10;
+const MAX_REPORTED_KEYS: usize = 10;
 
 /// The keys of a block.
-type Block = &'static [(&'static str, Holds)];
+type Block = &'static [(&'static str, ValueKind)];
 
 /// Kind of value that a key takes.
 #[derive(Clone, Copy)]
-enum Holds {
+enum ValueKind {
     /// A word, or a list of them.
     Words,
     /// Blocks without a label.
@@ -24,22 +24,22 @@ enum Holds {
     Labelled(Block),
 }
 
-const POLICY: Block = &[("policy", Holds::Words)];
-const POLICY_AND_CAPABILITIES: Block = &[("policy", Holds::Words), ("capabilities", Holds::Words)];
-const PATH: Block = &[("capabilities", Holds::Words)];
-const VARIABLES: Block = &[("path", Holds::Labelled(PATH))];
+const POLICY: Block = &[("policy", ValueKind::Words)];
+const POLICY_AND_CAPABILITIES: Block = &[("policy", ValueKind::Words), ("capabilities", ValueKind::Words)];
+const PATH: Block = &[("capabilities", ValueKind::Words)];
+const VARIABLES: Block = &[("path", ValueKind::Labelled(PATH))];
 const NAMESPACE: Block =
-    &[("policy", Holds::Words), ("capabilities", Holds::Words), ("variables", Holds::Blocks(VARIABLES))];
+    &[("policy", ValueKind::Words), ("capabilities", ValueKind::Words), ("variables", ValueKind::Blocks(VARIABLES))];
 const TOP: Block = &[
-    ("namespace", Holds::Labelled(NAMESPACE)),
-    ("node_pool", Holds::Labelled(POLICY_AND_CAPABILITIES)),
-    ("host_volume", Holds::Labelled(POLICY_AND_CAPABILITIES)),
-    ("agent", Holds::Blocks(POLICY)),
-    ("node", Holds::Blocks(POLICY)),
-    ("operator", Holds::Blocks(POLICY_AND_CAPABILITIES)),
-    ("sentinel", Holds::Blocks(POLICY)),
-    ("quota", Holds::Blocks(POLICY)),
-    ("plugin", Holds::Blocks(POLICY)),
+    ("namespace", ValueKind::Labelled(NAMESPACE)),
+    ("node_pool", ValueKind::Labelled(POLICY_AND_CAPABILITIES)),
+    ("host_volume", ValueKind::Labelled(POLICY_AND_CAPABILITIES)),
+    ("agent", ValueKind::Blocks(POLICY)),
+    ("node", ValueKind::Blocks(POLICY)),
+    ("operator", ValueKind::Blocks(POLICY_AND_CAPABILITIES)),
+    ("sentinel", ValueKind::Blocks(POLICY)),
+    ("quota", ValueKind::Blocks(POLICY)),
+    ("plugin", ValueKind::Blocks(POLICY)),
 ];
 
 /// Returns whether `key` is valid at the top level of a policy.
@@ -49,13 +49,13 @@ pub(super) fn is_top(key: &str) -> bool {
 
 /// Normalizes the letter case of every known key. Returns an error text for the unknown keys inside blocks, if any.
 /// Unknown top-level keys are not reported.
-pub(super) fn settle(text: &str, items: &mut [Item]) -> Option<String> {
+pub(super) fn normalize(text: &str, items: &mut [Item]) -> Option<String> {
     let mut unknown = Vec::new();
     for item in items {
-        if let Some(holds) = settle_key(TOP, item) {
-            settle_value(holds, item, &mut |block, item| {
-                if unknown.len() < TOLD_MAX {
-                    unknown.push(told(text, block, item));
+        if let Some(holds) = normalize_key(TOP, item) {
+            normalize_value(holds, item, &mut |block, item| {
+                if unknown.len() < MAX_REPORTED_KEYS {
+                    unknown.push(describe_unknown(text, block, item));
                 }
             });
         }
@@ -63,7 +63,7 @@ pub(super) fn settle(text: &str, items: &mut [Item]) -> Option<String> {
     (!unknown.is_empty()).then(|| unknown.join("; "))
 }
 
-fn told(text: &str, block: Block, item: &Item) -> String {
+fn describe_unknown(text: &str, block: Block, item: &Item) -> String {
     let key = item.keys.first().map(String::as_str).unwrap_or_default();
     let distance = |known: &str| edit_distance(&key.to_lowercase(), known);
     let nearest = block.iter().map(|(known, _)| *known).min_by_key(|known| distance(known)).unwrap_or_default();
@@ -71,7 +71,7 @@ fn told(text: &str, block: Block, item: &Item) -> String {
 }
 
 /// Normalizes the case of an item's key and returns the kind of value that it takes, or `None` if it is unknown.
-fn settle_key(block: Block, item: &mut Item) -> Option<Holds> {
+fn normalize_key(block: Block, item: &mut Item) -> Option<ValueKind> {
     let key = item.keys.first_mut()?;
     let (known, holds) = block.iter().find(|(known, _)| known.eq_ignore_ascii_case(key))?;
     if key != known {
@@ -80,26 +80,28 @@ fn settle_key(block: Block, item: &mut Item) -> Option<Holds> {
     Some(*holds)
 }
 
-fn settle_items(block: Block, items: &mut [Item], unknown: &mut dyn FnMut(Block, &Item)) {
+fn normalize_items(block: Block, items: &mut [Item], unknown: &mut dyn FnMut(Block, &Item)) {
     for item in items {
-        match settle_key(block, item) {
-            Some(holds) => settle_value(holds, item, unknown),
+        match normalize_key(block, item) {
+            Some(holds) => normalize_value(holds, item, unknown),
             None => unknown(block, item),
         }
     }
 }
 
-fn settle_value(holds: Holds, item: &mut Item, unknown: &mut dyn FnMut(Block, &Item)) {
+fn normalize_value(holds: ValueKind, item: &mut Item, unknown: &mut dyn FnMut(Block, &Item)) {
     let has_label = item.is_block || item.keys.len() > 1;
     match holds {
-        Holds::Words => {}
-        Holds::Labelled(block) if !has_label => {
+        ValueKind::Words => {}
+        ValueKind::Labelled(block) if !has_label => {
             // `namespace = { a = {} }`: the keys within are labels.
             let labelled = objects(&mut item.value).flat_map(|labels| labels.iter_mut());
-            labelled.flat_map(|label| objects(&mut label.value)).for_each(|items| settle_items(block, items, unknown));
+            labelled
+                .flat_map(|label| objects(&mut label.value))
+                .for_each(|items| normalize_items(block, items, unknown));
         }
-        Holds::Blocks(block) | Holds::Labelled(block) => {
-            objects(&mut item.value).for_each(|items| settle_items(block, items, unknown));
+        ValueKind::Blocks(block) | ValueKind::Labelled(block) => {
+            objects(&mut item.value).for_each(|items| normalize_items(block, items, unknown));
         }
     }
 }

@@ -60,7 +60,7 @@ impl Token {
     /// Appends the token as JSON, as the HTTP API shows it but with an empty secret.
     pub fn write_json(&self, out: &mut String) {
         let token = &self.body;
-        let mut object = Object::begin(out);
+        let mut object = JsonObjectWriter::begin(out);
         let ttl = token.expiration_ttl;
         object.text("ExpirationTTL", &if ttl == 0 { String::new() } else { go_duration_text(ttl) });
         object.text("AccessorID", &token.accessor_id);
@@ -69,7 +69,7 @@ impl Token {
         object.text("Type", &token.kind);
         object.list("Policies", token.policies.as_deref(), |name, out| push_json_string(name, out));
         object.list("Roles", token.roles.as_deref(), |role, out| {
-            let mut link = Object::begin(out);
+            let mut link = JsonObjectWriter::begin(out);
             link.text("ID", &role.id);
             link.text("Name", &role.name);
             link.end();
@@ -98,7 +98,7 @@ impl Policy {
     pub(super) fn new(mut body: AclPolicy) -> Policy {
         // Regenerated whenever the policy is read.
         body.rules_json = Raw::default();
-        settle_nil(&mut body.job_acl);
+        normalize_nil(&mut body.job_acl);
         let rules = Arc::new(Rules::parse_stored(&body.rules));
         Policy { body, rules }
     }
@@ -106,7 +106,7 @@ impl Policy {
     /// Appends the policy as JSON, as the HTTP API shows it but without RulesJSON.
     pub fn write_json(&self, out: &mut String) {
         let policy = &self.body;
-        let mut object = Object::begin(out);
+        let mut object = JsonObjectWriter::begin(out);
         object.text("Name", &policy.name);
         object.text("Description", &policy.description);
         object.text("Rules", &policy.rules);
@@ -120,22 +120,22 @@ impl Policy {
 }
 
 /// Normalizes an explicit nil to the empty `Raw`, so that a state is the same before and after a snapshot.
-pub(super) fn settle_nil(value: &mut Raw) {
+pub(super) fn normalize_nil(value: &mut Raw) {
     if value.is_nil() {
         *value = Raw::default();
     }
 }
 
 /// A JSON object that is being written.
-struct Object<'a> {
+struct JsonObjectWriter<'a> {
     out: &'a mut String,
     begun: bool,
 }
 
-impl Object<'_> {
-    fn begin(out: &mut String) -> Object<'_> {
+impl JsonObjectWriter<'_> {
+    fn begin(out: &mut String) -> JsonObjectWriter<'_> {
         out.push('{');
-        Object { out, begun: false }
+        JsonObjectWriter { out, begun: false }
     }
 
     fn name(&mut self, name: &str) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::base::id::Index;
 use crate::state::secret::{SecretIndex, same_secret};
-use crate::state::table::{At, Table};
+use crate::state::table::{EntryPosition, Table};
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::acl::OneTimeToken;
 use crate::wire::body::node::go_time_unix_nanos;
@@ -22,7 +22,7 @@ pub(in crate::state) struct OneTimeTokens {
 }
 
 /// Returns whether the token has expired at `unix_nanos`.
-fn is_over(token: &OneTimeToken, unix_nanos: i64) -> bool {
+fn is_expired(token: &OneTimeToken, unix_nanos: i64) -> bool {
     go_time_unix_nanos(&token.expires_at.0).is_none_or(|end| end <= unix_nanos)
 }
 
@@ -52,15 +52,15 @@ impl OneTimeTokens {
         candidates.into_iter().find(|token| same_secret(&token.one_time_secret_id, secret_id))
     }
 
-    pub(in crate::state) fn upsert(&mut self, at: At, asked: &OneTimeToken) -> Applied {
+    pub(in crate::state) fn upsert(&mut self, at: EntryPosition, asked: &OneTimeToken) -> Applied {
         self.expire(at);
         let (create_index, modify_index) = (at.index.0, at.index.0);
         self.put(at.index, OneTimeToken { create_index, modify_index, ..asked.clone() });
         Applied::default()
     }
 
-    pub(in crate::state) fn take(&mut self, at: At, secret_id: &str) -> Applied {
-        let good = self.by_secret(secret_id).filter(|token| !is_over(token, at.time_unix_nanos)).cloned();
+    pub(in crate::state) fn take(&mut self, at: EntryPosition, secret_id: &str) -> Applied {
+        let good = self.by_secret(secret_id).filter(|token| !is_expired(token, at.time_unix_nanos)).cloned();
         let Some(token) = good else {
             return Applied { result: ApplyResult::Refused(DENIED.to_owned()), ..Applied::default() };
         };
@@ -68,8 +68,8 @@ impl OneTimeTokens {
         Applied::default()
     }
 
-    pub(in crate::state) fn expire(&mut self, at: At) -> Applied {
-        let over = self.table.rows().filter(|token| is_over(token, at.time_unix_nanos)).cloned();
+    pub(in crate::state) fn expire(&mut self, at: EntryPosition) -> Applied {
+        let over = self.table.rows().filter(|token| is_expired(token, at.time_unix_nanos)).cloned();
         for token in over.collect::<Vec<_>>() {
             self.remove(at.index, &token.accessor_id);
         }

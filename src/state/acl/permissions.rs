@@ -3,7 +3,7 @@
 //! Every read is checked, so a policy is compiled once, when it is written, and a check does not allocate. Source:
 //! Nomad `acl/acl.go`.
 //!
-//! **Invariant:** the globs of a [`Book`] are sorted by precedence, so the first match is the best.
+//! **Invariant:** the globs of a [`RuleSet`] are sorted by precedence, so the first match is the best.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -189,14 +189,14 @@ impl Glob {
 
 /// Rules by namespace and path. Rules for namespaces and node pools have an empty path.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Book {
+struct RuleSet {
     exact: BTreeMap<Box<str>, BTreeMap<Box<str>, Bits>>,
     globs: Vec<Glob>,
 }
 
-impl Book {
-    fn of<'a>(rules: impl Iterator<Item = (&'a str, &'a str, Bits)>) -> Book {
-        let mut book = Book::default();
+impl RuleSet {
+    fn of<'a>(rules: impl Iterator<Item = (&'a str, &'a str, Bits)>) -> RuleSet {
+        let mut book = RuleSet::default();
         for (namespace, path, bits) in rules {
             if namespace.contains('*') || path.contains('*') {
                 let (namespace, path) = (Pattern(namespace.into()), Pattern(path.into()));
@@ -259,19 +259,19 @@ impl Level {
 
 /// A policy, compiled for permission checks.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Compiled {
-    variables: Book,
-    namespaces: Book,
-    node_pools: Book,
+pub(super) struct CompiledPolicy {
+    variables: RuleSet,
+    namespaces: RuleSet,
+    node_pools: RuleSet,
     node: Level,
     agent: Level,
     operator: Level,
     operator_bits: Bits,
 }
 
-impl Compiled {
+impl CompiledPolicy {
     /// Compiles rules whose capabilities have been validated and expanded.
-    pub(super) fn of(rules: &Rules) -> Compiled {
+    pub(super) fn of(rules: &Rules) -> CompiledPolicy {
         let variables = rules.namespaces.iter().flat_map(|namespace| {
             namespace.variables.iter().flatten().map(|path| {
                 let bits = path.capabilities.iter().fold(0, |bits, word| bits | variable_bits(word));
@@ -287,10 +287,10 @@ impl Compiled {
             .map(|pool| (&*pool.name, "", pool.capabilities.iter().fold(0, |bits, word| bits | node_pool_bits(word))));
         let operator = rules.operator.as_ref();
         let operator_words = operator.iter().flat_map(|operator| &operator.capabilities);
-        Compiled {
-            variables: Book::of(variables),
-            namespaces: Book::of(namespaces),
-            node_pools: Book::of(node_pools),
+        CompiledPolicy {
+            variables: RuleSet::of(variables),
+            namespaces: RuleSet::of(namespaces),
+            node_pools: RuleSet::of(node_pools),
             node: Level::of(rules.node.as_deref()),
             agent: Level::of(rules.agent.as_deref()),
             operator: Level::of(operator.map(|operator| &*operator.policy)),
@@ -317,13 +317,13 @@ impl Acl {
 
     /// Whether a capability on a variable is allowed.
     pub fn allows_variable(&self, namespace: &str, path: &str, capability: VarCapability) -> bool {
-        self.management || has(self.chosen(|policy| &policy.variables, namespace, path), capability.bit())
+        self.management || has(self.effective_bits(|policy| &policy.variables, namespace, path), capability.bit())
     }
 
     /// Whether any variable rule stands in the namespace, so that a list or a subscription makes sense. For `*`: in
     /// any namespace.
     pub fn has_variable_rules(&self, namespace: &str) -> bool {
-        let stands = |book: &Book| {
+        let stands = |book: &RuleSet| {
             book.exact.contains_key(namespace)
                 || book.globs.iter().any(|glob| glob.namespace.matches(namespace))
                 || (namespace == "*" && !book.exact.is_empty() | !book.globs.is_empty())
@@ -336,27 +336,27 @@ impl Acl {
         if namespace == "*" && self.policies().any(|policy| policy.namespaces.all_bits().any(|bits| has(bits, SEES))) {
             return true;
         }
-        self.management || has(self.chosen(|policy| &policy.namespaces, namespace, ""), SEES)
+        self.management || has(self.effective_bits(|policy| &policy.namespaces, namespace, ""), SEES)
     }
 
     /// Whether a capability on the jobs of a namespace is allowed.
     pub fn allows_jobs(&self, namespace: &str, capability: JobCapability) -> bool {
-        self.management || has(self.chosen(|policy| &policy.namespaces, namespace, ""), capability.bit())
+        self.management || has(self.effective_bits(|policy| &policy.namespaces, namespace, ""), capability.bit())
     }
 
     /// Whether a node pool may be read.
     pub fn reads_node_pool(&self, name: &str) -> bool {
-        self.management || has(self.chosen(|policy| &policy.node_pools, name, ""), READ)
+        self.management || has(self.effective_bits(|policy| &policy.node_pools, name, ""), READ)
     }
 
     /// Whether a node pool may be written.
     pub fn writes_node_pool(&self, name: &str) -> bool {
-        self.management || has(self.chosen(|policy| &policy.node_pools, name, ""), WRITE)
+        self.management || has(self.effective_bits(|policy| &policy.node_pools, name, ""), WRITE)
     }
 
     /// Whether a node pool may be removed.
     pub fn deletes_node_pool(&self, name: &str) -> bool {
-        self.management || has(self.chosen(|policy| &policy.node_pools, name, ""), DESTROY)
+        self.management || has(self.effective_bits(|policy| &policy.node_pools, name, ""), DESTROY)
     }
 
     /// Returns whether `node:read` is allowed.
@@ -395,17 +395,17 @@ impl Acl {
         self.management || has(bits, capability.bit())
     }
 
-    fn policies(&self) -> impl Iterator<Item = &Compiled> {
+    fn policies(&self) -> impl Iterator<Item = &CompiledPolicy> {
         self.policies.iter().map(|policy| &policy.compiled)
     }
 
-    fn level(&self, of: impl Fn(&Compiled) -> Level) -> Level {
+    fn level(&self, of: impl Fn(&CompiledPolicy) -> Level) -> Level {
         self.policies().map(of).max().unwrap_or_default()
     }
 
     /// Returns the effective capability set: that of the exact rule or else of the best glob, united over all policies
     /// that have the same rule.
-    fn chosen(&self, book: impl Fn(&Compiled) -> &Book, namespace: &str, path: &str) -> Bits {
+    fn effective_bits(&self, book: impl Fn(&CompiledPolicy) -> &RuleSet, namespace: &str, path: &str) -> Bits {
         let books = || self.policies().map(&book);
         let exact = books().filter_map(|book| book.exact(namespace, path)).reduce(|all, bits| all | bits);
         if let Some(bits) = exact {

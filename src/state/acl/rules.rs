@@ -3,10 +3,10 @@
 //! Parsing is a pure function of the text, so every replica gets the same rules. Rules for features that holdfast does
 //! not serve are validated too, and kept for clients that read the policy. Source: Nomad `acl/policy.go`.
 
-use crate::state::acl::blocks::{blocks, called, failed, labelled};
+use crate::state::acl::blocks::{blocks, failed, items_named, labelled};
 use crate::state::acl::capabilities;
 use crate::state::acl::keys;
-use crate::state::acl::permissions::Compiled;
+use crate::state::acl::permissions::CompiledPolicy;
 use crate::wire::hcl::{self, Item, Value};
 use crate::wire::msgpack::{Encoder, Raw};
 
@@ -32,12 +32,12 @@ pub struct Rules {
     quota: Option<String>,
     plugin: Option<String>,
     refused: Option<String>,
-    pub(super) compiled: Compiled,
+    pub(super) compiled: CompiledPolicy,
 }
 
 /// Treatment of keys that do not exactly match a known one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Keys {
+enum KeyMatching {
     /// Letter case is ignored, and unknown keys are errors.
     Checked,
     /// Letter case is ignored, and unknown keys are skipped.
@@ -79,7 +79,7 @@ impl Rules {
     /// # Errors
     /// Returns the text for the policy's author, without the prefix `failed to parse rules: `.
     pub fn parse(text: &str) -> Result<Rules, String> {
-        Rules::read(text, Keys::Checked)
+        Rules::read(text, KeyMatching::Checked)
     }
 
     /// Parses a stored policy, which may predate the rejection of unknown keys: those are skipped. Returns empty rules
@@ -89,7 +89,7 @@ impl Rules {
             Ok(rules) => return rules,
             Err(why) => why,
         };
-        let rules = Rules::read(text, Keys::AnyCase).or_else(|_| Rules::read(text, Keys::AsWritten));
+        let rules = Rules::read(text, KeyMatching::AnyCase).or_else(|_| Rules::read(text, KeyMatching::AsWritten));
         let rules = rules.unwrap_or_else(|_| Rules { raw: text.to_owned(), ..Rules::default() });
         Rules { refused: Some(why.chars().take(MAX_REASON_CHARS).collect()), ..rules }
     }
@@ -99,13 +99,13 @@ impl Rules {
         self.refused.as_deref()
     }
 
-    fn read(text: &str, keys: Keys) -> Parsed<Rules> {
+    fn read(text: &str, keys: KeyMatching) -> Parsed<Rules> {
         if text.is_empty() {
             return Ok(Rules::default());
         }
         let mut items = hcl::read(text).map_err(failed)?;
-        let unknown = if keys == Keys::AsWritten { None } else { keys::settle(text, &mut items) };
-        let mut top = Top { items: &items, extra: Vec::new() };
+        let unknown = if keys == KeyMatching::AsWritten { None } else { keys::normalize(text, &mut items) };
+        let mut top = TopLevel { items: &items, extra: Vec::new() };
         let mut rules = Rules {
             raw: text.to_owned(),
             namespaces: labelled(&items, "namespace")?.into_iter().map(NamespaceRule::read).collect::<Parsed<_>>()?,
@@ -118,16 +118,16 @@ impl Rules {
             quota: top.policy("quota")?,
             plugin: top.policy("plugin")?,
             refused: None,
-            compiled: Compiled::default(),
+            compiled: CompiledPolicy::default(),
         };
         if rules.is_empty() {
             return Err(format!("Invalid policy: {text}"));
         }
-        if let Some(unknown) = unknown.filter(|_| keys == Keys::Checked) {
+        if let Some(unknown) = unknown.filter(|_| keys == KeyMatching::Checked) {
             return Err(unknown);
         }
-        rules.check_and_expand(&top, keys == Keys::Checked)?;
-        rules.compiled = Compiled::of(&rules);
+        rules.check_and_expand(&top, keys == KeyMatching::Checked)?;
+        rules.compiled = CompiledPolicy::of(&rules);
         Ok(rules)
     }
 
@@ -139,7 +139,7 @@ impl Rules {
     }
 
     /// Validates names and capabilities in Nomad's order, and adds the implied capabilities.
-    fn check_and_expand(&mut self, top: &Top<'_>, strict: bool) -> Parsed<()> {
+    fn check_and_expand(&mut self, top: &TopLevel<'_>, strict: bool) -> Parsed<()> {
         self.namespaces.iter_mut().try_for_each(NamespaceRule::check_and_expand)?;
         self.node_pools.iter_mut().try_for_each(NamedRule::check_node_pool)?;
         self.host_volumes.iter_mut().try_for_each(NamedRule::check_host_volume)?;
@@ -374,12 +374,12 @@ fn is_name(text: &str, others: &[u8]) -> bool {
 }
 
 /// The top level of a policy, and the keys of blocks that were wrongly repeated.
-struct Top<'a> {
+struct TopLevel<'a> {
     items: &'a [Item],
     extra: Vec<&'static str>,
 }
 
-impl<'a> Top<'a> {
+impl<'a> TopLevel<'a> {
     /// Returns the block with this name. If there are several, returns the last and records the repetition.
     fn single(&mut self, key: &'static str) -> Parsed<Option<&'a [Item]>> {
         let mut blocks = blocks(self.items, key)?;
@@ -408,7 +408,7 @@ fn named(items: &[Item], key: &str) -> Parsed<Vec<NamedRule>> {
 /// Returns the block's `policy`; if there are several, the last.
 fn policy_in(items: &[Item]) -> Parsed<Option<String>> {
     let mut policy = None;
-    for item in called(items, "policy") {
+    for item in items_named(items, "policy") {
         policy = match &item.value {
             Value::Text(text) if item.keys.len() == 1 => Some(text.clone()),
             Value::Null => None,
@@ -421,7 +421,7 @@ fn policy_in(items: &[Item]) -> Parsed<Option<String>> {
 /// Returns the block's `capabilities`; if there are several lists, all of them.
 fn capabilities_in(items: &[Item]) -> Parsed<Vec<String>> {
     let mut found = Vec::new();
-    for item in called(items, "capabilities") {
+    for item in items_named(items, "capabilities") {
         let values = match &item.value {
             Value::List(values) => values.as_slice(),
             Value::Null => &[],

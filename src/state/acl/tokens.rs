@@ -13,7 +13,7 @@ use crate::state::acl::one_time::OneTimeTokens;
 use crate::state::acl::{Policy, Token, hashes};
 use crate::state::events::{self, Event};
 use crate::state::secret::{SecretIndex, same_secret};
-use crate::state::table::{At, Table};
+use crate::state::table::{EntryPosition, Table};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken};
@@ -24,7 +24,7 @@ pub(in crate::state) struct AclTables {
     pub(super) tokens: Table<Token>,
     secrets: SecretIndex,
     /// Expiration time and accessor of each token that expires.
-    ends: OrdSet<(i64, Arc<str>)>,
+    expirations: OrdSet<(i64, Arc<str>)>,
     pub(super) policies: Table<Policy>,
     pub(super) roles: Table<AclRole>,
     /// Role IDs by name.
@@ -40,7 +40,7 @@ impl AclTables {
         self.forget_token(&accessor);
         self.secrets.add(&token.body.secret_id, &accessor);
         if let Some(at) = token.expires_unix_nanos {
-            self.ends.insert((at, Arc::clone(&accessor)));
+            self.expirations.insert((at, Arc::clone(&accessor)));
         }
         self.tokens.put(index, accessor, token);
     }
@@ -50,7 +50,7 @@ impl AclTables {
         let Some(token) = self.tokens.row(accessor_id) else { return };
         self.secrets.remove(&token.body.secret_id, accessor_id);
         if let Some(at) = token.expires_unix_nanos {
-            self.ends.remove(&(at, Arc::from(accessor_id)));
+            self.expirations.remove(&(at, Arc::from(accessor_id)));
         }
     }
 
@@ -80,7 +80,7 @@ impl AclTables {
         }
     }
 
-    pub(in crate::state) fn bootstrap(&mut self, at: At, token: &AclToken, reset_index: u64) -> Applied {
+    pub(in crate::state) fn bootstrap(&mut self, at: EntryPosition, token: &AclToken, reset_index: u64) -> Applied {
         let made = self.bootstrap_index.0;
         if reset_index != made {
             return refused(if reset_index == 0 {
@@ -99,7 +99,7 @@ impl AclTables {
         }
     }
 
-    pub(in crate::state) fn upsert_tokens(&mut self, at: At, tokens: &[AclToken]) -> Applied {
+    pub(in crate::state) fn upsert_tokens(&mut self, at: EntryPosition, tokens: &[AclToken]) -> Applied {
         // Validate all tokens before writing any.
         let tokens: Result<Vec<_>, _> = tokens.iter().map(|token| self.written_token(at, token)).collect();
         let tokens = match tokens {
@@ -115,7 +115,7 @@ impl AclTables {
     }
 
     /// Builds the token to store. An existing token keeps its secret, CreateTime and CreateIndex.
-    fn written_token(&self, at: At, asked: &AclToken) -> Result<Token, String> {
+    fn written_token(&self, at: EntryPosition, asked: &AclToken) -> Result<Token, String> {
         let mut body = asked.clone();
         body.create_index = at.index.0;
         if let Some(known) = self.tokens.row(&asked.accessor_id) {
@@ -133,7 +133,7 @@ impl AclTables {
 
     pub(in crate::state) fn delete_tokens(
         &mut self,
-        at: At,
+        at: EntryPosition,
         accessor_ids: &[String],
         doomed: impl Fn(&Token) -> bool,
     ) -> Applied {
@@ -149,7 +149,7 @@ impl AclTables {
         changed_if_any(events)
     }
 
-    pub(in crate::state) fn upsert_policies(&mut self, at: At, policies: &[AclPolicy]) -> Applied {
+    pub(in crate::state) fn upsert_policies(&mut self, at: EntryPosition, policies: &[AclPolicy]) -> Applied {
         let mut events = Vec::with_capacity(policies.len());
         for asked in policies {
             let mut body = asked.clone();
@@ -163,12 +163,12 @@ impl AclTables {
         changed_if_any(events)
     }
 
-    pub(in crate::state) fn delete_policies(&mut self, at: At, names: &[String]) -> Applied {
+    pub(in crate::state) fn delete_policies(&mut self, at: EntryPosition, names: &[String]) -> Applied {
         let removed = names.iter().filter_map(|name| self.policies.remove(at.index, name));
         changed_if_any(removed.map(|policy| Event::of_policy(events::ACL_POLICY_DELETED, &policy)).collect())
     }
 
-    pub(in crate::state) fn upsert_roles(&mut self, at: At, roles: &[AclRole]) -> Applied {
+    pub(in crate::state) fn upsert_roles(&mut self, at: EntryPosition, roles: &[AclRole]) -> Applied {
         let before = self.clone();
         for asked in roles {
             if self.role_names.get(asked.name.as_str()).is_some_and(|id| **id != *asked.id) {
@@ -184,7 +184,7 @@ impl AclTables {
         if roles.is_empty() { Applied::default() } else { changed(Vec::new()) }
     }
 
-    pub(in crate::state) fn delete_roles(&mut self, at: At, ids: &[String]) -> Applied {
+    pub(in crate::state) fn delete_roles(&mut self, at: EntryPosition, ids: &[String]) -> Applied {
         let mut any = false;
         for id in ids {
             self.forget_role(id);
@@ -202,7 +202,7 @@ impl AclTables {
             assert!(self.secrets.candidates(&token.body.secret_id).iter().any(|id| **id == *token.body.accessor_id));
             token.expires_unix_nanos.map(|at| (at, Arc::from(token.body.accessor_id.as_str())))
         });
-        assert_eq!(ends.collect::<OrdSet<(i64, Arc<str>)>>(), self.ends);
+        assert_eq!(ends.collect::<OrdSet<(i64, Arc<str>)>>(), self.expirations);
         let names = self.roles.rows_from("").map(|role| (Arc::from(&*role.name), Arc::from(&*role.id)));
         assert_eq!(names.collect::<OrdMap<Arc<str>, Arc<str>>>(), self.role_names);
     }
@@ -245,12 +245,12 @@ impl State {
 
     /// Returns the earliest expiration time of any token, in nanoseconds since the Unix epoch.
     pub fn next_token_expiry(&self) -> Option<i64> {
-        self.acl.ends.get_min().map(|(at, _)| *at)
+        self.acl.expirations.get_min().map(|(at, _)| *at)
     }
 
     /// Returns the accessors of up to `most` tokens that have expired at `unix_nanos`, earliest first.
     pub fn tokens_expired(&self, unix_nanos: i64, most: usize) -> Vec<String> {
-        let over = self.acl.ends.iter().take_while(|(at, _)| *at <= unix_nanos);
+        let over = self.acl.expirations.iter().take_while(|(at, _)| *at <= unix_nanos);
         over.take(most).map(|(_, accessor)| accessor.to_string()).collect()
     }
 

@@ -97,17 +97,17 @@ pub struct Node {
 
 /// Storage location of a node's field.
 #[derive(Clone, Copy)]
-enum Source {
+enum FieldSource {
     /// A column of [`Node`], with the function that encodes it.
     Column(fn(&Node, &mut Encoder)),
     /// In `rest`, if the agent sent it.
     Rest,
 }
 
-use Source::{Column, Rest};
+use FieldSource::{Column, Rest};
 
 /// Every field of a node that Nomad 2.0.5 knows, in its order of declaration, which is the order on the wire.
-const DECLARED: [(&str, Source); 34] = [
+const DECLARED: [(&str, FieldSource); 34] = [
     ("ID", Column(|n, e| e.str(&n.id))),
     ("SecretID", Column(|_, e| e.str(""))),
     ("Datacenter", Column(|n, e| e.str(&n.datacenter))),
@@ -160,7 +160,7 @@ const DRAIN: &str = "Drain";
 
 /// Returns the sort key of a field in `rest`: declared fields first, in order, then unknown ones by name. Returns
 /// `None` for a field that the server owns, which is never in `rest`.
-pub(super) fn rest_place(key: &str) -> Option<(usize, &str)> {
+pub(super) fn rest_sort_key(key: &str) -> Option<(usize, &str)> {
     match DECLARED.iter().enumerate().find(|(_, (name, _))| *name == key) {
         Some((_, (_, Column(_)))) => None,
         Some((place, _)) => Some((place, key)),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::acl::hashes;
 use crate::state::section::{NomadRows, Section, tag};
-use crate::state::table::{At, Table, lowered};
+use crate::state::table::{EntryPosition, Table, lowered};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::body::node_pool::NodePool;
@@ -35,7 +35,7 @@ impl NodePools {
         });
     }
 
-    pub(in crate::state) fn upsert(&mut self, at: At, asked: &[NodePool]) -> Applied {
+    pub(in crate::state) fn upsert(&mut self, at: EntryPosition, asked: &[NodePool]) -> Applied {
         for one in asked {
             let mut pool = one.clone();
             pool.create_index = self.table.row(&one.name).map_or(at.index.0, |known| known.create_index);
@@ -47,7 +47,7 @@ impl NodePools {
     }
 
     /// Deletes all of the pools, or none.
-    pub(in crate::state) fn delete(&mut self, at: At, names: &[String]) -> Applied {
+    pub(in crate::state) fn delete(&mut self, at: EntryPosition, names: &[String]) -> Applied {
         let names: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         if let Some(missing) = names.iter().find(|name| self.table.row(name).is_none()) {
             let why = format!("node pool {missing} not found");

@@ -85,7 +85,7 @@ impl<'a> Registration<'a> {
             _ => check_value(d),
         })?;
         // Ignore the agent's values for fields that the server owns.
-        if let Some(place) = node::rest_place(key) {
+        if let Some(place) = node::rest_sort_key(key) {
             self.rest.insert(place, value);
         }
         Ok(())

@@ -15,7 +15,7 @@ use crate::state::events::{self, Event};
 use crate::state::node::registration::Registration;
 use crate::state::node::{MAX_EVENTS, Node, NodeStatus};
 use crate::state::secret::{SecretIndex, same_secret};
-use crate::state::table::{At, Table};
+use crate::state::table::{EntryPosition, Table};
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult};
 use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent, go_time, go_zero_time};
@@ -25,7 +25,7 @@ const NOT_FOUND: &str = "node not found";
 const CLUSTER: &str = "Cluster";
 const DRAIN: &str = "Drain";
 
-impl At {
+impl EntryPosition {
     fn unix_seconds(self) -> i64 {
         self.time_unix_nanos.div_euclid(1_000_000_000)
     }
@@ -116,30 +116,35 @@ impl Nodes {
     }
 
     /// Applies Node.Register: adds a node or updates a known one.
-    pub(in crate::state) fn register(&mut self, at: At, node: &[u8]) -> Applied {
-        let said = match Registration::read(node) {
-            Ok(said) => said,
+    pub(in crate::state) fn register(&mut self, at: EntryPosition, node: &[u8]) -> Applied {
+        let registration = match Registration::read(node) {
+            Ok(registration) => registration,
             Err(error) => return refused(format!("node is malformed: {error}")),
         };
-        if let Some(lacking) = lacking(&said) {
+        if let Some(lacking) = lacking(&registration) {
             return refused(format!("missing {lacking} for client registration"));
         }
-        if !said.status.is_empty() && NodeStatus::from_word(said.status).is_none() {
+        if !registration.status.is_empty() && NodeStatus::from_word(registration.status).is_none() {
             return refused("invalid status for node");
         }
-        let node = match self.table.row(said.id) {
-            Some(stored) if !same_secret(&stored.secret_id, said.secret_id) => {
+        let node = match self.table.row(registration.id) {
+            Some(stored) if !same_secret(&stored.secret_id, registration.secret_id) => {
                 return refused("node secret ID does not match. Not registering node.");
             }
-            Some(stored) => known_node(at, &said, stored),
-            None => new_node(at, &said),
+            Some(stored) => known_node(at, &registration, stored),
+            None => new_node(at, &registration),
         };
         self.secrets.add(&node.secret_id, &node.id);
         self.put(at, node, events::NODE_REGISTRATION)
     }
 
     /// Applies Node.UpdateStatus, for a heartbeat that changes something or for a missed one.
-    pub(in crate::state) fn update_status(&mut self, at: At, id: &str, update: &StatusUpdate<'_>) -> Applied {
+    pub(in crate::state) fn update_status(
+        &mut self,
+        at: EntryPosition,
+        id: &str,
+        update: &StatusUpdate<'_>,
+    ) -> Applied {
         let Some(stored) = self.table.row(id) else { return refused(NOT_FOUND) };
         let Some(status) = NodeStatus::from_word(update.status) else { return refused("invalid status for node") };
         if update.expected_modify_index.is_some_and(|expected| expected != stored.modify_index) {
@@ -166,7 +171,7 @@ impl Nodes {
     }
 
     /// Applies Node.Deregister and Node.BatchDeregister: removes all of the nodes, or none.
-    pub(in crate::state) fn deregister(&mut self, at: At, ids: &[String]) -> Applied {
+    pub(in crate::state) fn deregister(&mut self, at: EntryPosition, ids: &[String]) -> Applied {
         let ids: BTreeSet<&str> = ids.iter().map(String::as_str).collect();
         if ids.is_empty() {
             return refused("missing node IDs for client deregistration");
@@ -186,7 +191,7 @@ impl Nodes {
     }
 
     /// Applies Node.UpdateDrain: sets, changes or removes a drain strategy.
-    pub(in crate::state) fn update_drain(&mut self, at: At, id: &str, update: &DrainUpdate<'_>) -> Applied {
+    pub(in crate::state) fn update_drain(&mut self, at: EntryPosition, id: &str, update: &DrainUpdate<'_>) -> Applied {
         let Some(stored) = self.table.row(id) else { return refused(NOT_FOUND) };
         let mut node = Node::clone(stored);
         let message = match (&node.drain, update.strategy) {
@@ -210,7 +215,7 @@ impl Nodes {
     }
 
     /// Ends the drain of a node that has nothing left to move. It stays ineligible.
-    pub(in crate::state) fn drain_complete(&mut self, at: At, id: &str) -> Applied {
+    pub(in crate::state) fn drain_complete(&mut self, at: EntryPosition, id: &str) -> Applied {
         let Some(stored) = self.table.row(id) else { return refused(NOT_FOUND) };
         if stored.drain.is_none() {
             return refused("node is not draining");
@@ -227,7 +232,7 @@ impl Nodes {
     }
 
     /// Applies Node.UpdateEligibility. Changes nothing if the node already has that eligibility.
-    pub(in crate::state) fn update_eligibility(&mut self, at: At, id: &str, eligibility: &str) -> Applied {
+    pub(in crate::state) fn update_eligibility(&mut self, at: EntryPosition, id: &str, eligibility: &str) -> Applied {
         let eligible = match eligibility {
             "eligible" => true,
             "ineligible" => false,
@@ -254,7 +259,11 @@ impl Nodes {
 
     /// Applies Node.EmitEvents: appends all of the events, or none. The nodes keep their ModifyIndex, so queries that
     /// watch a single node are not woken.
-    pub(in crate::state) fn emit_events(&mut self, at: At, emitted: &BTreeMap<String, Vec<NodeEvent>>) -> Applied {
+    pub(in crate::state) fn emit_events(
+        &mut self,
+        at: EntryPosition,
+        emitted: &BTreeMap<String, Vec<NodeEvent>>,
+    ) -> Applied {
         if emitted.is_empty() {
             return refused("no node events given");
         }
@@ -280,12 +289,12 @@ impl Nodes {
     }
 
     /// Stores a changed node.
-    fn write(&mut self, at: At, mut node: Node, kind: &'static str) -> Applied {
+    fn write(&mut self, at: EntryPosition, mut node: Node, kind: &'static str) -> Applied {
         node.modify_index = at.index.0;
         self.put(at, node, kind)
     }
 
-    fn put(&mut self, at: At, node: Node, kind: &'static str) -> Applied {
+    fn put(&mut self, at: EntryPosition, node: Node, kind: &'static str) -> Applied {
         let node = Arc::new(node);
         let applied = Applied {
             result: ApplyResult::Done,
@@ -314,42 +323,42 @@ fn refused(why: impl Into<String>) -> Applied {
 }
 
 /// Returns the name of the first required field that is empty.
-fn lacking(said: &Registration<'_>) -> Option<&'static str> {
+fn lacking(registration: &Registration<'_>) -> Option<&'static str> {
     let needed = [
-        (said.id, "node ID"),
-        (said.datacenter, "datacenter"),
-        (said.name, "node name"),
-        (said.secret_id, "node secret ID"),
+        (registration.id, "node ID"),
+        (registration.datacenter, "datacenter"),
+        (registration.name, "node name"),
+        (registration.secret_id, "node secret ID"),
     ];
     needed.into_iter().find(|(value, _)| value.is_empty()).map(|(_, name)| name)
 }
 
 /// Builds the row of a node that registers for the first time.
-fn new_node(at: At, said: &Registration<'_>) -> Node {
-    let (rest, rest_len) = said.rest();
+fn new_node(at: EntryPosition, registration: &Registration<'_>) -> Node {
+    let (rest, rest_len) = registration.rest();
     // Whole seconds and index 0: as Nomad writes its first event.
     let timestamp = go_time(at.unix_seconds().saturating_mul(1_000_000_000));
     let registered = NodeEvent { timestamp, create_index: 0, ..at.event(CLUSTER, "Node registered") };
     Node {
-        id: said.id.into(),
-        secret_id: said.secret_id.into(),
-        name: said.name.into(),
-        datacenter: said.datacenter.into(),
-        node_pool: if said.node_pool.is_empty() { "default" } else { said.node_pool }.into(),
-        node_class: said.node_class.into(),
-        computed_class: said.computed_class(),
-        http_addr: said.http_addr.into(),
-        version: said.version().into(),
-        status: NodeStatus::from_word(said.status).unwrap_or_default(),
-        status_description: said.status_description.into(),
+        id: registration.id.into(),
+        secret_id: registration.secret_id.into(),
+        name: registration.name.into(),
+        datacenter: registration.datacenter.into(),
+        node_pool: if registration.node_pool.is_empty() { "default" } else { registration.node_pool }.into(),
+        node_class: registration.node_class.into(),
+        computed_class: registration.computed_class(),
+        http_addr: registration.http_addr.into(),
+        version: registration.version().into(),
+        status: NodeStatus::from_word(registration.status).unwrap_or_default(),
+        status_description: registration.status_description.into(),
         status_updated_at: at.unix_seconds(),
-        eligible: said.eligibility != "ineligible",
+        eligible: registration.eligibility != "ineligible",
         drain: None,
         last_drain: None,
         events: vec![registered],
         last_missed_heartbeat_index: 0,
         last_alloc_update_index: 0,
-        identity_signing_key_id: said.identity_signing_key_id.into(),
+        identity_signing_key_id: registration.identity_signing_key_id.into(),
         create_index: at.index.0,
         modify_index: at.index.0,
         rest,
@@ -358,7 +367,7 @@ fn new_node(at: At, said: &Registration<'_>) -> Node {
 }
 
 /// Builds the row of a node that registers again: the agent's fields are replaced, and the server's are kept.
-fn known_node(at: At, said: &Registration<'_>, stored: &Node) -> Node {
+fn known_node(at: EntryPosition, registration: &Registration<'_>, stored: &Node) -> Node {
     let mut node = Node {
         id: Arc::clone(&stored.id),
         secret_id: Arc::clone(&stored.secret_id),
@@ -370,14 +379,17 @@ fn known_node(at: At, said: &Registration<'_>, stored: &Node) -> Node {
         last_missed_heartbeat_index: stored.last_missed_heartbeat_index,
         last_alloc_update_index: stored.last_alloc_update_index,
         create_index: stored.create_index,
-        ..new_node(at, said)
+        ..new_node(at, registration)
     };
     if node.identity_signing_key_id.is_empty() {
         node.identity_signing_key_id = Arc::clone(&stored.identity_signing_key_id);
     }
     // Only a heartbeat changes the status, and only it brings back a node that is down. Agents of the 1.1 line
     // however say with their second registration that they are ready, and wait for it (seen with 1.1.2).
-    if said.status == NodeStatus::Ready.as_str() && stored.status != NodeStatus::Down && said.registers_its_status() {
+    if registration.status == NodeStatus::Ready.as_str()
+        && stored.status != NodeStatus::Down
+        && registration.registers_its_status()
+    {
         node.status = NodeStatus::Ready;
         node.last_missed_heartbeat_index = 0;
     }
@@ -385,7 +397,7 @@ fn known_node(at: At, said: &Registration<'_>, stored: &Node) -> Node {
 }
 
 /// Appends an event of this entry; the oldest goes when there are too many.
-fn push_event(node: &mut Node, at: At, mut event: NodeEvent) {
+fn push_event(node: &mut Node, at: EntryPosition, mut event: NodeEvent) {
     event.create_index = at.index.0;
     if event.timestamp == Bytes::default() {
         event.timestamp = go_time(at.time_unix_nanos);
@@ -396,7 +408,7 @@ fn push_event(node: &mut Node, at: At, mut event: NodeEvent) {
 }
 
 /// Fills in a strategy's times. It starts at this entry, unless it changes a drain in progress.
-fn timed_strategy(asked: &DrainStrategy, at: At, running: Option<&DrainStrategy>) -> DrainStrategy {
+fn timed_strategy(asked: &DrainStrategy, at: EntryPosition, running: Option<&DrainStrategy>) -> DrainStrategy {
     let force_deadline = match asked.deadline {
         1.. => go_time(at.time_unix_nanos.saturating_add(asked.deadline)),
         _ => go_zero_time(),
@@ -406,7 +418,7 @@ fn timed_strategy(asked: &DrainStrategy, at: At, running: Option<&DrainStrategy>
 }
 
 /// Brings LastDrain up to date, before the strategy is changed.
-fn note_drain(node: &mut Node, at: At, update: &DrainUpdate<'_>) {
+fn note_drain(node: &mut Node, at: EntryPosition, update: &DrainUpdate<'_>) {
     let now = go_time(at.time_unix_nanos);
     let status = if update.strategy.is_some() { "draining" } else { "canceled" };
     let running = node.last_drain.take().filter(|_| node.drain.is_some());

@@ -15,8 +15,8 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::base::id::Index;
 use crate::state::secret::same_secret_bytes;
-use crate::state::session::results::Answered;
-use crate::state::table::At;
+use crate::state::session::results::StoredResult;
+use crate::state::table::EntryPosition;
 use crate::state::{Applied, ApplyResult, State};
 use crate::wire::class::{SESSION_EXPIRED, SESSION_FULL};
 use crate::wire::entry::Command;
@@ -55,16 +55,16 @@ pub struct Session {
     pub(super) answers: OrdMap<u64, Arc<[u8]>>,
     pub(super) answer_bytes: usize,
     /// The time under which the session is listed in the time index.
-    noted: i64,
+    indexed_at: i64,
 }
 
 /// Status of a sequence number in a session.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Place {
+pub enum SequenceStatus {
     /// The write has not been applied.
     Free,
     /// The write has been applied, with this result.
-    Answered(Arc<Answered>),
+    Answered(Arc<StoredResult>),
     /// The write must not be applied, for the given reason.
     Refused(String),
 }
@@ -93,7 +93,7 @@ impl Session {
     ) -> Session {
         let answer_bytes = answers.values().map(|answer| size_of(answer)).sum();
         let (opened, active) = times;
-        Session { id, open, opened, active, acknowledged_below, answers, answer_bytes, noted: 0 }
+        Session { id, open, opened, active, acknowledged_below, answers, answer_bytes, indexed_at: 0 }
     }
 
     /// Returns the time at which the session expires, in nanoseconds since the Unix epoch.
@@ -112,25 +112,27 @@ impl Session {
     }
 
     /// Returns the stored result of a write, or `None` if there is none.
-    pub fn answer(&self, sequence: u64) -> Option<Answered> {
-        self.answers.get(&sequence).and_then(|bytes| Answered::decode(bytes).ok())
+    pub fn answer(&self, sequence: u64) -> Option<StoredResult> {
+        self.answers.get(&sequence).and_then(|bytes| StoredResult::decode(bytes).ok())
     }
 
     /// Returns the status of a sequence number. `tag` is the tag of the write's command, if known.
-    pub fn place(&self, sequence: u64, tag: Option<u64>) -> Place {
+    pub fn place(&self, sequence: u64, tag: Option<u64>) -> SequenceStatus {
         let id = self.id;
         if sequence == 0 {
-            return Place::Refused(format!("writes in session {id} have numbers from 1 on"));
+            return SequenceStatus::Refused(format!("writes in session {id} have numbers from 1 on"));
         }
         if sequence < self.acknowledged_below {
-            return Place::Refused(format!("write {sequence} of session {id} was acknowledged: its answer is gone"));
+            return SequenceStatus::Refused(format!(
+                "write {sequence} of session {id} was acknowledged: its answer is gone"
+            ));
         }
         match self.answer(sequence) {
-            None => Place::Free,
+            None => SequenceStatus::Free,
             Some(answered) if tag.is_some_and(|tag| tag != answered.tag) => {
-                Place::Refused(format!("write {sequence} of session {id} was another one"))
+                SequenceStatus::Refused(format!("write {sequence} of session {id} was another one"))
             }
-            Some(answered) => Place::Answered(Arc::new(answered)),
+            Some(answered) => SequenceStatus::Answered(Arc::new(answered)),
         }
     }
 
@@ -150,9 +152,9 @@ fn size_of(answer: &[u8]) -> usize {
 
 impl Sessions {
     /// Decides whether a write may be applied. Counts as activity of the session in any case.
-    pub(super) fn admit(&mut self, at: At, stamp: &SessionStamp, tag: u64) -> Place {
+    pub(super) fn admit(&mut self, at: EntryPosition, stamp: &SessionStamp, tag: u64) -> SequenceStatus {
         let Some(session) = self.by_id.get_mut(&stamp.session) else {
-            return Place::Refused(SESSION_EXPIRED.to_owned());
+            return SequenceStatus::Refused(SESSION_EXPIRED.to_owned());
         };
         let session = Arc::make_mut(session);
         let before = session.answer_bytes;
@@ -161,32 +163,38 @@ impl Sessions {
         session.forget_below(stamp.acknowledged_below.min(stamp.sequence));
         self.answer_bytes -= before - session.answer_bytes;
         match session.place(stamp.sequence, Some(tag)) {
-            Place::Free if session.answers.len() >= MAX_ANSWERS => {
-                Place::Refused(format!("session {} has {MAX_ANSWERS} {SESSION_FULL}", session.id))
+            SequenceStatus::Free if session.answers.len() >= MAX_ANSWERS => {
+                SequenceStatus::Refused(format!("session {} has {MAX_ANSWERS} {SESSION_FULL}", session.id))
             }
-            Place::Free if !has_room(session.answer_bytes, self.answer_bytes) => {
+            SequenceStatus::Free if !has_capacity(session.answer_bytes, self.answer_bytes) => {
                 let (id, bytes) = (session.id, session.answer_bytes);
-                Place::Refused(format!("session {id} has {SESSION_FULL} of {bytes} bytes"))
+                SequenceStatus::Refused(format!("session {id} has {SESSION_FULL} of {bytes} bytes"))
             }
             place => place,
         }
     }
 
     /// Stores the result of a write that was just applied.
-    pub(super) fn keep(&mut self, at: At, stamp: &SessionStamp, command: &Command, result: &ApplyResult) {
+    pub(super) fn store_result(
+        &mut self,
+        at: EntryPosition,
+        stamp: &SessionStamp,
+        command: &Command,
+        result: &ApplyResult,
+    ) {
         if stamp.forgets_refusal && result.is_refusal() {
             return;
         }
         // A command may end its own session.
         let Some(session) = self.by_id.get_mut(&stamp.session) else { return };
-        let bytes: Arc<[u8]> = Answered::encode(at.index, command, result, &stamp.finish).into();
+        let bytes: Arc<[u8]> = StoredResult::encode(at.index, command, result, &stamp.finish).into();
         let session = Arc::make_mut(session);
         session.answer_bytes += size_of(&bytes);
         self.answer_bytes += size_of(&bytes);
         session.answers.insert(stamp.sequence, bytes);
     }
 
-    pub(super) fn open(&mut self, at: At, open: &SessionOpen) -> Applied {
+    pub(super) fn open(&mut self, at: EntryPosition, open: &SessionOpen) -> Applied {
         if open.server_id.is_empty() {
             if self.of_clients >= MAX_SESSIONS {
                 return refused(&format!("there are {MAX_SESSIONS} sessions, more are not kept"));
@@ -214,7 +222,7 @@ impl Sessions {
 
     fn put(&mut self, mut session: Arc<Session>) {
         let noted = session.deadline();
-        Arc::make_mut(&mut session).noted = noted;
+        Arc::make_mut(&mut session).indexed_at = noted;
         self.by_time.insert((noted, session.id));
         self.answer_bytes += session.answer_bytes;
         if session.open.server_id.is_empty() {
@@ -235,17 +243,17 @@ impl Sessions {
             }
         }
         self.index = index;
-        self.by_time.remove(&(session.noted, id));
+        self.by_time.remove(&(session.indexed_at, id));
     }
 
-    pub(super) fn keep_alive(&mut self, at: At, id: u64) -> Applied {
+    pub(super) fn keep_alive(&mut self, at: EntryPosition, id: u64) -> Applied {
         let Some(session) = self.by_id.get_mut(&id) else { return refused(SESSION_EXPIRED) };
         let session = Arc::make_mut(session);
         session.active = session.active.max(at.time_unix_nanos);
         Applied::default()
     }
 
-    pub(super) fn close(&mut self, at: At, id: u64) -> Applied {
+    pub(super) fn close(&mut self, at: EntryPosition, id: u64) -> Applied {
         if !self.by_id.contains_key(&id) {
             return refused(SESSION_EXPIRED);
         }
@@ -254,16 +262,16 @@ impl Sessions {
     }
 
     /// Closes the sessions that have expired at the entry's time, and reschedules the others for their deadlines.
-    pub(super) fn expire(&mut self, at: At, ids: &[u64]) -> Applied {
+    pub(super) fn expire(&mut self, at: EntryPosition, ids: &[u64]) -> Applied {
         for id in ids {
             let Some(session) = self.by_id.get_mut(id) else { continue };
             let deadline = session.deadline();
             if deadline <= at.time_unix_nanos {
                 self.remove(at.index, *id);
-            } else if session.noted != deadline {
-                self.by_time.remove(&(session.noted, *id));
+            } else if session.indexed_at != deadline {
+                self.by_time.remove(&(session.indexed_at, *id));
                 self.by_time.insert((deadline, *id));
-                Arc::make_mut(session).noted = deadline;
+                Arc::make_mut(session).indexed_at = deadline;
             }
         }
         Applied::default()
@@ -293,7 +301,7 @@ impl Sessions {
 }
 
 /// Returns whether a session that stores `own` of `all` bytes may store another result.
-fn has_room(own: usize, all: usize) -> bool {
+fn has_capacity(own: usize, all: usize) -> bool {
     own < MAX_ANSWER_BYTES && (all < MAX_ALL_ANSWER_BYTES || own < MIN_ANSWER_BYTES)
 }
 

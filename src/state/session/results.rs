@@ -11,7 +11,7 @@ use crate::state::section::fields;
 use crate::state::var::rows::{VAR_FIELDS, decode_var, encode_var};
 use crate::state::var::{Var, VarOutcome};
 use crate::wire::entry::Command;
-use crate::wire::entry::var::Sealed;
+use crate::wire::entry::var::EncryptedItems;
 use crate::wire::msgpack::{Decoder, Encoder, Result as Decoded};
 
 /// Maximum size of encrypted items that are stored with a result.
@@ -19,7 +19,7 @@ const KEPT_ITEMS_BYTES: usize = 1024;
 
 /// The stored result of an applied write.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answered {
+pub struct StoredResult {
     /// Index of the write's entry.
     pub index: Index,
     /// Tag of the write's command.
@@ -47,7 +47,7 @@ mod var_kind {
     pub(super) const SKIPPED: u64 = 3;
 }
 
-impl Answered {
+impl StoredResult {
     /// Encodes a result for storage.
     pub(in crate::state) fn encode(index: Index, command: &Command, result: &ApplyResult, finish: &[u8]) -> Vec<u8> {
         let mut e = Encoder { out: Vec::with_capacity(64 + finish.len()) };
@@ -59,14 +59,19 @@ impl Answered {
         e.out
     }
 
-    /// Decodes the output of [`Answered::encode`].
+    /// Decodes the output of [`StoredResult::encode`].
     ///
     /// # Errors
     /// Fails on any other bytes.
-    pub(in crate::state) fn decode(bytes: &[u8]) -> Decoded<Answered> {
+    pub(in crate::state) fn decode(bytes: &[u8]) -> Decoded<StoredResult> {
         let mut d = Decoder::new(bytes);
         fields(&mut d, 4, |d| {
-            Ok(Answered { index: Index(d.u64()?), tag: d.u64()?, result: decode_result(d)?, finish: d.bytes()?.into() })
+            Ok(StoredResult {
+                index: Index(d.u64()?),
+                tag: d.u64()?,
+                result: decode_result(d)?,
+                finish: d.bytes()?.into(),
+            })
         })
     }
 }
@@ -155,7 +160,7 @@ fn encode_outcome(e: &mut Encoder, outcome: &VarOutcome, keeps_items: bool) {
     }
 }
 
-fn is_small(sealed: &Sealed) -> bool {
+fn is_small(sealed: &EncryptedItems) -> bool {
     sealed.bytes.0.len() <= KEPT_ITEMS_BYTES
 }
 

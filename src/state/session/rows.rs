@@ -6,7 +6,7 @@ use imbl::OrdMap;
 
 use crate::state::State;
 use crate::state::section::{Section, encode, fields, tag};
-use crate::state::session::results::Answered;
+use crate::state::session::results::StoredResult;
 use crate::state::session::{MAX_ANSWERS, Session};
 use crate::wire::entry::session::SessionOpen;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
@@ -61,7 +61,7 @@ fn decode_session(d: &mut Decoder<'_>) -> Decoded<Session> {
     for _ in 0..len {
         let sequence = d.u64()?;
         let bytes: Arc<[u8]> = d.bytes()?.into();
-        Answered::decode(&bytes)?;
+        StoredResult::decode(&bytes)?;
         if sequence <= last || sequence < acknowledged_below {
             return Err(wrong);
         }

@@ -103,7 +103,7 @@ fn encode_head(state: &State, e: &mut Encoder) {
     e.u64(state.node_count() as u64);
     e.u64(state.signing_keys().len() as u64);
     let sections =
-        SECTIONS.iter().filter(|section| !section.has_fixed_fields()).map(|section| SectionHead::of(section, state));
+        SECTIONS.iter().filter(|section| !section.has_fixed_fields()).map(|section| SectionHeader::of(section, state));
     let sections: Vec<_> = sections.filter(|section| section.index != Index(0) || section.rows != 0).collect();
     e.array(sections.len());
     for section in sections {
@@ -115,20 +115,20 @@ fn encode_head(state: &State, e: &mut Encoder) {
 }
 
 /// A section's entry in the state header.
-pub(super) struct SectionHead {
+pub(super) struct SectionHeader {
     pub(super) tag: u64,
     pub(super) index: Index,
     pub(super) rows: u64,
 }
 
-impl SectionHead {
-    fn of(section: &Section, state: &State) -> SectionHead {
+impl SectionHeader {
+    fn of(section: &Section, state: &State) -> SectionHeader {
         let rows = (section.rows)(state);
         // Most tables know how many rows they have, without going through them.
         let rows = match rows.size_hint() {
             (least, Some(most)) if least == most => least,
             _ => rows.count(),
         };
-        SectionHead { tag: section.tag, index: (section.index)(state), rows: rows as u64 }
+        SectionHeader { tag: section.tag, index: (section.index)(state), rows: rows as u64 }
     }
 }

@@ -9,7 +9,7 @@ use crate::base::id::Index;
 use crate::state::section::{Section, fields};
 use crate::state::snapshot::sections::{MAX_SECTIONS, SECTIONS};
 use crate::state::snapshot::{
-    CHUNK_BYTES, FIRST_FIELDS, HEAD_BYTES, KIND_DATA, KIND_END, MAGIC, SNAPSHOT_VERSION, SUM_BYTES, SectionHead,
+    CHUNK_BYTES, FIRST_FIELDS, HEAD_BYTES, KIND_DATA, KIND_END, MAGIC, SNAPSHOT_VERSION, SUM_BYTES, SectionHeader,
 };
 use crate::state::{State, keyring, node};
 use crate::wire::msgpack::{DecodeError, Decoder, Result as Decoded, Scan, Scanner};
@@ -78,13 +78,13 @@ pub struct StateReader {
     row: Vec<u8>,
     scanner: Scanner,
     /// Tables that are not yet complete, in order. `None` until the state header has been read.
-    coming: Option<VecDeque<Coming>>,
+    pending: Option<VecDeque<PendingTable>>,
     state: State,
     has_ended: bool,
 }
 
 /// A table that is being read, with the number of rows still expected and its index.
-struct Coming {
+struct PendingTable {
     section: &'static Section,
     rows: u64,
     index: Index,
@@ -130,7 +130,7 @@ impl StateReader {
         if !self.has_ended {
             return Err(SnapshotError::Truncated);
         }
-        let is_whole = self.row.is_empty() && self.coming.as_ref().is_some_and(VecDeque::is_empty);
+        let is_whole = self.row.is_empty() && self.pending.as_ref().is_some_and(VecDeque::is_empty);
         if !is_whole {
             return Err(self.wrong_content(self.content_bytes, "EOF"));
         }
@@ -150,8 +150,8 @@ impl StateReader {
     }
 
     /// Parses the chunk header at the start of `bytes`. Returns `None` if it is incomplete.
-    fn head(&self, bytes: &[u8]) -> Result<Option<Head>, SnapshotError> {
-        let head = bytes.first_chunk().map(|head| Head::read(head, self.number)).transpose();
+    fn head(&self, bytes: &[u8]) -> Result<Option<ChunkHeader>, SnapshotError> {
+        let head = bytes.first_chunk().map(|head| ChunkHeader::read(head, self.number)).transpose();
         head.map_err(|fault| fault.at(&|what| self.damaged(what)))
     }
 
@@ -212,7 +212,7 @@ impl StateReader {
             };
             self.scanner.start_again();
             let mut row = Decoder::with_base(rest.get(..len).unwrap_or_default(), self.decoded_bytes);
-            if self.coming.is_none() {
+            if self.pending.is_none() {
                 self.read_head(&mut row).map_err(|error| error.unwrap_or_else(|error| wrong(self, &error)))?;
             } else {
                 self.read_row(&mut row).map_err(|error| wrong(self, &error))?;
@@ -224,25 +224,25 @@ impl StateReader {
     }
 
     fn read_head(&mut self, d: &mut Decoder<'_>) -> Result<(), Result<SnapshotError, DecodeError>> {
-        let head = StateHead::decode(d).map_err(Err)?;
+        let head = StateHeader::decode(d).map_err(Err)?;
         self.state.index = head.index;
         self.state.time_unix_nanos = head.time_unix_nanos;
         let mut coming = VecDeque::from([
-            Coming { section: &node::rows::SECTION, rows: head.nodes, index: head.nodes_index },
-            Coming { section: &keyring::SECTION, rows: head.keys, index: head.keys_index },
+            PendingTable { section: &node::rows::SECTION, rows: head.nodes, index: head.nodes_index },
+            PendingTable { section: &keyring::SECTION, rows: head.keys, index: head.keys_index },
         ]);
-        for said in &head.sections {
-            let known = SECTIONS.iter().find(|section| section.tag == said.tag && !section.has_fixed_fields());
-            let section = known.ok_or(Ok(SnapshotError::Section(said.tag)))?;
-            coming.push_back(Coming { section, rows: said.rows, index: said.index });
+        for listed in &head.sections {
+            let known = SECTIONS.iter().find(|section| section.tag == listed.tag && !section.has_fixed_fields());
+            let section = known.ok_or(Ok(SnapshotError::Section(listed.tag)))?;
+            coming.push_back(PendingTable { section, rows: listed.rows, index: listed.index });
         }
-        self.coming = Some(coming);
+        self.pending = Some(coming);
         Ok(())
     }
 
     fn read_row(&mut self, d: &mut Decoder<'_>) -> Decoded<()> {
         let at = d.error("bytes after the last record");
-        let coming = self.coming.as_mut().and_then(VecDeque::front_mut).ok_or(at)?;
+        let coming = self.pending.as_mut().and_then(VecDeque::front_mut).ok_or(at)?;
         (coming.section.restore_row)(&mut self.state, d)?;
         coming.rows -= 1;
         Ok(())
@@ -250,56 +250,56 @@ impl StateReader {
 
     /// Finishes each table whose last row has been read.
     fn end_tables(&mut self) {
-        let Some(coming) = &mut self.coming else { return };
-        while let Some(Coming { section, index, .. }) = coming.pop_front_if(|coming| coming.rows == 0) {
+        let Some(coming) = &mut self.pending else { return };
+        while let Some(PendingTable { section, index, .. }) = coming.pop_front_if(|coming| coming.rows == 0) {
             (section.restore_index)(&mut self.state, index);
         }
     }
 }
 
 /// A defect in a chunk header.
-enum HeadFault {
+enum ChunkHeaderError {
     Version(u16),
     Other(&'static str),
 }
 
-impl HeadFault {
+impl ChunkHeaderError {
     fn at(self, damaged: &dyn Fn(&str) -> SnapshotError) -> SnapshotError {
         match self {
-            HeadFault::Version(version) => SnapshotError::Version(u64::from(version)),
-            HeadFault::Other(what) => damaged(what),
+            ChunkHeaderError::Version(version) => SnapshotError::Version(u64::from(version)),
+            ChunkHeaderError::Other(what) => damaged(what),
         }
     }
 }
 
 /// A validated chunk header.
-struct Head {
+struct ChunkHeader {
     kind: u16,
     len: usize,
 }
 
-impl Head {
+impl ChunkHeader {
     /// Parses the header of the chunk with this number. Every later version keeps this layout.
-    fn read(head: &[u8; HEAD_BYTES], number: u32) -> Result<Head, HeadFault> {
+    fn read(head: &[u8; HEAD_BYTES], number: u32) -> Result<ChunkHeader, ChunkHeaderError> {
         let [m0, m1, m2, m3, v0, v1, k0, k1, n0, n1, n2, n3, l0, l1, l2, l3, sum @ ..] = head;
         if [*m0, *m1, *m2, *m3] != MAGIC {
-            return Err(HeadFault::Other("no chunk begins here"));
+            return Err(ChunkHeaderError::Other("no chunk begins here"));
         }
         if *sum != crc32c(&head[..HEAD_BYTES - SUM_BYTES]).to_be_bytes() {
-            return Err(HeadFault::Other("checksum of the head is wrong"));
+            return Err(ChunkHeaderError::Other("checksum of the head is wrong"));
         }
         let version = u16::from_be_bytes([*v0, *v1]);
         if version != SNAPSHOT_VERSION {
-            return Err(HeadFault::Version(version));
+            return Err(ChunkHeaderError::Version(version));
         }
         if u32::from_be_bytes([*n0, *n1, *n2, *n3]) != number {
-            return Err(HeadFault::Other("chunk is out of order"));
+            return Err(ChunkHeaderError::Other("chunk is out of order"));
         }
         let len = u32::from_be_bytes([*l0, *l1, *l2, *l3]) as usize;
         if len > CHUNK_BYTES {
-            return Err(HeadFault::Other("chunk is too long"));
+            return Err(ChunkHeaderError::Other("chunk is too long"));
         }
-        Ok(Head { kind: u16::from_be_bytes([*k0, *k1]), len })
+        Ok(ChunkHeader { kind: u16::from_be_bytes([*k0, *k1]), len })
     }
 
     /// Returns the size of the whole chunk in bytes.
@@ -314,21 +314,21 @@ fn decode_end(payload: &[u8]) -> Decoded<(u64, u64)> {
 }
 
 /// The first record of a snapshot, with the index and row count of each table that follows.
-struct StateHead {
+struct StateHeader {
     index: Index,
     time_unix_nanos: i64,
     nodes_index: Index,
     keys_index: Index,
     nodes: u64,
     keys: u64,
-    sections: Vec<SectionHead>,
+    sections: Vec<SectionHeader>,
 }
 
-impl StateHead {
-    fn decode(d: &mut Decoder<'_>) -> Decoded<StateHead> {
+impl StateHeader {
+    fn decode(d: &mut Decoder<'_>) -> Decoded<StateHeader> {
         let len = d.array()?.unwrap_or(0);
         let later = len.checked_sub(FIRST_FIELDS).ok_or_else(|| d.error("a field is missing"))?;
-        let mut head = StateHead {
+        let mut head = StateHeader {
             index: Index(d.u64()?),
             time_unix_nanos: d.i64()?,
             nodes_index: Index(d.u64()?),
@@ -347,7 +347,8 @@ impl StateHead {
         }
         for _ in 0..sections {
             let at = d.error("a section comes twice");
-            let section = fields(d, 3, |d| Ok(SectionHead { tag: d.u64()?, index: Index(d.u64()?), rows: d.u64()? }))?;
+            let section =
+                fields(d, 3, |d| Ok(SectionHeader { tag: d.u64()?, index: Index(d.u64()?), rows: d.u64()? }))?;
             if head.sections.iter().any(|other| other.tag == section.tag) {
                 return Err(at);
             }

@@ -13,7 +13,7 @@ use crate::wire::body::namespace::Namespace;
 use crate::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use crate::wire::entry::key::RootKey;
 use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
-use crate::wire::entry::var::{Sealed, VarApply, VarOp};
+use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp};
 use crate::wire::msgpack::{Bytes, SharedBytes};
 
 fn bytes(state: &State) -> Vec<u8> {
@@ -25,7 +25,7 @@ fn root_key(id: &str, rekey: bool) -> Command {
 }
 
 fn variable(path: &str, key_id: &str) -> Command {
-    let sealed = Some(Sealed { key_id: key_id.into(), bytes: SharedBytes(vec![7; 40].into()) });
+    let sealed = Some(EncryptedItems { key_id: key_id.into(), bytes: SharedBytes(vec![7; 40].into()) });
     let op = VarOp { namespace: "default".into(), path: path.into(), sealed, ..VarOp::default() };
     Command::VarApply(VarApply { ops: vec![op] })
 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::state::session::{MAX_ANSWER_BYTES, MAX_ANSWERS, MAX_SERVER_SESSIONS, MAX_SESSIONS};
 use crate::wire::body::session::SessionKey;
 use crate::wire::entry::session::{SessionOpen, SessionStamp};
-use crate::wire::entry::var::{Sealed, VarApply, VarOp, VarOpKind};
+use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp, VarOpKind};
 use crate::wire::msgpack::SharedBytes;
 
 const SECOND: i64 = 1_000_000_000;
@@ -54,7 +54,7 @@ fn open(server_id: &str) -> Command {
 }
 
 fn write(kind: VarOpKind, path: &str, check_index: u64) -> Command {
-    let sealed = Some(Sealed { key_id: "k".into(), bytes: SharedBytes(b"sealed".as_slice().into()) });
+    let sealed = Some(EncryptedItems { key_id: "k".into(), bytes: SharedBytes(b"sealed".as_slice().into()) });
     let (namespace, path) = ("default".into(), path.into());
     Command::VarApply(VarApply { ops: vec![VarOp { kind, namespace, path, sealed, check_index, ..VarOp::default() }] })
 }
@@ -63,7 +63,7 @@ fn stamp(session: u64, sequence: u64, acknowledged_below: u64) -> SessionStamp {
     SessionStamp { session, sequence, acknowledged_below, ..SessionStamp::default() }
 }
 
-fn repeated(result: ApplyResult) -> Arc<Answered> {
+fn repeated(result: ApplyResult) -> Arc<StoredResult> {
     match result {
         ApplyResult::Repeated(answered) => answered,
         other => panic!("{other:?}"),

@@ -10,7 +10,7 @@ use super::vars::*;
 use super::*;
 use crate::state::snapshot;
 use crate::state::var::{Var, VarLock, VarOutcome};
-use crate::wire::entry::var::{LockName, Resealed, Sealed, VarApply, VarOp, VarOpKind};
+use crate::wire::entry::var::{EncryptedItems, LockName, ReencryptedVar, VarApply, VarOp, VarOpKind};
 
 const PATHS: [&str; 4] = ["a", "a/b", "b", "c"];
 
@@ -22,7 +22,7 @@ fn lock_id() -> impl Strategy<Value = &'static str> {
     select(vec!["", "one", "one", "two", "two", "tw"])
 }
 
-fn items() -> impl Strategy<Value = Option<Sealed>> {
+fn items() -> impl Strategy<Value = Option<EncryptedItems>> {
     let sealed = (select(vec!["k1", "k2"]), "[xyz]").prop_map(|(key, items)| sealed(key, &items));
     prop::option::weighted(0.9, sealed)
 }
@@ -57,8 +57,8 @@ fn lock_name() -> impl Strategy<Value = LockName> {
     })
 }
 
-fn reseal() -> impl Strategy<Value = Resealed> {
-    (path(), 0u64..40, select(vec!["k1", "k3"])).prop_map(|(path, modify_index, key)| Resealed {
+fn reseal() -> impl Strategy<Value = ReencryptedVar> {
+    (path(), 0u64..40, select(vec!["k1", "k3"])).prop_map(|(path, modify_index, key)| ReencryptedVar {
         namespace: "default".into(),
         path: path.into(),
         modify_index,

@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use super::*;
 use crate::state::var::{Var, VarOutcome};
-use crate::wire::entry::var::{Resealed, Sealed, VarApply, VarOp, VarOpKind};
+use crate::wire::entry::var::{EncryptedItems, ReencryptedVar, VarApply, VarOp, VarOpKind};
 use crate::wire::msgpack::SharedBytes;
 
 pub(super) const ID: &str = "0c5fc1d0-0000-4000-8000-000000000001";
 pub(super) const OTHER: &str = "0c5fc1d0-0000-4000-8000-000000000002";
 pub(super) const SECOND: i64 = 1_000_000_000;
 
-pub(super) fn sealed(key_id: &str, items: &str) -> Sealed {
-    Sealed { key_id: key_id.into(), bytes: SharedBytes(items.as_bytes().into()) }
+pub(super) fn sealed(key_id: &str, items: &str) -> EncryptedItems {
+    EncryptedItems { key_id: key_id.into(), bytes: SharedBytes(items.as_bytes().into()) }
 }
 
 /// A write to `default` and this path. What writes items writes `new`.
@@ -361,7 +361,7 @@ fn sealing_keys_are_counted() {
 fn resealing_is_no_change() {
     let mut world = World::of([all([set("a")]), all([acquire("b", ID)]), all([set("c")])]);
     let (index, before) = (world.state.vars_index(), rows(&world.state));
-    let item = |path: &str, modify_index: u64| Resealed {
+    let item = |path: &str, modify_index: u64| ReencryptedVar {
         namespace: "default".into(),
         path: path.into(),
         modify_index,

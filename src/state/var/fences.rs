@@ -20,7 +20,7 @@ pub(in crate::state) const MAX_NAMESPACES: usize = 4_096;
 #[derive(Clone, Debug, Default)]
 pub(in crate::state) struct Fences {
     by_key: OrdMap<Arc<str>, u64>,
-    by_namespace: OrdMap<Arc<str>, OfNamespace>,
+    by_namespace: OrdMap<Arc<str>, NamespaceFences>,
     /// The namespaces of `by_namespace`, ordered by their number of fences.
     by_count: OrdSet<(usize, Arc<str>)>,
     /// The global floor, a lower bound for every path. It comes from namespaces beyond the limit, and from snapshots
@@ -29,7 +29,7 @@ pub(in crate::state) struct Fences {
 }
 
 #[derive(Clone, Debug, Default)]
-struct OfNamespace {
+struct NamespaceFences {
     by_fence: OrdSet<(u64, Arc<str>)>,
     floor: u64,
 }
@@ -120,9 +120,9 @@ impl Fences {
         }
     }
 
-    fn change(&mut self, namespace: &str, change: impl FnOnce(&mut OfNamespace)) {
+    fn change(&mut self, namespace: &str, change: impl FnOnce(&mut NamespaceFences)) {
         let known = self.by_namespace.remove_with_key(namespace);
-        let (name, mut of) = known.unwrap_or_else(|| (Arc::from(namespace), OfNamespace::default()));
+        let (name, mut of) = known.unwrap_or_else(|| (Arc::from(namespace), NamespaceFences::default()));
         self.by_count.remove(&(of.by_fence.len(), Arc::clone(&name)));
         change(&mut of);
         if of.by_fence.is_empty() && of.floor == 0 {

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use crate::state::secret::same_secret;
-use crate::state::table::At;
+use crate::state::table::EntryPosition;
 use crate::state::var::table::{Vars, key_of};
 use crate::state::var::{Var, VarLock};
 use crate::state::{Applied, ApplyResult};
-use crate::wire::entry::var::{LockName, Resealed};
+use crate::wire::entry::var::{LockName, ReencryptedVar};
 
 /// Error text for releasing the lock of a variable that does not exist.
 pub(super) const NO_VARIABLE: &str = "variable doesn't exist";
@@ -96,7 +96,7 @@ impl Var {
 
 impl Vars {
     /// Updates the lock index for the row with this key, which holds `lock`.
-    pub(super) fn note_lock(&mut self, key: &str, lock: Option<&VarLock>) {
+    pub(super) fn index_lock(&mut self, key: &str, lock: Option<&VarLock>) {
         match (lock, self.table.key(key)) {
             (Some(lock), Some(key)) => self.locks.put(Arc::clone(key), lock.due()),
             _ => self.locks.remove(key),
@@ -106,14 +106,14 @@ impl Vars {
     /// Releases a variable's lock regardless of its holder. The items and ModifyTime do not change (as in Nomad 2.0.5).
     pub(in crate::state) fn unlock(
         &mut self,
-        at: At,
+        at: EntryPosition,
         key: &str,
         var: &Var,
         fence: u64,
         applied: &mut Applied,
     ) -> Arc<Var> {
         let row = Arc::new(Var { lock: None, fence, modify_index: at.index.0, ..var.clone() });
-        self.note_lock(key, None);
+        self.index_lock(key, None);
         self.replace(at, key, Arc::clone(&row), applied);
         row
     }
@@ -121,7 +121,7 @@ impl Vars {
     /// Applies Variables.RenewLock. Refusals have Nomad's error texts.
     ///
     /// A lock cannot be renewed after its deadline, although it stays held until its delay has passed.
-    pub(in crate::state) fn renew(&mut self, at: At, name: &LockName) -> Applied {
+    pub(in crate::state) fn renew(&mut self, at: EntryPosition, name: &LockName) -> Applied {
         let key = key_of(&name.namespace, &name.path);
         let Some(var) = self.table.row(&key) else { return refused("RPC Error:: 404,variable doesn't exist") };
         let Some(lock) = &var.lock else { return refused("RPC Error:: 409,variable doesn't hold a lock") };
@@ -135,7 +135,7 @@ impl Vars {
     }
 
     /// Releases the locks that are due. Skips any that has since been renewed, released or acquired by another holder.
-    pub(in crate::state) fn expire(&mut self, at: At, names: &[LockName]) -> Applied {
+    pub(in crate::state) fn expire(&mut self, at: EntryPosition, names: &[LockName]) -> Applied {
         let mut applied = Applied::default();
         for name in names {
             let key = key_of(&name.namespace, &name.path);
@@ -150,7 +150,7 @@ impl Vars {
 
     /// Gives every lock holder at least `grace` nanoseconds to find the new leader. A lock is extended only once
     /// between renewals, so that rapid leader changes cannot keep a dead holder's lock alive (R8.3).
-    pub(in crate::state) fn grace(&mut self, at: At, grace: i64) -> Applied {
+    pub(in crate::state) fn grace(&mut self, at: EntryPosition, grace: i64) -> Applied {
         let least = at.time_unix_nanos.saturating_add(grace);
         let keys: Vec<Arc<str>> = self.locks.keys().cloned().collect();
         for key in keys {
@@ -164,7 +164,7 @@ impl Vars {
     }
 
     /// Releases a lock immediately, regardless of its holder (R8.10).
-    pub(in crate::state) fn break_lock(&mut self, at: At, namespace: &str, path: &str) -> Applied {
+    pub(in crate::state) fn break_lock(&mut self, at: EntryPosition, namespace: &str, path: &str) -> Applied {
         let key = key_of(namespace, path);
         let Some(var) = self.table.row(&key).cloned() else { return refused(NO_VARIABLE) };
         if var.lock.is_none() {
@@ -177,12 +177,12 @@ impl Vars {
 
     /// Replaces the items of variables with re-encrypted ones, skipping any variable that has been written since.
     /// Clients see no change.
-    pub(in crate::state) fn reseal(&mut self, items: &[Resealed]) -> Applied {
+    pub(in crate::state) fn reencrypt(&mut self, items: &[ReencryptedVar]) -> Applied {
         for item in items {
             let key = key_of(&item.namespace, &item.path);
             let Some(var) = self.table.row(&key).filter(|var| var.modify_index == item.modify_index) else { continue };
             let var = Arc::clone(var);
-            let sealed = self.sealed(var.sealed.as_ref(), Some(&item.sealed));
+            let sealed = self.replace_items(var.sealed.as_ref(), Some(&item.sealed));
             self.replace_unseen(&key, Arc::new(Var { sealed, ..without_items(&var) }));
         }
         Applied::default()
@@ -190,7 +190,7 @@ impl Vars {
 
     /// Updates a lock's deadline, which does not count as a change to its variable.
     fn set_lock(&mut self, key: &str, lock: VarLock) {
-        self.note_lock(key, Some(&lock));
+        self.index_lock(key, Some(&lock));
         if let Some(row) = self.table.row_mut(key) {
             Arc::make_mut(row).lock = Some(Arc::new(lock));
         }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::time::format_duration;
-use crate::wire::entry::var::{LockName, Sealed};
+use crate::wire::entry::var::{EncryptedItems, LockName};
 use crate::wire::json::push_json_string;
 
 /// A variable.
@@ -30,7 +30,7 @@ pub struct Var {
     /// The variable's path.
     pub path: Arc<str>,
     /// The encrypted items; `None` if a lock created the variable without any.
-    pub sealed: Option<Sealed>,
+    pub sealed: Option<EncryptedItems>,
     /// The lock on the variable, which stays held until its delay has passed.
     pub lock: Option<Arc<VarLock>>,
     /// Highest fence seen at this path, from the last lock acquisition or a fenced write; 0 for none.

@@ -10,7 +10,7 @@ use crate::state::section::{NomadRows, Section, encode, fields, tag};
 use crate::state::var::fences::MAX_FENCES;
 use crate::state::var::table::{Vars, key_of};
 use crate::state::var::{Var, VarLock};
-use crate::wire::entry::var::Sealed;
+use crate::wire::entry::var::EncryptedItems;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
 /// Number of fields in a variable's row.
@@ -77,7 +77,7 @@ impl Vars {
         // Share the strings of namespaces and key IDs between variables.
         let namespace = last.map(|(_, last)| &last.namespace).filter(|last| ***last == *var.namespace);
         let namespace = Arc::clone(namespace.unwrap_or(&var.namespace));
-        let sealed = var.sealed.map(|sealed| Sealed { key_id: self.sealing.add(&sealed.key_id), ..sealed });
+        let sealed = var.sealed.map(|sealed| EncryptedItems { key_id: self.key_uses.add(&sealed.key_id), ..sealed });
         let lock = var.lock.clone();
         // A variable's own index may be below that of the table, which is restored apart.
         let index = Index(var.modify_index);
@@ -85,7 +85,7 @@ impl Vars {
         self.usage.change(None, Some(&row));
         self.table.put(index, key.as_str().into(), row);
         if lock.is_some() {
-            self.note_lock(&key, lock.as_deref());
+            self.index_lock(&key, lock.as_deref());
         }
         true
     }
@@ -105,9 +105,9 @@ impl Vars {
             return is_next && is_needed;
         }
         let is_needed = fence > self.fences.of(&key) && self.table.row(&key).is_none();
-        let has_room = self.fences.len() < MAX_FENCES;
+        let has_capacity = self.fences.len() < MAX_FENCES;
         self.fences.keep(key, fence);
-        is_next && is_needed && has_room
+        is_next && is_needed && has_capacity
     }
 }
 

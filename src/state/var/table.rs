@@ -13,13 +13,13 @@ use imbl::OrdMap;
 
 use crate::base::id::Index;
 use crate::state::events::{Event, Payload, TOPIC_VARIABLE, VARIABLE_UPDATED};
-use crate::state::table::{At, Table};
+use crate::state::table::{EntryPosition, Table};
 use crate::state::var::fences::Fences;
 use crate::state::var::locks::Locks;
-use crate::state::var::usage::{Usage, Used};
+use crate::state::var::usage::{UsageByNamespace, VarUsage};
 use crate::state::var::{DueLock, Var};
 use crate::state::{Applied, State};
-use crate::wire::entry::var::Sealed;
+use crate::wire::entry::var::EncryptedItems;
 
 /// Variables, their locks' deadlines, and the fences of those that were removed.
 #[derive(Clone, Debug, Default)]
@@ -27,17 +27,17 @@ pub(in crate::state) struct Vars {
     pub(in crate::state) table: Table<Var>,
     pub(in crate::state) locks: Locks,
     pub(in crate::state) fences: Fences,
-    pub(super) sealing: SealingKeys,
-    pub(in crate::state) usage: Usage,
+    pub(super) key_uses: KeyUseCounts,
+    pub(in crate::state) usage: UsageByNamespace,
 }
 
 /// Number of variables encrypted under each keyring key.
 #[derive(Clone, Debug, Default)]
-pub(in crate::state) struct SealingKeys {
+pub(in crate::state) struct KeyUseCounts {
     counts: OrdMap<Arc<str>, u64>,
 }
 
-impl SealingKeys {
+impl KeyUseCounts {
     /// Counts another variable under a key. Returns the shared copy of the key's ID.
     pub(in crate::state) fn add(&mut self, id: &Arc<str>) -> Arc<str> {
         if let Some((known, count)) = self.counts.get_key_value_mut(&**id) {
@@ -107,18 +107,22 @@ impl Vars {
     }
 
     /// Returns the items to store when `new` replaces `old`, and updates the counts per key.
-    pub(in crate::state) fn sealed(&mut self, old: Option<&Sealed>, new: Option<&Sealed>) -> Option<Sealed> {
+    pub(in crate::state) fn replace_items(
+        &mut self,
+        old: Option<&EncryptedItems>,
+        new: Option<&EncryptedItems>,
+    ) -> Option<EncryptedItems> {
         let key_id = match (old, new) {
             (Some(old), Some(new)) if old.key_id == new.key_id => Some(Arc::clone(&old.key_id)),
             _ => {
                 if let Some(old) = old {
-                    self.sealing.remove(&old.key_id);
+                    self.key_uses.remove(&old.key_id);
                 }
-                new.map(|new| self.sealing.add(&new.key_id))
+                new.map(|new| self.key_uses.add(&new.key_id))
             }
         };
         let (key_id, new) = key_id.zip(new)?;
-        Some(Sealed { key_id, bytes: new.bytes.clone() })
+        Some(EncryptedItems { key_id, bytes: new.bytes.clone() })
     }
 
     /// Replaces an existing row without recording a change to the table.
@@ -130,30 +134,30 @@ impl Vars {
     }
 
     /// Replaces an existing row.
-    pub(in crate::state) fn replace(&mut self, at: At, key: &str, row: Arc<Var>, applied: &mut Applied) {
-        note(&row, false, applied);
+    pub(in crate::state) fn replace(&mut self, at: EntryPosition, key: &str, row: Arc<Var>, applied: &mut Applied) {
+        record_change(&row, false, applied);
         self.replace_unseen(key, row);
         self.table.touch(at.index);
     }
 
     /// Adds a row.
-    pub(in crate::state) fn insert(&mut self, at: At, key: &str, row: Arc<Var>, applied: &mut Applied) {
-        note(&row, false, applied);
+    pub(in crate::state) fn insert(&mut self, at: EntryPosition, key: &str, row: Arc<Var>, applied: &mut Applied) {
+        record_change(&row, false, applied);
         self.fences.forget(key);
         self.usage.change(None, Some(&row));
         self.table.put(at.index, key.into(), row);
     }
 
     /// Removes a row that holds no lock; its fence stays.
-    pub(in crate::state) fn remove(&mut self, at: At, key: &str, fence: u64, applied: &mut Applied) {
+    pub(in crate::state) fn remove(&mut self, at: EntryPosition, key: &str, fence: u64, applied: &mut Applied) {
         let kept = self.table.key(key).map(Arc::clone);
         let (Some(removed), Some(kept)) = (self.table.remove(at.index, key), kept) else { return };
         if let Some(sealed) = &removed.sealed {
-            self.sealing.remove(&sealed.key_id);
+            self.key_uses.remove(&sealed.key_id);
         }
         self.usage.change(Some(&removed), None);
         self.fences.keep(kept, fence);
-        note(&removed, true, applied);
+        record_change(&removed, true, applied);
     }
 
     /// Discards the fences of a namespace's deleted variables.
@@ -177,13 +181,13 @@ impl Vars {
     pub(in crate::state) fn check_invariants(&self) {
         let mut counts: OrdMap<Arc<str>, u64> = OrdMap::new();
         let mut locked = Vec::new();
-        let mut used: OrdMap<Arc<str>, Used> = OrdMap::new();
+        let mut used: OrdMap<Arc<str>, VarUsage> = OrdMap::new();
         for var in self.table.rows() {
             let key = key_of(&var.namespace, &var.path);
             assert_eq!(self.table.row(&key), Some(var));
             assert!(var.create_index <= var.modify_index && var.modify_index <= self.table.index().0);
             assert!(self.fences.all().all(|(removed, _)| *removed != *key));
-            *used.entry(Arc::clone(&var.namespace)).or_default() += Used::of(var);
+            *used.entry(Arc::clone(&var.namespace)).or_default() += VarUsage::of(var);
             if let Some(sealed) = &var.sealed {
                 *counts.entry(Arc::clone(&sealed.key_id)).or_default() += 1;
             }
@@ -192,7 +196,7 @@ impl Vars {
                 locked.push((key, lock.due()));
             }
         }
-        assert_eq!(counts, self.sealing.counts);
+        assert_eq!(counts, self.key_uses.counts);
         assert_eq!(used, self.usage.by_namespace);
         self.locks.check_invariants(&locked);
         self.fences.check_invariants();
@@ -200,7 +204,7 @@ impl Vars {
 }
 
 /// Records a change to a variable for parked queries and event streams.
-fn note(var: &Arc<Var>, deleted: bool, applied: &mut Applied) {
+fn record_change(var: &Arc<Var>, deleted: bool, applied: &mut Applied) {
     applied.touched.vars.push((Arc::clone(&var.namespace), Arc::clone(&var.path)));
     applied.events.push(Event {
         topic: TOPIC_VARIABLE,
@@ -234,12 +238,12 @@ impl State {
     }
 
     /// Returns the storage used by the variables of a namespace.
-    pub fn used_by(&self, namespace: &str) -> Used {
+    pub fn used_by(&self, namespace: &str) -> VarUsage {
         self.vars.usage.by_namespace.get(namespace).copied().unwrap_or_default()
     }
 
     /// Returns the storage used by each namespace that has variables.
-    pub fn used(&self) -> impl Iterator<Item = (&Arc<str>, Used)> {
+    pub fn used(&self) -> impl Iterator<Item = (&Arc<str>, VarUsage)> {
         self.vars.usage.by_namespace.iter().map(|(namespace, used)| (namespace, *used))
     }
 
@@ -277,12 +281,12 @@ impl State {
 
     /// Returns whether any variable is encrypted under this key.
     pub fn is_key_used(&self, key_id: &str) -> bool {
-        self.vars.sealing.of(key_id) > 0
+        self.vars.key_uses.of(key_id) > 0
     }
 
     /// Returns up to `most` variables that are encrypted under another key, ordered by namespace and path.
     pub fn vars_not_under(&self, key_id: &str, most: usize) -> Vec<Arc<Var>> {
-        let there = usize::try_from(self.vars.sealing.of_others(key_id)).unwrap_or(usize::MAX);
+        let there = usize::try_from(self.vars.key_uses.of_others(key_id)).unwrap_or(usize::MAX);
         let is_under_another = |var: &&Arc<Var>| var.sealed.as_ref().is_some_and(|sealed| *sealed.key_id != *key_id);
         // Stop once all of them are found, instead of scanning the rest of the table.
         self.vars.table.rows().filter(is_under_another).take(most.min(there)).cloned().collect()

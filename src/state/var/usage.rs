@@ -9,30 +9,30 @@ use crate::state::var::Var;
 
 /// Number and size of variables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Used {
+pub struct VarUsage {
     /// Number of variables.
     pub variables: u64,
     /// Bytes of paths and of items as they are stored.
     pub bytes: u64,
 }
 
-impl Used {
+impl VarUsage {
     /// Returns the usage of one variable.
-    pub fn of(var: &Var) -> Used {
+    pub fn of(var: &Var) -> VarUsage {
         let items = var.sealed.as_ref().map_or(0, |sealed| sealed.bytes.0.len());
-        Used { variables: 1, bytes: (var.path.len() + items) as u64 }
+        VarUsage { variables: 1, bytes: (var.path.len() + items) as u64 }
     }
 }
 
-impl AddAssign for Used {
-    fn add_assign(&mut self, more: Used) {
+impl AddAssign for VarUsage {
+    fn add_assign(&mut self, more: VarUsage) {
         self.variables += more.variables;
         self.bytes += more.bytes;
     }
 }
 
-impl SubAssign for Used {
-    fn sub_assign(&mut self, less: Used) {
+impl SubAssign for VarUsage {
+    fn sub_assign(&mut self, less: VarUsage) {
         self.variables = self.variables.saturating_sub(less.variables);
         self.bytes = self.bytes.saturating_sub(less.bytes);
     }
@@ -40,15 +40,15 @@ impl SubAssign for Used {
 
 /// Usage of each namespace that has variables.
 #[derive(Clone, Debug, Default)]
-pub(in crate::state) struct Usage {
-    pub(super) by_namespace: OrdMap<Arc<str>, Used>,
+pub(in crate::state) struct UsageByNamespace {
+    pub(super) by_namespace: OrdMap<Arc<str>, VarUsage>,
 }
 
-impl Usage {
+impl UsageByNamespace {
     /// Accounts for a row that is added, removed or replaced.
     pub(in crate::state) fn change(&mut self, old: Option<&Var>, new: Option<&Var>) {
         let Some(namespace) = new.or(old).map(|var| &var.namespace) else { return };
-        let (less, more) = (old.map(Used::of).unwrap_or_default(), new.map(Used::of).unwrap_or_default());
+        let (less, more) = (old.map(VarUsage::of).unwrap_or_default(), new.map(VarUsage::of).unwrap_or_default());
         if less == more {
             return;
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::state::table::At;
+use crate::state::table::EntryPosition;
 use crate::state::var::locks::{NO_LOCK, NO_VARIABLE, without_items};
 use crate::state::var::table::{Vars, with_key};
 use crate::state::var::{Var, VarLock, VarOutcome};
@@ -20,7 +20,7 @@ pub(super) const MAX_FENCE: u64 = 1 << 63;
 
 /// A write, with the stored variable and fence at its path.
 struct Write<'a> {
-    at: At,
+    at: EntryPosition,
     op: &'a VarOp,
     key: &'a str,
     stored: Option<Arc<Var>>,
@@ -30,7 +30,7 @@ struct Write<'a> {
 
 impl Vars {
     /// Applies all of the writes or none, and returns the outcome of each. Each write sees the earlier ones.
-    pub(in crate::state) fn write_all(&mut self, at: At, ops: &[VarOp]) -> Applied {
+    pub(in crate::state) fn write_all(&mut self, at: EntryPosition, ops: &[VarOp]) -> Applied {
         let mut applied = Applied::default();
         // A write that is refused has changed nothing by itself.
         let before = (ops.len() > 1).then(|| self.clone());
@@ -48,7 +48,7 @@ impl Vars {
         Applied { result: ApplyResult::Vars(outcomes), ..applied }
     }
 
-    fn write(&mut self, at: At, op: &VarOp, applied: &mut Applied) -> VarOutcome {
+    fn write(&mut self, at: EntryPosition, op: &VarOp, applied: &mut Applied) -> VarOutcome {
         if op.namespace.contains('\0') || op.path.contains('\0') {
             return VarOutcome::Refused("a namespace and a path have no NUL".into());
         }
@@ -58,7 +58,7 @@ impl Vars {
         with_key(&op.namespace, &op.path, |key| self.write_at(at, op, key, applied))
     }
 
-    fn write_at(&mut self, at: At, op: &VarOp, key: &str, applied: &mut Applied) -> VarOutcome {
+    fn write_at(&mut self, at: EntryPosition, op: &VarOp, key: &str, applied: &mut Applied) -> VarOutcome {
         let stored = self.table.row(key).cloned();
         let fence = stored.as_ref().map_or_else(|| self.fences.of(key), |var| var.fence);
         // R8.1: a stale fence is reported before any other conflict.
@@ -131,7 +131,7 @@ impl Vars {
         // The index is higher than every fence that a lock got; a write may have brought a higher one.
         let fence = if is_mine { write.fence } else { write.at.index.0.max(write.fence.saturating_add(1)) };
         let row = self.put(write, Some(Arc::clone(&lock)), fence, applied);
-        self.note_lock(write.key, Some(&lock));
+        self.index_lock(write.key, Some(&lock));
         VarOutcome::Ok(Some(row))
     }
 
@@ -164,14 +164,17 @@ impl Vars {
                 modify_index: index,
                 modify_time: now,
             };
-            let sealed = self.sealed(None, write.op.sealed.as_ref());
+            let sealed = self.replace_items(None, write.op.sealed.as_ref());
             let row = Arc::new(Var { sealed, ..row });
             self.insert(write.at, write.key, Arc::clone(&row), applied);
             return row;
         };
         let keeps = write.op.keep_items && write.op.kind == VarOpKind::LockAcquire;
-        let sealed =
-            if keeps { stored.sealed.clone() } else { self.sealed(stored.sealed.as_ref(), write.op.sealed.as_ref()) };
+        let sealed = if keeps {
+            stored.sealed.clone()
+        } else {
+            self.replace_items(stored.sealed.as_ref(), write.op.sealed.as_ref())
+        };
         let row = Var { sealed, lock, fence, modify_index: index, modify_time: now, ..without_items(stored) };
         let row = Arc::new(row);
         self.replace(write.at, write.key, Arc::clone(&row), applied);

@@ -19,13 +19,13 @@ pub(super) fn header() -> Vec<u8> {
 }
 
 /// Wraps a chunk of holdfast's state in a row.
-pub(super) fn own(chunk: &[u8]) -> Vec<u8> {
+pub(super) fn wrap_chunk(chunk: &[u8]) -> Vec<u8> {
     let len = u32::try_from(chunk.len()).expect("a chunk is far shorter");
     [&OWN[..], &len.to_be_bytes(), chunk].concat()
 }
 
 /// Extracts holdfast's state from a complete `state.bin`. Returns `None` if it is malformed.
-pub(super) fn own_of(bytes: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn extract_state(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut rest = bytes.strip_prefix(&[HEADER])?;
     let mut state = Vec::new();
     while let Some(row) = rest.strip_prefix(&OWN) {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent};
 use crate::wire::body::query::{QueryMeta, QueryOptions, WriteMeta, WriteRequest};
-use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg, Raw, Result, kept};
+use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg, Raw, Result, charge_copy};
 use crate::wire_structs;
 
 wire_structs! {
@@ -302,19 +302,19 @@ impl Msg for NodeArgument {
     }
 
     fn decode(d: &mut Decoder<'_>) -> Result<Self> {
-        Ok(with_whole(d)?.map_or_else(NodeArgument::default, |(head, raw)| NodeArgument { head: Some(head), raw }))
+        Ok(decode_with_raw(d)?.map_or_else(NodeArgument::default, |(head, raw)| NodeArgument { head: Some(head), raw }))
     }
 }
 
 /// Decodes a node's `H` fields and also returns its complete encoding; `None` for nil.
 ///
 /// The node must be a map. In array form, fields that this build does not know could not be preserved.
-pub(crate) fn with_whole<H: Msg>(d: &mut Decoder<'_>) -> Result<Option<(H, Raw)>> {
+pub(crate) fn decode_with_raw<H: Msg>(d: &mut Decoder<'_>) -> Result<Option<(H, Raw)>> {
     match d.kind()? {
         Kind::Nil => d.nil().map(|_| None),
         Kind::Map => {
             let (head, raw) = d.with_raw(H::decode)?;
-            kept(d, raw.len())?;
+            charge_copy(d, raw.len())?;
             Ok(Some((head, Raw(raw.into()))))
         }
         _ => Err(d.error("a node is a map")),

@@ -8,6 +8,9 @@ use crate::wire::body::session::{SEEN, STAMP, WriteStamp};
 use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg, Result};
 use crate::wire_structs;
 
+#[doc(hidden)]
+pub use crate::wire::compat::body::query::*;
+
 wire_structs! {
     /// Options of a read.
     pub struct QueryOptions {
@@ -74,7 +77,7 @@ wire_structs! {
         ..meta: WriteMeta,
     }
     /// The original caller of a forwarded call ([`CALLER`]).
-    pub struct CallerNote {
+    pub struct CallerInfo {
         /// The caller's address, as `ip:port`.
         peer: String = "Peer",
         /// Names in the verified certificate; nil without one.
@@ -86,7 +89,7 @@ wire_structs! {
     }
 }
 
-impl Eq for CallerNote {}
+impl Eq for CallerInfo {}
 
 /// Name of the field that marks a request as already forwarded within its region. Nomad's Forwarded is also set between
 /// regions. Go peers skip it.
@@ -95,7 +98,7 @@ pub const HOP: &str = "HoldfastHop";
 /// Name of the field that requests a linearizable read, from any server.
 pub const CONSISTENT: &str = "Consistent";
 
-/// Name of the field that holds the [`CallerNote`] of a forwarded call. Go peers skip it.
+/// Name of the field that holds the [`CallerInfo`] of a forwarded call. Go peers skip it.
 pub const CALLER: &str = "HoldfastCaller";
 
 /// The fields of a request's body that decide where it is served, and for whom.
@@ -122,7 +125,7 @@ pub struct RouteFields {
     /// [`SEEN`].
     pub seen: u64,
     /// [`CALLER`].
-    pub caller: Option<Arc<CallerNote>>,
+    pub caller: Option<Arc<CallerInfo>>,
 }
 
 /// Reads the routing fields in one pass over a body. A body that is no map gives the defaults; one that is an array

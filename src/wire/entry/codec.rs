@@ -6,12 +6,12 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 use super::{Command, CommandTag, skip_fields};
 
 /// Tag of the newest command in the builds that do not announce one.
-const NEWEST_UNTOLD: u64 = CommandTag::FencesForget as u64;
+const NEWEST_UNANNOUNCED: u64 = CommandTag::FencesForget as u64;
 
 /// Returns whether a build that announced `newest` can apply the command with the tag `command`. `newest` is 0 for a
 /// build that announced nothing.
 pub fn is_known_to(newest: u64, command: u64) -> bool {
-    command <= newest.max(NEWEST_UNTOLD)
+    command <= newest.max(NEWEST_UNANNOUNCED)
 }
 
 /// Defines [`Command`], [`CommandTag`], `NEWEST_COMMAND` and the codec from a table with one row per command.

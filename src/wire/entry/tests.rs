@@ -4,7 +4,7 @@ use proptest::collection::{btree_map, vec};
 use proptest::option;
 use proptest::prelude::*;
 
-use super::var::{Sealed, VarOp, VarOpKind};
+use super::var::{EncryptedItems, VarOp, VarOpKind};
 use super::*;
 use crate::wire::body::node_pool::NodePool;
 use crate::wire::body::session::SessionKey;
@@ -50,8 +50,9 @@ fn strategy() -> impl Strategy<Value = DrainStrategy> {
     )
 }
 
-fn sealed() -> impl Strategy<Value = Sealed> {
-    (".{0,8}", bytes()).prop_map(|(key_id, bytes)| Sealed { key_id: key_id.into(), bytes: SharedBytes(bytes.0.into()) })
+fn sealed() -> impl Strategy<Value = EncryptedItems> {
+    (".{0,8}", bytes())
+        .prop_map(|(key_id, bytes)| EncryptedItems { key_id: key_id.into(), bytes: SharedBytes(bytes.0.into()) })
 }
 
 fn var_op() -> impl Strategy<Value = VarOp> {
@@ -84,8 +85,8 @@ fn lock_name() -> impl Strategy<Value = LockName> {
     })
 }
 
-fn resealed() -> impl Strategy<Value = Resealed> {
-    (".{0,8}", ".{0,20}", any::<u64>(), sealed()).prop_map(|(namespace, path, modify_index, sealed)| Resealed {
+fn resealed() -> impl Strategy<Value = ReencryptedVar> {
+    (".{0,8}", ".{0,20}", any::<u64>(), sealed()).prop_map(|(namespace, path, modify_index, sealed)| ReencryptedVar {
         namespace: namespace.into(),
         path: path.into(),
         modify_index,

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result, SharedBytes};
 use crate::wire_structs;
 
+#[doc(hidden)]
+pub use crate::wire::compat::entry::var::*;
+
 /// Kind of a write to a variable (`Op` of Variables.Apply).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum VarOpKind {
@@ -59,7 +62,7 @@ impl Msg for VarOpKind {
 
 wire_structs! {
     /// Encrypted items of a variable.
-    pub struct Sealed {
+    pub struct EncryptedItems {
         /// ID of the keyring key that encrypted the items.
         key_id: Arc<str> = "k",
         /// Nonce, ciphertext and tag.
@@ -74,7 +77,7 @@ wire_structs! {
         /// Never empty.
         path: Arc<str> = "p",
         /// The encrypted items, if any.
-        sealed: Option<Sealed> = "s",
+        sealed: Option<EncryptedItems> = "s",
         /// The ModifyIndex that a check-and-set demands.
         check_index: u64 = "c",
         /// ID of the lock to acquire or release, or of the lock under which the write is made.
@@ -105,7 +108,7 @@ wire_structs! {
         lock_id: String = "l",
     }
     /// A variable's items, re-encrypted under a new key. Nothing else about the variable changes.
-    pub struct Resealed {
+    pub struct ReencryptedVar {
         /// The variable's namespace.
         namespace: Arc<str> = "n",
         /// The variable's path.
@@ -113,6 +116,6 @@ wire_structs! {
         /// ModifyIndex at which the items were read. A variable that has been written since is skipped.
         modify_index: u64 = "m",
         /// The items, encrypted under the new key.
-        sealed: Sealed = "s",
+        sealed: EncryptedItems = "s",
     }
 }

@@ -182,7 +182,7 @@ impl<'a> Decoder<'a> {
 
     /// Consumes the next byte if it equals `byte`, and returns whether it did.
     #[inline]
-    pub(super) fn passes(&mut self, byte: u8) -> bool {
+    pub(super) fn consume_byte(&mut self, byte: u8) -> bool {
         let is_next = self.bytes.get(self.pos) == Some(&byte);
         self.pos += usize::from(is_next);
         is_next
@@ -330,7 +330,7 @@ impl<'a> Decoder<'a> {
     pub fn array(&mut self) -> Result<Option<usize>> {
         let (len, head) = self
             .peek(|reader| decode::read_array_len(reader).map(Some), "invalid byte descriptor for decoding a list")?;
-        self.opened(len, head, 1)
+        self.consume_header(len, head, 1)
     }
 
     /// Reads a map header and returns the number of entries; nil is `None`.
@@ -340,11 +340,11 @@ impl<'a> Decoder<'a> {
     pub fn map(&mut self) -> Result<Option<usize>> {
         let (len, head) =
             self.peek(|reader| decode::read_map_len(reader).map(Some), "invalid byte descriptor for decoding a map")?;
-        self.opened(len, head, 2)
+        self.consume_header(len, head, 2)
     }
 
     /// Consumes a header of `head` bytes that declares `len` entries of `each` values.
-    fn opened(&mut self, len: Option<u32>, head: usize, each: u64) -> Result<Option<usize>> {
+    fn consume_header(&mut self, len: Option<u32>, head: usize, each: u64) -> Result<Option<usize>> {
         // Every value takes at least one byte, so a larger count cannot be valid.
         let left = self.rest().len().saturating_sub(head);
         if u64::from(len.unwrap_or(0)) * each > left as u64 {

@@ -16,40 +16,40 @@ pub struct Encoder {
 
 thread_local! {
     /// Per-thread scratch buffer for output of unknown length, so that it grows once rather than for each value.
-    static SPACE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
 /// Largest scratch buffer that is kept for reuse, in bytes.
-const SPACE_BYTES_MAX: usize = 2 * 1024 * 1024;
+const SCRATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// Largest output that [`owned`] copies out of the scratch buffer, in bytes. Above this it returns the buffer itself.
 const COPIED_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns the output of `write` in a shared allocation of exactly its size.
 pub fn shared(write: impl FnOnce(&mut Encoder)) -> Arc<[u8]> {
-    let mut e = Encoder { out: SPACE.take() };
+    let mut e = Encoder { out: SCRATCH.take() };
     write(&mut e);
     let bytes = Arc::from(e.out.as_slice());
-    give_back(e.out);
+    recycle_scratch(e.out);
     bytes
 }
 
 /// Like [`shared`], but returns a `Vec`.
 pub fn owned(write: impl FnOnce(&mut Encoder)) -> Vec<u8> {
-    let mut e = Encoder { out: SPACE.take() };
+    let mut e = Encoder { out: SCRATCH.take() };
     write(&mut e);
     if e.out.len() > COPIED_BYTES_MAX {
         return e.out;
     }
     let bytes = e.out.clone();
-    give_back(e.out);
+    recycle_scratch(e.out);
     bytes
 }
 
-fn give_back(mut space: Vec<u8>) {
-    if space.capacity() <= SPACE_BYTES_MAX {
+fn recycle_scratch(mut space: Vec<u8>) {
+    if space.capacity() <= SCRATCH_BYTES_MAX {
         space.clear();
-        SPACE.set(space);
+        SCRATCH.set(space);
     }
 }
 

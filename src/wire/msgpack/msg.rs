@@ -109,11 +109,11 @@ plain! {
     i64: |d| d.i64(), |v, e| e.i64(*v);
     i32: |d| d.narrow(), |v, e| e.i64(i64::from(*v));
     f64: |d| d.f64(), |v, e| e.f64(*v);
-    String: |d| if d.passes(EMPTY_TEXT) { Ok(String::new()) } else { string(d) }, |v, e| e.str(v);
-    Arc<str>: |d| d.str().and_then(|s| kept(d, s.len()).map(|()| Arc::from(s))), |v, e| e.str(v);
-    Bytes: |d| d.bytes().and_then(|b| kept(d, b.len()).map(|()| Bytes(b.to_vec()))), |v, e| e.bytes(&v.0);
-    SharedBytes: |d| d.bytes().and_then(|b| kept(d, b.len()).map(|()| SharedBytes(b.into()))), |v, e| e.bytes(&v.0);
-    Raw: |d| d.raw().and_then(|b| kept(d, b.len()).map(|()| Raw(b.into()))),
+    String: |d| if d.consume_byte(EMPTY_TEXT) { Ok(String::new()) } else { string(d) }, |v, e| e.str(v);
+    Arc<str>: |d| d.str().and_then(|s| charge_copy(d, s.len()).map(|()| Arc::from(s))), |v, e| e.str(v);
+    Bytes: |d| d.bytes().and_then(|b| charge_copy(d, b.len()).map(|()| Bytes(b.to_vec()))), |v, e| e.bytes(&v.0);
+    SharedBytes: |d| d.bytes().and_then(|b| charge_copy(d, b.len()).map(|()| SharedBytes(b.into()))), |v, e| e.bytes(&v.0);
+    Raw: |d| d.raw().and_then(|b| charge_copy(d, b.len()).map(|()| Raw(b.into()))),
         |v, e| if v.0.is_empty() { e.nil() } else { e.raw(&v.0) };
 }
 
@@ -121,14 +121,14 @@ plain! {
 const EMPTY_TEXT: u8 = 0xa0;
 
 fn string(d: &mut Decoder<'_>) -> Result<String> {
-    d.str().and_then(|text| kept(d, text.len()).map(|()| text.to_owned()))
+    d.str().and_then(|text| charge_copy(d, text.len()).map(|()| text.to_owned()))
 }
 
 /// Allocator overhead per heap block, in bytes.
 const BLOCK_BYTES: usize = 16;
 
 /// Charges a heap copy of `bytes` bytes to the decoder's memory budget.
-pub(crate) fn kept(d: &mut Decoder<'_>, bytes: usize) -> Result<()> {
+pub(crate) fn charge_copy(d: &mut Decoder<'_>, bytes: usize) -> Result<()> {
     if bytes == 0 { Ok(()) } else { d.charge(bytes.saturating_add(BLOCK_BYTES)) }
 }
 

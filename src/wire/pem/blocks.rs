@@ -4,7 +4,7 @@ use rustls_pki_types::pem::{PemObject, SectionKind};
 
 use crate::base::encoding;
 
-use super::{PemError, Wanted, der};
+use super::{PemContents, PemError, der};
 
 const BEGIN: &[u8] = b"-----BEGIN ";
 const END: &[u8] = b"-----END ";
@@ -99,7 +99,7 @@ fn base64_of(body: &[u8]) -> Option<Vec<u8>> {
 ///
 /// # Errors
 /// The file is in another known format, or a block lacks its BEGIN or END line or has an unknown label.
-pub(super) fn blocks(bytes: &[u8], wanted: Wanted) -> Result<Vec<Block>, PemError> {
+pub(super) fn blocks(bytes: &[u8], wanted: PemContents) -> Result<Vec<Block>, PemError> {
     let text = plain(bytes);
     let (mut found, mut rest, mut line) = (Vec::new(), &text[..], 1);
     while let Some(at) = find(rest, BEGIN) {

@@ -5,7 +5,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
 use super::blocks::Block;
-use super::{PemError, Wanted};
+use super::{PemContents, PemError};
 
 const SEQUENCE: u8 = 0x30;
 const INTEGER: u8 = 0x02;
@@ -72,7 +72,7 @@ pub(super) fn without_trust(block: &Block) -> Result<Vec<u8>, PemError> {
 }
 
 /// Identifies the format of a file without PEM blocks, and returns an error that says how to convert it.
-pub(super) fn named(bytes: &[u8], wanted: Wanted) -> Option<PemError> {
+pub(super) fn named(bytes: &[u8], wanted: PemContents) -> Option<PemError> {
     if bytes.trim_ascii_start().starts_with(PEM_IN_BASE64) {
         return Some(PemError::new(
             "the file is a PEM file in Base64 once more",
@@ -90,8 +90,8 @@ pub(super) fn named(bytes: &[u8], wanted: Wanted) -> Option<PemError> {
         (INTEGER, [3], _) => convert(
             "PKCS#12 (.p12, .pfx)",
             match wanted {
-                Wanted::Key => "openssl pkcs12 -nocerts -nodes",
-                Wanted::Certificates | Wanted::Revocations => "openssl pkcs12 -nokeys",
+                PemContents::Key => "openssl pkcs12 -nocerts -nodes",
+                PemContents::Certificates | PemContents::Revocations => "openssl pkcs12 -nokeys",
             },
         ),
         (OBJECT_ID, ..) => convert("PKCS#7 (.p7b) in DER", "openssl pkcs7 -inform der -print_certs"),

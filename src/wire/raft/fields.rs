@@ -3,9 +3,11 @@
 //! Each element and each copy is charged to the decoder's memory budget, so that a frame of many tiny elements cannot
 //! take many times its size in memory.
 
-use crate::wire::msgpack::{Decoder, Encoder, Result, kept};
+use crate::wire::msgpack::{Decoder, Encoder, Result, charge_copy};
 
-use super::{Beat, DiskRoom, Hello, KeyFile, RaftEntry, RaftMessage, Rules, SecretFile, ServerHello, SnapshotPlace};
+use super::{
+    Beat, DiskStatus, Hello, KeyFile, RaftEntry, RaftMessage, Rules, SecretFile, ServerHello, SnapshotPosition,
+};
 
 /// A type that can be a field of a frame.
 pub(super) trait Field: Sized {
@@ -58,8 +60,8 @@ plain! {
     u8: |d| { let n = d.u64()?; u8::try_from(n).map_err(|_| d.error("integer out of range")) },
         |v, e| e.u64(u64::from(*v));
     i64: |d| d.i64(), |v, e| e.i64(*v);
-    String: |d| { let s = d.str()?; kept(d, s.len())?; Ok(s.to_owned()) }, |v, e| e.str(v);
-    Vec<u8>: |d| { let b = d.bytes()?; kept(d, b.len())?; Ok(b.to_vec()) }, |v, e| e.bytes(v);
+    String: |d| { let s = d.str()?; charge_copy(d, s.len())?; Ok(s.to_owned()) }, |v, e| e.str(v);
+    Vec<u8>: |d| { let b = d.bytes()?; charge_copy(d, b.len())?; Ok(b.to_vec()) }, |v, e| e.bytes(v);
     KeyFile: |d| Vec::take(d).map(KeyFile), |v, e| e.bytes(&v.0);
     Vec<u64>: |d| list(d), |v, e| put_list(v, e);
     Vec<String>: |d| list(d), |v, e| put_list(v, e);
@@ -146,11 +148,11 @@ arrays! {
     Rules { acl_enabled, variables_max_bytes, locks_min_ttl_ms }
     ServerHello { id, replica, name, region, datacenter, rpc_addr, http_addr, build, since }
     Beat { number, term, applied, last_index, leader, leaving, digest_index, digest; disk }
-    DiskRoom { free_bytes, floor_bytes, is_short }
+    DiskStatus { free_bytes, floor_bytes, is_short }
     RaftMessage {
         kind, to, from, term, log_term, index, entries, commit, commit_term, snapshot, request_snapshot, reject,
         reject_hint, context, priority
     }
     RaftEntry { kind, term, index, data }
-    SnapshotPlace { index, term, voters, learners, voters_outgoing, learners_next, auto_leave }
+    SnapshotPosition { index, term, voters, learners, voters_outgoing, learners_next, auto_leave }
 }

@@ -74,7 +74,7 @@ pub struct Frames {
     pub(super) held: Vec<u8>,
     /// Total length of all previous frames, in bytes.
     position: u64,
-    greeted: bool,
+    has_hello: bool,
 }
 
 impl Frames {
@@ -133,7 +133,7 @@ impl Frames {
         match len {
             0 => refused("frame is empty"),
             _ if len > FRAME_BYTES_MAX => refused("frame is too large"),
-            _ if !self.greeted && len > HELLO_BYTES_MAX => refused("frame before the hello is too large"),
+            _ if !self.has_hello && len > HELLO_BYTES_MAX => refused("frame before the hello is too large"),
             _ => Ok(Some(len)),
         }
     }
@@ -143,11 +143,11 @@ impl Frames {
         let mut d = Decoder::with_base(body, base).within_own_size();
         let wrong = |tag| move |DecodeError { pos, what, .. }| FrameError { tag, at: pos, what };
         let (tag, len) = tags::take_tag(&mut d).map_err(wrong(None))?;
-        if !self.greeted && !matches!(tag, HELLO | REFUSED) {
+        if !self.has_hello && !matches!(tag, HELLO | REFUSED) {
             return Err(FrameError { tag: Some(tag), at: base, what: "the first frame is no hello" });
         }
         let frame = tags::take(tag, len, &mut d).map_err(wrong(Some(tag)))?;
-        self.greeted = true;
+        self.has_hello = true;
         self.position = base.saturating_add(body.len() as u64);
         Ok(frame)
     }

@@ -49,9 +49,9 @@ fn server() -> impl Strategy<Value = ServerHello> {
     })
 }
 
-fn place() -> impl Strategy<Value = SnapshotPlace> {
+fn place() -> impl Strategy<Value = SnapshotPosition> {
     (vec(vec(any::<u64>(), 0..5), 4), any::<u64>(), any::<u64>(), any::<bool>()).prop_map(
-        |(lists, index, term, auto_leave)| SnapshotPlace {
+        |(lists, index, term, auto_leave)| SnapshotPosition {
             index,
             term,
             voters: lists[0].clone(),
@@ -132,7 +132,7 @@ fn beat() -> impl Strategy<Value = RaftFrame> {
             leaving,
             digest_index: n[5],
             digest,
-            disk: leaving.then(|| DiskRoom { free_bytes: n[0], floor_bytes: n[1], is_short: n[2] % 2 == 0 }),
+            disk: leaving.then(|| DiskStatus { free_bytes: n[0], floor_bytes: n[1], is_short: n[2] % 2 == 0 }),
         })
     })
 }
@@ -246,7 +246,7 @@ fn beats_of_the_build_before_are_understood() {
         disk: None,
     };
     assert_eq!(after_hello(old).unwrap()[1], RaftFrame::Beat(beat.clone()));
-    let disk = Some(DiskRoom { free_bytes: 7, floor_bytes: 8, is_short: true });
+    let disk = Some(DiskStatus { free_bytes: 7, floor_bytes: 8, is_short: true });
     let new = bytes_of(&[RaftFrame::Beat(Beat { disk, ..beat })]);
     assert_eq!(new[4..], *b"\x92\x04\x99\x01\x02\x03\x04\x05\xc2\x06\xa1d\x93\x07\x08\xc3");
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use holdfast::api::shares::Shares;
-use holdfast::api::{Caller, Ctx, RaftFacts, ServerEntry, ServerFacts};
+use holdfast::api::shares::Quotas;
+use holdfast::api::{Caller, Ctx, RaftStatus, ServerEntry, ServerInfo};
 use holdfast::base::id::{ConnId, Index, ReplicaId, Term};
 use holdfast::base::time::{Instant, WallTime};
 use holdfast::conn::Limits;
@@ -98,7 +98,7 @@ pub fn ctx() -> Ctx {
         voter: true,
         ..ServerEntry::default()
     };
-    let facts = ServerFacts {
+    let facts = ServerInfo {
         name: "hf1".into(),
         id: nodes::node_id(99),
         region: "global".into(),
@@ -111,14 +111,14 @@ pub fn ctx() -> Ctx {
         acl_enabled: false,
         variables_max_bytes: 65_536,
         locks_min_ttl: Duration::from_secs(10),
-        shares: Shares::default(),
+        shares: Quotas::default(),
         entropy: holdfast::api::secrets::Entropy([7; 32]),
         config_json: "{}".into(),
     };
     Ctx {
         leader_rpc_addr: "127.0.0.1:4647".into(),
         is_leader: true,
-        raft: RaftFacts { last_term: 2, last_index: 77, ..RaftFacts::default() },
+        raft: RaftStatus { last_term: 2, last_index: 77, ..RaftStatus::default() },
         servers: Arc::from([server]),
         last_contact: Duration::ZERO,
         known_leader: true,

@@ -13,14 +13,14 @@ use crate::wire::http::HttpReply;
 use crate::wire::json::{JsonStyle, to_json_in_style};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 
-use super::View;
+use super::RenderOptions;
 use super::reply::{
     coded, empty_reply, error_reply, is_leaderless, json_reply, read_headers, text_reply, write_headers,
 };
 
 /// The metadata headers of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Heads {
+pub enum MetaHeaders {
     /// No index.
     None,
     /// The query metadata of a read.
@@ -31,11 +31,11 @@ pub enum Heads {
 
 /// The way a reply is rendered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Show {
+pub enum Rendering {
     /// The whole reply.
-    Whole(Heads),
+    Whole(MetaHeaders),
     /// Headers only, with an empty body.
-    Empty(Heads),
+    Empty(MetaHeaders),
     /// The constant `true`, regardless of the reply.
     True,
     /// An object of these fields.
@@ -103,7 +103,7 @@ pub enum Show {
 }
 
 /// JSON style of locks and sessions: durations are Go duration strings.
-pub(super) const IN_WORDS: JsonStyle = JsonStyle { durations: &["TTL", "LockDelay"], ..JsonStyle::PUBLIC };
+pub(super) const DURATION_STRINGS: JsonStyle = JsonStyle { durations: &["TTL", "LockDelay"], ..JsonStyle::PUBLIC };
 
 /// JSON style of node lists: fields that were not requested are omitted.
 const NODES: JsonStyle =
@@ -113,63 +113,65 @@ const NODES: JsonStyle =
 ///
 /// # Errors
 /// The reply does not have the method's reply type.
-pub(super) fn body(view: &View, body: &[u8], warning: &str) -> Result<HttpReply> {
+pub(super) fn body(view: &RenderOptions, body: &[u8], warning: &str) -> Result<HttpReply> {
     let pretty = view.pretty;
     match view.kind {
-        Show::Whole(heads) => {
+        Rendering::Whole(heads) => {
             let mut reply = json_reply(200, json_of(body, JsonStyle::PUBLIC)?, pretty);
             reply.headers.extend(headers(heads, body)?);
             Ok(reply)
         }
-        Show::Empty(heads) => Ok(HttpReply { status: 200, headers: headers(heads, body)?, body: Vec::new() }),
-        Show::True => Ok(json_reply(200, "true".to_owned(), pretty)),
-        Show::Only(names) | Show::OfNode(names) => only(body, names, pretty),
-        Show::OfNodeEmpty => Ok(empty_reply(200)),
-        Show::List(field) => list(body, field, pretty),
-        Show::Item(field, missing) => item(body, field, missing, pretty),
-        Show::First(field) => first(body, field, pretty),
-        Show::Strings => strings(body, pretty),
-        Show::Health { client } => {
+        Rendering::Empty(heads) => Ok(HttpReply { status: 200, headers: headers(heads, body)?, body: Vec::new() }),
+        Rendering::True => Ok(json_reply(200, "true".to_owned(), pretty)),
+        Rendering::Only(names) | Rendering::OfNode(names) => only(body, names, pretty),
+        Rendering::OfNodeEmpty => Ok(empty_reply(200)),
+        Rendering::List(field) => list(body, field, pretty),
+        Rendering::Item(field, missing) => item(body, field, missing, pretty),
+        Rendering::First(field) => first(body, field, pretty),
+        Rendering::Strings => strings(body, pretty),
+        Rendering::Health { client } => {
             let message = if warning.is_empty() { "ok" } else { warning };
             Ok(agent::health(leader_known(body)?.map(|()| message), client, pretty))
         }
-        Show::Ready => Ok(match leader_known(body)? {
+        Rendering::Ready => Ok(match leader_known(body)? {
             Ok(()) => text_reply(200, "ok"),
             Err(reason) => text_reply(503, reason),
         }),
-        Show::Members => agent::members(body, pretty),
-        Show::AgentSelf => agent::agent_self(body, pretty),
-        Show::Jwks => agent::jwks(body, pretty),
-        Show::HostStats => {
+        Rendering::Members => agent::members(body, pretty),
+        Rendering::AgentSelf => agent::agent_self(body, pretty),
+        Rendering::Jwks => agent::jwks(body, pretty),
+        Rendering::HostStats => {
             let ([stats], _) = split(body, ["HostStats"])?;
             Ok(json_reply(200, json_of(stats.unwrap_or(NIL), JsonStyle::PUBLIC)?, pretty))
         }
-        Show::Node => agent::node(body, pretty),
-        Show::Autopilot => agent::autopilot(body, pretty),
-        Show::ServerHealth => agent::server_health(body, pretty),
-        Show::Variables => var::list(body, pretty),
-        Show::Variable => var::read(body, pretty),
-        Show::VariableWritten { lock } => var::written(body, lock, pretty),
-        Show::VariableDeleted => var::deleted(body, pretty),
-        Show::LockRenewed => var::renewed(body, pretty),
-        Show::Txn => var::txn(body, pretty),
-        Show::Token => acl::token(body, pretty),
-        Show::TokenWritten => acl::written(body, pretty),
-        Show::Caller => acl::caller(body, pretty),
-        Show::Exchanged => acl::exchanged(body, pretty),
-        Show::Session => session::session(body, pretty),
-        Show::SessionOutcome => session::outcome(body, pretty),
+        Rendering::Node => agent::node(body, pretty),
+        Rendering::Autopilot => agent::autopilot(body, pretty),
+        Rendering::ServerHealth => agent::server_health(body, pretty),
+        Rendering::Variables => var::list(body, pretty),
+        Rendering::Variable => var::read(body, pretty),
+        Rendering::VariableWritten { lock } => var::written(body, lock, pretty),
+        Rendering::VariableDeleted => var::deleted(body, pretty),
+        Rendering::LockRenewed => var::renewed(body, pretty),
+        Rendering::Txn => var::txn(body, pretty),
+        Rendering::Token => acl::token(body, pretty),
+        Rendering::TokenWritten => acl::written(body, pretty),
+        Rendering::Caller => acl::caller(body, pretty),
+        Rendering::Exchanged => acl::exchanged(body, pretty),
+        Rendering::Session => session::session(body, pretty),
+        Rendering::SessionOutcome => session::outcome(body, pretty),
     }
 }
 
 /// The answer to a call that failed.
-pub(super) fn error(view: &View, text: &str) -> HttpReply {
+pub(super) fn error(view: &RenderOptions, text: &str) -> HttpReply {
     let mut reply = match view.kind {
-        Show::Health { client } => agent::health(Err(text), client, view.pretty),
-        Show::Ready => text_reply(503, text),
-        Show::HostStats | Show::OfNode(_) | Show::OfNodeEmpty if is_unreachable(text) => text_reply(404, text),
+        Rendering::Health { client } => agent::health(Err(text), client, view.pretty),
+        Rendering::Ready => text_reply(503, text),
+        Rendering::HostStats | Rendering::OfNode(_) | Rendering::OfNodeEmpty if is_unreachable(text) => {
+            text_reply(404, text)
+        }
         // An unknown token and a malformed one get the same response as any other denied token.
-        Show::Caller if text.ends_with("ACL token not found") || text.contains("parse signed token") => {
+        Rendering::Caller if text.ends_with("ACL token not found") || text.contains("parse signed token") => {
             text_reply(403, "Permission denied")
         }
         _ => error_reply(text),
@@ -227,18 +229,18 @@ pub(super) fn json_of(value: &[u8], style: JsonStyle) -> Result<String> {
 
 fn style_of(field: &str) -> JsonStyle {
     match field {
-        "Lock" | "Locks" | "Sessions" => IN_WORDS,
+        "Lock" | "Locks" | "Sessions" => DURATION_STRINGS,
         "Nodes" => NODES,
         _ => JsonStyle::PUBLIC,
     }
 }
 
-fn headers(heads: Heads, body: &[u8]) -> Result<Vec<(&'static str, String)>> {
-    if heads == Heads::None {
+fn headers(heads: MetaHeaders, body: &[u8]) -> Result<Vec<(&'static str, String)>> {
+    if heads == MetaHeaders::None {
         return Ok(Vec::new());
     }
     let ([], meta) = split(body, [])?;
-    Ok(if heads == Heads::Read { read_headers(&meta) } else { write_headers(meta.index) })
+    Ok(if heads == MetaHeaders::Read { read_headers(&meta) } else { write_headers(meta.index) })
 }
 
 fn list(body: &[u8], field: &str, pretty: bool) -> Result<HttpReply> {

@@ -4,7 +4,7 @@ use crate::wire::body::session::{SessionOutcomeReply, SessionReply};
 use crate::wire::http::HttpReply;
 use crate::wire::msgpack::{Encoder, Msg, Result};
 
-use super::{IN_WORDS, json_of};
+use super::{DURATION_STRINGS, json_of};
 use crate::api::http::reply::{json_reply, read_headers, write_headers};
 
 /// Session.Open and Session.KeepAlive. The key is included only if the reply carries one.
@@ -23,7 +23,7 @@ pub(in crate::api::http) fn session(body: &[u8], pretty: bool) -> Result<HttpRep
         e.str("Key");
         e.str(&key);
     }
-    let mut reply = json_reply(200, json_of(&e.out, IN_WORDS)?, pretty);
+    let mut reply = json_reply(200, json_of(&e.out, DURATION_STRINGS)?, pretty);
     reply.headers.extend(write_headers(session.meta.index));
     Ok(reply)
 }
@@ -39,7 +39,7 @@ pub(in crate::api::http) fn outcome(body: &[u8], pretty: bool) -> Result<HttpRep
     }
     e.str("WriteIndex");
     e.u64(told.write_index);
-    let mut reply = json_reply(200, json_of(&e.out, IN_WORDS)?, pretty);
+    let mut reply = json_reply(200, json_of(&e.out, DURATION_STRINGS)?, pretty);
     reply.headers.extend(read_headers(&told.meta));
     Ok(reply)
 }

@@ -9,74 +9,75 @@ use crate::wire::body::event::EventStreamRequest;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::GenericRequest;
 
-use super::{Ask, Path, Planned};
+use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::query::parse_int;
-use crate::api::http::render::{Heads, Show};
+use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, Refusal, json_reply, refusal};
 use crate::api::http::{Plan, StreamBody};
 
 /// Below `/v1/status`.
-pub(super) static STATUS: &[Path] = &[Path { pattern: "leader", plan: leader }, Path { pattern: "peers", plan: peers }];
+pub(super) static STATUS: &[Route] =
+    &[Route { pattern: "leader", plan: leader }, Route { pattern: "peers", plan: peers }];
 
 /// Below `/v1/regions`.
-pub(super) static REGIONS: &[Path] = &[Path { pattern: "", plan: regions }];
+pub(super) static REGIONS: &[Route] = &[Route { pattern: "", plan: regions }];
 
 /// Below `/v1/metrics`.
-pub(super) static METRICS: &[Path] = &[Path { pattern: "", plan: metrics }];
+pub(super) static METRICS: &[Route] = &[Route { pattern: "", plan: metrics }];
 
 /// Below `/v1/event`.
-pub(super) static EVENT: &[Path] = &[Path { pattern: "stream", plan: events }];
+pub(super) static EVENT: &[Route] = &[Route { pattern: "stream", plan: events }];
 
 /// Below `/v1/agent`.
-pub(super) static AGENT: &[Path] = &[
-    Path { pattern: "health", plan: health },
-    Path { pattern: "members", plan: members },
-    Path { pattern: "self", plan: agent_self },
-    Path { pattern: "servers", plan: servers },
-    Path { pattern: "join", plan: join },
-    Path { pattern: "force-leave", plan: force_leave },
-    Path { pattern: "reload", plan: reload },
-    Path { pattern: "host", plan: host },
-    Path { pattern: "monitor", plan: monitor },
-    Path { pattern: "schedulers", plan: |ask| no_workers(ask, "{\"server_id\":\"\",\"schedulers\":[]}") },
-    Path {
+pub(super) static AGENT: &[Route] = &[
+    Route { pattern: "health", plan: health },
+    Route { pattern: "members", plan: members },
+    Route { pattern: "self", plan: agent_self },
+    Route { pattern: "servers", plan: servers },
+    Route { pattern: "join", plan: join },
+    Route { pattern: "force-leave", plan: force_leave },
+    Route { pattern: "reload", plan: reload },
+    Route { pattern: "host", plan: host },
+    Route { pattern: "monitor", plan: monitor },
+    Route { pattern: "schedulers", plan: |ask| no_workers(ask, "{\"server_id\":\"\",\"schedulers\":[]}") },
+    Route {
         pattern: "schedulers/config",
         plan: |ask| no_workers(ask, "{\"server_id\":\"\",\"num_schedulers\":0,\"enabled_schedulers\":[]}"),
     },
 ];
 
 /// Answers with the fixed JSON `none`, since holdfast has no scheduler workers.
-fn no_workers(ask: &Ask<'_>, none: &str) -> Planned {
+fn no_workers(ask: &RouteRequest<'_>, none: &str) -> PlanResult {
     ask.only_read_here()?;
     Ok(Plan::Reply(json_reply(200, none.to_owned(), ask.view.pretty)))
 }
 
-fn leader(ask: &Ask<'_>) -> Planned {
+fn leader(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Status.Leader", &GenericRequest { query: ask.read()? }, Show::Whole(Heads::None))
+    ask.call("Status.Leader", &GenericRequest { query: ask.read()? }, Rendering::Whole(MetaHeaders::None))
 }
 
-fn peers(ask: &Ask<'_>) -> Planned {
+fn peers(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Status.Peers", &GenericRequest { query: ask.read()? }, Show::Strings)
+    ask.call("Status.Peers", &GenericRequest { query: ask.read()? }, Rendering::Strings)
 }
 
-fn regions(ask: &Ask<'_>) -> Planned {
+fn regions(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Region.List", &GenericRequest { query: ask.read()? }, Show::Strings)
+    ask.call("Region.List", &GenericRequest { query: ask.read()? }, Rendering::Strings)
 }
 
 /// R8: whether this server knows a leader, without waiting for one.
-pub(super) fn ready(ask: &Ask<'_>) -> Planned {
+pub(super) fn ready(ask: &RouteRequest<'_>) -> PlanResult {
     if !matches!(ask.method(), "GET" | "HEAD") {
         return Err(refusal(405, INVALID_METHOD));
     }
     let mut query = ask.local()?;
     query.allow_stale = true;
-    ask.call("Status.Leader", &GenericRequest { query }, Show::Ready)
+    ask.call("Status.Leader", &GenericRequest { query }, Rendering::Ready)
 }
 
-fn health(ask: &Ask<'_>) -> Planned {
+fn health(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let asked = |role: &str| ask.query.all("type").any(|value| value == role);
     let (server, client) = (asked("server"), asked("client"));
@@ -85,66 +86,66 @@ fn health(ask: &Ask<'_>) -> Planned {
         return Err(refusal(500, "{\"client\":{\"ok\":false,\"message\":\"client not enabled\"}}"));
     }
     let query = ask.local()?;
-    ask.call("Status.Leader", &GenericRequest { query }, Show::Health { client })
+    ask.call("Status.Leader", &GenericRequest { query }, Rendering::Health { client })
 }
 
-fn members(ask: &Ask<'_>) -> Planned {
+fn members(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Status.Members", &GenericRequest { query: ask.local()? }, Show::Members)
+    ask.call("Status.Members", &GenericRequest { query: ask.local()? }, Rendering::Members)
 }
 
-fn agent_self(ask: &Ask<'_>) -> Planned {
+fn agent_self(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Holdfast.AgentSelf", &GenericRequest { query: ask.local()? }, Show::AgentSelf)
+    ask.call("Holdfast.AgentSelf", &GenericRequest { query: ask.local()? }, Rendering::AgentSelf)
 }
 
 /// Refuses `/v1/agent/servers`: only client agents keep a server list.
-fn servers(ask: &Ask<'_>) -> Planned {
+fn servers(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" | "PUT" | "POST" => Err(refusal(501, INVALID_METHOD)),
         _ => Err(refusal(405, INVALID_METHOD)),
     }
 }
 
-fn join(ask: &Ask<'_>) -> Planned {
+fn join(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     if !ask.query.has("address") {
         return Err(refusal(400, "missing address to join"));
     }
-    ask.call("Holdfast.Join", &GenericRequest { query: ask.local()? }, Show::Whole(Heads::None))
+    ask.call("Holdfast.Join", &GenericRequest { query: ask.local()? }, Rendering::Whole(MetaHeaders::None))
 }
 
-fn force_leave(ask: &Ask<'_>) -> Planned {
+fn force_leave(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    if ask.query.filled("node").is_none() {
+    if ask.query.non_empty("node").is_none() {
         return Err(refusal(400, "missing node to force leave"));
     }
     ask.query.bool("prune").map_err(|_| refusal(400, "invalid prune value"))?;
-    ask.call("Holdfast.ForceLeave", &GenericRequest { query: ask.local()? }, Show::Empty(Heads::None))
+    ask.call("Holdfast.ForceLeave", &GenericRequest { query: ask.local()? }, Rendering::Empty(MetaHeaders::None))
 }
 
-fn reload(ask: &Ask<'_>) -> Planned {
+fn reload(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    ask.call("Holdfast.Reload", &GenericRequest { query: ask.local()? }, Show::Empty(Heads::None))
+    ask.call("Holdfast.Reload", &GenericRequest { query: ask.local()? }, Rendering::Empty(MetaHeaders::None))
 }
 
 /// Requests a node's host information.
-fn host(ask: &Ask<'_>) -> Planned {
+fn host(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let arguments =
         NodeSpecificRequest { node_id: ask.query.text("node_id"), secret_id: String::new(), query: ask.read()? };
-    ask.call("Agent.Host", &arguments, Show::Whole(Heads::None))
+    ask.call("Agent.Host", &arguments, Rendering::Whole(MetaHeaders::None))
 }
 
-fn metrics(ask: &Ask<'_>) -> Planned {
+fn metrics(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let prometheus = ask.query.get("format") == Some("prometheus");
     Ok(Plan::Metrics { prometheus, pretty: ask.view.pretty })
 }
 
-fn events(ask: &Ask<'_>) -> Planned {
+fn events(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    let index = parse_int(ask.query.filled("index").unwrap_or("0"))
+    let index = parse_int(ask.query.non_empty("index").unwrap_or("0"))
         .map_err(|error| refusal(400, &format!("Unable to parse index: {error}")))?;
     let mut topics: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for topic in ask.query.all("topic") {
@@ -161,13 +162,13 @@ fn events(ask: &Ask<'_>) -> Planned {
     if topics.is_empty() {
         topics.insert("*".to_owned(), vec!["*".to_owned()]);
     }
-    let arguments = EventStreamRequest { topics, index, query: ask.unwaiting()? };
+    let arguments = EventStreamRequest { topics, index, query: ask.non_blocking()? };
     ask.stream("Event.Stream", &arguments, StreamBody::Events)
 }
 
-fn monitor(ask: &Ask<'_>) -> Planned {
+fn monitor(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    let level = ask.query.filled("log_level").unwrap_or("INFO");
+    let level = ask.query.non_empty("log_level").unwrap_or("INFO");
     if !["trace", "debug", "info", "warn", "error"].contains(&level.trim().to_ascii_lowercase().as_str()) {
         return Err(refusal(400, &format!("Unknown log level: {level}")));
     }
@@ -183,7 +184,7 @@ fn monitor(ask: &Ask<'_>) -> Planned {
         log_include_location: option("log_include_location", "log_include_location")?,
         node_id: ask.query.text("node_id"),
         server_id: ask.query.text("server_id"),
-        query: ask.unwaiting()?,
+        query: ask.non_blocking()?,
     };
     if !arguments.node_id.is_empty() && !arguments.server_id.is_empty() {
         return Err(refusal(400, "Cannot target node and server simultaneously"));

@@ -21,57 +21,57 @@ use crate::wire::msgpack::Msg;
 
 use super::body::{self, Fields};
 use super::query::Query;
-use super::render::Show;
+use super::render::Rendering;
 use super::reply::{INVALID_METHOD, Refusal, refusal};
-use super::{HttpFacts, Marks, Plan, StreamBody, View, not_served};
+use super::{HttpInfo, Plan, RenderOptions, SessionFields, StreamBody, not_served};
 
 /// A route's plan for a request, or the response that refuses it.
-pub(super) type Planned = Result<Plan, Refusal>;
+pub(super) type PlanResult = Result<Plan, Refusal>;
 
 /// A route.
-pub(super) struct Path {
+pub(super) struct Route {
     /// The path pattern; the module documentation gives the syntax.
     pub(super) pattern: &'static str,
     /// Builds the plan for a matching request.
-    pub(super) plan: fn(&Ask<'_>) -> Planned,
+    pub(super) plan: fn(&RouteRequest<'_>) -> PlanResult,
 }
 
 /// The routes under one segment after `/v1`.
-struct Group {
+struct RouteGroup {
     segment: &'static str,
-    paths: &'static [Path],
+    paths: &'static [Route],
 }
 
 /// All route groups, the most frequently requested first.
-static GROUPS: &[Group] = &[
-    Group { segment: "var", paths: vars::VAR },
-    Group { segment: "vars", paths: vars::VARS },
-    Group { segment: "node", paths: nodes::NODE },
-    Group { segment: "nodes", paths: nodes::NODES },
-    Group { segment: "client", paths: nodes::CLIENT },
-    Group { segment: "status", paths: agent::STATUS },
-    Group { segment: "agent", paths: agent::AGENT },
-    Group { segment: "regions", paths: agent::REGIONS },
-    Group { segment: "metrics", paths: agent::METRICS },
-    Group { segment: "event", paths: agent::EVENT },
-    Group { segment: "acl", paths: acl::ACL },
-    Group { segment: "namespace", paths: acl::NAMESPACE },
-    Group { segment: "namespaces", paths: acl::NAMESPACES },
-    Group { segment: "operator", paths: operator::OPERATOR },
-    Group { segment: "system", paths: operator::SYSTEM },
-    Group { segment: "search", paths: others::SEARCH },
-    Group { segment: "jobs", paths: others::JOBS },
-    Group { segment: "allocations", paths: others::ALLOCATIONS },
-    Group { segment: "evaluations", paths: others::EVALUATIONS },
-    Group { segment: "deployments", paths: others::DEPLOYMENTS },
-    Group { segment: "services", paths: others::SERVICES },
-    Group { segment: "volumes", paths: others::VOLUMES },
-    Group { segment: "plugins", paths: others::PLUGINS },
-    Group { segment: "scaling", paths: others::SCALING },
+static GROUPS: &[RouteGroup] = &[
+    RouteGroup { segment: "var", paths: vars::VAR },
+    RouteGroup { segment: "vars", paths: vars::VARS },
+    RouteGroup { segment: "node", paths: nodes::NODE },
+    RouteGroup { segment: "nodes", paths: nodes::NODES },
+    RouteGroup { segment: "client", paths: nodes::CLIENT },
+    RouteGroup { segment: "status", paths: agent::STATUS },
+    RouteGroup { segment: "agent", paths: agent::AGENT },
+    RouteGroup { segment: "regions", paths: agent::REGIONS },
+    RouteGroup { segment: "metrics", paths: agent::METRICS },
+    RouteGroup { segment: "event", paths: agent::EVENT },
+    RouteGroup { segment: "acl", paths: acl::ACL },
+    RouteGroup { segment: "namespace", paths: acl::NAMESPACE },
+    RouteGroup { segment: "namespaces", paths: acl::NAMESPACES },
+    RouteGroup { segment: "operator", paths: operator::OPERATOR },
+    RouteGroup { segment: "system", paths: operator::SYSTEM },
+    RouteGroup { segment: "search", paths: others::SEARCH },
+    RouteGroup { segment: "jobs", paths: others::JOBS },
+    RouteGroup { segment: "allocations", paths: others::ALLOCATIONS },
+    RouteGroup { segment: "evaluations", paths: others::EVALUATIONS },
+    RouteGroup { segment: "deployments", paths: others::DEPLOYMENTS },
+    RouteGroup { segment: "services", paths: others::SERVICES },
+    RouteGroup { segment: "volumes", paths: others::VOLUMES },
+    RouteGroup { segment: "plugins", paths: others::PLUGINS },
+    RouteGroup { segment: "scaling", paths: others::SCALING },
 ];
 
 /// Segments after `/v1` that Nomad serves and holdfast does not.
-const PEERS_ONLY: &[&str] = &[
+const NOMAD_ONLY: &[&str] = &[
     "allocation",
     "deployment",
     "evaluation",
@@ -92,7 +92,7 @@ const PEERS_ONLY: &[&str] = &[
 /// All patterns, with the segments before them.
 #[cfg(test)]
 pub(super) fn patterns() -> Vec<String> {
-    let holdfast = Group { segment: "holdfast", paths: others::HOLDFAST };
+    let holdfast = RouteGroup { segment: "holdfast", paths: others::HOLDFAST };
     let groups = GROUPS.iter().chain([&holdfast]).flat_map(|group| {
         group.paths.iter().map(move |path| match path.pattern {
             "" => format!("/v1/{}", group.segment),
@@ -103,9 +103,9 @@ pub(super) fn patterns() -> Vec<String> {
 }
 
 /// The result of a route lookup.
-pub(super) enum Found<'p> {
+pub(super) enum RouteMatch<'p> {
     /// The matching route, and the values of its `:` and `*`, still percent-encoded.
-    Here(&'static Path, Vec<&'p str>),
+    Here(&'static Route, Vec<&'p str>),
     /// A path that Nomad serves and holdfast does not.
     NotServed,
     /// An unknown path.
@@ -113,15 +113,15 @@ pub(super) enum Found<'p> {
 }
 
 /// Looks a path up.
-pub(super) fn find(path: &str) -> Found<'_> {
+pub(super) fn find(path: &str) -> RouteMatch<'_> {
     let Some(below) = path.strip_prefix("/v1/") else {
         return match row(others::ROOT, path.strip_prefix('/')) {
-            Some((row, parts)) => Found::Here(row, parts),
-            None if path == "/" => Found::Here(&others::DOOR, Vec::new()),
+            Some((row, parts)) => RouteMatch::Here(row, parts),
+            None if path == "/" => RouteMatch::Here(&others::LANDING_PAGE, Vec::new()),
             None if path == "/ui" || path.starts_with("/ui/") || path == "/favicon.ico" => {
-                Found::Here(&others::PAGE, Vec::new())
+                RouteMatch::Here(&others::PAGE, Vec::new())
             }
-            None => Found::Nothing,
+            None => RouteMatch::Nothing,
         };
     };
     let (segment, rest) = match below.split_once('/') {
@@ -129,16 +129,18 @@ pub(super) fn find(path: &str) -> Found<'_> {
         None => (below, None),
     };
     if segment == "holdfast" {
-        return row(others::HOLDFAST, rest).map_or(Found::Nothing, |(row, parts)| Found::Here(row, parts));
+        return row(others::HOLDFAST, rest).map_or(RouteMatch::Nothing, |(row, parts)| RouteMatch::Here(row, parts));
     }
     match GROUPS.iter().find(|group| group.segment == segment) {
-        Some(group) => row(group.paths, rest).map_or(Found::NotServed, |(row, parts)| Found::Here(row, parts)),
-        None if PEERS_ONLY.contains(&segment) => Found::NotServed,
-        None => Found::Nothing,
+        Some(group) => {
+            row(group.paths, rest).map_or(RouteMatch::NotServed, |(row, parts)| RouteMatch::Here(row, parts))
+        }
+        None if NOMAD_ONLY.contains(&segment) => RouteMatch::NotServed,
+        None => RouteMatch::Nothing,
     }
 }
 
-fn row<'p>(rows: &'static [Path], rest: Option<&'p str>) -> Option<(&'static Path, Vec<&'p str>)> {
+fn row<'p>(rows: &'static [Route], rest: Option<&'p str>) -> Option<(&'static Route, Vec<&'p str>)> {
     rows.iter().find_map(|row| Some((row, fits(row.pattern, rest)?)))
 }
 
@@ -199,20 +201,20 @@ fn needs_cleaning(path: &str) -> bool {
 }
 
 /// A parsed request, as passed to a route.
-pub(super) struct Ask<'a> {
+pub(super) struct RouteRequest<'a> {
     /// The request.
     pub(super) request: &'a HttpRequest,
     /// Facts about the server.
-    pub(super) facts: &'a HttpFacts,
+    pub(super) facts: &'a HttpInfo,
     /// The query parameters.
     pub(super) query: Query<'a>,
     /// The decoded values of the pattern's `:` and `*`.
     pub(super) parts: Vec<Cow<'a, str>>,
     /// Rendering options; the route sets `kind`.
-    pub(super) view: View,
+    pub(super) view: RenderOptions,
 }
 
-impl Ask<'_> {
+impl RouteRequest<'_> {
     /// Returns the HTTP method, such as `GET`.
     pub(super) fn method(&self) -> &str {
         &self.request.method
@@ -247,8 +249,8 @@ impl Ask<'_> {
     }
 
     /// Returns the query options for a read that never blocks.
-    pub(super) fn unwaiting(&self) -> Result<QueryOptions, Refusal> {
-        self.query.unwaiting_options(self.request, &self.facts.region)
+    pub(super) fn non_blocking(&self) -> Result<QueryOptions, Refusal> {
+        self.query.non_blocking_options(self.request, &self.facts.region)
     }
 
     /// Returns the query options for a read that this server answers itself, whichever region the request names.
@@ -274,14 +276,14 @@ impl Ask<'_> {
     }
 
     /// Plans a call of the named method.
-    pub(super) fn call(&self, name: &str, arguments: &impl Msg, kind: Show) -> Planned {
+    pub(super) fn call(&self, name: &str, arguments: &impl Msg, kind: Rendering) -> PlanResult {
         let method = api::method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
-        let (body, marks) = (arguments.to_bytes(), Marks::default());
-        Ok(Plan::Call { method, body, marks, view: View { kind, ..self.view } })
+        let (body, marks) = (arguments.to_bytes(), SessionFields::default());
+        Ok(Plan::Call { method, body, marks, view: RenderOptions { kind, ..self.view } })
     }
 
     /// Plans a call of the named streaming method.
-    pub(super) fn stream(&self, name: &str, argument: &impl Msg, body: StreamBody) -> Planned {
+    pub(super) fn stream(&self, name: &str, argument: &impl Msg, body: StreamBody) -> PlanResult {
         let method = api::streaming_method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
         Ok(Plan::Stream { method, argument: argument.to_bytes(), body })
     }

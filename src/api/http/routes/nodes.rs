@@ -13,38 +13,38 @@ use crate::wire::body::node_pool::{
 };
 use crate::wire::body::query::GenericRequest;
 
-use super::{Ask, Path, Planned};
-use crate::api::http::render::{Heads, Show};
+use super::{PlanResult, Route, RouteRequest};
+use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, Refusal, refusal};
 use crate::api::http::shapes::{self, DrainBody, NodeMetaApplyRequest};
 
 /// Below `/v1/nodes`.
-pub(in crate::api::http) static NODES: &[Path] = &[Path { pattern: "", plan: list }];
+pub(in crate::api::http) static NODES: &[Route] = &[Route { pattern: "", plan: list }];
 
 /// Below `/v1/node`.
-pub(super) static NODE: &[Path] = &[
-    Path { pattern: "pools", plan: pools },
-    Path { pattern: "pool/:/nodes", plan: nodes_of_pool },
-    Path { pattern: "pool/:/jobs", plan: jobs_of_pool },
-    Path { pattern: "pool/:", plan: pool },
-    Path { pattern: ":/allocations", plan: allocations },
-    Path { pattern: ":/drain", plan: drain },
-    Path { pattern: ":/eligibility", plan: eligibility },
-    Path { pattern: ":/purge", plan: purge },
-    Path { pattern: ":/evaluate", plan: evaluate },
-    Path { pattern: ":", plan: one },
+pub(super) static NODE: &[Route] = &[
+    Route { pattern: "pools", plan: pools },
+    Route { pattern: "pool/:/nodes", plan: nodes_of_pool },
+    Route { pattern: "pool/:/jobs", plan: jobs_of_pool },
+    Route { pattern: "pool/:", plan: pool },
+    Route { pattern: ":/allocations", plan: allocations },
+    Route { pattern: ":/drain", plan: drain },
+    Route { pattern: ":/eligibility", plan: eligibility },
+    Route { pattern: ":/purge", plan: purge },
+    Route { pattern: ":/evaluate", plan: evaluate },
+    Route { pattern: ":", plan: one },
 ];
 
 /// Below `/v1/client`.
-pub(super) static CLIENT: &[Path] = &[
-    Path { pattern: "stats", plan: stats },
-    Path { pattern: "metadata", plan: metadata },
-    Path { pattern: "identity", plan: identity },
-    Path { pattern: "identity/renew", plan: renew_identity },
-    Path { pattern: "gc", plan: collect_garbage },
+pub(super) static CLIENT: &[Route] = &[
+    Route { pattern: "stats", plan: stats },
+    Route { pattern: "metadata", plan: metadata },
+    Route { pattern: "identity", plan: identity },
+    Route { pattern: "identity/renew", plan: renew_identity },
+    Route { pattern: "gc", plan: collect_garbage },
 ];
 
-fn list(ask: &Ask<'_>) -> Planned {
+fn list(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let wanted = |name: &str| match ask.query.bool(name) {
         Ok(wanted) => Ok(wanted.unwrap_or(false)),
@@ -59,30 +59,30 @@ fn list(ask: &Ask<'_>) -> Planned {
     let query = ask.read()?;
     let fields = NodeItemFields { resources: wanted("resources")?, os: wanted("os")? };
     let arguments = NodeListRequest { query, list: NodeListFields { fields: Some(fields) } };
-    ask.call("Node.List", &arguments, Show::List("Nodes"))
+    ask.call("Node.List", &arguments, Rendering::List("Nodes"))
 }
 
-fn of_node(ask: &Ask<'_>, node_id: &str) -> Result<NodeSpecificRequest, Refusal> {
+fn of_node(ask: &RouteRequest<'_>, node_id: &str) -> Result<NodeSpecificRequest, Refusal> {
     Ok(NodeSpecificRequest { node_id: node_id.to_owned(), secret_id: String::new(), query: ask.read()? })
 }
 
-fn one(ask: &Ask<'_>) -> Planned {
+fn one(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Node.GetNode", &of_node(ask, ask.part(0))?, Show::Node)
+    ask.call("Node.GetNode", &of_node(ask, ask.part(0))?, Rendering::Node)
 }
 
 /// GET `/v1/holdfast/heartbeat/:node`.
-pub(super) fn heard(ask: &Ask<'_>) -> Planned {
+pub(super) fn heard(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Holdfast.NodeHeard", &of_node(ask, ask.part(0))?, Show::Only(&["LastHeartbeat"]))
+    ask.call("Holdfast.NodeHeard", &of_node(ask, ask.part(0))?, Rendering::Only(&["LastHeartbeat"]))
 }
 
-fn allocations(ask: &Ask<'_>) -> Planned {
+fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Node.GetAllocs", &of_node(ask, ask.part(0))?, Show::List("Allocs"))
+    ask.call("Node.GetAllocs", &of_node(ask, ask.part(0))?, Rendering::List("Allocs"))
 }
 
-fn drain(ask: &Ask<'_>) -> Planned {
+fn drain(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let body: DrainBody = ask.body(shapes::DRAIN)?;
     let drain_strategy = body.drain_spec.map(|spec| DrainStrategy {
@@ -99,47 +99,47 @@ fn drain(ask: &Ask<'_>) -> Planned {
         write: ask.write(),
         ..NodeUpdateDrainRequest::default()
     };
-    ask.call("Node.UpdateDrain", &arguments, Show::Whole(Heads::Write))
+    ask.call("Node.UpdateDrain", &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
-fn eligibility(ask: &Ask<'_>) -> Planned {
+fn eligibility(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let mut arguments: NodeUpdateEligibilityRequest = ask.body(shapes::ELIGIBILITY)?;
     if arguments.node_id.is_empty() {
         arguments.node_id = ask.part(0).to_owned();
     }
     arguments.write = ask.write();
-    ask.call("Node.UpdateEligibility", &arguments, Show::Whole(Heads::Write))
+    ask.call("Node.UpdateEligibility", &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
-fn purge(ask: &Ask<'_>) -> Planned {
+fn purge(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let arguments = NodeDeregisterRequest { node_id: ask.part(0).to_owned(), write: ask.write() };
-    ask.call("Node.Deregister", &arguments, Show::Whole(Heads::Write))
+    ask.call("Node.Deregister", &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
-fn evaluate(ask: &Ask<'_>) -> Planned {
+fn evaluate(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let arguments = NodeEvaluateRequest { node_id: ask.part(0).to_owned(), write: ask.write() };
-    ask.call("Node.Evaluate", &arguments, Show::Whole(Heads::Write))
+    ask.call("Node.Evaluate", &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
 /// Returns the target node's ID from the `node_id` parameter, or else from the body.
-fn wanted_node(ask: &Ask<'_>, in_body: &str) -> Result<String, Refusal> {
-    match ask.query.filled("node_id").unwrap_or(in_body) {
+fn wanted_node(ask: &RouteRequest<'_>, in_body: &str) -> Result<String, Refusal> {
+    match ask.query.non_empty("node_id").unwrap_or(in_body) {
         "" => Err(refusal(400, "No local Node and node_id not provided")),
         id => Ok(id.to_owned()),
     }
 }
 
-fn stats(ask: &Ask<'_>) -> Planned {
+fn stats(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("ClientStats.Stats", &of_node(ask, &wanted_node(ask, "")?)?, Show::HostStats)
+    ask.call("ClientStats.Stats", &of_node(ask, &wanted_node(ask, "")?)?, Rendering::HostStats)
 }
 
-const METADATA: Show = Show::OfNode(&["Dynamic", "Meta", "Static"]);
+const METADATA: Rendering = Rendering::OfNode(&["Dynamic", "Meta", "Static"]);
 
-fn metadata(ask: &Ask<'_>) -> Planned {
+fn metadata(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" => ask.call("NodeMeta.Read", &of_node(ask, &wanted_node(ask, "")?)?, METADATA),
         "PUT" | "POST" => {
@@ -152,72 +152,72 @@ fn metadata(ask: &Ask<'_>) -> Planned {
     }
 }
 
-fn identity(ask: &Ask<'_>) -> Planned {
+fn identity(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("NodeIdentity.Get", &of_node(ask, &wanted_node(ask, "")?)?, Show::OfNode(&["Claims"]))
+    ask.call("NodeIdentity.Get", &of_node(ask, &wanted_node(ask, "")?)?, Rendering::OfNode(&["Claims"]))
 }
 
-fn renew_identity(ask: &Ask<'_>) -> Planned {
+fn renew_identity(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let in_body = if ask.request.body.is_empty() {
         String::new()
     } else {
         ask.body::<NodeSpecificRequest>(shapes::NODE_ONLY)?.node_id
     };
-    ask.call("NodeIdentity.Renew", &of_node(ask, &wanted_node(ask, &in_body)?)?, Show::OfNode(&[]))
+    ask.call("NodeIdentity.Renew", &of_node(ask, &wanted_node(ask, &in_body)?)?, Rendering::OfNode(&[]))
 }
 
-fn collect_garbage(ask: &Ask<'_>) -> Planned {
+fn collect_garbage(ask: &RouteRequest<'_>) -> PlanResult {
     if !matches!(ask.method(), "GET" | "PUT" | "POST") {
         return Err(refusal(405, INVALID_METHOD));
     }
-    ask.call("ClientAllocations.GarbageCollectAll", &of_node(ask, &wanted_node(ask, "")?)?, Show::OfNodeEmpty)
+    ask.call("ClientAllocations.GarbageCollectAll", &of_node(ask, &wanted_node(ask, "")?)?, Rendering::OfNodeEmpty)
 }
 
-fn pools(ask: &Ask<'_>) -> Planned {
+fn pools(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "PUT" | "POST" => put_pool(ask, ""),
         _ => {
             ask.get_only()?;
-            ask.call("NodePool.List", &GenericRequest { query: ask.read()? }, Show::List("NodePools"))
+            ask.call("NodePool.List", &GenericRequest { query: ask.read()? }, Rendering::List("NodePools"))
         }
     }
 }
 
-fn nodes_of_pool(ask: &Ask<'_>) -> Planned {
+fn nodes_of_pool(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let (name, query) = (ask.part(0).to_owned(), ask.read()?);
     let arguments = NodePoolNodesRequest { name, query, ..NodePoolNodesRequest::default() };
-    ask.call("NodePool.ListNodes", &arguments, Show::List("Nodes"))
+    ask.call("NodePool.ListNodes", &arguments, Rendering::List("Nodes"))
 }
 
-fn jobs_of_pool(ask: &Ask<'_>) -> Planned {
+fn jobs_of_pool(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let arguments = NodePoolRequest { name: ask.part(0).to_owned(), query: ask.read()? };
-    ask.call("NodePool.ListJobs", &arguments, Show::List("Jobs"))
+    ask.call("NodePool.ListJobs", &arguments, Rendering::List("Jobs"))
 }
 
-fn pool(ask: &Ask<'_>) -> Planned {
+fn pool(ask: &RouteRequest<'_>) -> PlanResult {
     let name = ask.part(0).to_owned();
     match ask.method() {
         "PUT" | "POST" => put_pool(ask, &name),
         "DELETE" => {
             let arguments = NodePoolDeleteRequest { names: vec![name], write: ask.write() };
-            ask.call("NodePool.DeleteNodePools", &arguments, Show::Empty(Heads::Write))
+            ask.call("NodePool.DeleteNodePools", &arguments, Rendering::Empty(MetaHeaders::Write))
         }
         _ => {
             ask.get_only()?;
             let arguments = NodePoolRequest { name, query: ask.read()? };
-            ask.call("NodePool.GetNodePool", &arguments, Show::Item("NodePool", "node pool not found"))
+            ask.call("NodePool.GetNodePool", &arguments, Rendering::Item("NodePool", "node pool not found"))
         }
     }
 }
 
-fn put_pool(ask: &Ask<'_>, name: &str) -> Planned {
+fn put_pool(ask: &RouteRequest<'_>, name: &str) -> PlanResult {
     let pool: NodePool = ask.body(shapes::NODE_POOL)?;
     if !name.is_empty() && pool.name != name {
         return Err(refusal(400, "Node pool name does not match request path"));
     }
     let arguments = NodePoolUpsertRequest { node_pools: vec![pool], write: ask.write() };
-    ask.call("NodePool.UpsertNodePools", &arguments, Show::Empty(Heads::Write))
+    ask.call("NodePool.UpsertNodePools", &arguments, Rendering::Empty(MetaHeaders::Write))
 }

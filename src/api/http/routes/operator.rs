@@ -12,41 +12,45 @@ use crate::wire::body::operator::{
 };
 use crate::wire::body::query::{GenericRequest, QueryOptions};
 
-use super::{Ask, Path, Planned};
+use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::query::parse_int;
-use crate::api::http::render::{Heads, Show};
+use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, Refusal, empty_reply, refusal};
 use crate::api::http::{Plan, StreamBody, shapes};
 use crate::api::{self, UnknownMethod};
 use crate::wire::msgpack::Msg;
 
 /// Below `/v1/operator`.
-pub(super) static OPERATOR: &[Path] = &[
-    Path { pattern: "raft/configuration", plan: raft_configuration },
-    Path { pattern: "raft/peer", plan: raft_peer },
-    Path { pattern: "raft/transfer-leadership", plan: transfer_leadership },
-    Path { pattern: "cluster-secret/rotate", plan: rotate_secret },
-    Path { pattern: "autopilot/configuration", plan: autopilot },
-    Path { pattern: "autopilot/health", plan: health },
-    Path { pattern: "scheduler/configuration", plan: scheduler },
-    Path { pattern: "snapshot", plan: snapshot },
-    Path { pattern: "license", plan: license },
-    Path { pattern: "keyring/keys", plan: keys },
-    Path { pattern: "keyring/rotate", plan: rotate },
-    Path { pattern: "keyring/key/*", plan: key },
+pub(super) static OPERATOR: &[Route] = &[
+    Route { pattern: "raft/configuration", plan: raft_configuration },
+    Route { pattern: "raft/peer", plan: raft_peer },
+    Route { pattern: "raft/transfer-leadership", plan: transfer_leadership },
+    Route { pattern: "cluster-secret/rotate", plan: rotate_secret },
+    Route { pattern: "autopilot/configuration", plan: autopilot },
+    Route { pattern: "autopilot/health", plan: health },
+    Route { pattern: "scheduler/configuration", plan: scheduler },
+    Route { pattern: "snapshot", plan: snapshot },
+    Route { pattern: "license", plan: license },
+    Route { pattern: "keyring/keys", plan: keys },
+    Route { pattern: "keyring/rotate", plan: rotate },
+    Route { pattern: "keyring/key/*", plan: key },
 ];
 
 /// Below `/v1/system`.
-pub(super) static SYSTEM: &[Path] = &[Path { pattern: "gc", plan: collect_garbage }];
+pub(super) static SYSTEM: &[Route] = &[Route { pattern: "gc", plan: collect_garbage }];
 
-fn raft_configuration(ask: &Ask<'_>) -> Planned {
+fn raft_configuration(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() != "GET" {
         return Err(Box::new(empty_reply(405)));
     }
-    ask.call("Operator.RaftGetConfiguration", &GenericRequest { query: ask.read()? }, Show::Whole(Heads::None))
+    ask.call(
+        "Operator.RaftGetConfiguration",
+        &GenericRequest { query: ask.read()? },
+        Rendering::Whole(MetaHeaders::None),
+    )
 }
 
-fn raft_peer(ask: &Ask<'_>) -> Planned {
+fn raft_peer(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() != "DELETE" {
         return Err(refusal(404, INVALID_METHOD));
     }
@@ -54,19 +58,19 @@ fn raft_peer(ask: &Ask<'_>) -> Planned {
         let text = "Removing a peer by address is not supported in the current raft protocol version";
         return Err(refusal(400, text));
     }
-    let Some(id) = ask.query.filled("id") else {
+    let Some(id) = ask.query.non_empty("id") else {
         return Err(refusal(400, "Must specify the peer's ID to remove"));
     };
     let arguments = RaftPeerByIdRequest { id: id.to_owned(), write: ask.write() };
-    ask.call("Operator.RaftRemovePeerByID", &arguments, Show::Empty(Heads::None))
+    ask.call("Operator.RaftRemovePeerByID", &arguments, Rendering::Empty(MetaHeaders::None))
 }
 
-fn rotate_secret(ask: &Ask<'_>) -> Planned {
+fn rotate_secret(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    ask.call("Holdfast.SecretRotate", &WriteOnly { write: ask.write() }, Show::Empty(Heads::None))
+    ask.call("Holdfast.SecretRotate", &WriteOnly { write: ask.write() }, Rendering::Empty(MetaHeaders::None))
 }
 
-fn transfer_leadership(ask: &Ask<'_>) -> Planned {
+fn transfer_leadership(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let (ids, addresses) = (ask.query.has("id"), ask.query.has("address"));
     match (ids, addresses) {
@@ -92,7 +96,7 @@ fn transfer_leadership(ask: &Ask<'_>) -> Planned {
             .map_err(|error| refusal(400, &format!("address must be in IP:port format: {error}")))?;
         arguments.address = value;
     }
-    ask.call("Operator.TransferLeadershipToPeer", &arguments, Show::Whole(Heads::None))
+    ask.call("Operator.TransferLeadershipToPeer", &arguments, Rendering::Whole(MetaHeaders::None))
 }
 
 /// Whether a text has the form of a UUID; the words are those of go-uuid.
@@ -103,11 +107,11 @@ fn check_uuid(text: &str) -> Result<(), &'static str> {
     if is_uuid(text) { Ok(()) } else { Err("uuid is improperly formatted") }
 }
 
-fn autopilot(ask: &Ask<'_>) -> Planned {
+fn autopilot(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" => {
             let arguments = GenericRequest { query: ask.read()? };
-            ask.call("Operator.AutopilotGetConfiguration", &arguments, Show::Autopilot)
+            ask.call("Operator.AutopilotGetConfiguration", &arguments, Rendering::Autopilot)
         }
         "PUT" => {
             let mut config: AutopilotConfig = ask.body_or("Error parsing autopilot config: ", shapes::AUTOPILOT)?;
@@ -117,27 +121,27 @@ fn autopilot(ask: &Ask<'_>) -> Planned {
             }
             let arguments =
                 AutopilotSetConfigRequest { datacenter: String::new(), config, cas: cas.is_some(), write: ask.write() };
-            let shown = if cas.is_some() { Show::Whole(Heads::None) } else { Show::True };
+            let shown = if cas.is_some() { Rendering::Whole(MetaHeaders::None) } else { Rendering::True };
             ask.call("Operator.AutopilotSetConfiguration", &arguments, shown)
         }
         _ => Err(refusal(404, INVALID_METHOD)),
     }
 }
 
-fn health(ask: &Ask<'_>) -> Planned {
+fn health(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() != "GET" {
         return Err(refusal(404, INVALID_METHOD));
     }
     // Only the leader knows, so it answers even a stale query.
     let query = QueryOptions { allow_stale: false, ..ask.read()? };
-    ask.call("Operator.ServerHealth", &GenericRequest { query }, Show::ServerHealth)
+    ask.call("Operator.ServerHealth", &GenericRequest { query }, Rendering::ServerHealth)
 }
 
-fn scheduler(ask: &Ask<'_>) -> Planned {
+fn scheduler(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" => {
             let arguments = GenericRequest { query: ask.read()? };
-            ask.call("Operator.SchedulerGetConfiguration", &arguments, Show::Whole(Heads::Read))
+            ask.call("Operator.SchedulerGetConfiguration", &arguments, Rendering::Whole(MetaHeaders::Read))
         }
         "PUT" | "POST" => {
             let mut config: SchedulerConfiguration =
@@ -147,13 +151,13 @@ fn scheduler(ask: &Ask<'_>) -> Planned {
                 config.modify_index = index;
             }
             let arguments = SchedulerSetConfigurationRequest { config, cas: cas.is_some(), write: ask.write() };
-            ask.call("Operator.SchedulerSetConfiguration", &arguments, Show::Whole(Heads::Write))
+            ask.call("Operator.SchedulerSetConfiguration", &arguments, Rendering::Whole(MetaHeaders::Write))
         }
         _ => Err(refusal(405, INVALID_METHOD)),
     }
 }
 
-fn snapshot(ask: &Ask<'_>) -> Planned {
+fn snapshot(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" => ask.stream("Operator.SnapshotSave", &GenericRequest { query: ask.read()? }, StreamBody::Snapshot),
         "PUT" | "POST" => {
@@ -166,20 +170,20 @@ fn snapshot(ask: &Ask<'_>) -> Planned {
 }
 
 /// Answers 204, since there is no licence to read or install.
-fn license(ask: &Ask<'_>) -> Planned {
+fn license(ask: &RouteRequest<'_>) -> PlanResult {
     ask.only_read_here()?;
     Ok(Plan::Reply(empty_reply(204)))
 }
 
-fn keys(ask: &Ask<'_>) -> Planned {
+fn keys(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Keyring.List", &GenericRequest { query: ask.read()? }, Show::List("Keys"))
+    ask.call("Keyring.List", &GenericRequest { query: ask.read()? }, Rendering::List("Keys"))
 }
 
-fn rotate(ask: &Ask<'_>) -> Planned {
+fn rotate(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let algorithm = ask.query.filled("algorithm").or_else(|| ask.query.filled("algo")).unwrap_or_default();
-    let publish_time = match ask.query.filled("publish_time") {
+    let algorithm = ask.query.non_empty("algorithm").or_else(|| ask.query.non_empty("algo")).unwrap_or_default();
+    let publish_time = match ask.query.non_empty("publish_time") {
         None => 0,
         Some(text) => parse_int(text).map_err(|error| refusal(400, &format!("invalid publish_time: {error}")))?,
     };
@@ -189,24 +193,24 @@ fn rotate(ask: &Ask<'_>) -> Planned {
         publish_time,
         write: ask.write(),
     };
-    ask.call("Keyring.Rotate", &arguments, Show::Whole(Heads::Write))
+    ask.call("Keyring.Rotate", &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
 /// Reads a boolean parameter that is true if present, unless its value says otherwise.
-fn asked_for(ask: &Ask<'_>, name: &str) -> Result<bool, Refusal> {
+fn asked_for(ask: &RouteRequest<'_>, name: &str) -> Result<bool, Refusal> {
     let given = ask.query.bool(name).map_err(|error| refusal(400, &format!("invalid {name}: {error}")))?;
     Ok(given.unwrap_or(ask.query.has(name)))
 }
 
-fn key(ask: &Ask<'_>) -> Planned {
+fn key(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() != "DELETE" {
         return Err(refusal(405, INVALID_METHOD));
     }
     let arguments = KeyringDeleteRequest { key_id: ask.part(0).to_owned(), write: ask.write() };
-    ask.call("Keyring.Delete", &arguments, Show::Whole(Heads::Write))
+    ask.call("Keyring.Delete", &arguments, Rendering::Whole(MetaHeaders::Write))
 }
 
-fn collect_garbage(ask: &Ask<'_>) -> Planned {
+fn collect_garbage(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    ask.call("System.GarbageCollect", &ask.write(), Show::Empty(Heads::None))
+    ask.call("System.GarbageCollect", &ask.write(), Rendering::Empty(MetaHeaders::None))
 }

@@ -6,75 +6,75 @@ use crate::wire::body::query::GenericRequest;
 use crate::wire::body::search::SearchRequest;
 use crate::wire::http::HttpReply;
 
-use super::{Ask, Path, Planned};
+use super::{PlanResult, Route, RouteRequest};
 use super::{agent, nodes, sessions, vars};
-use crate::api::http::render::{Heads, Show};
+use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, refusal, text_reply};
 use crate::api::http::shapes::{self, SearchBody};
 use crate::api::http::{Plan, not_served, ui};
 
 /// Below `/v1/search`.
-pub(in crate::api::http) static SEARCH: &[Path] = &[Path { pattern: "", plan: search }];
+pub(in crate::api::http) static SEARCH: &[Route] = &[Route { pattern: "", plan: search }];
 
 /// Below `/v1/jobs`: an empty list.
-pub(super) static JOBS: &[Path] = &[Path { pattern: "", plan: |ask| none_of_them(ask, "Job.List", "Jobs") }];
+pub(super) static JOBS: &[Route] = &[Route { pattern: "", plan: |ask| empty_list(ask, "Job.List", "Jobs") }];
 
 /// Below `/v1/allocations`: an empty list.
-pub(super) static ALLOCATIONS: &[Path] =
-    &[Path { pattern: "", plan: |ask| none_of_them(ask, "Alloc.List", "Allocations") }];
+pub(super) static ALLOCATIONS: &[Route] =
+    &[Route { pattern: "", plan: |ask| empty_list(ask, "Alloc.List", "Allocations") }];
 
 /// Below `/v1/evaluations`: an empty list.
-pub(super) static EVALUATIONS: &[Path] =
-    &[Path { pattern: "", plan: |ask| none_of_them(ask, "Eval.List", "Evaluations") }];
+pub(super) static EVALUATIONS: &[Route] =
+    &[Route { pattern: "", plan: |ask| empty_list(ask, "Eval.List", "Evaluations") }];
 
 /// Below `/v1/deployments`: an empty list.
-pub(super) static DEPLOYMENTS: &[Path] =
-    &[Path { pattern: "", plan: |ask| none_of_them(ask, "Deployment.List", "Deployments") }];
+pub(super) static DEPLOYMENTS: &[Route] =
+    &[Route { pattern: "", plan: |ask| empty_list(ask, "Deployment.List", "Deployments") }];
 
 /// Below `/v1/services`: an empty list.
-pub(super) static SERVICES: &[Path] =
-    &[Path { pattern: "", plan: |ask| none_of_them(ask, "ServiceRegistration.List", "Services") }];
+pub(super) static SERVICES: &[Route] =
+    &[Route { pattern: "", plan: |ask| empty_list(ask, "ServiceRegistration.List", "Services") }];
 
 /// Below `/v1/volumes`: an empty list.
-pub(super) static VOLUMES: &[Path] = &[Path { pattern: "", plan: volumes }];
+pub(super) static VOLUMES: &[Route] = &[Route { pattern: "", plan: volumes }];
 
 /// Below `/v1/plugins`: an empty list.
-pub(super) static PLUGINS: &[Path] =
-    &[Path { pattern: "", plan: |ask| none_of_them(ask, "CSIPlugin.List", "Plugins") }];
+pub(super) static PLUGINS: &[Route] =
+    &[Route { pattern: "", plan: |ask| empty_list(ask, "CSIPlugin.List", "Plugins") }];
 
 /// Below `/v1/scaling`: an empty list.
-pub(super) static SCALING: &[Path] =
-    &[Path { pattern: "policies", plan: |ask| none_of_them(ask, "Scaling.ListPolicies", "Policies") }];
+pub(super) static SCALING: &[Route] =
+    &[Route { pattern: "policies", plan: |ask| empty_list(ask, "Scaling.ListPolicies", "Policies") }];
 
 /// Below `/v1/holdfast`.
-pub(super) static HOLDFAST: &[Path] = &[
-    Path { pattern: "fences", plan: vars::fences },
-    Path { pattern: "locks", plan: vars::locks },
-    Path { pattern: "lock/*", plan: vars::lock },
-    Path { pattern: "heartbeat/:", plan: nodes::heard },
-    Path { pattern: "txn", plan: vars::txn },
-    Path { pattern: "connections", plan: connections },
-    Path { pattern: "session", plan: sessions::open },
-    Path { pattern: "session/:", plan: sessions::one },
-    Path { pattern: "session/:/outcome/:", plan: sessions::outcome },
-    Path { pattern: "sessions", plan: sessions::list },
-    Path { pattern: "sessions/:", plan: sessions::close_any },
+pub(super) static HOLDFAST: &[Route] = &[
+    Route { pattern: "fences", plan: vars::fences },
+    Route { pattern: "locks", plan: vars::locks },
+    Route { pattern: "lock/*", plan: vars::lock },
+    Route { pattern: "heartbeat/:", plan: nodes::heard },
+    Route { pattern: "txn", plan: vars::txn },
+    Route { pattern: "connections", plan: connections },
+    Route { pattern: "session", plan: sessions::open },
+    Route { pattern: "session/:", plan: sessions::one },
+    Route { pattern: "session/:/outcome/:", plan: sessions::outcome },
+    Route { pattern: "sessions", plan: sessions::list },
+    Route { pattern: "sessions/:", plan: sessions::close_any },
 ];
 
 /// Outside `/v1`.
-pub(super) static ROOT: &[Path] = &[
-    Path { pattern: ".well-known/jwks.json", plan: jwks },
-    Path { pattern: "livez", plan: alive },
-    Path { pattern: "readyz", plan: agent::ready },
+pub(super) static ROOT: &[Route] = &[
+    Route { pattern: ".well-known/jwks.json", plan: jwks },
+    Route { pattern: "livez", plan: alive },
+    Route { pattern: "readyz", plan: agent::ready },
 ];
 
 /// `/` itself.
-pub(super) static DOOR: Path = Path { pattern: "", plan: door };
+pub(super) static LANDING_PAGE: Route = Route { pattern: "", plan: landing_page };
 
 /// `/ui` and everything below it, and the icon.
-pub(super) static PAGE: Path = Path { pattern: "", plan: page };
+pub(super) static PAGE: Route = Route { pattern: "", plan: page };
 
-fn search(ask: &Ask<'_>) -> Planned {
+fn search(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let body: SearchBody = ask.body(shapes::SEARCH)?;
     let mut query = ask.read()?;
@@ -84,37 +84,41 @@ fn search(ask: &Ask<'_>) -> Planned {
         ("namespace", body.namespace, &mut query.namespace),
         ("region", body.region, &mut query.region),
     ] {
-        if ask.query.filled(name).is_none() && !given.is_empty() {
+        if ask.query.non_empty(name).is_none() && !given.is_empty() {
             *field = given;
         }
     }
-    ask.call("Search.PrefixSearch", &SearchRequest { context: body.context, query }, Show::Whole(Heads::Read))
+    ask.call(
+        "Search.PrefixSearch",
+        &SearchRequest { context: body.context, query },
+        Rendering::Whole(MetaHeaders::Read),
+    )
 }
 
-fn none_of_them(ask: &Ask<'_>, method: &str, field: &'static str) -> Planned {
+fn empty_list(ask: &RouteRequest<'_>, method: &str, field: &'static str) -> PlanResult {
     if ask.method() != "GET" {
         return Err(Box::new(not_served(ask.request)));
     }
-    ask.call(method, &GenericRequest { query: ask.read()? }, Show::List(field))
+    ask.call(method, &GenericRequest { query: ask.read()? }, Rendering::List(field))
 }
 
-fn volumes(ask: &Ask<'_>) -> Planned {
+fn volumes(ask: &RouteRequest<'_>) -> PlanResult {
     let method = if ask.query.get("type") == Some("host") { "HostVolume.List" } else { "CSIVolume.List" };
-    none_of_them(ask, method, "Volumes")
+    empty_list(ask, method, "Volumes")
 }
 
-fn connections(ask: &Ask<'_>) -> Planned {
+fn connections(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Holdfast.Connections", &GenericRequest { query: ask.local()? }, Show::Whole(Heads::None))
+    ask.call("Holdfast.Connections", &GenericRequest { query: ask.local()? }, Rendering::Whole(MetaHeaders::None))
 }
 
-fn jwks(ask: &Ask<'_>) -> Planned {
+fn jwks(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Keyring.ListPublic", &GenericRequest { query: ask.read()? }, Show::Jwks)
+    ask.call("Keyring.ListPublic", &GenericRequest { query: ask.read()? }, Rendering::Jwks)
 }
 
 /// Answers the liveness probe, which always succeeds.
-fn alive(ask: &Ask<'_>) -> Planned {
+fn alive(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" | "HEAD" => Ok(Plan::Reply(text_reply(200, "ok"))),
         _ => Err(refusal(405, INVALID_METHOD)),
@@ -122,7 +126,7 @@ fn alive(ask: &Ask<'_>) -> Planned {
 }
 
 /// Serves the landing page at `/`.
-fn door(ask: &Ask<'_>) -> Planned {
+fn landing_page(ask: &RouteRequest<'_>) -> PlanResult {
     if !matches!(ask.method(), "GET" | "HEAD") {
         return Err(refusal(405, INVALID_METHOD));
     }
@@ -138,7 +142,7 @@ fn door(ask: &Ask<'_>) -> Planned {
 }
 
 /// The web page, unless it is switched off.
-fn page(ask: &Ask<'_>) -> Planned {
+fn page(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.request.path.as_str() {
         _ if !ask.facts.ui => Err(refusal(404, "the web page is switched off: listen.ui")),
         // Browsers ask for it unasked.

@@ -6,60 +6,60 @@
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::session::{SessionKey, SessionOpenRequest, SessionOutcomeRequest, SessionRequest};
 
-use super::{Ask, Planned};
+use super::{PlanResult, RouteRequest};
 use crate::api::http::query::parse_uint;
-use crate::api::http::render::{Heads, Show};
+use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, Refusal, refusal};
-use crate::api::http::session_headers::{Owner, SESSION, SessionHeads};
+use crate::api::http::session_headers::{SESSION, SessionCredentials, SessionHeaders};
 use crate::api::http::shapes;
 
 /// PUT `/v1/holdfast/session`. The body and all its fields are optional.
-pub(super) fn open(ask: &Ask<'_>) -> Planned {
+pub(super) fn open(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let body = if ask.request.body.is_empty() { SessionOpenRequest::default() } else { ask.body(shapes::SESSION)? };
-    ask.call("Session.Open", &SessionOpenRequest { write: ask.write(), ..body }, Show::Session)
+    ask.call("Session.Open", &SessionOpenRequest { write: ask.write(), ..body }, Rendering::Session)
 }
 
 /// PUT and DELETE `/v1/holdfast/session/:id`.
-pub(in crate::api::http) fn one(ask: &Ask<'_>) -> Planned {
+pub(in crate::api::http) fn one(ask: &RouteRequest<'_>) -> PlanResult {
     let (name, kind) = match ask.method() {
-        "PUT" | "POST" => ("Session.KeepAlive", Show::Session),
-        "DELETE" => ("Session.Close", Show::Empty(Heads::Write)),
+        "PUT" | "POST" => ("Session.KeepAlive", Rendering::Session),
+        "DELETE" => ("Session.Close", Rendering::Empty(MetaHeaders::Write)),
         _ => return Err(refusal(405, INVALID_METHOD)),
     };
-    let Owner { id, key } = owner(ask)?;
+    let SessionCredentials { id, key } = owner(ask)?;
     ask.call(name, &SessionRequest { id, key, write: ask.write() }, kind)
 }
 
 /// DELETE `/v1/holdfast/sessions/:id`: an operator closes a session without its key, which only the owner has.
-pub(super) fn close_any(ask: &Ask<'_>) -> Planned {
+pub(super) fn close_any(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() != "DELETE" {
         return Err(refusal(405, INVALID_METHOD));
     }
     let arguments =
         SessionRequest { id: number(ask.part(0), "session id")?, key: SessionKey::default(), write: ask.write() };
-    ask.call("Session.Close", &arguments, Show::Empty(Heads::Write))
+    ask.call("Session.Close", &arguments, Rendering::Empty(MetaHeaders::Write))
 }
 
 /// GET `/v1/holdfast/session/:id/outcome/:sequence` (R2.12).
-pub(in crate::api::http) fn outcome(ask: &Ask<'_>) -> Planned {
+pub(in crate::api::http) fn outcome(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    let Owner { id, key } = owner(ask)?;
+    let SessionCredentials { id, key } = owner(ask)?;
     let sequence = number(ask.part(1), "sequence")?;
-    let arguments = SessionOutcomeRequest { id, key, sequence, query: ask.unwaiting()? };
-    ask.call("Session.Outcome", &arguments, Show::SessionOutcome)
+    let arguments = SessionOutcomeRequest { id, key, sequence, query: ask.non_blocking()? };
+    ask.call("Session.Outcome", &arguments, Rendering::SessionOutcome)
 }
 
 /// GET `/v1/holdfast/sessions`.
-pub(in crate::api::http) fn list(ask: &Ask<'_>) -> Planned {
+pub(in crate::api::http) fn list(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Session.List", &GenericRequest { query: ask.read()? }, Show::List("Sessions"))
+    ask.call("Session.List", &GenericRequest { query: ask.read()? }, Rendering::List("Sessions"))
 }
 
 /// Returns the session that the path names, with its key from the header.
-fn owner(ask: &Ask<'_>) -> Result<Owner, Refusal> {
+fn owner(ask: &RouteRequest<'_>) -> Result<SessionCredentials, Refusal> {
     let id = number(ask.part(0), "session id")?;
-    let heads = SessionHeads::read(&ask.request.headers).map_err(|text| refusal(400, &text))?;
+    let heads = SessionHeaders::read(&ask.request.headers).map_err(|text| refusal(400, &text))?;
     match heads.owner {
         Some(owner) if owner.id == id => Ok(owner),
         Some(_) => Err(refusal(400, &format!("{SESSION} names another session than the path"))),

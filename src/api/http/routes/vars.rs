@@ -8,24 +8,24 @@ use crate::wire::body::var::{
     VariablesReadRequest, VariablesRenewLockRequest,
 };
 
-use super::{Ask, Path, Planned};
-use crate::api::http::render::{Heads, Show};
+use super::{PlanResult, Route, RouteRequest};
+use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, Refusal, refusal};
 use crate::api::http::shapes::{self, RenewBody};
 use crate::api::http::txn::read_body;
 
 /// Below `/v1/vars`.
-pub(super) static VARS: &[Path] = &[Path { pattern: "", plan: list }];
+pub(super) static VARS: &[Route] = &[Route { pattern: "", plan: list }];
 
 /// Below `/v1/var`.
-pub(super) static VAR: &[Path] = &[Path { pattern: "*", plan: one }, Path { pattern: "", plan: one }];
+pub(super) static VAR: &[Route] = &[Route { pattern: "*", plan: one }, Route { pattern: "", plan: one }];
 
-fn list(ask: &Ask<'_>) -> Planned {
+fn list(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Variables.List", &GenericRequest { query: ask.read()? }, Show::Variables)
+    ask.call("Variables.List", &GenericRequest { query: ask.read()? }, Rendering::Variables)
 }
 
-fn one(ask: &Ask<'_>) -> Planned {
+fn one(ask: &RouteRequest<'_>) -> PlanResult {
     let path = ask.part(0);
     if path.is_empty() {
         return Err(refusal(400, "missing variable path"));
@@ -33,7 +33,7 @@ fn one(ask: &Ask<'_>) -> Planned {
     match ask.method() {
         "GET" => {
             let arguments = VariablesReadRequest { path: path.to_owned(), query: ask.read()? };
-            ask.call("Variables.Read", &arguments, Show::Variable)
+            ask.call("Variables.Read", &arguments, Rendering::Variable)
         }
         "PUT" | "POST" => put(ask, path),
         "DELETE" => delete(ask, path),
@@ -45,7 +45,7 @@ fn one(ask: &Ask<'_>) -> Planned {
 /// Parameters that make a PUT an operation on the lock.
 const LOCK_OPERATIONS: [&str; 3] = ["lock-acquire", "lock-renew", "lock-release"];
 
-fn put(ask: &Ask<'_>, path: &str) -> Planned {
+fn put(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     let mut operations = LOCK_OPERATIONS.into_iter().filter(|name| ask.query.has(name));
     let operation = operations.next();
     if operation == Some("lock-renew") && operations.next().is_none() {
@@ -80,10 +80,10 @@ fn put(ask: &Ask<'_>, path: &str) -> Planned {
         keep_items: acquires && ask.query.flag("keep-items"),
         write: ask.write(),
     };
-    ask.call("Variables.Apply", &arguments, Show::VariableWritten { lock: operation.is_some() })
+    ask.call("Variables.Apply", &arguments, Rendering::VariableWritten { lock: operation.is_some() })
 }
 
-fn renew(ask: &Ask<'_>, path: &str) -> Planned {
+fn renew(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     let body: RenewBody = ask.body(shapes::VARIABLE)?;
     if check_index(ask)?.is_some() {
         return Err(refusal(400, "CAS can't be used with lock operations"));
@@ -97,10 +97,10 @@ fn renew(ask: &Ask<'_>, path: &str) -> Planned {
     }
     let lock_id = body.lock.map(|lock| lock.id).unwrap_or_default();
     let arguments = VariablesRenewLockRequest { path: path.to_owned(), lock_id, write };
-    ask.call("Variables.RenewLock", &arguments, Show::LockRenewed)
+    ask.call("Variables.RenewLock", &arguments, Rendering::LockRenewed)
 }
 
-fn delete(ask: &Ask<'_>, path: &str) -> Planned {
+fn delete(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     if let Some(operation) = LOCK_OPERATIONS.into_iter().find(|name| ask.query.has(name)) {
         return Err(refusal(400, &format!("{operation} goes with PUT: DELETE removes the variable")));
     }
@@ -113,54 +113,54 @@ fn delete(ask: &Ask<'_>, path: &str) -> Planned {
         write: ask.write(),
         ..VariablesApplyRequest::default()
     };
-    ask.call("Variables.Apply", &arguments, Show::VariableDeleted)
+    ask.call("Variables.Apply", &arguments, Rendering::VariableDeleted)
 }
 
-fn check_index(ask: &Ask<'_>) -> Result<Option<u64>, Refusal> {
+fn check_index(ask: &RouteRequest<'_>) -> Result<Option<u64>, Refusal> {
     ask.query.guard("cas", "can not parse cas")
 }
 
 /// Extension: refuse the write below this fence (R8.1).
-fn fence(ask: &Ask<'_>) -> Result<u64, Refusal> {
+fn fence(ask: &RouteRequest<'_>) -> Result<u64, Refusal> {
     Ok(ask.query.guard("fence", "can not parse fence")?.unwrap_or(0))
 }
 
 /// PUT `/v1/holdfast/txn` (R8.29).
-pub(in crate::api::http) fn txn(ask: &Ask<'_>) -> Planned {
+pub(in crate::api::http) fn txn(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let ops = read_body(&ask.request.body).map_err(|text| refusal(400, &text))?;
-    ask.call("Holdfast.VariablesTxn", &TxnRequest { ops, write: ask.write() }, Show::Txn)
+    ask.call("Holdfast.VariablesTxn", &TxnRequest { ops, write: ask.write() }, Rendering::Txn)
 }
 
 /// GET `/v1/holdfast/locks` (R8.10).
-pub(in crate::api::http) fn locks(ask: &Ask<'_>) -> Planned {
+pub(in crate::api::http) fn locks(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Holdfast.LockList", &GenericRequest { query: ask.read()? }, Show::List("Locks"))
+    ask.call("Holdfast.LockList", &GenericRequest { query: ask.read()? }, Rendering::List("Locks"))
 }
 
 /// `/v1/holdfast/lock/:path` (R8.10).
-pub(in crate::api::http) fn lock(ask: &Ask<'_>) -> Planned {
+pub(in crate::api::http) fn lock(ask: &RouteRequest<'_>) -> PlanResult {
     let path = ask.part(0).to_owned();
     if path.is_empty() {
         return Err(refusal(400, "missing variable path"));
     }
     match ask.method() {
         "GET" => {
-            let shown = Show::Item("Lock", "lock not found");
+            let shown = Rendering::Item("Lock", "lock not found");
             ask.call("Holdfast.LockRead", &LockReadRequest { path, query: ask.read()? }, shown)
         }
         "DELETE" => {
             let arguments = LockBreakRequest { path, write: ask.write() };
-            ask.call("Holdfast.LockBreak", &arguments, Show::Empty(Heads::Write))
+            ask.call("Holdfast.LockBreak", &arguments, Rendering::Empty(MetaHeaders::Write))
         }
         _ => Err(refusal(405, INVALID_METHOD)),
     }
 }
 
 /// DELETE `/v1/holdfast/fences`.
-pub(super) fn fences(ask: &Ask<'_>) -> Planned {
+pub(super) fn fences(ask: &RouteRequest<'_>) -> PlanResult {
     if ask.method() != "DELETE" {
         return Err(refusal(405, INVALID_METHOD));
     }
-    ask.call("Holdfast.FencesForget", &FencesForgetRequest { write: ask.write() }, Show::Empty(Heads::Write))
+    ask.call("Holdfast.FencesForget", &FencesForgetRequest { write: ask.write() }, Rendering::Empty(MetaHeaders::Write))
 }

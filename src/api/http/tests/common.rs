@@ -4,7 +4,7 @@ use super::super::body::{decode, go_time_of};
 use super::super::query::{MAX_PARAMETERS, go_duration, token};
 use super::*;
 use crate::api::http::shapes;
-use crate::wire::body::absent::NoneOfThem;
+use crate::wire::body::absent::EmptyListResponse;
 use crate::wire::body::namespace::Namespace;
 use crate::wire::body::node::go_zero_time;
 use crate::wire::body::query::{QueryMeta, QueryOptions};
@@ -118,7 +118,7 @@ fn the_web_page_is_there_unless_it_is_switched_off() {
         assert!(matches!(reply.status, 200 | 307), "{path}");
     }
     let request = request("GET /ui/", "");
-    let facts = HttpFacts { region: Arc::from("west"), visitors: Arc::default(), is_loopback: true, ui: false };
+    let facts = HttpInfo { region: Arc::from("west"), visitors: Arc::default(), is_loopback: true, ui: false };
     let Plan::Reply(reply) = plan(&request, &facts) else { panic!("a reply") };
     assert_eq!(reply.status, 404);
 }
@@ -168,8 +168,10 @@ fn what_is_not_there_and_what_is_not_served_are_told_apart() {
         ("GET /v1/agent/pprof/heap", "", 501, "not served by holdfast: GET /v1/agent/pprof/heap"),
     ]);
     for list in ["jobs", "allocations", "evaluations", "deployments"] {
-        let none =
-            NoneOfThem { meta: QueryMeta { known_leader: true, ..QueryMeta::default() }, ..NoneOfThem::default() };
+        let none = EmptyListResponse {
+            meta: QueryMeta { known_leader: true, ..QueryMeta::default() },
+            ..EmptyListResponse::default()
+        };
         let heads = ["X-Nomad-Index: 0", "X-Nomad-LastContact: 0", "X-Nomad-KnownLeader: true"];
         for slash in ["", "/"] {
             let line = format!("GET /v1/{list}{slash}?prefix=x");

@@ -46,8 +46,8 @@ pub(super) fn request(line: &str, body: &str) -> HttpRequest {
 
 pub(super) fn planned_for(request: &HttpRequest) -> Plan {
     // With ACLs, as at the peer: what holds without them is in `visitors`.
-    let visitors = Visitors { acl_enabled: true, ..Visitors::default() };
-    plan(request, &HttpFacts { region: Arc::from("west"), visitors: Arc::new(visitors), is_loopback: true, ui: true })
+    let visitors = OriginPolicy { acl_enabled: true, ..OriginPolicy::default() };
+    plan(request, &HttpInfo { region: Arc::from("west"), visitors: Arc::new(visitors), is_loopback: true, ui: true })
 }
 
 /// The plan of a request line with a body.
@@ -121,7 +121,7 @@ pub(super) fn shown(reply: HttpReply) -> Shown {
     }
 }
 
-pub(super) fn view_of(line: &str, body: &str) -> View {
+pub(super) fn view_of(line: &str, body: &str) -> RenderOptions {
     match plan_of(line, body) {
         Plan::Call { view, .. } => view,
         other => panic!("no call: {other:?}"),
@@ -231,14 +231,15 @@ fn every_method_that_http_has_a_path_for_is_called_by_some_request() {
 }
 
 /// Any reply is either rendered or refused, without a panic: it may come from another server.
-fn every_view() -> Vec<View> {
+fn every_view() -> Vec<RenderOptions> {
     let rows = ALL_CALLS.iter().copied().flatten();
     let plans = rows.map(|(line, body, _, _)| plan_of(line, body));
     let views = plans.filter_map(|plan| match plan {
         Plan::Call { view, .. } => Some(view),
         _ => None,
     });
-    let views: Vec<View> = views.chain([view_of("GET /readyz", ""), view_of("GET /v1/agent/health", "")]).collect();
+    let views: Vec<RenderOptions> =
+        views.chain([view_of("GET /readyz", ""), view_of("GET /v1/agent/health", "")]).collect();
     assert!(views.len() > 60, "{}", views.len());
     views
 }
@@ -247,7 +248,7 @@ fn every_view() -> Vec<View> {
 fn any_reply_and_any_error_is_shown() {
     for view in every_view() {
         for pretty in [false, true] {
-            let view = View { pretty, ..view };
+            let view = RenderOptions { pretty, ..view };
             for bytes in
                 [&b"\xc0"[..], b"\x80", b"", b"\xc1", b"\x81\xa4Data\x91\x05", b"\x91\xa1x", b"\x81\xa5Index\xa1x"]
             {

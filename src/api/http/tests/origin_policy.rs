@@ -1,14 +1,14 @@
 //! Tests of the origin policy and of host name checks, with and without ACLs.
 
 use super::*;
-use crate::base::host::{Host, Trusted};
+use crate::base::host::{Host, TrustedOrigin};
 
-fn visitors(acl_enabled: bool) -> Visitors {
+fn visitors(acl_enabled: bool) -> OriginPolicy {
     let trusted = ["https://tools.example", "hf.home.arpa"];
-    Visitors {
+    OriginPolicy {
         acl_enabled,
         names: vec![Host::parse("hf1").unwrap(), Host::parse("10.0.0.1").unwrap()],
-        trusted: trusted.iter().map(|text| Trusted::parse(text).unwrap()).collect(),
+        trusted: trusted.iter().map(|text| TrustedOrigin::parse(text).unwrap()).collect(),
     }
 }
 
@@ -16,7 +16,7 @@ fn answer(acl_enabled: bool, is_loopback: bool, line: &str, headers: &[(&str, &s
     let mut request = request(line, r#"{"Items":{"k":"v"}}"#);
     request.headers.extend(headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
     let visitors = Arc::new(visitors(acl_enabled));
-    plan(&request, &HttpFacts { region: Arc::from("west"), visitors, is_loopback, ui: true })
+    plan(&request, &HttpInfo { region: Arc::from("west"), visitors, is_loopback, ui: true })
 }
 
 /// The status of a refusal; 0 for a call.

@@ -1,7 +1,7 @@
 //! Sessions over HTTP: their paths, and the headers that put a write into one.
 
 use super::*;
-use crate::api::http::session_headers::{Owner, SessionHeads};
+use crate::api::http::session_headers::{SessionCredentials, SessionHeaders};
 use crate::wire::body::query::{GenericResponse, WriteMeta};
 use crate::wire::body::session::{
     SessionKey, SessionListReply, SessionOutcomeReply, SessionReply, SessionStub, WriteStamp,
@@ -93,7 +93,7 @@ fn headers_put_a_write_into_a_session() {
         (&[(SESSION, "7:FFEEDDCCBBAA99887766554433221100"), seq("2"), below("2")], Some(stamp(2, 2))),
         (&[(SEEN, "4")], None),
     ] {
-        assert_eq!(marks(with(write, body, headers)), Marks { stamp: expected, seen: None }, "{headers:?}");
+        assert_eq!(marks(with(write, body, headers)), SessionFields { stamp: expected, seen: None }, "{headers:?}");
     }
     for read in ["GET /v1/var/a?stale", "GET /v1/status/leader", "GET /v1/holdfast/sessions"] {
         assert_eq!(marks(with(read, "", &[(SEEN, "18446744073709551615")])).seen, Some(u64::MAX), "{read}");
@@ -230,8 +230,8 @@ fn the_end_of_a_session_and_an_unknown_outcome_have_a_status_of_their_own() {
 fn no_key_is_printed() {
     let hex = OWNER.split_once(':').unwrap().1;
     let shown = request("PUT /v1/holdfast/session/7", "");
-    let heads = SessionHeads::read(&shown.headers).unwrap();
-    let marks = Marks { stamp: Some(stamp(1, 1)), seen: None };
+    let heads = SessionHeaders::read(&shown.headers).unwrap();
+    let marks = SessionFields { stamp: Some(stamp(1, 1)), seen: None };
     for text in [format!("{shown:?}"), format!("{heads:?}"), format!("{marks:?}")] {
         let decimals = format!("{:?}", &KEY[..4]);
         assert!(!text.contains(hex) && !text.contains(decimals.trim_matches(['[', ']'])), "{text}");
@@ -247,11 +247,11 @@ proptest! {
             (SEQUENCE.to_owned(), sequence.to_string()),
             (SEEN.to_owned(), seen.to_string()),
         ];
-        let heads = SessionHeads::read(&headers).unwrap();
-        prop_assert_eq!(heads.owner.clone(), Some(Owner { id, key: key.clone() }));
+        let heads = SessionHeaders::read(&headers).unwrap();
+        prop_assert_eq!(heads.owner.clone(), Some(SessionCredentials { id, key: key.clone() }));
         let write = crate::api::method("Variables.Apply").unwrap();
         let stamp = WriteStamp { id, key, sequence, acknowledged_below: sequence };
-        prop_assert_eq!(heads.marks(write), Ok(Marks { stamp: Some(stamp), seen: None }));
+        prop_assert_eq!(heads.marks(write), Ok(SessionFields { stamp: Some(stamp), seen: None }));
     }
 
     /// For any header values, a write either gets the session ID and sequence number that they state, or is refused.
@@ -265,7 +265,7 @@ proptest! {
             values.into_iter().map(|(at, value)| (names[at].to_ascii_lowercase(), value)).collect();
         let has = |name: &str| headers.iter().any(|(held, _)| held.eq_ignore_ascii_case(name));
         let method = &METHODS[nth.index(METHODS.len())];
-        if let Ok(marks) = SessionHeads::read(&headers).and_then(|heads| heads.marks(method)) {
+        if let Ok(marks) = SessionHeaders::read(&headers).and_then(|heads| heads.marks(method)) {
             prop_assert_eq!(marks.stamp.is_some(), has(SEQUENCE));
             prop_assert!(marks.stamp.is_none() || (has(SESSION) && method.takes_stamp()));
             prop_assert!(!has(ACKNOWLEDGED_BELOW) || marks.stamp.is_some());

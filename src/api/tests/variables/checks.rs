@@ -149,7 +149,7 @@ fn these_are_well_formed() {
 fn limits_are_those_of_the_configuration() {
     let mut world = world();
     let limits = |world: &mut World, bytes, ttl| {
-        let facts = ServerFacts { variables_max_bytes: bytes, locks_min_ttl: ttl, ..(*world.ctx.server).clone() };
+        let facts = ServerInfo { variables_max_bytes: bytes, locks_min_ttl: ttl, ..(*world.ctx.server).clone() };
         world.ctx.server = Arc::new(facts);
     };
     let value = "x".repeat(512 * 1024);

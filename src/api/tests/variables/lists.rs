@@ -8,7 +8,7 @@ use crate::state::watch::WatchKey;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::var::VariablesListResponse;
 
-pub(in crate::api::tests) fn list(world: &mut World, query: &QueryOptions) -> Came {
+pub(in crate::api::tests) fn list(world: &mut World, query: &QueryOptions) -> CallResult {
     world.call_bytes("Variables.List", &query.to_bytes())
 }
 
@@ -49,7 +49,7 @@ fn lists_hold_what_lies_under_a_prefix() {
         assert_eq!(paths(&reply).iter().collect::<Vec<_>>(), backwards);
 
         let waiting = QueryOptions { min_query_index: 7, ..query };
-        let Came::Park(park) = list(&mut world, &waiting) else { panic!() };
+        let CallResult::Park(park) = list(&mut world, &waiting) else { panic!() };
         let namespace = if namespace.is_empty() { "default" } else { namespace };
         assert_eq!(park.keys, [WatchKey::vars_under(namespace, prefix)]);
     }

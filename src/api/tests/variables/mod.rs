@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use self::lists::list;
 use super::super::outcome::{Finish, Outcome, Reply, VarFinish};
 use super::*;
-use crate::api::var::encryption::{Sealer, SealingKey};
+use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 use crate::api::var::read::{LockView, push_metadata, push_var};
 use smallvec::smallvec;
 
@@ -35,8 +35,8 @@ pub(super) fn world() -> World {
     world
 }
 
-fn sealer(id: &str) -> Sealer {
-    Sealer::new(vec![SealingKey::derive(id, b"secret").unwrap()], id).unwrap()
+fn sealer(id: &str) -> VariableCipher {
+    VariableCipher::new(vec![EncryptionKey::derive(id, b"secret").unwrap()], id).unwrap()
 }
 
 pub(super) fn items(pairs: &[(&str, &str)]) -> Option<BTreeMap<String, String>> {
@@ -64,7 +64,7 @@ pub(super) fn changed(mut request: VariablesApplyRequest, change: impl FnOnce(&m
     request
 }
 
-pub(super) fn apply(world: &mut World, request: &VariablesApplyRequest) -> Came {
+pub(super) fn apply(world: &mut World, request: &VariablesApplyRequest) -> CallResult {
     world.call_bytes("Variables.Apply", &request.to_bytes())
 }
 
@@ -80,7 +80,7 @@ pub(super) fn set(world: &mut World, namespace: &str, path: &str) -> VariablesAp
     reply
 }
 
-pub(super) fn get(world: &mut World, path: &str, min_query_index: u64) -> Came {
+pub(super) fn get(world: &mut World, path: &str, min_query_index: u64) -> CallResult {
     let query = QueryOptions { min_query_index, max_query_time: 5, ..QueryOptions::default() };
     world.call_bytes("Variables.Read", &VariablesReadRequest { path: path.to_owned(), query }.to_bytes())
 }
@@ -189,7 +189,7 @@ fn without_keys_nothing_is_written_or_read_and_the_rest_works() {
     let text = "variable is encrypted with key k1, which is not in this key ring";
     assert_eq!(get(&mut world, "p", 0).error(), text);
     world.ctx.sealer = keys;
-    assert!(matches!(get(&mut world, "p", 0), Came::Body(_)));
+    assert!(matches!(get(&mut world, "p", 0), CallResult::Body(_)));
 }
 
 /// A caller without read permission sees only metadata, and only management sees a lock's ID in a conflict.
@@ -265,14 +265,14 @@ fn a_read_waits_for_its_variable() {
     let mut world = world();
     let read: VariablesReadResponse = get(&mut world, "p", 0).body();
     assert_eq!((read.data, read.meta.index), (None, 1), "an index that can be waited for");
-    let Came::Park(park) = get(&mut world, "p", 1) else { panic!() };
+    let CallResult::Park(park) = get(&mut world, "p", 1) else { panic!() };
     assert_eq!(park.keys, [WatchKey::var("default", "p")]);
     assert_eq!(park.max_query_time, Duration::from_nanos(5));
     set(&mut world, "", "other");
     set(&mut world, "", "p");
     let read: VariablesReadResponse = get(&mut world, "p", 1).body();
     assert_eq!((read.meta.index, read.data.unwrap().modify_index), (2, 2));
-    assert!(matches!(get(&mut world, "p", 2), Came::Park(_)));
+    assert!(matches!(get(&mut world, "p", 2), CallResult::Park(_)));
     world.last_run = true;
     let read: VariablesReadResponse = get(&mut world, "p", 2).body();
     assert_eq!((read.meta.index, read.data.is_some()), (2, true));
@@ -283,7 +283,7 @@ fn a_read_waits_for_its_variable() {
 
     let query = QueryOptions { namespace: "n".to_owned(), min_query_index: 9, ..QueryOptions::default() };
     let bytes = VariablesReadRequest { path: "p".to_owned(), query }.to_bytes();
-    let Came::Park(park) = world.call_bytes("Variables.Read", &bytes) else { panic!() };
+    let CallResult::Park(park) = world.call_bytes("Variables.Read", &bytes) else { panic!() };
     assert_eq!(park.keys, [WatchKey::var("n", "p")]);
 }
 
@@ -338,15 +338,15 @@ fn what_is_written_by_hand_is_what_clients_read() {
     }
     let mut world = world();
     set(&mut world, "", "p");
-    let Came::Body(bytes) = get(&mut world, "p", 0) else { panic!() };
+    let CallResult::Body(bytes) = get(&mut world, "p", 0) else { panic!() };
     assert_eq!(VariablesReadResponse::from_bytes(&bytes).unwrap().to_bytes(), bytes);
-    let Came::Body(bytes) = list(&mut world, &QueryOptions::default()) else { panic!() };
+    let CallResult::Body(bytes) = list(&mut world, &QueryOptions::default()) else { panic!() };
     assert_eq!(VariablesListResponse::from_bytes(&bytes).unwrap().to_bytes(), bytes);
-    let Came::Body(bytes) = apply(&mut world, &write("lock-acquire", "p")) else { panic!() };
+    let CallResult::Body(bytes) = apply(&mut world, &write("lock-acquire", "p")) else { panic!() };
     let mut meta_first = VariablesApplyResponse::from_bytes(&bytes).unwrap();
     assert!(meta_first.fence > 0);
     meta_first.fence = 0;
-    let Came::Body(bytes) = apply(&mut world, &write("set", "q")) else { panic!() };
+    let CallResult::Body(bytes) = apply(&mut world, &write("set", "q")) else { panic!() };
     assert!(!bytes.windows(5).any(|word| word == b"Fence"), "no extension where there is no fence");
 }
 
@@ -370,12 +370,12 @@ proptest! {
         let var = Variable { namespace, path: path.clone(), lock, items: given, modify_index, ..Variable::default() };
         let request = VariablesApplyRequest { op: op.to_owned(), var: Some(var.clone()), fence, owner, wait_time, ..Default::default() };
         match apply(&mut world, &request) {
-            Came::Body(bytes) => {
+            CallResult::Body(bytes) => {
                 let reply = VariablesApplyResponse::from_bytes(&bytes).unwrap();
                 prop_assert!(matches!(reply.result.as_str(), "ok" | "conflict"), "{reply:?}");
             }
-            Came::Error(text) => prop_assert!(!text.is_empty()),
-            Came::Other(Outcome::Queue(queue)) => {
+            CallResult::Error(text) => prop_assert!(!text.is_empty()),
+            CallResult::Other(Outcome::Queue(queue)) => {
                 prop_assert!(op == "lock-acquire" && wait_time > 0 && queue.wait <= Duration::from_secs(300));
             }
             other => prop_assert!(false, "{other:?}"),

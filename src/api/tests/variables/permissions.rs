@@ -47,7 +47,7 @@ fn guarded() -> World {
         let request = changed(write("lock-acquire", &path), |var| var.lock = lock(ID));
         assert_eq!(applied(&mut world, &request).result, "ok");
     }
-    world.ctx.server = Arc::new(ServerFacts { acl_enabled: true, ..(*world.ctx.server).clone() });
+    world.ctx.server = Arc::new(ServerInfo { acl_enabled: true, ..(*world.ctx.server).clone() });
     let policy = AclPolicy { name: "p".to_owned(), rules: RULES.to_owned(), ..AclPolicy::default() };
     world.write(Command::AclUpsertPolicies { policies: vec![policy] });
     let tokens = vec![token(MANAGER, "management", &[]), token(TOKEN, "client", &["p"])];
@@ -65,10 +65,10 @@ fn by(secret: &str, request: VariablesApplyRequest) -> VariablesApplyRequest {
 }
 
 /// Parts of the tree in which a call is not refused for want of a right.
-fn allowed(world: &mut World, call: impl Fn(&mut World, &str) -> Came) -> Vec<&'static str> {
+fn allowed(world: &mut World, call: impl Fn(&mut World, &str) -> CallResult) -> Vec<&'static str> {
     PARTS
         .into_iter()
-        .filter(|part| call(world, &format!("{part}/x")) != Came::Error("Permission denied".to_owned()))
+        .filter(|part| call(world, &format!("{part}/x")) != CallResult::Error("Permission denied".to_owned()))
         .collect()
 }
 

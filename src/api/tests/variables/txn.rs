@@ -6,7 +6,7 @@ use super::{applied, changed, get, items, world, write};
 use crate::api::tests::*;
 use crate::wire::body::var::{TxnOp, TxnRequest, TxnResponse, VariablesApplyRequest, VariablesReadResponse};
 
-fn txn(world: &mut World, ops: Vec<VariablesApplyRequest>) -> Came {
+fn txn(world: &mut World, ops: Vec<VariablesApplyRequest>) -> CallResult {
     let ops = ops.into_iter().map(|op| TxnOp { op: op.op, var: op.var, fence: op.fence }).collect();
     world.call_bytes("Holdfast.VariablesTxn", &TxnRequest { ops, ..TxnRequest::default() }.to_bytes())
 }

@@ -111,7 +111,7 @@ fn replay(vector: &str, in_order: bool) -> usize {
             assert_eq!(came.error(), once);
             continue;
         }
-        let Came::Body(ours) = came else { panic!("{}: {came:?}", exchange.method) };
+        let CallResult::Body(ours) = came else { panic!("{}: {came:?}", exchange.method) };
         let is_apply = exchange.method == "Variables.Apply";
         if is_apply {
             let (mine, other) = (
@@ -175,7 +175,7 @@ fn a_waiting_read_is_as_recorded() {
     for exchange in exchanges(vector!("blocking_variable_read")) {
         assert_eq!(exchange.method, "Variables.Read");
         let mut came = world.call_bytes(&exchange.method, &exchange.body);
-        if matches!(came, Came::Park(_)) {
+        if matches!(came, CallResult::Park(_)) {
             parked += 1;
             match changes.pop() {
                 Some(change) => drop(applied(&mut world, &change)),
@@ -183,12 +183,12 @@ fn a_waiting_read_is_as_recorded() {
             }
             came = world.call_bytes(&exchange.method, &exchange.body);
         }
-        let Came::Body(ours) = came else { panic!("{came:?}") };
+        let CallResult::Body(ours) = came else { panic!("{came:?}") };
         let theirs = exchange.answer.unwrap().1;
         assert_eq!((values(&ours), keys(&ours)), (values(&theirs), keys(&theirs)));
     }
     assert_eq!(parked, 3);
-    assert!(matches!(get(&mut world, "golden/block", 0), Came::Body(_)));
+    assert!(matches!(get(&mut world, "golden/block", 0), CallResult::Body(_)));
 }
 
 /// The keys of a body are as the peers send them: a client of theirs and one of ours ask alike.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::config::PostgresConfig;
 use crate::consensus::lease::io::MEMBERS;
-use crate::edge::database::{LogReport, Seen, times};
+use crate::edge::database::{DatabaseFinding, LogReport, times};
 use crate::state::snapshot;
 use crate::wire::entry::Entry;
 use crate::wire::entry::server::Voters;
@@ -23,19 +23,19 @@ const SLOW_COMMIT: Duration = Duration::from_millis(20);
 /// Maximum number of log problems reported.
 const FAULTS_MAX: usize = 20;
 
-fn seen(trouble: u8, what: &'static str, detail: impl Into<String>, hint: &'static str) -> Seen {
-    Seen { trouble, what, detail: detail.into(), hint }
+fn seen(trouble: u8, what: &'static str, detail: impl Into<String>, hint: &'static str) -> DatabaseFinding {
+    DatabaseFinding { severity: trouble, what, detail: detail.into(), hint }
 }
 
 /// Returns statements with an empty identity, for read-only use.
-fn onlooker(config: &PostgresConfig) -> Statements {
+fn read_only_statements(config: &PostgresConfig) -> Statements {
     let holder =
         Holder { client_id: String::new(), replica: ReplicaId(0), name: String::new(), address: String::new() };
     Statements { schema: config.schema.clone(), holder, times: times(config) }
 }
 
 /// Checks whether a server can use the database. Changes nothing.
-pub(crate) fn examine(config: &PostgresConfig) -> Vec<Seen> {
+pub(crate) fn examine(config: &PostgresConfig) -> Vec<DatabaseFinding> {
     let connected = super::url(config).and_then(|url| Connection::open(&url, PATIENCE).map_err(|why| why.to_string()));
     let mut connection = match connected {
         Ok(connection) => connection,
@@ -51,7 +51,7 @@ pub(crate) fn examine(config: &PostgresConfig) -> Vec<Seen> {
     }
 }
 
-fn look(config: &PostgresConfig, connection: &mut Connection) -> Result<Vec<Seen>, Error> {
+fn look(config: &PostgresConfig, connection: &mut Connection) -> Result<Vec<DatabaseFinding>, Error> {
     let mut all = Vec::new();
     let about = connection.run(
         "SELECT current_setting('server_version'), pg_is_in_recovery(), pg_backend_pid()::int8, \
@@ -128,7 +128,7 @@ impl LogReport {
 /// # Errors
 /// The database cannot be queried.
 pub(crate) fn check_log(config: &PostgresConfig, url: &str) -> Result<LogReport, String> {
-    check(&onlooker(config), url).map_err(|why| why.to_string())
+    check(&read_only_statements(config), url).map_err(|why| why.to_string())
 }
 
 fn check(statements: &Statements, url: &str) -> Result<LogReport, Error> {

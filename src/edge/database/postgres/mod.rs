@@ -28,7 +28,7 @@ use crate::edge::sys::signals::Signals;
 
 use self::gate::Gate;
 use self::libpq::{Connection, Error};
-use self::notify_signal::Bell;
+use self::notify_signal::NotifySignal;
 use self::statements::{Holder, Statements};
 use self::table_log::TableLog;
 use self::threads::Shared;
@@ -64,7 +64,7 @@ pub(crate) fn url(config: &PostgresConfig) -> Result<String, String> {
 }
 
 /// Whether an error is permanent, such as a wrong password or a missing privilege.
-fn is_for_good(error: &Error) -> bool {
+fn is_permanent(error: &Error) -> bool {
     match error {
         Error::Refused { code, .. } => !code.starts_with("53") && !code.starts_with("57") && !code.starts_with("25006"),
         // While connecting, libpq reports only text. Messages from the server contain "FATAL".
@@ -105,7 +105,7 @@ pub(in crate::edge) fn start(
         });
         match found {
             Ok(cluster_id) => break cluster_id,
-            Err(why) if is_for_good(&why) => return Err(format!("the database refuses: {why}")),
+            Err(why) if is_permanent(&why) => return Err(format!("the database refuses: {why}")),
             Err(why) if tries.is_multiple_of(10) => {
                 warn!(target: LOG_TARGET, "waiting for the database: tryCount={tries} error=\"{why}\"");
             }
@@ -118,7 +118,7 @@ pub(in crate::edge) fn start(
         }
     };
     let no_threads = |error| format!("the threads for the database: {error}");
-    let bell = Arc::new(Bell::new().map_err(no_threads)?);
+    let bell = Arc::new(NotifySignal::new().map_err(no_threads)?);
     let shared = Shared { url: url.into(), statements, clock, gate: Arc::new(Gate::default()), bell };
     let lane = threads::start(&shared).map_err(no_threads)?;
     let log = Box::new(TableLog::new(shared.clone()));
@@ -126,7 +126,7 @@ pub(in crate::edge) fn start(
         table_log::write_snapshot(&shared, meta, state);
         Ok(())
     });
-    Ok(Some(Database { cluster_id, lane, log, write_snapshot }))
+    Ok(Some(Database { cluster_id, channel: lane, log, write_snapshot }))
 }
 
 /// Returns the settings with which the database may lose committed transactions.

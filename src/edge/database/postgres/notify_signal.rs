@@ -10,18 +10,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A flag and a wake-up pipe, shared by the notifying thread and the threads that signal it.
 #[derive(Debug)]
-pub(super) struct Bell {
+pub(super) struct NotifySignal {
     is_rung: AtomicBool,
     wake: UnixStream,
     woken: UnixStream,
 }
 
-impl Bell {
-    pub(super) fn new() -> io::Result<Bell> {
+impl NotifySignal {
+    pub(super) fn new() -> io::Result<NotifySignal> {
         let (wake, woken) = UnixStream::pair()?;
         wake.set_nonblocking(true)?;
         woken.set_nonblocking(true)?;
-        Ok(Bell { is_rung: AtomicBool::new(false), wake, woken })
+        Ok(NotifySignal { is_rung: AtomicBool::new(false), wake, woken })
     }
 
     /// Records that entries were written, and wakes the notifying thread.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::base::id::{Index, ReplicaId, Term};
-use crate::consensus::lease::io::{Claim, Times};
+use crate::consensus::lease::io::{Claim, LeaseTimes};
 use crate::consensus::{LogEntry, SnapshotMeta};
 
 use super::libpq::{Connection, Error, Param};
@@ -24,7 +24,7 @@ pub(super) const PART_BYTES: usize = 1024 * 1024;
 /// The table names, as an SQL array.
 pub(super) const TABLES: &str = "ARRAY['cluster', 'lease', 'log', 'snapshot', 'snapshot_part']";
 /// Key of the advisory lock that serializes the creation of the tables.
-const MAKING: &str = "7236270101";
+const CREATE_TABLES_LOCK: &str = "7236270101";
 /// Payload of the notification that the lease was released.
 pub(super) const FREE: &str = "free";
 
@@ -44,7 +44,7 @@ pub(in crate::edge) struct Holder {
 pub(in crate::edge) struct Statements {
     pub(in crate::edge) schema: String,
     pub(in crate::edge) holder: Holder,
-    pub(in crate::edge) times: Times,
+    pub(in crate::edge) times: LeaseTimes,
 }
 
 /// Quotes an SQL identifier.
@@ -134,7 +134,7 @@ impl Statements {
         if !rows.flag(0, 0) {
             // Whoever comes second finds them made.
             connection.run("BEGIN", &[], patience)?;
-            connection.run(&format!("SELECT pg_advisory_xact_lock({MAKING})"), &[], patience)?;
+            connection.run(&format!("SELECT pg_advisory_xact_lock({CREATE_TABLES_LOCK})"), &[], patience)?;
             // Whoever owns the schema need not be allowed to make another.
             let sql = "SELECT to_regnamespace(quote_ident($1::text)) IS NOT NULL";
             if !connection.run(sql, &[self.schema.as_str().into()], patience)?.flag(0, 0) {

@@ -41,7 +41,7 @@ impl TableLog {
 }
 
 /// Whether the SQLSTATE `code` is transient: the statement was rolled back and may be retried.
-fn is_passing(code: &str) -> bool {
+fn is_transient(code: &str) -> bool {
     // Deadlocks and conflicts; time-outs; not enough of something; a standby that is about to be the primary.
     ["40", "57014", "55P03", "53200", "53300", "53400", "25006"].iter().any(|kind| code.starts_with(kind))
 }
@@ -64,7 +64,7 @@ impl Log for TableLog {
                  lacked its end: it begins anew with what is there"
                     .to_owned(),
             )),
-            Err(Error::Refused { code, text }) if is_passing(&code) => Err(AppendError::Unsent(text)),
+            Err(Error::Refused { code, text }) if is_transient(&code) => Err(AppendError::Unsent(text)),
             Err(Error::Refused { code, text }) => {
                 Err(AppendError::Refused(format!("the database refused the write: {text} (SQLSTATE {code})")))
             }

@@ -10,7 +10,7 @@ use super::libpq::{Connection, Error};
 use super::statements::{Appended, Holder, Statements};
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::config::{PostgresConfig, Url};
-use crate::consensus::lease::io::{Claim, Times};
+use crate::consensus::lease::io::{Claim, LeaseTimes};
 use crate::consensus::{LogEntry, SnapshotMeta};
 
 #[path = "../../../../tests/rig/postgres.rs"]
@@ -28,7 +28,7 @@ fn statements(replica: u64) -> Statements {
         name: format!("s{replica}"),
         address: format!("10.0.0.{replica}:4647"),
     };
-    let times = Times { duration: PATIENCE, refresh: Duration::from_secs(1) };
+    let times = LeaseTimes { duration: PATIENCE, refresh: Duration::from_secs(1) };
     Statements { schema: "holdfast".to_owned(), holder, times }
 }
 
@@ -224,7 +224,7 @@ fn a_log_that_was_damaged_by_hand_is_found_out() {
         assert!(faults.contains(what), "{faults}");
     }
     let seen = diagnose::examine(&config);
-    assert!(seen.iter().all(|one| one.trouble == 0 || one.what == "commit"), "{seen:?}");
+    assert!(seen.iter().all(|one| one.severity == 0 || one.what == "commit"), "{seen:?}");
 }
 
 #[test]

@@ -13,20 +13,20 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use crate::base::id::{Index, Term};
 use crate::base::time::{Clock, Instant};
 use crate::consensus::lease::io::{Claim, Input, Output};
-use crate::edge::consensus::LeaseLane;
+use crate::edge::consensus::LeaseChannel;
 use crate::edge::database::DATABASE;
 use crate::edge::sys::clock::SystemClock;
 use crate::state::snapshot;
 
 use super::gate::Gate;
 use super::libpq::{Connection, Error};
-use super::notify_signal::Bell;
+use super::notify_signal::NotifySignal;
 use super::statements::{FREE, Statements};
 
 const LOG_TARGET: &str = "holdfast::edge::postgres::threads";
 
 /// Maximum number of queued requests. There is one of each kind at a time.
-const WISHES_MAX: usize = 16;
+const REQUESTS_MAX: usize = 16;
 /// Answers that may wait for the consensus thread.
 const ANSWERS_MAX: usize = 64;
 /// Maximum number of attempts for one claim when connections are lost.
@@ -39,7 +39,7 @@ pub(super) struct Shared {
     pub(super) statements: Statements,
     pub(super) clock: SystemClock,
     pub(super) gate: Arc<Gate>,
-    pub(super) bell: Arc<Bell>,
+    pub(super) bell: Arc<NotifySignal>,
 }
 
 impl Shared {
@@ -58,10 +58,10 @@ impl Shared {
 }
 
 /// Starts both threads. They end when the returned channels are dropped.
-pub(super) fn start(shared: &Shared) -> std::io::Result<LeaseLane> {
+pub(super) fn start(shared: &Shared) -> std::io::Result<LeaseChannel> {
     let (answer, answers) = bounded(ANSWERS_MAX);
-    let (claims, claimed) = bounded(WISHES_MAX);
-    let (reads, asked) = bounded(WISHES_MAX);
+    let (claims, claimed) = bounded(REQUESTS_MAX);
+    let (reads, asked) = bounded(REQUESTS_MAX);
     let holder = LeaseThread { shared: shared.clone(), connection: None, held: None, tries: 0 };
     let to = answer.clone();
     Builder::new().name("lease".to_owned()).spawn(move || holder.run(&claimed, &to))?;
@@ -81,7 +81,7 @@ pub(super) fn start(shared: &Shared) -> std::io::Result<LeaseLane> {
             debug!(target: LOG_TARGET, "a thread that speaks with the database is behind: {wish:?}");
         }
     };
-    Ok(LeaseLane { ask: Box::new(ask), answers })
+    Ok(LeaseChannel { ask: Box::new(ask), answers })
 }
 
 struct LeaseThread {
@@ -94,7 +94,7 @@ struct LeaseThread {
 }
 
 /// Whether attempt number `tries` is logged: 0, 1, 2, 4 and so on to 512, then every thousandth.
-fn is_told(tries: u64) -> bool {
+fn is_logged(tries: u64) -> bool {
     if tries < 1000 { tries == 0 || tries.is_power_of_two() } else { tries.is_multiple_of(1000) }
 }
 
@@ -188,7 +188,7 @@ impl LeaseThread {
         if self.held.is_some() {
             error!(target: LOG_TARGET, "Error trying to refresh database lease: {why}");
         } else {
-            if is_told(self.tries) {
+            if is_logged(self.tries) {
                 warn!(target: LOG_TARGET, "the lease cannot be asked for: tryCount={} error={why:?}", self.tries);
             }
             self.tries += 1;
@@ -207,7 +207,7 @@ impl LeaseThread {
                 DATABASE.renewed.store(began.as_nanos(), Ordering::Relaxed);
             }
             Claim::Others { epoch, address, is_valid, .. } => {
-                if is_told(self.tries) {
+                if is_logged(self.tries) {
                     let who = if *is_valid { "another server leads" } else { "nobody leads, this server waits" };
                     info!(target: LOG_TARGET, "{who}: address={address} epoch={epoch} tryCount={}", self.tries);
                 }
@@ -340,7 +340,7 @@ mod tests {
     // R5.15
     #[test]
     fn waiting_is_told_ever_more_seldom() {
-        let told: Vec<u64> = (0..2500).filter(|tries| is_told(*tries)).collect();
+        let told: Vec<u64> = (0..2500).filter(|tries| is_logged(*tries)).collect();
         assert_eq!(told, [0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1000, 2000]);
     }
 }

@@ -11,12 +11,12 @@ use crate::state::snapshot;
 use crate::wire::raft::KeyFile;
 
 use super::double::{Rig, RigParts};
-use crate::edge::consensus::channel::ConsensusLane;
+use crate::edge::consensus::channel::ConsensusChannel;
 use crate::edge::event_loop::gauges::DiskSpace;
 use crate::edge::storage::cluster_file;
 use crate::edge::workers::file_worker::FileWorker;
 use crate::edge::workers::keyring::Keyring;
-use crate::edge::workers::snapshot_in::SnapshotKeeper;
+use crate::edge::workers::snapshot_in::SnapshotReceiver;
 
 /// A loop with a data folder.
 fn rig(folder: &Path) -> Rig {
@@ -24,7 +24,7 @@ fn rig(folder: &Path) -> Rig {
     let mut rig = RigParts::new();
     let hands = &mut rig.parts.hands;
     hands.files = Some(FileWorker::start(folder, &hands.post).unwrap());
-    hands.snapshot_keeper = Some(SnapshotKeeper::start(folder, &hands.post).unwrap());
+    hands.snapshot_keeper = Some(SnapshotReceiver::start(folder, &hands.post).unwrap());
     rig.start()
 }
 
@@ -100,7 +100,7 @@ fn a_state_goes_out_and_comes_in_as_chunks() {
 #[test]
 fn the_consensus_thread_is_told_in_order() {
     let mut parts = RigParts::new();
-    let (lane, inputs) = ConsensusLane::new();
+    let (lane, inputs) = ConsensusChannel::new();
     parts.parts.hands.consensus = lane;
     let rig = parts.start();
     rig.perform(

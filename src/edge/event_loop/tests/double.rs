@@ -17,15 +17,15 @@ use crate::server::io::{Input, Listener, Output};
 use crate::server::machine::Machine;
 use crate::state::State;
 
-use crate::edge::consensus::channel::ConsensusLane;
+use crate::edge::consensus::channel::ConsensusChannel;
 use crate::edge::consensus::proposals::Proposals;
-use crate::edge::event_loop::{BELL_TOKEN, Channels, EventLoop, Hands, Parts};
+use crate::edge::event_loop::{BELL_TOKEN, Channels, EventLoop, LoopParts, Services};
 use crate::edge::net::listener::listen;
 use crate::edge::sys::clock::SystemClock;
 use crate::edge::sys::systemd::Notifier;
-use crate::edge::tls::expiry::Expiry;
+use crate::edge::tls::expiry::ExpiryWarnings;
 use crate::edge::workers::handler_pool::HandlerPool;
-use crate::edge::workers::inbox::{Bell, Post};
+use crate::edge::workers::inbox::{InboxSender, LoopWaker};
 
 /// Maximum time that a test waits for an expected event.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -132,7 +132,7 @@ impl Machine for Double {
 /// A running loop with a double in it.
 pub(in crate::edge) struct Rig {
     shared: Shared,
-    bell: Arc<Bell>,
+    bell: Arc<LoopWaker>,
     pub(in crate::edge) address: SocketAddr,
     thread: Option<JoinHandle<io::Result<u8>>>,
 }
@@ -140,7 +140,7 @@ pub(in crate::edge) struct Rig {
 /// The parts of a loop with a double in it, for a test to change before they run.
 pub(in crate::edge) struct RigParts {
     shared: Shared,
-    pub(in crate::edge) parts: Parts<Double>,
+    pub(in crate::edge) parts: LoopParts<Double>,
     address: SocketAddr,
 }
 
@@ -149,18 +149,18 @@ impl RigParts {
         let shared: Shared = Arc::default();
         lock(&shared).echo = true;
         let poll = Poll::new().unwrap();
-        let bell = Arc::new(Bell::new(poll.registry(), BELL_TOKEN).unwrap());
-        let (post, told) = Post::new(Arc::clone(&bell));
+        let bell = Arc::new(LoopWaker::new(poll.registry(), BELL_TOKEN).unwrap());
+        let (post, told) = InboxSender::new(Arc::clone(&bell));
         let root = Arc::new(ArcSwap::from_pointee(State::default()));
         let pool = HandlerPool::start(1, 4, &root, &post).unwrap();
         let listener = listen("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = listener.local_addr().unwrap();
         let machine = Double { shared: Arc::clone(&shared), outputs: VecDeque::new(), out: BTreeMap::new() };
-        let hands = Hands {
+        let hands = Services {
             audit: None,
             pool,
             proposals: Proposals::new(Box::new(|_, proposals| Err(proposals))),
-            consensus: ConsensusLane::new().0,
+            consensus: ConsensusChannel::new().0,
             files: None,
             snapshot_keeper: None,
             disk: None,
@@ -168,14 +168,14 @@ impl RigParts {
             notifier: Notifier::default(),
             keyring: None,
             reloader: None,
-            expiry: Expiry::default(),
+            expiry: ExpiryWarnings::default(),
             succession: None,
             bootstrap_reset: None,
             backups: None,
             post,
         };
         let channels = Channels { told, notices: crossbeam_channel::never(), log_lines: crossbeam_channel::never() };
-        let parts = Parts {
+        let parts = LoopParts {
             machine,
             poll,
             bell,

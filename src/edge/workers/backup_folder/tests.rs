@@ -24,13 +24,13 @@ impl Rig {
     }
 
     fn look(&self) -> BackupReport {
-        self.backups.perform(BackupWish::Look { keep: KEEP })
+        self.backups.perform(BackupRequest::Look { keep: KEEP })
     }
 
     fn take(&self, seconds: i64) -> BackupReport {
         let meta = Meta { index: self.state.index().0, term: 2, ..Meta::default() };
         let at = WallTime::from_unix_nanos((START_SECONDS + seconds) * ONE_SECOND_NANOS);
-        self.backups.perform(BackupWish::Take { keep: KEEP, state: Arc::clone(&self.state), meta, at })
+        self.backups.perform(BackupRequest::Take { keep: KEEP, state: Arc::clone(&self.state), meta, at })
     }
 
     fn name(&self, time: &str) -> String {
@@ -165,11 +165,11 @@ fn what_cannot_be_written_is_told_with_its_path_and_leaves_nothing() {
     assert!(rig.take(60).taken);
 
     let nowhere = BackupFolder { path: rig.path("not/mounted"), ..rig.backups.clone() };
-    let report = nowhere.perform(BackupWish::Look { keep: 1 });
+    let report = nowhere.perform(BackupRequest::Look { keep: 1 });
     assert!(!report.looked && report.error.as_ref().unwrap().starts_with("making "), "{report:?}");
     assert!(!rig.path("not").exists(), "nothing is put in the place of what is not mounted");
     let file = BackupFolder { path: rig.path(&rig.name("031500")), ..rig.backups.clone() };
-    let error = file.perform(BackupWish::Look { keep: 1 }).error.unwrap();
+    let error = file.perform(BackupRequest::Look { keep: 1 }).error.unwrap();
     assert!(error.starts_with("listing "), "{error}");
 }
 

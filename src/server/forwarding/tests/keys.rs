@@ -47,7 +47,7 @@ fn a_query_that_wakes_before_the_key_ring_is_there_is_served_by_the_leader() {
     connect(&mut rig, SECOND);
     for (_, conn, stream) in in_flight(&rig.server.forwarding) {
         let now = rig.now;
-        rig.server.call_out(now, |calls, _| calls.on_answer(now, conn, stream, Ok(b"\x80".as_slice().into())));
+        rig.server.with_outbound(now, |calls, _| calls.on_answer(now, conn, stream, Ok(b"\x80".as_slice().into())));
         rig.feed(Input::Timeout);
     }
     assert!(conns.iter().all(|conn| rig.answer::<VariablesReadResponse>(*conn).is_ok()));

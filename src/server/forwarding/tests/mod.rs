@@ -17,7 +17,7 @@ use crate::conn::Refusal;
 use crate::consensus::{LEASE_FOR_EVER, Leadership, Notice};
 use crate::forward::retry::LOST_AFTER_SENT;
 use crate::server::calls::handlers;
-use crate::server::context::reach;
+use crate::server::context::context;
 use crate::server::io::{Input, Settings};
 use crate::server::tests::rig::{Rig, settings};
 use crate::state::State;
@@ -44,7 +44,7 @@ pub(super) fn rig_with(settings: Settings) -> Rig {
         ..ServerEntry::default()
     };
     rig.server.ctx.servers = Arc::new([own, other(2, SECOND), other(3, THIRD)]);
-    rig.server.tell_neighbours(rig.now);
+    rig.server.refresh_neighbours(rig.now);
     rig
 }
 
@@ -72,7 +72,7 @@ pub(super) fn connect(rig: &mut Rig, address: &str) -> ConnId {
     let conn = rig.dial(6);
     let address: Arc<str> = address.into();
     let now = rig.now;
-    rig.server.call_out(now, |calls, conns| calls.on_ready(now, conns, conn, &address));
+    rig.server.with_outbound(now, |calls, conns| calls.on_ready(now, conns, conn, &address));
     rig.feed(Input::Timeout);
     conn
 }
@@ -91,7 +91,7 @@ pub(super) fn answer(rig: &mut Rig, result: Result<Vec<u8>, &str>) {
     let [(_, conn, stream)] = flights.as_slice() else { panic!("one call under way: {flights:?}") };
     let result = result.map(Vec::into_boxed_slice).map_err(Refusal::from);
     let now = rig.now;
-    rig.server.call_out(now, |calls, _| calls.on_answer(now, *conn, *stream, result));
+    rig.server.with_outbound(now, |calls, _| calls.on_answer(now, *conn, *stream, result));
     rig.feed(Input::Timeout);
 }
 
@@ -99,7 +99,7 @@ pub(super) fn lose(rig: &mut Rig, written: bool) {
     let flights = in_flight(&rig.server.forwarding);
     let [(_, conn, stream)] = flights.as_slice() else { panic!("one call under way: {flights:?}") };
     let now = rig.now;
-    rig.server.call_out(now, |calls, _| calls.on_lost(now, *conn, *stream, written));
+    rig.server.with_outbound(now, |calls, _| calls.on_lost(now, *conn, *stream, written));
     rig.feed(Input::Timeout);
 }
 
@@ -126,12 +126,12 @@ fn a_follower_passes_calls_on_and_gives_answers_back_as_they_came() {
     for (nth, (_, conn, stream)) in in_flight(&rig.server.forwarding).into_iter().enumerate() {
         let now = rig.now;
         let result = if nth == 0 { Ok(b"\xa3abc".as_slice().into()) } else { Err("Permission denied".into()) };
-        rig.server.call_out(now, |calls, _| calls.on_answer(now, conn, stream, result));
+        rig.server.with_outbound(now, |calls, _| calls.on_answer(now, conn, stream, result));
         rig.feed(Input::Timeout);
     }
     assert_eq!(rig.answer::<String>(first), Ok("abc".to_owned()));
     assert_eq!(rig.answer::<SchedulerConfiguration>(second).unwrap_err(), "rpc error: Permission denied");
-    assert_eq!(rig.server.forwarding.count(&mut rig.server.voice.metrics), 0);
+    assert_eq!(rig.server.forwarding.count(&mut rig.server.outputs.metrics), 0);
     assert_eq!(rig.server.forwarding.outbound.connections(), (1, 1));
 }
 
@@ -211,7 +211,7 @@ fn who_cannot_reach_the_leader_is_held_and_then_told() {
         for _ in 0..60 {
             if rig.server.forwarding.outbound.waiting() > 0 {
                 let now = rig.now;
-                rig.server.call_out(now, |calls, _| calls.on_dial_failed(now, SECOND, "connection refused"));
+                rig.server.with_outbound(now, |calls, _| calls.on_dial_failed(now, SECOND, "connection refused"));
             }
             rig.wait(Duration::from_millis(80));
         }
@@ -291,7 +291,8 @@ fn a_caller_that_is_gone_is_not_waited_for() {
     assert_eq!(in_flight(&rig.server.forwarding).len(), 1);
     rig.feed(Input::Failed { conn, error: "reset".to_owned() });
     assert!(
-        in_flight(&rig.server.forwarding).is_empty() && rig.server.forwarding.count(&mut rig.server.voice.metrics) == 0
+        in_flight(&rig.server.forwarding).is_empty()
+            && rig.server.forwarding.count(&mut rig.server.outputs.metrics) == 0
     );
     assert_eq!(rig.server.forwarding.outbound.connections(), (1, 1));
 }
@@ -308,7 +309,7 @@ fn another_region_is_reached_by_any_of_its_servers() {
         tried += 1;
         let now = rig.now;
         for address in ["w1:1", "w2:1"] {
-            rig.server.call_out(now, |calls, _| calls.on_dial_failed(now, address, "connection refused"));
+            rig.server.with_outbound(now, |calls, _| calls.on_dial_failed(now, address, "connection refused"));
         }
         rig.feed(Input::Timeout);
     }
@@ -339,7 +340,7 @@ fn a_node_is_looked_for_at_all_other_servers() {
         let origin = crate::server::tables::calls::Origin::Rpc { conn, stream: StreamId(0), seq: 1 };
         let method = crate::api::method("ClientStats.Stats").unwrap();
         let now = rig.now;
-        let id = handlers::begin(reach!(rig.server, now), origin, method, to_node.body.clone(), 0, caller);
+        let id = handlers::begin(context!(rig.server, now), origin, method, to_node.body.clone(), 0, caller);
         rig.server.on_outcome(now, id, Outcome::ToNode(to_node));
         rig.feed(Input::Timeout);
         id
@@ -352,7 +353,7 @@ fn a_node_is_looked_for_at_all_other_servers() {
         let established = go_time(if address == THIRD { 2_000_000_000 } else { 1_000_000_000 });
         let reply = NodeConnQueryResponse { connected: true, established, ..NodeConnQueryResponse::default() };
         let now = rig.now;
-        rig.server.call_out(now, |calls, _| calls.on_answer(now, conn, stream, Ok(reply.to_bytes().into())));
+        rig.server.with_outbound(now, |calls, _| calls.on_answer(now, conn, stream, Ok(reply.to_bytes().into())));
     }
     let flights = in_flight(&rig.server.forwarding);
     assert_eq!((flights.len(), flights[0].0.as_str()), (1, THIRD), "the newest connection is used");
@@ -366,7 +367,7 @@ fn a_node_is_looked_for_at_all_other_servers() {
     let first = in_flight(&rig.server.forwarding)[0].clone();
     let now = rig.now;
     let none = NodeConnQueryResponse::default().to_bytes();
-    rig.server.call_out(now, |calls, _| calls.on_answer(now, first.1, first.2, Ok(none.into())));
+    rig.server.with_outbound(now, |calls, _| calls.on_answer(now, first.1, first.2, Ok(none.into())));
     assert_eq!(rig.server.calls.len(), 1);
     rig.wait(Duration::from_secs(6));
     assert_eq!(rig.server.calls.len(), 0, "answered without it");
@@ -400,7 +401,7 @@ fn what_a_key_is_missing_for_is_read_at_the_leader() {
         let caller = rig.server.conns.caller_of(conn).unwrap();
         let origin = crate::server::tables::calls::Origin::Rpc { conn, stream: StreamId(0), seq: 1 };
         let (now, method) = (rig.now, crate::api::method("Variables.Read").unwrap());
-        let id = handlers::begin(reach!(rig.server, now), origin, method, body, 0, caller);
+        let id = handlers::begin(context!(rig.server, now), origin, method, body, 0, caller);
         let result = crate::api::outcome::ReplyResult::Error(text.to_owned());
         let reply = crate::api::outcome::Reply { result, effects: Vec::new() };
         rig.server.on_outcome(now, id, Outcome::Reply(reply));
@@ -431,15 +432,15 @@ fn a_snapshot_is_the_leaders_whoever_is_asked() {
     assert!(rig.heard(conn).is_empty(), "it waits for the dial");
     let far = connect(&mut rig, SECOND);
     let (now, stream) = (rig.now, StreamId(2));
-    assert!(matches!(rig.server.conns.busy(far, stream), Some(crate::server::conns::Busy::Source(_))));
-    rig.server.streams(now, |sources, h| sources.on_acked(h, far, stream, ""));
-    rig.server.streams(now, |sources, h| sources.on_bytes(h, far, stream, b"archive".to_vec()));
-    rig.server.streams(now, |sources, h| sources.on_finished(h, far, stream));
+    assert!(matches!(rig.server.conns.busy(far, stream), Some(crate::server::conns::StreamUse::Source(_))));
+    rig.server.with_streams(now, |sources, h| sources.on_acked(h, far, stream, ""));
+    rig.server.with_streams(now, |sources, h| sources.on_bytes(h, far, stream, b"archive".to_vec()));
+    rig.server.with_streams(now, |sources, h| sources.on_finished(h, far, stream));
     rig.feed(Input::Timeout);
     assert_eq!(rig.heard(conn), b"archive");
     // The leader is lost before it said anything.
     let conn = rig.stream("Operator.SnapshotSave", &options);
-    rig.server.streams(now, |sources, h| sources.on_acked(h, far, StreamId(4), ""));
+    rig.server.with_streams(now, |sources, h| sources.on_acked(h, far, StreamId(4), ""));
     rig.feed(Input::Failed { conn: far, error: "reset".to_owned() });
     let reply = SnapshotSaveResponse::from_bytes(&rig.heard(conn)).unwrap();
     assert_eq!((reply.error_code, reply.error_msg.as_str()), (500, "rpc error: stream closed"));

@@ -7,7 +7,7 @@ fn at(ms: u64) -> Instant {
 }
 
 fn links() -> Links {
-    Links::new(Pace::of(Duration::from_millis(500)), Rng::from_seed(1), "own:1")
+    Links::new(LinkTiming::of(Duration::from_millis(500)), Rng::from_seed(1), "own:1")
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn an_address_is_dialled_again_with_growing_waits() {
         let Some(due) = links.next() else { panic!("nothing due") };
         waits.push(due.since(now));
         now = due;
-        assert_eq!(links.due(now), [Want::Dial(Arc::clone(&address))]);
+        assert_eq!(links.due(now), [LinkAction::Dial(Arc::clone(&address))]);
         assert_eq!(links.next(), None, "one dial at a time");
         links.on_dial_failed(now, &address);
     }
@@ -41,10 +41,10 @@ fn a_link_without_an_answer_is_closed_and_dialled_anew() {
     let _ = links.due(at(0));
     links.on_ready(at(0), ConnId(7), &address);
     assert!(links.settle_outgoing(at(1), ConnId(7), "b", 2));
-    assert_eq!(links.due(at(250)), [Want::Beat(ConnId(7), 1)]);
+    assert_eq!(links.due(at(250)), [LinkAction::Beat(ConnId(7), 1)]);
     links.on_heard(at(251), ConnId(7));
-    assert_eq!(links.due(at(500)), [Want::Beat(ConnId(7), 2)]);
-    assert_eq!(links.due(at(1251)), [Want::Close(ConnId(7), "no answer in time")]);
+    assert_eq!(links.due(at(500)), [LinkAction::Beat(ConnId(7), 2)]);
+    assert_eq!(links.due(at(1251)), [LinkAction::Close(ConnId(7), "no answer in time")]);
     assert_eq!(links.kind(ConnId(7)), None);
     assert_eq!(links.on_closed(at(1252), ConnId(7), Some(&address)), Some("b".to_owned()));
     assert_eq!(links.to_replica(2), None);
@@ -84,7 +84,7 @@ fn whoever_connects_says_who_it_is_in_time() {
     let mut links = links();
     assert!(links.on_accepted(at(0), ConnId(1)));
     assert_eq!(links.due(at(9_999)), []);
-    assert_eq!(links.due(at(10_000)), [Want::Close(ConnId(1), "nothing heard in time")]);
+    assert_eq!(links.due(at(10_000)), [LinkAction::Close(ConnId(1), "nothing heard in time")]);
     for n in 2..=INCOMING_MAX as u64 {
         assert!(links.on_accepted(at(0), ConnId(n)));
     }

@@ -15,10 +15,10 @@ fn three_servers_found_elect_and_share_a_key() {
         let server = world.server(n);
         assert_eq!(*server.ctx.leader_rpc_addr, **address, "server {n}");
         assert_eq!(server.ctx.servers.iter().filter(|entry| entry.voter).count(), 3, "server {n}");
-        assert!(server.root.load().signing_keys().len() == 1, "server {n}");
+        assert!(server.current_state.load().signing_keys().len() == 1, "server {n}");
         let key = server.ctx.signer.as_ref().map(|signer| signer.key_id().to_owned());
-        assert_eq!(key.as_deref(), Some(&*server.root.load().signing_keys()[0].key_id), "server {n}");
-        assert_eq!(server.root.load().servers().count(), 3, "server {n}");
+        assert_eq!(key.as_deref(), Some(&*server.current_state.load().signing_keys()[0].key_id), "server {n}");
+        assert_eq!(server.current_state.load().servers().count(), 3, "server {n}");
     }
 }
 
@@ -29,10 +29,10 @@ fn another_leads_after_a_death_and_the_dead_is_removed() {
     world.run(Duration::from_secs(3));
     let next = world.leader().unwrap();
     assert_ne!(next, leader);
-    assert_eq!(world.server(next).root.load().signing_keys().len(), 1, "it has the key already");
+    assert_eq!(world.server(next).current_state.load().signing_keys().len(), 1, "it has the key already");
     world.run(Duration::from_secs(70));
     assert_eq!(world.server(next).peers.members.as_ref().unwrap().voters.len(), 2, "{:#?}", world.hosts[next].lines);
-    assert_eq!(world.server(next).root.load().servers().count(), 2);
+    assert_eq!(world.server(next).current_state.load().servers().count(), 2);
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_server_that_joins_gets_a_snapshot_and_then_its_vote() {
     world.run(Duration::from_secs(20));
     let members = world.server(leader).peers.members.clone().unwrap();
     assert_eq!(members.voters.len(), 4, "{:#?} {:#?}", world.hosts[leader].lines, world.hosts[3].lines);
-    assert_eq!(world.server(3).root.load().index(), world.server(leader).root.load().index());
+    assert_eq!(world.server(3).current_state.load().index(), world.server(leader).current_state.load().index());
     assert!(world.said(3, "receiving a snapshot"), "{:#?}", world.hosts[3].lines);
     assert!(world.server(3).ctx.signer.is_some(), "it asked for the key");
 }
@@ -90,7 +90,7 @@ fn replicas_compare_themselves_and_one_that_differs_stops_serving() {
     digest[3] ^= 1;
     let now = world.now;
     let server = world.hosts[wrong].server.as_mut().unwrap();
-    server.with_peers(now, |peers, r| peers.on_digested(r, mark, digest));
+    server.with_peers(now, |peers, cx| peers.on_digested(cx, mark, digest));
     world.drain(wrong);
     world.run(Duration::from_secs(1));
     assert!(world.server(wrong).leader.diverged);
@@ -111,18 +111,18 @@ fn a_server_that_was_removed_learns_it_and_stays_away() {
     assert!(world.said(gone, "was removed from the cluster"), "{:#?}", world.hosts[gone].lines);
     assert!(world.server(gone).peers.machine.is_removed());
     assert!(world.leader().is_some_and(|leader| leader != gone));
-    assert_eq!(world.server(leader).root.load().servers().count(), 2, "{:#?}", world.hosts[leader].lines);
+    assert_eq!(world.server(leader).current_state.load().servers().count(), 2, "{:#?}", world.hosts[leader].lines);
 }
 
 #[test]
 fn a_full_disk_refuses_writes_until_there_is_room() {
     // R8.17
-    use crate::server::io::ProcessFacts;
+    use crate::server::io::ProcessStats;
     let mut world = World::new(1, 1);
     world.hosts[0].settings.min_free_bytes = 1000;
     world.start(0, 1 << 40);
     for (free, refused) in [(5000, false), (999, true), (1050, true), (1100, false), (1000, false), (0, true)] {
-        let facts = ProcessFacts { disk_free_bytes: Some(free), ..ProcessFacts::default() };
+        let facts = ProcessStats { disk_free_bytes: Some(free), ..ProcessStats::default() };
         world.input(0, Input::Process(facts));
         assert_eq!(world.server(0).space.refusal().is_some(), refused, "{free}");
     }

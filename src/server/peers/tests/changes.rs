@@ -32,7 +32,7 @@ fn an_operator_removes_a_follower_and_the_leader() {
     assert!(world.said(follower, "was removed from the cluster"), "{:#?}", world.hosts[follower].lines);
     world.run(Duration::from_secs(20));
     assert_eq!(voters(&world, leader).len(), 2, "it does not come back by itself");
-    assert_eq!(world.server(leader).root.load().servers().count(), 2);
+    assert_eq!(world.server(leader).current_state.load().servers().count(), 2);
 
     // It hands leadership over, and who leads then removes it.
     let id = world.hosts[leader].settings.server_id.clone();
@@ -101,7 +101,7 @@ fn a_server_joins_while_writes_go_on() {
     assert_eq!(voters(&world, leader).len(), 4, "{:#?}", world.hosts[leader].lines);
     assert_eq!(world.leader(), Some(leader), "nobody is disturbed");
     world.run(Duration::from_secs(1));
-    assert_eq!(world.server(3).root.load().digest(), world.server(leader).root.load().digest());
+    assert_eq!(world.server(3).current_state.load().digest(), world.server(leader).current_state.load().digest());
 }
 
 // R8.32: never below a majority of what the cluster began with
@@ -152,7 +152,7 @@ fn a_replaced_server_joins_and_the_old_one_goes() {
     let mut expected: Vec<u64> = (0..3).filter(|n| *n != old).map(|n| 100 + n as u64).chain([103]).collect();
     expected.sort_unstable();
     assert_eq!(all, expected, "{:#?}", world.hosts[leader].lines);
-    let state = world.server(leader).root.load_full();
+    let state = world.server(leader).current_state.load_full();
     let same: Vec<_> = state.servers().filter(|server| server.name == name).map(|server| server.replica).collect();
     assert_eq!(same, [103]);
 }
@@ -179,7 +179,7 @@ fn nothing_is_written_that_a_member_cannot_apply() {
     let old = (leader + 1) % 3;
     let (id, name) = (world.hosts[old].settings.server_id.clone(), world.hosts[old].settings.name.clone());
     let newest = |world: &mut World, newest: u64| {
-        let book = &mut world.hosts[leader].server.as_mut().unwrap().peers.machine.book;
+        let book = &mut world.hosts[leader].server.as_mut().unwrap().peers.machine.peer_table;
         book.peer_mut(&id).unwrap().told.as_mut().unwrap().newest_command = newest;
     };
     newest(&mut world, 0);

@@ -14,7 +14,7 @@ fn a_server_that_shows_no_secret_gets_nothing_and_is_told_what_to_do() {
     world.start(3, 1 << 40);
     world.run(Duration::from_secs(600));
     assert_eq!(voters(&world, leader), 3, "{:#?}", world.hosts[leader].lines);
-    assert!(world.hosts[3].keys.is_empty() && world.server(3).root.load().index().0 == 0);
+    assert!(world.hosts[3].keys.is_empty() && world.server(3).current_state.load().index().0 == 0);
     assert!(world.said(3, "holdfast operator secret show"), "{:#?}", world.hosts[3].lines);
     assert!(world.said(leader, "refused a server: name=s3"), "{:#?}", world.hosts[leader].lines);
     for n in [3, leader] {

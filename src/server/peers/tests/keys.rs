@@ -8,7 +8,7 @@ use super::{World, cluster};
 const ROTATE: &str = "/v1/operator/keyring/rotate";
 
 fn newest(world: &World, n: usize) -> String {
-    world.server(n).root.load().signing_keys().last().unwrap().key_id.clone()
+    world.server(n).current_state.load().signing_keys().last().unwrap().key_id.clone()
 }
 
 fn held(world: &World, n: usize) -> Option<String> {
@@ -25,7 +25,7 @@ fn a_fresh_key_is_on_a_majority_before_the_log_names_it() {
         world.run(Duration::from_millis(1));
         for n in 0..3 {
             let keys: Vec<String> =
-                world.server(n).root.load().signing_keys().iter().map(|key| key.key_id.clone()).collect();
+                world.server(n).current_state.load().signing_keys().iter().map(|key| key.key_id.clone()).collect();
             for key in &keys {
                 let copies = world.hosts.iter().filter(|host| host.keys.contains_key(key)).count();
                 assert!(copies >= 2, "{key} is on {copies} disks and in the log");
@@ -54,14 +54,14 @@ fn no_key_is_made_without_a_majority() {
     world.cut.clear();
     world.run(Duration::from_secs(10));
     for n in 0..3 {
-        assert_eq!(world.server(n).root.load().signing_keys().len(), 1, "server {n}");
+        assert_eq!(world.server(n).current_state.load().signing_keys().len(), 1, "server {n}");
     }
     // The next wish is granted.
     let leader = world.leader().unwrap();
     let conn = world.ask(leader, "PUT", ROTATE);
     world.run(Duration::from_secs(2));
     assert!(world.heard(leader, conn).starts_with("HTTP/1.1 200"), "{}", world.heard(leader, conn));
-    assert_eq!(world.server(leader).root.load().signing_keys().len(), 2);
+    assert_eq!(world.server(leader).current_state.load().signing_keys().len(), 2);
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_leader_that_lost_its_keys_gets_them_before_it_serves() {
     assert!(world.server(next).leader.view().ready, "{:#?}", world.hosts[next].lines);
     for n in 0..3 {
         assert_eq!(held(&world, n), Some(key.clone()), "server {n}");
-        assert_eq!(world.server(n).root.load().signing_keys().len(), 1, "nobody made another one");
+        assert_eq!(world.server(n).current_state.load().signing_keys().len(), 1, "nobody made another one");
     }
 }
 
@@ -120,7 +120,7 @@ fn a_key_that_is_nowhere_is_replaced_after_a_while() {
     assert!(world.server(leader).leader.view().ready, "{:#?}", world.hosts[leader].lines);
     let made = newest(&world, leader);
     assert_ne!(made, lost);
-    assert_eq!(world.server(leader).root.load().signing_keys().len(), 2, "and one only");
+    assert_eq!(world.server(leader).current_state.load().signing_keys().len(), 2, "and one only");
     for n in 0..3 {
         assert_eq!(held(&world, n), Some(made.clone()), "server {n}: {:#?}", world.hosts[n].lines);
     }
@@ -146,5 +146,5 @@ fn a_disk_that_is_full_is_asked_for_another_key_once() {
     wishes.into_iter().for_each(|wish| world.perform(leader, wish));
     world.run(Duration::from_secs(5));
     assert_eq!(world.leader(), Some(leader), "{:#?}", world.hosts[leader].lines);
-    assert_eq!(world.server(leader).root.load().signing_keys().len(), 2);
+    assert_eq!(world.server(leader).current_state.load().signing_keys().len(), 2);
 }

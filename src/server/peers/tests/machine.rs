@@ -10,8 +10,8 @@ use crate::base::id::{ConnId, ReplicaId};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Membership;
-use crate::server::io::{Belonging, ClusterFile, Settings, cluster_id_of};
-use crate::server::peers::machine::{Act, Machine};
+use crate::server::io::{ClusterFile, ClusterSecrets, Settings, cluster_id_of};
+use crate::server::peers::machine::{PeerAction, PeerMachine};
 use crate::server::peers::proof::Proofs;
 use crate::server::tests::rig::settings;
 use crate::wire::raft::{Hello, KeyFile, RaftFrame, SecretFile, ServerHello};
@@ -19,7 +19,7 @@ use crate::wire::raft::{Hello, KeyFile, RaftFrame, SecretFile, ServerHello};
 /// One server: its state machine, while it runs, and its disk.
 struct Host {
     settings: Settings,
-    machine: Option<Machine>,
+    machine: Option<PeerMachine>,
     /// The cluster file on disk.
     file: ClusterFile,
     /// The voters that its log begins with.
@@ -116,7 +116,7 @@ impl Net {
         let wall = WallTime::from_unix_nanos(1_000 + i64::try_from(self.now.as_nanos()).unwrap());
         let host = &mut self.hosts[n];
         host.settings.cluster = host.file.clone();
-        let mut machine = Machine::new(&host.settings, self.now, wall);
+        let mut machine = PeerMachine::new(&host.settings, self.now, wall);
         let members = Membership { voters: host.voters.clone().unwrap_or_default(), ..Membership::default() };
         machine.on_members(self.now, &members);
         host.machine = Some(machine);
@@ -165,14 +165,14 @@ impl Net {
 
     /// Performs what a machine wants.
     fn take(&mut self, n: usize) {
-        while let Some(act) = self.hosts[n].machine.as_mut().and_then(Machine::poll_act) {
-            match act {
-                Act::Dial(address) => {
+        while let Some(action) = self.hosts[n].machine.as_mut().and_then(PeerMachine::poll_action) {
+            match action {
+                PeerAction::Dial(address) => {
                     let to = (0..self.hosts.len()).find(|n| address_of(*n) == *address).unwrap();
                     self.post(n, Parcel::Dialled { address, to });
                 }
-                Act::Admit(_) => {}
-                Act::Send(conn, frame) => {
+                PeerAction::Admit(_) => {}
+                PeerAction::Send(conn, frame) => {
                     let Some((dialler, _, acceptor)) = self.ends.get(&(conn.0 / 2)) else { continue };
                     let to = if conn.0 % 2 == 0 { *acceptor } else { *dialler };
                     let own = n;
@@ -183,28 +183,28 @@ impl Net {
                         self.post(n, Parcel::Frame { conn: conn.0 ^ 1, to, frame: Box::new(frame) });
                     }
                 }
-                Act::Close(conn) => {
+                PeerAction::Close(conn) => {
                     self.close(conn.0 / 2, n);
                     self.on_closed(n, conn.0);
                 }
-                Act::Keep(file) => {
+                PeerAction::Keep(file) => {
                     self.hosts[n].file_to_be(file);
                     self.post(n, Parcel::Kept);
                 }
-                Act::KeepSecret(file) => {
+                PeerAction::KeepSecret(file) => {
                     self.hosts[n].settings.belonging.kept = file;
                     let now = self.now;
                     self.hosts[n].machine.as_mut().unwrap().on_secret_kept(now);
                 }
-                Act::Found(voters) => {
+                PeerAction::BootstrapGroup(voters) => {
                     assert!(self.hosts[n].voters.is_none(), "founded twice");
                     self.hosts[n].voters = Some(voters.clone());
                     let members = Membership { voters, ..Membership::default() };
                     let now = self.now;
                     self.hosts[n].machine.as_mut().unwrap().on_members(now, &members);
                 }
-                Act::Regions(_) => {}
-                Act::Log(_, line) | Act::Waits(line) => self.hosts[n].lines.push(line),
+                PeerAction::Regions(_) => {}
+                PeerAction::Log(_, line) | PeerAction::Waits(line) => self.hosts[n].lines.push(line),
             }
         }
     }

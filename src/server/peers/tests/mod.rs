@@ -20,7 +20,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 
 use crate::api::auth::identity::Signer;
-use crate::api::var::encryption::{Sealer, SealingKey};
+use crate::api::var::encryption::{EncryptionKey, VariableCipher};
 use crate::base::id::{CallId, ConnId, Index, ReplicaId};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::raft::{self, HardState, Persist, RaftReplica};
@@ -432,9 +432,9 @@ impl World {
                 let signer = Signer::new(&id, &pkcs8(&seed)).unwrap();
                 let keys = host.keys.iter().map(|(id, seed)| {
                     let seed: [u8; 32] = seed.clone().try_into().unwrap();
-                    SealingKey::derive(id, &seed).unwrap()
+                    EncryptionKey::derive(id, &seed).unwrap()
                 });
-                let sealer = Sealer::new(keys.collect(), &id).unwrap();
+                let sealer = VariableCipher::new(keys.collect(), &id).unwrap();
                 let input = Input::Keys { signer: Arc::new(signer), sealer: Arc::new(sealer) };
                 self.post(n, Event::Input(input));
             }

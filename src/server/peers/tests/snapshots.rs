@@ -27,7 +27,7 @@ fn fill(world: &mut World, leader: usize) {
         world.propose(leader, Command::NodeRegister { node });
         world.run(Duration::from_millis(20));
     }
-    assert_eq!(world.server(leader).root.load().node_count(), 120);
+    assert_eq!(world.server(leader).current_state.load().node_count(), 120);
 }
 
 impl World {
@@ -54,7 +54,7 @@ fn a_snapshot_goes_on_where_a_lost_link_left_off() {
     world.run(Duration::from_secs(10));
     let again = world.chunks[4..].iter().map(|(_, number)| *number).min().unwrap();
     assert!(again > 0 && again <= sent + 1, "from {again} after {sent}: {:?}", world.chunks);
-    assert_eq!(world.server(3).root.load().digest(), world.server(leader).root.load().digest());
+    assert_eq!(world.server(3).current_state.load().digest(), world.server(leader).current_state.load().digest());
     let begun = world.hosts[3].lines.iter().filter(|line| line.contains("receiving a snapshot")).count();
     assert_eq!(begun, 1, "{:#?}", world.hosts[3].lines);
 }
@@ -72,7 +72,7 @@ fn a_receiver_that_begins_anew_gets_all_of_it() {
     let from = world.chunks.len();
     world.run(Duration::from_secs(15));
     assert_eq!(world.chunks[from..].iter().map(|(_, number)| *number).min(), Some(0), "{:?}", world.chunks);
-    assert_eq!(world.server(3).root.load().digest(), world.server(leader).root.load().digest());
+    assert_eq!(world.server(3).current_state.load().digest(), world.server(leader).current_state.load().digest());
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn the_next_leader_sends_what_the_last_one_did_not() {
     assert_eq!(world.leader(), Some(next), "{:#?}", world.hosts[leader].lines);
     assert!(world.server(leader).peers.transfers.is_idle(), "{:#?}", world.hosts[leader].lines);
     assert!(world.chunks.iter().any(|(from, _)| *from == next), "{:?}", world.chunks);
-    assert_eq!(world.server(3).root.load().digest(), world.server(next).root.load().digest());
+    assert_eq!(world.server(3).current_state.load().digest(), world.server(next).current_state.load().digest());
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_receiver_that_is_gone_holds_nothing_up() {
     assert!(world.server(leader).peers.transfers.is_idle(), "{:#?}", world.hosts[leader].lines);
     world.cut.clear();
     world.run(Duration::from_secs(15));
-    assert_eq!(world.server(3).root.load().digest(), world.server(leader).root.load().digest());
+    assert_eq!(world.server(3).current_state.load().digest(), world.server(leader).current_state.load().digest());
 }
 
 // R8.23: raft's messages get through beside a snapshot, also where its receiver is needed for the majority
@@ -128,7 +128,7 @@ fn a_snapshot_on_a_slow_link_causes_no_election() {
         assert!(world.server(leader).ctx.is_leader);
     }
     assert!(world.said(slow, "receiving a snapshot"), "{:#?}", world.hosts[slow].lines);
-    assert_eq!(world.server(slow).root.load().digest(), world.server(leader).root.load().digest());
+    assert_eq!(world.server(slow).current_state.load().digest(), world.server(leader).current_state.load().digest());
 }
 
 // A leader that comes back in a later term goes on with the same snapshot. Nobody else can lead, so its place stays.
@@ -148,7 +148,7 @@ fn a_leader_that_comes_back_goes_on_with_its_snapshot() {
     world.start(leader, 20);
     world.run(Duration::from_secs(40));
     assert_eq!(world.leader(), Some(leader), "{:#?}", world.hosts[late].lines);
-    assert_eq!(world.server(late).root.load().digest(), world.server(leader).root.load().digest());
+    assert_eq!(world.server(late).current_state.load().digest(), world.server(leader).current_state.load().digest());
     let offers = world.hosts[leader].lines.iter().filter(|line| line.contains("sending a snapshot")).count();
     assert!(offers <= 4, "{offers}");
 }

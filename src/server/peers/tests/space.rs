@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::World;
 use crate::consensus::Notice;
-use crate::server::io::{Input, ProcessFacts};
+use crate::server::io::{Input, ProcessStats};
 
 const LEAST: u64 = 1000;
 const PLENTY: u64 = 9000;
@@ -25,7 +25,7 @@ fn cluster_with(snapshot_entries: u64) -> (World, usize) {
 
 impl World {
     fn has_free(&mut self, n: usize, bytes: u64) {
-        let facts = ProcessFacts { disk_free_bytes: Some(bytes), ..ProcessFacts::default() };
+        let facts = ProcessStats { disk_free_bytes: Some(bytes), ..ProcessStats::default() };
         self.input(n, Input::Process(facts));
     }
 
@@ -130,15 +130,15 @@ fn a_follower_on_a_full_disk_takes_no_entries_and_catches_up() {
     let full = (leader + 1) % 3;
     world.has_free(full, 100);
     world.run(Duration::from_secs(1));
-    let before = world.server(full).root.load().index();
+    let before = world.server(full).current_state.load().index();
     world.write(leader, 200);
     world.run(Duration::from_secs(3));
-    assert_eq!(world.server(full).root.load().index(), before);
+    assert_eq!(world.server(full).current_state.load().index(), before);
     assert_eq!(world.leader(), Some(leader), "it hears its leader all the same");
-    assert!(world.server(leader).root.load().index().0 >= before.0 + 200, "the others go on");
+    assert!(world.server(leader).current_state.load().index().0 >= before.0 + 200, "the others go on");
     world.has_free(full, PLENTY);
     world.run(Duration::from_secs(2));
-    assert_eq!(world.server(full).root.load().index(), world.server(leader).root.load().index());
+    assert_eq!(world.server(full).current_state.load().index(), world.server(leader).current_state.load().index());
 }
 
 // R8.17
@@ -157,7 +157,7 @@ fn a_follower_without_room_is_sent_no_snapshot_until_it_has_some() {
     assert!(world.chunks.is_empty() && offers <= 3, "{:?} {offers}", world.chunks);
     world.has_free(full, PLENTY);
     world.run(Duration::from_secs(40));
-    assert_eq!(world.server(full).root.load().digest(), world.server(leader).root.load().digest());
+    assert_eq!(world.server(full).current_state.load().digest(), world.server(leader).current_state.load().digest());
 }
 
 #[test]

@@ -57,10 +57,11 @@ fn leaving_tells_who_moved_and_empties_the_tables() {
     // R1.97
     let mut parked = Parked::default();
     let key = WatchKey::nodes();
-    let places: Vec<Seat> = (1..=3).map(|n| parked.park(CallId(n), query(b"x"), &[key], 0).expect("parks")).collect();
+    let places: Vec<GroupPosition> =
+        (1..=3).map(|n| parked.park(CallId(n), query(b"x"), &[key], 0).expect("parks")).collect();
     assert_eq!(parked.leave(places[0]), Some(CallId(3)));
-    assert_eq!(parked.leave(Seat { group: places[0].group, at: 1 }), None);
-    assert_eq!(parked.leave(Seat { group: places[0].group, at: 0 }), None);
+    assert_eq!(parked.leave(GroupPosition { group: places[0].group, at: 1 }), None);
+    assert_eq!(parked.leave(GroupPosition { group: places[0].group, at: 0 }), None);
     assert_eq!((parked.groups(), parked.waiters(), parked.by_watch.len(), parked.by_query.len()), (0, 0, 0, 0));
 }
 

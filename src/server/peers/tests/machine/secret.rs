@@ -117,12 +117,12 @@ fn what_was_shown_on_one_link_is_worth_nothing_on_another() {
     let shown = a.own_proof(first).unwrap();
     b.on_proof(first, shown.clone());
     b.on_proof(second, shown);
-    assert_eq!((b.lets_in(first, 100, true), b.lets_in(second, 100, true)), (true, false));
+    assert_eq!((b.admits(first, 100, true), b.admits(second, 100, true)), (true, false));
     // Nor is it for whoever it was shown to.
     let shown = b.own_proof(first).unwrap();
     b.on_proof(first, shown.clone());
     a.on_proof(first, shown);
-    assert_eq!((a.lets_in(first, 101, true), b.lets_in(first, 100, true)), (true, false));
+    assert_eq!((a.admits(first, 101, true), b.admits(first, 100, true)), (true, false));
     assert_eq!(format!("{a:?}"), "Proofs(version 0 of the secret, 2 links)");
 }
 
@@ -130,7 +130,7 @@ fn what_was_shown_on_one_link_is_worth_nothing_on_another() {
 fn a_secret_that_was_changed_is_worth_nothing_where_a_file_still_has_it() {
     let proofs = |n: usize, kept: SecretFile| {
         let mut settings = Net::new(3, 3, 1).hosts.remove(n).settings;
-        settings.belonging = Belonging { kept, given: KeyFile(vec![1; 32]) };
+        settings.belonging = ClusterSecrets { kept, given: KeyFile(vec![1; 32]) };
         Proofs::new(&settings)
     };
     let kept = SecretFile { number: 9, secret: KeyFile(vec![2; 32]), is_strict: true, ..SecretFile::default() };
@@ -148,6 +148,6 @@ fn a_secret_that_was_changed_is_worth_nothing_where_a_file_still_has_it() {
         };
         assert!(member.hear(conn, &hello(of_other, 1)) && other.hear(conn, &hello(of_member, 0)));
         member.on_proof(conn, other.own_proof(conn).unwrap());
-        assert_eq!(member.lets_in(conn, 101, true), is_let_in, "version {number}");
+        assert_eq!(member.admits(conn, 101, true), is_let_in, "version {number}");
     }
 }

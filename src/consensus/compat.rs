@@ -4,6 +4,8 @@
 
 #![allow(missing_docs)]
 
+pub use crate::consensus::raft::io::{HardState, Log, MemberChange, Persist, Progress};
+
 pub(crate) mod engine {
     pub use crate::consensus::engine::StartParams as Beginning;
 }
@@ -14,6 +16,8 @@ pub(crate) mod lease {
         pub use crate::consensus::lease::io::*;
     }
 }
+
+pub mod log {}
 
 pub(crate) mod raft {
     pub mod port {

@@ -26,6 +26,9 @@ use crate::state::watch::Touched;
 use crate::wire::entry::Command;
 use crate::wire::entry::session::SessionStamp;
 
+#[doc(hidden)]
+pub use self::compat::*;
+
 /// One server's participant in consensus.
 pub trait Replica {
     /// Handles an input. The caller must then drain [`Replica::poll_output`].

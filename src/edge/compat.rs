@@ -98,6 +98,10 @@ pub mod logging {
     pub use crate::edge::workers::logging::*;
 }
 
+pub mod machine {
+    pub use crate::server::machine::Machine;
+}
+
 pub mod proposals {
     pub use crate::edge::consensus::proposals::*;
 }

@@ -14,6 +14,10 @@ pub(crate) mod outbound {
     pub use crate::forward::outbound::OutboundResult as Ended;
 }
 
+pub mod regions {
+    pub use crate::forward::servers::Servers as Regions;
+}
+
 pub(crate) mod retry {
     pub use crate::forward::retry::ForwardFailure as Ended;
     pub use crate::forward::retry::Idempotency as Kind;

@@ -6,6 +6,7 @@ pub use self::chores::{backups, heartbeat};
 
 pub mod admit {
     pub use crate::server::conns::admit::ClientKey as CountedBy;
+    pub use crate::server::conns::admit::ClientKey as Place;
     pub use crate::server::conns::admit::ConnCounts as Places;
     pub use crate::server::conns::admit::OverLimitConns as Crowd;
     pub use crate::server::conns::admit::*;
@@ -38,10 +39,16 @@ pub mod events {
     pub use crate::server::streams::events::*;
 }
 
-pub mod keyring {}
+pub mod keyring {
+    pub use crate::server::tasks::reencrypt::ReencryptedBatch as Batch;
+}
 
 pub mod lock_queue {
     pub use crate::server::waiting::lock_queue::*;
+}
+
+pub mod locks {
+    pub use crate::server::tasks::expiry::LOCK_LEADER_GRACE;
 }
 
 pub mod nodes {
@@ -50,6 +57,7 @@ pub mod nodes {
 
 pub mod park {
     pub use crate::server::tables::parked::GroupPosition as Seat;
+    pub use crate::server::tables::parked::GroupPosition as Place;
     pub use crate::server::tables::parked::*;
 }
 
@@ -61,6 +69,10 @@ pub mod port {
 
 pub mod restore {
     pub use crate::server::tasks::restore::*;
+}
+
+pub mod route {
+    pub use crate::forward::route::{Decision, LeaderView, RouteStatus as Known, after_hold, route};
 }
 
 pub mod run {

@@ -61,6 +61,7 @@ pub mod keepers {
 
 pub(crate) mod network {
     pub use crate::sim::network::LinkFailure as Fate;
+    pub use crate::sim::network::Party as Place;
     pub use crate::sim::network::ReadResult as Got;
     pub use crate::sim::network::WriteResult as Written;
 }

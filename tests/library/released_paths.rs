@@ -1,6 +1,6 @@
 //! Names every public Rust path of the released versions, so that removing one fails to compile.
 //!
-//! `tests/released/list_paths` generates the lists. To move or rename a listed item, leave an alias in its layer's
+//! `tests/released/list_paths` generates the list. To move or rename a listed item, leave an alias in its layer's
 //! `compat.rs`.
 
 #![allow(unused_imports, unused_qualifications)]
@@ -30,6 +30,7 @@ macro_rules! methods {
 }
 
 const _: fn() = || include!("../released/paths.in");
+const _: fn() = || include!("../released/earlier_paths.in");
 
 #[test]
 fn the_list_of_paths_is_that_of_the_latest_release() {

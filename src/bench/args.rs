@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use crate::base::time;
 
-/// What to load a server with.
+/// The subcommands of `holdfast bench`.
 #[derive(Clone, Debug, PartialEq, Subcommand)]
 pub enum BenchCommand {
     /// Call Status.Ping in a closed loop on multiplexed streams
@@ -15,10 +15,10 @@ pub enum BenchCommand {
         /// Over what it is spread.
         #[command(flatten)]
         shape: Shape,
-        /// How long it runs.
+        /// Duration of the measurement and its warm-up.
         #[command(flatten)]
         span: Span,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
@@ -27,10 +27,10 @@ pub enum BenchCommand {
         /// Number of connections to keep open
         #[arg(long, value_name = "N", default_value_t = 64, value_parser = at_least_one)]
         connections: usize,
-        /// How long it runs.
+        /// Duration of the measurement and its warm-up.
         #[command(flatten)]
         span: Span,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
@@ -43,10 +43,10 @@ pub enum BenchCommand {
         /// Use plain connections instead of yamux
         #[arg(long)]
         plain: bool,
-        /// How long it runs.
+        /// Duration of the measurement and its warm-up.
         #[command(flatten)]
         span: Span,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
@@ -55,10 +55,10 @@ pub enum BenchCommand {
         /// Number of connections to set up at the same time
         #[arg(long, value_name = "N", default_value_t = 8, value_parser = at_least_one)]
         concurrency: usize,
-        /// How long it runs.
+        /// Duration of the measurement and its warm-up.
         #[command(flatten)]
         span: Span,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
@@ -70,10 +70,10 @@ pub enum BenchCommand {
         /// How far to set up each connection before it becomes idle
         #[arg(long, value_enum, default_value_t = Open::Stream)]
         open: Open,
-        /// How long it waits.
+        /// Durations of the idle phases.
         #[command(flatten)]
         waiting: Waiting,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
@@ -85,7 +85,7 @@ pub enum BenchCommand {
         /// Over what it is spread.
         #[command(flatten)]
         shape: Shape,
-        /// How long it waits.
+        /// Durations of the idle phases.
         #[command(flatten)]
         waiting: Waiting,
         /// Number of writes that wake the queries, one after another
@@ -94,7 +94,7 @@ pub enum BenchCommand {
         /// Do not remove the registered nodes at the end
         #[arg(long)]
         keep: bool,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
@@ -106,78 +106,78 @@ pub enum BenchCommand {
         /// Over what it is spread.
         #[command(flatten)]
         shape: Shape,
-        /// How long it runs.
+        /// Duration of the measurement and its warm-up.
         #[command(flatten)]
         span: Span,
         /// Do not remove the nodes at the end
         #[arg(long)]
         keep: bool,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
     /// Read variables in turn from the leader with Variables.Read
     Read {
-        /// Which variables.
+        /// Number and size of the variables.
         #[command(flatten)]
         variables: Variables,
         /// Over what it is spread.
         #[command(flatten)]
         shape: Shape,
-        /// How long it runs.
+        /// Duration of the measurement and its warm-up.
         #[command(flatten)]
         span: Span,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
     /// List all variables in each call, with Variables.List
     List {
-        /// Which variables.
+        /// Number and size of the variables.
         #[command(flatten)]
         variables: Variables,
         /// Over what it is spread.
         #[command(flatten)]
         shape: Shape,
-        /// How long it runs.
+        /// Duration of the measurement and its warm-up.
         #[command(flatten)]
         span: Span,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
     /// Write variables in turn with Variables.Apply; each write is on disk before it is answered
     Write {
-        /// Which variables.
+        /// Number and size of the variables.
         #[command(flatten)]
         variables: Variables,
         /// Over what it is spread.
         #[command(flatten)]
         shape: Shape,
-        /// How long it runs.
+        /// Duration of the measurement and its warm-up.
         #[command(flatten)]
         span: Span,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
     /// Run writers and readers while something else kills or stops the leader, and report what they observe and whether
     /// acknowledged writes were lost
     Failover {
-        /// Who works, and for how long.
+        /// Number of workers and duration of the run.
         #[command(flatten)]
         workers: Workers,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
     /// Test the consistency of a cluster during failures: record every call of writers and readers, then check that all
     /// calls fit into one order and that each write was carried out exactly once
     Check {
-        /// Who works, how, and for how long.
+        /// The workload, or a recorded history to check.
         #[command(flatten)]
         load: CheckLoad,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
@@ -192,7 +192,7 @@ pub enum BenchCommand {
         /// How long to let the server settle before its memory is measured
         #[arg(long, value_name = "TIME", default_value = "2s", value_parser = time::parse_duration)]
         settle: Duration,
-        /// What all benches have.
+        /// Options common to all benchmarks.
         #[command(flatten)]
         common: Common,
     },
@@ -220,7 +220,7 @@ pub struct Shape {
     pub streams: usize,
 }
 
-/// How long is measured.
+/// Duration of a measurement and its warm-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
 pub struct Span {
     /// How long to measure
@@ -234,7 +234,7 @@ pub struct Span {
     pub warmup: Duration,
 }
 
-/// Who works, and for how long; the workers are spread over the addresses and stay where they are.
+/// Number of workers and duration of a run. Workers are spread over the addresses, and each stays with its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
 pub struct Workers {
     /// Number of writers, each with its own variable and connection
@@ -248,10 +248,10 @@ pub struct Workers {
     pub duration: Duration,
 }
 
-/// Who works, how, and for how long, or what is judged; the workers are spread over the addresses.
+/// The workload of `bench check`, spread over the addresses, or a recorded history to check.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct CheckLoad {
-    /// How many work, and for how long
+    /// Number of workers and duration of the run.
     #[command(flatten)]
     pub workers: Workers,
     /// How the writers and readers make calls
@@ -271,7 +271,7 @@ pub struct CheckLoad {
     pub verify: Option<PathBuf>,
 }
 
-/// How the workers of a check call.
+/// The way in which the workers of `bench check` make calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum CheckMode {
     /// Make one attempt at one server
@@ -283,7 +283,7 @@ pub enum CheckMode {
     Session,
 }
 
-/// How long is waited.
+/// Durations of the idle phases of a benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Args)]
 pub struct Waiting {
     /// How long to stay idle while measuring what this costs the server
@@ -312,7 +312,7 @@ pub struct Common {
     pub sources: u8,
 }
 
-/// How far an idle connection goes.
+/// The stage to which an idle connection is set up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Open {
     /// Send the first byte, 06, and open no stream
@@ -321,7 +321,7 @@ pub enum Open {
     Stream,
 }
 
-/// What is asked by blocking queries.
+/// The call that blocking queries make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Query {
     /// Node.List, the same query everywhere; a write wakes all

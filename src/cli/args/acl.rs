@@ -7,7 +7,7 @@ use clap::Subcommand;
 
 use crate::base::time;
 
-/// What to do about access.
+/// The subcommands of `holdfast acl`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum AclCommand {
     /// Create the first management token
@@ -28,7 +28,7 @@ pub enum AclCommand {
     Role(RoleCommand),
 }
 
-/// What to do with tokens.
+/// The subcommands of `holdfast acl token`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum TokenCommand {
     /// List tokens without their secrets
@@ -94,7 +94,7 @@ Example:
     },
 }
 
-/// What to do with policies.
+/// The subcommands of `holdfast acl policy`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum PolicyCommand {
     /// List policies
@@ -129,7 +129,7 @@ pub enum PolicyCommand {
     },
 }
 
-/// What to do with roles.
+/// The subcommands of `holdfast acl role`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum RoleCommand {
     /// List roles

@@ -83,10 +83,10 @@ Examples:
   holdfast var lock --wait 1m jobs/nightly /usr/local/bin/nightly"
 )]
 pub struct Cli {
-    /// How the server is reached.
+    /// Options common to all commands, such as the address and the token.
     #[command(flatten)]
     pub global: Global,
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
@@ -126,7 +126,7 @@ pub struct Global {
     pub json: bool,
 }
 
-/// What to do.
+/// The commands of `holdfast`.
 #[derive(Clone, Debug, PartialEq, Subcommand)]
 pub enum Command {
     /// Show the servers, leader, regions and number of nodes that are up
@@ -187,7 +187,7 @@ Example: sudo holdfast doctor || echo \"look into it\"")]
     Bench(BenchCommand),
 }
 
-/// What to show of nodes.
+/// The subcommands of `holdfast node`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum NodeCommand {
     /// List nodes
@@ -206,7 +206,7 @@ pub enum NodeCommand {
     },
 }
 
-/// What to do with namespaces.
+/// The subcommands of `holdfast namespace`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum NamespaceCommand {
     /// List namespaces
@@ -248,7 +248,7 @@ Example:
     },
 }
 
-/// Which events.
+/// Arguments of `holdfast events`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct EventsArgs {
     /// Print events of this topic (Node, Variable, ACLToken, ACLPolicy), optionally only for one key ("*" for all);
@@ -263,7 +263,7 @@ pub struct EventsArgs {
     pub namespace: String,
 }
 
-/// Whose log, and how much of it.
+/// Arguments of `holdfast monitor`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct MonitorArgs {
     /// Lowest severity to print

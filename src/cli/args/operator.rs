@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 
 use crate::base::time;
 
-/// What to do to a relay.
+/// The subcommands of `holdfast operator relay`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum RelayCommand {
     /// Make a relay stop using a server, and move its calls, streams and nodes to others
@@ -19,7 +19,7 @@ pub enum RelayCommand {
     },
 }
 
-/// What to look at in servers, and what to do to them.
+/// The subcommands of `holdfast operator`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum OperatorCommand {
     /// List a server's connections: remote address, protocol, TLS, certificate, node
@@ -28,7 +28,7 @@ pub enum OperatorCommand {
     /// Show what a relay carries, and to which servers; works only on the relay's machine
     #[command(after_help = "Example: holdfast --address 127.0.0.1:4647 operator relay")]
     Relay {
-        /// What to do; without it all is listed
+        /// The subcommand; without one, everything is listed.
         #[command(subcommand)]
         command: Option<RelayCommand>,
     },
@@ -72,7 +72,7 @@ pub enum OperatorCommand {
     Debug(DebugArgs),
 }
 
-/// What is to be in the archive.
+/// Arguments of `holdfast operator debug`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct DebugArgs {
     /// File to write the archive to [default: holdfast-debug-TIME.tar.gz]
@@ -89,7 +89,7 @@ pub struct DebugArgs {
     pub servers: Vec<String>,
 }
 
-/// What to ask of raft.
+/// The subcommands of `holdfast operator raft`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum RaftCommand {
     /// List the members of the raft configuration
@@ -111,7 +111,7 @@ pub enum RaftCommand {
     },
 }
 
-/// What to do with snapshots.
+/// The subcommands of `holdfast operator snapshot`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum SnapshotCommand {
     /// Save a snapshot to a file; it does not contain the encryption keys
@@ -140,7 +140,7 @@ pub enum SnapshotCommand {
     },
 }
 
-/// What to do with the cluster's secret.
+/// The subcommands of `holdfast operator secret`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum SecretCommand {
     /// Print the secret, which a new server needs to join, from a member's data directory; calls no server
@@ -155,7 +155,7 @@ pub enum SecretCommand {
     Rotate,
 }
 
-/// What to do with the key ring.
+/// The subcommands of `holdfast operator keyring`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum KeyringCommand {
     /// List the keys, without the key material

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 
-/// What to ask about servers.
+/// The subcommands of `holdfast server`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Subcommand)]
 pub enum ServerCommand {
     /// List the servers that the called server knows

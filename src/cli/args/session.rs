@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
-/// What to ask about sessions.
+/// The subcommands of `holdfast session`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum SessionCommand {
     /// List open sessions

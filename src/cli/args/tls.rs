@@ -8,7 +8,7 @@ use clap::{ArgGroup, Args, Subcommand};
 /// Days of a certificate at most: a century.
 const DAYS_MAX: i64 = 36_500;
 
-/// What to make.
+/// The subcommands of `holdfast tls`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum TlsCommand {
     /// Create a certificate authority (CA): its certificate and its key
@@ -84,7 +84,7 @@ pub struct CertArgs {
     /// Replace existing files
     #[arg(long)]
     pub force: bool,
-    /// Who signs.
+    /// The signing CA.
     #[command(flatten)]
     pub signer: Signer,
 }
@@ -104,7 +104,7 @@ pub struct CrlArgs {
     /// Directory of the CA's files
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub dir: PathBuf,
-    /// Who signs.
+    /// The signing CA.
     #[command(flatten)]
     pub signer: Signer,
 }

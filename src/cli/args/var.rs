@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 
 use crate::base::time;
 
-/// What to do with variables.
+/// The subcommands of `holdfast var`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum VarCommand {
     /// Write a variable; overwrite an existing one only with --force or --check-index
@@ -80,7 +80,7 @@ Example: holdfast var txn transfer.json")]
     Lock(LockArgs),
 }
 
-/// What to write.
+/// Arguments of `holdfast var put`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct PutArgs {
     /// Namespace of the variable
@@ -110,7 +110,7 @@ pub struct PutArgs {
     pub items: Vec<String>,
 }
 
-/// Which lock, and what to run under it.
+/// Arguments of `holdfast var lock`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -161,7 +161,7 @@ pub struct LockArgs {
     pub run: Vec<OsString>,
 }
 
-/// What to do with locks.
+/// The subcommands of `holdfast var lock`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
 pub enum LockCommand {
     /// List the locks that are held: the holder, since when and until when

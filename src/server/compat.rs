@@ -5,11 +5,11 @@
 pub use self::chores::{backups, heartbeat};
 
 pub mod admit {
-    pub use crate::server::conns::admit::ClientKey as CountedBy;
-    pub use crate::server::conns::admit::ClientKey as Place;
-    pub use crate::server::conns::admit::ConnCounts as Places;
-    pub use crate::server::conns::admit::OverLimitConns as Crowd;
-    pub use crate::server::conns::admit::*;
+    pub use crate::server::conns::limits::ClientKey as CountedBy;
+    pub use crate::server::conns::limits::ClientKey as Place;
+    pub use crate::server::conns::limits::ConnCounts as Places;
+    pub use crate::server::conns::limits::OverLimitConns as Crowd;
+    pub use crate::server::conns::limits::*;
     pub use crate::server::outputs::LogLimiter;
 }
 

@@ -7,7 +7,7 @@ pub(super) const WINDOW: u32 = 64;
 
 /// One thing that happens to an end (0 is the client).
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Act {
+pub(super) enum Action {
     Open,
     Accept(usize),
     Send(usize, usize),
@@ -68,9 +68,9 @@ impl Pair {
         self.streams.iter().filter(|(_, halves)| alive(halves)).map(|(stream, _)| *stream).collect()
     }
 
-    pub(super) fn act(&mut self, end: usize, act: Act) {
+    pub(super) fn act(&mut self, end: usize, act: Action) {
         let pick = match act {
-            Act::Open => {
+            Action::Open => {
                 if let Ok(stream) = self.ends[end].open(at(0)) {
                     let halves: [Half; 2] = Default::default();
                     assert!(self.streams.insert(stream.0, halves).is_none(), "id {stream} twice");
@@ -78,9 +78,9 @@ impl Pair {
                 }
                 return self.flush(end);
             }
-            Act::Deliver(bytes) => return self.deliver(end, bytes),
-            Act::Accept(pick) | Act::Finish(pick) | Act::Reset(pick) => pick,
-            Act::Send(pick, _) | Act::Consume(pick, _) => pick,
+            Action::Deliver(bytes) => return self.deliver(end, bytes),
+            Action::Accept(pick) | Action::Finish(pick) | Action::Reset(pick) => pick,
+            Action::Send(pick, _) | Action::Consume(pick, _) => pick,
         };
         let known = self.known(end);
         if known.is_empty() {
@@ -88,22 +88,22 @@ impl Pair {
         }
         let stream = known[pick % known.len()];
         match act {
-            Act::Accept(_) => self.ends[end].accept(id(stream)),
-            Act::Finish(_) => {
+            Action::Accept(_) => self.ends[end].accept(id(stream)),
+            Action::Finish(_) => {
                 self.ends[end].finish(at(0), id(stream));
                 self.half(end, stream).finished = true;
             }
-            Act::Reset(_) => {
+            Action::Reset(_) => {
                 self.ends[end].reset(id(stream));
                 self.half(end, stream).reset = true;
             }
-            Act::Send(_, length) => self.send(end, stream, length),
-            Act::Consume(_, bytes) => {
+            Action::Send(_, length) => self.send(end, stream, length),
+            Action::Consume(_, bytes) => {
                 self.ends[end].consume(id(stream), bytes);
                 let half = self.half(end, stream);
                 half.consumed = half.received.min(half.consumed.saturating_add(bytes));
             }
-            Act::Open | Act::Deliver(_) => {}
+            Action::Open | Action::Deliver(_) => {}
         }
         self.events(end, &[]);
         self.flush(end);
@@ -183,10 +183,10 @@ impl Pair {
             let mut idle = true;
             for end in [0, 1] {
                 idle &= self.pipes[1 - end].is_empty();
-                self.act(end, Act::Deliver(usize::MAX));
+                self.act(end, Action::Deliver(usize::MAX));
                 for pick in 0..self.known(end).len() {
-                    self.act(end, Act::Accept(pick));
-                    self.act(end, Act::Consume(pick, usize::MAX));
+                    self.act(end, Action::Accept(pick));
+                    self.act(end, Action::Consume(pick, usize::MAX));
                 }
                 for stream in self.known(end) {
                     if !self.half(end, stream).finished {
@@ -201,7 +201,7 @@ impl Pair {
             if round > 8 {
                 for end in [0, 1] {
                     for pick in (0..self.known(end).len()).rev() {
-                        self.act(end, Act::Finish(pick));
+                        self.act(end, Action::Finish(pick));
                     }
                 }
             }

@@ -2,7 +2,7 @@
 //!
 //! The functions named `fuzz_` are the bodies of fuzz targets: any bytes are good for them.
 
-use super::pair::{Act, Pair};
+use super::pair::{Action, Pair};
 use super::*;
 use crate::mux::session::EndReason;
 use proptest::prelude::*;
@@ -89,15 +89,15 @@ pub(crate) fn fuzz_owner(input: &[u8]) {
     frames(&output);
 }
 
-fn any_act() -> impl Strategy<Value = Act> {
+fn any_act() -> impl Strategy<Value = Action> {
     prop_oneof![
-        2 => Just(Act::Open),
-        3 => any::<usize>().prop_map(Act::Accept),
-        8 => (any::<usize>(), 0usize..150).prop_map(|(pick, length)| Act::Send(pick, length)),
-        8 => (any::<usize>(), 0usize..100).prop_map(|(pick, bytes)| Act::Consume(pick, bytes)),
-        2 => any::<usize>().prop_map(Act::Finish),
-        1 => any::<usize>().prop_map(Act::Reset),
-        12 => (1usize..100).prop_map(Act::Deliver),
+        2 => Just(Action::Open),
+        3 => any::<usize>().prop_map(Action::Accept),
+        8 => (any::<usize>(), 0usize..150).prop_map(|(pick, length)| Action::Send(pick, length)),
+        8 => (any::<usize>(), 0usize..100).prop_map(|(pick, bytes)| Action::Consume(pick, bytes)),
+        2 => any::<usize>().prop_map(Action::Finish),
+        1 => any::<usize>().prop_map(Action::Reset),
+        12 => (1usize..100).prop_map(Action::Deliver),
     ]
 }
 

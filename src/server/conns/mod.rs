@@ -2,10 +2,10 @@
 //! counts towards. Admission is in `entrance`.
 
 mod admission;
-pub(crate) mod admit;
 mod backpressure;
 pub(super) mod dials;
 pub(super) mod http_cache;
+pub(crate) mod limits;
 pub(crate) mod nodes;
 pub(super) mod rechecks;
 #[cfg(test)]
@@ -30,8 +30,8 @@ use crate::wire::body::operator::{ConnectionStub, ConnectionsResponse};
 use crate::wire::first_byte::FirstByte;
 use crate::wire::http::HttpRequest;
 
-use self::admit::{ClientKey, ConnCounts, OverLimitConns};
 use self::backpressure::DeferredCalls;
+use self::limits::{ClientKey, ConnCounts, OverLimitConns};
 use self::nodes::NodeConns;
 use self::unread::Unread;
 use super::io::{Listener, Settings};

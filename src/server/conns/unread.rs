@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::conn::NEGLIGIBLE_BACKLOG_BYTES;
-use crate::server::conns::admit::ClientKey;
+use crate::server::conns::limits::ClientKey;
 
 /// Unread replies that one client may have on all of its connections together, RPC and HTTP, bytes.
 pub(in crate::server) const UNREAD_BYTES_MAX: usize = 48 * 1024 * 1024;

@@ -3,11 +3,11 @@
 //! A state machine never calls another one that may call it back. It returns a [`Next`], and `dispatch` takes that
 //! step.
 
+pub(super) mod consensus_queue;
 pub(super) mod leader;
 pub(super) mod shutdown;
 pub(crate) mod space;
 pub(super) mod stalls;
-pub(super) mod writing;
 
 use std::sync::Arc;
 
@@ -23,10 +23,10 @@ use crate::state::State;
 use crate::state::session::results::StoredResult;
 use crate::wire::class::Class;
 
+use self::consensus_queue::ConsensusQueue;
 use self::leader::Leader;
 use self::shutdown::Shutdown;
 use self::space::SpaceMonitor;
-use self::writing::ConsensusQueue;
 use super::conns::dials::Dials;
 use super::conns::{ConnOrigin, Connections};
 use super::io::Settings;

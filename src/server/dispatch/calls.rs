@@ -22,7 +22,7 @@ use crate::server::calls::proposing;
 use crate::server::calls::reply;
 use crate::server::calls::sessions;
 use crate::server::conns::StreamUse;
-use crate::server::context::writing::OwnProposal;
+use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, context};
 use crate::server::forwarding::{SessionOpenResult, is_cluster_server};
 use crate::server::io::{Output, Work};

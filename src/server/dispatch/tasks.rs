@@ -14,7 +14,7 @@ use crate::base::time::Instant;
 use crate::server::Server;
 use crate::server::calls::handlers::use_keys;
 use crate::server::calls::jobs::JobPurpose;
-use crate::server::context::writing::OwnProposal;
+use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::io::{Output, Work};
 use crate::server::peers::keyring::{self, KeyManager};
 use crate::server::tables::calls::Step;

@@ -16,7 +16,7 @@ use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::consensus::Resolution;
 use crate::forward::outbound::OutboundRequest;
-use crate::server::context::writing::OwnProposal;
+use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{Call, Phase};
 use crate::wire::body::query::WriteRequest;

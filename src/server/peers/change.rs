@@ -8,7 +8,7 @@ use crate::api::outcome::{ClusterChange, Reply};
 use crate::base::id::{CallId, ReplicaId};
 use crate::consensus::raft::{self, MemberChange};
 use crate::consensus::{self, Resolution};
-use crate::server::context::writing::{ConsensusQueue, OwnProposal};
+use crate::server::context::consensus_queue::{ConsensusQueue, OwnProposal};
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::Written;
 use crate::wire::class::LEADERSHIP_LOST;

@@ -12,7 +12,7 @@ use crate::base::id::Index;
 use crate::base::metric::Id;
 use crate::consensus::{self};
 use crate::server::context::ServerContext;
-use crate::server::context::writing::OwnProposal;
+use crate::server::context::consensus_queue::OwnProposal;
 use crate::state::snapshot::digests::differing_tables;
 use crate::wire::entry::Command;
 

@@ -24,7 +24,7 @@ use crate::wire::entry::key::RootKey;
 use crate::wire::msgpack::Bytes;
 
 use super::FreshKey;
-use crate::server::context::writing::OwnProposal;
+use crate::server::context::consensus_queue::OwnProposal;
 
 /// Time after which a key rotation that has not finished fails.
 const KEY_WAIT: Duration = Duration::from_secs(30);

@@ -19,7 +19,7 @@ use crate::wire::entry::Command;
 use crate::wire::raft::{KeyFile, RaftFrame};
 
 use super::link_sender::LinkSender;
-use crate::server::context::writing::OwnProposal;
+use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::io::ClusterOutput;
 
 /// Longest interval between requests for missing keys, and the interval for resending a new key.
@@ -115,7 +115,7 @@ impl std::fmt::Debug for Spread {
 impl std::fmt::Debug for KeyAction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // Some of them hold keys.
-        f.write_str("Act")
+        f.write_str("KeyAction")
     }
 }
 

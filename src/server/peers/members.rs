@@ -11,7 +11,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::consensus::Membership;
 use crate::consensus::raft::{MemberChange, Progress};
 use crate::server::context::ServerContext;
-use crate::server::context::writing::OwnProposal;
+use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::io::Settings;
 use crate::state::State;
 use crate::wire::body::operator::AutopilotConfig;

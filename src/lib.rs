@@ -14,15 +14,22 @@
 //!
 //! To build the client without the server, set `default-features = false` and enable the feature `client`.
 //!
-//! The rest of this page is for people who work on the server. The server consists of sans-IO state machines and the
-//! programs that run them.
+//! # API for other programs
+//!
+//! Other programs are meant to use [`client`], the request and reply types in [`wire::body`], and the types of
+//! [`wire`] and [`base`] that appear in their signatures. The other modules are public so that the two programs and the
+//! tests can use them. Every released path keeps working, but the server's own types may gain fields and variants, and
+//! an item that has moved is a hidden alias in its layer's `compat.rs`.
+//!
+//! The rest of this page is for people who work on the server, which consists of sans-IO state machines and the
+//! threads that run them. `cargo doc --document-private-items` shows all of its modules.
 //!
 //! # Map of the source
 //!
-//! The table lists the top-level modules, which the tests call rooms. **A module imports only modules from rows above
-//! its own. Modules in the same row do not import each other. Only the modules from row 7 on, except `sim`, use
-//! sockets, files, threads and the system clock.** The test `tests/library/layout.rs` reads this table and checks the
-//! source against it.
+//! The table lists the layers, which are the top-level modules. **A layer imports only layers from rows above its own.
+//! Layers in the same row do not import each other. Only the layers from row 7 on, except `sim`, use sockets, files,
+//! threads and the system clock.** The test `tests/library/layout.rs` reads this table and checks the source against
+//! it. Inside a layer, folders are subjects; the layer's `mod.rs` introduces them.
 //!
 //! ```text
 //! 1  base
@@ -41,64 +48,86 @@
 //! # The path of a request
 //!
 //! A client calls a method over the RPC port. [`edge::event_loop`] is the single thread that owns every socket. It
-//! reads the bytes in `src/edge/event_loop/traffic.rs` and passes them to the server state machine as
-//! [`Input::Received`](server::io::Input::Received).
+//! reads the bytes in `src/edge/event_loop/traffic.rs` and passes them to the [`Server`](server::Server) state machine
+//! as `Input::Received` (`src/server/io/mod.rs`).
 //!
-//! `src/server/dispatch/conns.rs` passes the bytes to the connection table ([`conn::table`]), which has one state machine per
-//! connection, [`conn::Conn`]. There the bytes go up through the protocol layers (`src/conn/layers.rs`): the PROXY
-//! header of a load balancer, TLS ([`conn::tls`]), the first byte, which selects the protocol ([`conn::sniff`]), and
-//! yamux (`src/conn/streams.rs`, on top of [`mux`]). [`conn::rpc_server`] finds the end of the request and reports the
-//! call to the server.
+//! `src/server/dispatch/conns.rs` passes the bytes to the connection table ([`conn::table`]), which has one state
+//! machine per connection, [`conn::Conn`]. There the bytes go up through the protocol layers (`src/conn/layers.rs`):
+//! the PROXY header of a load balancer, TLS ([`conn::tls`]), the first byte, which selects the protocol
+//! ([`conn::sniff`]), and yamux (`src/conn/streams.rs`, on top of [`mux`]). [`conn::rpc_server`] finds the end of the
+//! request and reports the call to the server.
 //!
 //! `src/server/dispatch/calls.rs` adds the call to the table of calls (`src/server/tables/calls.rs`) and takes it from
-//! one state machine to the next. First [`forward::route`] says who must answer it: this server, the leader, a server in
-//! another region, or nobody yet.
+//! one state machine to the next. First [`forward::route`] says who must answer it: this server, the leader, a server
+//! in another region, or nobody yet.
 //!
 //! If this server must answer, it runs the method's handler. Handlers are in [`api`]. They are plain functions of the
 //! request and of the [`state`] at the time they start. Quick handlers run on the event loop, the others on the threads
-//! of [`edge::workers::handler_pool`]. A handler returns an [`Outcome`](api::outcome::Outcome): either the answer, or what it
-//! needs before it can answer.
+//! of `src/edge/workers/handler_pool.rs`. A handler returns an [`Outcome`](api::outcome::Outcome): either the answer,
+//! or what it needs before it can answer.
 //!
-//! A write needs a log entry. `src/server/calls/proposing.rs` proposes the entry, and [`edge::consensus::proposals`] passes it to
-//! [`edge::consensus`]. The replica on that thread ([`consensus::raft`]) agrees on the entry with the other
-//! servers, while [`edge::storage::log_store`] syncs it to disk. The entry is then applied to the state, in the same way for
-//! every consensus engine (`src/consensus/applier.rs`). The consensus thread publishes the new state and notifies the
-//! event loop through [`edge::workers::inbox`]. The second half of the handler, [`api::finish`], builds the answer from the
-//! result.
+//! A write needs a log entry. `src/server/calls/proposing.rs` proposes the entry, and
+//! `src/edge/consensus/proposals.rs` passes it to the consensus thread (`src/edge/consensus/mod.rs`). The replica on
+//! that thread ([`consensus::raft`]) agrees on the entry with the other servers, while `src/edge/storage/log_store.rs`
+//! syncs it to disk. The entry is then applied to the state, in the same way for every consensus engine
+//! (`src/consensus/applier.rs`). The consensus thread publishes the new state and notifies the event loop through
+//! `src/edge/workers/inbox.rs`. The second half of the handler, [`api::finish`], builds the answer from the result.
 //!
 //! `src/server/calls/reply.rs` passes the answer to the connection. The answer goes down through the same layers into
 //! [`conn::outbox`], and `src/edge/event_loop/traffic.rs` writes it to the socket.
 //!
-//! A call may have to wait: for a leader (`src/server/waiting/holding.rs`), for a change to the data it reads ([`server::tables::parked`]),
-//! for its turn at a lock ([`server::waiting::lock_queue`]), for another server (`src/server/forwarding`, on top of
-//! [`forward::outbound`]), or for a node (`src/server/forwarding/node_calls.rs`). A waiting call is a table entry with a deadline,
-//! never a blocked thread. The event that ends the wait arrives as another input, and the call continues from there.
+//! A call may have to wait: for a leader, a change to the data it reads, or its turn at a lock (`src/server/waiting`),
+//! for another server (`src/server/forwarding`, on top of [`forward::outbound`]), or for a node
+//! (`src/server/forwarding/node_calls.rs`). A waiting call is a table entry with a deadline, never a blocked thread.
+//! The event that ends the wait arrives as another input, and the call continues from there.
 //!
-//! A relay is the same state machine without a state of its own (`src/edge/daemon/relay.rs`): [`forward::route`] sends every
-//! call to another server. `src/server/relay/discovery.rs` keeps track of the servers, [`forward::resumable`] moves event streams
-//! from one server to the next, and `src/server/relay/node_sessions.rs` keeps a session at a server for each node behind the
-//! relay.
+//! A relay is the same state machine without a replicated state (`src/edge/daemon/relay.rs`): [`forward::route`] sends
+//! every call to another server. `src/server/relay/discovery.rs` keeps track of the servers,
+//! `src/forward/resumable.rs` moves event streams from one server to the next, and
+//! `src/server/relay/node_sessions.rs` keeps a yamux session at a server for each node behind the relay.
 //!
 //! HTTP requests differ only at the two ends: [`api::http`] turns a request into the same kind of call, and the result
 //! into an HTTP response.
 //!
+//! # Adding to the server
+//!
+//! A replicated resource takes four new files, each with a `mod` line in its parent:
+//!
+//! | New file | Contents | Register it in |
+//! |---|---|---|
+//! | `wire/body/x.rs` | requests and replies | `wire/entry.rs`: a row per log command |
+//! | `state/x.rs` | the table, its commands and its `Section` | `state/mod.rs`: a field, and an arm per command; `state/section.rs`: a tag; `state/snapshot/sections.rs`: a row |
+//! | `api/x.rs` | handlers | `wire/methods.rs` and `api/methods.rs`: a row per method |
+//! | `api/http/routes/x.rs` | routes and JSON shapes | `GROUPS` in `api/http/routes/mod.rs` |
+//!
+//! A forgotten step fails to compile or fails a test. Blocking queries also need a key in `state/watch.rs`, and a reply
+//! with more than an index needs a variant of [`Finish`](api::outcome::Finish). Never change what an existing command
+//! does, because logs are replayed and servers of two versions apply the same entries. Add a command instead, and
+//! propose it only when every member is known to support it.
+//!
+//! [`config`] explains how to add a configuration key.
+//!
 //! # Why the source is divided this way
 //!
 //! The worst bugs in a server like this one are between its protocols: the leader dies while a call is held, forwarded
-//! or parked. For this reason, all code that makes decisions is in modules without sockets, threads and clocks. Threads
-//! share only messages and immutable snapshots of the state. Any order of events that the threads can produce is
-//! therefore an order of messages, and `sim` tests such orders for a whole cluster, generated from a seed.
+//! or parked. For this reason, all code that makes decisions is in modules without sockets, threads and clocks. These
+//! modules see other threads only through messages and immutable snapshots of the state. Any order of events that the
+//! threads can produce is therefore an order of messages, and `sim` tests such orders for a whole cluster, generated
+//! from a seed. The exception is one mutex that all handlers share, around the cache of verified node identities
+//! (`src/api/auth/cache.rs`), which saves time and does not change answers. Inside [`edge`], a few more mutexes guard
+//! queues, the log store, and the takeover of the consensus thread during a slow write.
 //!
 //! Modules that import each other in a cycle cannot be tested separately. Two conventions prevent cycles. Each module
-//! has its own error types, which answer what the caller asks next: may I retry, and where? And each state machine is
-//! built from plain numbers, never from the configuration, so that [`wire`] does not depend on settings and [`config`]
-//! does not depend on any state machine.
+//! has its own error types, which answer what the caller asks next: may I retry, and where? And the state machines
+//! below [`server`] are built from plain numbers, never from the configuration, so that [`wire`] does not depend on
+//! settings and [`config`] does not depend on any state machine.
 //!
 //! # Driving a state machine
 //!
-//! All state machines have the same interface: call `handle_input(now, input)`, then `poll_output()` until it returns
-//! `None`, then sleep until `poll_timeout()`. The time is the argument `now`, and random numbers come from
-//! [`base::rng`]. Iteration order is part of the behaviour.
+//! The two top-level state machines, [`server::Server`] and [`consensus::Replica`], are driven alike: call
+//! `handle_input(now, wall, input)`, then `poll_output()` until it returns `None`, then sleep until `poll_timeout()`.
+//! The smaller ones inside them have a method for each kind of input, and return or queue their outputs. In all of them
+//! the time is an argument, random numbers come from [`base::rng`], and iteration order is part of the behaviour.
 //!
 //! # Rule numbers in comments
 //!

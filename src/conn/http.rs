@@ -1,6 +1,6 @@
 //! The HTTP/1.1 layer of a connection (RFC 9112). Handles one exchange at a time and does not interpret paths.
 //!
-//! `reading` parses requests and `answering` writes replies. A malformed request gets an error status and a line of
+//! `request` parses requests and `reply` writes replies. A malformed request gets an error status and a line of
 //! text, and the connection is closed (section 9.6), because the bytes after it cannot be framed.
 
 mod reply;

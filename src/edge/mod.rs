@@ -2,6 +2,17 @@
 //! and the service manager. Each kind of effect has its own file.
 //!
 //! It makes no protocol decisions. It performs what the server state machine asks for.
+//!
+//! | Folder | Contents |
+//! |---|---|
+//! | [`daemon`] | start-up and shutdown of a server or a relay |
+//! | [`event_loop`] | the thread that owns every socket |
+//! | `workers` | the handler pool and the threads for other blocking work |
+//! | `consensus` | the consensus thread and its disk thread |
+//! | `storage` | the data directory |
+//! | `database` | PostgreSQL, for the lease engine |
+//! | `net`, `tls` | sockets; certificates and keys |
+//! | `sys` | clocks, randomness, signals and systemd |
 
 mod compat;
 pub(crate) mod consensus;

@@ -6,17 +6,21 @@
 //! `Server` itself only dispatches. Its methods are in `dispatch`, and no other module here depends on it. The modules
 //! import each other without a cycle. `tests/library/layout.rs` checks both.
 //!
-//! | about | modules |
+//! | Folder or file | Contents |
 //! |---|---|
-//! | what machines are handed | `reach`, `hands`, `voice`, `writing`, `dials`, `jobs` |
-//! | connections | `conns`, [`conns::admit`], [`conns::nodes`], `rechecks`, `http`, `http_desk` |
-//! | a call | `call_table`, `holding`, `handlers`, [`calls::sessions`], `proposing`, `answers`, `audit` |
-//! | calls that wait | [`tables::parked`], `parking`, [`waiting::lock_queue`] |
-//! | streams | `sources`, [`streams::events`], `http_stream`, `monitor` |
-//! | other servers | `forwarding`, `peers`, `leader` |
-//! | a relay | `relay`, `relay_calls`, `stand_ins` |
-//! | a leader's work | [`tasks`], [`peers::keyring`], [`tasks::restore`], `shares`, `old_policies` |
-//! | the process | `stalls`, [`context::space`], `status`, `stats`, `shutdown` |
+//! | `io`, [`machine`] | inputs, outputs and settings; the trait by which the server is driven |
+//! | `dispatch` | the methods of [`Server`], which pass each input on |
+//! | `context`, `outputs` | the data and queues that all parts share |
+//! | `conns` | connections, their limits, and the nodes behind them |
+//! | `tables` | calls in progress and parked queries |
+//! | `calls` | running a handler, proposing its write, replying, auditing |
+//! | `waiting` | calls that wait for a leader, a change or a lock |
+//! | `streams` | event streams, log monitors, uploads and bridges |
+//! | `forwarding` | calls that another server or a node must answer |
+//! | `peers` | links to the other servers, membership, keys and snapshot transfer |
+//! | `relay` | the parts that only a relay uses |
+//! | `tasks` | the leader's background work: expiry, backups, re-encryption, restores |
+//! | `report` | statistics and status for operators |
 
 pub(crate) mod calls;
 mod compat;

@@ -10,15 +10,14 @@
 //!
 //! | Part | Modules |
 //! |---|---|
-//! | Main loop, shared state, parameters | [`world`], [`context`], [`options`] |
-//! | A server's host, event loop, threads and disk | [`host::site`], [`host::process`], [`host::writer`], [`host::jobs`], [`host::disk`] |
-//! | Network, and the lease engine's database | [`network`], [`partitions`], [`database`] |
-//! | Clients and their protocol | [`clients::client`], [`clients::transport`], [`clients::requests`], [`clients::variables`] |
-//! | Workloads | [`clients::workload`], [`clients::keepers`], [`clients::sessions`] |
-//! | Fault injection and repeated scenarios | [`nemesis`], [`scenarios`] |
-//! | Recorded requests and replies, and the reference log | [`history`], [`oracle`] |
-//! | Invariants during the run, and checkers after it | [`invariants`], [`check`] |
-//! | Mutants, which prove that the checkers can fail | [`mutants::fault`] |
+//! | Main loop, shared state, parameters | [`world`], `context`, [`options`] |
+//! | A server's host, event loop, threads and disk | `host` |
+//! | Network, and the lease engine's database | [`network`], `partitions`, [`database`] |
+//! | Clients, their protocol and their workloads | `clients` |
+//! | Fault injection and repeated scenarios | [`nemesis`], `scenarios` |
+//! | Recorded requests and replies, and the reference log | [`history`], `oracle` |
+//! | Invariants during the run, and checkers after it | `invariants`, [`check`] |
+//! | Mutants, which prove that the checkers can fail | `mutants` |
 
 pub mod check;
 pub(crate) mod clients;

@@ -1,6 +1,6 @@
 //! The main loop of the simulation: servers, clients and a virtual clock on one thread. [`World::run`] runs a seed to
 //! its end and passes the history to the checkers. Fault injection is in `nemesis.rs`, and the final checks are in
-//! `rest.rs`.
+//! `final_checks.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

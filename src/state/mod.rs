@@ -2,7 +2,7 @@
 //!
 //! In a server, only the consensus thread applies entries. Other threads read immutable clones of the state.
 //!
-//! `sections.rs` lists the tables and explains how to add one.
+//! `snapshot/sections.rs` lists the tables and explains how to add one.
 //!
 //! The state has no clock: all time comes from the entries. The same entries produce the same state, and the same
 //! snapshot bytes, on every server.

@@ -1,7 +1,7 @@
 //! The snapshot archive that operators save and restore: a gzipped tar of exactly `meta.json`, `state.bin` and
 //! `SHA256SUMS`.
 //!
-//! The envelope (`helper/snapshot`) and the row format of the state (`peer.rs`) are Nomad's, so that `nomad operator
+//! The envelope (`helper/snapshot`) and the row format of the state (`nomad_rows`) are Nomad's, so that `nomad operator
 //! snapshot` can read it. A restore uses only holdfast's own rows and refuses a foreign state. This module does not
 //! interpret the state. The same state gives the same bytes: the envelope contains no timestamp and no host name.
 //!

@@ -1,7 +1,7 @@
 //! The handler threads and their bounded queue. Expensive requests run here, against the state that is current when
 //! they start.
 //!
-//! A handler never blocks; it returns what it needs to wait for. Clients are served round-robin (`turns.rs`). A job is
+//! A handler never blocks; it returns what it needs to wait for. Clients are served round-robin (`fair_queue.rs`). A job is
 //! rejected at once if the queue is full.
 
 use std::io;

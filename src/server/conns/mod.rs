@@ -1,5 +1,5 @@
 //! The server's view of its connections: each one's peer and identity, the calls on its streams, and the limit that it
-//! counts towards. Admission is in `entrance`.
+//! counts towards. `admission` decides which connections are accepted.
 
 mod admission;
 mod backpressure;

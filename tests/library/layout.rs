@@ -1,11 +1,11 @@
-//! Holds the source to the table of rooms in the docs of `src/lib.rs`: who may import whom, and who may touch the
+//! Holds the source to the table of layers in the docs of `src/lib.rs`: who may import whom, and who may touch the
 //! kernel. Says what to use instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What only the rooms at the edge may use, and what to use instead.
+/// What only the layers at the edge may use, and what to use instead.
 const KERNEL: &[(&str, &str)] = &[
     ("std::net::Tcp", "bytes come and go by inputs and outputs"),
     ("std::net::Udp", "bytes come and go by inputs and outputs"),
@@ -27,7 +27,7 @@ const KERNEL: &[(&str, &str)] = &[
     ("HashMap", "iteration order is behaviour: use BTreeMap, imbl::OrdMap, base::lookup or an index"),
 ];
 
-/// Rooms that may touch the kernel.
+/// Layers that may touch the kernel.
 const EFFECTS: &[&str] = &["edge", "client", "console", "bench", "cli", "bin"];
 
 fn rows() -> BTreeMap<String, usize> {
@@ -36,10 +36,10 @@ fn rows() -> BTreeMap<String, usize> {
     for line in lib.lines().filter_map(|line| line.strip_prefix("//! ")) {
         let mut words = line.split_whitespace();
         if let Some(row) = words.next().and_then(|word| word.parse::<usize>().ok()) {
-            rows.extend(words.map(|room| (room.to_owned(), row)));
+            rows.extend(words.map(|layer| (layer.to_owned(), row)));
         }
     }
-    assert!(rows.len() > 10, "the table of rooms is in the docs of src/lib.rs");
+    assert!(rows.len() > 10, "the table of layers is in the docs of src/lib.rs");
     rows
 }
 
@@ -81,21 +81,21 @@ fn skip_item<'a>(lines: &mut impl Iterator<Item = &'a str>) {
     lines.find(|line| line.len() - line.trim_start().len() == depth && line.trim_start().starts_with('}'));
 }
 
-/// Rooms named after `crate::`, grouped imports too.
+/// Layers named after `crate::`, grouped imports too.
 fn imports(code: &str) -> Vec<String> {
-    let mut rooms = Vec::new();
+    let mut layers = Vec::new();
     for (at, _) in code.match_indices("crate::") {
         let rest = &code[at + "crate::".len()..];
         let list = rest.strip_prefix('{').map(|group| group.split('}').next().unwrap_or("")).unwrap_or(rest);
         for part in list.split(',') {
-            let room: String = part.trim().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
-            rooms.push(room);
+            let layer: String = part.trim().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
+            layers.push(layer);
             if !rest.starts_with('{') {
                 break;
             }
         }
     }
-    rooms
+    layers
 }
 
 #[test]
@@ -111,45 +111,47 @@ fn every_room_keeps_to_its_row() {
         if !text.starts_with("//!") {
             wrong.push(format!("{name}: open it with `//!`: what it is, what it never does, the source it follows"));
         }
-        let Some(room) = inside.iter().next().and_then(|part| part.to_str()).filter(|_| inside.iter().count() > 1)
+        let Some(layer) = inside.iter().next().and_then(|part| part.to_str()).filter(|_| inside.iter().count() > 1)
         else {
             continue;
         };
-        let Some(row) = rows.get(room) else {
-            wrong.push(format!("{name}: the room `{room}` has no row in the table of src/lib.rs"));
+        let Some(row) = rows.get(layer) else {
+            wrong.push(format!("{name}: the layer `{layer}` has no row in the table of src/lib.rs"));
             continue;
         };
         let code = code(&text);
         for other in imports(&code) {
             let above = rows.get(&other).is_none_or(|its| its < row);
-            if other != room && !above {
-                wrong.push(format!("{name}: imports `{other}`, which is not in a row above `{room}`"));
+            if other != layer && !above {
+                wrong.push(format!("{name}: imports `{other}`, which is not in a row above `{layer}`"));
             }
         }
-        if !EFFECTS.contains(&room) {
+        if !EFFECTS.contains(&layer) {
             // That one hides the order of its map.
             let may = |what: &str| (name.as_str(), what) == ("base/unordered_map.rs", "HashMap");
             for (what, instead) in KERNEL.iter().filter(|(what, _)| code.contains(what) && !may(what)) {
-                wrong.push(format!("{name}: `{what}` in a pure room: {instead}"));
+                wrong.push(format!("{name}: `{what}` in a sans-IO layer: {instead}"));
             }
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
-/// For each module of the server, the names that it takes from the server's top: other modules, and `Server`.
-fn imports_within_the_server() -> BTreeMap<String, BTreeSet<String>> {
-    let (mut files, room) = (Vec::new(), root().join("src/server"));
-    sources(&room, &mut files);
+/// For each module in a folder below `src`, the names that it imports from that folder: its siblings, and items of
+/// the folder's `mod.rs`.
+fn imports_within(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let (mut files, layer) = (Vec::new(), root().join("src").join(folder));
+    let prefix = format!("crate::{}::", folder.replace('/', "::"));
+    sources(&layer, &mut files);
     let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for file in files {
-        let name = file.strip_prefix(&room).expect("in the room").with_extension("").display().to_string();
+        let name = file.strip_prefix(&layer).expect("in the layer").with_extension("").display().to_string();
         if name.contains("tests") || name == "compat" || name == "mod" {
             continue;
         }
         let path: Vec<&str> = name.trim_end_matches("/mod").split('/').collect();
         let code = code(&fs::read_to_string(&file).expect("a source file"));
-        let code = code.replace("crate::server::", "@").replace(&"super::".repeat(path.len()), "@");
+        let code = code.replace(&prefix, "@").replace(&"super::".repeat(path.len()), "@");
         let taken = imports(&code.replace("crate::", "").replace('@', "crate::"));
         all.entry(path[0].to_owned()).or_default().extend(taken.into_iter().filter(|other| other != path[0]));
     }
@@ -159,7 +161,7 @@ fn imports_within_the_server() -> BTreeMap<String, BTreeSet<String>> {
 #[test]
 fn no_machine_knows_the_server() {
     let knows = |taken: &BTreeSet<String>| taken.contains("Server") || taken.contains("dispatch");
-    let all = imports_within_the_server();
+    let all = imports_within("server");
     let knowing: Vec<&String> = all.iter().filter(|(_, taken)| knows(taken)).map(|(module, _)| module).collect();
     // `machine` is the trait by which the server is driven.
     assert_eq!(knowing, ["dispatch", "machine"], "return what is to be done, and let `dispatch` pass it on");
@@ -167,7 +169,13 @@ fn no_machine_knows_the_server() {
 
 #[test]
 fn the_modules_of_the_server_import_each_other_without_a_cycle() {
-    let mut left = imports_within_the_server();
+    // These folders group independent modules. The files of the others are the parts of one state machine.
+    let groups = ["server/calls", "server/context", "server/relay", "server/report", "server/tables", "server/waiting"];
+    ["server"].into_iter().chain(groups).for_each(assert_no_cycle);
+}
+
+fn assert_no_cycle(folder: &str) {
+    let mut left = imports_within(folder);
     // What imports nothing that is left, or is imported by nothing that is left, is in no cycle.
     while let Some(outside) = left.iter().find_map(|(module, taken)| {
         let is_between =
@@ -176,7 +184,27 @@ fn the_modules_of_the_server_import_each_other_without_a_cycle() {
     }) {
         left.remove(&outside);
     }
-    assert!(left.is_empty(), "these import each other: {:?}", left.keys());
+    assert!(left.is_empty(), "in {folder}, these import each other: {:?}", left.keys());
+}
+
+#[test]
+fn no_folder_of_the_source_has_more_than_25_files() {
+    let mut files = Vec::new();
+    sources(&root().join("src"), &mut files);
+    let mut counts: BTreeMap<&Path, usize> = BTreeMap::new();
+    for file in &files {
+        *counts.entry(file.parent().expect("a folder")).or_default() += 1;
+    }
+    counts.retain(|_, count| *count > 25);
+    assert!(counts.is_empty(), "group these files by subject: {counts:?}");
+}
+
+#[test]
+fn the_files_that_the_front_page_names_exist() {
+    let lib = fs::read_to_string(root().join("src/lib.rs")).expect("src/lib.rs");
+    let named: Vec<&str> = lib.split('`').filter(|text| text.starts_with("src/")).collect();
+    let missing: Vec<&&str> = named.iter().filter(|path| !root().join(path).exists()).collect();
+    assert!(!named.is_empty() && missing.is_empty(), "{missing:?}");
 }
 
 #[test]
@@ -187,7 +215,7 @@ fn pem_is_read_in_one_place() {
     for file in files {
         let name = file.strip_prefix(&src).expect("below src").display().to_string();
         // Those of tests read what they have made.
-        let is_test = name.contains("test") || name == "client/tests/fake.rs";
+        let is_test = name.contains("test");
         let text = code(&fs::read_to_string(&file).expect("a source file"));
         let reads = ["PemObject", "KeyPair::from_pem", "from_pem_file"].iter().any(|way| text.contains(way));
         assert!(!reads || is_test || name.starts_with("wire/pem"), "{name}: read PEM by `wire::pem`");

@@ -1,6 +1,6 @@
 //! The HTTP API: maps a request to an RPC call, and the call's result to a response. Uses no sockets and no state.
 //!
-//! To add a path, add a row in `paths`. Source: Nomad `command/agent/http.go`.
+//! To add a path, add a row in `routes`. Source: Nomad `command/agent/http.go`.
 
 mod body;
 mod origin_policy;

@@ -1,6 +1,6 @@
 //! The variables table: queries, and the insertion, replacement and removal of rows.
 //!
-//! The commands are in `var_writes` and `locks`. Source: Nomad `nomad/state/state_store_variables.go`.
+//! The commands are in `writes` and `locks`. Source: Nomad `nomad/state/state_store_variables.go`.
 //!
 //! **Invariants:** the lock index has exactly the held locks, with their due times; each keyring key is counted once
 //! per variable that it encrypts; a namespace's usage is the sum of its rows; no existing variable has an entry among

@@ -45,7 +45,7 @@ pub(super) fn request(line: &str, body: &str) -> HttpRequest {
 }
 
 pub(super) fn planned_for(request: &HttpRequest) -> Plan {
-    // With ACLs, as at the peer: what holds without them is in `visitors`.
+    // With ACLs, as at the peer: what holds without them is in `origin_policy`.
     let visitors = OriginPolicy { acl_enabled: true, ..OriginPolicy::default() };
     plan(request, &HttpInfo { region: Arc::from("west"), visitors: Arc::new(visitors), is_loopback: true, ui: true })
 }

@@ -99,7 +99,7 @@ fn imports(code: &str) -> Vec<String> {
 }
 
 #[test]
-fn every_room_keeps_to_its_row() {
+fn every_layer_keeps_to_its_row() {
     let (rows, src) = (rows(), root().join("src"));
     let mut files = Vec::new();
     sources(&src, &mut files);

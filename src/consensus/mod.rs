@@ -315,7 +315,7 @@ pub struct Recovered {
     /// Entries after the snapshot, or the whole log if there is none.
     pub entries: Vec<LogEntry>,
     /// The last hard state that raft stored.
-    pub hard_state: raft::HardState,
+    pub hard_state: HardState,
 }
 
 /// Settings of a replica, as plain numbers.

@@ -84,7 +84,7 @@ impl Tail {
         Some(first)
     }
 
-    /// Schedules the append for a retry at `again_at`. `is_unsupported` says that its outcome is unknown. Returns the
+    /// Schedules the append for a retry at `again_at`. `is_unknown` says that its outcome is unknown. Returns the
     /// number of consecutive unknown outcomes.
     pub(crate) fn retry_at(&mut self, ticket: u64, again_at: Instant, is_unknown: bool) -> Option<u32> {
         let mut asked = self.asked.take_if(|asked| asked.ticket == ticket)?;

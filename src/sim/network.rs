@@ -56,7 +56,7 @@ pub struct LinkFailure {
 pub enum WriteResult {
     /// This many bytes were accepted.
     Took(usize),
-    /// The buffer is full; a [`Net::Writable`] follows.
+    /// The buffer is full; a [`NetEvent::Writable`] follows.
     Blocked,
     /// The link is closed.
     Gone,

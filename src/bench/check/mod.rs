@@ -1,7 +1,7 @@
 //! `bench check`: records every call of writers and readers while faults are injected into the cluster, then checks
 //! that the history is linearizable and that each write took effect once (R2.34).
 //!
-//! [`load`] makes the calls through the client library and records them in the format of [`history`]. [`judge`] and
+//! [`load`] makes the calls through the client library and records them in the format of [`history`]. [`mod@judge`] and
 //! [`order`] depend only on the history. [`fault`] runs the fault command given on the command line.
 
 mod fault;

@@ -293,7 +293,7 @@ pub enum Work {
 /// The result of a job.
 #[derive(Clone, Debug, PartialEq)]
 pub enum JobOutcome {
-    /// Result of [`Work::Rendering`].
+    /// Result of [`Work::Show`].
     Shown(HttpReply),
     /// Result of a call, or of the second half of a write.
     Call(Outcome),

@@ -195,7 +195,7 @@ impl PeerMachine {
         self.step(now);
     }
 
-    /// Handles the completion of an [`Action::Keep`].
+    /// Handles the completion of an [`PeerAction::Keep`].
     pub(super) fn on_kept(&mut self, now: Instant) {
         let (cluster, founders) = (self.bootstrap.cluster_id().to_owned(), self.bootstrap.founders().to_vec());
         self.bootstrap.kept();

@@ -141,7 +141,7 @@ impl LeaderTasks {
         }
     }
 
-    /// Handles one input. Afterwards, call [`LeaderTasks::poll_act`] until it returns `None`.
+    /// Handles one input. Afterwards, call [`LeaderTasks::poll_action`] until it returns `None`.
     pub(super) fn handle_input(&mut self, at: &TaskContext<'_>, input: Input<'_>) {
         let actions = &mut self.actions;
         match input {

@@ -1,4 +1,4 @@
-//! Serializes the state as checksummed chunks. [`read`] does the reverse.
+//! Serializes the state as checksummed chunks. [`read()`] does the reverse.
 //!
 //! A chunk consists of magic, version, kind, number, payload length, the CRC-32C of those, the payload, and its
 //! CRC-32C. Numbers are big-endian. The concatenated payloads of the data chunks are msgpack values: the state's

@@ -223,12 +223,17 @@ const OURSELVES: &str = "/proc/self/exe";
 
 /// Runs one test of this file alone in a process of its own, where it may change what all threads share.
 fn in_a_child(name: &str) {
-    let test = format!("edge::loop_tests::{name}");
+    let test = full_name(name);
     let mut child = Command::new(OURSELVES);
     child.args(["--exact", &test, "--nocapture", "--test-threads=1"]).env("HOLDFAST_TEST_CHILD", name);
     let output = child.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"));
+}
+
+/// Returns the name by which the test runner knows a test of this file.
+fn full_name(name: &str) -> String {
+    format!("edge::event_loop::tests::sockets::{name}")
 }
 
 fn is_child(name: &str) -> bool {
@@ -329,11 +334,12 @@ fn signals_become_inputs_and_a_reload_needs_no_readiness() {
 fn a_second_signal_ends_at_once_also_when_nobody_looks() {
     let name = "a_second_signal_ends_at_once_also_when_nobody_looks";
     if !is_child(name) {
-        let test = format!("edge::loop_tests::{name}");
+        let test = full_name(name);
         let mut child = Command::new(OURSELVES);
         child.args(["--exact", &test, "--nocapture"]).env("HOLDFAST_TEST_CHILD", name);
         let output = child.output().unwrap();
         assert_eq!(output.status.code(), Some(0));
+        assert!(String::from_utf8_lossy(&output.stdout).contains("running 1 test"));
         assert!(!String::from_utf8_lossy(&output.stdout).contains("1 passed"));
         return;
     }

@@ -353,9 +353,12 @@ fn replies_that_nobody_reads_do_not_pile_up() {
             peer.send(&calls).unwrap();
             // Each stream's window takes 256 KiB, which is read; no more is granted.
             let mut seen = 0u64;
-            peer.stream.set_read_timeout(Some(Duration::from_millis(1500))).unwrap();
             while let Ok((_, payload)) = peer.next() {
                 seen += payload.len() as u64;
+                // Silence marks the end only once replies have begun: on a busy host the first takes longer.
+                if seen > 0 {
+                    peer.stream.set_read_timeout(Some(Duration::from_millis(1500))).unwrap();
+                }
             }
             assert!(seen > 0);
         });

@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use holdfast::state::table_digests::differing_tables;
 use holdfast::state::{State, snapshot};
-use holdfast::wire::entry::{Command, Entry};
+use holdfast::wire::entry::{Command, Entry, NEWEST_COMMAND};
 
 use self::write_log::{apply, snapshot_bytes};
 
@@ -35,6 +36,15 @@ fn stored_entries(release: &str) -> Vec<Entry> {
     stored_bytes(release).iter().map(|bytes| Entry::decode(bytes).unwrap()).collect()
 }
 
+/// Applies an entry, and returns whether its command was carried out.
+fn takes_effect(state: &mut State, entry: &Entry) -> bool {
+    let before = state.table_digests();
+    let (result, _) = apply(state, entry);
+    // An entry in a session changes the sessions table whatever its command does.
+    let changed = entry.session.is_none() && state.table_digests() != before;
+    !result.is_refusal() && (changed || matches!(entry.command, Command::Noop | Command::DigestMark))
+}
+
 #[test]
 fn released_entries_keep_their_meaning_and_their_bytes() {
     let written = write_log::entries();
@@ -52,11 +62,7 @@ fn every_released_command_takes_effect_in_the_log() {
     for (release, newest_command) in RELEASES {
         let (mut state, mut effective) = (State::new(), BTreeSet::new());
         for entry in stored_entries(release) {
-            let before = state.table_digests();
-            let (result, _) = apply(&mut state, &entry);
-            // An entry in a session changes the sessions table whatever its command does.
-            let changed = entry.session.is_none() && state.table_digests() != before;
-            if !result.is_refusal() && (changed || matches!(entry.command, Command::Noop | Command::DigestMark)) {
+            if takes_effect(&mut state, &entry) {
                 effective.insert(entry.command.tag());
             }
         }
@@ -86,4 +92,24 @@ fn a_released_snapshot_is_read_and_written_unchanged() {
         let bytes = fixture(release, "snapshot.bin");
         assert_eq!(snapshot_bytes(&snapshot::read(&bytes).unwrap()), bytes, "{release}");
     }
+}
+
+// Holds a new command or table to the steps that the compiler cannot check.
+#[test]
+fn every_command_has_a_sample_whose_effect_survives_a_snapshot() {
+    let (mut state, mut effective) = (State::new(), BTreeSet::new());
+    for entry in write_log::entries() {
+        let (before, tag) = (state.table_digests(), entry.command.tag());
+        if takes_effect(&mut state, &entry) {
+            effective.insert(tag);
+        }
+        let after = state.table_digests();
+        let restarted = snapshot::read(&snapshot_bytes(&state)).unwrap().table_digests();
+        assert!(restarted == after, "a snapshot changes {:?} after {entry:?}", differing_tables(&restarted, &after));
+        // The digests grow when a section comes into use. Builds without this command cannot read that section.
+        let is_first_write = after.len() > before.len() && !matches!(entry.command, Command::RestoreEnd(_));
+        assert!(!is_first_write || state.newest_command() >= tag, "`introduced_with` is older than {entry:?}");
+    }
+    let missing: Vec<u64> = (0..=NEWEST_COMMAND).filter(|tag| !effective.contains(tag)).collect();
+    assert!(missing.is_empty(), "add commands {missing:?} to `entries` in tests/released/log/write_log.rs");
 }

@@ -155,6 +155,7 @@ impl World {
         let mut outcome = run_call(method, body, 100, &self.caller, self.last_run, &self.state, &self.ctx);
         self.effects.clear();
         if let Outcome::Propose { command, finish: then } = outcome {
+            assert_eq!(method.access, Access::Write, "{name} writes, so its row in src/wire/methods.rs must say so");
             let resolved = self.write(command);
             outcome = finish(&then, &resolved, &self.state, &self.ctx);
         }

@@ -137,9 +137,9 @@ impl Relay {
         let (now, address) = (self.now, Arc::from(FAR));
         match event {
             Event::Call(call) => {
-                let letter = OutboundRequest::call(&call.method, call.body.into());
+                let outgoing = OutboundRequest::call(&call.method, call.body.into());
                 let asked = (id, call.stream, call.seq);
-                let ticket = self.outbound.call(now, &mut self.conns, &address, asked, letter);
+                let ticket = self.outbound.call(now, &mut self.conns, &address, asked, outgoing);
                 self.ends.insert(ticket, Vec::new());
             }
             Event::Ready => self.outbound.on_ready(now, &mut self.conns, id, &address),

@@ -57,7 +57,7 @@ pub(in crate::server) fn deliver(
     class: Class,
 ) {
     // A caller that sends one of holdfast's own fields also understands the error class.
-    let knows_us = match &call.phase {
+    let understands_error_class = match &call.phase {
         Phase::Active(active) => active.fields.hop || active.fields.stamp.is_some(),
         Phase::Parked { .. } => false,
     };
@@ -88,7 +88,7 @@ pub(in crate::server) fn deliver(
             cx.conns.with(cx.now, conn, |now, c| {
                 let answer = match result {
                     ReplyResult::Body(body) => Answer::Body(body),
-                    ReplyResult::Error(text) if knows_us => Answer::Classed(text, class),
+                    ReplyResult::Error(text) if understands_error_class => Answer::Classed(text, class),
                     ReplyResult::Error(text) => Answer::Error(text),
                     ReplyResult::BadArguments(text) => Answer::LastError(text),
                 };

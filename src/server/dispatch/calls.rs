@@ -52,10 +52,10 @@ impl Server {
             };
         let Some(caller) = self.conns.caller_of(conn) else { return };
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
-        let registrar = (method.name == "Node.Register").then(|| is_cluster_server(&caller, &self.ctx));
+        let registration_from_server = (method.name == "Node.Register").then(|| is_cluster_server(&caller, &self.ctx));
         let id = handlers::begin(context!(self, now), origin, method, call.body.into(), call.base, caller);
         self.conns.set_busy(conn, call.stream, Some(StreamUse::Call(id)));
-        if let Some(from_server) = registrar
+        if let Some(from_server) = registration_from_server
             && let Some(why) = self.quotas.refuse_new_node(context!(self, now), id, from_server)
         {
             return self.answer_error(now, id, &why);
@@ -69,8 +69,8 @@ impl Server {
             None => {}
             Some(HttpWork::Metrics { prometheus, pretty, gzip }) => {
                 self.refresh_gauges();
-                let mut hands = self.stream_context(now).1;
-                hands.http_send(conn, hands.http_metrics(prometheus, pretty), gzip);
+                let mut stream_cx = self.stream_context(now).1;
+                stream_cx.http_send(conn, stream_cx.http_metrics(prometheus, pretty), gzip);
             }
             Some(HttpWork::Call { method, body, view }) => {
                 let Some(caller) = self.conns.caller_of(conn) else { return };
@@ -107,9 +107,10 @@ impl Server {
     /// Decides which server serves a call, then runs, forwards, holds or refuses it.
     pub(super) fn route_call(&mut self, now: Instant, id: CallId) {
         if self.settings.is_relay()
-            && let Some(wish) = self.calls.active(id).and_then(|active| relay::calls::parse_request(&active.query))
+            && let Some(relay_request) =
+                self.calls.active(id).and_then(|active| relay::calls::parse_request(&active.query))
         {
-            return self.on_relay_call(now, id, wish);
+            return self.on_relay_call(now, id, relay_request);
         }
         self.forward(now, id, |forwarding, cx| forwarding.route_call(cx, id));
     }

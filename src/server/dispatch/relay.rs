@@ -20,8 +20,8 @@ use crate::wire::msgpack::Msg;
 
 impl Server {
     /// Serves a call that is about this relay.
-    pub(super) fn on_relay_call(&mut self, now: Instant, id: CallId, wish: Result<RelayRequest, String>) {
-        let body = match wish {
+    pub(super) fn on_relay_call(&mut self, now: Instant, id: CallId, relay_request: Result<RelayRequest, String>) {
+        let body = match relay_request {
             Err(text) => return self.answer_error(now, id, &text),
             Ok(RelayRequest::Run) => return self.run_call(now, id),
             Ok(RelayRequest::Table) => {

@@ -13,7 +13,7 @@ use crate::server::streams::{self, ServedStreams};
 impl Server {
     /// Borrows the table of served streams together with the context that it works in.
     pub(super) fn stream_context(&mut self, now: Instant) -> (&mut ServedStreams, StreamContext<'_>) {
-        let hands = StreamContext {
+        let stream_cx = StreamContext {
             now,
             wall: self.ctx.wall,
             is_leader: self.ctx.is_leader,
@@ -24,7 +24,7 @@ impl Server {
             http: &mut self.http,
             restores: &mut self.restores,
         };
-        (&mut self.sources, hands)
+        (&mut self.sources, stream_cx)
     }
 
     /// Runs `work` on the served streams, then performs their actions.
@@ -33,8 +33,8 @@ impl Server {
         now: Instant,
         work: impl FnOnce(&mut ServedStreams, &mut StreamContext<'_>) -> R,
     ) -> R {
-        let (sources, mut hands) = self.stream_context(now);
-        let result = work(sources, &mut hands);
+        let (sources, mut stream_cx) = self.stream_context(now);
+        let result = work(sources, &mut stream_cx);
         self.apply_stream_actions(now);
         result
     }

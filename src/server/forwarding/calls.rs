@@ -97,11 +97,11 @@ impl Forwarding {
             Destination::Leader => active.retries.wait(now) + hold,
             Destination::Any { .. } | Destination::Region { .. } | Destination::Node { .. } => now + CONNECT_LIMIT,
         };
-        let letter = OutboundRequest {
+        let outgoing = OutboundRequest {
             newer_than: active.retries.newer_than(),
             ..OutboundRequest::call(active.query.method.name, body)
         };
-        let ticket = self.outbound.call(now, &mut cx.conns.table, &to, Purpose::Call(id), letter);
+        let ticket = self.outbound.call(now, &mut cx.conns.table, &to, Purpose::Call(id), outgoing);
         cx.calls
             .enter(id, Step::Forwarded(Box::new(Forwarded { ticket, since: now, to, destination: toward, deadline })));
         Next::Sent(effects)

@@ -107,9 +107,9 @@ impl Forwarding {
         cx: &mut ServerContext<'_>,
         to: &Arc<str>,
         purpose: Purpose,
-        letter: OutboundRequest,
+        outgoing: OutboundRequest,
     ) -> Ticket {
-        self.outbound.call(cx.now, &mut cx.conns.table, to, purpose, letter)
+        self.outbound.call(cx.now, &mut cx.conns.table, to, purpose, outgoing)
     }
 
     /// Copies the current list of this region's other servers into the routing table. Returns whether it changed.
@@ -153,8 +153,8 @@ impl Forwarding {
         for (region, _) in self.servers.table() {
             let Some(address) = self.servers.drawn(&region, cx.rng).pop() else { continue };
             let patch = Patch { forwarded: true, region: Some(&region), ..Patch::default() };
-            let letter = OutboundRequest::call("Status.Peers", patched(&[], &patch).unwrap_or_default().into());
-            self.call(cx, &address, Purpose::Peers(region), letter);
+            let outgoing = OutboundRequest::call("Status.Peers", patched(&[], &patch).unwrap_or_default().into());
+            self.call(cx, &address, Purpose::Peers(region), outgoing);
         }
     }
 

@@ -23,9 +23,10 @@ impl Forwarding {
     pub(in crate::server) fn call_node(&mut self, cx: &mut ServerContext<'_>, id: CallId, to_node: &ToNode) -> Next {
         let conns: Vec<ConnId> = cx.conns.nodes.of(&to_node.node_id).map(|(conn, _)| conn).collect();
         for conn in conns {
-            let letter = (to_node.method.as_ref(), to_node.body.as_ref());
+            let outgoing = (to_node.method.as_ref(), to_node.body.as_ref());
             let outbound = &mut self.outbound;
-            if let Some(ticket) = outbound.call_over(cx.now, &mut cx.conns.table, conn, Purpose::NodeCall(id), letter) {
+            if let Some(ticket) = outbound.call_over(cx.now, &mut cx.conns.table, conn, Purpose::NodeCall(id), outgoing)
+            {
                 cx.calls.enter(id, Step::AtNode { ticket, deadline: cx.now + NODE_CALL_TIMEOUT });
                 return Next::Wait;
             }

@@ -133,8 +133,8 @@ impl Forwarding {
         let request = NodeSpecificRequest { node_id: to_node.node_id.to_string(), query, ..Default::default() };
         let body: Arc<[u8]> = request.to_shared();
         for address in &others {
-            let letter = OutboundRequest::call("Status.HasNodeConn", Arc::clone(&body));
-            self.call(cx, address, Purpose::NodeSearch(ask), letter);
+            let outgoing = OutboundRequest::call("Status.HasNodeConn", Arc::clone(&body));
+            self.call(cx, address, Purpose::NodeSearch(ask), outgoing);
         }
         self.asks.end(cx.now, ask)
     }

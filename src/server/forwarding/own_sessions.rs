@@ -389,8 +389,8 @@ impl Forwarding {
         let servers = &self.servers;
         match servers.leader().or_else(|| relay.and_then(|_| servers.alive().next())).cloned() {
             Some(to) => {
-                let letter = OutboundRequest::call(method, body.into());
-                self.call(cx, &to, purpose, letter);
+                let outgoing = OutboundRequest::call(method, body.into());
+                self.call(cx, &to, purpose, outgoing);
             }
             None => self.stamps.opening = None,
         }

@@ -206,9 +206,9 @@ impl Forwarding {
         } else {
             now + OPEN_LIMIT
         };
-        let letter = OutboundRequest { is_stream: true, ..OutboundRequest::call(method.name, argument.into()) };
+        let outgoing = OutboundRequest { is_stream: true, ..OutboundRequest::call(method.name, argument.into()) };
         let outbound = &mut self.outbound;
-        let ticket = Some(outbound.call(now, &mut cx.conns.table, &to, Purpose::Stream(key), letter));
+        let ticket = Some(outbound.call(now, &mut cx.conns.table, &to, Purpose::Stream(key), outgoing));
         self.streams.waiting.insert(key, PendingStream { ticket, to, toward, since, next });
         StreamNext::Sent
     }

@@ -241,12 +241,12 @@ impl Discovery {
     pub(in crate::server) fn ask_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
         let Some((nth, to, known)) = self.pop_due(cx.now, forwarding.servers.neighbours()) else { return false };
         let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
-        let letter = if self.servers_are_nomad {
+        let outgoing = if self.servers_are_nomad {
             OutboundRequest::call("Status.Peers", GenericRequest { query }.to_shared())
         } else {
             OutboundRequest::call("Holdfast.Servers", ServersRequest { known, query }.to_shared())
         };
-        let ticket = forwarding.call(cx, &to, Purpose::Table(nth), letter);
+        let ticket = forwarding.call(cx, &to, Purpose::Table(nth), outgoing);
         self.watches[nth].asked = Some((to, Some(ticket)));
         true
     }

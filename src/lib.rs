@@ -100,10 +100,22 @@
 //! | `api/x.rs` | handlers | `wire/methods.rs` and `api/methods.rs`: a row per method |
 //! | `api/http/routes/x.rs` | routes and JSON shapes | `GROUPS` in `api/http/routes/mod.rs` |
 //!
-//! A forgotten step fails to compile or fails a test. Blocking queries also need a key in `state/watch.rs`, and a reply
-//! with more than an index needs a variant of [`Finish`](api::outcome::Finish). Never change what an existing command
-//! does, because logs are replayed and servers of two versions apply the same entries. Add a command instead, and
-//! propose it only when every member is known to support it.
+//! Each command also needs a sample in `tests/released/log/write_log.rs`, and each method its lines in
+//! `man/holdfast-rights.7`. A missing row, field, arm, sample or line fails the build or a test. These steps need tests
+//! of your own:
+//!
+//! - For blocking queries, add a key in `state/watch.rs` and return it in `Applied::touched` from each command.
+//! - Name the request's identifying fields in the method's audit column; `COMMON` knows only existing names.
+//! - A JSON field that the route's shape lacks is dropped, and an error without `coded` becomes HTTP status 500.
+//! - An event topic needs a permission in `api/event.rs`, and a filtered list a row in `api/tests/permissions.rs`.
+//!
+//! A reply with more than an index needs a variant of [`Finish`](api::outcome::Finish). Methods and paths that Nomad
+//! lacks are named `Holdfast.*` and `/v1/holdfast/`. A write that is one entry takes a *stamp*, a session ID and
+//! sequence number, which makes it exactly-once.
+//!
+//! Never change what an existing command does, because logs are replayed and servers of two versions apply the same
+//! entries. Add a command instead. The server refuses a handler's `Outcome::Propose` while a member is known not to
+//! support its command; code that proposes in any other way must call `Peers::check_all_support` itself.
 //!
 //! [`config`] explains how to add a configuration key.
 //!
@@ -113,9 +125,9 @@
 //! or parked. For this reason, all code that makes decisions is in modules without sockets, threads and clocks. These
 //! modules see other threads only through messages and immutable snapshots of the state. Any order of events that the
 //! threads can produce is therefore an order of messages, and `sim` tests such orders for a whole cluster, generated
-//! from a seed. The exception is one mutex that all handlers share, around the cache of verified node identities
-//! (`src/api/auth/cache.rs`), which saves time and does not change answers. Inside [`edge`], a few more mutexes guard
-//! queues, the log store, and the takeover of the consensus thread during a slow write.
+//! from a seed. The exception is one mutex that the handler threads share, around the cache of verified node
+//! identities (`src/api/auth/cache.rs`), which saves time and does not change answers. Inside [`edge`], a few more
+//! mutexes guard queues, the log store, and the takeover of the consensus thread during a slow write.
 //!
 //! Modules that import each other in a cycle cannot be tested separately. Two conventions prevent cycles. Each module
 //! has its own error types, which answer what the caller asks next: may I retry, and where? And the state machines

@@ -238,7 +238,7 @@ streaming_methods! {
 // Every row of `METHODS` has found its protocol row. If the rows are distinct and as many, none is left over.
 const _: () = {
     assert!(is_sorted(ROWS) && is_sorted(STREAMING_ROWS), "methods must be sorted by name");
-    assert!(ROWS.len() == protocol::METHODS.len(), "a method of src/wire/methods.rs has no row here");
+    assert!(ROWS.len() == protocol::METHODS.len(), "this table and src/wire/methods.rs differ in length");
 };
 
 /// Whether the names are strictly ascending, as binary search needs them.

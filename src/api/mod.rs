@@ -294,7 +294,7 @@ impl ServerEntry {
 /// in one turn of the event loop.
 #[derive(Clone, Debug)]
 pub struct Ctx {
-    /// Facts that are fixed while the server runs.
+    /// The server's identity and settings.
     pub server: Arc<ServerInfo>,
     /// The leader's `ip:port`; empty if unknown.
     pub leader_rpc_addr: Arc<str>,
@@ -392,7 +392,7 @@ pub struct RaftStatus {
     pub shares_log: bool,
 }
 
-/// Facts that are fixed while a server runs.
+/// A server's identity and settings. They change only on a reload, or when another region becomes known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerInfo {
     /// Name without the region.

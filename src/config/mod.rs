@@ -7,11 +7,13 @@
 //!
 //! 1. Add a row to [`keys::KEYS`].
 //! 2. In this file, add a field to [`Config`], read it in `assemble` and show it in `Config::holdfast_json`.
-//! 3. If the server state machine uses it, add a field to the server's `Settings` and to `Settings::from_config`.
+//! 3. If the server state machine uses it, add a field to the server's `Settings` and to `Settings::from_config`. A
+//!    handler sees settings only through `ServerInfo` or its `Quotas`.
 //! 4. Document it in `man/holdfastd.toml.5` and `packaging/holdfastd.toml`.
 //!
-//! A step that is left out fails to compile or fails a test. A change of the key takes effect after a restart, unless
-//! `Reloader::take` passes it on.
+//! Leaving out step 1, 2 or 4 fails to compile or fails a test; the key's effect needs a test of its own. A change of
+//! the key takes effect after a restart, unless `Reloader::take` passes it on. A key that must be equal on all servers
+//! also belongs in `server/peers/rules.rs`.
 
 use std::collections::BTreeMap;
 use std::fmt;

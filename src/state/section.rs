@@ -29,7 +29,8 @@ pub(super) struct Section {
     /// Sets the table's index after its last row has been read.
     pub(super) restore_index: fn(&mut State, Index),
     /// Prepares the table of a snapshot that an operator restores, at the given index, over the current state: carries
-    /// over what belongs to this cluster, and drops what must not come back.
+    /// over what belongs to this cluster, and drops what must not come back. If only the current state has ever
+    /// written the table, this is also the place to raise its index, which would otherwise fall to 0.
     pub(super) on_restore: fn(restored: &mut State, current: &State, Index),
     /// Caps the indexes in all rows at the index of a restore, and sets the table's index to it. Runs after
     /// `on_restore`.

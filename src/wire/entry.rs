@@ -43,7 +43,8 @@ pub struct Entry {
 }
 
 // To add a command, append a row with the next tag. `State::apply_command` then fails to compile until it has an arm
-// for it. Logs outlive builds: never remove a row, or change its tag or its fields.
+// for it. Logs outlive builds: never remove a row, or change its tag or its fields. The string, Nomad's name for the
+// command if it has one, only labels the warning about a large entry.
 commands! {
     /// Changes nothing. A new leader writes it as a barrier.
     0 "NoopRequestType" Noop,

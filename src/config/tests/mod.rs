@@ -58,7 +58,7 @@ fn a_secret_in_the_wrong_place_is_not_repeated() {
 }
 
 #[test]
-#[allow(clippy::needless_update, reason = "a key need not be listed here: `key_tests` covers every key")]
+#[allow(clippy::needless_update, reason = "a key need not be listed here: `keys.rs` covers every key")]
 fn nothing_set_gives_the_defaults_of_the_design() {
     let config = Config::parse("", "", &Overrides { dev: true, ..Overrides::default() }, "host1").unwrap();
     let secs = Duration::from_secs;
@@ -129,7 +129,7 @@ fn every_default_passes_its_own_check() {
 }
 
 #[test]
-#[allow(clippy::needless_update, reason = "a key need not be listed here: `key_tests` covers every key")]
+#[allow(clippy::needless_update, reason = "a key need not be listed here: `keys.rs` covers every key")]
 fn every_key_of_this_build_reaches_its_setting() {
     let text = r#"
         name = "hf1"

@@ -1,5 +1,5 @@
-//! Handles differences in settings that must be equal on all servers: ACLs, and limits that affect which requests are
-//! accepted.
+//! Handles differences in settings that must be equal on all servers: `acl.enabled`, `variables.max_size` and
+//! `locks.min_ttl`.
 //!
 //! Servers exchange these rules in their hellos. A server that accepts more than another voter does not lead. A server
 //! without ACLs among servers with ACLs does not answer requests either: it forwards everything to the leader, which

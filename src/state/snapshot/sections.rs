@@ -80,7 +80,7 @@ impl State {
     }
 
     /// Replaces this state with a snapshot that an operator restores. The index and the time stay, and every table
-    /// counts as changed at that index.
+    /// that is in use counts as changed at that index.
     pub(in crate::state) fn replace_with(&mut self, mut restored: State) {
         for section in SECTIONS {
             (section.on_restore)(&mut restored, self, self.index);

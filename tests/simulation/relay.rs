@@ -54,3 +54,10 @@ faults! {
 fn a_write_that_a_relay_sends_with_a_new_number() {
     RELAYED.catch(Mutant::Restamp);
 }
+
+// A stray Raft connection made the relay of this world forget the leader for good.
+#[test]
+fn a_relay_keeps_its_leader_after_noise_on_its_port() {
+    let report = World::new(Options::relayed(1_798_200_185_269)).run();
+    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+}

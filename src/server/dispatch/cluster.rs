@@ -101,7 +101,8 @@ impl Server {
     }
 
     pub(in crate::server) fn refresh_neighbours(&mut self, now: Instant) {
-        if self.forwarding.note_neighbours(context!(self, now)) {
+        // On a relay the table of servers belongs to `Discovery`, which fills it again only when the servers change.
+        if !self.settings.is_relay() && self.forwarding.note_neighbours(context!(self, now)) {
             self.parking.wake_relays();
         }
     }

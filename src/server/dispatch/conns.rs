@@ -5,9 +5,12 @@
 
 use std::net::SocketAddr;
 
+use log::Level;
+
 use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
+use crate::conn::report::Cause;
 use crate::conn::{Conn, Event, Protocol, table};
 use crate::server::Server;
 use crate::server::conns::dials;
@@ -104,6 +107,12 @@ impl Server {
 
     fn on_event(&mut self, now: Instant, id: ConnId, event: Event) {
         match event {
+            Event::Protocol(Protocol::Rpc(FirstByte::Raft)) if self.settings.is_relay() => {
+                let peer = self.conns.peer_of(id);
+                let text = format!("refused a raft link: remote_addr={peer}; cluster.join must not name a relay");
+                self.outputs.log_limited(now, Cause::RaftName, Level::Warn, text);
+                self.conns.with(now, id, |now, conn| conn.close(now));
+            }
             Event::Protocol(Protocol::Rpc(FirstByte::Raft)) => {
                 self.outputs.metrics.count(Id::RpcRaftHandoff);
                 self.with_peers(now, |peers, cx| peers.on_raft_accepted(cx, id));

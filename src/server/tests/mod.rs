@@ -5,5 +5,6 @@ mod locks;
 mod machines;
 mod operators;
 mod rechecks;
+mod relay;
 pub(super) mod rig;
 mod sessions;

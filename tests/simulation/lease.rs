@@ -1,7 +1,7 @@
 //! Servers that lead by a lease in a database: their ways to it are cut, its answers are lost, the row of the lease is
 //! deleted, and all that is done to other clusters is done to them (R5.17 to R5.35). The database is `sim::database`.
 
-use holdfast::sim::{Mutant, Options};
+use holdfast::sim::{Mutant, Options, World};
 
 use crate::rig::Worlds;
 
@@ -35,4 +35,11 @@ faults! {
     a_takeover_before_the_end: EarlyTakeover;
     // R5.35
     a_fenced_entry_taken_for_written: TakeForSuccess;
+}
+
+// In this world a client subscribes between a server's installing a snapshot and its event loop's hearing of it.
+#[test]
+fn no_event_is_skipped_silently_after_a_snapshot() {
+    let report = World::new(Options::with_database(1_798_200_185_702)).run();
+    assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
 }

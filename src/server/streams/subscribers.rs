@@ -2,6 +2,7 @@
 
 use crate::api::Ctx;
 use crate::api::event::still_allowed;
+use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::state::State;
 
@@ -45,16 +46,24 @@ impl ServedStreams {
     }
 
     /// Closes the subscriptions to the state that the entry at `index` replaced, so that their clients resubscribe.
-    /// Those that began on the new state continue.
+    /// Those that began on the new state continue, after a gap for the events that they asked for and cannot get.
     pub(in crate::server) fn close_subscribers(&mut self, cx: &mut StreamContext<'_>, index: u64) {
         let end = self.events.end();
         for key in self.by_key.keys() {
-            match self.by_key.get_mut(key).map(|source| &mut source.kind) {
-                Some(StreamKind::Events { since, position, seen, .. }) if *since >= index => {
-                    (*position, *seen) = (end, index)
-                }
-                Some(StreamKind::Events { .. }) => self.close_subscription(cx, key, SUBSCRIPTION_CLOSED),
-                _ => {}
+            let Some(source) = self.by_key.get_mut(key) else { continue };
+            let StreamKind::Events { filter, since, position, seen, .. } = &mut source.kind else { continue };
+            if *since < index {
+                self.close_subscription(cx, key, SUBSCRIPTION_CLOSED);
+                continue;
+            }
+            // Index 0 asks for the oldest buffered events, so nothing is missing unless some were read already.
+            let wanted = u64::try_from(filter.index).ok().filter(|wanted| *wanted > 0 || *seen > 0);
+            let missing = wanted.map(|wanted| wanted.max(*seen + 1)).filter(|from| *from <= index);
+            (*position, *seen) = (end, index);
+            if let Some(from) = missing {
+                cx.outputs.metrics.count(Id::EventsGap);
+                source.unsent.push_back((events::gap_message(from, index), 0));
+                self.pump(cx, key);
             }
         }
     }

@@ -1,0 +1,50 @@
+//! Tests of event streams on a server without I/O.
+
+use std::collections::BTreeMap;
+
+use super::rig::Rig;
+use crate::base::id::Index;
+use crate::consensus::Notice;
+use crate::server::io::Input;
+use crate::state::events::Events;
+use crate::state::watch::Touched;
+use crate::wire::body::acl::AclPolicy;
+use crate::wire::body::event::EventStreamRequest;
+use crate::wire::body::query::QueryOptions;
+use crate::wire::entry::Command;
+
+// R8.6. The consensus thread publishes an installed snapshot before the event loop hears of it.
+#[test]
+fn a_subscriber_that_starts_between_a_snapshot_and_its_notice_is_told_of_the_gap() {
+    let mut rig = Rig::new();
+    let upsert = |name: &str| Command::AclUpsertPolicies {
+        policies: vec![AclPolicy { name: name.to_owned(), ..AclPolicy::default() }],
+    };
+    let (old, applied) = rig.apply(upsert("old"));
+    rig.feed(Input::Notices(vec![Notice::Applied { index: old, touched: applied.touched, events: applied.events }]));
+    // The snapshot holds three entries whose events this server never sees.
+    for name in ["a", "b", "c"] {
+        rig.apply(upsert(name));
+    }
+    let (first, last) = (old.0 + 1, old.0 + 3);
+
+    let gap = |from: u64| Some(format!("\"Gap\":{{\"From\":{from},\"To\":{last}}}"));
+    let cases =
+        [(0, gap(first)), (old.0 as i64, gap(first)), (last as i64, gap(last)), (last as i64 + 1, None), (-1, None)];
+    let subscribers = cases.map(|(index, gap)| {
+        let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+        let topics = BTreeMap::from([("*".to_owned(), vec!["*".to_owned()])]);
+        (index, gap, rig.stream("Event.Stream", &EventStreamRequest { topics, index, query }))
+    });
+    let touched = Touched { everything: true, ..Touched::default() };
+    rig.feed(Input::Notices(vec![Notice::Applied { index: Index(last), touched, events: Events::new() }]));
+
+    for (index, gap, conn) in subscribers {
+        let heard = String::from_utf8_lossy(&rig.heard(conn)).into_owned();
+        assert!(!heard.contains("resubscribe"), "from {index}: {heard}");
+        match gap {
+            Some(gap) => assert!(heard.contains(&gap), "from {index}: {heard}"),
+            None => assert!(!heard.contains("Gap"), "from {index}: {heard}"),
+        }
+    }
+}

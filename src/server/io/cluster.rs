@@ -15,7 +15,7 @@ pub enum ClusterOutput {
     /// Sends inputs to the consensus thread, ahead of any waiting proposals (R8.23).
     Consensus(Vec<consensus::Input>),
     /// Dial an address; a name is resolved each time (R8.19). Answered with
-    /// [`Input::Dialled`](super::Input::DialPurpose) or
+    /// [`Input::Dialled`](super::Input::Dialled) or
     /// [`Input::DialFailed`](super::Input::DialFailed).
     Dial {
         /// Identifies the dial in the reply.

@@ -2,6 +2,8 @@
 //!
 //! Source: Nomad `nomad/rpc.go`. Rules: R1.34 to R1.43. Unlike in Nomad, a stream that stays silent or ends before its
 //! first byte does not affect the others (R1.40).
+//!
+//! The file exceeds five hundred lines because the streams of a session are one state machine.
 
 mod calling;
 mod draining;

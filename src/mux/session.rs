@@ -3,8 +3,8 @@
 //! Source: yamux `spec.md`; `session.go` and `stream.go` of yamux 0.1.2 for the behaviour of Go peers. R1.32, R1.41 and
 //! R1.42 list where it is stricter than they are (IDs, windows, floods, the GoAway before the end).
 //!
-//! There is one method for each frame type and for each operation of the owner. The components are in the sibling
-//! files.
+//! The file exceeds five hundred lines because it has one method for each frame type and for each operation of the
+//! owner. The components are in the sibling files.
 
 mod opening;
 

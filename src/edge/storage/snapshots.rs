@@ -43,7 +43,8 @@ pub struct SnapshotFiles {
 }
 
 impl SnapshotFiles {
-    /// Opens the directory, creating it if necessary, and removes partly written files.
+    /// Opens the directory, creating it if necessary, and removes what a crash left: partly written files, and
+    /// snapshots older than the newest two.
     ///
     /// # Errors
     /// Any I/O error, with the path.
@@ -58,6 +59,7 @@ impl SnapshotFiles {
                 fs::remove_file(&path).map_err(|e| unusable("removing", &path, &e))?;
             }
         }
+        files.remove_old()?;
         Ok(files)
     }
 
@@ -91,6 +93,10 @@ impl SnapshotFiles {
         }
         fs::rename(&temporary, &path).map_err(|e| unusable("renaming", &temporary, &e))?;
         sync_folder(&self.folder)?;
+        self.remove_old()
+    }
+
+    fn remove_old(&self) -> Result<(), String> {
         for old in self.list()?.into_iter().skip(KEPT) {
             match fs::remove_file(&old) {
                 // A leader's snapshot and one of this server's own may be written at the same time.
@@ -210,6 +216,17 @@ mod tests {
         assert_eq!(fs::read_dir(folder.path().join("snapshots")).unwrap().count(), 2);
         let (found, root) = files.read(&files.list().unwrap()[0]).unwrap();
         assert_eq!((found, root.digest()), (meta(10), state(10).digest()));
+    }
+
+    #[test]
+    fn a_crash_between_rename_and_removal_leaves_no_third_snapshot() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = SnapshotFiles::open(folder.path()).unwrap();
+        for index in [1, 2, 3] {
+            write_file(&files.folder.join(format!("2-{index}.snap")), &meta(index), &state(index)).unwrap();
+        }
+        let kept = SnapshotFiles::open(folder.path()).unwrap().list().unwrap();
+        assert_eq!(kept, ["2-3.snap", "2-2.snap"].map(|name| files.folder.join(name)));
     }
 
     // R7.15

@@ -7,6 +7,8 @@ pub mod bounded;
 mod compat;
 pub mod crc32c;
 pub(crate) mod encoding;
+#[cfg(feature = "server")]
+pub(crate) mod health;
 mod histogram;
 pub mod host;
 pub mod id;

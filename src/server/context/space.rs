@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::{ServerEntry, ServerStatus};
+use crate::base::health::Condition;
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::consensus::raft::Disks;
@@ -203,6 +204,12 @@ impl SpaceMonitor {
     /// Returns a warning that lists the servers that refuse writes, with reasons; empty if there are none.
     pub(in crate::server) fn warning(&self) -> Arc<str> {
         Arc::clone(&self.warning)
+    }
+
+    /// Returns the health conditions that concern disk space.
+    pub(in crate::server) fn conditions(&self) -> Vec<Condition> {
+        let remedy = "free space on the disk or enlarge it";
+        self.refusal.iter().map(|cause| Condition::degraded("disk_space", cause, remedy)).collect()
     }
 
     /// Returns the text for the init system's status line while writes are refused.

@@ -30,6 +30,7 @@ use log::Level;
 
 use crate::api::auth::identity::Signer;
 use crate::api::var::encryption::VariableCipher;
+use crate::base::health::Condition;
 use crate::base::id::{CallId, ConnId, ReplicaId};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::raft::{self, Progress};
@@ -159,6 +160,13 @@ impl Peers {
     /// Returns the earliest of the [`Peers::deadlines`].
     pub(super) fn next(&self) -> Option<Instant> {
         self.deadlines().into_iter().flatten().min()
+    }
+
+    /// Returns the health conditions that concern this server's identity and membership.
+    pub(super) fn identity_conditions(&self) -> Vec<Condition> {
+        let remedy = "empty its data directory and start it again";
+        let removed = || Condition::unavailable("removed", "this server was removed from the cluster", remedy);
+        self.machine.removed.then(removed).into_iter().collect()
     }
 
     /// Whether a replica has a vote.

@@ -1,0 +1,32 @@
+//! Health conditions: the reasons why a server does not do all of its job.
+
+/// The effect of a condition on clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Severity {
+    /// Some calls fail or redundancy is reduced, but the server is still worth sending requests to.
+    Degraded,
+    /// Valid calls fail at this server, and clients should use another.
+    Unavailable,
+}
+
+/// One thing that is wrong with a server now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Condition {
+    /// Stable name in snake case, used as a metric label and as a heading in the manual.
+    pub(crate) name: &'static str,
+    pub(crate) severity: Severity,
+    /// Description of what is wrong, without a final period. It may be shown to callers without a token.
+    pub(crate) cause: String,
+    /// Instruction for the operator, without a final period.
+    pub(crate) remedy: String,
+}
+
+impl Condition {
+    pub(crate) fn degraded(name: &'static str, cause: impl Into<String>, remedy: impl Into<String>) -> Condition {
+        Condition { name, severity: Severity::Degraded, cause: cause.into(), remedy: remedy.into() }
+    }
+
+    pub(crate) fn unavailable(name: &'static str, cause: impl Into<String>, remedy: impl Into<String>) -> Condition {
+        Condition { name, severity: Severity::Unavailable, cause: cause.into(), remedy: remedy.into() }
+    }
+}

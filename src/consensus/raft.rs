@@ -20,6 +20,7 @@ pub(crate) mod io;
 mod leading;
 pub(crate) mod log;
 mod log_capture;
+mod lost;
 mod members;
 mod messages;
 mod reads;
@@ -45,6 +46,7 @@ use commit_broadcast::CommitBroadcast;
 use disk::Disk;
 use leading::LeaderTransfer;
 use log_capture::LogCapture;
+use lost::Loss;
 use members::PendingChange;
 use reads::Reads;
 
@@ -100,6 +102,8 @@ pub struct RaftReplica {
     /// Earliest time to grant a vote. Before a restart, this replica may have acknowledged a leader whose lease lasts
     /// until then.
     votes_from: Instant,
+    /// Set while this replica lacks entries that it had acknowledged.
+    loss: Option<Loss>,
     /// State that the crate may send as a snapshot to a replica that is too far behind.
     offer: Option<Arc<State>>,
     /// The state of the snapshot that is being handed to the crate.
@@ -158,6 +162,7 @@ impl RaftReplica {
             active: BTreeSet::new(),
             progress_at: None,
             votes_from: Instant::ZERO,
+            loss: None,
             offer: None,
             arriving: None,
             disk: Disk::new(recovered.hard_state.term),
@@ -356,6 +361,7 @@ impl RaftReplica {
     /// Queues the outputs of the current input: first the publication, then disk requests.
     fn finish_round(&mut self, now: Instant) {
         self.fit_lease();
+        self.check_repaired();
         self.outputs.extend(self.applier.publish());
         if self.failed {
             self.next_tick = None;
@@ -380,6 +386,9 @@ impl RaftReplica {
                 }
             }
             Input::ChangeMember { id, change } => self.change_member(now, id, change),
+            Input::LinkChanged(replica) => self.forget_progress(now, replica),
+            Input::Acknowledged(index) => self.check_acknowledged(now, index.0),
+            Input::LostEntries(index) => self.lose_entries(now, index.0),
             Input::Disks(disks) => self.disks = disks,
         }
     }

@@ -140,6 +140,7 @@ impl Server {
             names: settings.http_names.clone(),
             trusted: settings.http_origins.clone(),
         };
+        let peers = Peers::new(&settings, &root.load(), now, wall);
         Server {
             current_state: root,
             ctx: calls::handlers::initial_ctx(&settings, wall),
@@ -161,7 +162,7 @@ impl Server {
             keys: KeyManager::default(),
             restores: Restores::default(),
             dials: Dials::default(),
-            peers: Peers::new(&settings, now, wall),
+            peers,
             forwarding: Forwarding::new(&settings),
             discovery: Discovery::new(settings.relay.as_ref()),
             node_sessions: NodeSessions::default(),

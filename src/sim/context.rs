@@ -266,6 +266,11 @@ impl SimContext {
         if self.options.is_relay(site) { usize::MAX } else { self.history.current_life(site) }
     }
 
+    /// Returns the number that the IDs of a host's server derive from.
+    pub(super) fn identity(&self, site: HostNumber) -> usize {
+        self.sites.get(site).and_then(|host| host.identity).unwrap_or(site)
+    }
+
     /// Reads a host's wall clock.
     pub fn wall(&self, site: HostNumber) -> WallTime {
         let nanos = i64::try_from(self.now.as_nanos()).unwrap_or(i64::MAX);

@@ -38,6 +38,9 @@ impl World {
         if several && self.ground.watch.leader().is_none() {
             left.push("no server leads at the end".to_owned());
         }
+        if self.ground.options.operations {
+            left.extend(self.unsettled());
+        }
         for text in left {
             self.ground.wrong(text);
         }

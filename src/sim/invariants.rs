@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::consensus::engine::Engine;
-use crate::consensus::{Leadership, Notice};
+use crate::consensus::{Leadership, Membership, Notice};
 use crate::state::State;
 
 use super::context::SimContext;
@@ -34,6 +34,7 @@ struct LeadershipView {
     leadership: Leadership,
     /// End of the lease on the host's own clock, so that clock faults affect it.
     lease: Instant,
+    members: Membership,
 }
 
 /// The observations against which the invariants are checked.
@@ -53,6 +54,11 @@ impl Invariants {
         ready.max_by_key(|(_, belief)| belief.leadership.term).map(|(site, _)| *site)
     }
 
+    /// Returns the membership as a host's process knows it; `None` if none runs.
+    pub(super) fn members(&self, site: HostNumber) -> Option<&Membership> {
+        self.beliefs.get(&site).map(|belief| &belief.members)
+    }
+
     /// Returns the number of clusters that were bootstrapped.
     pub fn clusters(&self) -> usize {
         self.clusters.len()
@@ -64,6 +70,7 @@ impl SimContext {
     pub(super) fn watch_notice(&mut self, site: HostNumber, life: usize, notice: &Notice) {
         match notice {
             Notice::Leadership(known) => self.watch_leadership(site, life, known),
+            Notice::Members(members) => self.watch.beliefs.entry(site).or_default().members = members.clone(),
             Notice::Applied { index, .. } => self.witness(site, index.0),
             _ => {}
         }

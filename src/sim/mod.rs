@@ -14,7 +14,7 @@
 //! | A server's host, event loop, threads and disk | `host` |
 //! | Network, and the lease engine's database | [`network`], `partitions`, [`database`] |
 //! | Clients, their protocol and their workloads | `clients` |
-//! | Fault injection and repeated scenarios | [`nemesis`], `scenarios` |
+//! | Fault injection and repeated scenarios | [`nemesis`], `scenarios`, `operations` |
 //! | Recorded requests and replies, and the reference log | [`history`], `oracle` |
 //! | Invariants during the run, and checkers after it | `invariants`, [`check`] |
 //! | Mutants, which prove that the checkers can fail | `mutants` |
@@ -31,6 +31,7 @@ pub(crate) mod invariants;
 pub(crate) mod mutants;
 pub mod nemesis;
 pub mod network;
+mod operations;
 pub mod options;
 pub(crate) mod oracle;
 pub(crate) mod partitions;

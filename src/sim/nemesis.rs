@@ -12,6 +12,7 @@ use super::history::Request;
 use super::host::site::HostNumber;
 use super::mutants::fault::Mutant;
 use super::network::Party;
+use super::operations::{self, Operation};
 use super::partitions::Slow;
 use super::scenarios::{self, Scenario};
 use super::world::World;
@@ -52,12 +53,17 @@ pub enum ClusterNemesis {
     Drill(Scenario),
     /// Partitions the first server and restarts all but these two at once.
     RestartAllBut(HostNumber, HostNumber),
+    /// Performs a step of an operation on a data directory.
+    Operate(Operation),
 }
 
 /// Schedules the faults of a simulation.
 pub(super) fn plan(ground: &mut SimContext) {
     if ground.options.servers == 1 {
         return plan_one(ground);
+    }
+    if ground.options.operations {
+        return operations::plan(ground);
     }
     let busy = ground.options.busy;
     for spare in 0..ground.options.spares {
@@ -262,6 +268,9 @@ impl World {
 
     /// Applies a fault to the cluster.
     pub(super) fn cluster_nemesis(&mut self, nemesis: ClusterNemesis) {
+        if let ClusterNemesis::Operate(operation) = nemesis {
+            return self.operate(operation);
+        }
         if self.ground.quiet && !matches!(nemesis, ClusterNemesis::Mend | ClusterNemesis::Remove(_)) {
             return;
         }
@@ -320,6 +329,7 @@ impl World {
             }
             ClusterNemesis::Drill(drill) => self.drill(drill, leader),
             ClusterNemesis::RestartAllBut(first, other) => self.restart_all_but(first, other),
+            ClusterNemesis::Operate(_) => {}
         }
     }
 

@@ -68,6 +68,8 @@ pub struct Options {
     pub nemeses: u64,
     /// A scenario that repeats in addition to the random faults.
     pub drill: Option<Scenario>,
+    /// Whether data directories are copied, wiped and put back. Needs one spare host, and no other faults.
+    pub operations: bool,
     /// Entries between snapshots.
     pub snapshot_entries: u64,
     /// Bytes of a yamux window.
@@ -107,6 +109,7 @@ impl Options {
             keepers: pick(&mut rng, &[0, 1, 1]) as usize,
             sessions: pick(&mut rng, &[0, 0, 1]) as usize,
             drill: None,
+            operations: false,
             servers: 1,
             spares: 0,
             relays: 0,
@@ -154,6 +157,12 @@ impl Options {
             sessions: pick(&mut rng, &[0, 1, 2]) as usize,
             ..alone
         }
+    }
+
+    /// Derives the options of a cluster whose data directories are copied, wiped and put back.
+    pub fn with_operations(seed: u64) -> Options {
+        let busy = Duration::from_secs(70);
+        Options { operations: true, busy, spares: 1, nemeses: 0, drill: None, ..Options::cluster(seed) }
     }
 
     /// Derives the options of a cluster whose clients connect through a relay.

@@ -171,6 +171,18 @@ pub struct Hello {
     pub rules: Option<Rules>,
     /// Tag of the newest log command that the sender can apply. 0 from a build that does not send it.
     pub newest_command: u64,
+    /// What the sender knows other servers to have stored. Empty from a build that does not send it.
+    pub acknowledged: Vec<Acknowledged>,
+}
+
+/// The newest committed entry that a server is known to have stored. A server whose log ends before it has lost data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Acknowledged {
+    /// The server's Raft ID.
+    pub replica: u64,
+    /// Index of the entry.
+    pub index: u64,
 }
 
 /// A server's identity and addresses, as exchanged in the handshake.
@@ -192,8 +204,8 @@ pub struct ServerHello {
     pub http_addr: String,
     /// The server's build version.
     pub build: String,
-    /// Time at which the server took this address, in nanoseconds since the Unix epoch on its own clock. The newer
-    /// record wins.
+    /// Start of the server's process, in nanoseconds since the Unix epoch on its own clock. It tells two processes
+    /// apart, and says nothing about their order.
     pub since: i64,
 }
 

@@ -15,6 +15,7 @@ mod failover;
 mod forwarding;
 mod founding;
 mod history;
+mod identity;
 mod links;
 mod members;
 mod neighbours;

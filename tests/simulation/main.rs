@@ -11,6 +11,7 @@ mod cluster;
 mod failed_syncs;
 mod lease;
 mod one_server;
+mod operations;
 mod planted_faults;
 mod relay;
 mod second_engine;

@@ -10,6 +10,9 @@ use crate::consensus::raft::changes::read_change;
 /// Terms and indexes from here on are refused, so that counting on never overflows.
 const TOO_HIGH: u64 = 1 << 62;
 
+/// Reason to drop a heartbeat that only a follower which has lost acknowledged entries can receive.
+pub(super) const COMMIT_BEYOND_LOG: &str = "a commit index behind the end of the log";
+
 /// The parts of the replica's state that validation needs.
 pub(super) struct ReplicaView {
     pub(super) id: u64,
@@ -42,9 +45,9 @@ pub(super) fn drop_reason(seen: &ReplicaView, message: &Message) -> Option<&'sta
     }
     match kind {
         MessageType::MsgAppend => entries(message),
-        // The commit index exceeds the log only on a follower that has lost acknowledged entries.
-        MessageType::MsgHeartbeat => (message.term >= seen.term && message.commit > seen.last_index)
-            .then_some("a commit index behind the end of the log"),
+        MessageType::MsgHeartbeat => {
+            (message.term >= seen.term && message.commit > seen.last_index).then_some(COMMIT_BEYOND_LOG)
+        }
         MessageType::MsgAppendResponse => {
             let beyond = !message.reject && message.index > seen.last_index && message.term <= seen.term;
             (!seen.knows_sender || beyond).then_some("an answer to what was never sent")

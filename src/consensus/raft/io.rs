@@ -43,6 +43,12 @@ pub enum Input {
     },
     /// The set of members unfit to lead has changed, or the local disk has become full or free.
     Disks(Disks),
+    /// The link to this replica has ended or begun, so the process behind it may be another.
+    LinkChanged(ReplicaId),
+    /// Another server knows that this replica has stored the committed entry with this index.
+    Acknowledged(Index),
+    /// An earlier process received [`Notice::LostEntries`] with this index, and the log has not been repaired since.
+    LostEntries(Index),
 }
 
 impl From<Input> for consensus::Input {
@@ -144,6 +150,9 @@ pub enum Notice {
     /// Each member's replication progress. The leader of a multi-member group reports it about once a second, and when
     /// a member becomes active or inactive.
     Progress(Vec<Progress>),
+    /// This replica has lost acknowledged entries, at least up to this index, and does not vote. `None` reports that
+    /// its log is repaired.
+    LostEntries(Option<Index>),
     /// A sync took longer than [`consensus::Limits::stalled_sync`]; a leader has stepped down for it (R8.4).
     DiskStalled {
         /// Time that the sync has taken so far.

@@ -84,7 +84,7 @@ impl RaftReplica {
         let raft = &self.node.raft;
         // With no other voter the crate elects itself on the spot, and takes all of its log for stored.
         let stored = !raft.prs().is_singleton() || raft.raft_log.persisted == raft.raft_log.last_index();
-        stored && !self.stopping && !self.disk.is_installing() && !self.disk.is_stalled()
+        stored && self.loss.is_none() && !self.stopping && !self.disk.is_installing() && !self.disk.is_stalled()
     }
 
     /// Sends a round of heartbeats. Where possible it is sent as a read-index request, whose result shows when a quorum
@@ -234,7 +234,7 @@ impl RaftReplica {
         self.become_follower();
     }
 
-    fn become_follower(&mut self) {
+    pub(super) fn become_follower(&mut self) {
         self.set_lease(Instant::ZERO);
         let term = self.node.raft.term;
         self.node.raft.become_follower(term, raft::INVALID_ID);

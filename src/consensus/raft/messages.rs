@@ -51,8 +51,11 @@ impl RaftReplica {
             leader: raft.leader_id,
             knows_sender: raft.prs().get(message.from).is_some(),
         };
-        if check::drop_reason(&seen, &message).is_some() || self.declines(now, &message) {
-            return;
+        match check::drop_reason(&seen, &message) {
+            Some(check::COMMIT_BEYOND_LOG) => return self.lose_entries(now, message.commit),
+            Some(_) => return,
+            None if self.declines(now, &message) => return,
+            None => self.confirm_loss(&message),
         }
         if seen.leads && seen.knows_sender {
             self.heard.insert(message.from, now);
@@ -68,7 +71,7 @@ impl RaftReplica {
                 // An empty replica cannot know what it had promised. One that has just begun may have acknowledged a
                 // leader, whose lease rests on that; a leader that hands over has given up its own.
                 let forced = message.context == CAMPAIGN_TRANSFER;
-                !self.has_configuration() || (now < self.votes_from && !forced)
+                !self.has_configuration() || self.loss.is_some() || (now < self.votes_from && !forced)
             }
             // As if it were lost: the leader sends it again, and hears from this replica all the same.
             MessageType::MsgAppend => self.disks.is_full,

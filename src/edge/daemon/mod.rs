@@ -44,6 +44,7 @@ use super::storage::cluster_file;
 use super::storage::data_dir::DataDir;
 use super::storage::files::DataFolder;
 use super::storage::members::Members;
+use super::storage::owner::OwnerGuard;
 use super::storage::secret_file;
 use super::sys::clock::SystemClock;
 use super::sys::entropy;
@@ -147,8 +148,12 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
         Some(path) => DataFolder::open(path)?,
         None => DataFolder::temporary()?,
     };
+    let owner = OwnerGuard::new(folder.path());
     let server_id = folder.server_id()?;
-    let remembered = cluster_file::read(folder.path())?;
+    let remembered = match config.postgres {
+        Some(_) => cluster_file::read(folder.path())?,
+        None => cluster_file::read_and_check_log(folder.path())?,
+    };
     let belonging = cluster_secrets(config, folder.path())?;
     let seed = entropy::seed()?;
     let poll = Poll::new().map_err(system)?;
@@ -156,7 +161,7 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
     let (post, told) = InboxSender::new(bell.clone());
     let listeners = open_listeners(config)?;
     let audit = config.audit_file.as_deref().map(Audit::start).transpose()?;
-    let settings = settings(config, &loaded, server_id, seed, &listeners)?;
+    let settings = Settings { cluster: remembered.clone(), ..settings(config, &loaded, server_id, seed, &listeners)? };
     let Some(mut consensus) = start_consensus(config, &folder, &settings, clock, &bell, &mut signals)? else {
         return Ok(STOPPED);
     };
@@ -217,6 +222,7 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
         // (`unit_reload`). But a new certificate arrives by a reload.
         hands.notifier.ready();
     }
+    owner.restore();
     let parts = LoopParts { machine, poll, bell, clock, listeners, signals: Some(signals), channels, hands };
     let status = run_loop(EventLoop::new(parts).map_err(system)?).map_err(system)?;
     if status == LOST {
@@ -297,7 +303,7 @@ fn start_consensus(
         limits: engine::limits(config),
         recovered: dir.recovered,
         // Several servers bootstrap once they know each other; the server state machine decides when.
-        founds_alone: config.bootstrap_expect == 1,
+        founds_alone: config.bootstrap_expect == 1 && settings.cluster.lost_entries == 0,
         lease: config.postgres.as_ref().map(database::times).unwrap_or_default(),
         now: clock.now(),
     })?;

@@ -24,6 +24,7 @@ use crate::edge::daemon;
 use crate::edge::storage::data_dir::DataDir;
 use crate::edge::storage::files::{DataFolder, unusable};
 use crate::edge::storage::members::Members;
+use crate::edge::storage::owner::OwnerGuard;
 use crate::edge::storage::{cluster_file, log_store};
 use crate::edge::sys::entropy;
 
@@ -48,6 +49,8 @@ pub struct Plan {
     data_dir: PathBuf,
     dir: DataDir,
     state: State,
+    /// Declared after `dir`, so that it is dropped once the log is closed.
+    owner: OwnerGuard,
 }
 
 /// A member that recovery removes.
@@ -102,6 +105,7 @@ pub fn plan(data_dir: &Path) -> Result<Plan, String> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(unusable("reading", &id_file, &error)),
         _ => {}
     }
+    let owner = OwnerGuard::new(data_dir);
     let server_id = DataFolder::open(data_dir)?.server_id()?;
     let mut dir = DataDir::open(data_dir)?;
     let cluster = cluster_file::read(data_dir)?;
@@ -122,7 +126,20 @@ pub fn plan(data_dir: &Path) -> Result<Plan, String> {
     let dropped = dropped(&members, replica, &state);
     let cluster_id = cluster.cluster_id;
     let data_dir = data_dir.to_owned();
-    Ok(Plan { server_id, replica, cluster_id, committed, last, last_term, dropped, warnings, data_dir, dir, state })
+    Ok(Plan {
+        server_id,
+        replica,
+        cluster_id,
+        committed,
+        last,
+        last_term,
+        dropped,
+        warnings,
+        data_dir,
+        dir,
+        state,
+        owner,
+    })
 }
 
 /// Returns the state after applying all entries as if they were committed.
@@ -164,7 +181,7 @@ fn dropped(members: &Members, own: ReplicaId, state: &State) -> Vec<Dropped> {
 /// # Errors
 /// A file cannot be written; the message names it. Recovery can then be planned and tried again.
 pub fn perform(plan: Plan) -> Result<Recovery, String> {
-    let Plan { server_id, replica, last, last_term, data_dir, mut dir, mut state, .. } = plan;
+    let Plan { server_id, replica, last, last_term, data_dir, owner: _owner, mut dir, mut state, .. } = plan;
     // Remove the other servers from the state too. These entries follow the last one and exist only in the snapshot.
     let gone: Vec<String> =
         state.servers().filter(|record| record.id != server_id).map(|record| record.id.clone()).collect();
@@ -178,7 +195,7 @@ pub fn perform(plan: Plan) -> Result<Recovery, String> {
     // First the id: should the rest fail, this server knows nobody and leads nothing, and can be recovered again. The
     // other way round it would lead, and the dead could come back to it.
     let cluster_id = entropy::uuid()?;
-    let cluster = ClusterFile { cluster_id: cluster_id.clone(), founders: Vec::new(), known: Vec::new() };
+    let cluster = ClusterFile { cluster_id: cluster_id.clone(), ..ClusterFile::default() };
     cluster_file::keep(&data_dir, &cluster)?;
     let meta = SnapshotMeta { index, term: last_term, voters: vec![replica], ..SnapshotMeta::default() };
     dir.snapshots.write(&meta, &state)?;

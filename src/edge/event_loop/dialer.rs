@@ -136,7 +136,10 @@ impl<M: Machine> EventLoop<M> {
         let Some(dial) = self.dials.by_ticket.get_mut(&ticket) else { return };
         match result {
             Ok(addresses) => {
-                dial.rest = addresses.into();
+                dial.rest = addresses.iter().copied().collect();
+                if addresses.len() > 1 {
+                    self.follow_ups.push_back(Input::Resolved { ticket, addresses });
+                }
                 self.try_next_address(ticket);
             }
             Err(why) => {

@@ -3,6 +3,8 @@
 //!
 //! It records which cluster the server may join and which bootstrap set it has committed to. A damaged file is
 //! therefore rejected: a guess could split one cluster into two. The checksum catches damage that is still valid JSON.
+//!
+//! Two fields of [`ClusterFile`] are marker files beside it, so that an operator can clear them by deleting a file.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,13 +18,18 @@ use crate::consensus::Recovered;
 use crate::server::io::ClusterFile;
 
 use super::direct_read;
-use super::files::{unusable, write_whole};
+use super::files::{sync_folder, unusable, write_whole};
+use super::log_store;
 use super::members::Members;
 
 const LOG_TARGET: &str = "holdfast::edge::cluster_file";
 
 /// The file's name.
 const FILE: &str = "cluster.json";
+/// Marker of a server that was refused as a duplicate. It contains the reason.
+const DUPLICATE_FILE: &str = "duplicate";
+/// Marker of a server that has lost acknowledged entries. It contains the index of the last.
+const LOST_FILE: &str = "lost-entries";
 /// Version of the format.
 const VERSION: u64 = 1;
 /// Maximum size of a valid file, in bytes.
@@ -82,6 +89,55 @@ fn is_lost(data_dir: &Path, recovered: &Recovered) -> bool {
 /// # Errors
 /// The file is damaged or unreadable. The message names the file and the remedy.
 pub fn read(data_dir: &Path) -> Result<ClusterFile, String> {
+    // A marker counts whatever it contains.
+    let duplicate = read_marker(data_dir, DUPLICATE_FILE)?;
+    let duplicate = duplicate.map(|text| if text.is_empty() { "this server is a duplicate".to_owned() } else { text });
+    let lost_entries = read_marker(data_dir, LOST_FILE)?.map_or(0, |text| text.parse().unwrap_or(0).max(1));
+    Ok(ClusterFile { duplicate: duplicate.unwrap_or_default(), lost_entries, ..read_json(data_dir)? })
+}
+
+/// Reads the file at the start of a Raft server, before its log is opened. If the server has had peers and its log is
+/// gone, records that it has lost entries.
+///
+/// # Errors
+/// As [`read`] and [`keep`].
+pub(in crate::edge) fn read_and_check_log(data_dir: &Path) -> Result<ClusterFile, String> {
+    let mut file = read(data_dir)?;
+    if !file.known.is_empty() && file.lost_entries == 0 && !log_store::has_files(data_dir) {
+        log::error!(
+            target: LOG_TARGET,
+            "the log is gone, so this server does not vote until it has the entries again: path={}",
+            data_dir.join(log_store::FOLDER).display()
+        );
+        file.lost_entries = 1;
+        keep(data_dir, &file)?;
+    }
+    Ok(file)
+}
+
+fn read_marker(data_dir: &Path, name: &str) -> Result<Option<String>, String> {
+    let path = data_dir.join(name);
+    match direct_read::read(&path) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).trim().to_owned())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(unusable("reading", &path, &error)),
+    }
+}
+
+/// Writes a marker durably, or removes it if `text` is empty.
+fn keep_marker(data_dir: &Path, name: &str, text: &str) -> Result<(), String> {
+    let path = data_dir.join(name);
+    if !text.is_empty() {
+        return write_whole(&path, format!("{text}\n").as_bytes()).map_err(|error| unusable("writing", &path, &error));
+    }
+    match fs::remove_file(&path) {
+        Ok(()) => sync_folder(data_dir),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(unusable("removing", &path, &error)),
+    }
+}
+
+fn read_json(data_dir: &Path) -> Result<ClusterFile, String> {
     let path = path_of(data_dir);
     let damaged = |what: &str| {
         format!(
@@ -109,6 +165,7 @@ pub fn read(data_dir: &Path) -> Result<ClusterFile, String> {
         cluster_id: content.cluster_id,
         founders: content.founders,
         known: content.known.into_iter().collect(),
+        ..ClusterFile::default()
     })
 }
 
@@ -128,7 +185,10 @@ pub fn keep(data_dir: &Path, file: &ClusterFile) -> Result<(), String> {
     content.sum = sum(&content);
     let mut text = serde_json::to_string_pretty(&content).map_err(|error| format!("{}: {error}", path.display()))?;
     text.push('\n');
-    write_whole(&path, text.as_bytes()).map_err(|error| unusable("writing", &path, &error))
+    // The markers come last: recovery clears them only once the server belongs to a new cluster.
+    write_whole(&path, text.as_bytes()).map_err(|error| unusable("writing", &path, &error))?;
+    keep_marker(data_dir, DUPLICATE_FILE, &file.duplicate)?;
+    keep_marker(data_dir, LOST_FILE, &if file.lost_entries > 0 { file.lost_entries.to_string() } else { String::new() })
 }
 
 #[cfg(test)]
@@ -143,6 +203,7 @@ mod tests {
             cluster_id: "0a-1b".to_owned(),
             founders: vec!["a".to_owned(), "b".to_owned(), "c".to_owned()],
             known: vec![("a".to_owned(), "10.0.0.1:4647".to_owned()), ("b".to_owned(), "hf2:4647".to_owned())],
+            ..ClusterFile::default()
         }
     }
 
@@ -150,7 +211,8 @@ mod tests {
     fn what_is_kept_is_read_back() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(read(folder.path()), Ok(ClusterFile::default()));
-        for file in [sample(), ClusterFile::default(), sample()] {
+        let marked = ClusterFile { duplicate: "a copy".to_owned(), lost_entries: 7, ..sample() };
+        for file in [sample(), ClusterFile::default(), marked, sample()] {
             keep(folder.path(), &file).unwrap();
             assert_eq!(read(folder.path()), Ok(file));
         }

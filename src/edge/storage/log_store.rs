@@ -257,5 +257,13 @@ pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("it panicked").to_owned()
 }
 
+/// Whether the data directory has any log file. An unreadable log counts as present, and fails when it is opened.
+pub(super) fn has_files(data_dir: &Path) -> bool {
+    match fs::read_dir(data_dir.join(FOLDER)) {
+        Ok(listing) => listing.flatten().any(|entry| entry.path().extension().is_some_and(|kind| kind == "raftlog")),
+        Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -9,6 +9,7 @@ pub(crate) mod format;
 pub(crate) mod log_files;
 pub(crate) mod log_store;
 pub(super) mod members;
+pub(crate) mod owner;
 mod prealloc;
 pub(crate) mod secret_file;
 mod snapshot_file;

@@ -44,6 +44,12 @@ impl Dials {
         outputs.output(ClusterOutput::Dial { ticket, address, timeout });
     }
 
+    /// Returns the address of a dial for a Raft link.
+    pub(in crate::server) fn link_address(&self, ticket: u64) -> Option<&str> {
+        let ConnOrigin::Raft(address) = self.by_ticket.get(&ticket)? else { return None };
+        Some(address)
+    }
+
     /// Ends a dial, with `error` if it failed, and returns its purpose.
     pub(in crate::server) fn end(
         &mut self,

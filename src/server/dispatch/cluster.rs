@@ -124,7 +124,9 @@ impl Server {
         if news.is_another {
             self.forwarding.leader_changed();
         }
-        self.peers.link_to_leader(now, &self.leader.known);
+        if self.settings.shares_log {
+            self.peers.link_to_leader(now, &self.leader.known);
+        }
         self.ctx.leader_rpc_addr = self.peers.leader_rpc_addr(context!(self, now)).into();
         self.ctx.is_leader = self.leader.serves();
         self.ctx.known_leader = self.leader.known.leader.is_some();

@@ -36,6 +36,13 @@ impl Server {
         self.process_conn_events(now, id);
     }
 
+    /// Links to every server behind a name, not only to the first that answers.
+    pub(super) fn on_name_resolved(&mut self, now: Instant, ticket: u64, addresses: &[SocketAddr]) {
+        if let Some(name) = self.dials.link_address(ticket) {
+            self.peers.machine.links.on_resolved(now, name, addresses);
+        }
+    }
+
     pub(super) fn on_dial_failed(&mut self, now: Instant, ticket: u64, error: &str) {
         match self.dials.end(&mut self.outputs, ticket, Some(error)) {
             Some(ConnOrigin::Raft(address)) => {

@@ -55,6 +55,7 @@ impl Server {
             Input::Eof { conn } => self.on_eof(now, conn),
             Input::Failed { conn, error } => self.on_failed(now, conn, &error),
             Input::Dialled { ticket, conn, peer } => self.on_dialled(now, ticket, conn, peer),
+            Input::Resolved { ticket, addresses } => self.on_name_resolved(now, ticket, &addresses),
             Input::DialFailed { ticket, error } => self.on_dial_failed(now, ticket, &error),
             Input::ClusterKept => self.with_peers(now, Peers::on_cluster_kept),
             Input::SecretKept => self.with_peers(now, Peers::on_secret_kept),
@@ -186,6 +187,9 @@ impl Server {
                 Notice::Members(members) => self.with_peers(now, |peers, cx| peers.on_members(cx, members)),
                 Notice::Raft(raft::Notice::Progress(progress)) => {
                     self.with_peers(now, |peers, cx| peers.on_progress(cx, progress))
+                }
+                Notice::Raft(raft::Notice::LostEntries(through)) => {
+                    self.with_peers(now, |peers, cx| peers.on_lost_entries(cx, through))
                 }
                 Notice::Lease(until) => self.on_lease(now, until),
                 Notice::ReadReady { id, ok } => {

@@ -82,6 +82,13 @@ pub enum Input<'a> {
         /// Address of the peer.
         peer: SocketAddr,
     },
+    /// The name in a dial has these addresses. The dial goes on.
+    Resolved {
+        /// Ticket of the dial.
+        ticket: u64,
+        /// The addresses, in the order in which they are tried.
+        addresses: Vec<SocketAddr>,
+    },
     /// A dial failed: the name did not resolve, the connection was refused, or it timed out. No byte was sent.
     DialFailed {
         /// Ticket of the dial.
@@ -394,8 +401,13 @@ pub struct ClusterFile {
     pub cluster_id: String,
     /// Sorted IDs of the servers with which this one has committed to bootstrap; empty until it has.
     pub founders: Vec<String>,
-    /// IDs and addresses of servers reached before, for finding them after a restart.
+    /// IDs and addresses of servers reached before, for finding them after a restart. Includes this server, so that it
+    /// notices a change of its own address.
     pub known: Vec<(String, String)>,
+    /// The reason why the cluster refused this server as a duplicate of another; empty if it has not.
+    pub duplicate: String,
+    /// Index up to which this server must get lost entries back before it votes; 0 if it has lost none.
+    pub lost_entries: u64,
 }
 
 /// Returns the ID of the cluster that `founders` bootstrap: a UUID derived from their IDs, independent of their order.

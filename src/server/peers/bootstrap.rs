@@ -113,13 +113,19 @@ impl Bootstrap {
         }
     }
 
-    /// Returns a cluster file that lists the `known` servers, to persist for the next start. Returns `None` if the list
-    /// is unchanged or a write is in progress.
-    pub(super) fn remember(&mut self, known: Vec<(String, String)>) -> Option<ClusterFile> {
-        if self.keeping.is_some() || self.kept.known == known {
+    /// Returns the address at which the cluster file has a server.
+    pub(super) fn address_of(&self, id: &str) -> Option<&str> {
+        self.kept.known.iter().find(|(known, _)| known == id).map(|(_, address)| address.as_str())
+    }
+
+    /// Returns the cluster file with `change` applied, to persist for the next start. Returns `None` if that changes
+    /// nothing or a write is in progress.
+    pub(super) fn remember(&mut self, change: impl FnOnce(&mut ClusterFile)) -> Option<ClusterFile> {
+        let mut file = self.kept.clone();
+        change(&mut file);
+        if self.keeping.is_some() || self.kept == file {
             return None;
         }
-        let file = ClusterFile { known, ..self.kept.clone() };
         self.keeping = Some(file.clone());
         Some(file)
     }
@@ -183,7 +189,7 @@ impl Bootstrap {
         let cluster_id = told.cluster_id.clone();
         let line = format!("joining the cluster of another server: cluster_id={cluster_id} server={from}");
         let founders = if own_cluster.as_ref() == Some(&cluster_id) { self.kept.founders.clone() } else { Vec::new() };
-        let file = ClusterFile { cluster_id, founders, known: self.kept.known.clone() };
+        let file = ClusterFile { cluster_id, founders, ..self.kept.clone() };
         self.keep(file, line)
     }
 

@@ -36,7 +36,10 @@ pub(super) struct Change {
 impl Peers {
     /// Starts a membership change that the periodic check found necessary.
     pub(super) fn start_automatic_change(&mut self, cx: &mut ServerContext<'_>, change: MemberChange, what: String) {
-        let removes = if let MemberChange::Remove(replica) = change { Some(replica.0) } else { None };
+        let removes = match change {
+            MemberChange::Remove(old) | MemberChange::Replace { old, .. } => Some(old.0),
+            MemberChange::AddLearner(_) | MemberChange::Promote(_) => None,
+        };
         cx.outputs.log(Level::Info, format!("changing the members of the cluster: {what}"));
         self.change_member(cx, change, Change { removes, ..Change::own(what) });
     }

@@ -15,6 +15,7 @@ use crate::wire::body::session::SessionKey;
 use crate::wire::entry::NEWEST_COMMAND;
 use crate::wire::raft::{Hello, KeyFile, RaftFrame, ServerHello};
 
+use super::identity::{DUPLICATE, Verdict};
 use super::links::LinkKind;
 use super::machine::{FrameOutcome, PeerAction, PeerMachine};
 use super::proof::NO_PROOF;
@@ -23,6 +24,16 @@ use super::proof::NO_PROOF;
 const VERSION: u64 = 1;
 /// Maximum characters logged of another server's reason for refusing this one.
 const REASON_MAX: usize = 400;
+
+/// Cuts another server's reason for a refusal to the length that is logged.
+pub(super) fn shortened(reason: &str) -> String {
+    reason.chars().take(REASON_MAX).collect()
+}
+
+/// Removes from a hello what is disclosed only to a peer that has proved its membership.
+fn bare(hello: Hello) -> Hello {
+    Hello { known: Vec::new(), regions: Vec::new(), acknowledged: Vec::new(), ..hello }
+}
 
 impl PeerMachine {
     /// Builds this server's hello for a link.
@@ -43,6 +54,7 @@ impl PeerMachine {
             challenge: KeyFile(challenge),
             rules: Some(self.rules.clone()),
             newest_command: NEWEST_COMMAND,
+            acknowledged: self.peer_table.acknowledged(),
         }
     }
 
@@ -96,11 +108,7 @@ impl PeerMachine {
         }
         match answer {
             _ if !is_first => {}
-            // Other servers are disclosed only to a peer that has proved its membership.
-            Some(hello) => {
-                let bare = Hello { known: Vec::new(), regions: Vec::new(), ..hello };
-                self.send(conn, RaftFrame::Hello(Box::new(bare)));
-            }
+            Some(hello) => self.send(conn, RaftFrame::Hello(Box::new(bare(hello)))),
             None => self.send_proof(conn),
         }
         None
@@ -130,10 +138,21 @@ impl PeerMachine {
             self.refuse(now, conn, is_incoming, hello, NO_PROOF.to_owned());
             return None;
         }
+        let verdict = self.verdict(now, conn, &hello.server);
+        if verdict == Verdict::Undecided {
+            self.close(conn);
+            return None;
+        }
+        // A duplicate gets the proof too, since it believes only a member.
         if is_incoming {
             self.send_proof(conn);
         }
-        self.on_admitted_hello(now, conn, kind, hello)
+        let Verdict::Duplicate(reason) = verdict else { return self.on_admitted_hello(now, conn, kind, hello) };
+        self.log_refusal(now, hello, &reason);
+        self.send(conn, RaftFrame::Refused { reason });
+        self.links.refuse(now, conn);
+        self.links.on_refused(conn);
+        None
     }
 
     /// Handles a hello from an admitted server: records its contents and establishes the link.
@@ -150,6 +169,9 @@ impl PeerMachine {
         if !hello.regions.is_empty() {
             self.actions.push_back(PeerAction::Regions(hello.regions.clone()));
         }
+        let own = self.peer_table.own().replica;
+        let acknowledged = hello.acknowledged.iter().find(|known| known.replica == own);
+        self.actions.extend(acknowledged.map(|known| PeerAction::Acknowledged(known.index)));
         let (id, replica) = (&hello.server.id, hello.server.replica);
         if is_incoming {
             if let Some(older) = self.links.settle_incoming(now, conn, id, replica) {
@@ -185,10 +207,13 @@ impl PeerMachine {
     }
 
     fn refuse(&mut self, now: Instant, conn: ConnId, is_incoming: bool, hello: &Hello, why: String) {
-        let Hello { server, .. } = hello;
+        self.log_refusal(now, hello, &why);
+        self.turn_away(now, conn, is_incoming, why);
+    }
+
+    fn log_refusal(&mut self, now: Instant, Hello { server, .. }: &Hello, why: &str) {
         let text = format!("refused a server: name={} address={} error={why:?}", server.name, server.rpc_addr);
         self.log_seldom(now, Level::Error, text);
-        self.turn_away(now, conn, is_incoming, why);
     }
 
     fn turn_away(&mut self, now: Instant, conn: ConnId, is_incoming: bool, reason: String) {
@@ -203,17 +228,25 @@ impl PeerMachine {
 
     /// Handles a hello with this server's own ID. The link leads to this server or to a copy of it.
     fn on_own_hello(&mut self, now: Instant, conn: ConnId, is_incoming: bool, hello: &Hello) {
+        let is_itself = hello.server == *self.peer_table.own();
+        let text = format!(
+            "{DUPLICATE}: another server has this server's id, a copied data folder? address={:?}",
+            shortened(&hello.server.rpc_addr)
+        );
         if is_incoming {
-            self.send_hello(conn);
+            // Anybody may send such a hello, so it is logged and no more, and the answer lists no other server.
+            if !is_itself {
+                self.log_seldom(now, Level::Error, text);
+            }
+            let bare = bare(self.hello(conn));
+            self.send(conn, RaftFrame::Hello(Box::new(bare)));
             self.links.refuse(now, conn);
             return;
         }
-        if hello.server == *self.peer_table.own() {
-            self.links.mark_own_address(conn);
+        if is_itself {
+            self.links.mark_own_address(now, conn);
         } else {
-            let text =
-                format!("another server has this server's id, a copied data folder? address={}", hello.server.rpc_addr);
-            self.log_seldom(now, Level::Error, text);
+            self.on_duplicate_dialled(now, conn, text);
             self.links.on_refused(conn);
         }
         self.close(conn);
@@ -222,7 +255,7 @@ impl PeerMachine {
     /// Logs another server's refusal of this one and closes the link.
     pub(super) fn on_refused(&mut self, now: Instant, conn: ConnId, reason: &str) {
         let address = self.links.address_of(conn).map(|address| address.to_string()).unwrap_or_default();
-        let short: String = reason.chars().take(REASON_MAX).collect();
+        let short = shortened(reason);
         self.log_seldom(
             now,
             Level::Error,

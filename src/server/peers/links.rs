@@ -4,6 +4,8 @@
 //! once both sides have identified themselves. The dialler sends periodic heartbeats; a link on which they go
 //! unanswered is closed and redialled.
 
+mod targets;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +14,8 @@ use crate::base::id::ConnId;
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
 
-/// The first wait before an address is dialled again; doubled each time.
-const REDIAL_MIN: Duration = Duration::from_millis(50);
-/// Maximum delay before redialling.
-const REDIAL_MAX: Duration = Duration::from_secs(2);
-/// Maximum delay after consecutive refusals, whose cause an operator must fix.
-const REFUSED_MAX: Duration = Duration::from_secs(60);
+use self::targets::{DialState, REDIAL_MIN, Source, Target};
+
 /// Timeout for the TLS handshake of an outbound link, and again for the first hello. The address is then redialled.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time within which the peer of an inbound link must identify itself.
@@ -30,8 +28,6 @@ const REFUSED_LINGER: Duration = Duration::from_secs(1);
 const ALIAS_LOOK: Duration = Duration::from_secs(60);
 /// Links that came in, at most.
 const INCOMING_MAX: usize = 128;
-/// Addresses to dial, at most.
-const TARGETS_MAX: usize = 128;
 
 /// Heartbeat timing of links, derived from the election timeout.
 #[derive(Clone, Copy, Debug)]
@@ -47,31 +43,6 @@ impl LinkTiming {
         let beat = (election_timeout / 2).clamp(Duration::from_millis(100), Duration::from_millis(500));
         LinkTiming { beat, dead: (election_timeout * 2).max(Duration::from_secs(1)) }
     }
-}
-
-/// Dialling state of an address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DialState {
-    /// Dialled again at this time.
-    Idle(Instant),
-    /// A dial has been in progress since this time. With a connection, it is in the TLS handshake.
-    Underway(Instant, Option<ConnId>),
-    /// A connection is there.
-    Up(ConnId),
-    /// The address leads to this server.
-    Itself,
-}
-
-#[derive(Debug)]
-struct Target {
-    /// Whether the address comes from the configuration, in which case it is never forgotten.
-    is_configured: bool,
-    /// ID of the server that was found, or is reported to be, at the address.
-    id: Option<String>,
-    state: DialState,
-    failures: u32,
-    /// Refusals in a row.
-    refusals: u32,
 }
 
 /// A link that this server dialled.
@@ -130,6 +101,8 @@ pub(in crate::server) struct Links {
     /// The link to each server that can be used.
     by_id: BTreeMap<String, ConnId>,
     by_replica: BTreeMap<u64, ConnId>,
+    /// Whether no more links are dialled or accepted.
+    is_shut: bool,
 }
 
 impl Links {
@@ -143,44 +116,13 @@ impl Links {
             incoming: BTreeMap::new(),
             by_id: BTreeMap::new(),
             by_replica: BTreeMap::new(),
+            is_shut: false,
         }
-    }
-
-    /// Adds an address to keep a link to. `id` is the server reported to be there; `joined` marks a configured address.
-    pub(in crate::server) fn add_target(&mut self, now: Instant, address: &str, id: Option<&str>, joined: bool) {
-        if address == self.own_address || address.is_empty() {
-            return;
-        }
-        if let Some(target) = self.targets.get_mut(address) {
-            if let Some(id) = id
-                && target.id.as_deref() != Some(id)
-                && !matches!(target.state, DialState::Up(_))
-            {
-                target.id = Some(id.to_owned());
-                target.failures = 0;
-                if matches!(target.state, DialState::Idle(_)) {
-                    target.state = DialState::Idle(now);
-                }
-            }
-            return;
-        }
-        if self.targets.len() < TARGETS_MAX {
-            let id = id.map(str::to_owned);
-            let target = Target { is_configured: joined, id, state: DialState::Idle(now), failures: 0, refusals: 0 };
-            self.targets.insert(address.into(), target);
-        }
-    }
-
-    /// Forgets addresses that are neither of the configuration nor wanted any more.
-    pub(super) fn retain_targets(&mut self, wanted: impl Fn(&str) -> bool) {
-        self.targets.retain(|address, target| {
-            target.is_configured || !matches!(target.state, DialState::Idle(_) | DialState::Itself) || wanted(address)
-        });
     }
 
     /// Whether nothing is to be dialled and nobody is connected.
     pub(super) fn is_empty(&self) -> bool {
-        let is_itself = |target: &Target| target.state == DialState::Itself;
+        let is_itself = |target: &Target| matches!(target.state, DialState::Itself(_));
         self.targets.values().all(is_itself) && self.outgoing.is_empty() && self.incoming.is_empty()
     }
 
@@ -214,9 +156,9 @@ impl Links {
         self.redial_later(now, address, false);
     }
 
-    /// Registers an inbound link. Returns false if there are too many.
+    /// Registers an inbound link. Returns false if there are too many, or none is accepted any more.
     pub(super) fn on_accepted(&mut self, now: Instant, conn: ConnId) -> bool {
-        if self.incoming.len() >= INCOMING_MAX {
+        if self.incoming.len() >= INCOMING_MAX || self.is_shut {
             return false;
         }
         let link = Incoming { id: None, replica: 0, deadline: now + HELLO_TIMEOUT, answered: now, over: false };
@@ -248,22 +190,6 @@ impl Links {
             }
         }
         Some(id)
-    }
-
-    fn redial_later(&mut self, now: Instant, address: &Arc<str>, settled: bool) {
-        let Some(target) = self.targets.get_mut(address) else { return };
-        if target.state == DialState::Itself {
-            return;
-        }
-        if settled {
-            target.failures = 0;
-        }
-        let wait = match target.refusals {
-            0 => (REDIAL_MIN * 2u32.saturating_pow(target.failures.min(8))).min(REDIAL_MAX),
-            refusals => (REDIAL_MAX * 2u32.saturating_pow((refusals - 1).min(8))).min(REFUSED_MAX),
-        };
-        target.failures += 1;
-        target.state = DialState::Idle(now + wait / 2 + self.rng.jitter(wait / 2));
     }
 
     /// Returns the kind of a link, or `None` if it is unknown or closing.
@@ -334,15 +260,6 @@ impl Links {
         self.incoming.get_mut(&conn).filter(is_due).map(|link| link.answered = now).is_some()
     }
 
-    /// Marks the address of an outbound link as leading to this server.
-    pub(super) fn mark_own_address(&mut self, conn: ConnId) {
-        if let Some(link) = self.outgoing.get(&conn)
-            && let Some(target) = self.targets.get_mut(&link.address)
-        {
-            target.state = DialState::Itself;
-        }
-    }
-
     /// Counts a refusal of an outbound link, which lengthens the delay before redialling.
     pub(super) fn on_refused(&mut self, conn: ConnId) {
         if let Some(link) = self.outgoing.get(&conn)
@@ -370,7 +287,35 @@ impl Links {
         }
     }
 
+    /// Stops dialling and accepting for good. Returns the open links, which the caller must close.
+    pub(super) fn shut(&mut self) -> Vec<ConnId> {
+        self.is_shut = true;
+        self.targets.clear();
+        self.outgoing.keys().chain(self.incoming.keys()).copied().collect()
+    }
+
+    /// Returns the number for an extra heartbeat on an outbound link.
+    pub(super) fn next_beat_number(&mut self, conn: ConnId) -> u64 {
+        let Some(link) = self.outgoing.get_mut(&conn) else { return u64::MAX };
+        link.number += 1;
+        link.number
+    }
+
     // Queries.
+
+    pub(super) fn timing(&self) -> LinkTiming {
+        self.pace
+    }
+
+    /// Returns the established inbound link from a server.
+    pub(super) fn inbound_from(&self, id: &str) -> Option<ConnId> {
+        self.incoming.iter().find(|(_, link)| !link.over && link.id.as_deref() == Some(id)).map(|(conn, _)| *conn)
+    }
+
+    /// Whether a link to or from a server is established.
+    pub(super) fn is_linked(&self, id: &str) -> bool {
+        self.by_id.contains_key(id) || self.inbound_from(id).is_some()
+    }
 
     /// The link to a server.
     pub(in crate::server) fn to_server(&self, id: &str) -> Option<ConnId> {
@@ -392,8 +337,8 @@ impl Links {
     pub(super) fn is_named(&self, conn: ConnId, id: &str) -> bool {
         let dialled = self.outgoing.get(&conn).and_then(|link| self.targets.get(&link.address));
         let mut up = self.targets.values().filter(|target| matches!(target.state, DialState::Up(_)));
-        dialled.is_some_and(|target| target.is_configured)
-            || up.any(|target| target.is_configured && target.id.as_deref() == Some(id))
+        dialled.is_some_and(|target| target.source != Source::Learned)
+            || up.any(|target| target.source != Source::Learned && target.id.as_deref() == Some(id))
     }
 
     /// All links that we dialled and that can be used.

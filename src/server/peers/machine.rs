@@ -15,9 +15,11 @@ use crate::server::io::{ClusterFile, Settings};
 use crate::wire::raft::{Beat, RaftFrame, Rules, SecretFile, ServerHello};
 
 use super::bootstrap::{Bootstrap, BootstrapStep, is_majority};
+use super::handshake::shortened;
+use super::identity::{DUPLICATE, Identity};
 use super::links::{LinkAction, LinkKind, LinkTiming, Links};
 use super::proof::Proofs;
-use super::table::PeerTable;
+use super::table::{Peer, PeerTable};
 
 /// Reason that a leader sends to a server that has been removed from the cluster.
 pub(super) const REMOVED: &str = "this server was removed from the cluster";
@@ -45,6 +47,12 @@ pub(super) enum PeerAction {
     KeepSecret(SecretFile),
     /// Bootstrap the group with these voters.
     BootstrapGroup(Vec<ReplicaId>),
+    /// Tell the replica that another server knows it to have stored this index.
+    Acknowledged(u64),
+    /// Tell the replica that an earlier process had lost entries up to this index.
+    LostEntries(u64),
+    /// End the replica's part in the cluster.
+    StopReplica,
     /// Take in what another server knows of other regions.
     Regions(Vec<(String, Vec<String>)>),
     /// Write a line to the log.
@@ -72,6 +80,11 @@ pub(in crate::server) struct PeerMachine {
     pub(super) bootstrap: Bootstrap,
     /// The cluster's secret and the proofs received on each link.
     pub(super) proofs: Proofs,
+    pub(super) identity: Identity,
+    /// Whether the addresses in the cluster file are left alone, because they may be those of this copy's originals.
+    pub(super) ignores_former_peers: bool,
+    /// Index up to which the replica has lost acknowledged entries; 0 if it has lost none.
+    pub(super) lost_entries: u64,
     /// Version of the secret file that each replica has on disk.
     pub(super) secret_versions: BTreeMap<u64, u64>,
     /// Time of the next recheck of the links, which may close some.
@@ -93,7 +106,8 @@ pub(in crate::server) struct PeerMachine {
 }
 
 impl PeerMachine {
-    pub(super) fn new(settings: &Settings, now: Instant, wall: WallTime) -> PeerMachine {
+    /// Creates the state machine. `recorded` is this server's address in the replicated state, if it has one.
+    pub(super) fn new(settings: &Settings, recorded: Option<&str>, now: Instant, wall: WallTime) -> PeerMachine {
         let own = ServerHello {
             id: settings.server_id.clone(),
             replica: settings.replica.0,
@@ -113,10 +127,23 @@ impl PeerMachine {
         for address in &settings.join {
             links.add_target(now, address, None, true);
         }
-        for (id, address) in settings.cluster.known.iter().filter(|(id, _)| *id != own.id) {
+        let last = founding.address_of(&own.id).or(recorded);
+        let former = last.filter(|last| *last != own.rpc_addr);
+        let ignores_former_peers = named > 0 && last != Some(&own.rpc_addr);
+        for (id, address) in settings.cluster.known.iter().filter(|(id, _)| *id != own.id && !ignores_former_peers) {
             links.add_target(now, address, Some(id), false);
         }
-        PeerMachine {
+        let mut actions = VecDeque::new();
+        if let Some(former) = former.filter(|_| ignores_former_peers) {
+            let text = format!("this server's address has changed, so it dials only cluster.join: former={former}");
+            actions.push_back(PeerAction::Log(Level::Info, text));
+        }
+        let lost_entries = settings.cluster.lost_entries;
+        actions.extend((lost_entries > 0).then_some(PeerAction::LostEntries(lost_entries)));
+        let mut machine = PeerMachine {
+            identity: Identity::new(former.is_some(), settings.cluster.duplicate.clone()),
+            ignores_former_peers,
+            lost_entries,
             peer_table: PeerTable::new(own),
             links,
             bootstrap: founding,
@@ -131,11 +158,15 @@ impl PeerMachine {
             own_beat: Beat::default(),
             removed: false,
             regions: settings.regions.iter().cloned().collect(),
-            actions: VecDeque::new(),
+            actions,
             said: BTreeMap::new(),
             hello_is_old: false,
             waiting_at: now + FIRST_WAIT,
+        };
+        if !machine.identity.excluded.is_empty() {
+            machine.stay_out();
         }
+        machine
     }
 
     /// Returns the next action for the owner.
@@ -146,7 +177,13 @@ impl PeerMachine {
     /// Returns the time at which [`PeerMachine::on_due`] must next be called.
     pub(super) fn next(&self) -> Option<Instant> {
         let waiting = (self.bootstrap.is_waiting() && !self.links.is_empty()).then_some(self.waiting_at);
-        self.links.next().into_iter().chain(waiting).chain(self.check_at).min()
+        let names = self.links.names_due().filter(|_| self.lacks_peers());
+        self.links.next().into_iter().chain(waiting).chain(names).chain(self.check_at).min()
+    }
+
+    /// Whether this server still has to find the other servers.
+    fn lacks_peers(&self) -> bool {
+        self.bootstrap.is_waiting() || self.proofs.members().count() != 1 && self.links.usable().is_empty()
     }
 
     /// Returns the ID of this server's cluster, or an empty string if it has none.
@@ -190,7 +227,13 @@ impl PeerMachine {
         let own = ReplicaId(self.peer_table.own().replica);
         self.bootstrap.on_members(&members.voters, own);
         let all = [&members.voters, &members.learners, &members.voters_outgoing];
+        let before: Vec<u64> = self.proofs.members().collect();
         self.proofs.on_members(all.into_iter().flatten().map(|replica| replica.0).collect());
+        // A removed server that is down is not dialled any more. If it returns, it dials and is told.
+        let (proofs, links) = (&self.proofs, &self.links);
+        self.peer_table.forget(|Peer { server, .. }| {
+            before.contains(&server.replica) && !proofs.is_member(server.replica) && !links.is_linked(&server.id)
+        });
         self.check_soon(now);
         self.step(now);
     }
@@ -228,29 +271,34 @@ impl PeerMachine {
         self.add_targets(now);
     }
 
-    /// Persists the other servers' addresses for the next start.
+    /// Persists the servers' addresses and this server's standing for the next start.
     fn remember(&mut self) {
-        if self.bootstrap.is_waiting() {
-            return;
-        }
-        let heard = self.peer_table.peers().filter(|(_, peer)| peer.told.is_some());
-        let known = heard.map(|(id, peer)| (id.clone(), peer.server.rpc_addr.clone())).collect::<Vec<_>>();
-        if known.is_empty() {
-            return;
-        }
-        if let Some(file) = self.bootstrap.remember(known) {
-            self.actions.push_back(PeerAction::Keep(file));
-        }
+        let heard = self.peer_table.known();
+        let servers = heard.iter().chain([self.peer_table.own()]);
+        let mut known: Vec<_> = servers.map(|server| (server.id.clone(), server.rpc_addr.clone())).collect();
+        known.sort();
+        let has_peers = !heard.is_empty() && !self.bootstrap.is_waiting();
+        let file = self.bootstrap.remember(|file| {
+            if has_peers {
+                file.known = known;
+            }
+            file.duplicate.clone_from(&self.identity.excluded);
+            file.lost_entries = self.lost_entries;
+        });
+        self.actions.extend(file.map(PeerAction::Keep));
     }
 
     fn add_targets(&mut self, now: Instant) {
-        for (id, peer) in self.peer_table.peers() {
-            if self.peer_table.at_address(&peer.server.rpc_addr) == Some(id.as_str()) {
-                self.links.add_target(now, &peer.server.rpc_addr, Some(id), false);
+        let table = &self.peer_table;
+        for (id, peer) in table.peers() {
+            let addresses = std::iter::once(&peer.server.rpc_addr).chain(&peer.reported);
+            for address in addresses.filter(|address| table.at_address(address) == Some(id.as_str())) {
+                self.links.add_target(now, address, Some(id), false);
             }
         }
-        let book = &self.peer_table;
-        self.links.retain_targets(|address| book.at_address(address).is_some() || book.peers().next().is_none());
+        self.links.retain_targets(|address| {
+            table.at_address(address).is_some() || table.peers().next().is_none() || self.identity.awaits(address)
+        });
     }
 
     // Links.
@@ -264,12 +312,16 @@ impl PeerMachine {
     /// Sends the hello on an outbound link that has become ready.
     pub(super) fn on_ready(&mut self, now: Instant, conn: ConnId, address: &Arc<str>) {
         self.links.on_ready(now, conn, address);
+        if !self.identity.excluded.is_empty() {
+            return self.close(conn);
+        }
         let hello = self.hello(conn);
         self.actions.push_back(PeerAction::Send(conn, RaftFrame::Hello(Box::new(hello))));
     }
 
     pub(super) fn on_dial_failed(&mut self, now: Instant, address: &Arc<str>, error: &str) {
         self.links.on_dial_failed(now, address);
+        self.identity.on_dial_failed(address);
         let text = format!("server cannot be reached: address={address} error={error:?}");
         self.log_seldom(now, Level::Warn, text);
     }
@@ -292,6 +344,14 @@ impl PeerMachine {
         let (id, frame) = match (&kind, frame) {
             (_, RaftFrame::Hello(hello)) => return self.on_hello(now, conn, &kind, &hello),
             (_, RaftFrame::Proof { macs }) => return self.on_proof(now, conn, &kind, macs),
+            (LinkKind::Outgoing(Some(id)) | LinkKind::Incoming(Some(id)), RaftFrame::Refused { reason })
+                if reason.starts_with(DUPLICATE) =>
+            {
+                self.links.on_refused(conn);
+                self.on_refused_as_duplicate(now, id, &shortened(&reason));
+                self.close(conn);
+                return None;
+            }
             (LinkKind::Outgoing(_), RaftFrame::Refused { reason }) => {
                 self.on_refused(now, conn, &reason);
                 return None;
@@ -311,6 +371,7 @@ impl PeerMachine {
                 return Some(FrameOutcome::Changed);
             }
             (LinkKind::Outgoing(Some(id)), RaftFrame::Beat(beat)) => {
+                self.identity.on_answer(conn, beat.number);
                 self.hear(now, id, Some(beat));
                 return None;
             }
@@ -357,6 +418,7 @@ impl PeerMachine {
         if let Some(peer) = self.peer_table.peer_mut(id) {
             peer.heard = Some(now);
             if let Some(beat) = beat {
+                peer.acknowledged = peer.acknowledged.max(beat.applied);
                 peer.beat = beat;
             }
         }
@@ -393,6 +455,10 @@ impl PeerMachine {
 
     /// Handles any deadlines that have passed.
     pub(super) fn on_due(&mut self, now: Instant) {
+        self.identity.expire(now);
+        if self.lacks_peers() {
+            self.links.retry_names(now);
+        }
         for want in self.links.due(now) {
             match want {
                 LinkAction::Dial(address) => self.actions.push_back(PeerAction::Dial(address)),

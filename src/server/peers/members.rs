@@ -1,5 +1,5 @@
 //! Membership management on the leader: keeps the server records in the log current, adds and promotes joining servers,
-//! and removes dead ones.
+//! lets a wiped server replace its former self, and removes dead ones.
 //!
 //! The leader makes one change at a time. Anything left undone is found again by the next periodic check.
 
@@ -77,6 +77,13 @@ pub(super) fn dead_member(members: &[Health], after: Duration, alive_below: Dura
     enough.then_some(gone.replica)
 }
 
+/// Returns the voter that a new server was before it lost its data: the one with its name and address, or else the only
+/// one with its name. An address alone proves nothing, since addresses are reassigned.
+fn former_self<'a>(voters: &[&'a ServerRecord], name: &str, address: &str) -> Option<&'a ServerRecord> {
+    let named: Vec<&ServerRecord> = voters.iter().copied().filter(|record| record.name == name).collect();
+    named.iter().copied().find(|record| record.rpc_addr == address || named.len() == 1)
+}
+
 fn record_of(server: &ServerHello) -> ServerRecord {
     ServerRecord {
         id: server.id.clone(),
@@ -124,6 +131,7 @@ impl Peers {
             let matched = known.map_or(0, |known| known.matched.0);
             let fine = linked.contains(&peer.server.id)
                 && heard.is_some_and(|heard| now.since(heard) < limit)
+                && matched > 0
                 && matched.saturating_add(config.max_trailing_logs) >= own_index;
             peer.stable = if fine { peer.stable.or(Some((now, wall))) } else { None };
         });
@@ -176,7 +184,8 @@ impl Peers {
     fn next_change(&self, at: &MemberCheck<'_>) -> Option<(MemberChange, String)> {
         let config = at.state.autopilot_config();
         self.joining()
-            .or_else(|| self.promotion(at.now, &config))
+            .or_else(|| self.promotion(at, &config))
+            .or_else(|| self.superseded(at))
             .or_else(|| if config.cleanup_dead_servers { self.removal(at) } else { None })
     }
 
@@ -192,15 +201,46 @@ impl Peers {
         Some((MemberChange::AddLearner(ReplicaId(peer.server.replica)), what))
     }
 
-    fn promotion(&self, now: Instant, config: &AutopilotConfig) -> Option<(MemberChange, String)> {
+    fn promotion(&self, at: &MemberCheck<'_>, config: &AutopilotConfig) -> Option<(MemberChange, String)> {
         let wait = Duration::from_nanos(u64::try_from(config.server_stabilization_time).unwrap_or(0));
         let learners = &self.members.as_ref()?.learners;
         let peer = learners.iter().find_map(|replica| {
             let peer = self.machine.peer_table.by_replica(replica.0)?;
-            peer.stable.is_some_and(|(since, _)| now.since(since) >= wait).then_some(peer)
+            peer.stable.is_some_and(|(since, _)| at.now.since(since) >= wait).then_some(peer)
         })?;
-        let what = format!("making a server a voter: name={} id={}", peer.server.name, peer.server.id);
-        Some((MemberChange::Promote(ReplicaId(peer.server.replica)), what))
+        let (ServerHello { name, id, rpc_addr, .. }, new) = (&peer.server, ReplicaId(peer.server.replica));
+        let records = at.state.servers().map(|record| &**record);
+        let records = records.filter(|record| record.replica != new.0 && self.is_voter(record.replica));
+        let former = former_self(&records.collect::<Vec<_>>(), name, rpc_addr);
+        match former.filter(|former| !self.machine.links.is_linked(&former.id) && former.id != at.settings.server_id) {
+            None => Some((MemberChange::Promote(new), format!("making a server a voter: name={name} id={id}"))),
+            Some(former) => {
+                let what =
+                    format!("replacing a server that lost its data: name={name} id={id} former_id={}", former.id);
+                let change = MemberChange::Replace { old: ReplicaId(former.replica), new };
+                self.is_silent(at, former).then_some((change, what))
+            }
+        }
+    }
+
+    /// Returns the removal of a silent member whose name and address a voter has taken. Such a member remains where no
+    /// promotion replaced it: it was a learner, or the engine has none.
+    fn superseded(&self, at: &MemberCheck<'_>) -> Option<(MemberChange, String)> {
+        let members = || at.state.servers().filter(|record| self.is_member(record.replica));
+        let is_alive = |id: &str| id == at.settings.server_id || self.machine.links.to_server(id).is_some();
+        let former = members().filter(|former| self.is_silent(at, former)).find(|former| {
+            let mut voters = members().filter(|record| self.is_voter(record.replica) && is_alive(&record.id));
+            voters.any(|record| record.name == former.name && record.rpc_addr == former.rpc_addr)
+        })?;
+        let what = format!("removing a server that another has replaced: name={} id={}", former.name, former.id);
+        Some((MemberChange::Remove(ReplicaId(former.replica)), what))
+    }
+
+    /// Whether another member has not been heard for two election timeouts of this leadership.
+    fn is_silent(&self, at: &MemberCheck<'_>, member: &ServerRecord) -> bool {
+        let heard = self.machine.peer_table.peer(&member.id).and_then(|peer| peer.heard).max(self.changes.leads_since);
+        member.id != at.settings.server_id
+            && heard.is_some_and(|heard| at.now.since(heard) >= at.settings.election_timeout * 2)
     }
 
     fn removal(&self, at: &MemberCheck<'_>) -> Option<(MemberChange, String)> {
@@ -249,6 +289,12 @@ impl Peers {
     pub(in crate::server) fn on_progress(&mut self, cx: &mut ServerContext<'_>, progress: Vec<Progress>) {
         // Entries written after this report do not count as lag.
         self.progress_index = cx.notified_index;
+        // A member's entries are certain to stay only as far as they are committed.
+        self.machine.peer_table.each(|peer| {
+            let matched =
+                progress.iter().find(|one| one.replica.0 == peer.server.replica).map_or(0, |one| one.matched.0);
+            peer.acknowledged = peer.acknowledged.max(matched.min(cx.notified_index));
+        });
         self.progress = progress.into_iter().map(|one| (one.replica.0, one)).collect();
         self.news.push_back(PeerEvent::Servers);
     }

@@ -8,6 +8,7 @@ mod change;
 mod digest;
 mod entries;
 mod handshake;
+mod identity;
 pub(crate) mod keyring;
 mod keys;
 mod link_sender;
@@ -31,10 +32,11 @@ use log::Level;
 use crate::api::auth::identity::Signer;
 use crate::api::var::encryption::VariableCipher;
 use crate::base::health::Condition;
-use crate::base::id::{CallId, ConnId, ReplicaId};
+use crate::base::id::{CallId, ConnId, Index, ReplicaId};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::raft::{self, Progress};
 use crate::consensus::{self, Leadership, Membership};
+use crate::state::State;
 use crate::wire::entry::is_known_to;
 use crate::wire::raft::{Beat, RaftFrame, RaftMessage};
 
@@ -106,9 +108,10 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn new(settings: &Settings, now: Instant, wall: WallTime) -> Peers {
+    pub(super) fn new(settings: &Settings, state: &State, now: Instant, wall: WallTime) -> Peers {
+        let recorded = state.server(&settings.server_id).map(|record| record.rpc_addr.as_str());
         Peers {
-            machine: PeerMachine::new(settings, now, wall),
+            machine: PeerMachine::new(settings, recorded, now, wall),
             members: None,
             progress: BTreeMap::new(),
             progress_index: 0,
@@ -166,7 +169,16 @@ impl Peers {
     pub(super) fn identity_conditions(&self) -> Vec<Condition> {
         let remedy = "empty its data directory and start it again";
         let removed = || Condition::unavailable("removed", "this server was removed from the cluster", remedy);
-        self.machine.removed.then(removed).into_iter().collect()
+        let lost = || {
+            let cause = "this server has lost log entries that it had acknowledged, because its data directory was put \
+                         back or its log deleted; it does not vote until it has them again";
+            let remedy = "none while the other servers have a leader; otherwise start them, or see \"An older copy of a \
+                          data folder\" in holdfastd(8)";
+            Condition::unavailable("lost_entries", cause, remedy)
+        };
+        let machine = &self.machine;
+        let all = [machine.identity.condition(), machine.removed.then(removed), (machine.lost_entries > 0).then(lost)];
+        all.into_iter().flatten().collect()
     }
 
     /// Whether a replica has a vote.
@@ -254,6 +266,11 @@ impl Peers {
                 PeerAction::BootstrapGroup(voters) => {
                     cx.writes.send_input(consensus::Input::Raft(raft::Input::Bootstrap(voters)))
                 }
+                // A log in a database is not this server's to lose.
+                PeerAction::Acknowledged(_) | PeerAction::LostEntries(_) if cx.settings.shares_log => {}
+                PeerAction::Acknowledged(index) => cx.writes.send_input(raft::Input::Acknowledged(Index(index)).into()),
+                PeerAction::LostEntries(index) => cx.writes.send_input(raft::Input::LostEntries(Index(index)).into()),
+                PeerAction::StopReplica => cx.writes.send_input(consensus::Input::Stop),
                 PeerAction::Regions(regions) => self.news.push_back(PeerEvent::Regions(regions)),
                 PeerAction::Log(level, text) => cx.outputs.log(level, text),
                 PeerAction::Waits(text) => self.news.push_back(PeerEvent::Waits(text)),
@@ -284,6 +301,7 @@ impl Peers {
         let server = self.machine.on_closed(now, id, address);
         let replica = server.and_then(|id| Some(self.machine.peer_table.peer(&id)?.server.replica));
         if let Some(replica) = replica {
+            cx.writes.send_input(raft::Input::LinkChanged(ReplicaId(replica)).into());
             self.transfers(cx, |transfers, _| transfers.pause(replica));
         }
         self.perform(cx);
@@ -301,6 +319,7 @@ impl Peers {
                 self.schedule_member_check(cx);
             }
             Some(FrameOutcome::Up(replica)) => {
+                cx.writes.send_input(raft::Input::LinkChanged(ReplicaId(replica)).into());
                 self.unreachable.remove(&replica);
                 self.transfers(cx, |transfers, lines| transfers.begin(lines, replica));
                 self.warn_of_clear_keys(cx);
@@ -403,6 +422,20 @@ impl Peers {
         }
     }
 
+    /// Records, also on disk, that the replica has lost acknowledged entries up to an index, or has them again.
+    pub(super) fn on_lost_entries(&mut self, cx: &mut ServerContext<'_>, through: Option<Index>) {
+        let through = through.map_or(0, |index| index.0);
+        if std::mem::replace(&mut self.machine.lost_entries, through) == 0 {
+            let text =
+                "this server has lost entries that it had acknowledged, and does not vote until it has them again";
+            cx.outputs.log(Level::Error, format!("{text}: applied={} acknowledged={through}", cx.notified_index));
+        } else if through == 0 {
+            cx.outputs.log(Level::Info, "this server has its lost entries again, and votes".to_owned());
+        }
+        self.machine.step(cx.now);
+        self.perform(cx);
+    }
+
     pub(super) fn on_cluster_kept(&mut self, cx: &mut ServerContext<'_>) {
         self.machine.on_kept(cx.now);
         self.perform(cx);
@@ -417,9 +450,12 @@ impl Peers {
         members.filter_map(|peer| peer.heard).filter(|word| heard.since(*word) > SERVER_SILENCE).max()
     }
 
-    /// Dials the leader at the address that the engine reports, so that servers need not be configured with each
+    /// Dials the leader at the address that the database reports, so that servers need not be configured with each
     /// other's addresses.
     pub(super) fn link_to_leader(&mut self, now: Instant, known: &Leadership) {
+        // The engine reports no leader while the lease is held under this server's own ID.
+        let is_unnamed = known.leader.is_none() && !known.address.is_empty();
+        self.machine.on_lease_holder(now, is_unnamed.then_some(&known.address));
         let links = &mut self.machine.links;
         if !known.is_self && known.leader.is_some_and(|leader| links.to_replica(leader.0).is_none()) {
             links.add_target(now, &known.address, None, false);

@@ -1,15 +1,17 @@
 //! The peer table: the known servers of the region, their addresses, and the status that each last reported.
 //!
-//! Every description of a server, whether first-hand or passed on, carries the time since which it is valid. The newer
-//! one wins, so that a server that has moved is found again (R8.19).
+//! Only a server's own hello changes its description. Other addresses that are reported for it are dialled too, so that
+//! a server that has moved is found again (R8.19).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::base::time::{Instant, WallTime};
-use crate::wire::raft::{Beat, Hello, Rules, ServerHello};
+use crate::wire::raft::{Acknowledged, Beat, Hello, Rules, ServerHello};
 
 /// Maximum number of servers in the table.
 const SERVERS_MAX: usize = 64;
+/// Maximum number of reported addresses kept for a server.
+const REPORTED_MAX: usize = 4;
 
 /// Another server.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +26,10 @@ pub(in crate::server) struct Peer {
     pub(in crate::server) beat: Beat,
     /// Time since which the server has been reachable and caught up, as the leader sees it.
     pub(in crate::server) stable: Option<(Instant, WallTime)>,
+    /// Index of the newest committed entry that the server is known to have stored.
+    pub(super) acknowledged: u64,
+    /// Other addresses at which servers have reported it since its last hello.
+    pub(super) reported: VecDeque<String>,
 }
 
 /// Details that are taken only from a server's own hello.
@@ -78,37 +84,48 @@ impl PeerTable {
         self.peers.values().find(|peer| peer.server.replica == replica)
     }
 
-    /// Returns the ID of the server at `address`. If two claim the address, the later one wins.
-    pub(super) fn at_address(&self, address: &str) -> Option<&str> {
-        let there = self.peers.values().filter(|peer| peer.server.rpc_addr == address);
-        there.max_by_key(|peer| peer.server.since).map(|peer| peer.server.id.as_str())
+    /// Removes the servers that `is_gone` selects.
+    pub(super) fn forget(&mut self, is_gone: impl Fn(&Peer) -> bool) {
+        self.peers.retain(|_, peer| !is_gone(peer));
     }
 
-    /// Records a description of a server, first-hand or passed on. Returns whether the table changed.
+    /// Returns the ID of the server at `address`. Of several, that is the one last heard from at this address.
+    pub(super) fn at_address(&self, address: &str) -> Option<&str> {
+        let peers = || self.peers.values();
+        let there = peers().filter(|peer| peer.server.rpc_addr == address).max_by_key(|peer| peer.heard);
+        let reported = || peers().find(|peer| peer.reported.iter().any(|other| other == address));
+        there.or_else(reported).map(|peer| peer.server.id.as_str())
+    }
+
+    /// Adds a server that is not known yet, or else notes the address that is reported for it. Returns whether it is new.
     pub(super) fn learn(&mut self, server: &ServerHello) -> bool {
         let useless = server.id.is_empty() || server.replica == 0 || server.rpc_addr.is_empty();
         if useless || server.id == self.own.id || server.region != self.own.region {
             return false;
         }
         let is_full = self.peers.len() >= SERVERS_MAX;
-        match self.peers.get_mut(&server.id) {
-            Some(known) if known.server.since < server.since => known.server = server.clone(),
-            Some(_) => return false,
-            None if is_full => return false,
-            None => {
+        let Some(known) = self.peers.get_mut(&server.id) else {
+            if !is_full {
                 self.peers.insert(server.id.clone(), Peer { server: server.clone(), ..Peer::default() });
             }
+            return !is_full;
+        };
+        if known.server.rpc_addr != server.rpc_addr && !known.reported.contains(&server.rpc_addr) {
+            known.reported.truncate(REPORTED_MAX - 1);
+            known.reported.push_front(server.rpc_addr.clone());
         }
-        true
+        false
     }
 
-    /// Records a server's hello, including the other servers that it lists. Returns whether any description changed.
+    /// Records a server's hello, including the other servers that it lists. Returns whether [`PeerTable::known`] changed.
     pub(super) fn hear(&mut self, now: Instant, hello: &Hello) -> bool {
-        let mut news = self.learn(&hello.server);
-        for other in &hello.known {
-            news |= self.learn(other);
+        for server in std::iter::once(&hello.server).chain(&hello.known) {
+            self.learn(server);
         }
-        let Some(peer) = self.peers.get_mut(&hello.server.id) else { return news };
+        let Some(peer) = self.peers.get_mut(&hello.server.id) else { return false };
+        let news = peer.told.is_none() || peer.server != hello.server;
+        peer.server = hello.server.clone();
+        peer.reported.clear();
         let told = HelloInfo {
             cluster_id: hello.cluster_id.clone(),
             bootstrap_expect: hello.bootstrap_expect,
@@ -124,9 +141,15 @@ impl PeerTable {
         news
     }
 
-    /// Returns the descriptions of all other servers, for inclusion in a hello.
+    /// Returns the descriptions of the servers that this process has heard from, for inclusion in a hello.
     pub(super) fn known(&self) -> Vec<ServerHello> {
-        self.peers.values().map(|peer| peer.server.clone()).collect()
+        self.peers.values().filter(|peer| peer.told.is_some()).map(|peer| peer.server.clone()).collect()
+    }
+
+    /// Returns what each server is known to have stored, for inclusion in a hello.
+    pub(super) fn acknowledged(&self) -> Vec<Acknowledged> {
+        let peers = self.peers.values().filter(|peer| peer.acknowledged > 0);
+        peers.map(|peer| Acknowledged { replica: peer.server.replica, index: peer.acknowledged }).collect()
     }
 
     /// Returns the reason, if any, to refuse the server that sent `hello`.
@@ -171,22 +194,19 @@ mod tests {
     }
 
     #[test]
-    fn the_newer_address_counts() {
+    fn only_a_server_itself_changes_its_address_whatever_the_clocks_say() {
         // R8.19
-        let mut book = PeerTable::new(server("a", 1, "a:1", 1));
-        for (said, news, address) in [
-            (server("b", 2, "b:1", 5), true, "b:1"),
-            (server("b", 2, "b:0", 4), false, "b:1"),
-            (server("b", 2, "b:2", 6), true, "b:2"),
-            (server("b", 2, "", 7), false, "b:2"),
-            (server("b", 0, "b:3", 7), false, "b:2"),
-        ] {
-            assert_eq!(book.learn(&said), news, "{said:?}");
-            assert_eq!(book.peer("b").map(|peer| peer.server.rpc_addr.as_str()), Some(address));
-        }
-        assert!(!book.learn(&server("a", 1, "other:1", 9)), "of itself it knows best");
-        assert!(book.learn(&server("c", 3, "b:2", 9)));
-        assert_eq!(book.at_address("b:2"), Some("c"), "who came later is there");
+        let mut table = PeerTable::new(server("a", 1, "a:1", 1));
+        let hello = |server| Hello { server, ..Hello::default() };
+        let address = |table: &PeerTable| table.peer("b").unwrap().server.rpc_addr.clone();
+        assert!(table.hear(Instant::from_nanos(1), &hello(server("b", 2, "b:1", 5))));
+        assert!(!table.learn(&server("b", 2, "b:2", 6)));
+        assert_eq!((address(&table).as_str(), table.at_address("b:2")), ("b:1", Some("b")));
+        assert!(table.hear(Instant::from_nanos(2), &hello(server("b", 2, "b:0", 4))));
+        assert_eq!((address(&table).as_str(), table.at_address("b:2")), ("b:0", None));
+        assert!(!table.learn(&server("a", 1, "other:1", 9)) && !table.learn(&server("d", 0, "d:1", 9)));
+        assert!(table.hear(Instant::from_nanos(3), &hello(server("c", 3, "b:0", 1))));
+        assert_eq!(table.at_address("b:0"), Some("c"), "the server that was heard last is there");
     }
 
     #[test]

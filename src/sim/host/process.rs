@@ -27,7 +27,7 @@ use crate::wire::entry::Command;
 
 use super::background::PendingIo;
 use super::jobs::Jobs;
-use super::site::{HostNumber, replica_id};
+use super::site::{HostNumber, replica_id, server_id};
 use super::sockets::Socket;
 use super::writer::ConsensusThread;
 use crate::sim::context::{Event, ProcessEvent, SimContext};
@@ -114,11 +114,13 @@ impl Process {
         // Mutant: backdate the replica's start, so that it does not wait before voting.
         let since = if ground.fault(Mutant::VoteAtOnce, 100) { ELECTION_TIMEOUT } else { Duration::ZERO };
         let began = Instant::from_nanos(shown.as_nanos().saturating_sub(u64::try_from(since.as_nanos()).unwrap_or(0)));
-        let writer = ConsensusThread::new(&ground.options, site, seed, recovered, began)?;
+        let identity = ground.identity(site);
+        let writer = ConsensusThread::new(&ground.options, identity, seed, recovered, began)?;
         let root = Arc::new(ArcSwap::from(writer.replica_root()));
         let cluster = ground.site(site).cluster.clone();
         let belonging = ClusterSecrets { kept: ground.site(site).secret.clone(), ..ground.options.belonging() };
-        let settings = Settings { belonging, ..ground.options.settings(site, life, cluster) };
+        let (server_id, replica) = (server_id(identity), ground.options.replica_id(identity));
+        let settings = Settings { belonging, server_id, replica, ..ground.options.settings(site, life, cluster) };
         let server = Box::new(Server::new(settings, Arc::clone(&root), shown, wall));
         ground.trace.step("start", &[life as u64, root.load().index().0]);
         let mut process = Process {
@@ -356,14 +358,14 @@ impl Process {
     }
 
     /// Whether the loop takes itself for the leader.
-    pub(super) fn takes_itself_for_leader(&self) -> bool {
-        self.told_leader == Some(replica_id(self.site))
+    pub(super) fn takes_itself_for_leader(&self, ground: &SimContext) -> bool {
+        self.told_leader == Some(replica_id(ground.identity(self.site)))
     }
 
     /// Records a contact in the history if the bytes about to be read come from the presumed leader.
     pub(super) fn note_heard(&self, ground: &mut SimContext, from: HostNumber) {
         let now = ground.now;
-        if self.told_leader == Some(replica_id(from))
+        if self.told_leader == Some(replica_id(ground.identity(from)))
             && let Some(life) = ground.history.lives.get_mut(self.life)
         {
             life.heard.push(now);

@@ -82,6 +82,8 @@ pub struct Host {
     pub life: Option<usize>,
     /// Whether the host is retired and starts no more processes.
     pub gone: bool,
+    /// The number that the server's IDs derive from, if that is not the host's own: after a wipe, or in a copy.
+    pub identity: Option<usize>,
 }
 
 /// The server's id.

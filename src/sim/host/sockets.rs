@@ -128,7 +128,7 @@ impl Process {
 
     fn write(&mut self, ground: &mut SimContext, conn: ConnId) {
         self.tell_written(ground, conn);
-        let leads = self.takes_itself_for_leader();
+        let leads = self.takes_itself_for_leader(ground);
         loop {
             let Some(socket) = self.sockets.get_mut(&conn) else { return };
             let (link, side) = (socket.link, socket.side);

@@ -19,7 +19,6 @@ use crate::state::watch::Touched;
 
 use super::disk::snapshot_bytes;
 use super::process::Process;
-use super::site::HostNumber;
 use crate::sim::context::{Event, Nemesis, ProcessEvent, SimContext};
 use crate::sim::database::Requester;
 use crate::sim::mutants;
@@ -63,12 +62,12 @@ struct Installing {
 impl ConsensusThread {
     pub(in crate::sim) fn new(
         options: &Options,
-        site: HostNumber,
+        identity: usize,
         seed: u64,
         recovered: Recovered,
         now: Instant,
     ) -> Result<ConsensusThread, String> {
-        let (id, limits, founds_alone) = (options.replica_id(site), options.replica(), options.servers == 1);
+        let (id, limits, founds_alone) = (options.replica_id(identity), options.replica(), options.servers == 1);
         let replica = options.engine.start(StartParams {
             id,
             seed,

@@ -57,6 +57,10 @@ impl ClusterMutants {
                 Input::Raft(raft::Input::Bootstrap(voters)) if ground.fault(Mutant::FoundAlone, 30) => {
                     *voters = vec![replica_id(site)];
                 }
+                Input::Raft(raft::Input::Acknowledged(index)) if ground.options.fault == Some(Mutant::IgnoreLoss) => {
+                    ground.faults_done += 1;
+                    index.0 = 0;
+                }
                 Input::Raft(raft::Input::Messages(messages)) => {
                     for message in messages.iter_mut().filter(|one| one.kind == APPEND) {
                         let change = message.entries.iter().rev().find(|entry| entry.kind != NORMAL);

@@ -114,6 +114,8 @@ pub enum Mutant {
     ChangeAtOnce,
     /// A server that has just restarted votes at once, whatever it promised before.
     VoteAtOnce,
+    /// A server ignores what others know it to have stored, and so votes after a loss of entries.
+    IgnoreLoss,
     /// A leader whose lease is over answers parked queries at their deadlines all the same.
     StaleAtDeadline,
     /// A server's replies always claim that it has just heard from the leader.

@@ -6,7 +6,8 @@
 use crate::wire::msgpack::{Decoder, Encoder, Result, charge_copy};
 
 use super::{
-    Beat, DiskStatus, Hello, KeyFile, RaftEntry, RaftMessage, Rules, SecretFile, ServerHello, SnapshotPosition,
+    Acknowledged, Beat, DiskStatus, Hello, KeyFile, RaftEntry, RaftMessage, Rules, SecretFile, ServerHello,
+    SnapshotPosition,
 };
 
 /// A type that can be a field of a frame.
@@ -143,7 +144,11 @@ macro_rules! arrays {
 
 // Fields after a semicolon are optional, because older builds do not write them.
 arrays! {
-    Hello { version, cluster_id, server, bootstrap_expect, founders, known, regions, removed; challenge, rules, newest_command }
+    Hello {
+        version, cluster_id, server, bootstrap_expect, founders, known, regions, removed;
+        challenge, rules, newest_command, acknowledged
+    }
+    Acknowledged { replica, index }
     SecretFile { number, secret, before, is_strict }
     Rules { acl_enabled, variables_max_bytes, locks_min_ttl_ms }
     ServerHello { id, replica, name, region, datacenter, rpc_addr, http_addr, build, since }

@@ -104,6 +104,7 @@ fn any_hello() -> impl Strategy<Value = RaftFrame> {
                 _ => (KeyFile(version.to_be_bytes().to_vec()), Some(rules(version))),
             };
             let hello = Hello {
+                acknowledged: vec![Acknowledged { replica: 3, index: 9 }],
                 version,
                 cluster_id,
                 server,

@@ -97,6 +97,8 @@ fn one_of_three_goes_on_alone_with_all_that_its_log_held() {
         cluster_id: "old".to_owned(),
         founders: vec!["a".to_owned()],
         known: vec![("b".to_owned(), "b:4647".to_owned())],
+        duplicate: "a copy".to_owned(),
+        lost_entries: 9,
     };
     cluster_file::keep(path, &old).unwrap();
     let own_id = DataFolder::open(path).unwrap().server_id().unwrap();

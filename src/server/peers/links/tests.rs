@@ -1,5 +1,6 @@
 //! Links, one at a time: redials, dead links, aliases and strangers.
 
+use super::targets::REDIAL_MAX;
 use super::*;
 
 fn at(ms: u64) -> Instant {

@@ -68,7 +68,7 @@ fn a_file_of_the_cluster_is_kept() {
     let ids: Vec<String> = world.hosts.iter().take(3).map(|host| host.settings.cluster.cluster_id.clone()).collect();
     assert!(!ids[0].is_empty() && ids.iter().all(|id| *id == ids[0]), "{ids:?}");
     let ClusterFile { known, founders, .. } = &world.hosts[0].settings.cluster;
-    assert_eq!((known.len(), founders.len()), (2, 3));
+    assert_eq!((known.len(), founders.len()), (3, 3));
 }
 
 #[test]

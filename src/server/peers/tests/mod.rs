@@ -5,6 +5,7 @@
 
 mod basics;
 mod changes;
+mod identity;
 mod joining;
 mod keys;
 mod machine;
@@ -34,6 +35,8 @@ use crate::wire::entry::Command;
 use crate::wire::raft::KeyFile;
 
 const START: i64 = 1_795_261_300_000_000_000;
+/// A name that resolves to all running servers, the one that asks first.
+const SERVICE: &str = "holdfast:4647";
 const DELAY: Duration = Duration::from_millis(1);
 
 struct Host {
@@ -454,6 +457,13 @@ impl World {
             Event::Persisted(ticket) => {
                 self.consensus(n, consensus::Input::Persisted { ticket });
                 self.drain(n);
+            }
+            Event::Dial(ticket, address) if address == SERVICE => {
+                let others = (0..self.hosts.len()).filter(|other| *other != n && self.hosts[*other].server.is_some());
+                let all = [n].into_iter().chain(others).map(|host| &self.hosts[host].settings.advertise_rpc);
+                let addresses = all.map(|address| address.parse().unwrap()).collect();
+                self.input(n, Input::Resolved { ticket, addresses });
+                self.happen(n, Event::Dial(ticket, self.hosts[n].settings.advertise_rpc.clone()));
             }
             Event::Dial(ticket, address) => {
                 let is_there = |other: &usize| {

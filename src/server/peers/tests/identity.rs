@@ -1,0 +1,282 @@
+//! Tests of copied, wiped and rolled-back data directories, and of servers that move.
+
+use std::time::Duration;
+
+use super::{Disk, Event, Host, World, cluster};
+use crate::base::id::ReplicaId;
+use crate::server::io::{ClusterFile, Settings};
+use crate::wire::raft::SecretFile;
+
+const NO_SNAPSHOTS: u64 = 1 << 40;
+
+fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+fn address(n: usize) -> String {
+    format!("10.0.0.{n}:4647")
+}
+
+/// Starts three servers among `hosts` hosts. Returns the leader and the two followers.
+fn started(hosts: usize) -> (World, [usize; 3]) {
+    let mut world = World::new(hosts, 3);
+    (0..3).for_each(|n| world.start(n, NO_SNAPSHOTS));
+    world.run(seconds(5));
+    let leader = world.leader().unwrap();
+    (world, [leader, (leader + 1) % 3, (leader + 2) % 3])
+}
+
+impl World {
+    /// Copies a data directory to a host that keeps its own name and address.
+    fn copy(&mut self, from: usize, to: usize, join: &[usize]) {
+        let Host { settings, disk, keys, .. } = &self.hosts[from];
+        let (name, advertise_rpc) = (format!("s{to}"), address(to));
+        let join = join.iter().copied().map(address).collect();
+        let copied = (Settings { name, advertise_rpc, join, ..settings.clone() }, disk.clone(), keys.clone());
+        let host = &mut self.hosts[to];
+        (host.settings, host.disk, host.keys) = copied;
+    }
+
+    /// Empties a data directory. The configuration supplies the cluster's secret.
+    fn wipe(&mut self, n: usize) {
+        self.kill(n);
+        self.give_secret(n, n);
+        let host = &mut self.hosts[n];
+        (host.disk, host.settings.cluster) = (Disk::default(), ClusterFile::default());
+        host.keys.clear();
+        host.settings.belonging.kept = SecretFile::default();
+        host.settings.replica = ReplicaId(host.settings.replica.0 + 100);
+        host.settings.server_id = format!("00000000-0000-4000-9000-{:012}", host.settings.replica.0);
+    }
+
+    fn conditions(&self, n: usize) -> Vec<&'static str> {
+        self.server(n).peers.identity_conditions().iter().map(|condition| condition.name).collect()
+    }
+
+    /// Returns the addresses of the servers that a server lists.
+    fn addresses(&self, n: usize) -> Vec<String> {
+        let mut all: Vec<String> = self.server(n).ctx.servers.iter().map(|server| server.rpc_addr.clone()).collect();
+        all.sort();
+        all
+    }
+
+    fn index(&self, n: usize) -> u64 {
+        self.server(n).current_state.load().index().0
+    }
+
+    #[track_caller]
+    fn assert_cluster(&mut self, hosts: &[usize]) {
+        let leader = hosts.iter().copied().find(|n| self.server(*n).ctx.is_leader);
+        self.write(leader.unwrap_or_else(|| panic!("no leader: {:#?}", self.hosts[hosts[0]].lines)), 3);
+        let mut voters: Vec<ReplicaId> = hosts.iter().map(|n| self.hosts[*n].settings.replica).collect();
+        let mut addresses: Vec<String> = hosts.iter().map(|n| self.hosts[*n].settings.advertise_rpc.clone()).collect();
+        voters.sort();
+        addresses.sort();
+        for n in hosts {
+            let found = (&self.server(*n).peers.members.as_ref().unwrap().voters, self.addresses(*n), self.index(*n));
+            assert_eq!(found, (&voters, addresses.clone(), self.index(hosts[0])), "{:#?}", self.hosts[*n].lines);
+            assert_eq!(self.conditions(*n), [""; 0]);
+        }
+    }
+}
+
+#[test]
+fn a_copy_is_refused_and_stays_out_through_all_restarts() {
+    for (role, has_join) in [(0, true), (1, true), (0, false)] {
+        let (mut world, roles) = started(4);
+        let original = roles[role];
+        world.copy(original, 3, if has_join { &[0, 1, 2] } else { &[] });
+        world.start(3, NO_SNAPSHOTS);
+        world.run(seconds(3));
+        assert_eq!(world.conditions(3), ["duplicate_id"], "{:#?}", world.hosts[3].lines);
+        assert!(world.said(3, "duplicate server ID") && (0..3).any(|n| world.said(n, "refused a server: name=s3")));
+        assert_eq!(world.leader(), Some(roles[0]));
+        world.assert_cluster(&[0, 1, 2]);
+        let stale = world.index(3);
+        world.kill(original);
+        world.run(seconds(70));
+        world.kill(3);
+        world.start(3, NO_SNAPSHOTS);
+        world.run(seconds(5));
+        assert!(world.conditions(3) == ["duplicate_id"] && world.index(3) <= stale);
+        assert!(!world.addresses(world.leader().unwrap()).contains(&address(3)));
+    }
+}
+
+#[test]
+fn a_copy_that_reaches_a_restarted_server_before_the_original_does_is_refused() {
+    let (mut world, [leader, restarted, _]) = started(4);
+    world.kill(restarted);
+    world.run(seconds(10));
+    world.copy(leader, 3, &[restarted]);
+    world.start(restarted, NO_SNAPSHOTS);
+    world.start(3, NO_SNAPSHOTS);
+    // The restarted server's own dials take a while.
+    let dials = world.events.extract_if(.., |_, (n, event)| *n == restarted && matches!(event, Event::Dial(..)));
+    for (_, (n, dial)) in dials.collect::<Vec<_>>() {
+        world.post_at(world.now + Duration::from_millis(500), n, dial);
+    }
+    world.run(seconds(8));
+    assert_eq!(world.conditions(3), ["duplicate_id"], "{:#?}", world.hosts[restarted].lines);
+    assert!(
+        world.said(restarted, "refused a server: name=s3") && !world.said(restarted, "linked to a server: name=s3")
+    );
+    world.assert_cluster(&[0, 1, 2]);
+}
+
+#[test]
+fn copies_of_all_servers_leave_the_originals_alone() {
+    for has_own_entry in [true, false] {
+        let (mut world, [leader, ..]) = started(6);
+        for n in 0..3 {
+            world.copy(n, n + 3, &[3, 4, 5]);
+            // The released version does not list a server in its own cluster file.
+            let Settings { cluster, server_id, .. } = &mut world.hosts[n + 3].settings;
+            cluster.known.retain(|(id, _)| has_own_entry || id != server_id);
+            world.start(n + 3, NO_SNAPSHOTS);
+        }
+        world.run(seconds(10));
+        for n in 3..6 {
+            world.kill(n);
+            world.start(n, NO_SNAPSHOTS);
+        }
+        world.run(seconds(10));
+        world.assert_cluster(&[3, 4, 5]);
+        world.assert_cluster(&[0, 1, 2]);
+        assert!(world.server(leader).ctx.is_leader && (0..6).all(|n| !world.said(n, "duplicate")));
+    }
+}
+
+#[test]
+fn a_server_moves_while_its_former_host_is_silent() {
+    let (mut world, [leader, moved, other]) = started(4);
+    world.copy(moved, 3, &[other]);
+    world.kill(moved);
+    world.start(3, NO_SNAPSHOTS);
+    world.run(seconds(5));
+    world.assert_cluster(&[leader, other, 3]);
+    // The machine that was left behind comes back to life.
+    world.start(moved, NO_SNAPSHOTS);
+    world.run(seconds(5));
+    assert_eq!(world.conditions(moved), ["duplicate_id"]);
+    world.assert_cluster(&[leader, other, 3]);
+}
+
+#[test]
+fn a_wiped_server_replaces_its_former_self_in_one_change() {
+    for (role, moves) in [(0, false), (1, false), (1, true)] {
+        let (mut world, roles) = started(3);
+        let wiped = roles[role];
+        world.wipe(wiped);
+        if moves {
+            world.hosts[wiped].settings.advertise_rpc = address(7);
+        }
+        world.start(wiped, NO_SNAPSHOTS);
+        for _ in 0..300 {
+            world.run(Duration::from_millis(100));
+            assert_eq!(world.server(roles[2]).peers.members.as_ref().unwrap().voters.len(), 3);
+        }
+        world.assert_cluster(&[0, 1, 2]);
+    }
+}
+
+#[test]
+fn a_server_that_is_wiped_again_as_a_learner_leaves_no_member_behind() {
+    let (mut world, [leader, wiped, _]) = started(3);
+    for time in [5, 30] {
+        world.wipe(wiped);
+        world.start(wiped, NO_SNAPSHOTS);
+        world.run(seconds(time));
+    }
+    world.assert_cluster(&[0, 1, 2]);
+    assert_eq!(world.server(leader).peers.members.as_ref().unwrap().learners, []);
+}
+
+#[test]
+fn nothing_is_replaced_without_a_quorum() {
+    let (mut world, [leader, wiped, down]) = started(3);
+    let before = world.server(leader).peers.members.clone();
+    world.kill(down);
+    world.wipe(wiped);
+    world.start(wiped, NO_SNAPSHOTS);
+    world.run(seconds(40));
+    assert_eq!((world.leader(), &world.server(leader).peers.members), (None, &before));
+    world.start(down, NO_SNAPSHOTS);
+    world.run(seconds(30));
+    world.assert_cluster(&[0, 1, 2]);
+}
+
+#[test]
+fn a_new_server_at_the_address_of_one_that_is_down_replaces_nobody() {
+    let (mut world, leader) = cluster();
+    let down = (leader + 1) % 3;
+    world.kill(down);
+    world.give_secret(leader, 3);
+    world.hosts[3].settings.advertise_rpc = address(down);
+    world.start(3, NO_SNAPSHOTS);
+    world.run(seconds(30));
+    assert_eq!(world.server(leader).peers.members.as_ref().unwrap().voters.len(), 4);
+}
+
+#[test]
+fn a_follower_that_was_put_back_catches_up_under_the_same_leader() {
+    for snapshot_entries in [NO_SNAPSHOTS, 10] {
+        let mut world = World::new(3, 3);
+        (0..3).for_each(|n| world.start(n, snapshot_entries));
+        world.run(seconds(5));
+        let leader = world.leader().unwrap();
+        let follower = (leader + 1) % 3;
+        let earlier = world.hosts[follower].disk.clone();
+        world.write(leader, 100);
+        world.kill(follower);
+        world.hosts[follower].disk = earlier;
+        world.start(follower, snapshot_entries);
+        world.run(seconds(3));
+        assert!(world.said(follower, "has lost entries") && world.leader() == Some(leader));
+        world.assert_cluster(&[0, 1, 2]);
+        assert_eq!(world.hosts[follower].settings.cluster.lost_entries, 0);
+    }
+}
+
+#[test]
+fn a_member_that_was_put_back_elects_nobody_who_lacks_what_it_acknowledged() {
+    let (mut world, [leader, put_back, behind]) = started(3);
+    let earlier = world.hosts[put_back].disk.clone();
+    world.kill(behind);
+    world.write(leader, 20);
+    let acknowledged = world.index(leader);
+    world.kill(put_back);
+    world.run(seconds(3));
+    world.hosts[put_back].disk = earlier;
+    world.start(put_back, NO_SNAPSHOTS);
+    world.run(seconds(3));
+    assert_eq!(world.conditions(put_back), ["lost_entries"]);
+    // It remembers its loss when the only witness is gone and it has restarted.
+    world.kill(leader);
+    world.kill(put_back);
+    [put_back, behind].into_iter().for_each(|n| world.start(n, NO_SNAPSHOTS));
+    world.run(seconds(20));
+    assert_eq!((world.leader(), world.conditions(put_back)), (None, vec!["lost_entries"]));
+    world.start(leader, NO_SNAPSHOTS);
+    world.run(seconds(10));
+    world.assert_cluster(&[0, 1, 2]);
+    assert!(world.leader() == Some(leader) && world.index(put_back) > acknowledged);
+}
+
+#[test]
+fn servers_found_and_join_through_one_name_that_lists_each_first() {
+    let mut world = World::new(5, 4);
+    for host in &mut world.hosts {
+        host.settings.join = vec![super::SERVICE.to_owned()];
+        host.settings.belonging.given.0 = vec![9; 32];
+    }
+    // The name lists the running servers, so at first it leads only to the server that asks.
+    for n in 0..4 {
+        world.start(n, NO_SNAPSHOTS);
+        world.run(seconds(3));
+    }
+    world.assert_cluster(&[0, 1, 2, 3]);
+    world.start(4, NO_SNAPSHOTS);
+    world.run(seconds(20));
+    world.assert_cluster(&[0, 1, 2, 3, 4]);
+}

@@ -1,0 +1,180 @@
+//! Things that people do to data directories: copy one to another machine, wipe it, or put an earlier copy back.
+//!
+//! A server can notice these only while the others run and remember. Each operation therefore begins when the cluster
+//! has settled, and is followed by the faults that are most dangerous after it.
+
+use std::time::Duration;
+
+use crate::base::id::ReplicaId;
+use crate::base::time::Instant;
+
+use super::context::{Event, Nemesis, SimContext};
+use super::host::site::{Host, HostNumber, replica_id};
+use super::nemesis::ClusterNemesis;
+use super::world::World;
+
+/// Time for which the cluster must have been settled before an operation.
+const SETTLED: Duration = Duration::from_secs(3);
+/// Time within which the cluster must refuse a copy.
+const REFUSAL: Duration = Duration::from_secs(3);
+/// Difference between the identities of a host before and after a wipe; more than any simulation has hosts.
+const GENERATION: usize = 16;
+
+/// A step of an operation.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Operation {
+    /// Begins the next operation if the cluster has settled. The flag says that it had at the previous check.
+    Next(bool),
+    /// Checks that the copy of this server was refused, and restarts the original.
+    RestartOriginal(HostNumber),
+    /// Stops the copy.
+    StopCopy,
+    /// Stops this server, puts the earlier copy of its data directory back, and keeps it down for a while.
+    PutBack(HostNumber, Box<Host>),
+    /// Starts a server that was kept down.
+    Resume(HostNumber),
+}
+
+/// Schedules the first operation. The spare host runs only copies.
+pub(super) fn plan(ground: &mut SimContext) {
+    let spare = ground.options.servers;
+    ground.site(spare).gone = true;
+    ground.queue.push(Instant::ZERO + SETTLED, step(Operation::Next(false)));
+}
+
+fn step(operation: Operation) -> Event {
+    Event::Cluster(ClusterNemesis::Operate(operation))
+}
+
+impl Host {
+    /// Replaces this host's data directory with that of `other`.
+    fn take_data(&mut self, other: Host) {
+        let Host { disk, signing_keys, cluster, secret, log, unseen, .. } = other;
+        (self.disk, self.signing_keys, self.cluster) = (disk, signing_keys, cluster);
+        (self.secret, self.log, self.unseen) = (secret, log, unseen);
+    }
+}
+
+impl World {
+    pub(super) fn operate(&mut self, operation: Operation) {
+        let copy = self.ground.options.servers;
+        match operation {
+            Operation::Next(_) if self.ground.quiet => {}
+            Operation::Next(was_settled) => {
+                let is_settled = self.unsettled().is_none();
+                let leader = self.ground.watch.leader().filter(|_| was_settled && is_settled);
+                let lasts = leader.map_or(SETTLED, |leader| self.begin_operation(leader));
+                self.ground.after(lasts, step(Operation::Next(is_settled && leader.is_none())));
+            }
+            Operation::RestartOriginal(original) => {
+                if self.ground.site(copy).cluster.duplicate.is_empty() {
+                    self.ground.wrong(format!("the copy of server {original} was not refused"));
+                }
+                self.fault_unless_quiet(original, Nemesis::Kill);
+                if self.ground.rng.chance(1, 2) {
+                    self.fault_unless_quiet(copy, Nemesis::CutPower);
+                }
+            }
+            Operation::StopCopy => {
+                self.ground.site(copy).gone = true;
+                self.die(copy);
+            }
+            Operation::PutBack(site, earlier) => {
+                self.ground.site(site).gone = true;
+                self.die(site);
+                self.ground.site(site).take_data(*earlier);
+            }
+            Operation::Resume(site) => {
+                self.ground.site(site).gone = false;
+                self.start(site);
+            }
+        }
+    }
+
+    fn fault_unless_quiet(&mut self, site: HostNumber, fault: Nemesis) {
+        if !self.ground.quiet {
+            self.nemesis(site, fault);
+        }
+    }
+
+    /// Returns what keeps the cluster from consisting of exactly its servers, all running and voting.
+    pub(super) fn unsettled(&self) -> Option<String> {
+        let hosts = || self.ground.sites.iter().take(self.ground.options.servers).enumerate();
+        let mut voters: Vec<ReplicaId> = hosts().map(|(site, _)| replica_id(self.ground.identity(site))).collect();
+        voters.sort_unstable();
+        hosts().find_map(|(site, host)| {
+            let members = self.ground.watch.members(site);
+            let is_whole = members.is_some_and(|members| {
+                members.voters == voters && members.learners.is_empty() && members.voters_outgoing.is_empty()
+            });
+            let is_well = is_whole && host.cluster.duplicate.is_empty() && host.cluster.lost_entries == 0;
+            (!is_well).then(|| format!("server {site} has {members:?} and {:?}", host.cluster))
+        })
+    }
+
+    /// Begins an operation, and returns the time until it and its faults are over.
+    fn begin_operation(&mut self, leader: HostNumber) -> Duration {
+        let site = self.ground.rng.below(self.ground.options.servers as u64) as usize;
+        let kind = self.ground.rng.below(4);
+        self.ground.note(&format!("operation {kind} on server {site}"));
+        match kind {
+            0 => self.copy_server(site),
+            1 => self.wipe(site),
+            2 => self.put_back(site),
+            _ => self.put_back_the_only_other_witness(leader),
+        }
+    }
+
+    fn copy_server(&mut self, original: HostNumber) -> Duration {
+        self.ground.injected_long("servers copied");
+        let (copy, identity) = (self.ground.options.servers, self.ground.identity(original));
+        let data = self.ground.site(original).clone();
+        let ahead = self.ground.rng.below(7200) as i64 - 3600;
+        let host = self.ground.site(copy);
+        host.take_data(data);
+        (host.identity, host.gone, host.calendar_offset) = (Some(identity), false, ahead * 1_000_000_000);
+        self.start(copy);
+        self.ground.after(REFUSAL, step(Operation::RestartOriginal(original)));
+        self.ground.after(3 * REFUSAL, step(Operation::StopCopy));
+        3 * REFUSAL
+    }
+
+    fn wipe(&mut self, site: HostNumber) -> Duration {
+        self.ground.injected_long("servers wiped");
+        self.die(site);
+        let identity = self.ground.identity(site) + GENERATION;
+        self.ground.site(site).take_data(Host::default());
+        self.ground.site(site).identity = Some(identity);
+        // Aim at the joint change too, which comes after the stabilization time.
+        let wait = self.ground.rng.jitter(Duration::from_secs(15));
+        self.ground.after(wait, Event::Cluster(ClusterNemesis::ToLeader(site, Nemesis::CutPower)));
+        wait
+    }
+
+    /// Takes a copy of a server's data directory now, and returns the time after which it is put back and started.
+    fn put_back(&mut self, site: HostNumber) -> Duration {
+        self.ground.injected_long("data directories put back");
+        let earlier = Box::new(self.ground.site(site).clone());
+        let stop = Duration::from_secs(1) + self.ground.rng.jitter(Duration::from_secs(3));
+        let resume = stop + Duration::from_millis(20) + self.ground.rng.jitter(Duration::from_secs(3));
+        self.ground.after(stop, step(Operation::PutBack(site, earlier)));
+        self.ground.after(resume, step(Operation::Resume(site)));
+        resume
+    }
+
+    /// Puts back a follower that the leader needed for its majority. Once that follower has heard from the leader, the
+    /// leader is cut off and the servers that lack the writes are reachable again.
+    fn put_back_the_only_other_witness(&mut self, leader: HostNumber) -> Duration {
+        let servers = self.ground.options.servers;
+        let behind: Vec<HostNumber> = (1..=servers / 2).map(|nth| (leader + nth) % servers).collect();
+        self.ground.part("partitions", &behind);
+        let heard = self.put_back((leader + servers - 1) % servers) + Duration::from_millis(400);
+        let alone = Duration::from_secs(6);
+        self.ground.trouble(heard + alone);
+        self.ground.after(heard, Event::Cluster(ClusterNemesis::Mend));
+        self.ground.after(heard, Event::Cluster(ClusterNemesis::Part(vec![leader])));
+        self.ground.after(heard + alone, Event::Cluster(ClusterNemesis::Mend));
+        heard + alone
+    }
+}

@@ -1,0 +1,31 @@
+//! A cluster whose data directories are copied, wiped and put back, each followed by the faults that endanger it most.
+
+use holdfast::sim::{Mutant, Options};
+
+use crate::rig::Worlds;
+
+const OPERATIONS: Worlds = Worlds {
+    seeds: 24,
+    of: Options::with_operations,
+    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_operations(seed) },
+};
+
+#[test]
+fn all_is_well_in_even_seeds() {
+    OPERATIONS.try_seeds(0);
+}
+
+#[test]
+fn all_is_well_in_odd_seeds() {
+    OPERATIONS.try_seeds(1);
+}
+
+#[test]
+fn one_seed_of_operations_shows_what_happened() {
+    OPERATIONS.show_one();
+}
+
+#[test]
+fn a_vote_after_a_loss_of_entries() {
+    OPERATIONS.catch(Mutant::IgnoreLoss);
+}

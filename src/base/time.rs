@@ -166,6 +166,12 @@ pub struct SteadyTime {
 }
 
 impl SteadyTime {
+    /// Returns a clock that reads `unix_nanos` at the instant `at`.
+    #[cfg(feature = "server")]
+    pub(crate) fn starting_at(at: Instant, unix_nanos: i64) -> SteadyTime {
+        SteadyTime { anchor: Some((at, unix_nanos)) }
+    }
+
     /// Returns the time in nanoseconds since the Unix epoch, never below `floor` or an earlier reading.
     ///
     /// `floor` is the time that the previous leader reached. If `follows` is true, nothing depends on this clock, and

@@ -5,10 +5,13 @@
 //! The engine decides what is committed and passes it in by index and term. This module emits no output itself: the
 //! engine calls [`Applier::publish`] once per input.
 
+mod clock;
+
 use std::sync::Arc;
 
+use self::clock::EntryClock;
 use crate::base::id::{CallId, Index, ReplicaId, Term};
-use crate::base::time::{Instant, SteadyTime, WallTime};
+use crate::base::time::{Instant, WallTime};
 use crate::consensus::proposals::{PendingProposal, Proposals, resolved};
 use crate::consensus::{Limits, Notice, Output, Proposal, Resolution};
 use crate::state::State;
@@ -30,9 +33,10 @@ const NOTICES_KEPT: usize = 128;
 /// The replicated state, with its pending proposals and unpublished notices.
 pub(crate) struct Applier {
     state: State,
-    /// The time of the last entry stamped or applied.
-    last_time_unix_nanos: i64,
-    time: SteadyTime,
+    clock: EntryClock,
+    /// Index of the last entry in the leader's log that may acquire a lock. Until it is applied, the state does not show
+    /// whether a lock is held.
+    log_end: Index,
     waiting: Proposals,
     limits: Limits,
     snapshots: Snapshots,
@@ -97,8 +101,8 @@ impl Applier {
     /// Starts from `state`, which is empty or comes from a snapshot.
     pub(crate) fn new(state: State, limits: &Limits) -> Applier {
         Applier {
-            last_time_unix_nanos: state.time_unix_nanos(),
-            time: SteadyTime::default(),
+            clock: EntryClock::new(state.time_unix_nanos()),
+            log_end: state.index(),
             waiting: Proposals::new(limits.max_waiting_proposals),
             limits: limits.clone(),
             snapshots: Snapshots::from(&state),
@@ -137,13 +141,13 @@ impl Applier {
         let mut taken = Vec::with_capacity(batches.iter().map(|(_, proposals)| proposals.len()).sum());
         let mut taken_bytes = 0;
         // While a lock is held, a change of the wall clock must not move its expiry.
-        let follows = self.state.lock_count() == 0 && self.waiting.is_empty();
-        let time_now = self.time.read(now, wall, self.last_time_unix_nanos, follows);
+        let follows = self.state.lock_count() == 0 && self.index() >= self.log_end;
+        let time_now = self.clock.read(now, wall, follows);
         for (since, proposal) in
             batches.into_iter().flat_map(|(since, all)| all.into_iter().map(move |one| (since, one)))
         {
             let waited = if follows { 0 } else { i64::try_from(now.since(since).as_nanos()).unwrap_or(0) };
-            let time_unix_nanos = time_now.saturating_sub(waited).max(self.last_time_unix_nanos);
+            let time_unix_nanos = time_now.saturating_sub(waited).max(self.clock.latest());
             let Proposal { id, session, command } = proposal;
             let kind = command.nomad_name();
             let entry = Entry { time_unix_nanos, session, command };
@@ -156,7 +160,7 @@ impl Applier {
             if bytes > self.limits.warn_entry_bytes {
                 self.notify(Notice::LargeEntry { kind, bytes });
             }
-            self.last_time_unix_nanos = time_unix_nanos;
+            self.clock.on_stamped(time_unix_nanos);
             taken_bytes += bytes;
             taken.push(Stamped { id, data, entry: is_kept(&entry.command, bytes).then(|| Box::new(entry)) });
         }
@@ -179,11 +183,13 @@ impl Applier {
 
     /// Registers a proposal at its index and term. The entry applied at that index decides its outcome.
     pub(crate) fn wait(&mut self, index: Index, term: Term, waiting: PendingProposal) {
+        self.log_end = self.log_end.max(index);
         self.waiting.insert(index, term, waiting);
     }
 
     /// Resolves the proposals at `from` and later, which are known not to be in the log. Their indexes will be reused.
     pub(crate) fn withdraw(&mut self, from: Index, resolution: &Resolution) {
+        self.log_end = self.log_end.min(Index(from.0.saturating_sub(1)));
         self.waiting.withdraw(from, resolution, &mut self.round.resolved);
     }
 
@@ -207,9 +213,11 @@ impl Applier {
         self.waiting.poll_timeout()
     }
 
-    /// Records the timestamp of an entry in the log, so that no new entry gets an earlier one.
-    pub(crate) fn note_time(&mut self, time_unix_nanos: i64) {
-        self.last_time_unix_nanos = self.last_time_unix_nanos.max(time_unix_nanos);
+    /// Prepares to timestamp entries as the leader of a new term. `unapplied` is the index and timestamp of the last
+    /// command in the log, unless it has been applied.
+    pub(crate) fn begin_term(&mut self, now: Instant, unapplied: Option<(Index, i64)>) {
+        self.log_end = unapplied.map_or(self.index(), |(index, _)| index);
+        self.clock.begin_term(now, self.state.time_unix_nanos(), unapplied.map(|(_, time)| time));
     }
 
     // Entries.
@@ -231,6 +239,7 @@ impl Applier {
             }
             None => Box::new(read()?),
         };
+        self.clock.on_applied(entry.time_unix_nanos);
         self.apply_entry(index, term, &entry, data.len());
         Ok(())
     }
@@ -246,7 +255,6 @@ impl Applier {
         if matches!(entry.command, Command::DigestMark) {
             self.round.applied.push(Notice::Marked { index, state: self.root() });
         }
-        self.note_time(entry.time_unix_nanos);
         self.snapshots.bytes_since += bytes as u64 + ENTRY_OVERHEAD_BYTES;
         self.round.root_changed = true;
         self.round.applied.push(Notice::Applied { index, touched: done.touched, events: done.events });
@@ -257,7 +265,7 @@ impl Applier {
     pub(crate) fn install(&mut self, state: &State) {
         self.state = state.clone();
         let index = self.index();
-        self.note_time(self.state.time_unix_nanos());
+        self.clock.on_applied(self.state.time_unix_nanos());
         self.snapshots = Snapshots { writing: self.snapshots.writing, ..Snapshots::from(&self.state) };
         self.round.root_changed = true;
         self.waiting.skip_to(index, &mut self.round.resolved);
@@ -280,8 +288,10 @@ impl Applier {
         self.round.lease = Some(until);
     }
 
-    /// Returns the effects of the last input, if any. Notices are ordered: lease, applied entries, resolutions, others.
-    pub(crate) fn publish(&mut self) -> Option<Output> {
+    /// Returns the effects of the input that was handled at `now`, if any. Notices are ordered: lease, applied entries,
+    /// resolutions, others.
+    pub(crate) fn publish(&mut self, now: Instant) -> Option<Output> {
+        self.clock.on_input_handled(now);
         let round = &mut self.round;
         let count =
             usize::from(round.lease.is_some()) + round.applied.len() + round.resolved.len() + round.others.len();

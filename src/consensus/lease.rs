@@ -202,6 +202,7 @@ impl LeaseReplica {
         }
         let end = self.applier.index();
         self.applier.withdraw(Index(end.0 + 1), &Resolution::NotLeader);
+        self.applier.begin_term(now, None);
         self.tail = Tail::new(end);
         self.role = Role::Leading;
         if !self.members.contains(&self.id) {
@@ -531,7 +532,7 @@ impl LeaseReplica {
             self.go_on_yielding(now);
             self.end_overtaken(now);
         }
-        self.outputs.extend(self.applier.publish());
+        self.outputs.extend(self.applier.publish(now));
         if self.ended {
             return;
         }

@@ -75,7 +75,7 @@ impl MemoryReplica {
         replica.applier.notify(Notice::Members(Membership { voters: vec![id], ..Membership::default() }));
         replica.applier.notify(Notice::Leadership(replica.leadership.clone()));
         replica.push(Vec::new());
-        replica.finish_round();
+        replica.finish_round(Instant::ZERO);
         Ok(replica)
     }
 
@@ -145,8 +145,8 @@ impl MemoryReplica {
         self.applier.notify(Notice::Fatal(why));
     }
 
-    fn finish_round(&mut self) {
-        self.outputs.extend(self.applier.publish());
+    fn finish_round(&mut self, now: Instant) {
+        self.outputs.extend(self.applier.publish(now));
         if self.failed {
             return;
         }
@@ -182,7 +182,7 @@ impl Replica for MemoryReplica {
             }
             Input::Raft(_) | Input::Lease(_) => {}
         }
-        self.finish_round();
+        self.finish_round(now);
     }
 
     fn poll_output(&mut self) -> Option<Output> {

@@ -325,11 +325,10 @@ impl RaftReplica {
         }
     }
 
-    /// Returns the latest timestamp among unapplied entries. A new leader must not assign an earlier one.
-    fn newest_time(&self) -> i64 {
-        let log = self.node.store();
-        let times = log.after(self.applier.index().0).filter_map(|entry| Entry::decode(&entry.data).ok());
-        times.map(|entry| entry.time_unix_nanos).max().unwrap_or(i64::MIN)
+    /// Returns the index and timestamp of the last command in the log, unless it has been applied.
+    fn last_unapplied(&self) -> Option<(Index, i64)> {
+        let unapplied = self.node.store().after(self.applier.index().0);
+        unapplied.filter_map(|entry| Some((Index(entry.index), Entry::decode(&entry.data).ok()?.time_unix_nanos))).max()
     }
 
     fn settle_wait(&self) -> Duration {
@@ -356,7 +355,7 @@ impl RaftReplica {
     /// Queues the outputs of the current input: first the publication, then disk requests.
     fn finish_round(&mut self, now: Instant) {
         self.fit_lease();
-        self.outputs.extend(self.applier.publish());
+        self.outputs.extend(self.applier.publish(now));
         if self.failed {
             self.next_tick = None;
             return;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::state::ApplyResult;
-use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp};
+use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp, VarOpKind};
 use crate::wire::msgpack::SharedBytes;
 
 /// Limits that tests reach with a few entries.
@@ -20,6 +20,19 @@ pub(in crate::consensus) fn limits() -> Limits {
         stalled_sync: Duration::from_secs(10),
         max_waiting_proposals: 100,
     }
+}
+
+/// A command that acquires a lock for a minute.
+pub(in crate::consensus) fn lock() -> Command {
+    let op = VarOp {
+        kind: VarOpKind::LockAcquire,
+        namespace: "default".into(),
+        path: "lock".into(),
+        lock_id: "holder".to_owned(),
+        ttl: 60_000_000_000,
+        ..VarOp::default()
+    };
+    Command::VarApply(VarApply { ops: vec![op] })
 }
 
 fn new() -> Applier {
@@ -38,7 +51,7 @@ fn stamp(applying: &mut Applier, wall: i64, proposals: Vec<Proposal>) -> Vec<Sta
 
 /// Returns whether the state has changed, and the notices since the last call.
 fn told(applying: &mut Applier) -> (bool, Vec<Notice>) {
-    match applying.publish() {
+    match applying.publish(Instant::ZERO) {
         Some(Output::Publish { root, notices }) => (root.is_some(), notices),
         None => (false, Vec::new()),
         other => panic!("{other:?}"),
@@ -80,8 +93,22 @@ fn an_entry_is_never_stamped_before_the_last_one() {
     for (wall, expected) in [(5_000, 5_000), (4_000, 5_000), (6_000, 6_000)] {
         assert_eq!(time(&stamp(&mut applying, wall, vec![key(1, 0)])), expected);
     }
-    applying.note_time(9_000);
+    applying.begin_term(Instant::ZERO, Some((Index(1), 9_000)));
     assert_eq!(time(&stamp(&mut applying, 7_000, vec![key(1, 0)])), 9_000, "nor before what another leader wrote");
+}
+
+// R7.17
+#[test]
+fn the_wall_clock_is_ignored_while_an_entry_of_unknown_outcome_may_acquire_a_lock() {
+    let mut applier = new();
+    stamp(&mut applier, 5_000, vec![Proposal { id: CallId(1), session: None, command: lock() }]);
+    applier.wait(Index(1), Term(1), PendingProposal { id: CallId(1), bytes: 10, entry: None });
+    applier.settle_until(Instant::ZERO);
+    applier.expire(Instant::ZERO);
+    let next = |applier: &mut Applier| Entry::decode(&stamp(applier, 9_000, vec![key(2, 0)])[0].data).unwrap();
+    assert_eq!(next(&mut applier).time_unix_nanos, 5_000);
+    applier.withdraw(Index(1), &Resolution::NotLeader);
+    assert_eq!(next(&mut applier).time_unix_nanos, 9_000);
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::consensus::Append;
-use crate::consensus::applier::tests::limits;
-use crate::wire::entry::Command;
+use crate::consensus::applier::tests::{limits, lock};
+use crate::wire::entry::{Command, Entry};
 
 const ME: ReplicaId = ReplicaId(7);
 const OTHER: ReplicaId = ReplicaId(8);
@@ -239,4 +239,29 @@ fn the_lease_goes_back_once_the_server_answers_nothing_more() {
     }
     assert_eq!(rig.ends(), [(4, applied(4))]);
     assert!(!rig.notices.contains(&Notice::Overtaken) && rig.replica.leadership().leader == Some(OTHER));
+}
+
+// R7.17
+#[test]
+fn a_returning_holder_takes_its_time_from_the_log() {
+    let mut rig = Rig::leading();
+    rig.propose(1);
+    rig.write();
+    rig.wait(Duration::from_secs(100));
+    assert!(!rig.replica.leadership().is_self);
+    // The other holder's log time lacks those 100 s, as after a restart.
+    let data = Entry { time_unix_nanos: 2_000, session: None, command: lock() }.encode();
+    rig.log.push(LogEntry { index: Index(rig.log.len() as u64 + 1), term: Term(2), kind: 0, data });
+    let start = rig.now;
+    rig.claimed(Claim::Held(Term(3)));
+    while rig.reads.is_some() {
+        rig.read();
+    }
+    rig.write();
+    rig.propose(2);
+    rig.write();
+    let state = rig.replica.root();
+    assert_eq!((state.lock_count(), state.index().0), (1, rig.log.len() as u64));
+    let counted = u128::try_from(state.time_unix_nanos() - 2_000).unwrap();
+    assert!(counted <= rig.now.since(start).as_nanos(), "{counted} ns");
 }

@@ -268,7 +268,7 @@ impl RaftReplica {
         self.ticks_since_beat = 0;
         if gained {
             self.lease_barred = false;
-            self.applier.note_time(self.newest_time());
+            self.applier.begin_term(now, self.last_unapplied());
         } else {
             self.set_lease(Instant::ZERO);
             self.applier.settle_until(now + self.settle_wait());

@@ -32,6 +32,7 @@ const LONG_PAUSE: Duration = Duration::from_secs(1);
 /// The schedule of lock and token expiry, and its entries in flight.
 #[derive(Debug, Default)]
 pub(in crate::server) struct LockAndTokenExpiry {
+    /// An estimate of log time, extrapolated from the last entry of this leadership.
     time: SteadyTime,
     /// Time of the next check; `None` while nothing can be due.
     next: Option<Instant>,
@@ -73,6 +74,7 @@ impl LockAndTokenExpiry {
     pub(super) fn begin(&mut self) {
         self.grace = Grace::Wanted;
         self.locks_not_before = Instant::ZERO;
+        self.time = SteadyTime::default();
     }
 
     /// Schedules another grace period, so that holders can renew after a stall of this server, or after the state was
@@ -188,6 +190,8 @@ impl LockAndTokenExpiry {
     ) {
         self.locks_in_flight = self.locks_in_flight.saturating_sub(1);
         if matches!(resolution, Resolution::Applied { .. }) {
+            // An estimate that is ahead of log time would propose the same expiry in vain, round after round.
+            self.time = SteadyTime::default();
             let is_over = |name: &&LockName| {
                 let lock = at.state.var(&name.namespace, &name.path).and_then(|var| var.lock.as_ref());
                 lock.is_none_or(|lock| *lock.id != *name.lock_id)

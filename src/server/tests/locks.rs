@@ -140,6 +140,16 @@ fn a_grace_that_is_lost_is_given_again_and_nothing_ends_before() {
     assert_eq!(rig.server.metrics().counter(Id::LockGraces), 2);
 }
 
+#[test]
+fn log_time_that_lags_causes_no_flood_of_expiries() {
+    let mut rig = Rig::new();
+    acquire(&mut rig, "one", 0);
+    rig.wait(TTL);
+    rig.log_lag = TTL / 2;
+    rig.wait(TTL);
+    assert_eq!((rig.root.load().lock_count(), expiries(&rig)), (0, vec![1, 1]));
+}
+
 // R8.3: a renewal that waited while this server stood still is read after the lock's time, and counts all the same.
 #[test]
 fn a_standstill_takes_nobody_his_lock() {

@@ -83,6 +83,8 @@ pub(in crate::server) struct Rig {
     pub(in crate::server) runs: bool,
     /// A peer that takes no bytes.
     pub(super) deaf: Option<ConnId>,
+    /// Time by which the timestamps of new entries are behind the server's clock.
+    pub(super) log_lag: Duration,
 }
 
 pub(in crate::server) fn settings() -> Settings {
@@ -128,6 +130,7 @@ impl Rig {
             conns: 0,
             runs: true,
             deaf: None,
+            log_lag: Duration::ZERO,
         };
         rig.lead(2);
         rig
@@ -237,7 +240,7 @@ impl Rig {
     ) -> (Index, crate::state::Applied) {
         let mut state = State::clone(&self.root.load());
         let index = Index(state.index().0 + 1);
-        let passed = i64::try_from(self.now.since(Instant::ZERO).as_nanos()).unwrap();
+        let passed = i64::try_from(self.now.since(Instant::ZERO + self.log_lag).as_nanos()).unwrap();
         let entry = Entry { time_unix_nanos: START + passed, session, command };
         let applied = state.apply(index, Term(2), &entry);
         self.root.store(Arc::new(state));

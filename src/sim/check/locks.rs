@@ -1,5 +1,5 @@
 //! Checks locks from their holders' point of view: at most one holder at a time, no write with an outdated fence,
-//! waiters served in arrival order, and timely expiry. (R7.6, R8.1, R8.3, R8.28.)
+//! waiters served in arrival order, and timely expiry. (R7.6, R7.17, R8.1, R8.3, R8.28.)
 
 use std::time::Duration;
 
@@ -40,6 +40,7 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) 
         check_holders(case, &holds, wrongs);
         check_fences(case, path, &holds, wrongs);
         check_turns(case, path, wrongs);
+        check_log_time(case, replay, &holds, wrongs);
     }
     for hold in &replay.holds {
         check_end(case, hold, wrongs);
@@ -93,6 +94,29 @@ fn check_holders(case: &Case<'_>, holds: &[Held<'_>], wrongs: &mut Vec<String>) 
         }
         if second.fence <= first.fence {
             wrongs.push(format!("the fence {} after {}: {:?}", second.fence, first.fence, second.operation));
+        }
+    }
+}
+
+/// Checks that log time advances no faster than real time while a lock is held. A jump shortens the lock, but only
+/// rarely by enough to show as two holders.
+fn check_log_time(case: &Case<'_>, replay: &Replay, holds: &[Held<'_>], wrongs: &mut Vec<String>) {
+    for held in holds {
+        let Some(hold) = replay.holds.iter().find(|hold| hold.acquired == held.index) else { continue };
+        let tenure = hold.acquired..=hold.ended.unwrap_or(u64::MAX);
+        let mut steps = case.steps.iter().filter(|step| tenure.contains(&step.index));
+        let Some(first) = steps.next() else { continue };
+        let jump = steps.find_map(|step| {
+            let applied = case.history.lives.iter().filter_map(|life| life.applied.get(&step.index)).min()?;
+            let passed = applied.since(held.operation.invoked);
+            let counted = Duration::from_nanos(u64::try_from(step.time - first.time).ok()?);
+            (counted > passed + case.skew(passed)).then_some((step.index, counted, passed))
+        });
+        if let Some((index, counted, passed)) = jump {
+            wrongs.push(format!(
+                "log time advanced by {counted:?} in {passed:?}, from the lock of entry {} to entry {index}",
+                held.index
+            ));
         }
     }
 }

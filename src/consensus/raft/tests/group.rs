@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Disk, Rig, applied, limits};
 use crate::base::id::{CallId, ReplicaId};
+use crate::consensus::applier::tests::lock;
 use crate::consensus::raft::io;
 use crate::consensus::{Input, Notice, Proposal, Replica, Resolution};
 use crate::wire::entry::Command;
@@ -13,13 +14,15 @@ struct Group {
     rigs: Vec<Rig>,
     /// Replicas that are cut off in both directions.
     cut: Vec<u64>,
+    /// Whether the next leader gets a proposal before it has applied its log.
+    proposes_when_elected: bool,
 }
 
 impl Group {
     fn start() -> Group {
         let voters: Vec<ReplicaId> = (1..=3).map(ReplicaId).collect();
         let rigs = (1..=3).map(|id| Rig::start(id, limits(), Disk::default(), Some(voters.clone()))).collect();
-        Group { rigs, cut: Vec::new() }
+        Group { rigs, cut: Vec::new(), proposes_when_elected: false }
     }
 
     fn deliver(&mut self) {
@@ -27,6 +30,11 @@ impl Group {
             let mut messages = Vec::new();
             for rig in &mut self.rigs {
                 rig.settle();
+                let leadership = rig.replica.leadership();
+                if leadership.is_self && !leadership.ready && std::mem::take(&mut self.proposes_when_elected) {
+                    rig.propose([2]);
+                    rig.settle();
+                }
                 messages.append(&mut rig.outbox);
             }
             messages.retain(|message| !self.cut.contains(&message.from) && !self.cut.contains(&message.to));
@@ -61,6 +69,22 @@ impl Group {
             }
         }
         panic!("nobody was elected");
+    }
+
+    /// Transfers leadership between two replicas, given by position.
+    fn transfer(&mut self, from: usize, to: usize) {
+        let id = self.rigs[to].replica.id;
+        self.rigs[from].input(Input::Transfer { id: CallId(99), to: Some(id) });
+        assert_eq!(self.elect(&[id.0]), to);
+    }
+
+    /// Commits a command at the leader, and returns its log time.
+    fn write(&mut self, leader: usize, command: Command) -> i64 {
+        let before = self.rigs[leader].root.index();
+        self.rigs[leader].input(Input::Propose(vec![Proposal { id: CallId(1), session: None, command }]));
+        (0..3).for_each(|_| self.tick());
+        assert!(self.rigs[leader].root.index() > before);
+        self.rigs[leader].root.time_unix_nanos()
     }
 }
 
@@ -192,4 +216,64 @@ fn what_nothing_settles_is_unknown_after_a_bounded_wait() {
     };
     assert_eq!(ended, [(1, Resolution::Unknown)]);
     assert!(ticks > 100, "after it stepped down and waited, not at once: {ticks}");
+}
+
+const SECOND_NANOS: i64 = 1_000_000_000;
+const HOUR_NANOS: i64 = 3600 * SECOND_NANOS;
+
+// R7.17
+#[test]
+fn a_returning_leader_takes_its_time_from_the_log() {
+    let mut group = Group::start();
+    let old = group.elect(&[1, 2, 3]);
+    let old_id = group.rigs[old].replica.id.0;
+    // An entry that is never committed takes the first leader's clock an hour ahead.
+    group.cut = vec![old_id];
+    group.rigs[old].wall += HOUR_NANOS;
+    group.rigs[old].propose([1]);
+    let new = group.elect(&others(old_id));
+    group.cut.clear();
+    let (start, locked) = (group.rigs[new].now, group.write(new, lock()));
+    group.transfer(new, old);
+    let passed = group.rigs[old].now.since(start);
+    let counted = group.write(old, Command::Noop) - locked;
+    assert!(u128::try_from(counted).unwrap() <= passed.as_nanos(), "{counted} ns in {passed:?}");
+}
+
+// R7.17
+#[test]
+fn a_new_leader_ignores_its_wall_clock_until_it_has_applied_its_log() {
+    let mut group = Group::start();
+    let old = group.elect(&[1, 2, 3]);
+    let wall = group.rigs[old].wall;
+    // The followers store the acquisition, and do not learn that it is committed.
+    group.rigs[old].input(Input::Propose(vec![Proposal { id: CallId(1), session: None, command: lock() }]));
+    group.rigs[old].settle();
+    for message in std::mem::take(&mut group.rigs[old].outbox) {
+        group.rigs[usize::try_from(message.to).unwrap() - 1].input(Input::Raft(io::Input::Messages(vec![message])));
+    }
+    group.cut = vec![group.rigs[old].replica.id.0];
+    group.rigs.iter_mut().for_each(|rig| rig.wall += HOUR_NANOS);
+    group.proposes_when_elected = true;
+    let new = group.elect(&others(group.cut[0]));
+    let state = &group.rigs[new].root;
+    assert_eq!(state.lock_count(), 1);
+    assert!(state.time_unix_nanos() - wall < 60 * SECOND_NANOS, "{} ns", state.time_unix_nanos() - wall);
+    assert!(matches!(group.rigs[new].resolved()[..], [(2, Resolution::Applied { .. })]));
+}
+
+// R8.3
+#[test]
+fn log_time_advances_under_a_succession_of_idle_leaders() {
+    let mut group = Group::start();
+    let mut leader = group.elect(&[1, 2, 3]);
+    let (start, locked) = (group.rigs[leader].now, group.write(leader, lock()));
+    for _ in 0..4 {
+        (0..50).for_each(|_| group.tick());
+        group.transfer(leader, (leader + 1) % 3);
+        leader = (leader + 1) % 3;
+        let passed = group.rigs[leader].now.since(start).as_nanos();
+        let counted = u128::try_from(group.write(leader, Command::Noop) - locked).unwrap();
+        assert!((passed * 9 / 10..=passed).contains(&counted), "{counted} of {passed} ns");
+    }
 }

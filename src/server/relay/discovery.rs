@@ -4,9 +4,13 @@
 //! that the relay knows, so there is no needless polling. A stalled server cannot hide a change, since the other one
 //! reports it.
 //!
+//! A table is only its server's opinion, and may be the last word of one that was cut off or has died since. So a watch
+//! stays only with a server that names the current leader. Otherwise it moves on: first among the servers that the table
+//! calls alive, then among all that are in the table or in the configuration.
+//!
 //! Servers without `Holdfast.Servers`, such as Nomad's, are polled periodically with `Status.Peers`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +40,12 @@ const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 /// Delay between a reply and the next query, which limits the rate if the table changes constantly.
 const AFTER_NEWS: Duration = Duration::from_millis(20);
+/// Time that a server gets to learn of a leader before another server is asked.
+const LEADER_WAIT: Duration = Duration::from_secs(2);
+/// Time allowed for connecting and for a reply that is due, after which the server counts as stalled.
+const REPLY_LIMIT: Duration = Duration::from_secs(5);
+/// Number of servers in a row that a watch leaves before it stops trusting the table's choice of live servers.
+const MISSES_MAX: u32 = 2;
 /// Polling interval for servers that do not support the blocking query.
 const LOOK_AGAIN: Duration = Duration::from_secs(15);
 /// Text in the error of a server that does not know a method.
@@ -51,10 +61,35 @@ const NAME_BYTES_MAX: usize = 128;
 struct ServerWatch {
     /// The server being asked and the ID of the outbound call, while a query is in flight.
     asked: Option<(Arc<str>, Option<Ticket>)>,
-    /// The server that last answered, and the mark of the table that it returned.
-    known: (Arc<str>, u64),
+    /// Time by which the query in flight must be answered. `None` if it waits for a change, however long that takes.
+    deadline: Option<Instant>,
+    /// The server that was asked last.
+    server: Arc<str>,
+    /// The mark of that server's last table; 0 if it has sent none, or if the watch is to move on.
+    mark: u64,
+    /// The term of that table, if it was current and named a leader.
+    led_term: Option<u64>,
     next_at: Instant,
+    /// Queries in a row that failed.
     failures: u32,
+    /// Servers in a row that failed or named no current leader.
+    misses: u32,
+}
+
+impl ServerWatch {
+    /// Makes the next query go to another server, if there is one.
+    fn move_on(&mut self) {
+        (self.mark, self.led_term, self.misses) = (0, None, self.misses.saturating_add(1));
+    }
+
+    /// Returns the limit on how long the server may hold the query; `None` for the server's default.
+    fn wait(&self) -> Option<Duration> {
+        match (self.mark, self.led_term) {
+            (0, _) => Some(Duration::ZERO),
+            (_, None) => Some(LEADER_WAIT),
+            (_, Some(_)) => None,
+        }
+    }
 }
 
 /// The state machine that keeps a relay's table of servers current. Idle on a server.
@@ -66,7 +101,6 @@ pub(in crate::server) struct Discovery {
     /// Term of the newest table received.
     term: u64,
     pub(in crate::server) leader: Arc<str>,
-    turn: usize,
     /// Whether the servers are not holdfast's, and so neither support sessions nor report the leader.
     servers_are_nomad: bool,
     /// Methods that only the servers know, by name and by whether the call is a read.
@@ -111,48 +145,72 @@ impl Discovery {
         Some(method)
     }
 
-    /// Returns the time at which the next query is due.
+    /// Returns the time at which the next query is due, or one in flight is overdue.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
-        let idle = self.watches.iter().filter(|watch| watch.asked.is_none());
-        idle.map(|watch| watch.next_at).min().filter(|_| self.is_relay())
+        let due = |watch: &ServerWatch| if watch.asked.is_some() { watch.deadline } else { Some(watch.next_at) };
+        self.watches.iter().filter_map(due).min().filter(|_| self.is_relay())
     }
 
-    /// Returns the next watch that is due, the server to ask, and the mark of that server's last table.
+    /// Returns whether a watched server names a leader for the term of the adopted table.
+    fn is_confirmed(&self) -> bool {
+        self.watches.iter().any(|watch| watch.led_term == Some(self.term))
+    }
+
+    /// Returns the servers that a watch may ask next, which are never those that are being asked.
     ///
     /// Servers reported as silent are asked if no other is left, since the reporting server may be the isolated one.
+    fn candidates(&self, watch: &ServerWatch, known: &[Neighbour]) -> BTreeSet<Arc<str>> {
+        let is_free = |address: &&Arc<str>| {
+            !self.watches.iter().any(|watch| watch.asked.as_ref().is_some_and(|(at, _)| at == *address))
+        };
+        let of_table = |is_alive: bool| -> BTreeSet<Arc<str>> {
+            let those = known.iter().filter(|server| server.is_alive == is_alive).map(|server| &server.address);
+            those.filter(is_free).cloned().collect()
+        };
+        let is_lost = watch.misses >= MISSES_MAX;
+        let mut free = of_table(true);
+        // A configured address may belong to another cluster by now, so it is the last resort.
+        if (is_lost && !self.is_confirmed()) || !known.iter().any(|server| server.is_alive) {
+            free.extend(self.configured.iter().filter(is_free).cloned());
+        }
+        if is_lost || free.is_empty() {
+            free.extend(of_table(false));
+        }
+        free
+    }
+
+    /// Begins the query of the next watch that is due. Returns the watch, the server to ask, and the mark of that
+    /// server's last table.
     fn pop_due(&mut self, now: Instant, known: &[Neighbour]) -> Option<(usize, Arc<str>, u64)> {
         if !self.is_relay() {
             return None;
         }
         let is_due = |watch: &ServerWatch| watch.asked.is_none() && watch.next_at <= now;
         let nth = self.watches.iter().position(is_due)?;
-        let is_asked = |address: &Arc<str>| {
-            self.watches.iter().any(|watch| watch.asked.as_ref().is_some_and(|(at, _)| at == address))
-        };
-        let of_table = |is_alive: bool| {
-            let those = known.iter().filter(|server| server.is_alive == is_alive).map(|server| &server.address);
-            those.filter(|address| !is_asked(address)).collect::<Vec<_>>()
-        };
-        let mut free = match known.iter().any(|server| server.is_alive) {
-            true => of_table(true),
-            false => self.configured.iter().filter(|address| !is_asked(address)).collect(),
-        };
-        if free.is_empty() {
-            free = of_table(false);
-        }
-        let watch = self.watches.get_mut(nth)?;
+        let free = self.candidates(&self.watches[nth], known);
+        let watch = &mut self.watches[nth];
         // Prefer the same server: another would answer at once, since its table is not known yet.
-        let same = free.iter().find(|address| watch.failures == 0 && ***address == watch.known.0);
-        self.turn += usize::from(same.is_none());
-        let to = same.or_else(|| free.get(self.turn % free.len().max(1))).map(|address| Arc::clone(address));
-        let Some(to) = to else {
-            // Every known server is already being watched.
-            watch.next_at = now + LOOK_AGAIN;
-            return self.pop_due(now, known);
-        };
-        watch.asked = Some((Arc::clone(&to), None));
-        let mark = if watch.known.0 == to { watch.known.1 } else { 0 };
-        Some((nth, to, mark))
+        if watch.mark == 0 || !free.contains(&watch.server) {
+            (watch.mark, watch.led_term) = (0, None);
+            let Some(next) = free.iter().find(|address| **address > watch.server).or(free.first()) else {
+                // Every known server is already being watched.
+                watch.next_at = now + LOOK_AGAIN;
+                return self.pop_due(now, known);
+            };
+            watch.server = Arc::clone(next);
+        }
+        watch.asked = Some((Arc::clone(&watch.server), None));
+        watch.deadline = watch.wait().map(|wait| now + wait + REPLY_LIMIT);
+        Some((nth, Arc::clone(&watch.server), watch.mark))
+    }
+
+    /// Fails a query whose reply is overdue, and returns its outbound call.
+    fn pop_overdue(&mut self, now: Instant, outputs: &mut Outputs) -> Option<Ticket> {
+        let is_overdue = |watch: &ServerWatch| watch.asked.is_some() && watch.deadline.is_some_and(|at| at <= now);
+        let nth = self.watches.iter().position(is_overdue)?;
+        let (to, ticket) = self.watches[nth].asked.take()?;
+        self.on_table(now, outputs, (nth, &to), Err("no answer in time".into()));
+        ticket
     }
 
     /// Ends a watch's query and schedules the next: after the given delay, or with backoff if `after` is `None`.
@@ -164,6 +222,7 @@ impl Discovery {
             None => {
                 let wait = RETRY_MIN.saturating_mul(1 << watch.failures.min(8)).min(RETRY_MAX);
                 (watch.next_at, watch.failures) = (now + wait, watch.failures.saturating_add(1));
+                watch.move_on();
             }
         }
     }
@@ -172,6 +231,23 @@ impl Discovery {
     /// that has lost sight of the leader, is not.
     fn is_news(&self, table: &ServersResponse) -> bool {
         table.term > self.term || (table.term == self.term && (!table.leader.is_empty() || self.leader.is_empty()))
+    }
+
+    /// Records a server's table in its watch, and returns whether to adopt it.
+    fn judge(&mut self, nth: usize, table: &ServersResponse) -> bool {
+        let is_unchanged = self.watches[nth].mark == table.mark;
+        let has_leader = !table.leader.is_empty();
+        // Terms begin again in a cluster that is rebuilt from a backup. A deposed leader is soon forgotten, so one that
+        // is still named after `LEADER_WAIT` outranks a higher term for which no server names a leader.
+        let is_current = self.is_news(table) || (has_leader && is_unchanged && !self.is_confirmed());
+        let watch = &mut self.watches[nth];
+        (watch.mark, watch.led_term) = (table.mark, (is_current && has_leader).then_some(table.term));
+        if watch.led_term.is_some() {
+            watch.misses = 0;
+        } else if is_unchanged {
+            watch.move_on();
+        }
+        is_current
     }
 }
 
@@ -202,6 +278,9 @@ impl Discovery {
         if self.servers_are_nomad {
             let peers = Vec::<String>::from_bytes(&body).ok();
             self.end(now, nth, peers.is_some().then_some(LOOK_AGAIN));
+            if peers.is_some() {
+                self.watches[nth].misses = 0;
+            }
             let neighbour = |address: String| Neighbour {
                 address: address.as_str().into(),
                 id: address.clone(),
@@ -214,10 +293,7 @@ impl Discovery {
         let table = ServersResponse::from_bytes(&body).ok();
         self.end(now, nth, table.is_some().then_some(AFTER_NEWS));
         let table = table?;
-        if let Some(watch) = self.watches.get_mut(nth) {
-            watch.known = (Arc::clone(to), table.mark);
-        }
-        if !self.is_news(&table) {
+        if !self.judge(nth, &table) {
             return None;
         }
         let is_other = *self.leader != *table.leader;
@@ -237,10 +313,16 @@ impl Discovery {
 }
 
 impl Discovery {
-    /// Sends the next table query. Returns `false` if none is due.
+    /// Gives up overdue queries and sends the next one. Returns `false` if nothing was due.
     pub(in crate::server) fn ask_next(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
+        if let Some(ticket) = self.pop_overdue(cx.now, cx.outputs) {
+            forwarding.outbound.give_up(cx.now, &mut cx.conns.table, ticket);
+            return true;
+        }
         let Some((nth, to, known)) = self.pop_due(cx.now, forwarding.servers.neighbours()) else { return false };
-        let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
+        let max_query_time = self.watches[nth].wait().and_then(|wait| i64::try_from(wait.as_nanos()).ok()).unwrap_or(0);
+        let region = cx.settings.region.clone();
+        let query = QueryOptions { region, allow_stale: true, max_query_time, ..QueryOptions::default() };
         let outgoing = if self.servers_are_nomad {
             OutboundRequest::call("Status.Peers", GenericRequest { query }.to_shared())
         } else {
@@ -288,78 +370,4 @@ impl Discovery {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn scout() -> Discovery {
-        let servers = vec!["a:1".to_owned(), "b:1".to_owned(), "c:1".to_owned()];
-        Discovery::new(Some(&Relay { servers, ..Relay::default() }))
-    }
-
-    #[test]
-    fn two_servers_are_asked_at_a_time_and_a_failed_one_is_followed_by_another() {
-        let mut scout = scout();
-        let now = Instant::ZERO;
-        let one = scout.pop_due(now, &[]);
-        let other = scout.pop_due(now, &[]);
-        assert!(one.is_some() && other.is_some() && one.as_ref().map(|one| &one.1) != other.as_ref().map(|one| &one.1));
-        assert_eq!((scout.pop_due(now, &[]), scout.next()), (None, None));
-        scout.end(now, 0, None);
-        assert_eq!(scout.next(), Some(now + RETRY_MIN));
-        let again = scout.pop_due(now + RETRY_MIN, &[]);
-        assert!(again.is_some_and(|again| other.is_some_and(|other| again.1 != other.1)));
-        assert_eq!(Discovery::new(None).next(), None);
-    }
-
-    #[test]
-    fn who_has_answered_is_asked_for_its_next_table() {
-        let mut scout = scout();
-        let now = Instant::ZERO;
-        let _other = scout.pop_due(now, &[]);
-        for mark in 0..5 {
-            let Some((nth, to, _)) = scout.pop_due(now, &[]) else { panic!("nobody is asked") };
-            assert!(mark == 0 || (to.clone(), mark) == scout.watches[nth].known, "{to} {mark}");
-            scout.end(now, nth, Some(Duration::ZERO));
-            scout.watches[nth].known = (to, mark + 1);
-        }
-    }
-
-    #[test]
-    fn a_lone_server_is_asked_once() {
-        let mut scout = Discovery::new(Some(&Relay { servers: vec!["a:1".to_owned()], ..Relay::default() }));
-        assert!(scout.pop_due(Instant::ZERO, &[]).is_some());
-        assert_eq!(scout.pop_due(Instant::ZERO, &[]), None);
-        assert_eq!(scout.next(), Some(Instant::ZERO + LOOK_AGAIN));
-    }
-
-    // A relay that begins while one server runs, and one whose only witness is cut off from the others.
-    #[test]
-    fn who_is_said_to_be_silent_is_asked_when_no_other_is_left() {
-        let server = |address: &str, is_alive| Neighbour {
-            address: address.into(),
-            id: address.to_owned(),
-            name: address.to_owned(),
-            leads: false,
-            is_alive,
-        };
-        let mut scout = scout();
-        let mut asked = |known: &[Neighbour]| {
-            let due = scout.pop_due(Instant::ZERO, known);
-            due.map(|(_, to, _)| to.to_string())
-        };
-        assert_eq!(asked(&[server("a:1", true), server("b:1", false)]).as_deref(), Some("a:1"));
-        assert_eq!(asked(&[server("a:1", true), server("b:1", false)]).as_deref(), Some("b:1"));
-        assert_eq!(asked(&[server("a:1", true), server("b:1", false)]), None);
-    }
-
-    #[test]
-    fn an_older_table_is_no_news() {
-        let table = |term, leader: &str| ServersResponse { term, leader: leader.to_owned(), ..Default::default() };
-        let mut scout = scout();
-        assert!(scout.is_news(&table(0, "")));
-        (scout.term, scout.leader) = (5, "a:1".into());
-        for (term, leader, is_news) in [(4, "b:1", false), (5, "", false), (5, "a:1", true), (6, "", true)] {
-            assert_eq!(scout.is_news(&table(term, leader)), is_news, "{term} {leader}");
-        }
-    }
-}
+mod tests;

@@ -1,0 +1,204 @@
+//! Tests of which servers a relay asks, and which tables it adopts.
+
+use super::*;
+use crate::base::metric::Metrics;
+
+fn scout() -> Discovery {
+    let servers = vec!["a:1".to_owned(), "b:1".to_owned(), "c:1".to_owned()];
+    Discovery::new(Some(&Relay { servers, ..Relay::default() }))
+}
+
+#[test]
+fn two_servers_are_asked_at_a_time_and_a_failed_one_is_followed_by_another() {
+    let mut scout = scout();
+    let now = Instant::ZERO;
+    let one = scout.pop_due(now, &[]);
+    let other = scout.pop_due(now, &[]);
+    assert!(one.is_some() && other.is_some() && one.as_ref().map(|one| &one.1) != other.as_ref().map(|one| &one.1));
+    assert_eq!((scout.pop_due(now, &[]), scout.next()), (None, Some(now + REPLY_LIMIT)));
+    scout.end(now, 0, None);
+    assert_eq!(scout.next(), Some(now + RETRY_MIN));
+    let again = scout.pop_due(now + RETRY_MIN, &[]);
+    assert!(again.is_some_and(|again| other.is_some_and(|other| again.1 != other.1)));
+    assert_eq!(Discovery::new(None).next(), None);
+}
+
+#[test]
+fn who_has_answered_is_asked_for_its_next_table() {
+    let mut scout = scout();
+    let now = Instant::ZERO;
+    let _other = scout.pop_due(now, &[]);
+    for mark in 0..5 {
+        let Some((nth, to, known)) = scout.pop_due(now, &[]) else { panic!("nobody is asked") };
+        assert!(mark == 0 || (&*to, mark) == ("b:1", known), "{to} {mark}");
+        scout.end(now, nth, Some(Duration::ZERO));
+        scout.watches[nth].mark = mark + 1;
+    }
+}
+
+#[test]
+fn a_lone_server_is_asked_once() {
+    let mut scout = Discovery::new(Some(&Relay { servers: vec!["a:1".to_owned()], ..Relay::default() }));
+    assert!(scout.pop_due(Instant::ZERO, &[]).is_some());
+    assert_eq!(scout.pop_due(Instant::ZERO, &[]), None);
+    assert_eq!(scout.watches[1].next_at, Instant::ZERO + LOOK_AGAIN);
+}
+
+// A relay that begins while one server runs, and one whose only witness is cut off from the others.
+#[test]
+fn who_is_said_to_be_silent_is_asked_when_no_other_is_left() {
+    let server = |address: &str, is_alive| Neighbour {
+        address: address.into(),
+        id: address.to_owned(),
+        name: address.to_owned(),
+        leads: false,
+        is_alive,
+    };
+    let mut scout = scout();
+    let mut asked = |known: &[Neighbour]| {
+        let due = scout.pop_due(Instant::ZERO, known);
+        due.map(|(_, to, _)| to.to_string())
+    };
+    assert_eq!(asked(&[server("a:1", true), server("b:1", false)]).as_deref(), Some("a:1"));
+    assert_eq!(asked(&[server("a:1", true), server("b:1", false)]).as_deref(), Some("b:1"));
+    assert_eq!(asked(&[server("a:1", true), server("b:1", false)]), None);
+}
+
+#[test]
+fn an_older_table_is_no_news() {
+    let table = |term, leader: &str| ServersResponse { term, leader: leader.to_owned(), ..Default::default() };
+    let mut scout = scout();
+    assert!(scout.is_news(&table(0, "")));
+    (scout.term, scout.leader) = (5, "a:1".into());
+    for (term, leader, is_news) in [(4, "b:1", false), (5, "", false), (5, "a:1", true), (6, "", true)] {
+        assert_eq!(scout.is_news(&table(term, leader)), is_news, "{term} {leader}");
+    }
+}
+
+/// The behaviour of a simulated server.
+#[derive(Clone)]
+enum Server {
+    Dead,
+    Stalled,
+    Answers(ServersResponse),
+}
+
+/// Returns a server whose table lists `a` to `e`, of which those in `alive` are alive.
+fn answers(term: u64, leader: &str, alive: &str) -> Server {
+    let row = |name| ServerRow { address: format!("{name}:1"), alive: alive.contains(name), ..ServerRow::default() };
+    let (mark, servers) = (term * 10 + u64::from(leader.is_empty()), "abcde".chars().map(row).collect());
+    Server::Answers(ServersResponse { mark, term, leader: leader.to_owned(), servers })
+}
+
+/// A relay's discovery among the servers `a` to `e`.
+struct Rig {
+    discovery: Discovery,
+    table: Vec<Neighbour>,
+    now: Instant,
+    /// For each watch, the time at which its server stops holding the query.
+    held_until: [Option<Instant>; WATCHES],
+    queries: usize,
+}
+
+impl Rig {
+    /// Returns a relay that has adopted the table of these servers.
+    fn knowing(servers: &[Server]) -> Rig {
+        let (table, held_until) = (Vec::new(), [None; WATCHES]);
+        let mut rig = Rig { discovery: scout(), table, now: Instant::ZERO, held_until, queries: 0 };
+        rig.run(1, servers);
+        assert!(!rig.table.is_empty());
+        rig
+    }
+
+    /// Runs for some seconds, and returns the leader that the relay then knows. Servers that are not given are dead.
+    fn run(&mut self, seconds: u64, servers: &[Server]) -> &str {
+        let mut outputs = Outputs::new(Metrics::default());
+        for _ in 0..seconds * 100 {
+            self.now += Duration::from_millis(10);
+            self.discovery.pop_overdue(self.now, &mut outputs);
+            while let Some((nth, ..)) = self.discovery.pop_due(self.now, &self.table) {
+                self.held_until[nth] = self.discovery.watches[nth].wait().map(|wait| self.now + wait);
+                self.queries += 1;
+            }
+            for nth in 0..WATCHES {
+                let watch = &self.discovery.watches[nth];
+                let Some((to, _)) = watch.asked.clone() else { continue };
+                let is_held = self.held_until[nth].is_none_or(|until| self.now < until);
+                let result = match servers.get(usize::from(to.as_bytes()[0] - b'a')) {
+                    None | Some(Server::Dead) => Err("connection refused".into()),
+                    Some(Server::Stalled) => continue,
+                    Some(Server::Answers(table)) if table.mark == watch.mark && is_held => continue,
+                    Some(Server::Answers(table)) => Ok(table.to_bytes().into()),
+                };
+                if let Some(table) = self.discovery.on_table(self.now, &mut outputs, (nth, &to), result) {
+                    self.table = table;
+                }
+            }
+        }
+        &self.discovery.leader
+    }
+}
+
+#[test]
+fn the_leader_is_found_after_the_only_live_server_of_the_table_has_died() {
+    let mut rig = Rig::knowing(&[answers(5, "a:1", "a")]);
+    let led = answers(6, "c:1", "bc");
+    assert_eq!(rig.run(5, &[Server::Dead, led.clone(), led]), "c:1");
+}
+
+#[test]
+fn stalled_servers_do_not_end_the_search() {
+    let mut rig = Rig::knowing(&[answers(5, "a:1", "a")]);
+    let servers = [Server::Dead, Server::Stalled, Server::Stalled, Server::Stalled, answers(6, "e:1", "e")];
+    assert_eq!(rig.run(30, &servers), "e:1");
+}
+
+#[test]
+fn the_majority_is_found_when_both_watched_servers_are_cut_off_from_it() {
+    let (led, cut_off, majority) = (answers(5, "a:1", "ab"), answers(5, "", "ab"), answers(6, "d:1", "cde"));
+    let mut rig = Rig::knowing(&[led.clone(), led]);
+    assert_eq!(rig.run(10, &[cut_off.clone(), cut_off, majority.clone(), majority.clone(), majority]), "d:1");
+}
+
+#[test]
+fn a_configured_server_is_asked_when_all_servers_of_the_table_are_gone() {
+    let mut rig = Rig::knowing(&[answers(5, "a:1", "abcde")]);
+    rig.discovery.configured.push("f:1".into());
+    let mut servers = vec![Server::Dead; 5];
+    servers.push(answers(6, "f:1", ""));
+    assert_eq!(rig.run(15, &servers), "f:1");
+}
+
+#[test]
+fn a_rebuilt_cluster_is_followed_although_its_term_is_lower() {
+    let mut rig = Rig::knowing(&vec![answers(50, "a:1", "abc"); 3]);
+    assert_eq!(rig.run(5, &vec![answers(2, "b:1", "abc"); 3]), "b:1");
+}
+
+#[test]
+fn a_server_that_lags_does_not_outrank_one_that_names_the_current_leader() {
+    let mut rig = Rig::knowing(&vec![answers(6, "a:1", "abc"); 3]);
+    let servers = [answers(6, "a:1", "abc"), answers(5, "b:1", "abc"), answers(5, "b:1", "abc")];
+    for _ in 0..20 {
+        assert_eq!(rig.run(1, &servers), "a:1");
+    }
+}
+
+#[test]
+fn servers_that_name_the_leader_are_not_polled() {
+    let servers = vec![answers(5, "a:1", "abc"); 3];
+    let mut rig = Rig::knowing(&servers);
+    let queries = rig.queries;
+    rig.run(60, &servers);
+    assert_eq!((rig.queries, rig.discovery.next()), (queries, None));
+}
+
+#[test]
+fn a_configured_address_outside_the_table_is_left_alone_while_a_server_names_the_leader() {
+    let mut servers = vec![Server::Dead; 5];
+    servers[0] = answers(5, "a:1", "a");
+    let mut rig = Rig::knowing(&servers);
+    rig.discovery.configured.push("f:1".into());
+    servers.push(answers(9, "f:1", ""));
+    assert_eq!(rig.run(60, &servers), "a:1");
+}

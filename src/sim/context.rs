@@ -26,8 +26,8 @@ use super::trace::Trace;
 /// Wall-clock time at the start of a simulation: 2026-01-01T00:00:00Z.
 const EPOCH_UNIX_NANOS: i64 = 1_767_225_600_000_000_000;
 
-/// Number of log lines kept for diagnosing a failure.
-const LOG_LINES_KEPT: usize = 400;
+/// Number of log lines kept for diagnosing a failure: all of an ordinary run, whose cause may lie minutes back.
+const LOG_LINES_KEPT: usize = 20_000;
 
 /// A scheduled event.
 #[derive(Debug)]

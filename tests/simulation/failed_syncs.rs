@@ -1,13 +1,18 @@
 //! Syncs that fail, and power cuts after them: nothing acknowledged rests on what a failed sync left behind. Rule: R7.4.
 //!
-//! `HOLDFAST_SIM_FROM=N cargo test failed_syncs` cuts the power in other worlds; what fails names its seed.
+//! `rig.rs` describes the variables that select other seeds.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use holdfast::base::time::Instant;
 use holdfast::sim::ground::{Event, Nemesis};
 use holdfast::sim::{Mutant, Options, Report, World};
 
+use crate::rig::{number, seeds, show, try_all};
+
+/// Seeds within which a thousand power cuts must have happened.
+const SEEDS_MAX: u64 = 1000;
 /// Between two failed syncs.
 const EVERY: Duration = Duration::from_secs(4);
 
@@ -27,23 +32,33 @@ fn live_with_failing_syncs(options: Options) -> Report {
     world.run()
 }
 
+/// Every eighth world is a cluster.
+fn world(seed: u64) -> Options {
+    if seed.is_multiple_of(8) { Options::cluster(seed) } else { Options::from_seed(seed) }
+}
+
 // R7.4
 #[test]
 fn a_thousand_power_cuts_among_failing_syncs_take_nothing_that_was_acknowledged() {
-    let from = std::env::var("HOLDFAST_SIM_FROM").map_or(0, |text| text.parse().unwrap());
-    let (mut cuts, mut failed) = (0, 0);
-    for seed in from.. {
-        let options = if seed % 8 == 0 { Options::cluster(seed) } else { Options::from_seed(seed) };
-        let report = live_with_failing_syncs(options);
-        assert!(report.wrongs.is_empty(), "HOLDFAST_SIM_FROM={seed} shows it:\n{}", report.wrongs.join("\n"));
+    let (cuts, failed) = (Cell::new(0), Cell::new(0));
+    let has_count = number("HOLDFAST_SIM_SEEDS").is_some();
+    let seeds = seeds(SEEDS_MAX).take_while(|_| has_count || cuts.get() < 1000);
+    let add = |report: Report| {
         let count = |kind| report.injected.get(kind).copied().unwrap_or(0);
-        (cuts, failed) = (cuts + count("power cuts"), failed + count("failed syncs"));
-        if cuts >= 1000 {
-            eprintln!("{} worlds from seed {from}: {cuts} power cuts, {failed} failed syncs, lost 0", seed + 1 - from);
-            break;
-        }
-    }
-    assert!(failed > cuts / 4, "only {failed} syncs failed");
+        cuts.set(cuts.get() + count("power cuts"));
+        failed.set(failed.get() + count("failed syncs"));
+    };
+    try_all(seeds, |seed| live_with_failing_syncs(world(seed)), add);
+    let (cuts, failed) = (cuts.get(), failed.get());
+    println!("{cuts} power cuts, {failed} failed syncs, lost 0");
+    assert!(has_count || cuts >= 1000, "only {cuts} power cuts");
+    assert!(cuts < 100 || failed > cuts / 4, "only {failed} syncs failed");
+}
+
+#[test]
+fn one_seed_shows_what_happened() {
+    let seed = number("HOLDFAST_SIM_SEED").unwrap_or(0);
+    show(seed, &live_with_failing_syncs(Options { keep_log: true, ..world(seed) }));
 }
 
 // R7.2, R7.4: `sim_planted_faults` has the same for a server that is alone.

@@ -1,10 +1,11 @@
 //! What the tests of the simulation share: many seeds, one seed that shows what happened, the same seed twice, and
 //! mistakes that must be caught. [`Worlds`] says which worlds.
 //!
-//! `HOLDFAST_SIM_SEEDS=N` tries N seeds, from `HOLDFAST_SIM_FROM` on when that is set. A failure prints the seed;
-//! `HOLDFAST_SIM_SEED=N` lives through that one again and prints what happened in it last.
+//! `HOLDFAST_SIM_SEEDS=N` tries N seeds, from `HOLDFAST_SIM_FROM` on when that is set. Every seed that fails is printed;
+//! `HOLDFAST_SIM_SEED=N` runs that one again and prints its log. `tests/seeds` tries fresh seeds of every kind of world.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{RefUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -118,8 +119,45 @@ impl From<Report> for Sum {
 /// Of all tests of this program that have ended.
 static SO_FAR: Mutex<Sum> = Mutex::new(Sum::new());
 
-fn number(name: &str) -> Option<u64> {
+pub fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
+}
+
+/// Returns the seeds that the environment asks for; by default, the first `default_count`.
+pub fn seeds(default_count: u64) -> std::ops::Range<u64> {
+    let from = number("HOLDFAST_SIM_FROM").unwrap_or(0);
+    from..from + number("HOLDFAST_SIM_SEEDS").unwrap_or(default_count)
+}
+
+/// Runs every seed and hands on the reports of those that pass. Fails at the end if any has failed or panicked.
+/// `tests/seeds` reads the lines that this prints.
+pub fn try_all(
+    seeds: impl Iterator<Item = u64>,
+    run: impl Fn(u64) -> Report + RefUnwindSafe,
+    mut passed: impl FnMut(Report),
+) {
+    let (mut tried, mut failed) = (0, Vec::new());
+    for seed in seeds {
+        tried += 1;
+        let wrongs = match catch_unwind(|| run(seed)) {
+            Ok(report) if report.wrongs.is_empty() => {
+                passed(report);
+                continue;
+            }
+            Ok(report) => report.wrongs.join("\n"),
+            Err(_) => "the world panicked".to_owned(),
+        };
+        println!("\nseed {seed} failed: {wrongs}");
+        failed.push(seed);
+    }
+    println!("\nseeds tried: {tried}");
+    assert!(failed.is_empty(), "these seeds failed (HOLDFAST_SIM_SEED=N shows one again): {failed:?}");
+}
+
+/// Prints the log of a world, and fails if the world did.
+pub fn show(seed: u64, report: &Report) {
+    println!("{}", report.log.join("\n"));
+    assert!(report.wrongs.is_empty(), "seed {seed}:\n{}", report.wrongs.join("\n"));
 }
 
 impl Worlds {
@@ -129,17 +167,13 @@ impl Worlds {
 
     /// Every second seed, so that two tests share the work.
     pub fn try_seeds(&self, odd: u64) {
-        let from = number("HOLDFAST_SIM_FROM").unwrap_or(0);
         let mut sum = Sum::default();
-        for seed in (from..from + number("HOLDFAST_SIM_SEEDS").unwrap_or(self.seeds)).filter(|seed| seed % 2 == odd) {
-            let report = self.run(seed);
-            let shown = report.wrongs.join("\n");
-            assert!(report.wrongs.is_empty(), "seed {seed} (HOLDFAST_SIM_SEED={seed} shows it again):\n{shown}");
-            sum.add(&report.into());
-        }
+        let seeds = seeds(self.seeds).filter(|seed| seed % 2 == odd);
+        try_all(seeds, |seed| self.run(seed), |report| sum.add(&report.into()));
         sum.print("here");
-        // The worlds are not empty.
-        assert!(sum.answered > 500 && sum.entries > 100 && sum.documents > 20 && sum.lives > 10 && sum.reigns > 3);
+        // The worlds are not empty. A few of them may be, by chance.
+        let is_busy = sum.answered > 500 && sum.entries > 100 && sum.documents > 20 && sum.lives > 10 && sum.reigns > 3;
+        assert!(is_busy || sum.seeds < 20);
         let mut so_far = SO_FAR.lock().unwrap();
         so_far.add(&sum);
         so_far.print("so far");
@@ -148,9 +182,7 @@ impl Worlds {
     /// Runs the seed in `HOLDFAST_SIM_SEED`, or seed 0, and prints its log.
     pub fn show_one(&self) {
         let seed = number("HOLDFAST_SIM_SEED").unwrap_or(0);
-        let report = World::new(Options { keep_log: true, ..(self.of)(seed) }).run();
-        println!("{}", report.log.join("\n"));
-        assert!(report.wrongs.is_empty(), "seed {seed}:\n{}", report.wrongs.join("\n"));
+        show(seed, &World::new(Options { keep_log: true, ..(self.of)(seed) }).run());
     }
 
     /// The same seed gives the same trace, and each seed another. (R7.3)

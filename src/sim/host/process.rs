@@ -255,7 +255,7 @@ impl Process {
             }
             Output::Log { text, .. } => {
                 ground.trace.bytes(text.as_bytes());
-                ground.note(&text);
+                ground.note(&format!("server {}: {text}", self.site));
             }
             // A simulated server has no backup interval, so it takes no backups.
             Output::Backup(_) => {}

@@ -129,6 +129,7 @@ methods! {
     "Holdfast.Drain" Light => agent::drain, "agent:write" (nomad "no such call"), COMMON;
     "Holdfast.FencesForget" Light => var::lock::fences_forget, "operator:write" (nomad "no such call"), COMMON;
     "Holdfast.ForceLeave" Light => agent::force_leave, "agent:write", COMMON;
+    "Holdfast.Health" Light => operator::health::own, "none" (nomad "no such call"), COMMON;
     "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), COMMON;
     "Holdfast.LockBreak" Light => var::lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockList" Heavy => var::lock::lock_list, "filtered" (nomad "no such call"), NAMESPACED;
@@ -138,6 +139,7 @@ methods! {
     "Holdfast.RelayMove" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
     "Holdfast.Reload" Light => agent::reload, "agent:write", COMMON;
     "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), COMMON;
+    "Holdfast.ServerConditions" Light => operator::health::of_servers, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Servers" Light => status::servers, "none" (nomad "no such call"), COMMON;
     "Holdfast.VariablesTxn" Light => var::write::txn, "variables:write" (nomad "no such call"), NAMESPACED;
     "HostVolume.List" Light => stubs::list, "filtered" (nomad "namespace:host-volume-read"), COMMON;

@@ -42,6 +42,7 @@ use std::time::Duration;
 use crate::base::network::Network;
 use crate::base::time::WallTime;
 use crate::state::{ApplyResult, State};
+use crate::wire::body::health::HealthCondition;
 use crate::wire::body::operator::ConnectionsResponse;
 use crate::wire::body::query::{GenericResponse, WriteMeta};
 use crate::wire::body::session::{SessionKey, WriteStamp};
@@ -274,6 +275,8 @@ pub struct ServerEntry {
     pub disk: Option<DiskStatus>,
     /// Set if the server accepts more than the others and so must not lead: a sentence that names it and says how.
     pub lax: Option<String>,
+    /// The health conditions that another server last reported; see [`Ctx::conditions`] for this one.
+    pub conditions: Vec<HealthCondition>,
 }
 
 impl ServerEntry {
@@ -341,6 +344,8 @@ pub struct Ctx {
     pub node_heard: Option<Duration>,
     /// The open connections. The server sets them for Holdfast.Connections.
     pub connections: Option<Arc<ConnectionsResponse>>,
+    /// This server's health conditions, the worst first.
+    pub conditions: Arc<[HealthCondition]>,
 }
 
 impl Ctx {
@@ -369,6 +374,7 @@ impl Ctx {
             node_conn_established: None,
             node_heard: None,
             connections: None,
+            conditions: Arc::new([]),
         }
     }
 }

@@ -231,6 +231,10 @@ metrics! {
         "1 once this server's state was found to differ from that of the others.";
     Leader: Gauge "holdfast.raft.leader" "holdfast_raft_is_leader" None,
         "1 while this server leads and serves consistent reads.";
+    Health: Gauge "holdfast.health" "holdfast_health" None,
+        "0 while this server has no health condition, 1 while it is degraded, 2 while it is unavailable.";
+    HealthCondition: Gauge "holdfast.health.condition" "holdfast_health_condition" Some("condition"),
+        "1 while a condition makes this server degraded, 2 while it makes it unavailable, 0 once it has ended.";
     CertificateExpiry: Gauge "holdfast.tls.certificate_expiry" "holdfast_tls_certificate_expiry_timestamp_seconds"
         Some("file"),
         "When a certificate or CA ends, seconds since the Unix epoch.";

@@ -15,6 +15,7 @@ mod reads;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::rng::Rng;
@@ -68,6 +69,9 @@ struct Handover {
     until: Instant,
 }
 
+/// Time allowed for the answer to a claim, after which the database is reported as silent.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
+
 /// A replica of the lease engine: one of two or more servers that share a database.
 pub struct LeaseReplica {
     id: ReplicaId,
@@ -85,6 +89,8 @@ pub struct LeaseReplica {
     until: Instant,
     claiming: bool,
     claim_at: Instant,
+    /// Time at which the database counts as silent unless it answers a claim; `None` while it is reported as silent.
+    silent_at: Option<Instant>,
     reads: Reads,
     tail: Tail,
     outputs: VecDeque<Output>,
@@ -109,6 +115,7 @@ impl LeaseReplica {
             until: now,
             claiming: false,
             claim_at: now,
+            silent_at: Some(now + times.refresh + ANSWER_TIME),
             reads: Reads::new(now),
             tail: Tail::new(Index(0)),
             outputs: VecDeque::new(),
@@ -148,6 +155,9 @@ impl LeaseReplica {
 
     fn on_claimed(&mut self, now: Instant, began: Instant, claim: Claim) {
         self.claiming = false;
+        if !matches!(claim, Claim::Failed) && self.silent_at.replace(now + self.times.refresh + ANSWER_TIME).is_none() {
+            self.applier.notify(Notice::Database { answers: true });
+        }
         match claim {
             Claim::Held(epoch) => self.on_held(now, began, epoch),
             Claim::Others { epoch, replica, address, is_valid } => match self.role {
@@ -503,6 +513,9 @@ impl LeaseReplica {
     fn on_timeout(&mut self, now: Instant) {
         self.tail.on_due(now);
         self.applier.expire(now);
+        if self.silent_at.take_if(|at| *at <= now).is_some() {
+            self.applier.notify(Notice::Database { answers: false });
+        }
         if now < self.until {
             return;
         }
@@ -593,7 +606,8 @@ impl Replica for LeaseReplica {
         let claim = (asks && !self.claiming).then_some(self.claim_at);
         let follows = self.role != Role::Leading && !self.stopping;
         let role = role.filter(|_| !self.stopping || matches!(self.role, Role::Yielding(_)));
-        let all = [role, claim, self.reads.next(follows), self.tail.next(), self.applier.poll_timeout()];
+        let silence = self.silent_at.filter(|_| asks);
+        let all = [role, claim, silence, self.reads.next(follows), self.tail.next(), self.applier.poll_timeout()];
         all.into_iter().flatten().min()
     }
 

@@ -244,6 +244,11 @@ pub enum Notice {
     /// The current state includes everything committed before this time. Reported by a follower that reads the same log
     /// as the leader.
     Heard(Instant),
+    /// The database has stopped answering this replica, or answers again.
+    Database {
+        /// Whether it answers.
+        answers: bool,
+    },
     /// Another process has taken this leader's lease. No notice follows; the process must exit and restart.
     Overtaken,
     /// The replica cannot continue because a disk failed or an invariant is broken. No notice follows; the process must

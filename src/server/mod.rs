@@ -20,7 +20,7 @@
 //! | `peers` | links to the other servers, membership, keys and snapshot transfer |
 //! | `relay` | the parts that only a relay uses |
 //! | `tasks` | the leader's background work: expiry, backups, re-encryption, restores |
-//! | `report` | statistics and status for operators |
+//! | `report` | health, statistics and status for operators |
 
 pub(crate) mod calls;
 mod compat;
@@ -68,6 +68,7 @@ use self::peers::Peers;
 use self::peers::keyring::KeyManager;
 use self::relay::discovery::Discovery;
 use self::relay::node_sessions::NodeSessions;
+use self::report::health::HealthMonitor;
 use self::report::old_policies::OldPolicies;
 use self::report::status::UnitStatus;
 use self::streams::ServedStreams;
@@ -118,6 +119,7 @@ pub struct Server {
     node_sessions: NodeSessions,
     // The process itself.
     shutdown: Shutdown,
+    health: HealthMonitor,
     status: UnitStatus,
     space: SpaceMonitor,
     old_policies: OldPolicies,
@@ -166,6 +168,7 @@ impl Server {
             discovery: Discovery::new(settings.relay.as_ref()),
             node_sessions: NodeSessions::default(),
             shutdown: Shutdown::new(settings.election_timeout * 2, settings.drain_timeout),
+            health: HealthMonitor::new(now),
             status: UnitStatus::default(),
             space: SpaceMonitor::default(),
             old_policies: OldPolicies::default(),

@@ -16,6 +16,8 @@ mod tags;
 #[cfg(test)]
 mod tests;
 
+use crate::wire::body::health::HealthCondition;
+
 pub use frames::{FrameError, Frames, encode};
 
 #[doc(hidden)]
@@ -218,6 +220,8 @@ pub struct Beat {
     pub digest: Vec<u8>,
     /// The sender's free disk space. `None` if unknown, or from a build that does not send it.
     pub disk: Option<DiskStatus>,
+    /// The sender's health conditions. Empty from a build that does not send them.
+    pub conditions: Vec<HealthCondition>,
 }
 
 /// Free space on the disk that holds a server's data directory.

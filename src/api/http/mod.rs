@@ -203,7 +203,7 @@ pub fn render(view: &RenderOptions, result: &ReplyResult) -> HttpReply {
     render_warned(view, result, "")
 }
 
-/// Like [`render()`], with a `warning` (empty for none) that `/v1/agent/health` reports even if a leader is known.
+/// Like [`render()`], with a `warning` (empty for none) that `/v1/agent/health` adds to the server's own conditions.
 pub fn render_warned(view: &RenderOptions, result: &ReplyResult, warning: &str) -> HttpReply {
     let mut reply = match result {
         ReplyResult::Body(body) => render::body(view, body, warning)

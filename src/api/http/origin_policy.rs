@@ -70,7 +70,7 @@ impl OriginPolicy {
 
 /// Whether a request is a health check, which is served even to a client that has reached its connection limit.
 pub fn is_health_check(request: &HttpRequest) -> bool {
-    let paths = ["/v1/agent/health", "/v1/status/leader", "/livez", "/readyz"];
+    let paths = ["/v1/agent/health", "/v1/holdfast/health", "/v1/status/leader", "/livez", "/readyz"];
     let reads = request.method == "GET" || (request.method == "HEAD" && !request.path.starts_with("/v1/"));
     reads && paths.contains(&&*request.path)
 }

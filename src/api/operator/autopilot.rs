@@ -12,6 +12,7 @@ use crate::wire::body::operator::{
 use crate::wire::body::query::{GenericRequest, WriteMeta};
 use crate::wire::entry::Command;
 
+use super::health::conditions_of;
 use super::raft::{full_name, is_leader, members};
 use super::status::NOMAD_BUILD;
 use crate::api::answer::{HandlerResult, arguments, body, coded, nanos, query_meta};
@@ -101,7 +102,11 @@ fn health(server: &ServerEntry, end: u64, config: &AutopilotConfig, ctx: &Ctx) -
     let status = if is_itself { ServerStatus::Alive } else { server.status };
     let refuses_writes = server.gives_way();
     let disk = server.disk.unwrap_or_default();
+    // A member that is behind may be within MaxTrailingLogs for ever if little is written.
+    let mut conditions = conditions_of(server, ctx).unwrap_or_default().iter();
+    let is_unwell = conditions.any(|condition| condition.is_unavailable() || condition.name == "behind");
     let healthy = ctx.known_leader
+        && !is_unwell
         && status == ServerStatus::Alive
         && refuses_writes.is_none()
         && silence <= config.last_contact_threshold.max(nanos(server.patience))

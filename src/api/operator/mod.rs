@@ -1,6 +1,7 @@
-//! Handlers for operators: status, Raft configuration, autopilot, the keyring and snapshots.
+//! Handlers for operators: status, health, Raft configuration, autopilot, the keyring and snapshots.
 
 pub(super) mod autopilot;
+pub(super) mod health;
 pub(crate) mod keyring;
 pub(super) mod raft;
 pub(crate) mod snapshot;

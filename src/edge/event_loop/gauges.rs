@@ -61,7 +61,8 @@ impl<M: Machine> EventLoop<M> {
         let now = self.clock.now();
         // An operator who has just written a reset file should not have to wait.
         let is_urgent = self.services.bootstrap_reset.is_some() || self.disk_is_short;
-        let age = if is_urgent { GAUGES_AGE_SHORT } else { GAUGES_AGE };
+        let audit_lines_lost = self.services.audit.as_ref().map_or(0, Audit::lost);
+        let age = if is_urgent || audit_lines_lost != self.audit_lines_lost { GAUGES_AGE_SHORT } else { GAUGES_AGE };
         let disk_free_bytes = self.services.disk.as_mut().and_then(|disk| disk.free_bytes(now));
         let floor = self.services.disk.as_ref().map_or(0, |disk| disk.floor_bytes);
         let was_short = self.disk_is_short;
@@ -70,6 +71,7 @@ impl<M: Machine> EventLoop<M> {
             return;
         }
         self.gauges_at = Some(now);
+        self.audit_lines_lost = audit_lines_lost;
         if self.disk_is_short {
             self.timers.set(now + GAUGES_AGE_SHORT, Timer::Gauges);
         }
@@ -79,7 +81,7 @@ impl<M: Machine> EventLoop<M> {
             certificates: self.services.expiry.facts(),
             handler_queue: self.services.pool.queued(),
             log_lines_lost: self.services.logs.as_ref().map_or(0, Logs::lost),
-            audit_lines_lost: self.services.audit.as_ref().map_or(0, Audit::lost),
+            audit_lines_lost,
             disk_free_bytes,
             database: DATABASE.read(now),
             acl_bootstrap_reset: self.services.bootstrap_reset.as_ref().and_then(BootstrapReset::read),

@@ -206,6 +206,8 @@ pub struct EventLoop<M> {
     pub(super) secret_to_keep: Option<SecretFile>,
     /// Whether the disk is low on free space.
     pub(super) disk_is_short: bool,
+    /// Number of lost audit lines that was last reported.
+    pub(super) audit_lines_lost: u64,
     /// ID of the signing key that failed to load.
     wanted_key: Option<String>,
     /// Whether the single [`Timer::SigningKey`] timer is set.
@@ -264,6 +266,7 @@ impl<M: Machine> EventLoop<M> {
             cluster_to_keep: None,
             secret_to_keep: None,
             disk_is_short: false,
+            audit_lines_lost: 0,
             wanted_key: None,
             key_timer_set: false,
             more_messages: false,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::id::CallId;
+use crate::base::time::Instant;
 use crate::consensus::{self, Proposal, raft};
 use crate::wire::body::session::SessionKey;
 use crate::wire::entry::Command;
@@ -40,6 +41,10 @@ pub(in crate::server) struct ConsensusQueue {
     own: BTreeMap<CallId, OwnProposal>,
     last_own: u64,
     inputs: Vec<consensus::Input>,
+    /// The proposals that were taken and are not resolved yet, with the time at which each was taken.
+    unresolved: BTreeMap<CallId, Instant>,
+    /// Time at which a proposal was last applied.
+    applied_at: Instant,
 }
 
 impl ConsensusQueue {
@@ -91,7 +96,20 @@ impl ConsensusQueue {
     }
 
     /// Takes the queued proposals, if there are any.
-    pub(in crate::server) fn take(&mut self) -> Option<Vec<Proposal>> {
+    pub(in crate::server) fn take(&mut self, now: Instant) -> Option<Vec<Proposal>> {
+        self.unresolved.extend(self.proposals.iter().map(|proposal| (proposal.id, now)));
         (!self.proposals.is_empty()).then(|| std::mem::take(&mut self.proposals))
+    }
+
+    /// Notes that a proposal is resolved, and whether it was applied.
+    pub(in crate::server) fn on_resolved(&mut self, now: Instant, id: CallId, is_applied: bool) {
+        if self.unresolved.remove(&id).is_some() && is_applied {
+            self.applied_at = now;
+        }
+    }
+
+    /// Returns the time since which a proposal has been waiting and none has been applied, if any waits.
+    pub(in crate::server) fn stalled_since(&self) -> Option<Instant> {
+        self.unresolved.values().min().map(|oldest| self.applied_at.max(*oldest))
     }
 }

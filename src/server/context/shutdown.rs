@@ -46,6 +46,11 @@ impl Shutdown {
         self.draining.is_some()
     }
 
+    /// Returns whether the process has been told to exit.
+    pub(in crate::server) fn has_ended(&self) -> bool {
+        self.ended
+    }
+
     /// Handles a stop request. `has_heir` is true if another server has been asked to take over leadership.
     pub(in crate::server) fn on_stop(&mut self, now: Instant, has_heir: bool) -> Option<ShutdownAction> {
         if self.is_stopping() {

@@ -211,17 +211,6 @@ impl SpaceMonitor {
         let remedy = "free space on the disk or enlarge it";
         self.refusal.iter().map(|cause| Condition::degraded("disk_space", cause, remedy)).collect()
     }
-
-    /// Returns the text for the init system's status line while writes are refused.
-    pub(in crate::server) fn status(&self) -> Option<String> {
-        self.refusal.as_ref()?;
-        Some(match self.own {
-            Some(DiskStatus { free_bytes, floor_bytes, is_short: true }) => {
-                format!("writes refused: {} MiB free, at least {} MiB needed", free_bytes >> 20, floor_bytes >> 20)
-            }
-            _ => "writes refused: the disks of other servers are short of room".to_owned(),
-        })
-    }
 }
 
 #[cfg(test)]

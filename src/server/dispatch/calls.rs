@@ -112,6 +112,9 @@ impl Server {
         {
             return self.on_relay_call(now, id, relay_request);
         }
+        if let Some(active) = self.calls.active(id) {
+            self.health.outages.on_call(now, id, active, &self.settings.region);
+        }
         self.forward(now, id, |forwarding, cx| forwarding.route_call(cx, id));
     }
 
@@ -194,6 +197,13 @@ impl Server {
     /// Passes the resolution of a proposal to the call or the internal task that proposed it.
     pub(super) fn on_resolved(&mut self, now: Instant, id: CallId, resolution: Resolution) {
         self.lock_queue.on_settled(id);
+        self.writes.on_resolved(now, id, matches!(resolution, Resolution::Applied { .. }));
+        if let Resolution::Rejected(text) = &resolution
+            && !self.writes.is_own(id)
+            && let Some(active) = self.calls.active(id)
+        {
+            self.health.outages.on_rejected(now, active, text);
+        }
         match self.writes.settle(id) {
             None => match proposing::settle(context!(self, now), &mut self.forwarding.stamps, id, resolution) {
                 ControlFlow::Continue((finish, resolved)) => self.finish(now, id, &finish, &resolved),
@@ -226,6 +236,7 @@ impl Server {
             self.on_resolved(now, id, Resolution::Rejected(text.to_owned()));
         } else {
             self.lock_queue.on_settled(id);
+            self.writes.on_resolved(now, id, false);
             self.answer_error(now, id, text);
         }
     }
@@ -278,6 +289,9 @@ impl Server {
         self.with_lock_queue(now, |lines, cx| lines.leave_line(cx, id));
         let Some(call) = self.calls.remove(id) else { return };
         self.forwarding.stamps.call_is_over(&call);
+        if let Phase::Active(active) = &call.phase {
+            self.health.outages.on_answer(now, active, &self.settings.region, (result, class));
+        }
         reply::deliver(context!(self, now), &call, parked, result, class);
         let Origin::Http { conn, view } = call.origin else { return };
         let (is_shared, warning) = (matches!(call.phase, Phase::Parked { .. }), self.space.warning());

@@ -39,9 +39,9 @@ impl Server {
             PeerEvent::Servers => self.refresh_servers(now),
             PeerEvent::Regions(regions) => self.learn_regions(&regions),
             PeerEvent::Waits(text) => {
-                self.status.waits_for(&text);
+                self.health.observations.waits_for.clone_from(&text);
                 self.outputs.log(Level::Info, text);
-                self.status.report(context!(self, now));
+                self.health.check_soon();
             }
             PeerEvent::LeaderHeard => self.leader.heard = Some(now),
             PeerEvent::Keys(signer, sealer) => {
@@ -89,7 +89,7 @@ impl Server {
                 }
             }
             self.leader.lax = lax;
-            self.status.report(context!(self, now));
+            self.health.check_soon();
         }
         if is_barred != self.leader.is_barred {
             self.leader.is_barred = is_barred;
@@ -150,7 +150,7 @@ impl Server {
             self.refresh_servers(now);
         }
         self.begin_to_follow(now);
-        self.status.report(context!(self, now));
+        self.health.check_soon();
         if view.ready || news.is_about_self {
             self.retry_held(now);
         }
@@ -163,6 +163,7 @@ impl Server {
             self.writes.send_input(consensus::Input::Lease(lease::io::Input::StoodDown));
         }
         if self.leader.on_lease(now, until) {
+            self.health.check_soon();
             self.retry_held(now);
         }
     }
@@ -193,7 +194,7 @@ impl Server {
         self.update_backup_role(now);
         self.with_peers(now, Peers::look_at_secret);
         self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
-        self.status.report(context!(self, now));
+        self.health.check_soon();
         self.retry_held(now);
     }
 
@@ -239,7 +240,7 @@ impl Server {
                 space::SpaceAction::Refuses(refuses, text) => {
                     self.outputs.metrics.set(Id::WritesRefused, f64::from(u8::from(refuses)));
                     self.outputs.log(if refuses { Level::Error } else { Level::Info }, text);
-                    self.status.report(context!(self, now));
+                    self.health.check_soon();
                 }
                 space::SpaceAction::Tell(disks) => {
                     self.writes.send_input(consensus::Input::Raft(raft::Input::Disks(disks)))

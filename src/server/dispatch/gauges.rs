@@ -14,7 +14,7 @@ impl Server {
         self.note_space(now, facts.disk_free_bytes);
         self.quotas.check_namespaces(context!(self, now));
         self.status.note_certificates(&facts.certificates);
-        self.status.report(context!(self, now));
+        self.health.observations.on_process(now, facts);
     }
 
     /// Updates all gauges to their current values.

@@ -74,6 +74,12 @@ impl Server {
                     Some(stats::stats_json(context!(self, now), &self.peers, &self.parking.parked, &self.sources))
             }
             "Holdfast.Connections" => self.ctx.connections = Some(Arc::new(self.conns.list_conns())),
+            "Holdfast.Health" | "Holdfast.ServerConditions" | "Operator.ServerHealth" => {
+                if self.settings.is_relay() {
+                    self.health.outages.want_probe();
+                }
+                self.check_health(now);
+            }
             _ => {}
         }
     }

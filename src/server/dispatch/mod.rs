@@ -10,6 +10,7 @@ mod calls;
 mod cluster;
 mod conns;
 mod gauges;
+mod health;
 mod jobs;
 mod outbound;
 mod parked;
@@ -29,6 +30,7 @@ use crate::base::time::{Instant, WallTime};
 use crate::consensus::{Notice, raft};
 use crate::state::watch::Touched;
 
+use self::health::HealthEffect;
 use super::Server;
 use super::calls::jobs::JobPurpose;
 use super::conns::rechecks;
@@ -46,6 +48,7 @@ impl Server {
         self.ctx.wall = wall;
         self.ctx.last_contact = self.leader.heard.map_or(Duration::MAX, |heard| now.since(heard));
         self.detect_stall(now);
+        let effect = HealthEffect::of(&input);
         match input {
             Input::Accepted { conn, listener, peer } => {
                 self.conns.accept(now, &self.settings, &mut self.outputs, (conn, listener, peer));
@@ -92,6 +95,7 @@ impl Server {
             Input::Timeout => self.on_timeout(now),
             Input::Process(facts) => self.on_process(now, &facts),
         }
+        self.watch_health(now, effect);
         self.process_all_conn_events(now);
         while self.forwarding.stamps.has_action() {
             self.drive_own_sessions(now);
@@ -100,7 +104,7 @@ impl Server {
         if let Some(inputs) = self.writes.take_inputs() {
             self.outputs.output(ClusterOutput::Consensus(inputs));
         }
-        if let Some(proposals) = self.writes.take() {
+        if let Some(proposals) = self.writes.take(now) {
             self.outputs.output(Output::Propose(proposals));
         }
         self.exit_when_drained(now);
@@ -116,7 +120,7 @@ impl Server {
     /// inputs.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.deadlines().into_iter().filter_map(|(_, at)| at).min()
+        self.deadlines().into_iter().filter_map(|(_, at)| at).chain(self.health.next()).min()
     }
 
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
@@ -197,12 +201,14 @@ impl Server {
                 }
                 Notice::Raft(raft::Notice::DiskStalled { took }) => {
                     self.outputs.log(Level::Error, format!("the log's disk stalled: took={took:?}"));
+                    self.health.observations.disk_stalled_at = Some(self.notified_index);
                 }
                 Notice::LargeEntry { kind, bytes } => {
                     let text = format!("attempting to apply large raft entry: raft_type={kind} bytes={bytes}");
                     self.outputs.log(Level::Warn, text);
                 }
                 Notice::Heard(at) => self.leader.heard = self.leader.heard.max(Some(at)),
+                Notice::Database { answers } => self.health.observations.lacks_database = !answers,
                 Notice::Overtaken => {
                     let text = "Another node has taken the lease, exiting immediately";
                     self.outputs.log(Level::Error, text.to_owned());

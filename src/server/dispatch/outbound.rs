@@ -113,6 +113,7 @@ impl Server {
             (Purpose::NodeSession(node_id, conn), how) => {
                 self.node_sessions.on_introduced(context!(self, now), &node_id, conn, how)
             }
+            (Purpose::Probe, how) => self.health.outages.on_probed(now, how.answer().is_ok()),
             (Purpose::Table(nth), how) => self.on_table(now, nth, to, how.answer()),
             (Purpose::Session, OutboundResult::Answered(result)) => {
                 self.on_session_open_result(now, SessionOpenResult::answered(result))

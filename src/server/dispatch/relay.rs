@@ -58,7 +58,7 @@ impl Server {
         }
         if self.forwarding.servers.alive().next().is_some() {
             self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
-            self.status.report(context!(self, now));
+            self.health.check_soon();
         }
     }
 

@@ -73,6 +73,8 @@ pub(super) enum Purpose {
     Session,
     /// A keepalive or close request for this server's session with this ID.
     SessionUpkeep(u64),
+    /// A call that finds out whether the leader serves the calls that are forwarded to it.
+    Probe,
 }
 
 impl Forwarding {

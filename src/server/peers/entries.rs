@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use crate::api::{ServerEntry, ServerStatus};
+use crate::base::time::Instant;
 use crate::server::context::ServerContext;
+use crate::wire::body::health::HealthCondition;
 use crate::wire::entry::server::ServerRecord;
+use crate::wire::raft::Beat;
 
 use super::Peers;
 use super::links::LinkTiming;
@@ -12,6 +15,8 @@ use super::table::Peer;
 
 /// A server that was not heard for so long counts as failed, or longer with a long election timeout.
 const FAILED_AFTER: Duration = Duration::from_secs(2);
+/// Time for which a refusal by another server counts. A refused server dials again sooner.
+const REFUSAL_LINGER: Duration = Duration::from_secs(30);
 
 impl Peers {
     /// Whether no other server is known, and none is a member.
@@ -52,6 +57,26 @@ impl Peers {
         peer.map_or_else(|| known.address.clone(), |peer| peer.server.rpc_addr.clone())
     }
 
+    /// Returns the last heartbeat of the leader, if another server leads and said so in it.
+    pub(in crate::server) fn leader_beat(&self, cx: &ServerContext<'_>) -> Option<&Beat> {
+        let leader = cx.leader.known.leader.filter(|_| cx.leader.is_another())?;
+        let beat = &self.machine.peer_table.by_replica(leader.0)?.beat;
+        (beat.leader == leader.0).then_some(beat)
+    }
+
+    /// Returns `Some` if another server has lately refused this one: `true` if for lack of the cluster's secret.
+    pub(in crate::server) fn recent_refusal(&self, now: Instant) -> Option<bool> {
+        self.machine
+            .last_refusal
+            .filter(|(at, _)| now.since(*at) < REFUSAL_LINGER)
+            .map(|(_, lacks_secret)| lacks_secret)
+    }
+
+    /// Whether this server has a usable link to the leader.
+    pub(in crate::server) fn is_linked_to_leader(&self, cx: &ServerContext<'_>) -> bool {
+        cx.leader.known.leader.is_some_and(|leader| self.machine.links.to_replica(leader.0).is_some())
+    }
+
     fn own_entry(&self, cx: &ServerContext<'_>) -> ServerEntry {
         let own = cx.settings.replica;
         // A server that knows of no configuration yet is shown as a voter, as a lone one is.
@@ -84,6 +109,7 @@ impl Peers {
             stable_since: cx.leader.since,
             disk: cx.space.own,
             lax: None,
+            conditions: Vec::new(),
         }
     }
 
@@ -117,6 +143,7 @@ impl Peers {
             stable_since: peer.stable.map(|(_, wall)| wall),
             disk: peer.beat.disk,
             lax: None,
+            conditions: HealthCondition::bounded(&peer.beat.conditions),
         }
     }
 

@@ -222,6 +222,7 @@ impl PeerMachine {
     /// Logs another server's refusal of this one and closes the link.
     pub(super) fn on_refused(&mut self, now: Instant, conn: ConnId, reason: &str) {
         let address = self.links.address_of(conn).map(|address| address.to_string()).unwrap_or_default();
+        self.last_refusal = Some((now, reason == NO_PROOF));
         let short: String = reason.chars().take(REASON_MAX).collect();
         self.log_seldom(
             now,

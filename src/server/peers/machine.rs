@@ -90,6 +90,8 @@ pub(in crate::server) struct PeerMachine {
     pub(super) hello_is_old: bool,
     /// Time of the next report of what bootstrap is waiting for.
     waiting_at: Instant,
+    /// Time at which another server last refused this one, and whether that was for lack of the cluster's secret.
+    pub(super) last_refusal: Option<(Instant, bool)>,
 }
 
 impl PeerMachine {
@@ -135,6 +137,7 @@ impl PeerMachine {
             said: BTreeMap::new(),
             hello_is_old: false,
             waiting_at: now + FIRST_WAIT,
+            last_refusal: None,
         }
     }
 

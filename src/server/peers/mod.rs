@@ -35,6 +35,7 @@ use crate::base::id::{CallId, ConnId, ReplicaId};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::raft::{self, Progress};
 use crate::consensus::{self, Leadership, Membership};
+use crate::wire::body::health::HealthCondition;
 use crate::wire::entry::is_known_to;
 use crate::wire::raft::{Beat, RaftFrame, RaftMessage};
 
@@ -92,6 +93,8 @@ pub(super) struct Peers {
     pub(super) keys: KeyExchange,
     pub(super) transfers: Transfers,
     pub(super) digests: Digests,
+    /// This server's health conditions, for its heartbeats.
+    pub(super) conditions: Vec<HealthCondition>,
     /// Cluster changes that the consensus thread has not resolved yet.
     unsettled: BTreeMap<CallId, Change>,
     news: VecDeque<PeerEvent>,
@@ -116,6 +119,7 @@ impl Peers {
             keys: KeyExchange::default(),
             transfers: Transfers::default(),
             digests: Digests::default(),
+            conditions: Vec::new(),
             unsettled: BTreeMap::new(),
             news: VecDeque::new(),
             rotations: Vec::new(),
@@ -229,6 +233,7 @@ impl Peers {
             digest_index,
             digest,
             disk: cx.space.own,
+            conditions: self.conditions.clone(),
         };
     }
 

@@ -10,10 +10,16 @@ use crate::server::forwarding::Forwarding;
 use crate::server::streams::ServedStreams;
 use crate::server::tables::parked::Query;
 
-/// Methods that a relay answers itself, because they concern its own process. All but the last are restricted to
+/// Methods that a relay answers itself, because they concern its own process. All but the last two are restricted to
 /// callers on its host.
-const OWN_METHODS: [&str; 5] =
-    ["Holdfast.Connections", "Holdfast.Drain", "Holdfast.Relay", "Holdfast.RelayMove", "Status.Ping"];
+const OWN_METHODS: [&str; 6] = [
+    "Holdfast.Connections",
+    "Holdfast.Drain",
+    "Holdfast.Relay",
+    "Holdfast.RelayMove",
+    "Holdfast.Health",
+    "Status.Ping",
+];
 
 /// Maximum number of streams in a listing.
 const LISTED_MAX: usize = 10_000;
@@ -32,7 +38,7 @@ pub(in crate::server) enum RelayRequest {
 pub(in crate::server) fn parse_request(query: &Query) -> Option<Result<RelayRequest, String>> {
     let is_here = query.caller.peer.ip().to_canonical().is_loopback();
     OWN_METHODS.contains(&query.method.name).then(|| match query.method.name {
-        "Status.Ping" => Ok(RelayRequest::Run),
+        "Holdfast.Health" | "Status.Ping" => Ok(RelayRequest::Run),
         _ if !is_here => Err("RPC Error:: 403,a relay is asked this on its own machine alone".to_owned()),
         "Holdfast.Relay" => Ok(RelayRequest::Table),
         "Holdfast.RelayMove" => match RelayMoveRequest::from_bytes(&query.body) {

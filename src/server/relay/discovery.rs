@@ -55,6 +55,8 @@ struct ServerWatch {
     known: (Arc<str>, u64),
     next_at: Instant,
     failures: u32,
+    /// Whether the last query was answered, and the watch has not been idle since.
+    is_answered: bool,
 }
 
 /// The state machine that keeps a relay's table of servers current. Idle on a server.
@@ -81,6 +83,16 @@ impl Discovery {
 
     fn is_relay(&self) -> bool {
         !self.configured.is_empty()
+    }
+
+    /// Whether the last query of at least one watch was answered.
+    pub(in crate::server) fn reaches_a_server(&self) -> bool {
+        self.watches.iter().any(|watch| watch.is_answered)
+    }
+
+    /// Whether the servers report that they have no leader.
+    pub(in crate::server) fn lacks_leader(&self) -> bool {
+        self.leader.is_empty() && !self.servers_are_nomad
     }
 
     /// Returns a stub for a method that is unknown here, so that a relay can forward it.
@@ -148,6 +160,7 @@ impl Discovery {
         let Some(to) = to else {
             // Every known server is already being watched.
             watch.next_at = now + LOOK_AGAIN;
+            watch.is_answered = false;
             return self.pop_due(now, known);
         };
         watch.asked = Some((Arc::clone(&to), None));
@@ -159,6 +172,7 @@ impl Discovery {
     fn end(&mut self, now: Instant, nth: usize, after: Option<Duration>) {
         let Some(watch) = self.watches.get_mut(nth) else { return };
         watch.asked = None;
+        watch.is_answered = after.is_some();
         match after {
             Some(wait) => (watch.next_at, watch.failures) = (now + wait, 0),
             None => {

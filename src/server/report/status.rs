@@ -2,6 +2,7 @@
 
 use log::Level;
 
+use crate::base::health::Condition;
 use crate::base::time::WallTime;
 use crate::forward::route::LeaderView;
 
@@ -17,8 +18,7 @@ struct StatusInputs<'a> {
     leader: LeaderView,
     has_leader: bool,
     region: &'a str,
-    /// The reasons, if any, why writes are refused and why this server must not lead.
-    troubles: [Option<&'a str>; 2],
+    conditions: &'a [Condition],
     wall: WallTime,
 }
 
@@ -27,8 +27,6 @@ struct StatusInputs<'a> {
 pub(in crate::server) struct UnitStatus {
     is_ready: bool,
     line: String,
-    /// Description of what the cluster is waiting for in order to bootstrap.
-    waits_for: String,
     /// File name and expiry time, in seconds since the Unix epoch, of the certificate that expires first.
     certificate: Option<(String, i64)>,
 }
@@ -51,24 +49,18 @@ impl UnitStatus {
     }
 
     /// Sends the status line to the init system if it has changed.
-    pub(in crate::server) fn report(&mut self, cx: &mut ServerContext<'_>) {
-        let space = cx.space.status();
+    pub(in crate::server) fn report(&mut self, cx: &mut ServerContext<'_>, conditions: &[Condition]) {
         let facts = StatusInputs {
             is_relay: cx.settings.is_relay(),
             leader: cx.leader.view(),
             has_leader: cx.leader.known.leader.is_some(),
             region: &cx.settings.region,
-            troubles: [space.as_deref(), cx.leader.lax.as_deref()],
+            conditions,
             wall: cx.ctx.wall,
         };
         if let Some(line) = self.changed_line(&facts) {
             cx.outputs.output(Output::Status(line));
         }
-    }
-
-    /// Records why the cluster has not bootstrapped yet.
-    pub(in crate::server) fn waits_for(&mut self, what: &str) {
-        what.clone_into(&mut self.waits_for);
     }
 
     /// Records which of these certificate files expires first.
@@ -86,11 +78,8 @@ impl UnitStatus {
             _ => "server without a leader",
         };
         let mut line = format!("{role}, region {}", facts.region);
-        if !self.is_ready && !facts.has_leader && !self.waits_for.is_empty() {
-            line.push_str(&format!(", {}", self.waits_for));
-        }
-        for trouble in facts.troubles.iter().flatten() {
-            line.push_str(&format!(", {trouble}"));
+        for condition in facts.conditions {
+            line.push_str(&format!(", {}", condition.cause));
         }
         if let Some((file, ends)) = &self.certificate {
             // R8.14: an operator who looks at the unit sees it coming.

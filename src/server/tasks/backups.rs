@@ -100,11 +100,13 @@ pub(in crate::server) struct Backups {
     newest: Option<Backup>,
     good: usize,
     damaged: usize,
+    /// Whether the last request of this leadership failed.
+    is_failing: bool,
 }
 
 impl Backups {
     pub(in crate::server) fn new(every: Duration, keep: usize) -> Backups {
-        Backups { every, keep, leads: false, phase: Phase::Off, newest: None, good: 0, damaged: 0 }
+        Backups { every, keep, leads: false, phase: Phase::Off, newest: None, good: 0, damaged: 0, is_failing: false }
     }
 
     /// Applies a new interval and retention count.
@@ -128,6 +130,7 @@ impl Backups {
         let wanted = self.leads && !self.every.is_zero();
         if !wanted {
             (self.newest, self.good, self.damaged) = (None, 0, 0);
+            self.is_failing = false;
         }
         self.phase = match self.phase {
             // One request at a time: the next waits for this one to finish.
@@ -184,6 +187,11 @@ impl Backups {
         actions.extend(counts.into_iter().filter(|(_, is_so)| *is_so).map(|(id, _)| TaskAction::Count(id, 1)));
     }
 
+    /// Whether the last backup, or scan of the folder, failed.
+    pub(in crate::server) fn is_failing(&self) -> bool {
+        self.is_failing
+    }
+
     /// Returns the values of the backup gauges.
     pub(in crate::server) fn gauges(&self, wall: WallTime) -> [(Id, f64); 4] {
         let newest = self.newest.as_ref();
@@ -207,6 +215,7 @@ impl Backups {
         if report.looked {
             (self.newest, self.good, self.damaged) = (report.newest.clone(), report.good, report.damaged.len());
         }
+        self.is_failing = report.error.is_some();
         if report.error.is_some() {
             let retry = (self.every / 10).clamp(RETRY_MIN, RETRY_MAX).min(self.every);
             self.phase = if take { Phase::Due(now + retry) } else { Phase::New(now + retry) };

@@ -4,6 +4,7 @@ pub mod absent;
 pub mod acl;
 pub mod agent;
 pub mod event;
+pub mod health;
 pub mod keyring;
 pub mod namespace;
 pub mod node;

@@ -3,6 +3,7 @@
 //! Each element and each copy is charged to the decoder's memory budget, so that a frame of many tiny elements cannot
 //! take many times its size in memory.
 
+use crate::wire::body::health::HealthCondition;
 use crate::wire::msgpack::{Decoder, Encoder, Result, charge_copy};
 
 use super::{
@@ -147,7 +148,8 @@ arrays! {
     SecretFile { number, secret, before, is_strict }
     Rules { acl_enabled, variables_max_bytes, locks_min_ttl_ms }
     ServerHello { id, replica, name, region, datacenter, rpc_addr, http_addr, build, since }
-    Beat { number, term, applied, last_index, leader, leaving, digest_index, digest; disk }
+    Beat { number, term, applied, last_index, leader, leaving, digest_index, digest; disk, conditions }
+    HealthCondition { name, severity, cause, remedy }
     DiskStatus { free_bytes, floor_bytes, is_short }
     RaftMessage {
         kind, to, from, term, log_term, index, entries, commit, commit_term, snapshot, request_snapshot, reject,

@@ -30,15 +30,15 @@ fn duration(nanos: i64) -> String {
     out
 }
 
-/// Renders `/v1/agent/health`. `leader` holds the message to show, as `Ok` if a leader is known. A failure is sent as
+/// Renders `/v1/agent/health`. `message` is `Ok` unless the server is unavailable. A failure is sent as
 /// plain text that contains the same JSON.
-pub(in crate::api::http) fn health(leader: std::result::Result<&str, &str>, client: bool, pretty: bool) -> HttpReply {
-    match leader {
+pub(in crate::api::http) fn health(message: std::result::Result<&str, &str>, client: bool, pretty: bool) -> HttpReply {
+    match message {
         Ok(message) if !client => {
             json_reply(200, format!("{{\"server\":{{\"message\":{},\"ok\":true}}}}", quoted(message)), pretty)
         }
         _ => {
-            let (message, ok) = leader.map_or_else(|text| (text, false), |text| (text, true));
+            let (message, ok) = message.map_or_else(|text| (text, false), |text| (text, true));
             let client = if client { "\"client\":{\"ok\":false,\"message\":\"client not enabled\"}," } else { "" };
             let text = format!("{{{client}\"server\":{{\"ok\":{ok},\"message\":{}}}}}", quoted(message));
             text_reply(500, &text)

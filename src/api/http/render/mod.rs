@@ -8,6 +8,7 @@ mod agent;
 mod session;
 mod var;
 
+use crate::wire::body::health::{HealthCondition, HealthResponse};
 use crate::wire::body::query::QueryMeta;
 use crate::wire::http::HttpReply;
 use crate::wire::json::{JsonStyle, to_json_in_style};
@@ -52,12 +53,12 @@ pub enum Rendering {
     First(&'static str),
     /// The whole reply as a list of strings, never null.
     Strings,
-    /// Status.Leader as `/v1/agent/health` shows it, optionally with an entry for the absent client role.
+    /// Holdfast.Health as `/v1/agent/health` shows it, optionally with an entry for the absent client role.
     Health {
         /// Whether the request also asked about the client role.
         client: bool,
     },
-    /// Status.Leader as `/readyz` shows it.
+    /// Holdfast.Health as `/readyz` shows it.
     Ready,
     /// Status.Members.
     Members,
@@ -130,12 +131,12 @@ pub(super) fn body(view: &RenderOptions, body: &[u8], warning: &str) -> Result<H
         Rendering::First(field) => first(body, field, pretty),
         Rendering::Strings => strings(body, pretty),
         Rendering::Health { client } => {
-            let message = if warning.is_empty() { "ok" } else { warning };
-            Ok(agent::health(leader_known(body)?.map(|()| message), client, pretty))
+            let (causes, is_available) = causes(body, warning)?;
+            Ok(agent::health(if is_available { Ok(&causes) } else { Err(&causes) }, client, pretty))
         }
-        Rendering::Ready => Ok(match leader_known(body)? {
-            Ok(()) => text_reply(200, "ok"),
-            Err(reason) => text_reply(503, reason),
+        Rendering::Ready => Ok(match causes(body, "")? {
+            (_, true) => text_reply(200, "ok"),
+            (causes, false) => text_reply(503, &causes),
         }),
         Rendering::Members => agent::members(body, pretty),
         Rendering::AgentSelf => agent::agent_self(body, pretty),
@@ -291,8 +292,12 @@ fn strings(body: &[u8], pretty: bool) -> Result<HttpReply> {
     Ok(json_reply(200, json, pretty))
 }
 
-/// Decodes the reply of Status.Leader. The inner result is an error if there is no leader.
-fn leader_known(body: &[u8]) -> Result<std::result::Result<(), &'static str>> {
-    let leader = String::from_bytes(body)?;
-    Ok(if leader.is_empty() { Err("no leader") } else { Ok(()) })
+/// Decodes the reply of Holdfast.Health. Returns the causes and the `warning` as one text, which is `ok` if there are
+/// none, and whether the server is available.
+fn causes(body: &[u8], warning: &str) -> Result<(String, bool)> {
+    let conditions = HealthResponse::from_bytes(body)?.conditions;
+    let causes = conditions.iter().map(|condition| condition.cause.as_str());
+    let causes: Vec<&str> = causes.chain([warning]).filter(|text| !text.is_empty()).collect();
+    let text = if causes.is_empty() { "ok".to_owned() } else { causes.join("; ") };
+    Ok((text, !conditions.iter().any(HealthCondition::is_unavailable)))
 }

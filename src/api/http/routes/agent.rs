@@ -67,14 +67,24 @@ fn regions(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call("Region.List", &GenericRequest { query: ask.read()? }, Rendering::Strings)
 }
 
-/// R8: whether this server knows a leader, without waiting for one.
+/// Answers the readiness probe, which fails while this server is unavailable.
 pub(super) fn ready(ask: &RouteRequest<'_>) -> PlanResult {
     if !matches!(ask.method(), "GET" | "HEAD") {
         return Err(refusal(405, INVALID_METHOD));
     }
-    let mut query = ask.local()?;
-    query.allow_stale = true;
-    ask.call("Status.Leader", &GenericRequest { query }, Rendering::Ready)
+    ask.call("Holdfast.Health", &GenericRequest { query: ask.local()? }, Rendering::Ready)
+}
+
+/// GET `/v1/holdfast/health`.
+pub(super) fn conditions(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.get_only()?;
+    ask.call("Holdfast.Health", &GenericRequest { query: ask.local()? }, Rendering::Whole(MetaHeaders::None))
+}
+
+/// GET `/v1/holdfast/health/servers`.
+pub(super) fn server_conditions(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.get_only()?;
+    ask.call("Holdfast.ServerConditions", &GenericRequest { query: ask.local()? }, Rendering::Whole(MetaHeaders::None))
 }
 
 fn health(ask: &RouteRequest<'_>) -> PlanResult {
@@ -86,7 +96,7 @@ fn health(ask: &RouteRequest<'_>) -> PlanResult {
         return Err(refusal(500, "{\"client\":{\"ok\":false,\"message\":\"client not enabled\"}}"));
     }
     let query = ask.local()?;
-    ask.call("Status.Leader", &GenericRequest { query }, Rendering::Health { client })
+    ask.call("Holdfast.Health", &GenericRequest { query }, Rendering::Health { client })
 }
 
 fn members(ask: &RouteRequest<'_>) -> PlanResult {

@@ -54,6 +54,8 @@ pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "heartbeat/:", plan: nodes::heard },
     Route { pattern: "txn", plan: vars::txn },
     Route { pattern: "connections", plan: connections },
+    Route { pattern: "health", plan: agent::conditions },
+    Route { pattern: "health/servers", plan: agent::server_conditions },
     Route { pattern: "session", plan: sessions::open },
     Route { pattern: "session/:", plan: sessions::one },
     Route { pattern: "session/:/outcome/:", plan: sessions::outcome },

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::wire::body::agent::JoinResponse;
+use crate::wire::body::health::{HealthCondition, HealthResponse};
 use crate::wire::body::keyring::{ListPublicResponse, PublicKey};
 use crate::wire::body::operator::{AgentSelfResponse, ConnectionsResponse};
 use crate::wire::body::query::{GenericResponse, WriteMeta};
@@ -12,8 +13,10 @@ pub(super) const CALLS: &[Row] = &[
     ("GET /v1/status/leader?stale&region=east", "", "Status.Leader", r#"{"AllowStale":true}"#),
     ("GET /v1/status/peers", "", "Status.Peers", r#"{"AllowStale":false}"#),
     ("GET /v1/regions", "", "Region.List", "{}"),
-    ("GET /v1/agent/health", "", "Status.Leader", r#"{"AllowStale":false}"#),
-    ("GET /v1/agent/health?type=server", "", "Status.Leader", "{}"),
+    ("GET /v1/agent/health", "", "Holdfast.Health", "{}"),
+    ("GET /v1/holdfast/health", "", "Holdfast.Health", "{}"),
+    ("GET /v1/holdfast/health/servers", "", "Holdfast.ServerConditions", "{}"),
+    ("GET /v1/agent/health?type=server", "", "Holdfast.Health", "{}"),
     ("GET /v1/agent/members", "", "Status.Members", "{}"),
     ("GET /v1/agent/self", "", "Holdfast.AgentSelf", "{}"),
     ("PUT /v1/agent/reload", "", "Holdfast.Reload", "{}"),
@@ -40,8 +43,8 @@ pub(super) const CALLS: &[Row] = &[
         r#"{"Topics":{"Node":["*","x"],"Variable":["a/b",""]},"Index":-1,"Namespace":"*","MinQueryIndex":0}"#,
     ),
     ("GET /.well-known/jwks.json?index=3", "", "Keyring.ListPublic", r#"{"MinQueryIndex":3}"#),
-    ("GET /readyz", "", "Status.Leader", r#"{"AllowStale":true}"#),
-    ("HEAD /readyz", "", "Status.Leader", r#"{"AllowStale":true}"#),
+    ("GET /readyz", "", "Holdfast.Health", "{}"),
+    ("HEAD /readyz", "", "Holdfast.Health", "{}"),
     ("GET /v1/holdfast/connections", "", "Holdfast.Connections", "{}"),
 ];
 
@@ -124,23 +127,29 @@ fn status_has_no_index() {
 }
 
 #[test]
-fn health_is_that_a_leader_is_known() {
-    let leader = "127.0.0.1:4647".to_owned();
+fn health_fails_only_when_the_server_is_unavailable() {
+    let with = |severity: &str, cause: &str| {
+        let condition = HealthCondition { severity: severity.into(), cause: cause.into(), ..Default::default() };
+        HealthResponse { conditions: vec![condition], ..HealthResponse::default() }
+    };
+    let (well, degraded, leaderless) =
+        (HealthResponse::default(), with("degraded", "full"), with("unavailable", "no leader"));
     let ok = json_shown(200, r#"{"server":{"message":"ok","ok":true}}"#, &[]);
-    assert_eq!(answered("GET /v1/agent/health", "", &leader), ok);
+    assert_eq!(answered("GET /v1/agent/health", "", &well), ok);
     let none = text_shown(500, r#"{"server":{"ok":false,"message":"no leader"}}"#, &[]);
-    assert_eq!(answered("GET /v1/agent/health?type=server", "", &String::new()), none);
+    assert_eq!(answered("GET /v1/agent/health?type=server", "", &leaderless), none);
     assert_eq!(failed("GET /v1/agent/health", "", "a \"b\"").body, r#"{"server":{"ok":false,"message":"a \"b\""}}"#);
-    let both = answered("GET /v1/agent/health?type=server&type=client", "", &leader);
+    let both = answered("GET /v1/agent/health?type=server&type=client", "", &well);
     let json = r#"{"client":{"ok":false,"message":"client not enabled"},"server":{"ok":true,"message":"ok"}}"#;
     assert_eq!(both, text_shown(500, json, &[]));
     // R8.17: what is wrong though there is a leader.
-    let result = ReplyResult::Body(leader.to_bytes().into());
+    let result = ReplyResult::Body(degraded.to_bytes().into());
     let warned = render_warned(&view_of("GET /v1/agent/health", ""), &result, "s1 refuses writes");
-    assert_eq!(String::from_utf8(warned.body).unwrap(), r#"{"server":{"message":"s1 refuses writes","ok":true}}"#);
-    assert_eq!(warned.status, 200);
-    assert_eq!(answered("GET /readyz", "", &leader), text_shown(200, "ok", &[]));
-    assert_eq!(answered("GET /readyz", "", &String::new()), text_shown(503, "no leader", &[]));
+    let json = r#"{"server":{"message":"full; s1 refuses writes","ok":true}}"#;
+    assert_eq!((warned.status, String::from_utf8(warned.body).unwrap().as_str()), (200, json));
+    assert_eq!(answered("GET /readyz", "", &well), text_shown(200, "ok", &[]));
+    assert_eq!(answered("GET /readyz", "", &degraded), text_shown(200, "ok", &[]));
+    assert_eq!(answered("GET /readyz", "", &leaderless), text_shown(503, "no leader", &[]));
     assert_eq!(failed("GET /readyz", "", "boom"), text_shown(503, "boom", &[]));
 }
 

@@ -63,11 +63,8 @@ fn a_leader_without_room_hands_over_and_no_write_notices() {
         "{:#?}",
         world.hosts[leader].lines
     );
-    assert!(
-        world.hosts[leader]
-            .status
-            .ends_with("follower, region global, writes refused: 0 MiB free, at least 0 MiB needed")
-    );
+    let status = &world.hosts[leader].status;
+    assert!(status.starts_with("follower, region global, ") && status.contains("refuse"), "{status}");
 
     // It is not made leader by request either.
     let transfer = format!("/v1/operator/raft/transfer-leadership?id={id}");

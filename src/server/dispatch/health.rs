@@ -1,0 +1,72 @@
+//! Checks the server's health, and passes the list of conditions to everything that reports it.
+
+use crate::base::time::Instant;
+use crate::server::Server;
+use crate::server::context::context;
+use crate::server::io::Input;
+use crate::server::report::health::symptoms::Subjects;
+
+/// The effect of an input on the checks of health.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HealthEffect {
+    /// The input changes nothing.
+    None,
+    /// The input is a timeout, which must not cause another.
+    Timeout,
+    /// The input may change health, which the next regular check finds out.
+    Later,
+    /// Health is to be checked right after the input.
+    AtOnce,
+}
+
+impl HealthEffect {
+    pub(super) fn of(input: &Input<'_>) -> HealthEffect {
+        match input {
+            Input::Heard(_) | Input::LogLine(_) => HealthEffect::None,
+            Input::Timeout => HealthEffect::Timeout,
+            Input::Process(_) | Input::Stop | Input::DumpMetrics => HealthEffect::AtOnce,
+            _ => HealthEffect::Later,
+        }
+    }
+}
+
+impl Server {
+    /// Checks health after an input if that is due, and probes the leader if necessary.
+    pub(super) fn watch_health(&mut self, now: Instant, effect: HealthEffect) {
+        if effect == HealthEffect::None {
+            return;
+        }
+        let is_due = self.health.is_due(now);
+        if is_due {
+            self.health.outages.probe(context!(self, now), &mut self.forwarding);
+            self.process_outbound(now);
+        }
+        if self.health.take_urgency() || is_due || effect == HealthEffect::AtOnce {
+            self.check_health(now);
+        }
+        if effect != HealthEffect::Timeout || !is_due {
+            self.health.arm();
+        }
+    }
+
+    /// Brings the list of conditions and the unit's status up to date.
+    pub(super) fn check_health(&mut self, now: Instant) {
+        self.health.outages.check(now, &mut self.calls);
+        let subjects = Subjects {
+            peers: &self.peers,
+            forwarding: &self.forwarding,
+            discovery: &self.discovery,
+            backups_fail: self.tasks.backups.is_failing(),
+        };
+        let symptoms = self.health.observations.gather(context!(self, now), &subjects);
+        let is_busy = self.writes.stalled_since().is_some();
+        if self.health.update(now, symptoms, is_busy, &mut self.outputs) {
+            self.peers.conditions = self.health.to_wire();
+            self.ctx.conditions = self.peers.conditions.as_slice().into();
+        }
+        // The last status of a process says why it ends.
+        if !self.shutdown.has_ended() {
+            self.status.report(context!(self, now), self.health.conditions());
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Inspects the server's state machines for what is wrong, and words each cause and remedy.
+//!
+//! Causes are shown to callers without a token. They name no path, address, key or ID, and quote no other party.
+
+use std::time::Duration;
+
+use crate::base::health::{Condition, Severity};
+use crate::base::time::{Instant, WallTime};
+use crate::server::context::ServerContext;
+use crate::server::forwarding::Forwarding;
+use crate::server::io::ProcessStats;
+use crate::server::peers::Peers;
+use crate::server::relay::discovery::Discovery;
+
+use super::GRACE;
+
+pub(super) const STARTING: &str = "starting";
+pub(super) const SHUTTING_DOWN: &str = "shutting_down";
+const WRITES_STALLED: &str = "writes_stalled";
+const MISSING_KEYS: &str = "missing_keys";
+const LEADER_NOT_READY: &str = "leader_not_ready";
+
+/// The conditions of a leader that make the calls of its followers fail too, if they make it unavailable.
+const INHERITED: [&str; 3] = [WRITES_STALLED, MISSING_KEYS, LEADER_NOT_READY];
+/// Time for which the audit log counts as failing after it has lost a line.
+const AUDIT_LINGER: Duration = Duration::from_secs(60);
+/// Longest sleep before a certificate's expiry, which bounds the effect of a change of the wall clock.
+const EXPIRY_SLEEP_MAX: Duration = Duration::from_secs(3600);
+
+const SEE_SERVERS: &str = "run \"holdfast server health\" and read the log";
+const RESTORE_KEYS: &str = "start a server that has the keys or restore their files from a backup; if they are lost, \
+                            write the variables again and remove the keys with \"holdfast operator keyring remove\"";
+
+/// Something that is wrong at this moment.
+#[derive(Debug)]
+pub(in crate::server) enum Symptom {
+    /// A condition at once.
+    Certain(Condition),
+    /// A condition once symptoms of this subject have been present for [`GRACE`] without a break.
+    IfLasting(&'static str, Condition),
+}
+
+/// The state machines that are inspected, besides those of the [`ServerContext`].
+pub(in crate::server) struct Subjects<'a> {
+    pub(in crate::server) peers: &'a Peers,
+    pub(in crate::server) forwarding: &'a Forwarding,
+    pub(in crate::server) discovery: &'a Discovery,
+    pub(in crate::server) backups_fail: bool,
+}
+
+/// The facts about health that no other state machine keeps.
+#[derive(Debug)]
+pub(in crate::server) struct Observations {
+    started: Instant,
+    /// Whether this process has ever been able to serve. Until then it is unavailable without any grace.
+    has_served: bool,
+    /// Description of what the cluster is waiting for in order to bootstrap.
+    pub(in crate::server) waits_for: String,
+    /// The applied index at which a sync of the log was reported as stalled. The stall ends with the next entry.
+    pub(in crate::server) disk_stalled_at: Option<u64>,
+    /// Whether the database has stopped answering.
+    pub(in crate::server) lacks_database: bool,
+    /// An index that the leader has applied and this server has not, and the time at which that was first seen.
+    lag: Option<(u64, Instant)>,
+    /// Expiry times in seconds since the Unix epoch: of this server's certificate, then of its chain and the CAs.
+    certificates: Vec<i64>,
+    /// Time at which the next certificate expires.
+    next_expiry: Option<Instant>,
+    audit_lines_lost: u64,
+    audit_failed_at: Option<Instant>,
+}
+
+impl Observations {
+    pub(super) fn new(now: Instant) -> Observations {
+        Observations {
+            started: now,
+            has_served: false,
+            waits_for: String::new(),
+            disk_stalled_at: None,
+            lacks_database: false,
+            lag: None,
+            certificates: Vec::new(),
+            next_expiry: None,
+            audit_lines_lost: 0,
+            audit_failed_at: None,
+        }
+    }
+
+    /// Returns the time at which a condition begins without any input.
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.next_expiry
+    }
+
+    /// Records the statistics of the process.
+    pub(in crate::server) fn on_process(&mut self, now: Instant, stats: &ProcessStats) {
+        self.certificates = stats.certificates.iter().map(|(_, expiry)| *expiry).collect();
+        if stats.audit_lines_lost > std::mem::replace(&mut self.audit_lines_lost, stats.audit_lines_lost) {
+            self.audit_failed_at = Some(now);
+        }
+    }
+
+    /// Returns all symptoms.
+    pub(in crate::server) fn gather(&mut self, cx: &ServerContext<'_>, subjects: &Subjects<'_>) -> Vec<Symptom> {
+        let mut certain = Vec::new();
+        if cx.shutdown.is_stopping() {
+            certain.push(Condition::unavailable(SHUTTING_DOWN, "this server is shutting down", "use another server"));
+        }
+        if cx.leader.diverged {
+            let cause = "this server's state differs from that of the others";
+            let remedy = "keep a copy of its data directory, then empty it and start the server again";
+            certain.push(Condition::unavailable("diverged", cause, remedy));
+        }
+        certain.extend(subjects.peers.identity_conditions());
+        // Each of the above explains why there is no leader to be reached.
+        let is_explained = certain.iter().any(|condition| condition.severity == Severity::Unavailable);
+        let mut symptoms = Vec::new();
+        if !is_explained {
+            symptoms.extend(self.service(cx, subjects));
+        }
+        certain.extend(self.log(cx));
+        certain.extend(leader_unavailable(cx, subjects.peers));
+        certain.extend(cx.space.conditions());
+        certain.extend(self.behind(cx, subjects.peers));
+        certain.extend(cx.leader.lax.iter().map(|cause| {
+            Condition::degraded("lax_rules", cause, "give all servers the same setting and restart this one")
+        }));
+        certain.extend(self.expired_certificate(cx.now, cx.ctx.wall));
+        certain.extend(self.audit(cx.now));
+        if subjects.backups_fail {
+            let remedy = "see the log for the error, and check the space and permissions of the backup directory";
+            certain.push(Condition::degraded("backups_failing", "the last scheduled backup failed", remedy));
+        }
+        symptoms.extend(certain.into_iter().map(Symptom::Certain));
+        symptoms.extend(missing_keys(cx));
+        symptoms.extend(self.database(cx));
+        symptoms
+    }
+
+    /// Returns the symptom that keeps this process from serving or forwarding the calls that need a leader.
+    fn service(&mut self, cx: &ServerContext<'_>, subjects: &Subjects<'_>) -> Option<Symptom> {
+        let obstacle = if cx.settings.is_relay() { relay_obstacle(subjects) } else { self.obstacle(cx, subjects) };
+        self.has_served |= obstacle.is_none();
+        let obstacle = obstacle?;
+        Some(if self.has_served {
+            Symptom::IfLasting("service", obstacle)
+        } else if cx.now.since(self.started) < GRACE {
+            let cause = format!("starting: {}", obstacle.cause);
+            Symptom::Certain(Condition::unavailable(STARTING, cause, "wait a few seconds"))
+        } else {
+            Symptom::Certain(obstacle)
+        })
+    }
+
+    fn obstacle(&self, cx: &ServerContext<'_>, subjects: &Subjects<'_>) -> Option<Condition> {
+        let (leader, peers) = (cx.leader, subjects.peers);
+        if leader.lacks_keys() {
+            let cause = "this server leads but does not have the newest key of the key ring";
+            return Some(Condition::unavailable(MISSING_KEYS, cause, RESTORE_KEYS));
+        }
+        if leader.known.is_self {
+            let cause = "this server leads but cannot confirm that it is up to date";
+            return (!leader.leads_with_lease(cx.now))
+                .then(|| Condition::unavailable(LEADER_NOT_READY, cause, SEE_SERVERS));
+        }
+        let is_linked = peers.is_linked_to_leader(cx);
+        if !is_linked && let Some(lacks_secret) = peers.recent_refusal(cx.now) {
+            let (why, remedy) = match lacks_secret {
+                true => (
+                    ", which does not have the cluster's secret",
+                    "put the output of \"holdfast operator secret show\" on a member into cluster.secret_file",
+                ),
+                false => ("", "see the log for the reason, and check cluster.join and the data directory"),
+            };
+            return Some(Condition::unavailable("refused", format!("another server refuses this one{why}"), remedy));
+        }
+        if leader.known.leader.is_none() {
+            return Some(self.leaderless(cx, peers));
+        }
+        if !is_linked || subjects.forwarding.servers.leader().is_none() {
+            let remedy = "check that the leader runs, and that this server can connect to its advertised RPC address";
+            return Some(Condition::unavailable("leader_unreachable", "the leader cannot be reached", remedy));
+        }
+        (!peers.is_member(cx.settings.replica.0)).then(|| {
+            let remedy = "see the leader's log for the reason why it does not add this server";
+            Condition::unavailable("not_member", "this server is not a member of the cluster", remedy)
+        })
+    }
+
+    fn leaderless(&self, cx: &ServerContext<'_>, peers: &Peers) -> Condition {
+        if cx.settings.shares_log {
+            return Condition::unavailable("no_leader", "no leader", "check the database, and start a member");
+        }
+        if peers.machine.cluster_id().is_empty() && !self.waits_for.is_empty() {
+            let remedy = "start the other servers, and check cluster.join and cluster.bootstrap_expect on all of them";
+            return Condition::unavailable("not_bootstrapped", &self.waits_for, remedy);
+        }
+        let remedy = "start a majority of the voters, and check that they can connect to each other";
+        Condition::unavailable("no_leader", "no leader", remedy)
+    }
+
+    /// Reports a log that makes no progress. The proposals are timed here, on the event loop, because a hung disk may
+    /// block the consensus thread.
+    fn log(&mut self, cx: &ServerContext<'_>) -> Option<Condition> {
+        self.disk_stalled_at.take_if(|index| cx.notified_index > *index);
+        if self.disk_stalled_at.is_some() {
+            let cause = "a write to the disk of the log does not finish";
+            return Some(Condition::unavailable("disk_stalled", cause, "check the disk and the kernel's log"));
+        }
+        let remedy = match cx.settings.shares_log {
+            true => "check the database",
+            false => "check the disk of this server, and those of a majority of the voters",
+        };
+        let is_stalled = cx.writes.stalled_since().is_some_and(|since| cx.now.since(since) >= GRACE);
+        is_stalled.then(|| Condition::unavailable(WRITES_STALLED, "writes wait and none is committed", remedy))
+    }
+
+    /// Reports a follower that has not applied what the leader had applied [`GRACE`] ago.
+    fn behind(&mut self, cx: &ServerContext<'_>, peers: &Peers) -> Option<Condition> {
+        self.lag.take_if(|(index, _)| cx.notified_index >= *index);
+        let Some(beat) = peers.leader_beat(cx) else {
+            self.lag = None;
+            return None;
+        };
+        if self.lag.is_none() && beat.applied > cx.notified_index {
+            self.lag = Some((beat.applied, cx.now));
+        }
+        let (_, since) = self.lag?;
+        let cause = "this server is behind the leader: stale reads are old and consistent reads fail";
+        let remedy = "wait if it is receiving a snapshot; otherwise check its disk and its connection to the leader";
+        (cx.now.since(since) >= GRACE).then(|| Condition::degraded("behind", cause, remedy))
+    }
+
+    fn database(&self, cx: &ServerContext<'_>) -> Option<Symptom> {
+        let name = "database_unreachable";
+        let condition = || {
+            let remedy = "check the database and the connection to it; the log has the error";
+            let severity = if cx.leader.is_another() { Severity::Degraded } else { Severity::Unavailable };
+            Condition { severity, ..Condition::degraded(name, "the database does not answer", remedy) }
+        };
+        self.lacks_database.then(|| Symptom::IfLasting(name, condition()))
+    }
+
+    fn expired_certificate(&mut self, now: Instant, wall: WallTime) -> Option<Condition> {
+        let seconds_left = || self.certificates.iter().map(|expiry| expiry.saturating_sub(wall.unix_seconds()));
+        let next = seconds_left().filter(|left| *left > 0).min();
+        self.next_expiry = next.map(|left| now + Duration::from_secs(left.unsigned_abs()).min(EXPIRY_SLEEP_MAX));
+        let (name, remedy) = ("certificate_expired", "renew the certificate and reload the server");
+        Some(match seconds_left().position(|left| left <= 0)? {
+            0 => Condition::unavailable(name, "this server's certificate has expired", remedy),
+            _ => Condition::degraded(name, "the certificate of a CA has expired", remedy),
+        })
+    }
+
+    fn audit(&mut self, now: Instant) -> Option<Condition> {
+        self.audit_failed_at.take_if(|at| now.since(*at) >= AUDIT_LINGER);
+        let remedy = "check the space and permissions of the audit log, then reload the server";
+        self.audit_failed_at.map(|_| Condition::degraded("audit_failing", "lines of the audit log were lost", remedy))
+    }
+}
+
+fn relay_obstacle(subjects: &Subjects<'_>) -> Option<Condition> {
+    if subjects.forwarding.servers.alive().next().is_none() || !subjects.discovery.reaches_a_server() {
+        let remedy = "check that the servers run, and that the relay can connect to them";
+        return Some(Condition::unavailable("no_servers", "no server can be reached", remedy));
+    }
+    subjects.discovery.lacks_leader().then(|| Condition::unavailable("no_leader", "no leader", SEE_SERVERS))
+}
+
+/// Reports a leader that says of itself that it cannot serve.
+fn leader_unavailable(cx: &ServerContext<'_>, peers: &Peers) -> Option<Condition> {
+    let reported = peers.leader_beat(cx)?.conditions.iter().filter(|condition| condition.is_unavailable());
+    let name = reported.filter_map(|condition| INHERITED.into_iter().find(|name| *name == condition.name)).next()?;
+    Some(Condition::unavailable("leader_unavailable", format!("the leader is unavailable: {name}"), SEE_SERVERS))
+}
+
+/// Reports the keys that the log names and this server has not loaded.
+fn missing_keys(cx: &ServerContext<'_>) -> Option<Symptom> {
+    // A server without a leader may not have tried to load them yet, and is unavailable in any case.
+    if !cx.leader.serves() && !cx.leader.is_another() {
+        return None;
+    }
+    let state = cx.current_state.load();
+    let has = |key_id: &str| cx.ctx.sealer.as_ref().is_some_and(|sealer| sealer.has(key_id));
+    let (all, missing) =
+        (state.signing_keys().len(), state.signing_keys().iter().filter(|key| !has(&key.key_id)).count());
+    (missing > 0).then(|| {
+        let cause =
+            format!("this server lacks {missing} of {all} keys and cannot read the variables that they encrypt");
+        Symptom::IfLasting(MISSING_KEYS, Condition::degraded(MISSING_KEYS, cause, RESTORE_KEYS))
+    })
+}

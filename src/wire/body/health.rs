@@ -1,0 +1,62 @@
+//! Replies of Holdfast.Health and Holdfast.ServerConditions.
+
+use crate::wire_structs;
+
+wire_structs! {
+    /// One thing that is wrong with a server. holdfast-health(7) lists the conditions.
+    #[derive(Eq)]
+    #[non_exhaustive]
+    pub struct HealthCondition {
+        /// Stable name in snake case. Later versions may add names.
+        name: String = "Name",
+        /// `degraded` or `unavailable`.
+        severity: String = "Severity",
+        /// Description of what is wrong.
+        cause: String = "Cause",
+        /// Instruction for the operator.
+        remedy: String = "Remedy",
+    }
+    /// The health of one server or relay, which is also the reply of Holdfast.Health.
+    #[non_exhaustive]
+    pub struct HealthResponse {
+        /// Name of the server, without the region.
+        name: String = "Name",
+        /// `ok`, or the worst severity of the conditions. In a list of servers, `unknown` for one that is silent.
+        status: String = "Status",
+        /// The conditions, the worst first.
+        conditions: Vec<HealthCondition> = "Conditions",
+    }
+    /// Reply of Holdfast.ServerConditions.
+    #[non_exhaustive]
+    pub struct ServerConditionsResponse {
+        /// Every server of the region, as it last reported to the server that answers.
+        servers: Vec<HealthResponse> = "Servers",
+    }
+}
+
+impl HealthCondition {
+    /// Whether valid calls fail at the server, so that clients should use another.
+    pub fn is_unavailable(&self) -> bool {
+        self.severity == "unavailable"
+    }
+}
+
+#[cfg(feature = "server")]
+impl HealthCondition {
+    /// Maximum number of conditions that a server sends, or takes from another.
+    const COUNT_MAX: usize = 16;
+    /// Maximum number of characters in each of their texts.
+    const TEXT_CHARS_MAX: usize = 400;
+
+    /// Returns a copy of the list that is cut to the limits.
+    pub(crate) fn bounded(all: &[HealthCondition]) -> Vec<HealthCondition> {
+        let cut = |text: &str| text.chars().take(Self::TEXT_CHARS_MAX).collect();
+        let copy = |one: &HealthCondition| HealthCondition {
+            name: cut(&one.name),
+            severity: cut(&one.severity),
+            cause: cut(&one.cause),
+            remedy: cut(&one.remedy),
+        };
+        all.iter().take(Self::COUNT_MAX).map(copy).collect()
+    }
+}

@@ -315,6 +315,11 @@ impl Metrics {
         self.plain[id as usize] = value;
     }
 
+    /// Returns the value of a gauge without labels.
+    pub fn gauge(&self, id: Id) -> f64 {
+        self.plain[id as usize]
+    }
+
     /// Sets a gauge under a label.
     pub fn set_labelled(&mut self, id: Id, label: &str, value: f64) {
         self.labelled.insert((id, label.to_owned()), value);

@@ -8,6 +8,8 @@ use crate::base::time::{WallTime, format_duration};
 use crate::cli::args::ServerCommand;
 use crate::cli::output;
 use crate::cli::{Context, Exit, Failure};
+use crate::client::Client;
+use crate::wire::body::health::{HealthCondition, HealthResponse, ServerConditionsResponse};
 use crate::wire::body::node::{go_time_unix_nanos, go_zero_time};
 use crate::wire::body::operator::{OperatorHealthReply, ServerHealth};
 use crate::wire::body::query::GenericRequest;
@@ -100,18 +102,29 @@ pub(crate) fn rpc_address(member: &Member) -> String {
     format!("{ip}:{port}")
 }
 
-/// Prints the health of all servers as the leader sees it. The exit status is 1 unless all are healthy, for the use of
-/// scripts.
+/// Prints the health of all servers as the leader sees it, and their conditions. The exit status is 1 unless all are
+/// healthy and none has a condition, for the use of scripts.
 ///
 /// # Errors
-/// Fails if the call fails.
+/// Fails if the call fails. The conditions are printed even then, since they say why there is no leader.
 pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
     let request = GenericRequest { query: context.fresh_query() };
-    let reply: OperatorHealthReply = context.client().call("Operator.ServerHealth", &request)?;
+    let client = context.client();
+    let reply: OperatorHealthReply = match client.call("Operator.ServerHealth", &request) {
+        Ok(reply) => reply,
+        Err(error) => {
+            if !context.json && matches!(error, crate::client::Error::Answered { .. }) {
+                print_conditions(out, &conditions(&client, &request))?;
+            }
+            return Err(error.into());
+        }
+    };
+    let reports = conditions(&client, &request);
     if context.json {
         let value = json!({
             "healthy": reply.healthy, "failure_tolerance": reply.failure_tolerance, "leader": reply.leader,
             "voters": reply.voters, "servers": reply.servers.iter().map(to_json).collect::<Vec<_>>(),
+            "conditions": each_condition(&reports).map(condition_json).collect::<Vec<_>>(),
         });
         output::json(out, &value)?;
     } else {
@@ -134,14 +147,45 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
         }));
         output::table(out, &rows)?;
         let refusing: Vec<&ServerHealth> = reply.servers.iter().filter(|one| !one.refuses_writes.is_empty()).collect();
-        if !refusing.is_empty() {
+        if !refusing.is_empty() || each_condition(&reports).next().is_some() {
             writeln!(out)?;
         }
         for one in refusing {
             writeln!(out, "{}", output::clean(&one.refuses_writes))?;
         }
+        print_conditions(out, &reports)?;
     }
-    Ok(if reply.healthy { Exit::Done } else { Exit::Failed })
+    Ok(if reply.healthy && each_condition(&reports).next().is_none() { Exit::Done } else { Exit::Failed })
+}
+
+/// Returns the conditions of all servers. There are none from an older server, or for another region.
+fn conditions(client: &Client, request: &GenericRequest) -> Vec<HealthResponse> {
+    let region = &request.query.region;
+    let is_own = |members: ServerMembersResponse| members.server_region == *region;
+    // The method is answered by the server that receives it, whichever region it names.
+    if !region.is_empty() && !client.call("Status.Members", request).map_or(true, is_own) {
+        return Vec::new();
+    }
+    let reply = client.call::<_, ServerConditionsResponse>("Holdfast.ServerConditions", request);
+    reply.map(|reply| reply.servers).unwrap_or_default()
+}
+
+/// Returns each condition with the name of its server.
+fn each_condition(reports: &[HealthResponse]) -> impl Iterator<Item = (&str, &HealthCondition)> {
+    reports.iter().flat_map(|server| server.conditions.iter().map(|condition| (server.name.as_str(), condition)))
+}
+
+fn condition_json((server, condition): (&str, &HealthCondition)) -> Value {
+    let HealthCondition { name, severity, cause, remedy } = condition;
+    json!({ "server": server, "name": name, "severity": severity, "cause": cause, "remedy": remedy })
+}
+
+fn print_conditions(out: &mut dyn Write, reports: &[HealthResponse]) -> std::io::Result<()> {
+    for (server, HealthCondition { name, severity, cause, remedy }) in each_condition(reports) {
+        writeln!(out, "{}", output::clean(&format!("{server} is {severity} ({name}): {cause}")))?;
+        writeln!(out, "  Remedy: {}", output::clean(remedy))?;
+    }
+    Ok(())
 }
 
 fn to_json(one: &ServerHealth) -> Value {

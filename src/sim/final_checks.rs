@@ -69,6 +69,9 @@ impl World {
         if !several && (process.socket_count() > 0 || open > 0) {
             text(format!("at rest {} sockets are open", process.socket_count()));
         }
+        if sum(process, Id::Health) > 0.0 {
+            text("at rest it reports a health condition".to_owned());
+        }
         if is_relay {
             return;
         }

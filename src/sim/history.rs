@@ -316,6 +316,10 @@ pub struct ProcessRecord {
     pub heard: Vec<Instant>,
     /// Intervals in which the event loop considered itself the leader.
     pub led: Vec<(Instant, Option<Instant>)>,
+    /// Intervals in which the process reported a health condition.
+    pub unwell: Vec<(Instant, Option<Instant>)>,
+    /// Whether the process is a relay.
+    pub is_relay: bool,
 }
 
 /// The complete record of a simulation.

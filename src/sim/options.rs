@@ -247,6 +247,7 @@ impl Options {
                 Options { keepers: 8, lockers: 0, sessions: 0, latency, ..drill(Scenario::KillLeader) }
             }
             Mutant::LocalExpiry | Mutant::CalendarExpiry => Options { sessions: 3, ..drill(Scenario::Calendars) },
+            Mutant::HideConditions => drill(Scenario::Outage),
             Mutant::DropReplies | Mutant::AnyKey => Options { sessions: 3, ..usual },
             _ => usual,
         }

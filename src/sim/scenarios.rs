@@ -21,6 +21,8 @@ const DEAF: Duration = Duration::from_secs(1);
 const FLIP_EVERY: Duration = Duration::from_millis(400);
 /// Time for which a leader stays partitioned.
 const ALONE: Duration = Duration::from_secs(3);
+/// Duration of [`Scenario::Outage`].
+const OUTAGE: Duration = Duration::from_secs(18);
 
 /// A fault scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +46,8 @@ pub enum Scenario {
     FlipFlop,
     /// Leadership is transferred, and each server's wall clock is shifted by up to an hour.
     Calendars,
+    /// Calls fail for longer than health may stay silent, at some servers or at all. Runs once per simulation.
+    Outage,
 }
 
 /// Schedules the repetitions of the simulation's scenario.
@@ -53,7 +57,7 @@ pub(super) fn plan(ground: &mut SimContext) {
     let mut at = Instant::ZERO + FIRST + ground.rng.jitter(EVERY / 2);
     while at + ALONE < end {
         ground.queue.push(at, Event::Cluster(ClusterNemesis::Drill(drill)));
-        if drill == Scenario::ChangeAlone {
+        if matches!(drill, Scenario::ChangeAlone | Scenario::Outage) {
             return;
         }
         let every = if drill == Scenario::FlipFlop { FLIP_EVERY } else { EVERY };
@@ -84,6 +88,7 @@ impl World {
                 self.ground.after(ALONE, Event::Cluster(ClusterNemesis::Mend));
             }
             Scenario::ChangeAlone => self.cluster_nemesis(ClusterNemesis::Retire(other)),
+            Scenario::Outage => self.outage(leader, other),
             Scenario::FlipFlop => self.transfer(other),
             Scenario::Calendars => {
                 for site in 0..servers {
@@ -99,6 +104,22 @@ impl World {
                 let wait = DEAF + self.ground.rng.jitter(DEAF);
                 self.ground.after(wait, Event::Cluster(ClusterNemesis::RestartAllBut(leader, other)));
             }
+        }
+    }
+
+    /// Starts one of several kinds of lasting outage.
+    fn outage(&mut self, leader: HostNumber, other: HostNumber) {
+        let ground = &mut self.ground;
+        ground.trouble(OUTAGE);
+        ground.after(OUTAGE, Event::Cluster(ClusterNemesis::Mend));
+        let servers = 0..ground.options.servers;
+        match ground.rng.below(5) {
+            0 => ground.part("partitions", &[other]),
+            1 => ground.network.cut(Party::Site(other), Party::Site(leader)),
+            // The relay, if there is one.
+            2 => ground.part("partitions", &[ground.sites.len() - 1]),
+            3 if ground.options.has_database() => servers.for_each(|site| ground.cut_database(site, OUTAGE)),
+            _ => servers.for_each(|site| ground.part("partitions", &[site])),
         }
     }
 

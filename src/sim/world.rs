@@ -296,7 +296,13 @@ impl World {
         }
         let life = self.ground.history.lives.len();
         let (started, applied) = (self.ground.now, BTreeMap::new());
-        let life_of = ProcessRecord { site, started, applied, ..ProcessRecord::default() };
+        let life_of = ProcessRecord {
+            site,
+            started,
+            applied,
+            is_relay: self.ground.options.is_relay(site),
+            ..ProcessRecord::default()
+        };
         self.ground.history.lives.push(life_of);
         self.ground.site(site).life = Some(life);
         match (Process::start(&mut self.ground, site, life), self.processes.get_mut(site)) {

@@ -9,6 +9,7 @@ mod rig;
 
 mod cluster;
 mod failed_syncs;
+mod health;
 mod lease;
 mod one_server;
 mod planted_faults;

@@ -6,6 +6,7 @@
 mod certificates;
 mod disk;
 mod finding;
+mod health;
 mod host;
 mod peers;
 mod ports;
@@ -115,7 +116,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DoctorArgs) -> 
 type Check = fn(&InspectedServer) -> Vec<Finding>;
 
 /// The groups of checks, in the order of the report.
-const CHECKS: [(&str, Check); 9] = [
+const CHECKS: [(&str, Check); 10] = [
     ("secrets", |site| settings::check(&site.config, site.user.as_ref())),
     ("data", |site| disk::check(&site.config, site.user.as_ref())),
     ("database", check_database),
@@ -123,6 +124,7 @@ const CHECKS: [(&str, Check); 9] = [
     ("certificates", certificates::check),
     ("clock", |_| host::check_clock()),
     ("limits", |site| host::check_limits(&site.config)),
+    ("conditions", health::check),
     ("peers", peers::check_peers),
     ("cluster", peers::check_cluster),
 ];

@@ -25,6 +25,8 @@ use crate::edge::storage::direct_read;
 use crate::edge::storage::files::{START_ANEW, sync, unusable};
 use crate::edge::storage::prealloc::{BLOCK_BYTES, Prealloc};
 
+const LOG_TARGET: &str = "holdfast::edge::log_files";
+
 type PlainHandle = <DefaultFileSystem as FileSystem>::Handle;
 type PlainFile = <DefaultFileSystem as FileSystem>::Reader;
 
@@ -203,7 +205,15 @@ impl LogHandle {
 impl Handle for LogHandle {
     fn truncate(&self, offset: usize) -> io::Result<()> {
         if self.shared.opening.load(Ordering::Relaxed) {
-            may_cut(&self.path, offset as u64).map_err(|why| self.shared.note(why))?;
+            let bytes = may_cut(&self.path, offset as u64).map_err(|why| self.shared.note(why))?;
+            if bytes > 0 {
+                log::warn!(
+                    target: LOG_TARGET,
+                    "dropped an unreadable last record of the log, as a power cut during a write leaves it: file={} \
+                     offset={offset} bytes={bytes}",
+                    self.path.display()
+                );
+            }
         }
         Handle::truncate(&*self.plain, offset).map_err(|e| self.failed("truncating", e))
     }
@@ -304,13 +314,16 @@ fn check_head(path: &Path, file: &fs::File) -> Result<(), String> {
 
 /// Checks that raft-engine may truncate `path` at `offset`, where it found an unreadable record. That is allowed only
 /// if it removes nothing but the one record that was being written.
-fn may_cut(path: &Path, offset: u64) -> Result<(), String> {
+///
+/// Returns the number of bytes that are lost, not counting the zeros with which the end of a file is filled in advance.
+fn may_cut(path: &Path, offset: u64) -> Result<usize, String> {
     let damaged = |what: &str| format!("{} is damaged at byte {offset}: {what}. {START_ANEW}", path.display());
     let read = |path: &Path| fs::read(path).map_err(|e| unusable("reading", path, &e));
     let bytes = read(path)?;
     let at = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
     let (kept, cut) = bytes.split_at(at);
-    let Some(newest_cut) = Stamp::numbers_in(cut).max() else { return Ok(()) };
+    let dropped = cut.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let Some(newest_cut) = Stamp::numbers_in(cut).max() else { return Ok(dropped) };
     if offset < FILE_HEAD_BYTES {
         // The head of a file is synced before the first record is written behind it.
         return Err(damaged("its head cannot be read, but records follow it"));
@@ -326,7 +339,7 @@ fn may_cut(path: &Path, offset: u64) -> Result<(), String> {
     if newest_cut > newest_kept.unwrap_or(0) + 1 {
         return Err(damaged("a record cannot be read, but later ones can"));
     }
-    Ok(())
+    Ok(dropped)
 }
 
 /// The files of a log, in the order of their names.
@@ -384,8 +397,8 @@ mod tests {
         let at = |record: usize| (100 + record * STAMP_BYTES) as u64;
 
         write(&first, &[1, 2, 3]);
-        assert_eq!(may_cut(&first, at(3)), Ok(()));
-        assert_eq!(may_cut(&first, at(2)), Ok(()));
+        assert_eq!(may_cut(&first, at(3)).map(drop), Ok(()));
+        assert_eq!(may_cut(&first, at(2)).map(drop), Ok(()));
         assert!(may_cut(&first, at(1)).unwrap_err().contains("1.raftlog is damaged at byte 152"));
         assert!(may_cut(&first, 0).unwrap_err().contains("head"));
 
@@ -398,9 +411,9 @@ mod tests {
         write(&first, &[1, 2, 3]);
         write(&second, &[4, 5]);
         assert!(may_cut(&first, at(2)).unwrap_err().contains("newer file"));
-        assert_eq!(may_cut(&second, at(1)), Ok(()));
+        assert_eq!(may_cut(&second, at(1)).map(drop), Ok(()));
         assert!(may_cut(&second, at(0)).is_err());
         fs::write(&second, &head).unwrap();
-        assert_eq!(may_cut(&second, 0), Ok(()), "a head alone was never followed by anything");
+        assert_eq!(may_cut(&second, 0).map(drop), Ok(()), "a head alone was never followed by anything");
     }
 }

@@ -189,6 +189,9 @@ impl Log for Logs {
     }
 
     fn log(&self, record: &Record<'_>) {
+        if is_false_alarm(record) {
+            return;
+        }
         self.inner.operator.load().log(record);
         let Some(tap) = self.inner.tap.get() else { return };
         if self.tapped(record.metadata()) {
@@ -209,6 +212,14 @@ impl Log for Logs {
     }
 
     fn flush(&self) {}
+}
+
+/// Whether this is raft-engine's warning about the end of its newest file. It calls the zeros that follow the last
+/// record after every crash a corruption. `storage::log_files` reports the truncations that drop anything else.
+fn is_false_alarm(record: &Record<'_>) -> bool {
+    record.level() == Level::Warn
+        && record.target().starts_with("raft_engine")
+        && record.args().to_string().starts_with("Truncating log file due to")
 }
 
 /// The writer given to `env_logger`. Each write queues one line.

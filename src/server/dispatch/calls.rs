@@ -258,6 +258,9 @@ impl Server {
 
     /// Drops a call whose caller is gone (R1.97).
     pub(super) fn abandon(&mut self, now: Instant, id: CallId) {
+        if let Some(active) = self.calls.active(id) {
+            self.health.outages.on_abandoned(now, active, &self.settings.region);
+        }
         self.parking.unpark(context!(self, now), id);
         self.with_lock_queue(now, |lines, cx| lines.leave_line(cx, id));
         self.forwarding.cancel_node_call(context!(self, now), id);

@@ -2,6 +2,7 @@
 
 mod durable;
 mod events;
+mod health;
 mod heartbeats;
 mod linear;
 mod locks;
@@ -77,6 +78,7 @@ pub fn all(history: &History, truth: &Oracle, end: Instant) -> Vec<String> {
     let steps = truth.replay();
     let case = Case { history, steps: &steps, end };
     let mut wrongs = Vec::new();
+    health::check(history, &mut wrongs);
     durable::check(&case, &mut wrongs);
     linear::check(&case, &mut wrongs);
     queries::check(&case, &mut wrongs);

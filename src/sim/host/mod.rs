@@ -2,6 +2,7 @@
 
 pub(crate) mod background;
 pub(crate) mod disk;
+mod health;
 pub(crate) mod jobs;
 pub(crate) mod process;
 pub(crate) mod site;

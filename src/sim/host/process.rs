@@ -267,7 +267,7 @@ impl Process {
                 ground.trace.step("stop accepting", &[]);
                 self.accepting = false;
             }
-            Output::Status(text) => ground.trace.bytes(text.as_bytes()),
+            Output::Status(text) => self.note_status(ground, &text),
             Output::Ready => {
                 let now = ground.now;
                 ground.trace.step("ready", &[now.as_nanos()]);

@@ -132,6 +132,8 @@ pub enum Mutant {
     Restamp,
     /// Session keys are not checked.
     AnyKey,
+    /// Health conditions are not reported.
+    HideConditions,
     /// A relay resumes an event stream on another server a few entries too late.
     SkipEntries,
     /// A relay makes servers block queries for longer than requested.

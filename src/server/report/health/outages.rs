@@ -66,6 +66,16 @@ fn is_quick(call: &ActiveCall) -> bool {
     call.fields.min_query_index == 0 && call.fields.wait_time == 0 && !changes_cluster
 }
 
+/// Whether a call's duration alone can show that it hangs. A heavy one may just have much to do.
+fn is_watchable(call: &ActiveCall) -> bool {
+    is_quick(call) && call.query.method.weight == Weight::Light
+}
+
+/// Whether a call waits for the leader or the log.
+fn is_waiting(call: &ActiveCall) -> bool {
+    matches!(call.step(), Step::Held { .. } | Step::CatchingUp { .. } | Step::Forwarded(_) | Step::Proposing(_))
+}
+
 /// The start of the first failure and the time of the latest.
 #[derive(Clone, Copy, Debug)]
 struct Streak {
@@ -118,8 +128,7 @@ impl Outages {
     pub(in crate::server) fn on_call(&mut self, now: Instant, id: CallId, call: &ActiveCall, region: &str) {
         if let Some(kind) = Kind::of(call, region)
             && self.kinds[kind as usize].watched.is_none()
-            && is_quick(call)
-            && call.query.method.weight == Weight::Light
+            && is_watchable(call)
         {
             self.kinds[kind as usize].watched = Some((id, now));
         }
@@ -163,6 +172,17 @@ impl Outages {
         }
     }
 
+    /// Notes that a caller has stopped waiting, which is how a hanging call ends if its time limit is short.
+    pub(in crate::server) fn on_abandoned(&mut self, now: Instant, call: &ActiveCall, region: &str) {
+        if let Some(kind) = Kind::of(call, region)
+            && is_watchable(call)
+            && is_waiting(call)
+            && now.since(call.since) >= HANGING / 4
+        {
+            self.kinds[kind as usize].fail(call.since, now);
+        }
+    }
+
     /// Notes that the log rejected a call's entry. Only an entry that is too large is the caller's fault.
     pub(in crate::server) fn on_rejected(&mut self, now: Instant, call: &ActiveCall, text: &str) {
         if !text.starts_with("entry of ") {
@@ -180,13 +200,7 @@ impl Outages {
         for failures in self.kinds.iter_mut().chain([&mut self.refusals]) {
             failures.streak.take_if(|streak| now.since(streak.latest) >= LINGER);
             let Some((id, since)) = failures.watched else { continue };
-            let waits = calls.active(id).is_some_and(|call| {
-                matches!(
-                    call.step(),
-                    Step::Held { .. } | Step::CatchingUp { .. } | Step::Forwarded(_) | Step::Proposing(_)
-                )
-            });
-            if !waits {
+            if !calls.active(id).is_some_and(|call| is_waiting(call)) {
                 failures.watched = None;
             } else if now.since(since) >= HANGING {
                 failures.fail(since, now);

@@ -1,0 +1,40 @@
+//! Reports the health conditions of the server that runs on this host.
+
+use crate::wire::body::health::{HealthCondition, HealthResponse};
+use crate::wire::body::query::GenericRequest;
+
+use super::InspectedServer;
+use super::finding::Finding;
+use super::ports::own_rpc;
+
+/// Asks the server for its conditions. Finds nothing if none answers, which the check of the ports reports.
+pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
+    let Ok(client) = site.client(&own_rpc(site), &site.config.region) else { return Vec::new() };
+    let reply = client.call::<_, HealthResponse>("Holdfast.Health", &GenericRequest::default());
+    reply.map(|reply| judge(&reply.conditions)).unwrap_or_default()
+}
+
+fn judge(conditions: &[HealthCondition]) -> Vec<Finding> {
+    if conditions.is_empty() {
+        return vec![Finding::ok("conditions", "the server reports none")];
+    }
+    let finding = |one: &HealthCondition| match one.is_unavailable() {
+        true => Finding::fail(&one.name, &one.cause, &one.remedy),
+        false => Finding::warn(&one.name, &one.cause, &one.remedy),
+    };
+    conditions.iter().map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::finding::Verdict;
+    use super::*;
+
+    #[test]
+    fn an_unavailable_server_fails_and_a_degraded_one_warns() {
+        let of = |severity: &str| HealthCondition { severity: severity.to_owned(), ..HealthCondition::default() };
+        let verdicts = |all: &[HealthCondition]| judge(all).iter().map(|one| one.verdict).collect::<Vec<_>>();
+        assert_eq!(verdicts(&[]), [Verdict::Ok]);
+        assert_eq!(verdicts(&[of("unavailable"), of("degraded")]), [Verdict::Fail, Verdict::Warn]);
+    }
+}

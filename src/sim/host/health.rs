@@ -1,0 +1,25 @@
+//! Records when a simulated process reports a health condition.
+
+use crate::base::metric::Id;
+use crate::sim::context::SimContext;
+use crate::sim::mutants::fault::Mutant;
+
+use super::process::Process;
+
+impl Process {
+    /// Handles a new status line, which accompanies every change of the conditions.
+    pub(super) fn note_status(&mut self, ground: &mut SimContext, text: &str) {
+        ground.trace.bytes(text.as_bytes());
+        let is_unwell = self.server.metrics().is_some_and(|metrics| metrics.gauge(Id::Health) > 0.0);
+        if is_unwell && ground.options.fault == Some(Mutant::HideConditions) {
+            ground.faults_done += 1;
+            return;
+        }
+        let Some(life) = ground.history.lives.get_mut(self.life) else { return };
+        match (is_unwell, life.unwell.last_mut().filter(|(_, to)| to.is_none())) {
+            (true, None) => life.unwell.push((ground.now, None)),
+            (false, Some((_, to))) => *to = Some(ground.now),
+            _ => {}
+        }
+    }
+}

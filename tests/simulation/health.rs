@@ -1,0 +1,35 @@
+//! Health in lasting outages. Every world checks that valid calls do not fail for 10 s without a condition, but few of
+//! the ordinary faults last that long. What the environment says is in `rig.rs`.
+
+use holdfast::sim::drills::Scenario;
+use holdfast::sim::{Mutant, Options};
+
+use crate::rig::Worlds;
+
+const OUTAGES: Worlds = Worlds { seeds: 30, of: with_outage, planted: Options::planted };
+
+/// Returns a cluster, a relayed cluster or a database engine with one lasting outage.
+fn with_outage(seed: u64) -> Options {
+    let of = [Options::cluster, Options::relayed, Options::with_database][(seed % 3) as usize];
+    Options { drill: Some(Scenario::Outage), nemeses: 0, ..of(seed) }
+}
+
+#[test]
+fn all_is_well_in_even_seeds() {
+    OUTAGES.try_seeds(0);
+}
+
+#[test]
+fn all_is_well_in_odd_seeds() {
+    OUTAGES.try_seeds(1);
+}
+
+#[test]
+fn one_seed_shows_what_happened() {
+    OUTAGES.show_one();
+}
+
+#[test]
+fn conditions_that_are_not_reported() {
+    OUTAGES.catch(Mutant::HideConditions);
+}

@@ -19,6 +19,22 @@ groups:
           summary: "{{ $labels.instance }} does not answer"
           description: "A cluster goes on while a majority is there. Look at systemctl status holdfastd on that machine."
 
+      - alert: HoldfastUnavailable
+        expr: holdfast_health_condition == 2
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is unavailable: {{ $labels.condition }}"
+          description: "Calls fail at this server. holdfast server health shows the cause and the remedy: holdfast-health(7)."
+
+      - alert: HoldfastDegraded
+        expr: holdfast_health_condition == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is degraded: {{ $labels.condition }}"
+          description: "It still serves. holdfast server health shows the cause and the remedy: holdfast-health(7)."
+
       - alert: HoldfastNoLeader
         expr: sum by (job) (holdfast_raft_is_leader) == 0
         for: 30s

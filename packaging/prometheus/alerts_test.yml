@@ -31,6 +31,29 @@ tests:
       - { eval_time: 28m, alertname: HoldfastDiskFills, exp_alerts: [] }
       - { eval_time: 28m, alertname: HoldfastCertificateExpires, exp_alerts: [] }
 
+  - name: a start is quiet, and a lasting condition is not
+    interval: 30s
+    input_series:
+      - { series: 'holdfast_health_condition{job="holdfast", instance="hf1", condition="starting"}', values: '2 0x20' }
+      - { series: 'holdfast_health_condition{job="holdfast", instance="hf1", condition="writes_stalled"}', values: '0x4 2x16' }
+      - { series: 'holdfast_health_condition{job="holdfast", instance="hf2", condition="behind"}', values: '1x20' }
+    alert_rule_test:
+      - { eval_time: 2m, alertname: HoldfastUnavailable, exp_alerts: [] }
+      - eval_time: 6m
+        alertname: HoldfastUnavailable
+        exp_alerts:
+          - exp_labels: { severity: critical, job: holdfast, instance: hf1, condition: writes_stalled }
+            exp_annotations:
+              summary: "hf1 is unavailable: writes_stalled"
+              description: "Calls fail at this server. holdfast server health shows the cause and the remedy: holdfast-health(7)."
+      - eval_time: 6m
+        alertname: HoldfastDegraded
+        exp_alerts:
+          - exp_labels: { severity: warning, job: holdfast, instance: hf2, condition: behind }
+            exp_annotations:
+              summary: "hf2 is degraded: behind"
+              description: "It still serves. holdfast server health shows the cause and the remedy: holdfast-health(7)."
+
   - name: a server that is gone, and nobody who leads
     interval: 30s
     input_series:

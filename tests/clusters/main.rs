@@ -14,6 +14,7 @@ mod disk;
 mod failover;
 mod forwarding;
 mod founding;
+mod health;
 mod history;
 mod links;
 mod members;

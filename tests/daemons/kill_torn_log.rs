@@ -191,6 +191,22 @@ fn a_log_with_a_flipped_byte() {
     assert!(refused * 7 > begin * 8 / 10, "only {refused} of {} were refused", begin / 7);
 }
 
+#[test]
+fn only_a_record_that_is_dropped_is_logged() {
+    let left = left();
+    let whole = [&left.bytes[..], &[0; 4096]].concat();
+    let mut damaged = whole.clone();
+    damaged[left.stamps[left.stamps.len() - 1]] ^= 1;
+    for (bytes, warnings) in [(whole, 0), (damaged, 1)] {
+        let setup = crate::rig::Setup::new("");
+        copy(&left.with(&bytes).path().join("data"), &setup.data_dir());
+        let log = setup.start().log.lines();
+        let alarms: Vec<&String> = log.iter().filter(|line| line.contains("WARN") || line.contains("ERROR")).collect();
+        assert_eq!(alarms.len(), warnings, "{log:#?}");
+        assert!(alarms.iter().all(|line| line.contains("unreadable last record") && line.contains(&left.name)));
+    }
+}
+
 // R7.4, R7.15: the same through the whole daemon.
 #[test]
 fn the_daemon_starts_on_a_torn_log_and_refuses_a_damaged_one() {

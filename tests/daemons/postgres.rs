@@ -106,6 +106,20 @@ fn a_lease_that_is_taken_by_hand_ends_its_holder() {
     pair.check();
 }
 
+#[test]
+fn a_server_without_the_secret_and_one_without_the_database_are_not_ready() {
+    let pair = Pair::start();
+    let outsider = Setup::new(&pair.database.tables("")).without_leader().start();
+    outsider.log.until("another server refused this one");
+    assert_eq!(outsider.http("GET /readyz").0, 503);
+    assert_eq!(pair.servers[1].http("GET /readyz").0, 200);
+    let line = outsider.log.until("health condition began: name=refused");
+    assert!(line.contains("secret"), "{line}");
+    pair.database.halt();
+    pair.servers[0].log.until("health condition began: name=database_unreachable");
+    assert_eq!(pair.servers[0].http("GET /readyz").0, 503);
+}
+
 // A database makes a leader of a server that nobody can give a key.
 #[test]
 fn whoever_leads_without_a_key_makes_one() {

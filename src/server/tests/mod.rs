@@ -1,6 +1,7 @@
 //! Tests of a whole server whose I/O is simulated in memory.
 
 mod events;
+mod health;
 mod http;
 mod locks;
 mod machines;

@@ -1,4 +1,4 @@
-//! An HTTP client that takes trouble as an answer: it never panics because of what a server does, and tells whether a
+//! An HTTP client that takes trouble as an answer: it panics only if a server hides an outage, and tells whether a
 //! request can have reached it.
 
 use std::io::{self, ErrorKind, Read, Write};
@@ -6,6 +6,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
+
+use super::health::WatchedCall;
 
 /// Why there is no answer.
 #[derive(Debug)]
@@ -48,8 +50,24 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// A request and its answer.
+    /// A request and its answer. Panics if the server breaks the invariant in [`super::health`].
     pub fn ask(
+        &mut self,
+        to: SocketAddr,
+        method: &str,
+        target: &str,
+        body: &[u8],
+        time: Duration,
+    ) -> Result<Answer, Trouble> {
+        let watched = WatchedCall::begin(to, method, target);
+        let outcome = self.exchange(to, method, target, body, time);
+        if let Some(watched) = watched {
+            watched.end(&outcome);
+        }
+        outcome
+    }
+
+    fn exchange(
         &mut self,
         to: SocketAddr,
         method: &str,

@@ -10,6 +10,7 @@ pub mod agents;
 pub mod caller;
 pub mod disks;
 pub mod doors;
+pub mod health;
 pub mod history;
 pub mod load;
 pub mod servers;

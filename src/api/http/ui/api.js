@@ -12,7 +12,7 @@ const LEADERLESS = 'The servers have no leader.';
 const SILENT = 'The server does not answer.';
 
 // What a server answers by itself does not say that there is a leader again.
-const isLocal = path => /^\/v1\/(metrics|agent)|[?&]stale/.test(path);
+const isLocal = path => /^\/v1\/(metrics|agent|holdfast\/health)|[?&]stale/.test(path);
 
 function report(fault, path = '') {
 	if (link.fault === fault || (!fault && link.fault === LEADERLESS && isLocal(path))) return;

@@ -28,7 +28,7 @@ export function overview({ root, signal }) {
 		h('section', null, h('h2', null, 'Servers'), view.el, note),
 		h('section', null, h('h2', null, 'This server'), own));
 
-	const known = { health: null, members: null, down: null, isMany: false, hasLeader: null };
+	const known = { reports: [], health: null, members: null, down: null, isMany: false, hasLeader: null };
 	let [name, leader, refusal] = ['', '', ''];
 	let before = null;
 
@@ -119,6 +119,21 @@ export function overview({ root, signal }) {
 		draw();
 		await pause(refusal && !leader ? 0 : 4000, turn);
 	}, error => { refusal = error.message; draw(); });
+
+	// On its own, because the questions above wait for a leader. Without the right to see all servers, this one's are shown.
+	let seesAll = true;
+	whileShown(signal, async turn => {
+		const options = { signal: turn };
+		try {
+			known.reports = seesAll ? (await get('/v1/holdfast/health/servers', options)).Servers : [await get('/v1/holdfast/health', options)];
+		} catch (error) {
+			if (turn.aborted || !seesAll || !error.status) throw error;
+			seesAll = false;
+			return;
+		}
+		draw();
+		await pause(2000, turn);
+	}, () => {});
 
 	watch(`/v1/nodes?stale&per_page=${MANY}&filter=${encodeURIComponent('Status != "ready"')}`, {
 		signal,

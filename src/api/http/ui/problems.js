@@ -7,29 +7,31 @@ const LOG = 'journalctl -u holdfastd';
 
 // Metrics of the asked server that are no good when they grow, or when they are above a number.
 const GROWING = [
-	[['backup.failed'], 'This server cannot take a backup.', 'Its log says why. It goes on trying.', LOG],
 	[['handler.overload'], 'This server refuses calls: more come than it can serve.', 'More processors help, or fewer large reads.', 'holdfast doctor'],
 	[['http.reject_conn', 'rpc.reject_conn'], 'This server refuses connections: a client has too many.', 'The log names the client and the option.', LOG],
-	[['log.lost', 'audit.lost'], 'This server loses lines of its log or audit log.', 'Nothing reads its standard error, or the disk is full.', 'holdfast doctor'],
+	[['log.lost'], 'This server loses lines of its log.', 'Nothing reads its standard error.', 'holdfast doctor'],
 ];
 const ABOVE = [
-	['raft.diverged', 0, 'bad', 'The state of this server differs from the others’. It serves nothing any more.', 'Keep its data folder for a report, then start it with an empty one.', 'man holdfastd'],
 	['backup.damaged', 0, 'warn', 'A backup is damaged.', 'The log names it. Its disk may be failing.', LOG],
 	['namespace.fullest', 0.9, 'warn', 'A namespace has little room left for variables.', 'When it is full it takes no new ones.', 'holdfast var list'],
 ];
 
-/** Each is {level, text, hint, command, href}, the worst first. `servers` are as their leader sees them. */
-export function problems({ health, servers, members, reading, before, down, isMany, hasLeader, now }) {
+/** Each is {level, text, hint, command, href}, the worst first. `servers` are as their leader sees them, `reports` as they see themselves. */
+export function problems({ reports, health, servers, members, reading, before, down, isMany, hasLeader, now }) {
 	const found = [];
 	const say = (level, text, hint, command, href) => found.push({ level, text, hint, command, href });
 
+	const sentence = text => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
+	for (const { Name, Conditions } of reports) {
+		for (const one of Conditions ?? []) say(one.Severity === 'unavailable' ? 'bad' : 'warn', `${Name} is ${one.Severity}: ${one.Cause}.`, sentence(one.Remedy), 'holdfast server health');
+	}
 	if (hasLeader === false) say('bad', 'The servers have no leader. Nothing can be written.', 'More than half of them must run and reach each other.', 'holdfast doctor');
 	for (const one of servers) {
 		const name = one.Name.replace(/\.[^.]*$/, '');
 		const behind = Math.max(...servers.map(each => each.LastIndex)) - one.LastIndex;
 		if (one.RefusesWrites) say('bad', `${name} refuses writes: ${one.RefusesWrites}`, 'Make room on the disk of its data folder.', 'df -h');
 		else if (one.SerfStatus !== 'alive') say('bad', `Server ${name} does not answer.`, 'Look at it on its own machine.', 'systemctl status holdfastd');
-		else if (!one.Healthy) say('warn', `Server ${name} is not healthy${behind > 0 ? `: it is ${plural(behind, 'entry', 'entries')} behind` : ''}.`, 'A server that has just started needs a moment. Otherwise ask on its machine:', 'holdfast doctor');
+		else if (!one.Healthy && !reports.some(each => each.Name === name && each.Conditions?.length)) say('warn', `Server ${name} is not healthy${behind > 0 ? `: it is ${plural(behind, 'entry', 'entries')} behind` : ''}.`, 'A server that has just started needs a moment. Otherwise ask on its machine:', 'holdfast doctor');
 		else if (one.FreeBytes && one.FreeBytes < 2 * one.MinFreeBytes) say('warn', `Server ${name} has ${size(one.FreeBytes)} of disk left.`, `Below ${size(one.MinFreeBytes)} it refuses writes.`, 'df -h');
 	}
 	if (health?.FailureTolerance === 0 && health.Voters.length > 1) say('warn', 'No further server may fail, or nothing can be written.', 'Bring back the server that is missing, or replace it: holdfast-cluster(7).', 'holdfast server health');

@@ -5,6 +5,7 @@
 
 mod basics;
 mod changes;
+mod health;
 mod joining;
 mod keys;
 mod machine;
@@ -108,6 +109,10 @@ struct World {
     chunks: Vec<(usize, u32)>,
     /// Replicas refuse to change the members, as they do while they hand over.
     refuse_changes: bool,
+    /// Whether every dial fails.
+    refuse_dials: bool,
+    /// Servers whose writes to the log never finish.
+    hung_disks: BTreeSet<usize>,
 }
 
 fn limits(snapshot_entries: u64) -> Limits {
@@ -166,6 +171,8 @@ impl World {
             flushes: BTreeSet::new(),
             chunks: Vec::new(),
             refuse_changes: false,
+            refuse_dials: false,
+            hung_disks: BTreeSet::new(),
         }
     }
 
@@ -451,6 +458,7 @@ impl World {
                 self.flush(n, conn);
                 self.drain(n);
             }
+            Event::Persisted(_) if self.hung_disks.contains(&n) => {}
             Event::Persisted(ticket) => {
                 self.consensus(n, consensus::Input::Persisted { ticket });
                 self.drain(n);
@@ -459,7 +467,7 @@ impl World {
                 let is_there = |other: &usize| {
                     let host = &self.hosts[*other];
                     let is_cut = *other != n && (self.cut.contains(other) || self.cut.contains(&n));
-                    host.settings.advertise_rpc == address && host.server.is_some() && !is_cut
+                    host.settings.advertise_rpc == address && host.server.is_some() && !is_cut && !self.refuse_dials
                 };
                 let Some(there) = (0..self.hosts.len()).find(is_there) else {
                     return self.input(n, Input::DialFailed { ticket, error: "connection refused".to_owned() });

@@ -290,7 +290,10 @@ impl Peers {
         let look = MemberCheck { now, wall: cx.ctx.wall, state: &state, settings: cx.settings };
         self.note_stability(&look);
         let change = self.next_change(&look);
-        self.tell_removed();
+        // With a shared log, a new member may read of its addition before this server learns that it was written.
+        if self.unsettled.is_empty() {
+            self.tell_removed();
+        }
         self.look_at_secret(cx);
         if self.changes.writing == 0 {
             let commands = self.records(&state);

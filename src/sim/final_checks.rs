@@ -70,7 +70,7 @@ impl World {
             text(format!("at rest {} sockets are open", process.socket_count()));
         }
         if sum(process, Id::Health) > 0.0 {
-            text("at rest it reports a health condition".to_owned());
+            text(format!("at rest it reports a health condition: {}", process.status));
         }
         if is_relay {
             return;

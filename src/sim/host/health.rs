@@ -10,6 +10,7 @@ impl Process {
     /// Handles a new status line, which accompanies every change of the conditions.
     pub(super) fn note_status(&mut self, ground: &mut SimContext, text: &str) {
         ground.trace.bytes(text.as_bytes());
+        text.clone_into(&mut self.status);
         let is_unwell = self.server.metrics().is_some_and(|metrics| metrics.gauge(Id::Health) > 0.0);
         if is_unwell && ground.options.fault == Some(Mutant::HideConditions) {
             ground.faults_done += 1;

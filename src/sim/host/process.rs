@@ -98,6 +98,8 @@ pub struct Process {
     pub(super) late_root: Option<Arc<State>>,
     /// The leader last reported to the event loop.
     told_leader: Option<ReplicaId>,
+    /// The last status line.
+    pub(in crate::sim) status: String,
 }
 
 impl Process {
@@ -151,6 +153,7 @@ impl Process {
             relay_mutants: RelayMutants::default(),
             late_root: None,
             told_leader: None,
+            status: String::new(),
         };
         process.inner(ground, ProcessEvent::Facts);
         process.turn_writer(ground);

@@ -28,7 +28,7 @@ export function overview({ root, signal }) {
 		h('section', null, h('h2', null, 'Servers'), view.el, note),
 		h('section', null, h('h2', null, 'This server'), own));
 
-	const known = { reports: [], health: null, members: null, down: null, isMany: false, hasLeader: null };
+	const known = { reports: [], health: null, members: null, down: null, isMany: false };
 	let [name, leader, refusal] = ['', '', ''];
 	let before = null;
 
@@ -109,31 +109,24 @@ export function overview({ root, signal }) {
 			// 429 says that not all is well.
 			if (!refusal) known.health = await get('/v1/operator/autopilot/health', { ...options, accept: [429] });
 			else leader = await get('/v1/status/leader', options);
-			known.hasLeader = Boolean(leader || known.health?.Leader);
 		} catch (error) {
 			if (turn.aborted) throw error;
 			known.health = null;
 			if (error.status === 403) refusal = error.message;
-			else known.hasLeader = error.status ? false : null;
 		}
 		draw();
 		await pause(refusal && !leader ? 0 : 4000, turn);
 	}, error => { refusal = error.message; draw(); });
 
-	// On its own, because the questions above wait for a leader. Without the right to see all servers, this one's are shown.
+	// A loop of its own, since the one above may wait for a leader.
 	let seesAll = true;
 	whileShown(signal, async turn => {
-		const options = { signal: turn };
-		try {
-			known.reports = seesAll ? (await get('/v1/holdfast/health/servers', options)).Servers : [await get('/v1/holdfast/health', options)];
-		} catch (error) {
-			if (turn.aborted || !seesAll || !error.status) throw error;
-			seesAll = false;
-			return;
-		}
+		const data = await get(`/v1/holdfast/health${seesAll ? '/servers' : ''}`, { signal: turn, accept: seesAll ? [403] : [] });
+		if (!data) return seesAll = false;
+		known.reports = data.Servers ?? [data];
 		draw();
 		await pause(2000, turn);
-	}, () => {});
+	});
 
 	watch(`/v1/nodes?stale&per_page=${MANY}&filter=${encodeURIComponent('Status != "ready"')}`, {
 		signal,

@@ -17,7 +17,7 @@ const ABOVE = [
 ];
 
 /** Each is {level, text, hint, command, href}, the worst first. `servers` are as their leader sees them, `reports` as they see themselves. */
-export function problems({ reports, health, servers, members, reading, before, down, isMany, hasLeader, now }) {
+export function problems({ reports, health, servers, members, reading, before, down, isMany, now }) {
 	const found = [];
 	const say = (level, text, hint, command, href) => found.push({ level, text, hint, command, href });
 
@@ -25,12 +25,10 @@ export function problems({ reports, health, servers, members, reading, before, d
 	for (const { Name, Conditions } of reports) {
 		for (const one of Conditions ?? []) say(one.Severity === 'unavailable' ? 'bad' : 'warn', `${Name} is ${one.Severity}: ${one.Cause}.`, sentence(one.Remedy), 'holdfast server health');
 	}
-	if (hasLeader === false) say('bad', 'The servers have no leader. Nothing can be written.', 'More than half of them must run and reach each other.', 'holdfast doctor');
 	for (const one of servers) {
 		const name = one.Name.replace(/\.[^.]*$/, '');
 		const behind = Math.max(...servers.map(each => each.LastIndex)) - one.LastIndex;
-		if (one.RefusesWrites) say('bad', `${name} refuses writes: ${one.RefusesWrites}`, 'Make room on the disk of its data folder.', 'df -h');
-		else if (one.SerfStatus !== 'alive') say('bad', `Server ${name} does not answer.`, 'Look at it on its own machine.', 'systemctl status holdfastd');
+		if (one.SerfStatus !== 'alive') say('bad', `Server ${name} does not answer.`, 'Look at it on its own machine.', 'systemctl status holdfastd');
 		else if (!one.Healthy && !reports.some(each => each.Name === name && each.Conditions?.length)) say('warn', `Server ${name} is not healthy${behind > 0 ? `: it is ${plural(behind, 'entry', 'entries')} behind` : ''}.`, 'A server that has just started needs a moment. Otherwise ask on its machine:', 'holdfast doctor');
 		else if (one.FreeBytes && one.FreeBytes < 2 * one.MinFreeBytes) say('warn', `Server ${name} has ${size(one.FreeBytes)} of disk left.`, `Below ${size(one.MinFreeBytes)} it refuses writes.`, 'df -h');
 	}

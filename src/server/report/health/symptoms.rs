@@ -22,6 +22,8 @@ const LEADER_NOT_READY: &str = "leader_not_ready";
 
 /// The conditions of a leader that make the calls of its followers fail too, if they make it unavailable.
 const INHERITED: [&str; 3] = [WRITES_STALLED, MISSING_KEYS, LEADER_NOT_READY];
+/// Time after which a new reason for not serving replaces the previous one.
+const SETTLING: Duration = Duration::from_secs(1);
 /// Time for which the audit log counts as failing after it has lost a line.
 const AUDIT_LINGER: Duration = Duration::from_secs(60);
 /// Longest sleep before a certificate's expiry, which bounds the effect of a change of the wall clock.
@@ -54,6 +56,9 @@ pub(in crate::server) struct Observations {
     started: Instant,
     /// Whether this process has ever been able to serve. Until then it is unavailable without any grace.
     has_served: bool,
+    /// The reason why this process cannot serve, and the time since which another has taken its place.
+    obstacle: Option<Condition>,
+    obstacle_changed_at: Option<Instant>,
     /// Description of what the cluster is waiting for in order to bootstrap.
     pub(in crate::server) waits_for: String,
     /// The applied index at which a sync of the log was reported as stalled. The stall ends with the next entry.
@@ -75,6 +80,8 @@ impl Observations {
         Observations {
             started: now,
             has_served: false,
+            obstacle: None,
+            obstacle_changed_at: None,
             waits_for: String::new(),
             disk_stalled_at: None,
             lacks_database: false,
@@ -140,7 +147,7 @@ impl Observations {
     fn service(&mut self, cx: &ServerContext<'_>, subjects: &Subjects<'_>) -> Option<Symptom> {
         let obstacle = if cx.settings.is_relay() { relay_obstacle(subjects) } else { self.obstacle(cx, subjects) };
         self.has_served |= obstacle.is_none();
-        let obstacle = obstacle?;
+        let obstacle = self.settle(cx.now, obstacle)?;
         Some(if self.has_served {
             Symptom::IfLasting("service", obstacle)
         } else if cx.now.since(self.started) < GRACE {
@@ -149,6 +156,16 @@ impl Observations {
         } else {
             Symptom::Certain(obstacle)
         })
+    }
+
+    /// Returns the obstacle to report. One replaces another only after [`SETTLING`], because every recovery passes
+    /// through several: a new leader catches up, then loads its keys.
+    fn settle(&mut self, now: Instant, obstacle: Option<Condition>) -> Option<Condition> {
+        let is_another = self.obstacle.as_ref().zip(obstacle.as_ref()).is_some_and(|(old, new)| old.name != new.name);
+        if !is_another || now.since(*self.obstacle_changed_at.get_or_insert(now)) >= SETTLING {
+            (self.obstacle, self.obstacle_changed_at) = (obstacle, None);
+        }
+        self.obstacle.clone()
     }
 
     fn obstacle(&self, cx: &ServerContext<'_>, subjects: &Subjects<'_>) -> Option<Condition> {

@@ -72,6 +72,9 @@ impl World {
         if !several && (process.socket_count() > 0 || open > 0) {
             text(format!("at rest {} sockets are open", process.socket_count()));
         }
+        if sum(process, Id::Health) > 0.0 {
+            text(format!("at rest it reports a health condition: {}", process.status));
+        }
         if is_relay {
             return;
         }

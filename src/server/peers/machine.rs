@@ -103,6 +103,8 @@ pub(in crate::server) struct PeerMachine {
     pub(super) hello_is_old: bool,
     /// Time of the next report of what bootstrap is waiting for.
     waiting_at: Instant,
+    /// Time at which another server last refused this one, and whether that was for lack of the cluster's secret.
+    pub(super) last_refusal: Option<(Instant, bool)>,
 }
 
 impl PeerMachine {
@@ -162,6 +164,7 @@ impl PeerMachine {
             said: BTreeMap::new(),
             hello_is_old: false,
             waiting_at: now + FIRST_WAIT,
+            last_refusal: None,
         };
         if !machine.identity.excluded.is_empty() {
             machine.stay_out();

@@ -72,6 +72,8 @@ struct ServerWatch {
     next_at: Instant,
     /// Queries in a row that failed.
     failures: u32,
+    /// Whether the last query was answered, and the watch has not been idle since.
+    is_answered: bool,
     /// Servers in a row that failed or named no current leader.
     misses: u32,
 }
@@ -115,6 +117,16 @@ impl Discovery {
 
     fn is_relay(&self) -> bool {
         !self.configured.is_empty()
+    }
+
+    /// Whether the last query of at least one watch was answered.
+    pub(in crate::server) fn reaches_a_server(&self) -> bool {
+        self.watches.iter().any(|watch| watch.is_answered)
+    }
+
+    /// Whether the servers report that they have no leader.
+    pub(in crate::server) fn lacks_leader(&self) -> bool {
+        self.leader.is_empty() && !self.servers_are_nomad
     }
 
     /// Returns a stub for a method that is unknown here, so that a relay can forward it.
@@ -195,6 +207,7 @@ impl Discovery {
             let Some(next) = free.iter().find(|address| **address > watch.server).or(free.first()) else {
                 // Every known server is already being watched.
                 watch.next_at = now + LOOK_AGAIN;
+                watch.is_answered = false;
                 return self.pop_due(now, known);
             };
             watch.server = Arc::clone(next);
@@ -217,6 +230,7 @@ impl Discovery {
     fn end(&mut self, now: Instant, nth: usize, after: Option<Duration>) {
         let Some(watch) = self.watches.get_mut(nth) else { return };
         watch.asked = None;
+        watch.is_answered = after.is_some();
         match after {
             Some(wait) => (watch.next_at, watch.failures) = (now + wait, 0),
             None => {

@@ -98,6 +98,8 @@ pub struct Process {
     pub(super) late_root: Option<Arc<State>>,
     /// The leader last reported to the event loop.
     told_leader: Option<ReplicaId>,
+    /// The last status line.
+    pub(in crate::sim) status: String,
 }
 
 impl Process {
@@ -153,6 +155,7 @@ impl Process {
             relay_mutants: RelayMutants::default(),
             late_root: None,
             told_leader: None,
+            status: String::new(),
         };
         process.inner(ground, ProcessEvent::Facts);
         process.turn_writer(ground);
@@ -269,7 +272,7 @@ impl Process {
                 ground.trace.step("stop accepting", &[]);
                 self.accepting = false;
             }
-            Output::Status(text) => ground.trace.bytes(text.as_bytes()),
+            Output::Status(text) => self.note_status(ground, &text),
             Output::Ready => {
                 let now = ground.now;
                 ground.trace.step("ready", &[now.as_nanos()]);

@@ -19,7 +19,6 @@ mod status;
 mod tls;
 mod ui;
 mod var;
-mod web;
 
 use std::ffi::OsString;
 use std::fs;
@@ -37,7 +36,7 @@ use crate::cli::args::{Cli, Command, Global};
 use crate::client;
 use crate::client::{ServerName, Settings, Speech, TlsFiles};
 pub use crate::console::Exit;
-pub(crate) use crate::console::{Context, Failure, output};
+pub(crate) use crate::console::{Context, Failure, output, web};
 
 /// Runs a command line, the program's name first.
 pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &mut dyn Write) -> Exit {

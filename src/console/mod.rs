@@ -1,6 +1,7 @@
-//! Types that all commands share: exit statuses, errors, the context of a run, and output formatting.
+//! What all commands share: exit statuses, errors, the context of a run, output formatting and an HTTP client.
 
 pub(crate) mod output;
+pub(crate) mod web;
 
 use std::fmt;
 use std::io;

@@ -171,8 +171,9 @@ pub enum BenchCommand {
         #[command(flatten)]
         common: Common,
     },
-    /// Test the consistency of a cluster during failures: record every call of writers and readers, then check that all
-    /// calls fit into one order and that each write was carried out exactly once
+    /// Test the consistency of a cluster during failures: record every call of writers, readers and lock holders, then
+    /// check that all calls fit into one order, that each write was carried out exactly once and that no lock had two
+    /// holders
     Check {
         /// The workload, or a recorded history to check.
         #[command(flatten)]
@@ -254,7 +255,20 @@ pub struct CheckLoad {
     /// Number of workers and duration of the run.
     #[command(flatten)]
     pub workers: Workers,
-    /// How the writers and readers make calls
+    /// Number of lock holders; two contend for each lock
+    #[arg(long, value_name = "N", default_value_t = 6)]
+    pub holders: usize,
+    /// TTL of the locks [default: 10s, doubled until the servers accept it]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+    pub lock_ttl: Option<Duration>,
+    /// Fail if calls fail at a server for 10s while it reports no condition; give the HTTP address for each RPC
+    /// address, in the same order, or none to ask the servers
+    #[arg(long, value_name = "HOST:PORT,...", num_args = 0..=1, value_delimiter = ',', conflicts_with = "verify")]
+    pub health: Option<Vec<String>>,
+    /// How long each worker pauses after each call
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = time::parse_duration)]
+    pub pause: Duration,
+    /// How the writers, readers and lock holders make calls
     #[arg(long, value_enum, default_value_t = CheckMode::Library)]
     pub mode: CheckMode,
     /// Write each call to this file, as one JSON object per line

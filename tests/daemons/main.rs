@@ -11,6 +11,7 @@ mod hostile_rig;
 mod rig;
 
 mod acl;
+mod bench_check;
 mod boot;
 mod calls;
 mod cli_coordination;

@@ -24,6 +24,52 @@ pub(crate) enum Kind {
     Set,
     /// Reads the value.
     Read,
+    /// Tries once to acquire the variable's lock.
+    Acquire,
+    /// Restarts the TTL of a lock.
+    Renew,
+    /// Releases a lock.
+    Release,
+    /// Asks a server for its health. The call succeeds if the server reports no condition.
+    Health,
+}
+
+impl Kind {
+    /// Returns whether the call reads or writes the value of a variable.
+    pub(crate) fn is_of_value(self) -> bool {
+        matches!(self, Kind::Append | Kind::Set | Kind::Read)
+    }
+
+    /// Returns whether the call concerns a lock.
+    pub(crate) fn is_of_lock(self) -> bool {
+        matches!(self, Kind::Acquire | Kind::Renew | Kind::Release)
+    }
+}
+
+/// The guarantee that a read asks for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Consistency {
+    /// The leader answers, and the read is linearizable.
+    #[default]
+    Default,
+    /// The server that is asked answers once it has caught up, and the read is linearizable.
+    Consistent,
+    /// The server that is asked answers at once, with a committed value of any age.
+    Stale,
+}
+
+impl Consistency {
+    pub(crate) const ALL: [Consistency; 3] = [Consistency::Default, Consistency::Consistent, Consistency::Stale];
+
+    /// Returns the name used in the history and in the report.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Consistency::Default => "default",
+            Consistency::Consistent => "consistent",
+            Consistency::Stale => "stale",
+        }
+    }
 }
 
 /// The outcome of a call, as known to the caller.
@@ -44,10 +90,11 @@ pub(crate) struct Record {
     /// Number of the calling worker. Each worker makes one call at a time.
     pub(crate) process: u32,
     pub(crate) kind: Kind,
-    /// Path of the variable.
+    /// Path of the variable, or the URL that a health request was sent to.
     pub(crate) key: String,
     /// For a write, the element written. For a read, the space-separated elements seen, or `None` if the variable did
-    /// not exist.
+    /// not exist. For a call on a lock, the name of the claim: one attempt to acquire the lock, with its renewals and
+    /// its release. The name is not the lock ID, which is a secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) value: Option<String>,
     /// The modify index that an append expected.
@@ -62,30 +109,70 @@ pub(crate) struct Record {
     #[serde(default)]
     pub(crate) index: u64,
     /// The variable's create index in the reply to a read.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) create_index: u64,
     /// The error class; `conflict` if another write came first.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) class: String,
     /// Whether the call was made after the load had ended.
-    #[serde(default, rename = "final", skip_serializing_if = "is_false")]
+    #[serde(default, rename = "final", skip_serializing_if = "is_default")]
     pub(crate) is_final: bool,
+    /// The guarantee that a read asked for.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) consistency: Consistency,
+    /// For a probe, which is one attempt at one server, that server's RPC address. Empty for other calls.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) server: String,
+    /// The TTL that an acquisition asked for, in nanoseconds.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) ttl_ns: u64,
+    /// The fence that an acquisition was given.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) fence: u64,
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "the shape that serde asks for")]
-fn is_zero(number: &u64) -> bool {
-    *number == 0
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "the shape that serde asks for")]
-fn is_false(flag: &bool) -> bool {
-    !*flag
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// The error class of a write that lost to another write.
 pub(crate) const CONFLICT: &str = "conflict";
+/// The error class of a renewal or release by a caller that does not hold the lock.
+pub(crate) const NOT_HOLDER: &str = "not-holder";
 
 impl Record {
+    /// Creates the record of a call that has no reply yet.
+    pub(crate) fn new(process: u32, kind: Kind, key: &str, value: Option<String>, call_ns: u64) -> Record {
+        Record {
+            process,
+            kind,
+            key: key.to_owned(),
+            value,
+            base: None,
+            call_ns,
+            return_ns: call_ns,
+            outcome: Outcome::Unknown,
+            index: 0,
+            create_index: 0,
+            class: String::new(),
+            is_final: false,
+            consistency: Consistency::Default,
+            server: String::new(),
+            ttl_ns: 0,
+            fence: 0,
+        }
+    }
+
+    /// Returns whether a writer or reader made the call during the load. Only these calls count in rates and latencies.
+    pub(crate) fn is_of_load(&self) -> bool {
+        self.kind.is_of_value() && self.server.is_empty() && !self.is_final
+    }
+
+    /// Returns whether the call is a read that may return an old value.
+    pub(crate) fn allows_stale(&self) -> bool {
+        self.kind == Kind::Read && self.consistency == Consistency::Stale
+    }
+
     /// Writes the record as one line of JSON.
     ///
     /// # Errors
@@ -105,9 +192,9 @@ impl Record {
         elements(self.value.as_deref().unwrap_or_default())
     }
 
-    /// Returns the element that a write stores, or `None` for a read.
+    /// Returns the element that a write stores, or `None` for any other call.
     pub(crate) fn element(&self) -> Option<&str> {
-        self.value.as_deref().filter(|_| self.kind != Kind::Read)
+        self.value.as_deref().filter(|_| matches!(self.kind, Kind::Append | Kind::Set))
     }
 
     fn check(&self) -> Result<(), String> {
@@ -119,11 +206,15 @@ impl Record {
         }
         match (self.kind, self.outcome) {
             (Kind::Read, Outcome::Unknown) => Err("a read has no unknown outcome".to_owned()),
-            (Kind::Read, _) => Ok(()),
+            (Kind::Health, _) if self.server.is_empty() => Err("a health request needs its server".to_owned()),
+            (Kind::Read | Kind::Health, _) => Ok(()),
             _ if self.value.as_deref().is_none_or(|value| value.is_empty() || value.contains(char::is_whitespace)) => {
                 Err("a write needs a value without spaces".to_owned())
             }
-            (_, Outcome::Ok) if self.index == 0 => Err("a write that was carried out needs its index".to_owned()),
+            (Kind::Acquire, _) if self.ttl_ns == 0 => Err("an acquisition needs its TTL".to_owned()),
+            (Kind::Append | Kind::Set, Outcome::Ok) if self.index == 0 => {
+                Err("a write that was carried out needs its index".to_owned())
+            }
             _ => Ok(()),
         }
     }
@@ -157,7 +248,7 @@ pub(crate) fn read(from: &mut dyn BufRead) -> Result<Vec<Record>, String> {
         }
         let record: Record = serde_json::from_slice(&line).map_err(|error| wrong(&error))?;
         record.check().map_err(|error| wrong(&error))?;
-        if let Some(element) = record.element()
+        if let Some(element) = record.element().or(record.value.as_deref().filter(|_| record.kind == Kind::Acquire))
             && let Some(first) = writers.insert(format!("{} {element}", record.key), number)
         {
             return Err(wrong(&format!("writes the same as line {first}: nobody could tell them apart")));
@@ -197,6 +288,8 @@ mod tests {
             (r#""index":3}"#, r#""index":3"#, "line 2: EOF"),
             (r#""key":"k""#, r#""key":"""#, "line 2: a call without a key"),
             (r#""value":"a""#, r#""value":"z""#, "line 2: writes the same as line 1"),
+            (r#""append""#, r#""acquire""#, "line 2: an acquisition needs its TTL"),
+            (r#""append""#, r#""health""#, "line 2: a health request needs its server"),
             (r#""process":1"#, r#""process":-1"#, "line 2: invalid value"),
         ] {
             let told = parse(&format!("{}\n{}", LINE.replace(r#""a""#, r#""z""#), LINE.replace(from, to))).unwrap_err();

@@ -2,14 +2,16 @@
 //! history, so it also works on one written by another program.
 //!
 //! Each variable is checked separately. The guarantee is that its calls are linearizable ([`order`]); the other rules
-//! classify a violation.
+//! classify a violation. [`locks`] and [`outages`] check the calls on locks and the servers' health reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bench::check::history::{Kind, Outcome, Record};
-use crate::bench::check::order;
+use crate::bench::check::locks::LockFindings;
 use crate::bench::check::order::Order;
+use crate::bench::check::outages::ServerFindings;
 use crate::bench::check::values::{Values, elements};
+use crate::bench::check::{locks, order, outages};
 
 /// Maximum number of violations described in the report.
 const EXAMPLES_MAX: usize = 8;
@@ -17,7 +19,7 @@ const EXAMPLES_MAX: usize = 8;
 /// The result of checking a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Judgement {
-    /// Calls made during the load, excluding the final reads.
+    /// Calls of the writers and readers, excluding the final reads.
     pub(crate) calls: u64,
     pub(crate) writes: u64,
     pub(crate) reads: u64,
@@ -51,6 +53,8 @@ pub(crate) struct Judgement {
     pub(crate) undecided: u64,
     /// Variables with acknowledged writes that nobody read afterwards.
     pub(crate) unread: u64,
+    pub(crate) locks: LockFindings,
+    pub(crate) servers: ServerFindings,
     /// Descriptions of the first findings.
     pub(crate) examples: Vec<String>,
 }
@@ -59,11 +63,13 @@ impl Judgement {
     /// Returns whether any guarantee was violated.
     pub(crate) fn is_broken(&self) -> bool {
         self.lost + self.doubled + self.stale + self.refused_there + self.invented + self.unordered > 0
+            || self.locks.is_broken()
+            || self.servers.unreported > 0
     }
 
-    /// Returns whether every variable was fully checked.
+    /// Returns whether every variable, and the health of every watched server, was fully checked.
     pub(crate) fn is_whole(&self) -> bool {
-        self.undecided + self.unread == 0
+        self.undecided + self.unread + self.servers.unwatched == 0
     }
 
     fn say(&mut self, what: impl FnOnce() -> String) {
@@ -78,7 +84,7 @@ pub(crate) fn judge(records: &[Record]) -> Judgement {
     let mut judgement = Judgement::default();
     count(records, &mut judgement);
     let mut by_key: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
-    for record in records {
+    for record in records.iter().filter(|record| record.kind.is_of_value()) {
         by_key.entry(&record.key).or_default().push(record);
     }
     for (key, records) in by_key {
@@ -96,11 +102,22 @@ pub(crate) fn judge(records: &[Record]) -> Judgement {
             }
         }
     }
+    // Each subject has its own share of examples, so that a flood of one kind hides no other.
+    let (mut of_locks, mut of_servers) = (Vec::new(), Vec::new());
+    judgement.locks = locks::judge(records, &mut |text| keep_example(&mut of_locks, text));
+    judgement.servers = outages::judge(records, &mut |text| keep_example(&mut of_servers, text));
+    judgement.examples.extend(of_locks.into_iter().chain(of_servers));
     judgement
 }
 
+fn keep_example(examples: &mut Vec<String>, text: String) {
+    if examples.len() < EXAMPLES_MAX {
+        examples.push(text);
+    }
+}
+
 fn count(records: &[Record], into: &mut Judgement) {
-    let load = || records.iter().filter(|record| !record.is_final);
+    let load = || records.iter().filter(|record| record.is_of_load());
     let begin = load().map(|record| record.call_ns).min().unwrap_or(0);
     let end = load().map(|record| record.return_ns).max().unwrap_or(0);
     into.span_ns = end.saturating_sub(begin);
@@ -134,7 +151,7 @@ struct OfKey<'a> {
     writers: BTreeMap<&'a str, &'a Record>,
     /// Successful reads, ordered by return time.
     reads: Vec<&'a Record>,
-    /// The last read, if it began after every acknowledged write had returned.
+    /// The last linearizable read, if it began after every acknowledged write had returned.
     last: Option<&'a Record>,
     values: Values<'a, ()>,
     /// For each observed element, the return time of the first read that saw it.
@@ -150,7 +167,7 @@ fn rules(key: &str, records: &[&Record], into: &mut Judgement) {
     reads.sort_by_key(|read| read.return_ns);
     let acknowledged = writers.values().filter(|write| write.outcome == Outcome::Ok);
     let settled = acknowledged.map(|write| write.return_ns).max();
-    let last = reads.iter().max_by_key(|read| read.call_ns).copied();
+    let last = reads.iter().filter(|read| !read.allows_stale()).max_by_key(|read| read.call_ns).copied();
     let last = last.filter(|read| settled.is_none_or(|settled| read.call_ns >= settled));
     let mut values = Values::default();
     let mut seen = BTreeMap::new();
@@ -238,7 +255,9 @@ fn lost(of: &OfKey<'_>, into: &mut Judgement) {
     let Some(last) = of.last else { return };
     let there: BTreeSet<&str> = last.elements().collect();
     for (element, write) in &of.writers {
-        let was_there = write.outcome == Outcome::Ok || of.seen.contains_key(element);
+        // A write of unknown outcome may be applied, and seen by a stale read, after the last read.
+        let was_seen = of.seen.get(element).is_some_and(|first| *first <= last.call_ns);
+        let was_there = write.outcome == Outcome::Ok || was_seen;
         if was_there && !there.contains(element) {
             into.lost += 1;
             into.say(|| format!("{element}, written to {} at index {}, is not there in the end", of.key, write.index));
@@ -246,31 +265,30 @@ fn lost(of: &OfKey<'_>, into: &mut Judgement) {
     }
 }
 
-/// Counts reads whose index is below one returned before the read began, unless that later write is lost.
+/// Counts linearizable reads whose index is below one returned before the read began, unless that later write is lost.
 fn stale(of: &OfKey<'_>, into: &mut Judgement) {
     let Some(last) = of.last else { return };
     let writes = of.writers.values().filter(|write| write.outcome == Outcome::Ok).copied();
-    let mut told: Vec<(u64, u64)> = writes
-        .chain(of.reads.iter().copied())
-        .filter(|one| one.index <= last.index)
-        .map(|one| (one.return_ns, one.index))
-        .collect();
+    let reads = || of.reads.iter().copied().filter(|read| !read.allows_stale());
+    let mut told: Vec<(u64, u64)> =
+        writes.chain(reads()).filter(|one| one.index <= last.index).map(|one| (one.return_ns, one.index)).collect();
     told.sort_unstable();
     let mut highest = 0;
     for (_, index) in &mut told {
         highest = highest.max(*index);
         *index = highest;
     }
-    for read in &of.reads {
+    for read in reads() {
         let before = told.partition_point(|(at, _)| *at < read.call_ns);
         let least = before.checked_sub(1).and_then(|at| told.get(at)).map_or(0, |(_, index)| *index);
         if read.index < least {
             into.stale += 1;
             into.say(|| {
-                format!(
-                    "a read of {} by process {} saw index {}, and {least} was told before",
-                    of.key, read.process, read.index
-                )
+                let by = match read.server.as_str() {
+                    "" => format!("by process {}", read.process),
+                    server => format!("({}) at {server}", read.consistency.word()),
+                };
+                format!("a read of {} {by} saw index {}, and {least} was told before", of.key, read.index)
             });
         }
     }

@@ -1,15 +1,26 @@
-//! `bench check`: records every call of writers and readers while faults are injected into the cluster, then checks
-//! that the history is linearizable and that each write took effect once (R2.34).
+//! `bench check`: records every call of writers, readers and lock holders while faults are injected into the cluster,
+//! then checks that the history is linearizable, that each write took effect once, that no lock had two holders, and
+//! that no server hid an outage (R2.34).
 //!
-//! [`load`] makes the calls through the client library and records them in the format of [`history`]. [`mod@judge`] and
-//! [`order`] depend only on the history. [`fault`] runs the fault command given on the command line.
+//! [`load`] runs the [`worker`] threads, whose jobs are in [`variables`], [`holders`] and [`health`]. A *probe* is a
+//! worker that makes one kind of call at one server, without retries. Calls are recorded in the format of [`history`].
+//! [`mod@judge`], [`order`], [`locks`] and [`outages`] depend only on the history. [`fault`] runs the fault command given
+//! on the command line.
 
 mod fault;
+mod health;
 mod history;
+mod holders;
+mod interrupt;
 mod judge;
 mod load;
+mod locks;
 mod order;
+mod outages;
+mod preflight;
 mod values;
+mod variables;
+mod worker;
 
 use std::fs::File;
 use std::io::BufReader;
@@ -18,7 +29,7 @@ use std::time::Duration;
 
 use crate::bench::Bench;
 use crate::bench::args::{CheckLoad, CheckMode};
-use crate::bench::check::history::{Outcome, Record};
+use crate::bench::check::history::{Consistency, Outcome, Record};
 use crate::bench::check::judge::{Judgement, judge};
 use crate::bench::report::{Latencies, Report};
 use crate::console::{Exit, Failure};
@@ -42,6 +53,16 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<(Report, Exit), 
     report.parameter("writers", ask.workers.writers);
     report.parameter("readers", ask.workers.readers);
     report.parameter("duration", format!("{:?}", ask.workers.duration));
+    report.parameter("holders", ask.holders);
+    if ask.holders > 0 {
+        report.parameter("lock_ttl", format!("{:?}", loaded.lock_ttl));
+    }
+    if !ask.pause.is_zero() {
+        report.parameter("pause", format!("{:?}", ask.pause));
+    }
+    if let Some(signal) = loaded.signal {
+        report.note(format!("signal {signal} ended the load early"));
+    }
     loaded.notes.iter().for_each(|note| report.note(note));
     let judgement = judge(&loaded.records);
     calls(&mut report, &judgement, &loaded.records)?;
@@ -56,7 +77,8 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<(Report, Exit), 
         report.row("faults_failed", "  of them failed", loaded.faults.failed as f64, "");
     }
     promises(&mut report, &judgement);
-    Ok((report, exit(&judgement)))
+    // An interrupted run ends with the status that a shell reports for the signal.
+    Ok((report, loaded.signal.map_or_else(|| exit(&judgement), |signal| Exit::Of(128 + signal))))
 }
 
 fn word(mode: CheckMode) -> &'static str {
@@ -82,7 +104,7 @@ fn exit(judgement: &Judgement) -> Exit {
 fn calls(report: &mut Report, judgement: &Judgement, records: &[Record]) -> Result<(), Failure> {
     let seconds = Duration::from_nanos(judgement.span_ns).as_secs_f64();
     let mut latencies = Latencies::new()?;
-    for record in records.iter().filter(|record| record.outcome == Outcome::Ok && !record.is_final) {
+    for record in records.iter().filter(|record| record.outcome == Outcome::Ok && record.is_of_load()) {
         latencies.record(Duration::from_nanos(record.return_ns.saturating_sub(record.call_ns)));
     }
     report.row("calls", "calls", judgement.calls as f64, "");
@@ -117,7 +139,41 @@ fn promises(report: &mut Report, judgement: &Judgement) {
     ] {
         report.row(key, words, count as f64, "");
     }
+    locks_and_servers(report, judgement);
     judgement.examples.iter().for_each(|example| report.note(example));
+}
+
+/// Adds what the lock holders and the probes observed to the report.
+fn locks_and_servers(report: &mut Report, judgement: &Judgement) {
+    let (locks, servers) = (&judgement.locks, &judgement.servers);
+    for (key, words, count) in [
+        ("locks_acquired", "locks acquired", locks.acquired),
+        ("locks_released", "  released", locks.released),
+        ("locks_expired", "  left to expire", locks.expired),
+        ("locks_lapsed", "  lost, not renewed in time", locks.lapsed),
+        ("locks_denied", "  lost, renewals refused", locks.denied),
+        ("locks_lost_early", "  lost within their TTL", locks.lost_early),
+        ("locks_two_holders", "  while another held them", locks.two_holders),
+        ("locks_fence_not_grown", "  with a fence that did not grow", locks.fence_not_grown),
+        ("lock_renewals", "lock renewals", locks.renewals),
+        ("lock_conflicts", "locks found taken", locks.conflicts),
+        ("lock_calls_failed", "lock calls failed or unknown", locks.failed),
+        ("servers_probed", "servers probed", servers.probed),
+        ("servers_read", "  that answered each kind of read", servers.read),
+    ] {
+        report.row(key, words, count as f64, "");
+    }
+    for consistency in Consistency::ALL {
+        let (word, count) = (consistency.word(), servers.reads.get(&consistency).copied().unwrap_or(0));
+        report.row(&format!("probe_reads_{word}"), &format!("probe reads answered: {word}"), count as f64, "");
+    }
+    report.row("probes_failed", "probes failed or unknown", servers.failed as f64, "");
+    if servers.health_requests > 0 {
+        report.row("health_requests", "health requests", servers.health_requests as f64, "");
+        report.row("health_green", "  without a condition", servers.health_green as f64, "");
+        report.row("outages_unreported", "outages without a condition", servers.unreported as f64, "");
+        report.row("servers_unwatched", "servers without a health report", servers.unwatched as f64, "");
+    }
 }
 
 #[cfg(test)]

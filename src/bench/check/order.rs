@@ -1,5 +1,6 @@
 //! Linearizability check for the calls on one variable (Wing and Gong 1993; Lowe 2017). A call takes effect at one
 //! moment between its request and its reply; a write of unknown outcome at any moment after its request, or never.
+//! A read that allows stale data takes effect at any moment: it only has to return a state that the variable once had.
 //! Variables are independent, so each is searched separately.
 //!
 //! Acknowledged writes are ordered by their indexes, and calls that change nothing are placed as soon as they fit. The
@@ -88,6 +89,8 @@ enum Effect {
 struct Call<'a> {
     record: &'a Record,
     effect: Effect,
+    /// The earliest and the latest time at which the call can take effect.
+    from: u64,
     until: u64,
     /// For an acknowledged write, the number of acknowledged writes with a lower index.
     rank: Option<usize>,
@@ -156,11 +159,14 @@ pub(crate) fn find(records: &[&Record]) -> Order {
 impl<'a> Search<'a> {
     fn new(records: &[&'a Record]) -> Search<'a> {
         let (mut lists, mut sure, mut unsure) = (Lists::default(), Vec::new(), Vec::new());
+        let written: BTreeMap<&str, u64> =
+            records.iter().filter_map(|record| Some((record.element()?, record.call_ns))).collect();
+        let mut stale_states = BTreeSet::new();
         for record in records {
             let element = record.element().map(|element| lists.element(element)).unwrap_or_default();
             let effect = match (record.kind, record.outcome) {
                 (Kind::Append, Outcome::Fail) if record.is_conflict() => Effect::Conflict { base: record.base },
-                (_, Outcome::Fail) => continue,
+                (_, Outcome::Fail) | (Kind::Acquire | Kind::Renew | Kind::Release | Kind::Health, _) => continue,
                 (Kind::Append, _) => Effect::Append { element, base: record.base },
                 (Kind::Set, _) => Effect::Set { element },
                 (Kind::Read, _) => {
@@ -168,13 +174,21 @@ impl<'a> Search<'a> {
                     Effect::Read { list, index: record.index }
                 }
             };
+            let mut from = record.call_ns;
+            if let (true, Effect::Read { list, index }) = (record.allows_stale(), effect) {
+                if !stale_states.insert((list, index)) {
+                    continue;
+                }
+                // The value cannot have existed before its newest element was sent. This bound keeps the search short.
+                from = record.elements().next_back().and_then(|newest| written.get(newest)).copied().unwrap_or(0);
+            }
             let is_sure = record.outcome != Outcome::Unknown;
-            let until = if is_sure { record.return_ns } else { u64::MAX };
+            let until = if is_sure && !record.allows_stale() { record.return_ns } else { u64::MAX };
             let into = if is_sure { &mut sure } else { &mut unsure };
-            into.push(Call { record, effect, until, rank: None });
+            into.push(Call { record, effect, from, until, rank: None });
         }
-        sure.sort_by_key(|call| (call.record.call_ns, call.until));
-        unsure.sort_by_key(|call| call.record.call_ns);
+        sure.sort_by_key(|call| (call.from, call.until));
+        unsure.sort_by_key(|call| call.from);
         let mut writes: Vec<(u64, usize)> = sure
             .iter()
             .enumerate()
@@ -252,7 +266,7 @@ impl<'a> Search<'a> {
                 if ahead.next_if(|placed| **placed == at).is_some() {
                     continue;
                 }
-                if call.record.call_ns > earliest_end {
+                if call.from > earliest_end {
                     break;
                 }
                 earliest_end = earliest_end.min(call.until);
@@ -292,7 +306,7 @@ impl<'a> Search<'a> {
         {
             self.looks = self.looks.checked_sub(1)?;
             let Some(call) = self.unsure.get(at) else { continue };
-            if call.record.call_ns > earliest_end || position.used.contains(&at) {
+            if call.from > earliest_end || position.used.contains(&at) {
                 continue;
             }
             if let Some(variable) = after(&mut self.lists, call, position.variable) {
@@ -322,10 +336,12 @@ impl<'a> Search<'a> {
             position.variable.index.map_or("an index that nobody was told".to_owned(), |index| index.to_string());
         let next = left.first().map(|call| call.record).map(|record| {
             let what = match record.kind {
+                Kind::Read if record.allows_stale() => "stale read",
                 Kind::Read => "read",
                 Kind::Append if record.is_conflict() => "refused append",
                 Kind::Append => "append",
                 Kind::Set => "set",
+                Kind::Acquire | Kind::Renew | Kind::Release | Kind::Health => "call",
             };
             let value: String = record.value.as_deref().unwrap_or("nothing").chars().rev().take(60).collect();
             let value: String = value.chars().rev().collect();

@@ -4,25 +4,13 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::history::{CONFLICT, Kind, Outcome, Record};
+use super::history::{CONFLICT, Consistency, Kind, Outcome, Record};
 use super::judge::{Judgement, judge};
 use crate::base::rng::Rng;
 
 fn record(kind: Kind, key: &str, value: Option<&str>, times: (u64, u64), index: u64) -> Record {
-    Record {
-        process: 0,
-        kind,
-        key: key.to_owned(),
-        value: value.map(str::to_owned),
-        base: None,
-        call_ns: times.0,
-        return_ns: times.1,
-        outcome: Outcome::Ok,
-        index,
-        create_index: 0,
-        class: String::new(),
-        is_final: false,
-    }
+    let asked = Record::new(0, kind, key, value.map(str::to_owned), times.0);
+    Record { return_ns: times.1, outcome: Outcome::Ok, index, ..asked }
 }
 
 fn append(element: &str, base: u64, times: (u64, u64), index: u64) -> Record {
@@ -142,6 +130,53 @@ fn planted_harm_is_found() {
         assert_eq!(found(&judgement), expected, "{:?} of {history:?}", judgement.examples);
         assert!(judgement.is_broken());
     }
+}
+
+fn probe(consistency: Consistency, read: Record) -> Record {
+    Record { consistency, server: "s2:4647".to_owned(), ..read }
+}
+
+// R2.34
+#[test]
+fn each_kind_of_read_is_judged_by_its_own_guarantee() {
+    let (a, b) = (|| append("a", 0, (1, 2), 5), || append("b", 5, (3, 4), 6));
+    let last = || read("list", "a b", (20, 21), 6);
+    for (value, index) in [("", 0), ("a", 5)] {
+        for consistency in Consistency::ALL {
+            let judgement = judge(&[a(), b(), probe(consistency, read("list", value, (5, 6), index)), last()]);
+            let wrong = u64::from(consistency != Consistency::Stale);
+            assert_eq!(found(&judgement), [0, 0, wrong, 0, 0, wrong], "{consistency:?} {:?}", judgement.examples);
+            assert_eq!(judgement.examples.iter().any(|text| text.contains("at s2:4647")), wrong == 1);
+            assert_eq!(judgement.calls, 3, "a probe is not a call of the load");
+        }
+    }
+}
+
+// R2.34
+#[test]
+fn a_stale_read_returns_a_committed_state_of_any_age() {
+    let (a, b) = (|| append("a", 0, (1, 2), 5), || append("b", 5, (3, 4), 6));
+    let stale = |value, times, index| probe(Consistency::Stale, read("list", value, times, index));
+    let (only_a, both) = (|times| read("list", "a", times, 5), || read("list", "a b", (20, 21), 6));
+    for (history, expected) in [
+        // Stale reads may go backwards, and a follower may apply an entry before the leader does.
+        (vec![a(), b(), stale("a b", (5, 6), 6), stale("", (7, 8), 0), both()], [0; 6]),
+        (vec![a(), append("b", 5, (3, 9), 6), stale("a b", (4, 5), 6), only_a((6, 7)), both()], [0; 6]),
+        (vec![a(), unknown(b()), stale("a b", (5, 6), 6), both()], [0; 6]),
+        (vec![a(), unknown(b()), only_a((5, 6)), stale("a b", (7, 8), 6)], [0; 6]),
+        // The entry was not committed, was refused, or was not sent yet.
+        (vec![a(), unknown(b()), stale("a b", (5, 6), 6), only_a((7, 8))], [1, 0, 0, 0, 0, 0]),
+        (vec![a(), refused(b(), "not-leader"), stale("a b", (5, 6), 6), only_a((7, 8))], [0, 0, 0, 1, 0, 1]),
+        (vec![a(), b(), stale("a b", (1, 2), 6), both()], [0, 0, 0, 0, 1, 0]),
+        // The variable never had this state.
+        (vec![a(), b(), stale("b", (5, 6), 6), both()], [0, 0, 0, 0, 0, 1]),
+        (vec![a(), b(), stale("a", (5, 6), 6), both()], [0, 0, 0, 0, 0, 1]),
+    ] {
+        let judgement = judge(&history);
+        assert_eq!(found(&judgement), expected, "{:?} of {history:?}", judgement.examples);
+        assert!(judgement.is_whole());
+    }
+    assert_eq!(judge(&[a(), stale("a", (3, 4), 5)]).unread, 1, "a stale read does not prove that a write survived");
 }
 
 #[test]
@@ -340,6 +375,20 @@ proptest! {
                 prop_assert!(found[figure] > 0, "harm {} gave {:?}", how, found);
             }
         }
+    }
+}
+
+proptest! {
+    // Any read of a correct history may be repeated later as a stale read.
+    #[test]
+    fn late_copies_of_reads_are_accepted_as_stale_reads(seed: u64, calls in 1u64..150, lag in 0u64..500) {
+        let mut records = Model::run(seed, calls, 2, 10);
+        let late = |read: &Record| Record { call_ns: read.call_ns + lag, return_ns: read.return_ns + lag, ..read.clone() };
+        let reads = records.iter().filter(|one| one.kind == Kind::Read);
+        let copies: Vec<Record> = reads.map(|read| probe(Consistency::Stale, late(read))).collect();
+        records.extend(copies);
+        let judgement = judge(&records);
+        prop_assert!(!judgement.is_broken() && judgement.is_whole(), "{:?}", judgement.examples);
     }
 }
 

@@ -187,12 +187,21 @@ fn variables(planted: InjectedFault) -> String {
     use crate::wire::msgpack::Msg;
     type Held = std::collections::BTreeMap<String, Variable>;
     let held: std::sync::Mutex<(Held, u64, u64)> = std::sync::Mutex::default();
+    let locks = std::sync::Mutex::new(FakeLocks::default());
     plain::serve(None, move |method, body| {
+        if let Some(action) = locks.lock().unwrap().answer(method, body, planted) {
+            return action;
+        }
         let mut held = held.lock().unwrap();
         if method == "Variables.Read" {
-            let path = VariablesReadRequest::from_bytes(body).unwrap().path;
-            let data = held.0.get(&path).cloned();
+            let request = VariablesReadRequest::from_bytes(body).unwrap();
+            let is_consistent = crate::wire::patch::has_field(body, crate::wire::body::query::CONSISTENT);
+            let lags = request.query.allow_stale || (is_consistent && planted == InjectedFault::Lag);
+            let data = held.0.get(&request.path).filter(|_| !lags).cloned();
             return plain::reply(&VariablesReadResponse { data, ..VariablesReadResponse::default() });
+        }
+        if method != "Variables.Apply" {
+            return FakeAction::Refuse("rpc: can't find method");
         }
         let request = VariablesApplyRequest::from_bytes(body).unwrap();
         let mut var = request.var.unwrap();
@@ -224,6 +233,42 @@ fn variables(planted: InjectedFault) -> String {
     })
 }
 
+/// Locks that never expire.
+#[derive(Default)]
+struct FakeLocks {
+    /// The lock IDs of each lock's holders.
+    holders: std::collections::BTreeMap<String, Vec<String>>,
+    fence: u64,
+}
+
+impl FakeLocks {
+    /// Answers a call if it concerns a lock.
+    fn answer(&mut self, method: &str, body: &[u8], planted: InjectedFault) -> Option<plain::FakeAction> {
+        use crate::wire::body::var::*;
+        use crate::wire::msgpack::Msg;
+        if method == "Variables.RenewLock" {
+            return Some(match planted {
+                InjectedFault::Evict => plain::FakeAction::Refuse("RPC Error:: 409,variable doesn't hold a lock"),
+                _ => plain::reply(&VariablesRenewLockResponse::default()),
+            });
+        }
+        let request = VariablesApplyRequest::from_bytes(body).ok()?;
+        let var = request.var?;
+        let (id, holders) = (var.lock?.id, self.holders.entry(var.path).or_default());
+        let mut answer = VariablesApplyResponse { result: "ok".to_owned(), ..VariablesApplyResponse::default() };
+        if request.op == "lock-release" {
+            holders.retain(|holder| *holder != id);
+        } else if holders.is_empty() || planted == InjectedFault::Share {
+            holders.push(id);
+            self.fence += u64::from(self.fence == 0 || planted != InjectedFault::RepeatFence);
+            answer.fence = self.fence;
+        } else {
+            answer.result = "conflict".to_owned();
+        }
+        Some(plain::reply(&answer))
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum InjectedFault {
     None,
@@ -233,6 +278,14 @@ enum InjectedFault {
     Lose,
     /// Applied twice.
     Double,
+    /// Consistent reads are answered like stale reads, from an empty state.
+    Lag,
+    /// A lock is granted although it is held.
+    Share,
+    /// Every lock has the same fence.
+    RepeatFence,
+    /// A renewal is answered as if the lock had expired.
+    Evict,
 }
 
 // A checker that finds nothing proves nothing: each kind of harm is planted once in a while.
@@ -299,6 +352,33 @@ fn the_command_tells_broken_promises_from_bad_luck() {
         for key in ["calls", "rate_per_s", "longest_gap_ms", "unknown", "lost", "doubled", "keys"] {
             assert_eq!(figure(&verified["results"], key), figure(&report["results"], key), "{key}");
         }
+    }
+}
+
+// R2.34
+#[test]
+fn check_finds_broken_locks_and_outdated_consistent_reads() {
+    for (harm, finding) in [
+        (InjectedFault::None, ""),
+        (InjectedFault::Lag, "stale"),
+        (InjectedFault::Share, "locks_two_holders"),
+        (InjectedFault::RepeatFence, "locks_fence_not_grown"),
+        (InjectedFault::Evict, "locks_lost_early"),
+    ] {
+        let line = "check --writers 1 --readers 1 --pause 5ms --duration 700ms --lock-ttl 10m --json";
+        let (ended, out, err) = bench(&variables(harm), line);
+        assert_eq!((ended, err.as_str()), (if finding.is_empty() { Exit::Done } else { Exit::Failed }, ""), "{out}");
+        let report: Value = serde_json::from_str(&out).unwrap();
+        assert!(finding.is_empty() || figure(&report["results"], finding) > 0.0, "{finding} in {out}");
+        assert_eq!(figure(&report["results"], "servers_read"), 1.0, "{out}");
+    }
+}
+
+#[test]
+fn check_needs_one_http_address_for_each_server() {
+    for (addresses, text) in [("127.0.0.1:1,127.0.0.1:2", "each RPC address: 1, not 2"), ("nonsense", "--health: ")] {
+        let (exit, _, err) = bench("127.0.0.1:1", &format!("check --health {addresses}"));
+        assert!(exit == Exit::Usage && err.contains(text), "{err}");
     }
 }
 

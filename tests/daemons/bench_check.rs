@@ -70,3 +70,12 @@ fn check_works_through_a_relay() {
     assert!(run(format!("{CHECK} --health")).failed(1).contains("may be a relay"));
     assert!(!server.holdfast(&["var", "list"]).ok().contains("bench/"), "the run removes its variables");
 }
+
+#[cfg(feature = "postgres")]
+#[test]
+fn check_works_on_the_postgres_engine() {
+    let database = crate::rig::postgres::Postgres::start();
+    let server = Setup::new(&database.tables("")).filter("info").start().with_keys();
+    complete(server.holdfast(&format!("{CHECK} --health").split(' ').collect::<Vec<_>>()));
+    assert!(!server.holdfast(&["var", "list"]).ok().contains("bench/"), "the run removes its variables");
+}

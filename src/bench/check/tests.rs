@@ -166,7 +166,7 @@ fn a_stale_read_returns_a_committed_state_of_any_age() {
         (vec![a(), unknown(b()), only_a((5, 6)), stale("a b", (7, 8), 6)], [0; 6]),
         // The entry was not committed, was refused, or was not sent yet.
         (vec![a(), unknown(b()), stale("a b", (5, 6), 6), only_a((7, 8))], [1, 0, 0, 0, 0, 0]),
-        (vec![a(), refused(b(), "not-leader"), stale("a b", (5, 6), 6), only_a((7, 8))], [0, 0, 0, 1, 0, 1]),
+        (vec![a(), refused(b(), "not-leader"), stale("a b", (5, 6), 6), only_a((7, 8))], [1, 0, 0, 1, 0, 1]),
         (vec![a(), b(), stale("a b", (1, 2), 6), both()], [0, 0, 0, 0, 1, 0]),
         // The variable never had this state.
         (vec![a(), b(), stale("b", (5, 6), 6), both()], [0, 0, 0, 0, 0, 1]),

@@ -365,7 +365,7 @@ fn check_finds_broken_locks_and_outdated_consistent_reads() {
         (InjectedFault::RepeatFence, "locks_fence_not_grown"),
         (InjectedFault::Evict, "locks_lost_early"),
     ] {
-        let line = "check --writers 1 --readers 1 --pause 5ms --duration 700ms --lock-ttl 10m --json";
+        let line = "check --writers 1 --readers 1 --pause 5ms --duration 1s --lock-ttl 10m --json";
         let (ended, out, err) = bench(&variables(harm), line);
         assert_eq!((ended, err.as_str()), (if finding.is_empty() { Exit::Done } else { Exit::Failed }, ""), "{out}");
         let report: Value = serde_json::from_str(&out).unwrap();

@@ -13,6 +13,7 @@ pub mod doors;
 pub mod health;
 pub mod history;
 pub mod load;
+pub mod secured;
 pub mod servers;
 
 pub use agents::Fleet;

@@ -63,7 +63,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} refuses writes: {{ $value | humanize1024 }}B free"
-          description: "The disk of its data folder has less than cluster.min_free_space. Another server leads, if one has room. Below half of it this one takes no entries either, and falls behind. Make room on the disk."
+          description: "The disk of its data folder has less than its reserve: cluster.min_free_space plus a snapshot. Another server leads, if one has room, and this one may fall behind. Enlarge the disk, remove other files or delete variables."
 
       - alert: HoldfastDiskFills
         expr: holdfast_disk_free_bytes < 2 * holdfast_disk_min_free_bytes
@@ -71,7 +71,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B free"
-          description: "Below cluster.min_free_space it refuses writes. Make room on the disk of its data folder."
+          description: "Below its reserve, cluster.min_free_space plus a snapshot, it refuses writes. Enlarge the disk of its data folder, remove other files or delete variables."
 
       - alert: HoldfastFollowerBehind
         expr: max by (job) (holdfast_raft_applied_index) - on (job) group_right () holdfast_raft_applied_index > 10000

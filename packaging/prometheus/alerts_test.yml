@@ -101,7 +101,7 @@ tests:
           - exp_labels: { severity: warning, job: holdfast, instance: hf2 }
             exp_annotations:
               summary: "hf2 refuses writes: 48MiB free"
-              description: "The disk of its data folder has less than cluster.min_free_space. Another server leads, if one has room. Below half of it this one takes no entries either, and falls behind. Make room on the disk."
+              description: "The disk of its data folder has less than its reserve: cluster.min_free_space plus a snapshot. Another server leads, if one has room, and this one may fall behind. Enlarge the disk, remove other files or delete variables."
       - { eval_time: 5m, alertname: HoldfastNoWrites, exp_alerts: [] }
       - eval_time: 15m
         alertname: HoldfastNoWrites
@@ -116,7 +116,7 @@ tests:
           - exp_labels: { severity: warning, job: holdfast, instance: hf2 }
             exp_annotations:
               summary: "hf2 has 48MiB free"
-              description: "Below cluster.min_free_space it refuses writes. Make room on the disk of its data folder."
+              description: "Below its reserve, cluster.min_free_space plus a snapshot, it refuses writes. Enlarge the disk of its data folder, remove other files or delete variables."
 
   - name: a certificate with a day left, connections refused, elections, a panic
     interval: 30s

@@ -284,9 +284,10 @@ impl ServerEntry {
 
     /// Returns the reason why this server refuses writes and must not lead, if any, as a sentence that names it.
     pub fn refuses_writes(&self) -> Option<String> {
-        let DiskStatus { free_bytes, floor_bytes, .. } = self.disk.filter(|disk| disk.is_short)?;
+        let disk = self.disk.filter(|disk| disk.is_short)?;
+        let (free_bytes, reserve_bytes) = (disk.free_bytes, disk.reserve_bytes());
         let name = &self.name;
-        Some(format!("{name} refuses writes: its disk has {free_bytes} bytes free and needs {floor_bytes}"))
+        Some(format!("{name} refuses writes: its disk has {free_bytes} bytes free and needs {reserve_bytes}"))
     }
 }
 

@@ -219,7 +219,7 @@ metrics! {
     DiskFree: Gauge "holdfast.disk.free" "holdfast_disk_free_bytes" None,
         "Bytes free on the disk of the data folder, as they were last looked at.";
     DiskFloor: Gauge "holdfast.disk.min_free" "holdfast_disk_min_free_bytes" None,
-        "With fewer bytes free this server refuses writes: cluster.min_free_space.";
+        "With fewer bytes free this server refuses writes: cluster.min_free_space plus the size of a snapshot.";
     WritesRefused: Gauge "holdfast.disk.writes_refused" "holdfast_disk_writes_refused" None,
         "1 while this server refuses writes because its disk is short of room or, as the leader, because the disks of \
          so many others are.";

@@ -228,7 +228,7 @@ pub const KEYS: &[Key] = &[
         "cluster.min_free_space",
         Kind::Size(0, 1024 * GIB),
         "\"64MiB\"",
-        "Room on the disk of data_dir below which writes are refused; 0 for none",
+        "Space kept free on the disk of data_dir, beside that for a snapshot; 0 for none",
     ),
     key(
         "cluster.digest_entries",

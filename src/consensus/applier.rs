@@ -36,6 +36,8 @@ pub(crate) struct Applier {
     waiting: Proposals,
     limits: Limits,
     snapshots: Snapshots,
+    /// This server's position among the members, which staggers their snapshots.
+    rank: u64,
     round: Round,
 }
 
@@ -71,14 +73,17 @@ struct Snapshots {
     bytes_since: u64,
     /// Minimum bytes of log that justify another snapshot, regardless of the number of entries.
     bytes_worth: u64,
+    /// Estimated size of the snapshot at `counted_from`.
+    state_bytes: u64,
 }
 
 impl Snapshots {
     /// Starts counting from a snapshot of `state`.
     fn from(state: &State) -> Snapshots {
         let last = state.index();
-        let bytes_worth = state.bytes_about().saturating_sub(SMALL_STATE_BYTES) / SNAPSHOT_PER_LOG;
-        Snapshots { writing: None, last, counted_from: last, bytes_since: 0, bytes_worth }
+        let state_bytes = state.bytes_about();
+        let bytes_worth = state_bytes.saturating_sub(SMALL_STATE_BYTES) / SNAPSHOT_PER_LOG;
+        Snapshots { writing: None, last, counted_from: last, bytes_since: 0, bytes_worth, state_bytes }
     }
 }
 
@@ -102,6 +107,7 @@ impl Applier {
             waiting: Proposals::new(limits.max_waiting_proposals),
             limits: limits.clone(),
             snapshots: Snapshots::from(&state),
+            rank: 0,
             round: Round::default(),
             state,
         }
@@ -303,9 +309,41 @@ impl Applier {
     pub(crate) fn is_snapshot_due(&self) -> bool {
         let (index, snapshots) = (self.index(), &self.snapshots);
         let entries = index.0.saturating_sub(snapshots.counted_from.0);
-        let is_long = snapshots.bytes_since >= self.limits.snapshot_bytes
-            || (entries >= self.limits.snapshot_entries && snapshots.bytes_since >= snapshots.bytes_worth);
-        is_long && snapshots.writing.is_none() && index != snapshots.last
+        let has_logged = |bytes| snapshots.bytes_since >= self.staggered(bytes);
+        let is_long = has_logged(self.limits.snapshot_bytes)
+            || (entries >= self.staggered(self.limits.snapshot_entries) && has_logged(snapshots.bytes_worth));
+        is_long && self.can_snapshot()
+    }
+
+    /// Whether no snapshot is being written and the state has changed since the last one.
+    pub(crate) fn can_snapshot(&self) -> bool {
+        self.snapshots.writing.is_none() && self.index() != self.snapshots.last
+    }
+
+    /// Sets this server's position among the members.
+    pub(crate) fn set_rank(&mut self, rank: usize) {
+        self.rank = rank as u64 % 8;
+    }
+
+    /// Shortens a snapshot interval to 31, 29, 27, ... 31sts, by rank. Intervals without a common factor keep the
+    /// servers from writing their snapshots at the same index.
+    pub(crate) fn staggered(&self, interval: u64) -> u64 {
+        interval - interval / 31 * 2 * self.rank
+    }
+
+    /// Returns the index of the newest snapshot on disk.
+    pub(crate) fn last_snapshot(&self) -> Index {
+        self.snapshots.last
+    }
+
+    /// Estimates the bytes gained by replacing the last snapshot and the log after it with a new snapshot.
+    pub(crate) fn reclaimable_bytes(&self) -> u64 {
+        (self.snapshots.state_bytes + self.snapshots.bytes_since).saturating_sub(self.state.bytes_about())
+    }
+
+    /// Records that the snapshot in progress was not written. Returns false if a newer one has made it obsolete.
+    pub(crate) fn snapshot_abandoned(&mut self, index: Index) -> bool {
+        self.snapshots.writing.take_if(|writing| *writing == index).is_some() && index > self.snapshots.last
     }
 
     /// Marks a snapshot as in progress and returns the state to write.

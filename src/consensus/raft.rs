@@ -23,6 +23,7 @@ mod log_capture;
 mod members;
 mod messages;
 mod reads;
+mod space;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -47,6 +48,7 @@ use leading::LeaderTransfer;
 use log_capture::LogCapture;
 use members::PendingChange;
 use reads::Reads;
+use space::Space;
 
 pub use io::{Disks, HardState, Input, Log, MemberChange, Notice, Output, Persist, Progress};
 
@@ -81,6 +83,7 @@ pub struct RaftReplica {
     changing: Option<PendingChange>,
     /// The disk conditions from the last [`Input::Disks`].
     disks: Disks,
+    space: Space,
     /// Deadline for a membership change that was pending when leadership was lost.
     change_until: Option<Instant>,
     handing_over: Option<LeaderTransfer>,
@@ -145,6 +148,7 @@ impl RaftReplica {
             leadership: Leadership::default(),
             members: Membership::default(),
             disks: Disks::default(),
+            space: Space::default(),
             changing: None,
             change_until: None,
             handing_over: None,
@@ -356,13 +360,16 @@ impl RaftReplica {
     /// Queues the outputs of the current input: first the publication, then disk requests.
     fn finish_round(&mut self, now: Instant) {
         self.fit_lease();
+        let may_snapshot = self.plan_snapshot(now);
         self.outputs.extend(self.applier.publish());
         if self.failed {
             self.next_tick = None;
             return;
         }
         self.ask_disk(now);
-        self.ask_snapshot();
+        if may_snapshot {
+            self.ask_snapshot();
+        }
         let ticking = self.has_configuration() && !self.is_alone() && (!self.stopping || self.has_unsettled());
         self.next_tick = ticking.then(|| self.next_tick.unwrap_or(now + self.limits.tick));
     }
@@ -381,6 +388,8 @@ impl RaftReplica {
             }
             Input::ChangeMember { id, change } => self.change_member(now, id, change),
             Input::Disks(disks) => self.disks = disks,
+            Input::Space(disk) => self.note_space(disk),
+            Input::SnapshotDidNotFit { index } => self.snapshot_did_not_fit(now, index),
         }
     }
 

@@ -92,6 +92,8 @@ pub enum ProcessEvent {
     LateRoot,
     /// A sync completes.
     Synced,
+    /// The process reads its free disk space: periodically (`true`), or after a write.
+    MeasureDisk(bool),
     /// A snapshot is on disk.
     SnapshotWritten(Index),
     /// Notices reach the loop.

@@ -35,6 +35,7 @@ impl World {
                 self.check_server(site, several, &mut left);
             }
         }
+        self.check_space(&mut left);
         if several && self.ground.watch.leader().is_none() {
             left.push("no server leads at the end".to_owned());
         }

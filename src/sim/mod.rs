@@ -36,6 +36,7 @@ pub(crate) mod oracle;
 pub(crate) mod partitions;
 mod report;
 pub(crate) mod scenarios;
+mod space_checks;
 pub mod trace;
 pub mod world;
 

@@ -14,6 +14,7 @@ use crate::server::io::{ClusterFile, ClusterSecrets, Relay, Settings, Token};
 use crate::wire::raft::KeyFile;
 
 use super::host::site::{HostNumber, address, replica_id, server_id};
+use super::host::space::SmallDisk;
 use super::mutants::fault::Mutant;
 use super::scenarios::Scenario;
 
@@ -70,6 +71,8 @@ pub struct Options {
     pub drill: Option<Scenario>,
     /// Entries between snapshots.
     pub snapshot_entries: u64,
+    /// The size of the servers' disks, if it is limited.
+    pub small_disk: Option<SmallDisk>,
     /// Bytes of a yamux window.
     pub window_bytes: u32,
     /// Percentage of jobs that find the handler queue full.
@@ -113,6 +116,7 @@ impl Options {
             disk_blocks: true,
             skew_ppm: 0,
             chunk_bytes: 64 * 1024,
+            small_disk: None,
         }
     }
 
@@ -331,6 +335,7 @@ impl Options {
             shares_log: self.has_database(),
             digest_entries: if self.servers == 1 { 0 } else { 16 },
             conn: conn::Limits { max_unsent_bytes: 1024 * 1024, mux: self.mux(), ..base.conn },
+            min_free_bytes: self.floor_bytes(),
             hold_timeout: HOLD_TIMEOUT,
             heartbeat_min_ttl: MIN_TTL,
             heartbeat_grace: GRACE,

@@ -285,7 +285,8 @@ impl State {
         const ROW_BYTES: u64 = 128;
         const NODE_BYTES: u64 = 4096;
         let variables: u64 = self.used().map(|(_, used)| used.bytes).sum();
-        variables + self.row_count() as u64 * ROW_BYTES + self.node_count() as u64 * NODE_BYTES
+        let unlisted = self.session_answer_bytes() as u64 + self.operator.staged_bytes();
+        variables + unlisted + self.row_count() as u64 * ROW_BYTES + self.node_count() as u64 * NODE_BYTES
     }
 
     /// Returns the index of the last change to the nodes table, or 0 if it was never written.

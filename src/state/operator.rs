@@ -128,6 +128,11 @@ impl State {
 }
 
 impl Operator {
+    /// Returns the bytes that a restore in progress has received.
+    pub(super) fn staged_bytes(&self) -> u64 {
+        self.restore.as_ref().map_or(0, |staged| staged.received_bytes)
+    }
+
     pub(super) fn begin(&mut self, begin: &RestoreBegin) -> Applied {
         if begin.total_bytes > MAX_STATE_BYTES {
             return refused(&format!("state in snapshot is larger than {MAX_STATE_BYTES} bytes"));

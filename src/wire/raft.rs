@@ -9,6 +9,7 @@
 //! Structs within a frame are arrays too. Unknown elements at the end of any array are skipped, so a newer build may
 //! append fields.
 
+pub(crate) mod disk;
 mod fields;
 mod frames;
 mod tags;
@@ -16,6 +17,7 @@ mod tags;
 #[cfg(test)]
 mod tests;
 
+pub use self::disk::DiskStatus;
 pub use frames::{FrameError, Frames, encode};
 
 #[doc(hidden)]
@@ -218,25 +220,6 @@ pub struct Beat {
     pub digest: Vec<u8>,
     /// The sender's free disk space. `None` if unknown, or from a build that does not send it.
     pub disk: Option<DiskStatus>,
-}
-
-/// Free space on the disk that holds a server's data directory.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskStatus {
-    /// Bytes that the server may still write.
-    pub free_bytes: u64,
-    /// `cluster.min_free_space` of its configuration, bytes; 0 for none.
-    pub floor_bytes: u64,
-    /// Whether space is low. The server then refuses writes, and does not lead while another server can.
-    pub is_short: bool,
-}
-
-impl DiskStatus {
-    /// Whether space is so low that entries from the leader are refused too, because a failed append would end the
-    /// process.
-    pub fn is_full(&self) -> bool {
-        self.is_short && self.free_bytes < self.floor_bytes / 2
-    }
 }
 
 /// A message of the raft crate, field by field (`eraftpb.Message` without what is deprecated).

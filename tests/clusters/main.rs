@@ -23,3 +23,4 @@ mod overload;
 mod relay;
 mod relay_matrix;
 mod sessions;
+mod space;

@@ -7,7 +7,8 @@ use holdfast::sim::{Mutant, Options, World};
 
 use crate::rig::Worlds;
 
-const CLUSTER: Worlds = Worlds { seeds: 200, of: Options::cluster, planted: Options::planted };
+const CLUSTER: Worlds =
+    Worlds { seeds: 200, of: |seed| Options::cluster(seed).sometimes_on_small_disks(), planted: Options::planted };
 
 // R8.3, R8.4, R8.5
 #[test]

@@ -14,3 +14,4 @@ mod one_server;
 mod planted_faults;
 mod relay;
 mod second_engine;
+mod small_disks;

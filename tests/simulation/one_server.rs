@@ -13,7 +13,11 @@ use holdfast::sim::{Options, World};
 
 use crate::rig::Worlds;
 
-const ONE: Worlds = Worlds { seeds: 300, of: Options::from_seed, planted: Options::planted_in_one };
+const ONE: Worlds = Worlds {
+    seeds: 300,
+    of: |seed| Options::from_seed(seed).sometimes_on_small_disks(),
+    planted: Options::planted_in_one,
+};
 
 #[test]
 fn all_is_well_in_even_seeds() {

@@ -123,7 +123,7 @@ fn health(server: &ServerEntry, end: u64, config: &AutopilotConfig, ctx: &Ctx) -
         stable_since: since.map_or_else(go_zero_time, |at| go_time(at.unix_nanos())),
         refuses_writes: refuses_writes.unwrap_or_default(),
         free_bytes: disk.free_bytes,
-        min_free_bytes: disk.floor_bytes,
+        min_free_bytes: disk.reserve_bytes(),
     }
 }
 

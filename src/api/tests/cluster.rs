@@ -173,7 +173,7 @@ fn leadership_goes_to_a_voter_that_is_alive() {
         assert_eq!(transfer(&mut world, "", IDS[2]).error(), text);
     }
     // R8.17
-    let disk = Some(DiskStatus { free_bytes: 5, floor_bytes: 9, is_short: true });
+    let disk = Some(DiskStatus { free_bytes: 5, floor_bytes: 9, is_short: true, ..DiskStatus::default() });
     change(&mut world, 2, |third| (third.voter, third.disk) = (true, disk));
     let why = "third refuses writes: its disk has 5 bytes free and needs 9";
     assert_eq!(

@@ -13,7 +13,10 @@ use std::time::{Duration, Instant};
 use crate::base::time::format_duration;
 use crate::config::Config;
 use crate::edge::storage::files::free_bytes;
+use crate::edge::storage::log_store;
+use crate::edge::storage::snapshots::parse_name;
 use crate::edge::sys::service_user::ServiceUser;
+use crate::wire::raft::DiskStatus;
 
 use super::finding::Finding;
 
@@ -134,16 +137,38 @@ fn files(dir: &Path, user: &ServiceUser) -> Option<Finding> {
 }
 
 fn space(dir: &Path, floor_bytes: u64) -> Option<Finding> {
-    free_bytes(dir).map(|free| judge_space(free, floor_bytes))
+    let snapshots = file_sizes(&dir.join("snapshots"), |path| parse_name(path).map(|(_, index)| index));
+    let total: u64 = snapshots.iter().map(|(_, bytes)| bytes).sum();
+    // Before the first snapshot, the log holds the whole state.
+    let log = || file_sizes(&dir.join(log_store::FOLDER), |_| Some(0)).iter().map(|(_, bytes)| bytes).sum();
+    let snapshot_bytes = snapshots.iter().max().map_or_else(log, |(_, bytes)| *bytes);
+    let surplus_bytes = total.saturating_sub(snapshot_bytes);
+    Some(judge_space(DiskStatus {
+        free_bytes: free_bytes(dir)?,
+        floor_bytes,
+        is_short: false,
+        snapshot_bytes,
+        surplus_bytes,
+    }))
 }
 
-fn judge_space(free_bytes: u64, floor_bytes: u64) -> Finding {
-    let detail = format!("{} MiB free, writes are refused below {} MiB", free_bytes >> 20, floor_bytes >> 20);
-    let hint = "make room, or see cluster.min_free_space";
-    match free_bytes {
-        _ if free_bytes < floor_bytes => Finding::fail("space", detail, hint),
-        _ if free_bytes < floor_bytes.saturating_mul(2) => Finding::warn("space", detail, hint),
-        _ => Finding::ok("space", detail),
+/// Returns the key and the size of each file in a folder that has a key.
+fn file_sizes(folder: &Path, key: impl Fn(&Path) -> Option<u64>) -> Vec<(u64, u64)> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten().take(FILES_MAX);
+    entries.filter_map(|entry| Some((key(&entry.path())?, entry.metadata().ok()?.len()))).collect()
+}
+
+fn judge_space(disk: DiskStatus) -> Finding {
+    let (free, reserve, snapshot) = (disk.free_bytes >> 20, disk.reserve_bytes() >> 20, disk.snapshot_bytes >> 20);
+    let detail =
+        format!("{free} MiB free, writes are refused below {reserve} MiB; a snapshot takes about {snapshot} MiB");
+    let hint = "enlarge the disk, remove other files from it, or delete variables; see cluster.min_free_space";
+    if disk.free_after_snapshot() < disk.floor_bytes {
+        Finding::fail("space", detail, hint)
+    } else if disk.free_bytes < disk.floor_bytes.saturating_add(disk.snapshot_bytes).saturating_mul(2) {
+        Finding::warn("space", detail, hint)
+    } else {
+        Finding::ok("space", detail)
     }
 }
 
@@ -232,11 +257,14 @@ mod tests {
 
     // R8.17
     #[test]
-    fn room_is_measured_against_the_floor() {
-        for (free, verdict) in [(99, Verdict::Fail), (150, Verdict::Warn), (200, Verdict::Ok)] {
-            assert_eq!(judge_space(free << 20, 100 << 20).verdict, verdict, "{free}");
+    fn room_is_measured_against_the_floor_and_the_snapshot() {
+        let verdict = |free_bytes, floor_bytes, snapshot_bytes| {
+            judge_space(DiskStatus { free_bytes, floor_bytes, snapshot_bytes, ..DiskStatus::default() }).verdict
+        };
+        for (free, expected) in [(99, Verdict::Fail), (150, Verdict::Warn), (200, Verdict::Ok)] {
+            assert_eq!((verdict(free, 100, 0), verdict(free, 10, 90)), (expected, expected), "{free}");
         }
-        assert_eq!(judge_space(0, 0).verdict, Verdict::Ok, "without a floor there is none to be below");
+        assert_eq!(verdict(0, 0, 0), Verdict::Ok, "without a floor there is none to be below");
     }
 
     #[test]

@@ -174,6 +174,7 @@ impl RaftReplica {
     fn finish_install(&mut self, now: Instant, install: &Install) {
         let index = install.meta.index;
         self.applier.install(&install.state);
+        self.on_new_snapshot(Index(0));
         self.node.advance_apply_to(index.0);
         self.changing_skipped(index);
         self.applier.notify(Notice::Installed { index });
@@ -185,9 +186,7 @@ impl RaftReplica {
         let Some(reachable) = self.applier.snapshot_written(index) else { return };
         let (entries, bytes) = self.tail(index.0);
         self.node.mut_store().compact(index.0, entries, bytes);
-        if reachable > Index(0) {
-            self.outputs.push_back(Output::Compact(reachable));
-        }
+        self.on_new_snapshot(reachable);
     }
 
     /// Drops most applied entries from memory in a single-member group, without waiting for a snapshot. A joining
@@ -267,9 +266,6 @@ impl RaftReplica {
     }
 
     pub(super) fn ask_snapshot(&mut self) {
-        if self.stopping || !self.applier.is_snapshot_due() {
-            return;
-        }
         // The applied state is obsolete while a leader's snapshot is being installed.
         if self.disk.is_installing() {
             return;
@@ -287,6 +283,7 @@ impl RaftReplica {
             voters: wire::sorted(&conf.voters),
             learners: wire::sorted(&conf.learners),
         };
+        self.space.on_snapshot_begun();
         self.outputs.push_back(Output::WriteSnapshot(meta, self.applier.begin_snapshot()));
     }
 }

@@ -8,7 +8,7 @@ use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::time::Instant;
 use crate::consensus::{self, AppendError, LogEntry, SnapshotMeta};
 use crate::state::State;
-use crate::wire::raft::RaftMessage;
+use crate::wire::raft::{DiskStatus, RaftMessage};
 
 /// An input specific to the raft engine.
 #[derive(Clone, Debug)]
@@ -43,6 +43,13 @@ pub enum Input {
     },
     /// The set of members unfit to lead has changed, or the local disk has become full or free.
     Disks(Disks),
+    /// A new reading of the local disk.
+    Space(DiskStatus),
+    /// The snapshot requested by [`consensus::Output::WriteSnapshot`] was abandoned for lack of space.
+    SnapshotDidNotFit {
+        /// The last index it would have held.
+        index: Index,
+    },
 }
 
 impl From<Input> for consensus::Input {
@@ -149,6 +156,8 @@ pub enum Notice {
         /// Time that the sync has taken so far.
         took: Duration,
     },
+    /// A snapshot is due but does not fit on the disk (`true`), or that is no longer so.
+    SnapshotPostponed(bool),
 }
 
 impl From<Notice> for consensus::Notice {

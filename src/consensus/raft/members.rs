@@ -170,6 +170,8 @@ impl RaftReplica {
         if members != self.members {
             let kept: BTreeSet<u64> = self.node.raft.prs().iter().map(|(id, _)| *id).collect();
             self.heard.retain(|id, _| kept.contains(id));
+            self.applier
+                .set_rank(members.voters.iter().chain(&members.learners).position(|id| *id == self.id).unwrap_or(0));
             self.members = members.clone();
             self.applier.notify(Notice::Members(members));
         }

@@ -41,7 +41,7 @@ impl RaftReplica {
         self.arriving = None;
     }
 
-    fn take_message(&mut self, now: Instant, message: Message) {
+    fn take_message(&mut self, now: Instant, mut message: Message) {
         let raft = &self.node.raft;
         let seen = check::ReplicaView {
             id: raft.id,
@@ -52,6 +52,9 @@ impl RaftReplica {
             knows_sender: raft.prs().get(message.from).is_some(),
         };
         if check::drop_reason(&seen, &message).is_some() || self.declines(now, &message) {
+            return;
+        }
+        if message.get_msg_type() == MessageType::MsgAppend && !self.space.trim_append(&mut message) {
             return;
         }
         if seen.leads && seen.knows_sender {

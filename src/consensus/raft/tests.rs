@@ -3,6 +3,7 @@
 mod cluster;
 mod group;
 mod recovery;
+mod space;
 
 use super::*;
 use crate::base::id::CallId;

@@ -8,6 +8,7 @@
 mod batching;
 pub(crate) mod channel;
 mod disk_thread;
+pub(super) mod local_snapshots;
 pub(crate) mod proposals;
 mod running;
 mod sync_pace;
@@ -23,7 +24,6 @@ use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
 use rustix::process::setpriority_process;
 
-use crate::base::id::Index;
 use crate::base::time::{Clock, Instant};
 use crate::consensus::lease::io as lease;
 use crate::consensus::proposals::resolved;
@@ -31,6 +31,7 @@ use crate::consensus::raft::{self, Log, Persist};
 use crate::consensus::{Append, Input, Membership, Notice, Output, Proposal, Replica, Resolution, SnapshotMeta};
 use crate::edge::consensus::batching::{BatchSize, Batching};
 use crate::edge::consensus::disk_thread::{Disk, Job, WriteResult, Writer};
+use crate::edge::consensus::local_snapshots::{LocalSnapshots, LogWithSnapshots};
 use crate::edge::consensus::sync_pace::SyncPace;
 use crate::edge::storage::log_store::panic_text;
 use crate::state::State;
@@ -98,13 +99,27 @@ pub fn spawn(parts: ConsensusParts) -> io::Result<JoinHandle<()>> {
 /// # Errors
 /// As [`spawn`].
 pub fn spawn_with(parts: ConsensusParts, lease: Option<LeaseChannel>) -> io::Result<JoinHandle<()>> {
+    spawn_on(parts, lease, None)
+}
+
+/// Starts the thread like [`spawn_with`]. With `local`, a snapshot that does not fit is postponed instead of fatal.
+pub(super) fn spawn_on(
+    parts: ConsensusParts,
+    lease: Option<LeaseChannel>,
+    local: Option<LocalSnapshots>,
+) -> io::Result<JoinHandle<()>> {
     Builder::new().name("consensus".to_owned()).spawn(move || {
         let ConsensusParts { replica, log, write_snapshot, commands, inputs, root, notices, wake, clock } = parts;
+        let log = match &local {
+            Some(local) => Box::new(LogWithSnapshots(log, local.files.clone())),
+            None => log,
+        };
         let disk = Disk::new(log, Arc::clone(&write_snapshot));
         running::run(ConsensusThread {
             replica,
             disk,
             write_snapshot,
+            local,
             commands,
             inputs,
             lease,
@@ -136,6 +151,7 @@ struct ConsensusThread {
     replica: Box<dyn Replica + Send>,
     disk: Disk,
     write_snapshot: Arc<SnapshotWriter>,
+    local: Option<LocalSnapshots>,
     commands: Receiver<ConsensusCommand>,
     inputs: Receiver<Vec<Input>>,
     lease: Option<LeaseChannel>,
@@ -158,7 +174,7 @@ struct ConsensusThread {
 
 /// A snapshot that is being written.
 struct PendingSnapshot {
-    done: Receiver<Result<Index, String>>,
+    done: Receiver<Result<Input, String>>,
     thread: JoinHandle<()>,
 }
 
@@ -168,7 +184,7 @@ enum Woken {
     Command(ConsensusCommand),
     Stored(WriteResult),
     Lease(lease::Input),
-    Written(Result<Index, String>),
+    Written(Result<Input, String>),
     Deadline,
     Alone,
     Again,
@@ -423,10 +439,13 @@ impl ConsensusThread {
 
     fn write_snapshot(&mut self, meta: SnapshotMeta, state: Arc<State>) -> Result<(), ExitReason> {
         let (sender, done) = bounded(1);
-        let write = Arc::clone(&self.write_snapshot);
+        let (write, local) = (Arc::clone(&self.write_snapshot), self.local.clone());
         let job = move || {
             lower_priority();
-            let written = catch_unwind(AssertUnwindSafe(|| write(&meta, &state).map(|()| meta.index)));
+            let written = catch_unwind(AssertUnwindSafe(|| match local {
+                Some(local) => local.write(&meta, &state),
+                None => write(&meta, &state).map(|()| Input::SnapshotWritten { index: meta.index }),
+            }));
             let _ = sender.send(written.unwrap_or_else(|panic| Err(panic_text(&*panic))));
         };
         let thread = Builder::new().name("snapshot".to_owned()).spawn(job);
@@ -435,13 +454,12 @@ impl ConsensusThread {
         Ok(())
     }
 
-    fn snapshot_written(&mut self, written: Result<Index, String>) -> Result<(), ExitReason> {
+    fn snapshot_written(&mut self, written: Result<Input, String>) -> Result<(), ExitReason> {
         if let Some(writing) = self.snapshot.take() {
             // The thread has sent its result, so the join returns almost at once.
             let _ = writing.thread.join();
         }
-        let index = written.map_err(ExitReason::Failed)?;
-        self.input(Input::SnapshotWritten { index })
+        self.input(written.map_err(ExitReason::Failed)?)
     }
 }
 

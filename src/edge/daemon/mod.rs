@@ -22,7 +22,7 @@ use ring::digest::{SHA256, digest};
 use crate::base::id::ReplicaId;
 use crate::base::time::Clock;
 use crate::config::Config;
-use crate::consensus::engine::StartParams;
+use crate::consensus::engine::{Engine, StartParams};
 use crate::consensus::raft::Log;
 use crate::consensus::{Notice, Recovered};
 use crate::server::Server;
@@ -33,6 +33,7 @@ use crate::wire::raft::KeyFile;
 use self::listeners::{address_of, open_listeners};
 use self::settings::settings;
 use super::consensus::channel::ConsensusChannel;
+use super::consensus::local_snapshots::LocalSnapshots;
 use super::consensus::proposals::Proposals;
 use super::consensus::{self, ConsensusCommand, ConsensusParts, SnapshotWriter};
 use super::database;
@@ -45,6 +46,7 @@ use super::storage::data_dir::DataDir;
 use super::storage::files::DataFolder;
 use super::storage::members::Members;
 use super::storage::secret_file;
+use super::storage::snapshots::SnapshotFiles;
 use super::sys::clock::SystemClock;
 use super::sys::entropy;
 use super::sys::signals::Signals;
@@ -122,6 +124,8 @@ fn report(lines: &[String]) {
 
 /// Handle to the consensus thread.
 struct Consensus {
+    /// The snapshot files, if the raft engine keeps them on the data disk.
+    snapshots: Option<SnapshotFiles>,
     commands: Sender<ConsensusCommand>,
     /// Channel for inputs other than proposals. `None` once the event loop has taken it.
     channel: Option<ConsensusChannel>,
@@ -199,7 +203,9 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
         consensus: consensus.channel.take().ok_or("the consensus thread has no lane")?,
         files: Some(FileWorker::start(folder.path(), &post).map_err(system)?),
         snapshot_keeper: Some(SnapshotReceiver::start(folder.path(), &post).map_err(system)?),
-        disk: Some(DiskSpace::new(folder.path(), config.min_free_bytes)),
+        disk: Some(
+            DiskSpace::new(folder.path(), config.min_free_bytes).of(consensus.snapshots.take(), &consensus.root),
+        ),
         logs: Some(logs),
         audit,
         backups: Some(BackupFolder::new(config, folder.path())),
@@ -305,6 +311,8 @@ fn start_consensus(
     let (commands, receiver) = crossbeam_channel::bounded(COMMANDS_MAX);
     let (sender, notices) = crossbeam_channel::bounded(NOTICES_MAX);
     let (lane, inputs) = ConsensusChannel::new();
+    let local = (engine::engine(config) == Engine::Raft)
+        .then(|| LocalSnapshots { files: dir.snapshots.clone(), floor_bytes: config.min_free_bytes });
     let (snapshots, ring) = (dir.snapshots, bell.clone());
     let on_disk: Arc<SnapshotWriter> = Arc::new(move |meta, state| snapshots.write(meta, state));
     let (cluster_id, log, write_snapshot, lease): (_, Box<dyn Log + Send>, _, _) = match database {
@@ -324,10 +332,12 @@ fn start_consensus(
         wake: Box::new(move || ring.ring()),
         clock: Box::new(clock),
     };
-    let thread = consensus::spawn_with(parts, lease).map_err(|error| format!("the consensus thread: {error}"))?;
+    let thread =
+        consensus::spawn_on(parts, lease, local.clone()).map_err(|error| format!("the consensus thread: {error}"))?;
     Ok(Some(Consensus {
         commands,
         channel: Some(lane),
+        snapshots: local.map(|local| local.files),
         replica: id,
         cluster_id,
         notices,

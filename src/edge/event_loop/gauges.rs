@@ -1,17 +1,24 @@
 //! Samples gauges of the process and its disk, and passes them to the server state machine.
 //!
 //! Sampling happens in turns that run anyway, so the values are fresh for a caller who asks and cost nothing while the
-//! daemon is idle. Free space is sampled more often, and reported at once when it becomes low or recovers. Only while
-//! it is low does a timer force sampling, so that writes resume soon after space is freed (R8.17).
+//! daemon is idle. Free space is sampled more often, and reported at once when it has changed markedly. Only while it is
+//! low does a timer force sampling, so that writes resume soon after space is freed (R8.17).
 
+use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
+
+use arc_swap::ArcSwap;
 
 use crate::base::time::{Clock, Instant};
 use crate::edge::storage::files::free_bytes;
-use crate::server::context::space::is_short;
+use crate::edge::storage::snapshots::SnapshotFiles;
+use crate::server::context::space::judge;
 use crate::server::io::{Input, ProcessStats};
 use crate::server::machine::Machine;
+use crate::state::State;
+use crate::wire::raft::DiskStatus;
 
 use super::{EventLoop, Timer};
 use crate::edge::database::DATABASE;
@@ -26,33 +33,66 @@ const GAUGES_AGE: Duration = Duration::from_secs(10);
 const GAUGES_AGE_SHORT: Duration = Duration::from_secs(1);
 /// Maximum age of the reading of free space. It is cheap, because the file system keeps the figure in memory.
 const SPACE_AGE: Duration = Duration::from_secs(1);
+/// Minimum interval between readings of free space.
+const SPACE_AGE_MIN: Duration = Duration::from_millis(10);
+/// The rate at which the disk is assumed to fill, which decides how soon it is read again.
+const FILL_BYTES_PER_MILLI: u64 = 1024 * 1024;
 
 /// Monitor of the free space on the data directory's disk.
-#[derive(Debug)]
 pub struct DiskSpace {
     path: PathBuf,
-    /// Threshold below which free space is low, in bytes.
+    /// `cluster.min_free_space`, bytes.
     floor_bytes: u64,
-    /// Time and value of the last reading.
-    read: Option<(Instant, Option<u64>)>,
+    /// The snapshots on this disk, and the state that the next one will hold.
+    snapshots: Option<(SnapshotFiles, Arc<ArcSwap<State>>)>,
+    /// The last reading, and the time until which it is valid.
+    read: Option<(Instant, Option<DiskStatus>)>,
+    /// The free bytes that the server was last told of.
+    reported_bytes: u64,
+}
+
+impl fmt::Debug for DiskSpace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DiskSpace").field("path", &self.path).field("read", &self.read).finish_non_exhaustive()
+    }
 }
 
 impl DiskSpace {
     /// Watches the disk that holds this folder.
     pub fn new(data_dir: &Path, floor_bytes: u64) -> DiskSpace {
-        DiskSpace { path: data_dir.to_owned(), floor_bytes, read: None }
+        DiskSpace { path: data_dir.to_owned(), floor_bytes, snapshots: None, read: None, reported_bytes: 0 }
     }
 
-    /// Returns the bytes available to this process, from a recent reading.
-    fn free_bytes(&mut self, now: Instant) -> Option<u64> {
-        match self.read {
-            Some((at, free)) if now.since(at) < SPACE_AGE => free,
-            _ => {
-                let free = free_bytes(&self.path);
-                self.read = Some((now, free));
-                free
-            }
+    /// Takes the snapshots of `state` into account, if they are kept on this disk.
+    pub(in crate::edge) fn of(self, files: Option<SnapshotFiles>, state: &Arc<ArcSwap<State>>) -> DiskSpace {
+        DiskSpace { snapshots: files.map(|files| (files, Arc::clone(state))), ..self }
+    }
+
+    /// Returns a recent reading. The closer the disk is to its reserve, the more recent it is.
+    fn status(&mut self, now: Instant) -> Option<DiskStatus> {
+        if let Some((_, disk)) = self.read.filter(|(until, _)| now < *until) {
+            return disk;
         }
+        let disk = self.measure();
+        let spare = disk.map_or(u64::MAX, |disk| disk.free_bytes.saturating_sub(disk.reserve_bytes()));
+        let age = Duration::from_millis(spare / FILL_BYTES_PER_MILLI).clamp(SPACE_AGE_MIN, SPACE_AGE);
+        self.read = Some((now + age, disk));
+        disk
+    }
+
+    fn measure(&self) -> Option<DiskStatus> {
+        let surplus = || self.snapshots.as_ref().map_or(0, |(files, _)| files.surplus_bytes());
+        // A file that is removed between the two figures must count in one of them.
+        let before = surplus();
+        let free_bytes = free_bytes(&self.path)?;
+        let reading = DiskStatus {
+            free_bytes,
+            floor_bytes: self.floor_bytes,
+            is_short: false,
+            snapshot_bytes: self.snapshots.as_ref().map_or(0, |(_, state)| state.load().bytes_about()),
+            surplus_bytes: surplus().max(before),
+        };
+        Some(judge(self.read.and_then(|(_, disk)| disk).is_some_and(|disk| disk.is_short), reading))
     }
 }
 
@@ -62,11 +102,18 @@ impl<M: Machine> EventLoop<M> {
         // An operator who has just written a reset file should not have to wait.
         let is_urgent = self.services.bootstrap_reset.is_some() || self.disk_is_short;
         let age = if is_urgent { GAUGES_AGE_SHORT } else { GAUGES_AGE };
-        let disk_free_bytes = self.services.disk.as_mut().and_then(|disk| disk.free_bytes(now));
-        let floor = self.services.disk.as_ref().map_or(0, |disk| disk.floor_bytes);
-        let was_short = self.disk_is_short;
-        self.disk_is_short = disk_free_bytes.is_some_and(|free| is_short(was_short, free, floor));
-        if self.disk_is_short == was_short && self.gauges_at.is_some_and(|at| now.since(at) < age) {
+        let disk = self.services.disk.as_mut().and_then(|disk| disk.status(now));
+        let was_short = std::mem::replace(&mut self.disk_is_short, disk.is_some_and(|disk| disk.is_short));
+        let is_due = self.disk_is_short != was_short || self.gauges_at.is_none_or(|at| now.since(at) >= age);
+        if let (Some(monitor), Some(disk)) = (&mut self.services.disk, disk)
+            && (is_due || disk.has_moved_from(monitor.reported_bytes))
+        {
+            monitor.reported_bytes = disk.free_bytes;
+            if !is_due {
+                self.feed(Input::DiskSpace { free_bytes: disk.free_bytes, surplus_bytes: disk.surplus_bytes });
+            }
+        }
+        if !is_due {
             return;
         }
         self.gauges_at = Some(now);
@@ -80,7 +127,8 @@ impl<M: Machine> EventLoop<M> {
             handler_queue: self.services.pool.queued(),
             log_lines_lost: self.services.logs.as_ref().map_or(0, Logs::lost),
             audit_lines_lost: self.services.audit.as_ref().map_or(0, Audit::lost),
-            disk_free_bytes,
+            disk_free_bytes: disk.map(|disk| disk.free_bytes),
+            disk_surplus_bytes: disk.map_or(0, |disk| disk.surplus_bytes),
             database: DATABASE.read(now),
             acl_bootstrap_reset: self.services.bootstrap_reset.as_ref().and_then(BootstrapReset::read),
         };
@@ -96,7 +144,7 @@ mod tests {
     #[test]
     fn a_disk_has_room_and_a_folder_that_is_gone_has_none_to_tell_of() {
         let mut here = DiskSpace::new(&std::env::temp_dir(), 0);
-        assert!(here.free_bytes(Instant::ZERO).is_some_and(|free| free > 0));
-        assert_eq!(DiskSpace::new(Path::new("/nowhere/at/all"), 0).free_bytes(Instant::ZERO), None);
+        assert!(here.status(Instant::ZERO).is_some_and(|disk| disk.free_bytes > 0));
+        assert_eq!(DiskSpace::new(Path::new("/nowhere/at/all"), 0).status(Instant::ZERO), None);
     }
 }

@@ -1,22 +1,27 @@
 //! Snapshots on disk: `<data_dir>/snapshots/<term>-<index>.snap`, the newest two.
 //!
 //! A file is written under another name, synced, renamed, and its folder synced, so that a name that ends in `.snap`
-//! stands for a whole file. An older one is removed only when the new one is in place.
+//! stands for a whole file. An older one is removed only when the new one is in place, or when the log no longer
+//! reaches back to it.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use rustix::io::Errno;
 
+use crate::base::id::Index;
 use crate::consensus::SnapshotMeta;
 use crate::edge::storage::direct_read::{AlignedBuffer, DirectReader};
-use crate::edge::storage::files::{make_private_folder, sync_folder, unusable};
+use crate::edge::storage::files::{free_bytes, make_private_folder, sync_folder, unusable};
 use crate::edge::storage::snapshot_file::{FileReader, head};
 use crate::state::State;
 use crate::state::snapshot;
+use crate::wire::raft::DiskStatus;
 
 /// Number of snapshots kept.
 const KEPT: usize = 2;
@@ -40,6 +45,23 @@ pub enum SnapshotReadError {
 #[derive(Clone, Debug)]
 pub struct SnapshotFiles {
     folder: PathBuf,
+    surplus: Arc<Surplus>,
+}
+
+/// Bytes in snapshot files other than the newest. They are counted here so that the event loop need not list the
+/// directory, which could block.
+#[derive(Debug, Default)]
+struct Surplus {
+    older: AtomicU64,
+    writing: AtomicU64,
+}
+
+/// The reason why a snapshot was not written. Both texts name the file.
+#[derive(Debug)]
+pub(crate) enum SnapshotWriteError {
+    /// The disk or the quota is too small. The existing files are intact, and a later attempt may succeed.
+    NoSpace(String),
+    Failed(String),
 }
 
 impl SnapshotFiles {
@@ -53,7 +75,7 @@ impl SnapshotFiles {
         make_private_folder(&folder).map_err(|error| unusable("making the folder", &folder, &error))?;
         // An unsynced rename could still be undone by a crash, but the log is compacted up to the snapshots found here.
         sync_folder(&folder)?;
-        let files = SnapshotFiles { folder };
+        let files = SnapshotFiles { folder, surplus: Arc::default() };
         for path in files.list_paths()? {
             if path.extension().is_some_and(|kind| kind == "tmp") {
                 fs::remove_file(&path).map_err(|e| unusable("removing", &path, &e))?;
@@ -83,27 +105,80 @@ impl SnapshotFiles {
     /// # Errors
     /// Any I/O error, with the path. Existing snapshots are kept.
     pub fn write(&self, meta: &SnapshotMeta, state: &State) -> Result<(), String> {
+        self.write_leaving(meta, state, 0)
+            .map_err(|(SnapshotWriteError::NoSpace(why) | SnapshotWriteError::Failed(why))| why)
+    }
+
+    /// Like [`SnapshotFiles::write`], but gives up before it takes the space that the log needs. `floor_bytes` is
+    /// `cluster.min_free_space`.
+    pub(crate) fn write_if_it_fits(
+        &self,
+        meta: &SnapshotMeta,
+        state: &State,
+        floor_bytes: u64,
+    ) -> Result<(), SnapshotWriteError> {
+        let free_bytes = free_bytes(&self.folder).unwrap_or(0);
+        self.write_leaving(
+            meta,
+            state,
+            DiskStatus { free_bytes, floor_bytes, ..DiskStatus::default() }.log_margin_bytes(),
+        )
+    }
+
+    fn write_leaving(&self, meta: &SnapshotMeta, state: &State, margin_bytes: u64) -> Result<(), SnapshotWriteError> {
         let path = self.folder.join(format!("{}-{}.snap", meta.term, meta.index));
         let temporary = path.with_extension("tmp");
-        let written = write_file(&temporary, meta, state);
-        if let Err(e) = written {
-            // A full disk gets its space back; the error that counts is the first.
-            let _ = fs::remove_file(&temporary);
-            return Err(unusable("writing", &temporary, &e));
-        }
-        fs::rename(&temporary, &path).map_err(|e| unusable("renaming", &temporary, &e))?;
-        sync_folder(&self.folder)?;
-        self.remove_old()
+        let mut counted = 0;
+        let written = write_file(&temporary, meta, state, |bytes| {
+            if margin_bytes > 0 && free_bytes(&self.folder).is_some_and(|free| free < margin_bytes + bytes) {
+                return Err(io::Error::new(io::ErrorKind::StorageFull, "the rest of the disk is kept for the log"));
+            }
+            counted += bytes;
+            self.surplus.writing.fetch_add(bytes, Ordering::SeqCst);
+            Ok(())
+        });
+        let result = match written.and_then(|()| fs::rename(&temporary, &path)) {
+            Ok(()) => sync_folder(&self.folder).and_then(|()| self.remove_old()).map_err(SnapshotWriteError::Failed),
+            Err(error) => {
+                // A full disk gets its space back; the error that counts is the first.
+                let _ = fs::remove_file(&temporary);
+                let why = unusable("writing", &temporary, &error);
+                let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+                Err(if is_full { SnapshotWriteError::NoSpace(why) } else { SnapshotWriteError::Failed(why) })
+            }
+        };
+        self.surplus.writing.fetch_sub(counted, Ordering::SeqCst);
+        result
+    }
+
+    /// Returns the bytes in older snapshots and in those that are being written.
+    pub(crate) fn surplus_bytes(&self) -> u64 {
+        self.surplus.writing.load(Ordering::SeqCst) + self.surplus.older.load(Ordering::SeqCst)
     }
 
     fn remove_old(&self) -> Result<(), String> {
-        for old in self.list()?.into_iter().skip(KEPT) {
+        self.remove_before(Index(0))
+    }
+
+    /// Removes the snapshots before `index` and all but the newest two. The newest always stays.
+    pub(crate) fn remove_before(&self, index: Index) -> Result<(), String> {
+        let (mut older_bytes, mut has_removed) = (0, false);
+        for (nth, old) in self.list()?.into_iter().enumerate().skip(1) {
+            if nth < KEPT && parse_name(&old).is_some_and(|(_, its)| its >= index.0) {
+                older_bytes += fs::metadata(&old).map_or(0, |found| found.len());
+                continue;
+            }
             match fs::remove_file(&old) {
                 // A leader's snapshot and one of this server's own may be written at the same time.
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(unusable("removing", &old, &e)),
-                _ => {}
+                _ => has_removed = true,
             }
         }
+        if has_removed {
+            // A journalling file system counts the blocks as free only once the removal is committed.
+            sync_folder(&self.folder)?;
+        }
+        self.surplus.older.store(older_bytes, Ordering::SeqCst);
         Ok(())
     }
 
@@ -149,11 +224,18 @@ pub(crate) fn parse_name(path: &Path) -> Option<(u64, u64)> {
     Some((term.parse().ok()?, index.parse().ok()?))
 }
 
-fn write_file(path: &Path, meta: &SnapshotMeta, state: &State) -> io::Result<()> {
+/// Writes and syncs a snapshot file. `admit` is asked for the bytes of each chunk before it is written.
+fn write_file(
+    path: &Path,
+    meta: &SnapshotMeta,
+    state: &State,
+    mut admit: impl FnMut(u64) -> io::Result<()>,
+) -> io::Result<()> {
     let mut file = File::create(path)?;
     file.write_all(&head(meta))?;
     let mut not_synced = 0;
     for chunk in snapshot::write(state) {
+        admit(chunk.len() as u64)?;
         file.write_all(&chunk)?;
         not_synced += chunk.len();
         // Otherwise the log, whose syncs writers wait for, would stand behind all of it.
@@ -223,10 +305,31 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::open(folder.path()).unwrap();
         for index in [1, 2, 3] {
-            write_file(&files.folder.join(format!("2-{index}.snap")), &meta(index), &state(index)).unwrap();
+            write_file(&files.folder.join(format!("2-{index}.snap")), &meta(index), &state(index), |_| Ok(())).unwrap();
         }
         let kept = SnapshotFiles::open(folder.path()).unwrap().list().unwrap();
         assert_eq!(kept, ["2-3.snap", "2-2.snap"].map(|name| files.folder.join(name)));
+    }
+
+    #[test]
+    fn a_snapshot_that_would_take_the_space_of_the_log_is_abandoned() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = SnapshotFiles::open(folder.path()).unwrap();
+        files.write(&meta(3), &state(3)).unwrap();
+        let result = files.write_leaving(&meta(4), &state(4), 1 << 60);
+        assert!(matches!(result, Err(SnapshotWriteError::NoSpace(_))), "{result:?}");
+        assert_eq!((files.list_paths().unwrap().len(), files.surplus_bytes()), (1, 0));
+    }
+
+    #[test]
+    fn the_older_snapshot_is_surplus_until_the_log_passes_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = SnapshotFiles::open(folder.path()).unwrap();
+        (1..=2).for_each(|index| files.write(&meta(index), &state(index)).unwrap());
+        files.remove_before(Index(1)).unwrap();
+        assert_eq!(files.surplus_bytes(), fs::metadata(files.folder.join("2-1.snap")).unwrap().len());
+        files.remove_before(Index(9)).unwrap();
+        assert_eq!((files.list().unwrap(), files.surplus_bytes()), (vec![files.folder.join("2-2.snap")], 0));
     }
 
     // R7.15

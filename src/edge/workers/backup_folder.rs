@@ -7,7 +7,7 @@
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -43,6 +43,8 @@ pub struct BackupFolder {
     region: String,
     /// Free space that backups must leave on the file system, in bytes.
     floor_bytes: u64,
+    /// The data directory, if snapshots are written to it. On its file system, backups also leave space for one.
+    data_dir: Option<PathBuf>,
 }
 
 /// A file whose name matches the pattern of a backup.
@@ -65,7 +67,8 @@ impl BackupFolder {
     /// Returns the configured directory. Does not touch the disk.
     pub fn new(config: &Config, data_dir: &Path) -> BackupFolder {
         let path = config.backup_dir.clone().unwrap_or_else(|| data_dir.join(FOLDER));
-        BackupFolder { path, region: config.region.clone(), floor_bytes: config.min_free_bytes }
+        let data_dir = config.postgres.is_none().then(|| data_dir.to_owned());
+        BackupFolder { path, region: config.region.clone(), floor_bytes: config.min_free_bytes, data_dir }
     }
 
     /// Runs a backup request on a new thread, which sends [`InboxMessage::BackedUp`] to the event loop.
@@ -175,12 +178,12 @@ impl BackupFolder {
         meta: Meta,
         at: WallTime,
     ) -> Result<(BackupFile, u64), String> {
-        self.check_free_space(0)?;
+        self.check_free_space(0, state)?;
         let index = meta.index;
         let packed = archive::write_with(meta, || snapshot::write(state), || nomad_rows::write(state));
         let packed = packed.map_err(|error| format!("{}: {error}", self.path.display()))?;
         let bytes: u64 = packed.pieces.iter().map(|piece| piece.len() as u64).sum();
-        self.check_free_space(bytes)?;
+        self.check_free_space(bytes, state)?;
         // Names must sort in the order of creation, even if the wall clock was set back.
         let after = found.all.first().map(|newest| newest.at.unix_nanos().saturating_add(ONE_SECOND_NANOS));
         let at = WallTime::from_unix_nanos(after.unwrap_or(i64::MIN).max(at.unix_nanos()));
@@ -207,13 +210,16 @@ impl BackupFolder {
         Ok((BackupFile { at: self.time_of(&name).unwrap_or(at), name }, bytes))
     }
 
-    /// Checks that writing `bytes` leaves the configured minimum of free space (R8.17).
-    fn check_free_space(&self, bytes: u64) -> Result<(), String> {
+    /// Checks that writing `bytes` leaves the configured minimum of free space and, on the data disk, space for a
+    /// snapshot of `state` (R8.17).
+    fn check_free_space(&self, bytes: u64, state: &State) -> Result<(), String> {
         let Some(free) = free_bytes(&self.path) else { return Ok(()) };
-        if free >= self.floor_bytes.saturating_add(bytes) {
+        let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
+        let is_shared = self.data_dir.as_deref().is_some_and(|data_dir| device(data_dir) == device(&self.path));
+        let floor = self.floor_bytes.saturating_add(if is_shared { state.bytes_about() } else { 0 });
+        if free >= floor.saturating_add(bytes) {
             return Ok(());
         }
-        let floor = self.floor_bytes;
         let path = self.path.display();
         Err(format!("{path}: {free} bytes are free on its disk; {bytes} are needed, and {floor} are kept free"))
     }

@@ -1,20 +1,28 @@
 //! Monitors free space on the servers' data disks, to transfer leadership or refuse writes before a disk fills up.
 //!
-//! A write that finds the disk full ends the process. Users' writes are therefore refused below a floor of free space,
-//! and accepted again at a tenth above it (R8.17). Servers report their disks to each other with each heartbeat. A
-//! leader that is short of space hands over to a server that is not, and refuses writes only if there is none. It also
-//! refuses them if so many voters are short that the others are no majority, since those voters would fail one by one.
+//! A log write that finds the disk full ends the process. Writes that may enlarge the state are therefore refused while
+//! the reserve is not free: the floor plus a snapshot (R8.17). The floor is left to the writes that keep locks, sessions
+//! and nodes alive, and to deletions (`admission.rs`); the replica reclaims what they use with early snapshots.
+//!
+//! Servers report their disks to each other with each heartbeat. A leader that is short of space hands over to a server
+//! that has more, and refuses writes only if there is none. It also refuses them if so many voters are short that the
+//! others are no majority, since those voters would fail one by one.
+
+mod admission;
+mod conditions;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::{ServerEntry, ServerStatus};
-use crate::base::health::Condition;
 use crate::base::id::ReplicaId;
 use crate::base::time::Instant;
 use crate::consensus::raft::Disks;
 use crate::wire::raft::DiskStatus;
+use crate::wire::raft::disk::Shortage;
+
+pub(in crate::server) use self::admission::{check_restore, refused_from, refused_from_for_call};
 
 /// Minimum interval between attempts to transfer leadership for lack of space.
 const RETRY: Duration = Duration::from_secs(5);
@@ -28,10 +36,14 @@ pub(in crate::server) struct SpaceMonitor {
     pub(in crate::server) own: Option<DiskStatus>,
     /// The disk status last sent to the consensus thread.
     told: Disks,
-    /// Whether snapshots from the leader are declined, because they might not fit.
-    no_snapshots: bool,
-    /// The reason why this server refuses users' writes, if it does.
-    refusal: Option<String>,
+    /// Whether a snapshot of this server is due and does not fit.
+    is_postponed: bool,
+    /// Estimated size of the leader's snapshot; 0 if unknown or if this server leads.
+    leader_snapshot_bytes: u64,
+    /// The writes that this server refuses, if any.
+    refusal: Option<Refusal>,
+    /// The writes that the leader refuses, judging by the servers' reports. The leader may be this server.
+    leader_refusal: Option<Refusal>,
     /// A warning that lists the servers that refuse writes, with reasons; empty if there are none.
     warning: Arc<str>,
     /// Whether leadership is being transferred to a server with free space.
@@ -39,6 +51,18 @@ pub(in crate::server) struct SpaceMonitor {
     /// Earliest time of the next transfer attempt.
     again_at: Option<Instant>,
     actions: VecDeque<SpaceAction>,
+}
+
+/// The level up to which writes are refused, and the reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Refusal {
+    shortage: Shortage,
+    text: String,
+}
+
+/// Returns the status of a disk from a reading, with the hysteresis of [`is_short`].
+pub(crate) fn judge(was_short: bool, reading: DiskStatus) -> DiskStatus {
+    DiskStatus { is_short: is_short(was_short, reading.free_after_snapshot(), reading.floor_bytes), ..reading }
 }
 
 /// Returns whether a disk is short of space: from when it falls below the floor until it is a tenth above it again.
@@ -50,18 +74,23 @@ fn is_short_of_space(server: &ServerEntry) -> bool {
     server.disk.is_some_and(|disk| disk.is_short)
 }
 
-/// Picks the successor for a leader that is short of space or has laxer rules than the others: the eligible voter with
-/// the longest log.
+fn shortage_of(server: &ServerEntry) -> Option<Shortage> {
+    server.disk?.shortage()
+}
+
+/// Picks the successor for a leader that is short of space or has laxer rules than the others: among the eligible
+/// voters with the least shortage, the one with the longest log.
 fn next_leader(servers: &[ServerEntry], own: u64) -> Option<&ServerEntry> {
     let itself = servers.iter().find(|server| server.replica == own);
     let end = itself.map_or(0, |server| server.matched);
     let is_lax = itself.is_some_and(|server| server.lax.is_some());
+    let shortage = itself.and_then(shortage_of);
     let able = servers.iter().filter(|server| {
         let is_there = server.voter && server.status == ServerStatus::Alive && server.replica != own;
-        let is_fit = server.lax.is_none() && (is_lax || !is_short_of_space(server));
+        let is_fit = server.lax.is_none() && (is_lax || shortage_of(server) < shortage);
         is_there && is_fit && server.matched > 0 && server.matched.saturating_add(LAG_MAX) >= end
     });
-    able.max_by_key(|server| server.matched)
+    able.max_by_key(|server| (std::cmp::Reverse(shortage_of(server)), server.matched))
 }
 
 /// Returns whether so many voters are short of space that the others are no majority. A voter that is down counts by
@@ -72,29 +101,40 @@ fn too_many_are_short(servers: &[ServerEntry]) -> bool {
     short > 0 && short * 2 >= voters().count()
 }
 
-/// Returns whether a write might never commit, because servers with full disks accept no entries and others are down.
-fn too_few_take_entries(servers: &[ServerEntry]) -> bool {
+/// Returns whether there is no majority without the voters whose disks are `lacking`, given that others may be down.
+fn is_any_needed(servers: &[ServerEntry], lacking: impl Fn(&DiskStatus) -> bool) -> bool {
     let voters = || servers.iter().filter(|server| server.voter);
-    let is_full = |server: &ServerEntry| server.disk.is_some_and(|disk| disk.is_full());
-    let idle = voters().filter(|server| is_full(server) || server.status != ServerStatus::Alive).count();
-    voters().any(is_full) && idle * 2 >= voters().count()
+    let lacks = |server: &ServerEntry| server.disk.as_ref().is_some_and(&lacking);
+    let idle = voters().filter(|server| lacks(server) || server.status != ServerStatus::Alive).count();
+    voters().any(lacks) && idle * 2 >= voters().count()
 }
 
-/// Returns the reason why this server must refuse users' writes, if it must.
-fn refusal(servers: &[ServerEntry], own: u64, leads: bool) -> Option<String> {
+/// Returns the worst shortage among the voters that a write cannot do without.
+fn shortage_of_majority(servers: &[ServerEntry]) -> Option<Shortage> {
+    let is_needed = |level: &Shortage| is_any_needed(servers, |disk| disk.shortage() >= Some(*level));
+    let is_short = || too_many_are_short(servers) || is_any_needed(servers, DiskStatus::is_full);
+    [Shortage::Exhausted, Shortage::Critical]
+        .into_iter()
+        .find(is_needed)
+        .or_else(|| is_short().then_some(Shortage::Reserve))
+}
+
+/// Returns the writes that the server `own` must refuse, if any.
+fn refusal(servers: &[ServerEntry], own: u64, leads: bool) -> Option<Refusal> {
     let itself = servers.iter().find(|server| server.replica == own)?;
-    if let Some(DiskStatus { free_bytes, floor_bytes, is_short: true }) = itself.disk {
-        let name = &itself.name;
-        return Some(format!(
-            "writes are refused: the disk of the data folder of {name} has {free_bytes} bytes free and needs \
-             {floor_bytes}"
-        ));
-    }
-    if !leads || !(too_many_are_short(servers) || too_few_take_entries(servers)) {
-        return None;
-    }
-    let short: Vec<String> = servers.iter().filter_map(ServerEntry::refuses_writes).collect();
-    Some(format!("writes are refused: the disks of other servers are nearly full: {}", short.join("; ")))
+    let shortage = shortage_of(itself).max(shortage_of_majority(servers).filter(|_| leads))?;
+    let why = match itself.disk.filter(|disk| disk.shortage() == Some(shortage)) {
+        Some(disk) => {
+            let (name, free, reserve) = (&itself.name, disk.free_bytes, disk.reserve_bytes());
+            format!("the disk of the data folder of {name} has {free} bytes free and needs {reserve}")
+        }
+        None => {
+            let others = servers.iter().filter(|server| server.replica != own);
+            let short: Vec<String> = others.filter_map(ServerEntry::refuses_writes).collect();
+            format!("the disks of other servers are nearly full: {}", short.join("; "))
+        }
+    };
+    Some(Refusal { shortage, text: format!("writes are refused: {why}") })
 }
 
 /// The cluster status that free space is evaluated against.
@@ -102,6 +142,8 @@ pub(in crate::server) struct SpaceContext<'a> {
     pub(in crate::server) all: &'a [ServerEntry],
     /// This server's replica ID.
     pub(in crate::server) own: ReplicaId,
+    /// The leader's replica ID, if one is known.
+    pub(in crate::server) leader: Option<ReplicaId>,
     pub(in crate::server) is_alone: bool,
     pub(in crate::server) leads: bool,
     /// Whether this server leads and may transfer leadership.
@@ -115,6 +157,8 @@ pub(in crate::server) struct SpaceContext<'a> {
 pub(in crate::server) enum SpaceAction {
     /// Report, in the log and the unit's status, that users' writes are refused (`true`) or accepted again.
     Refuses(bool, String),
+    /// Locks and sessions can be renewed again, so their expiry resumes after a grace period.
+    ResumeExpiry,
     /// Send this disk status to the consensus thread.
     Tell(Disks),
     /// Transfer leadership to this server, and log the reason.
@@ -127,23 +171,38 @@ impl SpaceMonitor {
         self.actions.pop_front()
     }
 
-    /// Records a reading of this server's disk. Returns whether it became short of space or ceased to be.
-    pub(in crate::server) fn read(&mut self, free_bytes: u64, floor_bytes: u64) -> bool {
-        let was_short = self.own.is_some_and(|disk| disk.is_short);
-        let is_short = is_short(was_short, free_bytes, floor_bytes);
-        self.own = Some(DiskStatus { free_bytes, floor_bytes, is_short });
-        is_short != was_short
+    /// Records a reading of this server's disk. Returns whether its level of shortage has changed.
+    pub(in crate::server) fn read(&mut self, reading: DiskStatus) -> bool {
+        let before = self.own.unwrap_or_default();
+        let mut disk = judge(before.is_short, reading);
+        // A quota, or a snapshot that is larger than its estimate, shows only in a snapshot that does not fit.
+        disk.is_short |= self.is_postponed && disk.floor_bytes > 0;
+        self.own = Some(disk);
+        (disk.shortage(), disk.is_full()) != (before.shortage(), before.is_full())
+    }
+
+    /// Records whether a snapshot waits for space. This takes effect with the next reading.
+    pub(in crate::server) fn set_postponed(&mut self, is_postponed: bool) {
+        self.is_postponed = is_postponed;
     }
 
     /// Evaluates all servers' disks: updates the refusal and the warning, informs consensus, and may transfer
     /// leadership.
     pub(in crate::server) fn evaluate(&mut self, now: Instant, servers: &SpaceContext<'_>) {
-        let refusal = refusal(servers.all, servers.own.0, servers.leads);
-        let was_refused = std::mem::replace(&mut self.refusal, refusal).is_some();
+        self.leader_refusal = servers.leader.and_then(|leader| refusal(servers.all, leader.0, true));
+        let leader =
+            servers.all.iter().find(|server| !servers.leads && servers.leader == Some(ReplicaId(server.replica)));
+        self.leader_snapshot_bytes = leader.and_then(|server| server.disk).map_or(0, |disk| disk.snapshot_bytes);
+        let (was_refused, took_renewals) = (self.refusal.is_some(), self.takes_renewals());
+        self.refusal = refusal(servers.all, servers.own.0, servers.leads);
         if self.refusal.is_some() != was_refused {
             let free = self.own.unwrap_or_default().free_bytes;
-            let text = self.refusal.clone().unwrap_or_else(|| format!("writes are accepted again: free_bytes={free}"));
+            let text = self.refusal.as_ref().map(|refusal| refusal.text.clone());
+            let text = text.unwrap_or_else(|| format!("writes are accepted again: free_bytes={free}"));
             self.actions.push_back(SpaceAction::Refuses(!was_refused, text));
+        }
+        if self.takes_renewals() && !took_renewals {
+            self.actions.push_back(SpaceAction::ResumeExpiry);
         }
         let short: Vec<String> = servers.all.iter().filter_map(ServerEntry::refuses_writes).collect();
         if !short.is_empty() || !self.warning.is_empty() {
@@ -154,11 +213,15 @@ impl SpaceMonitor {
         }
         let unfit = servers.all.iter().filter(|server| is_short_of_space(server) || server.lax.is_some());
         let short: BTreeSet<ReplicaId> = unfit.map(|server| ReplicaId(server.replica)).collect();
-        // If there is no majority without this server, it keeps accepting entries: users' writes are refused, and a
-        // leader needs to commit little in order to serve reads.
-        let is_spared = !too_many_are_short(servers.all);
-        let is_full = self.own.is_some_and(|disk| disk.is_full()) && is_spared;
-        self.no_snapshots = self.own.is_some_and(|disk| disk.is_short) && is_spared;
+        // If there is no majority without this server, it keeps accepting entries: the leader proposes only what is
+        // needed to keep locks and to free space.
+        let is_spared = !too_many_are_short(servers.all) && !is_any_needed(servers.all, DiskStatus::is_full);
+        // If the leader's state is smaller, the entries that follow are deletions and worth their space.
+        let smaller = |disk: DiskStatus| match self.leader_snapshot_bytes {
+            0 => disk,
+            bytes => DiskStatus { snapshot_bytes: disk.snapshot_bytes.min(bytes), ..disk },
+        };
+        let is_full = self.own.is_some_and(|disk| smaller(disk).is_full()) && is_spared;
         let disks = Disks { short, is_full };
         if disks != self.told {
             self.told = disks.clone();
@@ -188,17 +251,33 @@ impl SpaceMonitor {
         self.handing_over = false;
     }
 
-    /// Returns the reason why users' writes are refused for lack of space, if they are.
+    /// Returns the reason why writes that may enlarge the state are refused for lack of space, if they are.
+    pub(in crate::server) fn refusal(&self) -> Option<String> {
+        self.refusal_from(Shortage::Reserve)
+    }
+
+    /// Returns the reason why writes are refused, if the shortage has reached `level`.
     ///
     /// During a leadership transfer they are not refused: the consensus thread returns them, and they wait for the next
     /// leader.
-    pub(in crate::server) fn refusal(&self) -> Option<String> {
-        if self.handing_over { None } else { self.refusal.clone() }
+    pub(in crate::server) fn refusal_from(&self, level: Shortage) -> Option<String> {
+        let refusal = self.refusal.as_ref().filter(|refusal| refusal.shortage >= level && !self.handing_over)?;
+        Some(refusal.text.clone())
     }
 
-    /// Returns whether the disk is likely to have space for a snapshot from the leader.
+    /// Returns whether there is space for renewals. While there is not, nothing may expire.
+    pub(in crate::server) fn takes_renewals(&self) -> bool {
+        self.refusal.as_ref().is_none_or(|refusal| refusal.shortage < Shortage::Critical)
+    }
+
+    /// Returns whether there is space for another chunk of a snapshot from the leader.
     pub(in crate::server) fn takes_snapshots(&self) -> bool {
-        !self.no_snapshots
+        self.own.is_none_or(|disk| disk.shortage() < Some(Shortage::Exhausted))
+    }
+
+    /// Returns whether a whole snapshot from the leader is expected to fit.
+    pub(in crate::server) fn fits_leader_snapshot(&self) -> bool {
+        self.own.is_none_or(|disk| disk.fits(self.leader_snapshot_bytes))
     }
 
     /// Returns a warning that lists the servers that refuse writes, with reasons; empty if there are none.
@@ -206,18 +285,13 @@ impl SpaceMonitor {
         Arc::clone(&self.warning)
     }
 
-    /// Returns the health conditions that concern disk space.
-    pub(in crate::server) fn conditions(&self) -> Vec<Condition> {
-        let remedy = "free space on the disk or enlarge it";
-        self.refusal.iter().map(|cause| Condition::degraded("disk_space", cause, remedy)).collect()
-    }
-
     /// Returns the text for the init system's status line while writes are refused.
     pub(in crate::server) fn status(&self) -> Option<String> {
         self.refusal.as_ref()?;
         Some(match self.own {
-            Some(DiskStatus { free_bytes, floor_bytes, is_short: true }) => {
-                format!("writes refused: {} MiB free, at least {} MiB needed", free_bytes >> 20, floor_bytes >> 20)
+            Some(disk) if disk.is_short => {
+                let (free, reserve) = (disk.free_bytes >> 20, disk.reserve_bytes() >> 20);
+                format!("writes refused: {free} MiB free, at least {reserve} MiB needed")
             }
             _ => "writes refused: the disks of other servers are short of room".to_owned(),
         })
@@ -225,117 +299,4 @@ impl SpaceMonitor {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const LEAST: u64 = 1000;
-
-    /// Returns a voter with this replica ID, free space and last log index.
-    fn voter(replica: u64, free_bytes: u64, matched: u64) -> ServerEntry {
-        let disk = DiskStatus { free_bytes, floor_bytes: LEAST, is_short: free_bytes < LEAST };
-        ServerEntry {
-            name: format!("s{replica}"),
-            replica,
-            matched,
-            voter: true,
-            is_member: true,
-            disk: Some(disk),
-            ..ServerEntry::default()
-        }
-    }
-
-    fn dead(server: ServerEntry) -> ServerEntry {
-        ServerEntry { status: ServerStatus::Failed, ..server }
-    }
-
-    // R8.17
-    #[test]
-    fn a_disk_is_short_until_there_is_a_tenth_more() {
-        let mut short = false;
-        for (free, expected) in [(5000, false), (999, true), (1050, true), (1100, false), (1000, false), (0, true)] {
-            short = is_short(short, free, LEAST);
-            assert_eq!(short, expected, "{free}");
-        }
-        assert!(!is_short(false, 0, 0) && !is_short(true, 0, 0), "no floor");
-    }
-
-    // R8.17
-    #[test]
-    fn the_one_with_room_that_is_farthest_along_leads_next() {
-        let old = ServerEntry { disk: None, ..voter(3, 0, 8) };
-        let learner = ServerEntry { voter: false, ..voter(4, 9000, 9) };
-        type Case = (&'static str, Vec<ServerEntry>, Option<u64>);
-        let cases: Vec<Case> = vec![
-            ("both have room", vec![voter(2, 9000, 7), voter(3, 9000, 8)], Some(3)),
-            ("one has room", vec![voter(2, 9000, 7), voter(3, 0, 8)], Some(2)),
-            ("nobody has", vec![voter(2, 0, 7), voter(3, 0, 8)], None),
-            ("the one that has is down", vec![dead(voter(2, 9000, 7)), voter(3, 0, 8)], None),
-            ("a build that does not say", vec![voter(2, 0, 7), old], Some(3)),
-            ("no vote", vec![voter(2, 0, 7), learner], None),
-            ("alone", vec![], None),
-        ];
-        for (name, others, expected) in cases {
-            let servers: Vec<ServerEntry> = others.into_iter().chain([voter(1, 0, 9)]).collect();
-            assert_eq!(next_leader(&servers, 1).map(|server| server.replica), expected, "{name}");
-        }
-        let far = [voter(1, 0, 5000), voter(2, 9000, 3999)];
-        assert!(next_leader(&far, 1).is_none(), "one that is far behind comes first to itself");
-    }
-
-    // R8.17
-    #[test]
-    fn writes_need_a_majority_with_room() {
-        type Case = (&'static str, Vec<ServerEntry>, Option<&'static str>);
-        let cases: Vec<Case> = vec![
-            ("all have room", vec![voter(1, 9000, 1), voter(2, 9000, 1), voter(3, 9000, 1)], None),
-            ("a follower has none", vec![voter(1, 9000, 1), voter(2, 0, 1), voter(3, 9000, 1)], None),
-            ("it is down", vec![voter(1, 9000, 1), dead(voter(2, 0, 1)), voter(3, 9000, 1)], None),
-            ("another is down", vec![voter(1, 9000, 1), voter(2, 900, 1), dead(voter(3, 9000, 1))], None),
-            ("and the disk is full", vec![voter(1, 9000, 1), voter(2, 400, 1), dead(voter(3, 9000, 1))], Some("s2")),
-            ("two have none", vec![voter(1, 9000, 1), voter(2, 900, 1), voter(3, 900, 1)], Some("s2")),
-            ("two of five", (1..6).map(|n| voter(n, if n > 3 { 0 } else { 9000 }, 1)).collect(), None),
-            ("one of two", vec![voter(1, 9000, 1), voter(2, 900, 1)], Some("s2")),
-            ("the leader", vec![voter(1, 900, 1), voter(2, 9000, 1), voter(3, 9000, 1)], Some("s1")),
-            ("one that is alone", vec![voter(1, 900, 0)], Some("s1")),
-            ("without voters", vec![], None),
-        ];
-        for (name, servers, expected) in cases {
-            let text = refusal(&servers, 1, true);
-            assert_eq!(text.is_some(), expected.is_some(), "{name}: {text:?}");
-            assert!(expected.is_none_or(|part| text.unwrap_or_default().contains(part)), "{name}");
-        }
-        let short = [voter(1, 9000, 1), voter(2, 0, 1), voter(3, 0, 1)];
-        assert_eq!(refusal(&short, 1, false), None, "who does not lead passes writes on");
-    }
-
-    // R8.17
-    #[test]
-    fn a_leader_without_room_refuses_until_another_can_lead() {
-        let mut space = SpaceMonitor::default();
-        let look = |space: &mut SpaceMonitor, now: u64, all: &[ServerEntry]| {
-            let (own, now) = (ReplicaId(1), Instant::ZERO + Duration::from_secs(now));
-            let servers = SpaceContext { all, own, is_alone: false, leads: true, may_hand_over: true, is_lax: false };
-            space.evaluate(now, &servers);
-            std::iter::from_fn(|| space.poll_action()).collect::<Vec<_>>()
-        };
-        assert!(space.read(900, LEAST) && !space.read(800, LEAST));
-        let full = [voter(1, 800, 9), voter(2, 900, 9), voter(3, 900, 9)];
-        let actions = look(&mut space, 0, &full);
-        assert!(
-            matches!(&actions[..], [SpaceAction::Refuses(true, _), SpaceAction::Tell(disks)] if disks.short.len() == 3),
-            "{actions:?}"
-        );
-        assert!(space.refusal().is_some() && look(&mut space, 1, &full).is_empty());
-        let one = [voter(1, 800, 9), voter(2, 9000, 9), voter(3, 900, 9)];
-        let actions = look(&mut space, 2, &one);
-        assert!(
-            matches!(&actions[..], [SpaceAction::Tell(_), SpaceAction::LeadElsewhere(ReplicaId(2), _)]),
-            "{actions:?}"
-        );
-        // On its way there nothing is refused; when that fails it is tried again, after a while.
-        assert_eq!(space.refusal(), None);
-        space.on_led_elsewhere();
-        assert!(space.refusal().is_some() && look(&mut space, 3, &one).is_empty());
-        assert!(matches!(look(&mut space, 8, &one)[..], [SpaceAction::LeadElsewhere(..)]));
-    }
-}
+mod tests;

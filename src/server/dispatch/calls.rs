@@ -23,7 +23,7 @@ use crate::server::calls::reply;
 use crate::server::calls::sessions;
 use crate::server::conns::StreamUse;
 use crate::server::context::consensus_queue::OwnProposal;
-use crate::server::context::{Next, context};
+use crate::server::context::{Next, context, space};
 use crate::server::forwarding::{SessionOpenResult, is_cluster_server};
 use crate::server::io::{Output, Work};
 use crate::server::relay;
@@ -175,7 +175,9 @@ impl Server {
                 if self.with_lock_queue(now, |lines, cx| lines.must_wait(cx, id, &finish, may_free)) {
                     return;
                 }
-                if let Some(text) = self.space.refusal().or_else(|| self.peers.check_all_support(command.tag()).err()) {
+                let level = space::refused_from_for_call(&command, &finish, &self.current_state.load());
+                let refusal = self.space.refusal_from(level);
+                if let Some(text) = refusal.or_else(|| self.peers.check_all_support(command.tag()).err()) {
                     return self.answer_error(now, id, &text);
                 }
                 self.lock_queue.note_write(id, &command);

@@ -1,17 +1,15 @@
-//! Passes changes of membership, leadership and disk space to the state machines that depend on them.
+//! Passes changes of membership and leadership to the state machines that depend on them.
 
 use std::sync::Arc;
 
 use log::Level;
 
 use crate::api::ServerInfo;
-use crate::base::metric::Id;
 use crate::base::time::Instant;
-use crate::consensus::{self, Leadership, lease, raft};
+use crate::consensus::{self, Leadership, lease};
 use crate::server::Server;
 use crate::server::calls::handlers::use_keys;
 use crate::server::context::consensus_queue::OwnProposal;
-use crate::server::context::space;
 use crate::server::context::{ServerContext, context};
 use crate::server::io::Output;
 use crate::server::peers::keyring::KeyManager;
@@ -201,54 +199,6 @@ impl Server {
     fn begin_to_follow(&mut self, now: Instant) {
         if self.leader.is_another() && !self.ctx.leader_rpc_addr.is_empty() {
             self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
-        }
-    }
-
-    /// Records the free space on this server's disk, in bytes.
-    pub(super) fn note_space(&mut self, now: Instant, free: Option<u64>) {
-        let Some(free_bytes) = free else { return };
-        let floor_bytes = self.settings.min_free_bytes;
-        let is_news = self.space.read(free_bytes, floor_bytes);
-        self.outputs.metrics.set(Id::DiskFree, free_bytes as f64);
-        self.outputs.metrics.set(Id::DiskFloor, floor_bytes as f64);
-        let mut servers = self.ctx.servers.to_vec();
-        let itself = servers.iter_mut().filter(|server| server.id == self.settings.server_id);
-        itself.for_each(|server| server.disk = self.space.own);
-        self.ctx.servers = servers.into();
-        self.check_space(now);
-        if is_news && !self.peers.is_alone() {
-            // Tell the other servers at once, so that they know before any election.
-            self.with_peers(now, Peers::broadcast_status);
-        }
-    }
-
-    /// Evaluates the free space of all servers, and refuses writes or transfers leadership if necessary.
-    fn check_space(&mut self, now: Instant) {
-        let leads = self.leader.known.is_self;
-        let servers = space::SpaceContext {
-            all: &self.ctx.servers,
-            own: self.settings.replica,
-            is_alone: self.peers.is_alone(),
-            leads,
-            may_hand_over: leads && self.leader.known.ready && !self.shutdown.is_stopping(),
-            is_lax: self.leader.lax.is_some(),
-        };
-        self.space.evaluate(now, &servers);
-        while let Some(action) = self.space.poll_action() {
-            match action {
-                space::SpaceAction::Refuses(refuses, text) => {
-                    self.outputs.metrics.set(Id::WritesRefused, f64::from(u8::from(refuses)));
-                    self.outputs.log(if refuses { Level::Error } else { Level::Info }, text);
-                    self.status.report(context!(self, now));
-                }
-                space::SpaceAction::Tell(disks) => {
-                    self.writes.send_input(consensus::Input::Raft(raft::Input::Disks(disks)))
-                }
-                space::SpaceAction::LeadElsewhere(to, what) => {
-                    self.outputs.log(Level::Warn, what.clone());
-                    self.peers.transfer_for_space(&mut self.writes, to, what);
-                }
-            }
         }
     }
 }

@@ -11,7 +11,9 @@ impl Server {
     pub(super) fn on_process(&mut self, now: Instant, facts: &ProcessStats) {
         stats::note_process(&mut self.outputs.metrics, facts);
         self.ctx.acl_bootstrap_reset = facts.acl_bootstrap_reset;
-        self.note_space(now, facts.disk_free_bytes);
+        if let Some(free_bytes) = facts.disk_free_bytes {
+            self.note_space(now, free_bytes, facts.disk_surplus_bytes);
+        }
         self.quotas.check_namespaces(context!(self, now));
         self.status.note_certificates(&facts.certificates);
         self.status.report(context!(self, now));

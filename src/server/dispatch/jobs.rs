@@ -15,6 +15,7 @@ use crate::server::calls::audit;
 use crate::server::calls::handlers::{self, own_caller};
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::context;
+use crate::server::context::space;
 use crate::server::io::{JobOutcome, Output, Work};
 use crate::server::report::stats;
 use crate::server::tables::parked::Query;
@@ -127,7 +128,11 @@ impl Server {
                 let id = self.rng.next_u64();
                 let known =
                     |unpacked: Arc<Unpacked>| self.peers.check_all_support(unpacked.newest_command).map(|()| unpacked);
-                let result = result.and_then(known);
+                let fits = |unpacked: Arc<Unpacked>| {
+                    let (leader, bytes) = (self.settings.replica.0, unpacked.state.len() as u64);
+                    space::check_restore(&self.ctx.servers, leader, bytes).map(|()| unpacked)
+                };
+                let result = result.and_then(known).and_then(fits);
                 self.with_restores(now, |restores| restores.on_unpacked(id, run, result));
             }
             (JobPurpose::Digest, JobOutcome::Digested { index, digest }) => {

@@ -15,6 +15,7 @@ mod outbound;
 mod parked;
 mod relay;
 mod shutdown;
+mod space;
 mod streams;
 mod tasks;
 
@@ -90,6 +91,7 @@ impl Server {
             }
             Input::Heard(until) => self.stalls.on_heard(until),
             Input::Timeout => self.on_timeout(now),
+            Input::DiskSpace { free_bytes, surplus_bytes } => self.note_space(now, free_bytes, surplus_bytes),
             Input::Process(facts) => self.on_process(now, &facts),
         }
         self.process_all_conn_events(now);
@@ -198,6 +200,7 @@ impl Server {
                 Notice::Raft(raft::Notice::DiskStalled { took }) => {
                     self.outputs.log(Level::Error, format!("the log's disk stalled: took={took:?}"));
                 }
+                Notice::Raft(raft::Notice::SnapshotPostponed(waits)) => self.on_snapshot_postponed(now, waits),
                 Notice::LargeEntry { kind, bytes } => {
                     let text = format!("attempting to apply large raft entry: raft_type={kind} bytes={bytes}");
                     self.outputs.log(Level::Warn, text);

@@ -11,16 +11,19 @@ use crate::base::id::{CallId, Index};
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
+use crate::consensus::Resolution;
 use crate::server::Server;
 use crate::server::calls::handlers::use_keys;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::consensus_queue::OwnProposal;
+use crate::server::context::space;
 use crate::server::io::{Output, Work};
 use crate::server::peers::keyring::{self, KeyManager};
 use crate::server::tables::calls::Step;
 use crate::server::tasks::backups::BackupRequest;
 use crate::server::tasks::restore::{self, RestoreResult, Restores};
-use crate::server::tasks::{self, TaskContext};
+use crate::server::tasks::{self, TaskContext, WritePurpose};
+use crate::wire::entry::Command;
 
 impl Server {
     /// Passes an input to the leader tasks and performs their actions.
@@ -32,15 +35,15 @@ impl Server {
             heard: self.stalls.heard_by(now),
             state: &state,
             is_leader: self.leader.known.is_self,
-            is_ready: self.leader.known.ready,
+            // Nothing may expire while its renewal would be refused.
+            is_ready: self.leader.known.ready && self.space.takes_renewals(),
             has_acl: self.settings.acl_enabled,
         };
         self.tasks.handle_input(&moment, input);
+        let mut refused = Vec::new();
         while let Some(action) = self.tasks.poll_action() {
             match action {
-                tasks::TaskAction::Propose(command, purpose) => {
-                    self.writes.propose_own(command, OwnProposal::Task(purpose))
-                }
+                tasks::TaskAction::Propose(command, purpose) => refused.extend(self.propose_for_task(command, purpose)),
                 tasks::TaskAction::Log(level, text) => self.outputs.log(level, text),
                 tasks::TaskAction::Count(id, more) => self.outputs.metrics.add(id, more),
                 tasks::TaskAction::RecheckPermissions => self.recheck_permissions(now),
@@ -56,6 +59,21 @@ impl Server {
                 }
             }
         }
+        for (purpose, text) in refused {
+            self.drive_tasks(now, tasks::Input::Settled(purpose, &Resolution::Rejected(text)));
+        }
+    }
+
+    /// Proposes a task's write, or returns it with the reason if there is no disk space for it. Only re-encryption and
+    /// the expiry of nodes are refused here; both retry after a delay.
+    fn propose_for_task(&mut self, command: Command, purpose: WritePurpose) -> Option<(WritePurpose, String)> {
+        if matches!(purpose, WritePurpose::Reseal | WritePurpose::NodeDown(_))
+            && let Some(text) = self.space.refusal_from(space::refused_from(&command))
+        {
+            return Some((purpose, text));
+        }
+        self.writes.propose_own(command, OwnProposal::Task(purpose));
+        None
     }
 
     /// Starts or stops scheduled backups when leadership changes or shutdown begins.
@@ -66,6 +84,9 @@ impl Server {
 
     /// Starts generating the key that a call asked for, unless another is being generated.
     pub(super) fn make_key(&mut self, now: Instant, id: CallId, finish: Finish) {
+        if let Some(text) = self.space.refusal() {
+            return self.answer_error(now, id, &text);
+        }
         if !self.keys.make(now, id, finish) {
             return self.answer_error(now, id, "RPC Error:: 429,a new key is being made already");
         }

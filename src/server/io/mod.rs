@@ -163,6 +163,13 @@ pub enum Input<'a> {
     Timeout,
     /// Gauges that only the I/O layer can sample, every 10 s: memory, descriptors, certificate expiry.
     Process(ProcessStats),
+    /// The free space on the data disk has changed markedly between two [`Input::Process`].
+    DiskSpace {
+        /// As [`ProcessStats::disk_free_bytes`].
+        free_bytes: u64,
+        /// As [`ProcessStats::disk_surplus_bytes`].
+        surplus_bytes: u64,
+    },
 }
 
 /// One line of the log.
@@ -224,6 +231,8 @@ pub struct ProcessStats {
     pub acl_bootstrap_reset: Option<u64>,
     /// Bytes available to this process on the data directory's disk; `None` if unknown.
     pub disk_free_bytes: Option<u64>,
+    /// Bytes in snapshot files other than the newest complete one.
+    pub disk_surplus_bytes: u64,
     /// With the postgres engine: the age of the lease, and the slowest write since the last sample.
     pub database: Option<(Duration, Duration)>,
 }

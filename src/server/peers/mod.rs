@@ -328,6 +328,7 @@ impl Peers {
     ) {
         let now = cx.now;
         let has_room = cx.space.takes_snapshots();
+        self.transfers.lacks_space = !cx.space.fits_leader_snapshot();
         let Peers { transfers, machine, .. } = self;
         work(transfers, &mut ServerLinkSender { now, links: &machine.links, conns: &mut cx.conns.table, has_room });
         while let Some(action) = self.transfers.poll_action() {

@@ -42,6 +42,11 @@ pub(in crate::server) struct Transfers {
     /// more: a further offer means that this replica could not use the snapshot and needs it again.
     done: Option<u64>,
     last_ticket: u64,
+    /// Whether the disk is too small for a whole snapshot, so that no new incoming transfer is started.
+    pub(super) lacks_space: bool,
+    /// Whether the last transfer failed because a chunk could not be stored. The next offer is then ignored, which delays
+    /// the leader's retry by [`STALLED`].
+    backs_off: bool,
     actions: VecDeque<TransferAction>,
 }
 
@@ -287,11 +292,12 @@ impl Transfers {
             lines.send(conn, &RaftFrame::SnapshotDone { transfer, error: String::new() });
             return;
         }
-        if !lines.has_room() {
+        let is_new = self.receiving.as_ref().is_none_or(|one| one.transfer != transfer);
+        if !lines.has_room() || (is_new && self.lacks_space) || std::mem::take(&mut self.backs_off) {
             // Stay silent: a refused leader retries at once, whereas one that gets no answer retries later.
-            return;
+            return self.forget();
         }
-        if self.receiving.as_ref().is_none_or(|one| one.transfer != transfer) {
+        if is_new {
             self.forget();
             let index = message.snapshot.as_ref().map_or(0, |place| place.index);
             self.log(Level::Info, format!("receiving a snapshot: replica={} index={index}", message.from));
@@ -307,7 +313,11 @@ impl Transfers {
     fn take_chunk(&mut self, now: Instant, lines: &mut impl LinkSender, conn: ConnId, transfer: u64, chunk: Chunk) {
         let Some(one) = self.receiving.as_mut().filter(|one| one.transfer == transfer) else { return };
         let (number, bytes, last) = chunk;
-        if !lines.has_room() || number != one.next || one.ended || bytes.len() > CHUNK_BYTES_MAX {
+        if !lines.has_room() {
+            // The log needs the space that the chunks take.
+            return self.forget();
+        }
+        if number != one.next || one.ended || bytes.len() > CHUNK_BYTES_MAX {
             return;
         }
         one.next += 1;
@@ -335,6 +345,7 @@ impl Transfers {
                 String::new()
             }
             Err(error) => {
+                self.backs_off = !one.ended;
                 self.log(Level::Error, format!("snapshot cannot be used: error={error:?}"));
                 error
             }

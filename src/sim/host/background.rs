@@ -48,6 +48,13 @@ pub(in crate::sim) struct PendingIo {
     kept: BTreeMap<u64, Vec<Vec<u8>>>,
 }
 
+impl PendingIo {
+    /// Bytes of the snapshots that are being received.
+    pub(super) fn received_bytes(&self) -> u64 {
+        self.kept.values().flatten().map(|chunk| chunk.len() as u64).sum()
+    }
+}
+
 impl Process {
     /// Performs one of the outputs that are about other servers.
     pub(super) fn run_errand(&mut self, ground: &mut SimContext, output: ClusterOutput) {

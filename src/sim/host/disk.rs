@@ -37,6 +37,8 @@ pub struct Disk {
     /// Ranges that failed syncs marked clean and that exist only in the cache, in order.
     missing: Vec<Range<usize>>,
     snapshots: Vec<(SnapshotMeta, Vec<u8>)>,
+    /// Bytes at the start of the log that compaction has given back.
+    freed: usize,
     /// Mutant: recovery accepts the last record regardless of its checksum.
     pub trusts_tail: bool,
     /// Mutant: recovery reads from the page cache.
@@ -113,6 +115,36 @@ impl Disk {
         self.sync();
     }
 
+    /// Gives back the space of the snapshots before `index`, and of the leading records without a later entry. Returns
+    /// the bytes freed.
+    pub(super) fn free_before(&mut self, index: Index) -> u64 {
+        let before = self.used_bytes();
+        let newest = self.snapshots.last().map_or(index, |(meta, _)| meta.index);
+        self.snapshots.retain(|(meta, _)| meta.index >= index.min(newest));
+        while let Some((kind, payload, end)) = self.record_at(self.freed) {
+            let mut entries = Vec::new();
+            if kind == KIND_PERSIST {
+                read_persist(payload, &mut entries, &mut HardState::default());
+            }
+            if entries.iter().any(|entry| entry.index > index) {
+                break;
+            }
+            self.freed = end;
+        }
+        before - self.used_bytes()
+    }
+
+    /// Returns the bytes that the log and the snapshots occupy.
+    pub(super) fn used_bytes(&self) -> u64 {
+        let snapshots: usize = self.snapshots.iter().map(|(_, bytes)| bytes.len()).sum();
+        (self.log.len().saturating_sub(self.freed) + snapshots) as u64
+    }
+
+    /// Returns the bytes of the snapshots other than the newest.
+    pub(super) fn older_snapshot_bytes(&self) -> u64 {
+        self.snapshots.iter().rev().skip(1).map(|(_, bytes)| bytes.len() as u64).sum()
+    }
+
     /// Puts a whole snapshot in place and removes all but the newest two.
     pub fn put_snapshot(&mut self, meta: SnapshotMeta, bytes: Vec<u8>) {
         self.snapshots.push((meta, bytes));
@@ -125,6 +157,7 @@ impl Disk {
     pub fn install(&mut self, meta: SnapshotMeta, bytes: Vec<u8>, hard_state: HardState) {
         self.snapshots = vec![(meta, bytes)];
         self.log.clear();
+        self.freed = 0;
         self.missing.clear();
         self.synced = 0;
         self.write(&Persist { hard_state: Some(hard_state), ..Persist::default() });

@@ -6,5 +6,6 @@ pub(crate) mod jobs;
 pub(crate) mod process;
 pub(crate) mod site;
 mod sockets;
+pub(crate) mod space;
 mod timeouts;
 pub(crate) mod writer;

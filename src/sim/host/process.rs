@@ -153,6 +153,7 @@ impl Process {
             told_leader: None,
         };
         process.inner(ground, ProcessEvent::Facts);
+        process.measure_disk(ground, true);
         process.turn_writer(ground);
         Ok(process)
     }
@@ -290,6 +291,7 @@ impl Process {
         for proposal in &proposals {
             ground.trace.step("propose", &[proposal.id.0]);
             self.note_own(ground, proposal);
+            self.check_expiry(ground, proposal);
         }
         let since = ground.clock(self.site);
         self.waiting.push_back(Waiting { until: ground.now + ENQUEUE_WAIT, since, proposals });
@@ -413,6 +415,7 @@ impl Process {
                     self.root.store(root);
                 }
             }
+            ProcessEvent::MeasureDisk(is_periodic) => self.measure_disk(ground, is_periodic),
             ProcessEvent::Synced => self.synced(ground),
             ProcessEvent::SnapshotWritten(index) => self.snapshot_written(ground, index),
             ProcessEvent::Notices(notices) => {

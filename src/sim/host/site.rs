@@ -12,6 +12,7 @@ use crate::server::io::ClusterFile;
 use crate::wire::raft::SecretFile;
 
 use super::disk::Disk;
+use super::space::HostSpace;
 use crate::sim::oracle::Oracle;
 
 /// Index of a host.
@@ -60,6 +61,8 @@ impl HostClock {
 pub struct Host {
     /// The log and the snapshots.
     pub disk: Disk,
+    /// What else occupies a disk of limited size.
+    pub space: HostSpace,
     /// Private signing keys: seed by key ID.
     pub signing_keys: BTreeMap<String, [u8; 32]>,
     /// The contents of the cluster file.

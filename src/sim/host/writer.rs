@@ -98,6 +98,11 @@ impl ConsensusThread {
         self.replica.root()
     }
 
+    /// Bytes of the snapshot that is being written.
+    pub(super) fn snapshot_file_bytes(&self) -> u64 {
+        self.snapshot.as_ref().map_or(0, |(_, bytes)| bytes.len() as u64)
+    }
+
     /// Batches in the channel.
     pub(super) fn commands(&self) -> usize {
         self.commands.len() + self.expected
@@ -223,12 +228,7 @@ impl Process {
                         return false;
                     }
                 }
-                Output::WriteSnapshot(meta, state) => {
-                    ground.trace.step("snapshot", &[meta.index.0]);
-                    let wait = Duration::from_millis(5) + ground.a_while(Duration::from_secs(4));
-                    ground.after(wait, Event::Process(self.life, ProcessEvent::SnapshotWritten(meta.index)));
-                    self.writer.snapshot = Some((meta, snapshot_bytes(&state)));
-                }
+                Output::WriteSnapshot(meta, state) => self.write_snapshot(ground, meta, snapshot_bytes(&state)),
                 Output::Raft(raft::Output::Install { ticket, meta, state, hard_state }) => {
                     self.tell(ground);
                     self.install(ground, ticket, Installing { meta, bytes: snapshot_bytes(&state), hard_state });
@@ -245,12 +245,21 @@ impl Process {
                     }
                     let end = Index(ground.site(self.site).log.last());
                     let index = if ground.fault(Mutant::CompactTooFar, 100) { end } else { index };
-                    ground.site(self.site).disk.compact(index);
+                    self.compact_disk(ground, index);
                 }
             }
         }
         self.tell(ground);
         !self.writer.ended
+    }
+
+    fn write_snapshot(&mut self, ground: &mut SimContext, meta: SnapshotMeta, bytes: Vec<u8>) {
+        ground.trace.step("snapshot", &[meta.index.0]);
+        if self.admit_snapshot(ground, meta.index, bytes.len()) {
+            let wait = Duration::from_millis(5) + ground.a_while(Duration::from_secs(4));
+            ground.after(wait, Event::Process(self.life, ProcessEvent::SnapshotWritten(meta.index)));
+            self.writer.snapshot = Some((meta, bytes));
+        }
     }
 
     fn publish(&mut self, ground: &mut SimContext, root: Option<Arc<State>>, notices: Vec<Notice>) {
@@ -298,6 +307,7 @@ impl Process {
         site.log.write(&persist.entries);
         let sync_time = site.sync_time;
         ground.witness_written(self.site);
+        self.on_disk_written(ground);
         let wait = sync_time + ground.a_while((sync_time * 20).min(Duration::from_secs(1)));
         ground.after(wait, Event::Process(self.life, ProcessEvent::Synced));
         let early = ground.fault(Mutant::AckBeforeSync, 50);

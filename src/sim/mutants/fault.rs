@@ -76,6 +76,10 @@ pub enum Mutant {
     ForgetGrace,
     /// Expired locks are never released.
     ForgetExpiry,
+    /// The server is told of more free disk space than there is.
+    OverstateFreeSpace,
+    /// Compaction of the log frees no disk space.
+    KeepCompactedFiles,
     /// A server votes for a second candidate of the same term.
     VoteTwice,
     /// An append response is attributed to the wrong follower.
@@ -227,6 +231,9 @@ impl Mutant {
         Mutant::Restamp,
         Mutant::AnyKey,
     ];
+
+    /// The mutants of a disk of limited size.
+    pub const OF_SMALL_DISK: [Mutant; 2] = [Mutant::OverstateFreeSpace, Mutant::KeepCompactedFiles];
 
     /// The mutants of a relay.
     pub const OF_RELAY: [Mutant; 4] =

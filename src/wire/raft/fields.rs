@@ -148,7 +148,7 @@ arrays! {
     Rules { acl_enabled, variables_max_bytes, locks_min_ttl_ms }
     ServerHello { id, replica, name, region, datacenter, rpc_addr, http_addr, build, since }
     Beat { number, term, applied, last_index, leader, leaving, digest_index, digest; disk }
-    DiskStatus { free_bytes, floor_bytes, is_short }
+    DiskStatus { free_bytes, floor_bytes, is_short; snapshot_bytes, surplus_bytes }
     RaftMessage {
         kind, to, from, term, log_term, index, entries, commit, commit_term, snapshot, request_snapshot, reject,
         reject_hint, context, priority

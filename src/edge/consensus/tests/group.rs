@@ -8,7 +8,7 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 
 use super::{limits, proposal};
-use crate::base::id::{ReplicaId, Term};
+use crate::base::id::{Index, ReplicaId, Term};
 use crate::base::time::WallTime;
 use crate::consensus::raft::{self, HardState, Persist, RaftReplica};
 use crate::consensus::{AppendError, Leadership, Recovered};

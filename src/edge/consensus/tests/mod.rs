@@ -9,7 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 
 use super::*;
-use crate::base::id::{CallId, ReplicaId};
+use crate::base::id::{CallId, Index, ReplicaId};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::raft::{HardState, Persist, RaftReplica};
 use crate::consensus::{AppendError, Limits, Recovered, Resolution};

@@ -98,7 +98,7 @@ impl Machine for Double {
                     }
                 }
             }
-            Input::Heard(_) => {}
+            Input::Heard(_) | Input::DiskSpace { .. } => {}
             Input::Process(facts) => seen.disk_looks.push(facts.disk_free_bytes),
             other => seen.others.push(format!("{other:?}")),
         }

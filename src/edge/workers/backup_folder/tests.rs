@@ -19,7 +19,12 @@ struct Rig {
 impl Rig {
     fn new() -> Rig {
         let folder = tempfile::tempdir().unwrap();
-        let backups = BackupFolder { path: folder.path().join("backups"), region: "west".to_owned(), floor_bytes: 0 };
+        let backups = BackupFolder {
+            path: folder.path().join("backups"),
+            region: "west".to_owned(),
+            floor_bytes: 0,
+            data_dir: None,
+        };
         Rig { _folder: folder, backups, state: Arc::new(large_state()) }
     }
 

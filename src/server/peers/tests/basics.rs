@@ -122,10 +122,13 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
     world.hosts[0].settings.min_free_bytes = 1000;
     world.start(0, 1 << 40);
     for (free, refused) in [(5000, false), (999, true), (1050, true), (1100, false), (1000, false), (0, true)] {
-        let facts = ProcessStats { disk_free_bytes: Some(free), ..ProcessStats::default() };
+        let snapshot = world.server(0).current_state.load().bytes_about();
+        let facts = ProcessStats { disk_free_bytes: Some(free + snapshot), ..ProcessStats::default() };
         world.input(0, Input::Process(facts));
         assert_eq!(world.server(0).space.refusal().is_some(), refused, "{free}");
     }
     let text = world.server(0).space.refusal().unwrap();
-    assert_eq!(text, "writes are refused: the disk of the data folder of s0 has 0 bytes free and needs 1000");
+    let snapshot = world.server(0).current_state.load().bytes_about();
+    let figures = format!("has {snapshot} bytes free and needs {}", 1000 + snapshot);
+    assert_eq!(text, format!("writes are refused: the disk of the data folder of s0 {figures}"));
 }

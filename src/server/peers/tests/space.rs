@@ -6,6 +6,7 @@ use super::World;
 use crate::consensus::Notice;
 use crate::server::io::{Input, ProcessStats};
 
+/// Sizes are in MiB, so that the state is negligible.
 const LEAST: u64 = 1000;
 const PLENTY: u64 = 9000;
 
@@ -15,7 +16,7 @@ fn cluster() -> (World, usize) {
 
 fn cluster_with(snapshot_entries: u64) -> (World, usize) {
     let mut world = World::new(3, 3);
-    world.hosts.iter_mut().for_each(|host| host.settings.min_free_bytes = LEAST);
+    world.hosts.iter_mut().for_each(|host| host.settings.min_free_bytes = LEAST << 20);
     (0..3).for_each(|n| world.start(n, snapshot_entries));
     (0..3).for_each(|n| world.has_free(n, PLENTY));
     world.run(Duration::from_secs(5));
@@ -24,9 +25,13 @@ fn cluster_with(snapshot_entries: u64) -> (World, usize) {
 }
 
 impl World {
-    fn has_free(&mut self, n: usize, bytes: u64) {
-        let facts = ProcessStats { disk_free_bytes: Some(bytes), ..ProcessStats::default() };
+    fn has_free(&mut self, n: usize, mib: u64) {
+        let facts = ProcessStats { disk_free_bytes: Some(mib << 20), ..ProcessStats::default() };
         self.input(n, Input::Process(facts));
+    }
+
+    fn space_conditions(&mut self, n: usize) -> Vec<&'static str> {
+        self.server(n).space.conditions().iter().map(|condition| condition.name).collect()
     }
 
     /// Returns the answer that a request gets within two seconds.
@@ -38,6 +43,8 @@ impl World {
 }
 
 const WRITE: (&str, &str) = ("DELETE", "/v1/var/a");
+/// A write that may enlarge the state.
+const ROTATE: (&str, &str) = ("PUT", "/v1/operator/keyring/rotate");
 
 // R8.17
 #[test]
@@ -49,7 +56,7 @@ fn a_leader_without_room_hands_over_and_no_write_notices() {
     let next = world.leader().unwrap();
     assert_ne!(next, leader, "{:#?}", world.hosts[leader].lines);
     let (name, id) = (world.hosts[leader].settings.name.clone(), world.hosts[leader].settings.server_id.clone());
-    let why = format!("{name} refuses writes: its disk has 900 bytes free and needs 1000");
+    let why = format!("{name} refuses writes: its disk has {} bytes free and needs 1048", 900 << 20);
 
     // Everybody says who refuses writes, and why.
     for n in 0..3 {
@@ -66,7 +73,7 @@ fn a_leader_without_room_hands_over_and_no_write_notices() {
     assert!(
         world.hosts[leader]
             .status
-            .ends_with("follower, region global, writes refused: 0 MiB free, at least 0 MiB needed")
+            .ends_with("follower, region global, writes refused: 900 MiB free, at least 1000 MiB needed")
     );
 
     // It is not made leader by request either.
@@ -82,7 +89,7 @@ fn a_leader_without_room_hands_over_and_no_write_notices() {
         assert!(answer.contains(r#"{"server":{"message":"ok","ok":true}}"#), "{answer}");
         assert!(world.answer(n, "GET", "/v1/operator/autopilot/health").starts_with("HTTP/1.1 200"));
     }
-    assert!(world.said(leader, "writes are accepted again: free_bytes=9000"), "{:#?}", world.hosts[leader].lines);
+    assert!(world.said(leader, "writes are accepted again: free_bytes=9437184000"), "{:#?}", world.hosts[leader].lines);
     assert_eq!(world.hosts[leader].status, "follower, region global");
     assert!(world.answer(next, "PUT", &transfer).starts_with("HTTP/1.1 200"));
     assert_eq!(world.leader(), Some(leader));
@@ -110,7 +117,12 @@ fn without_any_room_one_leads_and_refuses_writes() {
     (0..3).for_each(|n| world.has_free(n, 100));
     world.run(Duration::from_secs(20));
     let leader = world.leader().unwrap();
-    let answer = world.answer(leader, WRITE.0, WRITE.1);
+    for n in 0..3 {
+        let answer = world.answer(n, WRITE.0, WRITE.1);
+        assert!(answer.starts_with("HTTP/1.1 204"), "deletions go on: {answer}");
+        assert_eq!(world.space_conditions(n), ["renewals_refused", "disk_space"]);
+    }
+    let answer = world.answer(leader, ROTATE.0, ROTATE.1);
     assert!(answer.starts_with("HTTP/1.1 500") && answer.contains("writes are refused: the disk of"), "{answer}");
     assert!(world.answer((leader + 1) % 3, "GET", "/v1/vars").starts_with("HTTP/1.1 200"), "reads go on");
     world.kill(leader);
@@ -150,7 +162,7 @@ fn a_follower_without_room_is_sent_no_snapshot_until_it_has_some() {
     // The log no longer reaches back to where it stopped.
     world.write(leader, 300);
     world.start(full, 20);
-    world.has_free(full, 100);
+    world.has_free(full, 10);
     world.run(Duration::from_secs(40));
     assert!(world.said(leader, "sending a snapshot"), "{:#?}", world.hosts[leader].lines);
     let offers = world.hosts[leader].lines.iter().filter(|line| line.contains("sending a snapshot")).count();
@@ -158,6 +170,32 @@ fn a_follower_without_room_is_sent_no_snapshot_until_it_has_some() {
     world.has_free(full, PLENTY);
     world.run(Duration::from_secs(40));
     assert_eq!(world.server(full).current_state.load().digest(), world.server(leader).current_state.load().digest());
+}
+
+// R8.17
+#[test]
+fn a_follower_on_a_full_disk_takes_entries_when_the_majority_needs_it() {
+    let (mut world, leader) = cluster();
+    let (full, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    world.has_free(full, 300);
+    world.run(Duration::from_secs(1));
+    assert_eq!((world.space_conditions(full), world.space_conditions(other)), (vec!["disk_space"], vec![]));
+    world.kill(other);
+    world.run(Duration::from_secs(4));
+    let answer = world.answer(leader, WRITE.0, WRITE.1);
+    assert!(answer.starts_with("HTTP/1.1 204"), "{answer}");
+    assert_eq!(world.space_conditions(leader), ["writes_refused"]);
+}
+
+// R8.17
+#[test]
+fn every_server_reports_that_the_leader_refuses_writes() {
+    let (mut world, leader) = cluster();
+    let (short, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    [short, other].into_iter().for_each(|n| world.has_free(n, 900));
+    world.run(Duration::from_secs(1));
+    assert_eq!(world.space_conditions(leader), ["writes_refused"]);
+    assert_eq!(world.space_conditions(short), ["writes_refused", "disk_space"]);
 }
 
 #[test]

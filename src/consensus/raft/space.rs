@@ -1,0 +1,138 @@
+//! Fits the replica's snapshots and log into the free space of its disk (R8.17).
+//!
+//! With plenty of space the disk holds two snapshots and the log back to the older one, which make up for a damaged
+//! newest snapshot. When space is tight it holds only the newest snapshot and the log after it, and a snapshot is
+//! written as soon as it would free a worthwhile amount. A snapshot that does not fit is postponed.
+//!
+//! No timer is needed, because readings arrive every second while the disk is short of space.
+
+use std::time::Duration;
+
+use raft::eraftpb::{Entry as RaftEntry, Message};
+
+use super::{RaftReplica, io};
+use crate::base::id::Index;
+use crate::base::time::Instant;
+use crate::consensus::applier::ENTRY_OVERHEAD_BYTES;
+use crate::consensus::{Notice, Output};
+use crate::wire::raft::DiskStatus;
+
+/// Delay after the first snapshot that ran out of space while it was written. It doubles with each further one.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+
+/// What the replica knows of its disk's free space.
+#[derive(Default)]
+pub(super) struct Space {
+    /// The last reading, or `None` if the disk is not measured.
+    disk: Option<DiskStatus>,
+    /// Bytes of a leader's entries that may be accepted until the next reading; `None` for no limit.
+    entry_budget: Option<u64>,
+    /// Index up to which this process has dropped the log and the snapshots.
+    compacted: Index,
+    /// Whether a snapshot is wanted ahead of its schedule, to free space.
+    wants_early: bool,
+    /// After a snapshot ran out of space: the time of the next attempt, and the delay before it.
+    retry: Option<(Instant, Duration)>,
+    /// The value of the last [`io::Notice::SnapshotPostponed`].
+    is_postponed: bool,
+}
+
+impl Space {
+    /// Cuts a leader's append down to the entries that fit, and charges them to the budget. The leader sends the rest
+    /// again. Returns false if no entry fits, so that the message must be treated as lost.
+    pub(super) fn trim_append(&mut self, message: &mut Message) -> bool {
+        let Some(budget) = &mut self.entry_budget else { return true };
+        let charge = |entry: &&RaftEntry| {
+            let rest = budget.checked_sub(entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES);
+            rest.map(|rest| *budget = rest).is_some()
+        };
+        let (fitting, sent) = (message.entries.iter().take_while(charge).count(), message.entries.len());
+        message.entries.truncate(fitting);
+        fitting > 0 || sent == 0
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_postponed(&self) -> bool {
+        self.is_postponed
+    }
+
+    pub(super) fn on_snapshot_begun(&mut self) {
+        self.wants_early = false;
+    }
+
+    /// Whether the free space is less than one and a half times the reserve, or a snapshot has run out of space.
+    fn is_tight(&self) -> bool {
+        let is_near = |disk: DiskStatus| {
+            let needed = disk.floor_bytes.saturating_add(disk.snapshot_bytes);
+            disk.is_short || disk.free_bytes < needed.saturating_add(needed / 2) || !disk.fits(disk.snapshot_bytes)
+        };
+        self.retry.is_some() || self.disk.is_some_and(is_near)
+    }
+}
+
+/// Returns the bytes that an early snapshot must free to be worth writing.
+fn worthwhile_bytes(disk: &DiskStatus) -> u64 {
+    let floor = disk.floor_bytes;
+    if !disk.is_short {
+        return floor.max(disk.snapshot_bytes) / 4;
+    }
+    // Either it ends the shortage, or it gives back what renewals and deletions have taken from the floor.
+    let missing = (disk.reserve_bytes() + floor / 10).saturating_sub(disk.usable_bytes());
+    missing.min(disk.log_margin_bytes()).max(floor / 64)
+}
+
+impl RaftReplica {
+    /// Records a reading of the disk, and frees space if it is tight.
+    pub(super) fn note_space(&mut self, disk: DiskStatus) {
+        self.space.disk = Some(disk);
+        // A new leader's first entry must get through even at the very end, or no server could serve reads.
+        let budget = disk.free_bytes.saturating_sub(disk.exhausted_bytes() / 2).max(disk.floor_bytes / 256);
+        self.space.entry_budget = (disk.floor_bytes > 0).then_some(budget);
+        self.compact(Index(0));
+        self.space.wants_early = disk.floor_bytes > 0
+            && self.space.is_tight()
+            && self.applier.can_snapshot()
+            && self.applier.reclaimable_bytes() >= self.applier.staggered(worthwhile_bytes(&disk));
+    }
+
+    /// Handles a snapshot that is on disk. `previous` is the index of the one before it, or 0.
+    pub(super) fn on_new_snapshot(&mut self, previous: Index) {
+        self.compact(previous);
+        (self.space.retry, self.space.wants_early) = (None, false);
+    }
+
+    /// Drops the log and the snapshots before `up_to`, or before the newest snapshot if space is tight.
+    fn compact(&mut self, up_to: Index) {
+        let up_to = if self.space.is_tight() { self.applier.last_snapshot() } else { up_to };
+        if up_to > self.space.compacted {
+            self.space.compacted = up_to;
+            self.outputs.push_back(Output::Compact(up_to));
+        }
+    }
+
+    /// Schedules another attempt at a snapshot that ran out of space.
+    pub(super) fn snapshot_did_not_fit(&mut self, now: Instant, index: Index) {
+        if self.applier.snapshot_abandoned(index) {
+            let delay = self.space.retry.map_or(RETRY_MIN, |(_, delay)| RETRY_MAX.min(delay * 2));
+            self.space.retry = Some((now + delay, delay));
+            self.compact(Index(0));
+        }
+    }
+
+    /// Returns whether a snapshot should be written now, and reports one that has to wait for space.
+    pub(super) fn plan_snapshot(&mut self, now: Instant) -> bool {
+        let space = &mut self.space;
+        let is_wanted = (space.wants_early || space.retry.is_some()) && self.applier.can_snapshot();
+        let is_due = !self.stopping && (is_wanted || self.applier.is_snapshot_due());
+        // A snapshot that only waits for the removal of an older one is not worth reporting.
+        let will_fit = |disk: DiskStatus| disk.fits_once_surplus_is_gone(disk.snapshot_bytes);
+        let is_postponed = space.retry.is_some() || (is_due && !space.disk.is_none_or(will_fit));
+        if std::mem::replace(&mut space.is_postponed, is_postponed) != is_postponed {
+            self.applier.notify(Notice::Raft(io::Notice::SnapshotPostponed(is_postponed)));
+        }
+        is_due
+            && space.retry.is_none_or(|(at, _)| at <= now)
+            && space.disk.is_none_or(|disk| disk.fits(disk.snapshot_bytes))
+    }
+}

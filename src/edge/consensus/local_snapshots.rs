@@ -1,0 +1,51 @@
+//! The snapshot files of a raft replica, whose disk may be too small for another one.
+
+use crate::base::id::Index;
+use crate::consensus::raft::{self, HardState, Log, Persist};
+use crate::consensus::{AppendError, Input, SnapshotMeta};
+use crate::edge::storage::snapshots::{SnapshotFiles, SnapshotWriteError};
+use crate::state::State;
+
+const LOG_TARGET: &str = "holdfast::edge::snapshots";
+
+/// The snapshots on the data disk.
+#[derive(Clone)]
+pub(in crate::edge) struct LocalSnapshots {
+    pub(in crate::edge) files: SnapshotFiles,
+    /// `cluster.min_free_space`, bytes.
+    pub(in crate::edge) floor_bytes: u64,
+}
+
+impl LocalSnapshots {
+    /// Writes a snapshot if it fits, and returns the input that tells the replica which.
+    pub(super) fn write(&self, meta: &SnapshotMeta, state: &State) -> Result<Input, String> {
+        let index = meta.index;
+        match self.files.write_if_it_fits(meta, state, self.floor_bytes) {
+            Ok(()) => Ok(Input::SnapshotWritten { index }),
+            Err(SnapshotWriteError::NoSpace(why)) => {
+                log::warn!(target: LOG_TARGET, "snapshot postponed: index={index} error={why:?}");
+                Ok(raft::Input::SnapshotDidNotFit { index }.into())
+            }
+            Err(SnapshotWriteError::Failed(why)) => Err(why),
+        }
+    }
+}
+
+/// A log whose compaction also removes the snapshots that it no longer reaches back to.
+pub(super) struct LogWithSnapshots(pub(super) Box<dyn Log + Send>, pub(super) SnapshotFiles);
+
+impl Log for LogWithSnapshots {
+    fn persist(&mut self, what: &Persist) -> Result<(), AppendError> {
+        self.0.persist(what)
+    }
+
+    fn compact(&mut self, up_to: Index) -> Result<(), String> {
+        // The snapshots go first, because compaction itself writes to the log.
+        self.1.remove_before(up_to)?;
+        self.0.compact(up_to)
+    }
+
+    fn begin_anew(&mut self, hard_state: HardState) -> Result<(), String> {
+        self.0.begin_anew(hard_state)
+    }
+}

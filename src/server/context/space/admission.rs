@@ -1,0 +1,71 @@
+//! Classifies writes by the level of disk shortage from which they are refused.
+
+use crate::api::ServerEntry;
+use crate::api::outcome::Finish;
+use crate::state::State;
+use crate::wire::entry::Command;
+use crate::wire::entry::var::VarOpKind;
+use crate::wire::raft::DiskStatus;
+use crate::wire::raft::disk::Shortage;
+
+use super::is_any_needed;
+
+/// Returns the least shortage at which a command is refused. A command that is not listed may enlarge the state.
+pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
+    match command {
+        Command::VarApply(apply) => {
+            let levels = apply.ops.iter().map(|op| match op.kind {
+                VarOpKind::Delete | VarOpKind::DeleteCas => Shortage::Exhausted,
+                VarOpKind::LockRelease => Shortage::Critical,
+                VarOpKind::Set | VarOpKind::Cas | VarOpKind::LockAcquire => Shortage::Reserve,
+            });
+            levels.min().unwrap_or(Shortage::Reserve)
+        }
+        Command::LockRenew(_)
+        | Command::NodeUpdateStatus { .. }
+        | Command::SessionKeepAlive { .. }
+        | Command::OneTimeTokenUpsert { .. }
+        | Command::OneTimeTokenTake { .. } => Shortage::Critical,
+        // A deletion needs a session if it is forwarded, and may need a lock broken first.
+        Command::SessionOpen(_)
+        | Command::SessionClose { .. }
+        | Command::LockBreak { .. }
+        | Command::FencesForget { .. }
+        | Command::NodeDeregister { .. }
+        | Command::NodePoolDelete { .. }
+        | Command::NamespaceDelete { .. }
+        | Command::AclDeleteTokens { .. }
+        | Command::AclDeletePolicies { .. }
+        | Command::AclDeleteRoles { .. }
+        | Command::OneTimeTokensExpire
+        | Command::RootKeyDelete { .. } => Shortage::Exhausted,
+        _ => Shortage::Reserve,
+    }
+}
+
+/// Like [`refused_from`], for a call. An agent that restarts must register again before it can send heartbeats, so the
+/// registration of a known node counts as a heartbeat.
+pub(in crate::server) fn refused_from_for_call(command: &Command, finish: &Finish, state: &State) -> Shortage {
+    match finish {
+        Finish::NodeRegister { node_id, .. } if state.node(node_id).is_some() => Shortage::Critical,
+        _ => refused_from(command),
+    }
+}
+
+/// Checks that the leader and a majority have space to restore a state of `bytes`: once in the log, and once more in the
+/// snapshot that replaces the log. A small state may be restored while other writes are refused.
+///
+/// # Errors
+/// Names the servers that lack space.
+pub(in crate::server) fn check_restore(servers: &[ServerEntry], leader: u64, bytes: u64) -> Result<(), String> {
+    let needed = |disk: &DiskStatus| bytes.saturating_mul(2).saturating_add(disk.floor_bytes / 2);
+    let lacks = |disk: &DiskStatus| disk.floor_bytes > 0 && disk.usable_bytes() < needed(disk);
+    let lacking = || servers.iter().filter_map(|server| Some((server, server.disk.filter(lacks)?)));
+    if !is_any_needed(servers, lacks) && lacking().all(|(server, _)| server.replica != leader) {
+        return Ok(());
+    }
+    let figures = |(server, disk): (&ServerEntry, DiskStatus)| {
+        format!("{} has {} bytes free and needs {}", server.name, disk.free_bytes, needed(&disk))
+    };
+    Err(format!("not enough disk space: {}", lacking().map(figures).collect::<Vec<_>>().join("; ")))
+}

@@ -1,0 +1,59 @@
+//! Final checks of a simulation with small disks (R8.17). The checks during the run are in `host/space.rs`.
+
+use std::time::Duration;
+
+use crate::base::metric::Id;
+use crate::base::time::Instant;
+use crate::wire::entry::var::VarOpKind;
+
+use super::clients::variables::VarRequest;
+use super::final_checks::sum;
+use super::history::{Operation, Outcome, Request};
+use super::world::World;
+
+/// Time by which a cluster without faults has a leader.
+const STARTUP: Duration = Duration::from_secs(6);
+
+impl World {
+    /// Checks that reads went on, that renewals and deletions went on while there was space for them, and that every
+    /// server accepts writes again.
+    pub(super) fn check_space(&mut self, wrongs: &mut Vec<String>) {
+        let options = &self.ground.options;
+        if options.small_disk.is_none() {
+            return;
+        }
+        let has_faults = options.nemeses > 0 || options.drill.is_some() || options.pool_full > 0 || options.spares > 0;
+        let critical_since = self.ground.sites.iter().filter_map(|host| host.space.critical_since).min();
+        let mut refusals = 0;
+        for operation in &self.ground.history.operations {
+            let Outcome::Refused(text) = &operation.outcome else { continue };
+            let lacks_space = text.contains("writes are refused");
+            refusals += u64::from(lacks_space);
+            let is_read = matches!(&operation.asked, Request::Var(VarRequest::Read { .. } | VarRequest::List { .. }));
+            if is_read && (lacks_space || (!has_faults && operation.invoked > Instant::ZERO + STARTUP)) {
+                wrongs.push(format!("a read failed on a small disk: {operation:?}"));
+            }
+            if lacks_space && is_upkeep(operation) && critical_since.is_none_or(|since| operation.returned < since) {
+                wrongs.push(format!("refused although there was space for it: {operation:?}"));
+            }
+        }
+        *self.ground.injected.entry("writes refused for space").or_default() += refusals;
+        for site in 0..self.ground.sites.len() {
+            let is_gone = self.ground.site(site).gone;
+            if !is_gone && self.process_mut(site).is_some_and(|process| sum(process, Id::WritesRefused) > 0.0) {
+                wrongs.push(format!("server {site} has not recovered from its full disk"));
+            }
+        }
+    }
+}
+
+/// Whether an operation keeps a lock or a node alive, or frees something.
+fn is_upkeep(operation: &Operation) -> bool {
+    match &operation.asked {
+        Request::Var(VarRequest::Renew { .. }) | Request::Status { .. } | Request::Deregister { .. } => true,
+        Request::Var(VarRequest::Apply(write)) => {
+            matches!(write.kind, VarOpKind::LockRelease | VarOpKind::Delete | VarOpKind::DeleteCas)
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,41 @@
+//! Servers on disks of limited size, which another program fills from time to time (R8.17). A quarter of the seeds in
+//! `one_server.rs` and `cluster.rs` have such disks too.
+
+use holdfast::sim::{Mutant, Options, World};
+
+use crate::rig::Worlds;
+
+/// A single server for two seeds, then a cluster for the next two.
+fn small(seed: u64) -> Options {
+    let usual = if seed % 4 < 2 { Options::from_seed(seed) } else { Options::cluster(seed) };
+    usual.on_small_disks()
+}
+
+const SMALL: Worlds =
+    Worlds { seeds: 0, of: small, planted: |seed, fault| Options { fault: Some(fault), ..small(seed) } };
+
+// R8.17
+#[test]
+fn full_disks_refuse_writes_and_nothing_is_wrong() {
+    let seeds = std::env::var("HOLDFAST_SIM_SEEDS").map_or(16, |text| text.parse().unwrap());
+    let (mut refusals, mut wrongs) = (0, Vec::new());
+    for seed in 0..seeds {
+        let report = World::new(small(seed)).run();
+        refusals += report.injected.get("writes refused for space").copied().unwrap_or(0);
+        wrongs.extend(report.wrongs.first().map(|first| format!("seed {seed}: {first}")));
+    }
+    assert!(wrongs.is_empty(), "{}", wrongs.join("\n"));
+    assert!(refusals > 20, "{refusals}");
+}
+
+#[test]
+fn one_seed_shows_what_happened() {
+    SMALL.show_one();
+}
+
+// R7.2
+faults! {
+    SMALL, all of Mutant::OF_SMALL_DISK;
+    free_space_that_is_overstated: OverstateFreeSpace;
+    a_compaction_that_frees_nothing: KeepCompactedFiles;
+}

@@ -24,6 +24,7 @@ mod lost;
 mod members;
 mod messages;
 mod reads;
+mod space;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -49,6 +50,7 @@ use log_capture::LogCapture;
 use lost::Loss;
 use members::PendingChange;
 use reads::Reads;
+use space::Space;
 
 pub use io::{Disks, HardState, Input, Log, MemberChange, Notice, Output, Persist, Progress};
 
@@ -83,6 +85,7 @@ pub struct RaftReplica {
     changing: Option<PendingChange>,
     /// The disk conditions from the last [`Input::Disks`].
     disks: Disks,
+    space: Space,
     /// Deadline for a membership change that was pending when leadership was lost.
     change_until: Option<Instant>,
     handing_over: Option<LeaderTransfer>,
@@ -149,6 +152,7 @@ impl RaftReplica {
             leadership: Leadership::default(),
             members: Membership::default(),
             disks: Disks::default(),
+            space: Space::default(),
             changing: None,
             change_until: None,
             handing_over: None,
@@ -361,13 +365,16 @@ impl RaftReplica {
     fn finish_round(&mut self, now: Instant) {
         self.fit_lease();
         self.check_repaired();
+        let may_snapshot = self.plan_snapshot(now);
         self.outputs.extend(self.applier.publish(now));
         if self.failed {
             self.next_tick = None;
             return;
         }
         self.ask_disk(now);
-        self.ask_snapshot();
+        if may_snapshot {
+            self.ask_snapshot();
+        }
         let ticking = self.has_configuration() && !self.is_alone() && (!self.stopping || self.has_unsettled());
         self.next_tick = ticking.then(|| self.next_tick.unwrap_or(now + self.limits.tick));
     }
@@ -389,6 +396,8 @@ impl RaftReplica {
             Input::Acknowledged(index) => self.check_acknowledged(now, index.0),
             Input::LostEntries(index) => self.lose_entries(now, index.0),
             Input::Disks(disks) => self.disks = disks,
+            Input::Space(disk) => self.note_space(disk),
+            Input::SnapshotDidNotFit { index } => self.snapshot_did_not_fit(now, index),
         }
     }
 

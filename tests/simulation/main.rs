@@ -16,3 +16,4 @@ mod operations;
 mod planted_faults;
 mod relay;
 mod second_engine;
+mod small_disks;

@@ -8,7 +8,7 @@ use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::time::Instant;
 use crate::consensus::{self, AppendError, LogEntry, SnapshotMeta};
 use crate::state::State;
-use crate::wire::raft::RaftMessage;
+use crate::wire::raft::{DiskStatus, RaftMessage};
 
 /// An input specific to the raft engine.
 #[derive(Clone, Debug)]
@@ -49,6 +49,13 @@ pub enum Input {
     Acknowledged(Index),
     /// An earlier process received [`Notice::LostEntries`] with this index, and the log has not been repaired since.
     LostEntries(Index),
+    /// A new reading of the local disk.
+    Space(DiskStatus),
+    /// The snapshot requested by [`consensus::Output::WriteSnapshot`] was abandoned for lack of space.
+    SnapshotDidNotFit {
+        /// The last index it would have held.
+        index: Index,
+    },
 }
 
 impl From<Input> for consensus::Input {
@@ -158,6 +165,8 @@ pub enum Notice {
         /// Time that the sync has taken so far.
         took: Duration,
     },
+    /// A snapshot is due but does not fit on the disk (`true`), or that is no longer so.
+    SnapshotPostponed(bool),
 }
 
 impl From<Notice> for consensus::Notice {

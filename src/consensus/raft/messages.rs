@@ -41,7 +41,7 @@ impl RaftReplica {
         self.arriving = None;
     }
 
-    fn take_message(&mut self, now: Instant, message: Message) {
+    fn take_message(&mut self, now: Instant, mut message: Message) {
         let raft = &self.node.raft;
         let seen = check::ReplicaView {
             id: raft.id,
@@ -56,6 +56,9 @@ impl RaftReplica {
             Some(_) => return,
             None if self.declines(now, &message) => return,
             None => self.confirm_loss(&message),
+        }
+        if message.get_msg_type() == MessageType::MsgAppend && !self.space.trim_append(&mut message) {
+            return;
         }
         if seen.leads && seen.knows_sender {
             self.heard.insert(message.from, now);

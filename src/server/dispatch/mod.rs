@@ -16,6 +16,7 @@ mod outbound;
 mod parked;
 mod relay;
 mod shutdown;
+mod space;
 mod streams;
 mod tasks;
 
@@ -94,6 +95,7 @@ impl Server {
             }
             Input::Heard(until) => self.stalls.on_heard(until),
             Input::Timeout => self.on_timeout(now),
+            Input::DiskSpace { free_bytes, surplus_bytes } => self.note_space(now, free_bytes, surplus_bytes),
             Input::Process(facts) => self.on_process(now, &facts),
         }
         self.watch_health(now, effect);
@@ -207,6 +209,7 @@ impl Server {
                     self.outputs.log(Level::Error, format!("the log's disk stalled: took={took:?}"));
                     self.health.observations.disk_stalled_at = Some(self.notified_index);
                 }
+                Notice::Raft(raft::Notice::SnapshotPostponed(waits)) => self.on_snapshot_postponed(now, waits),
                 Notice::LargeEntry { kind, bytes } => {
                     let text = format!("attempting to apply large raft entry: raft_type={kind} bytes={bytes}");
                     self.outputs.log(Level::Warn, text);

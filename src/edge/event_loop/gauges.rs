@@ -12,6 +12,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 
 use crate::base::time::{Clock, Instant};
+use crate::edge::storage::data_dir::lock_file_id;
 use crate::edge::storage::files::free_bytes;
 use crate::edge::storage::snapshots::SnapshotFiles;
 use crate::server::context::space::judge;
@@ -20,7 +21,7 @@ use crate::server::machine::Machine;
 use crate::state::State;
 use crate::wire::raft::DiskStatus;
 
-use super::{EventLoop, Timer};
+use super::{EventLoop, Services, Timer};
 use crate::edge::database::DATABASE;
 use crate::edge::storage::bootstrap_reset::BootstrapReset;
 use crate::edge::sys::procfs;
@@ -49,6 +50,10 @@ pub struct DiskSpace {
     read: Option<(Instant, Option<DiskStatus>)>,
     /// The free bytes that the server was last told of.
     reported_bytes: u64,
+    /// Device and inode of the directory's lock file at the start.
+    lock_file: Option<(u64, u64)>,
+    /// Whether, at the last reading, the path no longer led to the directory that this process writes to.
+    is_gone: bool,
 }
 
 impl fmt::Debug for DiskSpace {
@@ -60,7 +65,8 @@ impl fmt::Debug for DiskSpace {
 impl DiskSpace {
     /// Watches the disk that holds this folder.
     pub fn new(data_dir: &Path, floor_bytes: u64) -> DiskSpace {
-        DiskSpace { path: data_dir.to_owned(), floor_bytes, snapshots: None, read: None, reported_bytes: 0 }
+        let (path, lock_file) = (data_dir.to_owned(), lock_file_id(data_dir));
+        DiskSpace { path, floor_bytes, snapshots: None, read: None, reported_bytes: 0, lock_file, is_gone: false }
     }
 
     /// Takes the snapshots of `state` into account, if they are kept on this disk.
@@ -74,6 +80,7 @@ impl DiskSpace {
             return disk;
         }
         let disk = self.measure();
+        self.is_gone = lock_file_id(&self.path) != self.lock_file;
         let spare = disk.map_or(u64::MAX, |disk| disk.free_bytes.saturating_sub(disk.reserve_bytes()));
         let age = Duration::from_millis(spare / FILL_BYTES_PER_MILLI).clamp(SPACE_AGE_MIN, SPACE_AGE);
         self.read = Some((now + age, disk));
@@ -103,9 +110,13 @@ impl<M: Machine> EventLoop<M> {
         let is_urgent = self.services.bootstrap_reset.is_some() || self.disk_is_short;
         let audit_lines_lost = self.services.audit.as_ref().map_or(0, Audit::lost);
         let age = if is_urgent || audit_lines_lost != self.audit_lines_lost { GAUGES_AGE_SHORT } else { GAUGES_AGE };
+        let is_gone = |services: &Services| services.disk.as_ref().is_some_and(|disk| disk.is_gone);
+        let was_gone = is_gone(&self.services);
         let disk = self.services.disk.as_mut().and_then(|disk| disk.status(now));
+        let data_dir_is_gone = is_gone(&self.services);
         let was_short = std::mem::replace(&mut self.disk_is_short, disk.is_some_and(|disk| disk.is_short));
-        let is_due = self.disk_is_short != was_short || self.gauges_at.is_none_or(|at| now.since(at) >= age);
+        let has_changed = self.disk_is_short != was_short || data_dir_is_gone != was_gone;
+        let is_due = has_changed || self.gauges_at.is_none_or(|at| now.since(at) >= age);
         if let (Some(monitor), Some(disk)) = (&mut self.services.disk, disk)
             && (is_due || disk.has_moved_from(monitor.reported_bytes))
         {
@@ -129,6 +140,7 @@ impl<M: Machine> EventLoop<M> {
             handler_queue: self.services.pool.queued(),
             log_lines_lost: self.services.logs.as_ref().map_or(0, Logs::lost),
             audit_lines_lost,
+            data_dir_is_gone,
             disk_free_bytes: disk.map(|disk| disk.free_bytes),
             disk_surplus_bytes: disk.map_or(0, |disk| disk.surplus_bytes),
             database: DATABASE.read(now),

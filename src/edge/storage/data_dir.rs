@@ -9,6 +9,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 
@@ -172,6 +173,11 @@ impl DataDirLock {
         writeln!(file, "{}", std::process::id()).map_err(said)?;
         Ok(DataDirLock { _file: file })
     }
+}
+
+/// Returns the device and inode of a data directory's lock file, which change if the directory is emptied or replaced.
+pub(crate) fn lock_file_id(data_dir: &Path) -> Option<(u64, u64)> {
+    fs::metadata(data_dir.join("lock")).ok().map(|meta| (meta.dev(), meta.ino()))
 }
 
 fn held(data_dir: &Path, file: &mut File) -> String {

@@ -240,6 +240,8 @@ pub struct ProcessStats {
     pub disk_free_bytes: Option<u64>,
     /// Bytes in snapshot files other than the newest complete one.
     pub disk_surplus_bytes: u64,
+    /// Whether the data directory was moved, emptied or replaced while this process uses it.
+    pub data_dir_is_gone: bool,
     /// With the postgres engine: the age of the lease, and the slowest write since the last sample.
     pub database: Option<(Duration, Duration)>,
 }

@@ -71,6 +71,7 @@ pub(in crate::server) struct Observations {
     certificates: Vec<i64>,
     /// Time at which the next certificate expires.
     next_expiry: Option<Instant>,
+    data_dir_is_gone: bool,
     audit_lines_lost: u64,
     audit_failed_at: Option<Instant>,
 }
@@ -88,6 +89,7 @@ impl Observations {
             lag: None,
             certificates: Vec::new(),
             next_expiry: None,
+            data_dir_is_gone: false,
             audit_lines_lost: 0,
             audit_failed_at: None,
         }
@@ -101,6 +103,7 @@ impl Observations {
     /// Records the statistics of the process.
     pub(in crate::server) fn on_process(&mut self, now: Instant, stats: &ProcessStats) {
         self.certificates = stats.certificates.iter().map(|(_, expiry)| *expiry).collect();
+        self.data_dir_is_gone = stats.data_dir_is_gone;
         if stats.audit_lines_lost > std::mem::replace(&mut self.audit_lines_lost, stats.audit_lines_lost) {
             self.audit_failed_at = Some(now);
         }
@@ -123,6 +126,11 @@ impl Observations {
         let mut symptoms = Vec::new();
         if !is_explained {
             symptoms.extend(self.service(cx, subjects));
+        }
+        if self.data_dir_is_gone {
+            let cause = "the data directory was moved, emptied or replaced, so a restart will not find what is written";
+            let remedy = "move it back; if it was deleted, save a snapshot if this is the only server, then restart";
+            certain.push(Condition::unavailable("data_dir_gone", cause, remedy));
         }
         certain.extend(self.log(cx));
         certain.extend(leader_unavailable(cx, subjects.peers));

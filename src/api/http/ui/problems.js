@@ -21,9 +21,8 @@ export function problems({ reports, health, servers, members, reading, before, d
 	const found = [];
 	const say = (level, text, hint, command, href) => found.push({ level, text, hint, command, href });
 
-	const sentence = text => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 	for (const { Name, Conditions } of reports) {
-		for (const one of Conditions ?? []) say(one.Severity === 'unavailable' ? 'bad' : 'warn', `${Name} is ${one.Severity}: ${one.Cause}.`, sentence(one.Remedy), 'holdfast server health');
+		for (const one of Conditions ?? []) say(one.Severity === 'unavailable' ? 'bad' : 'warn', `${Name} is ${one.Severity}: ${one.Cause}.`, `Remedy: ${one.Remedy}.`, 'holdfast server health');
 	}
 	for (const one of servers) {
 		const name = one.Name.replace(/\.[^.]*$/, '');

@@ -77,9 +77,10 @@ pub(super) fn connect(rig: &mut Rig, address: &str) -> ConnId {
     conn
 }
 
-/// Returns the address, connection and stream of each call in flight.
+/// Returns the address, connection and stream of each call in flight, except for health probes.
 pub(super) fn in_flight(forwarding: &Forwarding) -> Vec<(String, ConnId, StreamId)> {
-    let sent = forwarding.outbound.under_way().filter_map(|(_, to, at)| at.map(|(conn, stream)| (conn, stream, to)));
+    let calls = forwarding.outbound.under_way().filter(|(purpose, ..)| **purpose != Purpose::Probe);
+    let sent = calls.filter_map(|(_, to, at)| at.map(|(conn, stream)| (conn, stream, to)));
     let mut sent: Vec<_> = sent.collect();
     sent.sort();
     sent.into_iter().map(|(conn, stream, to)| (to.to_string(), conn, stream)).collect()

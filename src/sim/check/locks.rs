@@ -198,8 +198,12 @@ fn check_end(case: &Case<'_>, hold: &Hold, wrongs: &mut Vec<String>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::history::History;
+    use super::super::super::history::{History, ProcessRecord};
     use super::*;
+    use crate::sim::oracle::Step;
+    use crate::state::ApplyResult;
+    use crate::state::events::Events;
+    use crate::wire::entry::Command;
 
     fn at(seconds: u64) -> Instant {
         Instant::from_nanos(seconds * 1_000_000_000)
@@ -250,6 +254,43 @@ mod tests {
         assert_eq!(wrongs(vec![acquire("a", (0, 1), 10), renewal, acquire("b", (8, 9), 20)]), 1, "it was renewed");
         let again = op(write(VarOpKind::LockAcquire, "b", 0, 0), (8, 9), 20, true, 10);
         assert_eq!(wrongs(vec![acquire("a", (0, 1), 10), again]), 1, "the fence did not rise");
+    }
+
+    #[test]
+    fn a_jump_of_log_time_under_a_lock_is_reported() {
+        let step = |index, seconds: i64| Step {
+            index,
+            time: seconds * 1_000_000_000,
+            command: Command::Noop,
+            stamp: None,
+            result: ApplyResult::Done,
+            events: Events::new(),
+            vars: Vec::new(),
+            touched_nodes: false,
+            touched: Vec::new(),
+            alive: Vec::new(),
+        };
+        let life = ProcessRecord { applied: [(10, at(1)), (11, at(3))].into(), ..ProcessRecord::default() };
+        let history = History { operations: vec![acquire("a", (0, 1), 10)], lives: vec![life], ..History::default() };
+        for (seconds, ended, expected) in [(103, None, 0), (104, None, 1), (104, Some(11), 1), (104, Some(10), 0)] {
+            let mut replay = Replay::of(&[]);
+            let (id, expired, graced) = ("a".to_owned(), false, false);
+            replay.holds.push(Hold {
+                path: 4,
+                id,
+                acquired: 10,
+                renewed: 10,
+                ttl: 0,
+                delay: 0,
+                ended,
+                expired,
+                graced,
+            });
+            let case = Case { history: &history, steps: &[step(10, 100), step(11, seconds)], end: at(100) };
+            let mut wrongs = Vec::new();
+            check_log_time(&case, &replay, &holds(&case, 4), &mut wrongs);
+            assert_eq!(wrongs.len(), expected, "{seconds} {ended:?}");
+        }
     }
 
     #[test]

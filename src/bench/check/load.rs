@@ -27,7 +27,9 @@ const FINAL_READERS: usize = 8;
 const LOAD_RECORDS_MAX: usize = RECORDS_MAX / 2;
 /// Maximum number of calls that the holders and probes record together. The rest is reserved for the final reads.
 const OTHER_RECORDS_MAX: usize = RECORDS_MAX / 8;
-/// Minimum pause between two writes of a probe, and between two health requests.
+/// Minimum pause between two writes of a probe. Each write adds a variable to read back and delete.
+const WRITE_PROBE_PAUSE: Duration = Duration::from_secs(1);
+/// Minimum pause between two health requests.
 const HEALTH_PAUSE: Duration = Duration::from_millis(250);
 /// The pace of a worker whose calls are bounded in another way.
 const UNLIMITED: Pace = Pace { pause: Duration::ZERO, records_max: usize::MAX };
@@ -177,7 +179,7 @@ fn workers(
             Role::Writer | Role::Reader => Worker::new(caller(bench, ask.mode, nth)?, shared, nth, load_pace),
             Role::Holder(_) => Worker::new(caller(bench, ask.mode, nth)?, shared, nth, pace(PAUSE)),
             Role::ReadProbe(address, consistency) => Worker { consistency: *consistency, ..probe(nth, address, PAUSE) },
-            Role::WriteProbe(address) => probe(nth, address, HEALTH_PAUSE),
+            Role::WriteProbe(address) => probe(nth, address, WRITE_PROBE_PAUSE),
             Role::HealthProbe(port) => probe(nth, &port.server, HEALTH_PAUSE),
         };
         if nth < of_load {

@@ -3,7 +3,8 @@
 //! 6.4.)
 //!
 //! Reads that arrive while a request is in flight share the next one. An unanswered request is retried: the crate drops
-//! it when there is no leader, and any later answer serves equally well.
+//! it when there is no leader, and any later answer serves equally well. A late answer to the first request still
+//! counts, or no read would succeed while a round trip takes longer than the retry interval.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +51,6 @@ impl Reads {
     /// Returns the time at which [`RaftReplica::expire_reads`] must be called.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let waiting = self.waiting.values().flatten().chain(&self.fresh);
-        // They come in the order of their deadlines, but for those that are asked for anew.
         let ends = waiting.chain(self.confirmed.iter().map(|(_, one)| one)).map(|one| one.until).min();
         ends.into_iter().chain(self.asked.map(|(_, again)| again)).min()
     }
@@ -86,15 +86,17 @@ impl RaftReplica {
         self.reads.fresh.push(PendingRead { id, until });
     }
 
-    /// Sends one read-index request for the new reads, unless a request is in flight.
+    /// Sends one read-index request for the new and the unanswered reads, unless a request is in flight.
     pub(super) fn ask_reads(&mut self, now: Instant) {
-        if self.reads.asked.is_some() || self.reads.fresh.is_empty() {
+        if self.reads.asked.is_some() || (self.reads.fresh.is_empty() && self.reads.waiting.is_empty()) {
             return;
         }
         self.reads.last += 1;
         let number = self.reads.last;
         let fresh = std::mem::take(&mut self.reads.fresh);
-        self.reads.waiting.insert(number, fresh);
+        if !fresh.is_empty() {
+            self.reads.waiting.insert(number, fresh);
+        }
         let ticks = u32::try_from(self.limits.heartbeat_ticks).unwrap_or(1);
         self.reads.asked = Some((number, now + self.limits.tick.saturating_mul(ticks)));
         self.node.read_index(context(READ, self.id, self.seed, number, now));
@@ -139,11 +141,8 @@ impl RaftReplica {
         if self.reads.count == 0 {
             return;
         }
-        if self.reads.asked.take_if(|(_, again)| now >= *again).is_some() {
-            let mut again: Vec<PendingRead> = std::mem::take(&mut self.reads.waiting).into_values().flatten().collect();
-            again.append(&mut self.reads.fresh);
-            self.reads.fresh = again;
-        }
+        // The waiting reads keep their request numbers, so that a late answer still confirms them.
+        self.reads.asked.take_if(|(_, again)| now >= *again);
         self.answer_reads(now);
         let late: Vec<CallId> = self.reads.fresh.iter().filter(|one| now >= one.until).map(|one| one.id).collect();
         self.reads.fresh.retain(|one| now < one.until);
@@ -152,6 +151,7 @@ impl RaftReplica {
             later.extend(waiting.iter().filter(|one| now >= one.until).map(|one| one.id));
             waiting.retain(|one| now < one.until);
         }
+        self.reads.waiting.retain(|_, waiting| !waiting.is_empty());
         self.reads.count -= later.len();
         for id in later {
             self.tell_read(id, false);

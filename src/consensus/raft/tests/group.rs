@@ -124,6 +124,24 @@ fn a_read_whose_time_is_over_leaves_no_deadline() {
     assert!(rig.notices.contains(&Notice::ReadReady { id: CallId(7), ok: false }));
 }
 
+#[test]
+fn a_read_is_confirmed_by_an_answer_that_comes_after_the_retry() {
+    let mut group = Group::start();
+    let leader = group.elect(&[1, 2, 3]);
+    let follower = (leader + 1) % 3;
+    let rig = &mut group.rigs[follower];
+    rig.input(Input::ReadIndex { id: CallId(7) });
+    rig.settle();
+    let first = std::mem::take(&mut rig.outbox);
+    rig.now += limits().tick * 3;
+    rig.input(Input::Timeout);
+    rig.settle();
+    assert!(!rig.outbox.is_empty(), "the request is repeated");
+    rig.outbox = first;
+    group.deliver();
+    assert!(group.rigs[follower].notices.contains(&Notice::ReadReady { id: CallId(7), ok: true }));
+}
+
 // R2.18, R2.19
 #[test]
 fn a_deposed_leaders_proposals_are_settled_by_their_index() {

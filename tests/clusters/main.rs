@@ -19,6 +19,7 @@ mod links;
 mod members;
 mod neighbours;
 mod nodes;
+mod operations;
 mod overload;
 mod relay;
 mod relay_matrix;

@@ -83,6 +83,11 @@ impl Setup {
         self
     }
 
+    pub fn http(mut self, address: &str) -> Setup {
+        address.clone_into(&mut self.http);
+        self
+    }
+
     /// Has this program run instead of the one under test, or that one again.
     pub fn program(mut self, program: Option<&Path>) -> Setup {
         self.program = program.map(Path::to_owned);

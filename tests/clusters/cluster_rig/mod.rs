@@ -12,6 +12,7 @@ pub mod disks;
 pub mod doors;
 pub mod history;
 pub mod load;
+pub mod secured;
 pub mod servers;
 
 pub use agents::Fleet;

@@ -1,0 +1,328 @@
+//! A cluster set up as in holdfast-cluster(7), with TLS and tokens, whose hosts can be copied, wiped and moved while
+//! `holdfast bench check` runs against it.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::disks::SmallDisk;
+use super::doors::own_address;
+use super::servers::{Cluster, Shape};
+use crate::rig::cli::{self, Follow, Ran};
+use crate::rig::tls::{Authority, Files};
+use crate::rig::{Daemon, Setup, patience, quiet_for};
+
+/// Interval between two evaluations of a condition.
+const POLL: Duration = Duration::from_millis(100);
+/// Time limit of an HTTP request, above the time for which a server holds a call without a leader.
+const HTTP_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Polls until `check` succeeds. Panics with its last error if that takes too long.
+#[track_caller]
+pub fn until<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
+    let deadline = patience();
+    loop {
+        match check() {
+            Ok(value) => return value,
+            Err(last) => assert!(Instant::now() < deadline, "waited in vain for {what}: {last}"),
+        }
+        quiet_for(POLL);
+    }
+}
+
+/// Runs the assertions in `check` repeatedly for `time`.
+pub fn throughout(time: Duration, mut check: impl FnMut()) {
+    let begun = Instant::now();
+    while begun.elapsed() < time {
+        check();
+        quiet_for(2 * POLL);
+    }
+}
+
+/// Turns a condition into a result for [`until`], with `seen` as the error.
+pub fn require(holds: bool, seen: impl std::fmt::Debug) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(format!("{seen:?}")) }
+}
+
+/// The addresses of a host.
+#[derive(Clone, Copy, Debug)]
+pub struct Ports {
+    pub rpc: SocketAddr,
+    pub http: SocketAddr,
+}
+
+impl Ports {
+    pub fn unused() -> Ports {
+        Ports { rpc: own_address(), http: own_address() }
+    }
+}
+
+/// A member of the Raft configuration.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Member {
+    pub address: String,
+    pub id: String,
+    pub is_voter: bool,
+}
+
+/// A host with a data directory, on which a server may run.
+pub struct Host {
+    pub name: String,
+    pub ports: Ports,
+    pub daemon: Option<Daemon>,
+    pub setup: Setup,
+    /// The configuration tables that all hosts share.
+    tables: String,
+    token: String,
+}
+
+impl Host {
+    /// Starts the server, with the hosts at `join` as its join list.
+    pub fn start(&mut self, join: &[Ports]) {
+        let join: Vec<String> = join.iter().map(|ports| ports.rpc.to_string()).collect();
+        let cluster = format!("[cluster]\nbootstrap_expect = 3\njoin = {join:?}\nmin_free_space = \"16MiB\"");
+        let config = format!("name = {:?}\n{cluster}\n{}", self.name, self.tables);
+        let setup = self.setup.clone().rpc(&self.ports.rpc.to_string()).http(&self.ports.http.to_string());
+        self.daemon = Some(setup.config(&config).start());
+    }
+
+    /// Shuts the server down in order.
+    pub fn stop(&mut self) {
+        self.daemon.take().unwrap().stop();
+    }
+
+    pub fn daemon(&self) -> &Daemon {
+        self.daemon.as_ref().unwrap()
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        self.daemon.as_mut().is_some_and(|daemon| daemon.child.try_wait().unwrap().is_none())
+    }
+
+    /// Makes an HTTP request with the management token. Returns the status and the body, or 0 and the I/O error.
+    pub fn ask(&self, method: &str, target: &str, body: &str) -> (u16, String) {
+        let exchange = || {
+            let mut stream = TcpStream::connect(self.ports.http)?;
+            stream.set_read_timeout(Some(HTTP_TIMEOUT))?;
+            let head = format!("Host: localhost\r\nConnection: close\r\nX-Nomad-Token: {}", self.token);
+            let request =
+                format!("{method} {target} HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+            stream.write_all(request.as_bytes())?;
+            let mut text = String::new();
+            stream.read_to_string(&mut text).map(|_| text)
+        };
+        let text = exchange().unwrap_or_else(|error| error.to_string());
+        let response = text.split_once("\r\n\r\n");
+        let parsed = response.and_then(|(head, body)| Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned())));
+        parsed.unwrap_or((0, text))
+    }
+
+    /// Makes an HTTP request that must have status 200, and returns its JSON body.
+    pub fn json(&self, method: &str, target: &str, body: &str) -> Result<Value, String> {
+        match self.ask(method, target, body) {
+            (200, text) => Ok(serde_json::from_str(&text).unwrap_or(Value::Null)),
+            (status, text) => Err(format!("{} answered {method} {target} with {status}: {text}", self.name)),
+        }
+    }
+
+    pub fn get(&self, target: &str) -> Result<Value, String> {
+        self.json("GET", target, "")
+    }
+
+    pub fn put(&self, path: &str) -> Result<Value, String> {
+        self.json("PUT", &format!("/v1/var/{path}"), &json!({ "Items": { "by": self.name } }).to_string())
+    }
+
+    /// Succeeds if the server reports no condition, not even a degraded one.
+    pub fn green(&self) -> Result<(), String> {
+        let report = self.get("/v1/agent/health")?;
+        require(report["server"]["message"] == "ok", (&self.name, report.to_string()))
+    }
+
+    /// Returns the members of the cluster that this host belongs to, ordered by address.
+    pub fn members(&self) -> Result<Vec<Member>, String> {
+        let listed = self.get("/v1/operator/raft/configuration")?;
+        let text = |value: &Value| value.as_str().unwrap().to_owned();
+        let member = |one: &Value| Member {
+            address: text(&one["Address"]),
+            id: text(&one["ID"]),
+            is_voter: one["Voter"] == true,
+        };
+        let mut members: Vec<Member> = listed["Servers"].as_array().unwrap().iter().map(member).collect();
+        members.sort();
+        Ok(members)
+    }
+
+    /// Replaces the data directory with that of `other`, whose server must be stopped or suspended.
+    pub fn copy_data_from(&self, other: &Host) {
+        self.wipe();
+        let (from, to) = (other.setup.data_dir(), self.setup.data_dir());
+        assert!(Command::new("cp").args(["-a", "--sparse=always", "-T"]).arg(from).arg(to).status().unwrap().success());
+    }
+
+    pub fn wipe(&self) {
+        if self.setup.data_dir().exists() {
+            fs::remove_dir_all(self.setup.data_dir()).unwrap();
+        }
+    }
+
+    /// Returns a host with the same configuration and an empty disk, but another name and other addresses.
+    fn sibling(&self, name: String) -> Host {
+        let (tables, token) = (self.tables.clone(), self.token.clone());
+        Host { name, ports: Ports::unused(), daemon: None, setup: quiet_setup(), tables, token }
+    }
+}
+
+fn quiet_setup() -> Setup {
+    Setup::new("").without_leader().filter("info")
+}
+
+pub fn ports_of(hosts: &[Host]) -> Vec<Ports> {
+    hosts.iter().map(|host| host.ports).collect()
+}
+
+/// Starts the servers of `hosts`, each with all of them as its join list.
+pub fn start_all(hosts: &mut [Host]) {
+    let join = ports_of(hosts);
+    hosts.iter_mut().for_each(|host| host.start(&join));
+}
+
+/// Copies running hosts at one moment, like a snapshot of their virtual machines. The copies have other names and
+/// addresses, and are not started.
+pub fn copies_of(hosts: &[Host]) -> Vec<Host> {
+    let copies: Vec<Host> = hosts.iter().map(|host| host.sibling(format!("copy-of-{}", host.name))).collect();
+    hosts.iter().for_each(|host| host.daemon().signal(Signal::STOP));
+    copies.iter().zip(hosts).for_each(|(copy, host)| copy.copy_data_from(host));
+    hosts.iter().for_each(|host| host.daemon().signal(Signal::CONT));
+    copies
+}
+
+/// Waits until exactly `hosts` are the members of a cluster, all vote, report no condition and accept writes.
+#[track_caller]
+pub fn until_whole(hosts: &[Host]) -> Vec<Member> {
+    let mut expected: Vec<(String, bool)> = hosts.iter().map(|host| (host.ports.rpc.to_string(), true)).collect();
+    expected.sort();
+    until("a healthy cluster of exactly these voters", || {
+        for host in hosts {
+            host.green()?;
+            host.put("rig/whole")?;
+        }
+        let members = hosts[0].members()?;
+        let found: Vec<(String, bool)> = members.iter().map(|one| (one.address.clone(), one.is_voter)).collect();
+        require(found == expected, &members).map(|()| members)
+    })
+}
+
+/// Three hosts with their certificates and management token.
+pub struct SecuredCluster {
+    /// The hosts' small disks, if any. They are unmounted before the hosts' folders are removed.
+    pub disks: Vec<SmallDisk>,
+    pub hosts: Vec<Host>,
+    /// Unused addresses that the hosts can move to. The bench knows them from its start.
+    pub spare: Vec<Ports>,
+    folder: TempDir,
+    /// A cluster without servers, which counts this one against the limit on concurrent clusters.
+    _turn: Cluster,
+}
+
+impl SecuredCluster {
+    /// Creates the hosts without starting a server.
+    pub fn prepare() -> SecuredCluster {
+        let turn = Cluster::prepare(Shape::of(0));
+        let (authority, folder) = (Authority::new(), tempfile::tempdir().unwrap());
+        let files = Files::write(folder.path(), &authority, &authority.issue("server.global.nomad", 1));
+        let admin = authority.issue("cli.global.nomad", 2);
+        fs::write(folder.path().join("admin.pem"), admin.certificate.pem()).unwrap();
+        fs::write(folder.path().join("admin-key.pem"), admin.key.serialize_pem()).unwrap();
+        let tls = files.table("verify_server_hostname = true");
+        let tables = format!("[acl]\nenabled = true\n[locks]\nmin_ttl = \"2s\"\n{tls}");
+        let host = |number: usize| Host {
+            name: format!("s{number}"),
+            ports: Ports::unused(),
+            daemon: None,
+            setup: quiet_setup(),
+            tables: tables.clone(),
+            token: String::new(),
+        };
+        let (hosts, spare) = ((1..=3).map(host).collect(), (1..=3).map(|_| Ports::unused()).collect());
+        SecuredCluster { disks: Vec::new(), hosts, spare, folder, _turn: turn }
+    }
+
+    /// Puts each data directory on a disk of its own. Skips the test where mounting is not allowed.
+    pub fn mount_small_disks(&mut self, size: &str) {
+        self.disks = self.hosts.iter().map(|host| SmallDisk::at(&host.setup.data_dir(), size)).collect();
+    }
+
+    /// Starts the servers, creates the management token and waits until the cluster is healthy.
+    pub fn bootstrap(&mut self) {
+        start_all(&mut self.hosts);
+        let token = until("the first token", || self.hosts[0].json("POST", "/v1/acl/bootstrap", ""));
+        self.hosts.iter_mut().for_each(|host| token["SecretID"].as_str().unwrap().clone_into(&mut host.token));
+        // By default a new server waits 10 s for its vote.
+        until("a short stabilization time", || {
+            let path = "/v1/operator/autopilot/configuration";
+            let mut config = self.hosts[0].get(path)?;
+            config["ServerStabilizationTime"] = "500ms".into();
+            self.hosts[0].json("PUT", path, &config.to_string())
+        });
+        until_whole(&self.hosts);
+    }
+
+    /// Starts one server with the usual join list.
+    pub fn start(&mut self, at: usize) {
+        let join = ports_of(&self.hosts);
+        self.hosts[at].start(&join);
+    }
+
+    /// Returns the position of the leader.
+    pub fn leader(&self) -> usize {
+        until("a leader", || {
+            let named = self.hosts[0].get("/v1/status/leader")?;
+            self.hosts.iter().position(|host| named == host.ports.rpc.to_string()).ok_or_else(|| named.to_string())
+        })
+    }
+
+    fn cli(&self) -> Command {
+        let mut command = cli::program();
+        command.current_dir(self.folder.path()).env("HOLDFAST_TOKEN", &self.hosts[0].token);
+        command.env("HOLDFAST_CA_FILE", "ca.pem").env("HOLDFAST_CERT_FILE", "admin.pem");
+        command.env("HOLDFAST_KEY_FILE", "admin-key.pem");
+        command
+    }
+
+    /// Starts a light `bench check` that watches the health of every host, and waits until it holds a lock.
+    pub fn start_bench(&self, mode: &str) -> Follow {
+        let all = [ports_of(&self.hosts), self.spare.clone()].concat();
+        let list = |port: fn(&Ports) -> SocketAddr| -> String {
+            all.iter().map(|ports| port(ports).to_string()).collect::<Vec<_>>().join(",")
+        };
+        let load = "--writers 2 --readers 1 --pause 100ms --lock-ttl 3s --duration 15m --history history";
+        let mut command = self.cli();
+        command.args(["--json", "--timeout", "5s", "--address", &list(|ports| ports.rpc), "bench", "check"]);
+        command.args(["--mode", mode, "--health", &list(|ports| ports.http)]).args(load.split(' '));
+        let bench = Follow::start(&mut command);
+        until("the bench's locks", || {
+            let locks = self.hosts[0].get("/v1/holdfast/locks")?.to_string();
+            require(locks.contains("/lock/1"), (locks, bench.err.lines()))
+        });
+        bench
+    }
+
+    /// Ends the bench, asserts that it checked everything, found nothing and left nothing, and returns its figures.
+    pub fn finish_bench(&self, mut bench: Follow) -> Value {
+        bench.signal(Signal::INT);
+        assert_eq!(bench.status(), Some(130), "{:?}", bench.err.lines());
+        bench.out.until_end();
+        let report: Value = serde_json::from_str(&bench.out.lines().join("\n")).unwrap();
+        let verdict = Ran::of(self.cli().args(["bench", "check", "--verify", "history"]).output().unwrap());
+        assert_eq!(verdict.status, Some(0), "{}{}", verdict.out, verdict.err);
+        assert_eq!(until("a list", || self.hosts[0].get("/v1/vars?prefix=bench/")), json!([]), "{report:#}");
+        report["results"].clone()
+    }
+}

@@ -1,0 +1,238 @@
+//! Three servers with TLS and tokens go through what operators do to machines, while `holdfast bench check` verifies that
+//! no acknowledged write is lost, no lock has two holders, and health is never green during a lasting outage.
+//!
+//! `HOLDFAST_OPERATION_ROUNDS=N` selects the long run: N rounds, in which every abnormal state lasts long enough for the
+//! health check to apply. `HOLDFAST_OPERATIONS=wipe,move` limits the first test to the operations named.
+
+use std::time::{Duration, Instant};
+
+use crate::cluster_rig::SmallDisk;
+use crate::cluster_rig::secured::{
+    Host, Member, SecuredCluster, copies_of, ports_of, require, start_all, throughout, until, until_whole,
+};
+use crate::rig::{json, quiet_for};
+
+/// Duration of an abnormal state that outlasts the 10 s within which a server must report an outage.
+const LASTING: Duration = Duration::from_secs(12);
+/// Duration of an abnormal state in the short run.
+const BRIEF: Duration = Duration::from_secs(2);
+/// Text that both sides log when two processes claim one ID.
+const DUPLICATE: &str = "duplicate server ID";
+
+/// An operation, which keeps its abnormal state for the given time.
+type Operation = fn(&mut SecuredCluster, Duration);
+
+const OPERATIONS: [(&str, Operation); 5] = [
+    ("clone-all", clone_all_servers),
+    ("clone-leader", clone_the_leader),
+    ("wipe", wipe_a_server),
+    ("roll-back", roll_back_a_follower),
+    ("move", move_all_servers),
+];
+
+/// Returns the number of rounds, and the duration of abnormal states.
+fn length() -> (usize, Duration) {
+    std::env::var("HOLDFAST_OPERATION_ROUNDS").map_or((1, BRIEF), |rounds| (rounds.parse().unwrap(), LASTING))
+}
+
+/// Bootstraps the cluster and performs `operations` under the bench.
+fn run(mut cluster: SecuredCluster, round: usize, operations: &[(&str, Operation)], time: Duration) {
+    cluster.bootstrap();
+    let bench = cluster.start_bench(["session", "library"][round % 2]);
+    for (name, operation) in operations {
+        eprintln!("round {round}: {name}");
+        let begun = Instant::now();
+        operation(&mut cluster, time);
+        until_whole(&cluster.hosts);
+        eprintln!("round {round}: {name} took {:.1?}", begun.elapsed());
+    }
+    let results = cluster.finish_bench(bench);
+    let figure = |key: &str| results[key].as_f64().unwrap();
+    for key in ["lost", "doubled", "stale", "locks_two_holders", "locks_lost_early", "outages_unreported"] {
+        assert_eq!(figure(key), 0.0, "{key} in {results:#}");
+    }
+    for key in ["writes", "locks_acquired", "lock_renewals", "lock_conflicts", "health_green"] {
+        assert!(figure(key) > 0.0, "{key} in {results:#}");
+    }
+    assert!(figure("servers_read") >= 3.0, "{results:#}");
+}
+
+#[test]
+fn a_cluster_survives_clones_a_wipe_a_rollback_and_a_move() {
+    let mut operations = OPERATIONS.to_vec();
+    if let Ok(names) = std::env::var("HOLDFAST_OPERATIONS") {
+        let named = |name: &str| *OPERATIONS.iter().find(|(known, _)| *known == name).expect("a known operation");
+        operations = names.split(',').map(named).collect();
+    }
+    let (rounds, time) = length();
+    for round in 0..rounds {
+        run(SecuredCluster::prepare(), round, &operations, time);
+        // Each round has another order, so that each operation meets what the others leave behind.
+        operations.rotate_left(1);
+    }
+}
+
+// This test is separate because it is skipped where no file system can be mounted.
+#[test]
+fn a_cluster_survives_full_disks() {
+    for round in 0..length().0 {
+        let mut cluster = SecuredCluster::prepare();
+        cluster.mount_small_disks("160m");
+        run(cluster, round, &[("fill", fill_all_disks)], LASTING);
+    }
+}
+
+/// Asserts that the cluster of `hosts` has exactly these members.
+#[track_caller]
+fn assert_members(hosts: &[Host], expected: &[Member]) {
+    for host in hosts {
+        assert_eq!(until("the members", || host.members()), expected, "according to {}", host.name);
+    }
+}
+
+/// Starts copies of all three servers beside the originals, with their own names, addresses and join list.
+fn clone_all_servers(cluster: &mut SecuredCluster, time: Duration) {
+    let (originals, members) = (&cluster.hosts, until_whole(&cluster.hosts));
+    let mut copies = copies_of(originals);
+    start_all(&mut copies);
+    until("a cluster of the copies", || {
+        assert_members(originals, &members);
+        copies[0].put("clones/of-copies")
+    });
+    let copied_members = until_whole(&copies);
+    until("a write", || originals[0].put("clones/of-originals"));
+    let benched = until("a list", || copies[0].get("/v1/vars?prefix=bench/"));
+    throughout(time, || {
+        assert_members(originals, &members);
+        assert_members(&copies, &copied_members);
+    });
+    for (hosts, foreign) in [(originals, "of-copies"), (&copies, "of-originals")] {
+        for host in hosts {
+            let (status, body) = host.ask("GET", &format!("/v1/var/clones/{foreign}?stale"), "");
+            assert_eq!(status, 404, "{} has a write of the other cluster: {body}", host.name);
+        }
+    }
+    // The copies expire the locks that they inherited, so only the number of variables is constant.
+    let count = |list: &serde_json::Value| list.as_array().unwrap().len();
+    let later = until("a list", || copies[0].get("/v1/vars?prefix=bench/"));
+    assert_eq!(count(&later), count(&benched), "writes of the bench reached the copies");
+}
+
+/// Starts a copy of the leader that has another name and address but the join list of the originals.
+fn clone_the_leader(cluster: &mut SecuredCluster, time: Duration) {
+    let (members, original) = (until_whole(&cluster.hosts), cluster.leader());
+    let mut copy = copies_of(&cluster.hosts[original..=original]).remove(0);
+    copy.start(&ports_of(&cluster.hosts));
+    let logs_duplicate = |host: &Host| host.daemon().log.count(DUPLICATE) > 0;
+    until("both sides to log the duplicate", || {
+        let sides = (logs_duplicate(&copy), cluster.hosts.iter().any(logs_duplicate));
+        require(sides == (true, true), ("the copy, the originals", sides))
+    });
+    let assert_refused = |originals: &[Host]| {
+        assert_ne!(copy.ask("GET", "/readyz", "").0, 200, "the copy is ready");
+        assert_members(originals, &members);
+        originals.iter().for_each(|host| drop(until("a ready original", || host.get("/readyz"))));
+    };
+    throughout(time, || assert_refused(&cluster.hosts));
+    cluster.hosts[original].stop();
+    let other = (original + 1) % 3;
+    throughout(time, || assert_refused(&cluster.hosts[other..=other]));
+    cluster.start(original);
+    throughout(time, || assert_refused(&cluster.hosts));
+    drop(copy);
+    assert_eq!(until_whole(&cluster.hosts), members);
+}
+
+/// Stops the leader, deletes its data and starts it again. Its certificate is all that it needs to join.
+fn wipe_a_server(cluster: &mut SecuredCluster, time: Duration) {
+    let (before, wiped) = (until_whole(&cluster.hosts), cluster.leader());
+    cluster.hosts[wiped].stop();
+    cluster.hosts[wiped].wipe();
+    cluster.start(wiped);
+    let address = cluster.hosts[wiped].ports.rpc.to_string();
+    until("the wiped server to replace its former self under a new ID", || {
+        let after = until_whole(&cluster.hosts);
+        let changed: Vec<&Member> = after.iter().filter(|member| !before.contains(member)).collect();
+        require(changed.len() == 1 && changed[0].address == address, &after)
+    });
+    let restarted = (wiped + 1) % 3;
+    cluster.hosts[restarted].stop();
+    throughout(time, || drop(until("a write with one server down", || cluster.hosts[wiped].put("wipe/after"))));
+    cluster.start(restarted);
+}
+
+/// Puts a follower's data directory back to a copy that lacks entries which the follower has acknowledged.
+fn roll_back_a_follower(cluster: &mut SecuredCluster, time: Duration) {
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    let backup = copies_of(&cluster.hosts[follower..=follower]).remove(0);
+    quiet_for(time);
+    let replicate = |cluster: &SecuredCluster, path: &str| {
+        until("a write", || cluster.hosts[leader].put(path));
+        until("the follower to catch up", || cluster.hosts[follower].get(&format!("/v1/var/{path}?stale")));
+    };
+    replicate(cluster, "rollback/before");
+    cluster.hosts[follower].stop();
+    cluster.hosts[follower].copy_data_from(&backup);
+    cluster.start(follower);
+    replicate(cluster, "rollback/after");
+    until("the write that the copy lacked", || cluster.hosts[follower].get("/v1/var/rollback/before?stale"));
+}
+
+/// Kills all servers and starts them at other addresses, with a new join list.
+fn move_all_servers(cluster: &mut SecuredCluster, time: Duration) {
+    let ids =
+        |members: Vec<Member>| members.into_iter().map(|member| member.id).collect::<std::collections::BTreeSet<_>>();
+    let before = ids(until_whole(&cluster.hosts));
+    for (host, spare) in cluster.hosts.iter_mut().zip(&mut cluster.spare) {
+        // Killed, because a server without a quorum takes long to finish its calls.
+        host.daemon = None;
+        std::mem::swap(&mut host.ports, spare);
+    }
+    // The first server cannot serve alone, and must say so.
+    cluster.start(0);
+    throughout(time, || assert!(cluster.hosts[0].green().is_err(), "a server without a quorum reports no condition"));
+    (1..3).for_each(|at| cluster.start(at));
+    assert_eq!(ids(until_whole(&cluster.hosts)), before);
+}
+
+/// Fills every disk beyond `cluster.min_free_space` while a lock is held, then frees the space.
+fn fill_all_disks(cluster: &mut SecuredCluster, time: Duration) {
+    // Filling takes long, so most of it happens before the lock needs renewals.
+    cluster.disks.iter().for_each(|disk| disk.fill(48 << 20));
+    let hosts = &cluster.hosts;
+    let lock = json!({ "Lock": { "ID": "6f1c2a34-9d0b-4e57-8a21-3c5d7e9f0b12", "TTL": "8s" } }).to_string();
+    until("a lock", || hosts[0].json("PUT", "/v1/var/full/lock?lock-acquire", &lock));
+    // A renewal may meet an election, but must never be refused for lack of space or find the lock gone.
+    let renew = || {
+        until("a renewal", || {
+            let (status, body) = hosts[0].ask("PUT", "/v1/var/full/lock?lock-renew", &lock);
+            assert!(status != 409 && !body.contains("writes are refused"), "a live holder cannot renew: {body}");
+            require(status == 200, body)
+        });
+    };
+    for disk in &cluster.disks {
+        renew();
+        disk.fill(8 << 20);
+    }
+    let refuses = |host: &Host| {
+        let answer = host.put("full/refused");
+        require(answer.as_ref().is_err_and(|text| text.contains("writes are refused")), answer)
+    };
+    until("every server to refuse writes and report it", || {
+        renew();
+        hosts.iter().try_for_each(|host| refuses(host).and_then(|()| require(host.green().is_err(), "green")))
+    });
+    throughout(time, || {
+        renew();
+        for host in hosts {
+            until("a refusal", || refuses(host));
+            until("a read", || host.get("/v1/var/rig/whole"));
+            until("readiness", || host.get("/readyz"));
+            assert!(host.green().is_err(), "{} reports no condition", host.name);
+        }
+    });
+    until("a release", || hosts[0].json("PUT", "/v1/var/full/lock?lock-release", &lock));
+    assert!(cluster.hosts.iter_mut().all(Host::is_running), "a server has died");
+    cluster.disks.iter().for_each(SmallDisk::clear);
+}

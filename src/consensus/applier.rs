@@ -37,7 +37,7 @@ pub(crate) struct Applier {
     limits: Limits,
     snapshots: Snapshots,
     /// This server's position among the members, which staggers their snapshots.
-    rank: u64,
+    rank: u32,
     round: Round,
 }
 
@@ -322,13 +322,18 @@ impl Applier {
 
     /// Sets this server's position among the members.
     pub(crate) fn set_rank(&mut self, rank: usize) {
-        self.rank = rank as u64 % 8;
+        self.rank = u32::try_from(rank % 8).unwrap_or(0);
+    }
+
+    /// Returns this server's position among the members, from 0 to 7.
+    pub(crate) fn rank(&self) -> u32 {
+        self.rank
     }
 
     /// Shortens a snapshot interval to 31, 29, 27, ... 31sts, by rank. Intervals without a common factor keep the
     /// servers from writing their snapshots at the same index.
-    pub(crate) fn staggered(&self, interval: u64) -> u64 {
-        interval - interval / 31 * 2 * self.rank
+    fn staggered(&self, interval: u64) -> u64 {
+        interval - interval / 31 * 2 * u64::from(self.rank)
     }
 
     /// Returns the index of the newest snapshot on disk.

@@ -388,7 +388,7 @@ impl RaftReplica {
             }
             Input::ChangeMember { id, change } => self.change_member(now, id, change),
             Input::Disks(disks) => self.disks = disks,
-            Input::Space(disk) => self.note_space(disk),
+            Input::Space(disk) => self.note_space(now, disk),
             Input::SnapshotDidNotFit { index } => self.snapshot_did_not_fit(now, index),
         }
     }

@@ -4,7 +4,8 @@
 //! newest snapshot. When space is tight it holds only the newest snapshot and the log after it, and a snapshot is
 //! written as soon as it would free a worthwhile amount. A snapshot that does not fit is postponed.
 //!
-//! No timer is needed, because readings arrive every second while the disk is short of space.
+//! No timer is needed, because readings arrive every second while the disk is short of space, and the members
+//! of a group tick.
 
 use std::time::Duration;
 
@@ -21,6 +22,9 @@ use crate::wire::raft::DiskStatus;
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
+/// Delay of an early snapshot per rank of the member, since disks of one size become tight at the same index.
+const EARLY_STAGGER: Duration = Duration::from_millis(500);
+
 /// What the replica knows of its disk's free space.
 #[derive(Default)]
 pub(super) struct Space {
@@ -30,8 +34,8 @@ pub(super) struct Space {
     entry_budget: Option<u64>,
     /// Index up to which this process has dropped the log and the snapshots.
     compacted: Index,
-    /// Whether a snapshot is wanted ahead of its schedule, to free space.
-    wants_early: bool,
+    /// The time since which a snapshot is wanted ahead of its schedule, to free space.
+    early_since: Option<Instant>,
     /// After a snapshot ran out of space: the time of the next attempt, and the delay before it.
     retry: Option<(Instant, Duration)>,
     /// The value of the last [`io::Notice::SnapshotPostponed`].
@@ -58,7 +62,7 @@ impl Space {
     }
 
     pub(super) fn on_snapshot_begun(&mut self) {
-        self.wants_early = false;
+        self.early_since = None;
     }
 
     /// Whether the free space is less than one and a half times the reserve, or a snapshot has run out of space.
@@ -84,22 +88,23 @@ fn worthwhile_bytes(disk: &DiskStatus) -> u64 {
 
 impl RaftReplica {
     /// Records a reading of the disk, and frees space if it is tight.
-    pub(super) fn note_space(&mut self, disk: DiskStatus) {
+    pub(super) fn note_space(&mut self, now: Instant, disk: DiskStatus) {
         self.space.disk = Some(disk);
         // A new leader's first entry must get through even at the very end, or no server could serve reads.
         let budget = disk.free_bytes.saturating_sub(disk.exhausted_bytes() / 2).max(disk.floor_bytes / 256);
         self.space.entry_budget = (disk.floor_bytes > 0).then_some(budget);
         self.compact(Index(0));
-        self.space.wants_early = disk.floor_bytes > 0
+        let wants_early = disk.floor_bytes > 0
             && self.space.is_tight()
             && self.applier.can_snapshot()
-            && self.applier.reclaimable_bytes() >= self.applier.staggered(worthwhile_bytes(&disk));
+            && self.applier.reclaimable_bytes() >= worthwhile_bytes(&disk);
+        self.space.early_since = wants_early.then(|| self.space.early_since.unwrap_or(now));
     }
 
     /// Handles a snapshot that is on disk. `previous` is the index of the one before it, or 0.
     pub(super) fn on_new_snapshot(&mut self, previous: Index) {
         self.compact(previous);
-        (self.space.retry, self.space.wants_early) = (None, false);
+        (self.space.retry, self.space.early_since) = (None, None);
     }
 
     /// Drops the log and the snapshots before `up_to`, or before the newest snapshot if space is tight.
@@ -123,7 +128,8 @@ impl RaftReplica {
     /// Returns whether a snapshot should be written now, and reports one that has to wait for space.
     pub(super) fn plan_snapshot(&mut self, now: Instant) -> bool {
         let space = &mut self.space;
-        let is_wanted = (space.wants_early || space.retry.is_some()) && self.applier.can_snapshot();
+        let is_early = space.early_since.is_some_and(|since| since + EARLY_STAGGER * self.applier.rank() <= now);
+        let is_wanted = (is_early || space.retry.is_some()) && self.applier.can_snapshot();
         let is_due = !self.stopping && (is_wanted || self.applier.is_snapshot_due());
         // A snapshot that only waits for the removal of an older one is not worth reporting.
         let will_fit = |disk: DiskStatus| disk.fits_once_surplus_is_gone(disk.snapshot_bytes);

@@ -253,8 +253,10 @@ fn beats_of_the_build_before_are_understood() {
     };
     assert_eq!(after_hello(old).unwrap()[1], RaftFrame::Beat(beat.clone()));
     let disk = Some(DiskStatus { free_bytes: 7, floor_bytes: 8, is_short: true, ..DiskStatus::default() });
-    let new = bytes_of(&[RaftFrame::Beat(Beat { disk, ..beat })]);
-    assert_eq!(new[4..], *b"\x92\x04\x99\x01\x02\x03\x04\x05\xc2\x06\xa1d\x93\x07\x08\xc3");
+    let beat = RaftFrame::Beat(Beat { disk, ..beat });
+    let without_snapshot = b"\x92\x04\x99\x01\x02\x03\x04\x05\xc2\x06\xa1d\x93\x07\x08\xc3";
+    assert_eq!(after_hello(without_snapshot).unwrap()[1], beat);
+    assert_eq!(bytes_of(&[beat])[4..], *b"\x92\x04\x99\x01\x02\x03\x04\x05\xc2\x06\xa1d\x95\x07\x08\xc3\x00\x00");
 }
 
 #[test]

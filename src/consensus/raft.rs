@@ -396,7 +396,7 @@ impl RaftReplica {
             Input::Acknowledged(index) => self.check_acknowledged(now, index.0),
             Input::LostEntries(index) => self.lose_entries(now, index.0),
             Input::Disks(disks) => self.disks = disks,
-            Input::Space(disk) => self.note_space(disk),
+            Input::Space(disk) => self.note_space(now, disk),
             Input::SnapshotDidNotFit { index } => self.snapshot_did_not_fit(now, index),
         }
     }

@@ -1,5 +1,8 @@
 //! Health conditions: the reasons why a server does not do all of its job.
 
+/// Name of the condition of a process that has not been able to serve yet.
+pub(crate) const STARTING: &str = "starting";
+
 /// The effect of a condition on clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Severity {

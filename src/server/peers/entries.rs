@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::api::{ServerEntry, ServerStatus};
+use crate::base::health::STARTING;
 use crate::base::time::Instant;
 use crate::server::context::ServerContext;
 use crate::wire::body::health::HealthCondition;
@@ -118,6 +119,9 @@ impl Peers {
         let progress = self.progress.get(&server.replica).filter(|_| cx.leader.known.is_self);
         let heard = peer.heard.max(progress.and_then(|progress| progress.heard)).map(|heard| cx.now.since(heard));
         let limit = FAILED_AFTER.max(cx.settings.election_timeout * 3);
+        // A server that answers this leader has started, although its last heartbeat may be from before that.
+        let answered = progress.and_then(|progress| progress.heard).is_some_and(|at| cx.now.since(at) < limit);
+        let conditions = peer.beat.conditions.iter().filter(|condition| !answered || condition.name != STARTING);
         let has_left = peer.beat.leaving || peer.told.as_ref().is_some_and(|told| told.removed);
         let status = match heard {
             _ if has_left => ServerStatus::Left,

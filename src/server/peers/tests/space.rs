@@ -71,7 +71,7 @@ fn a_leader_without_room_hands_over_and_no_write_notices() {
         world.hosts[leader].lines
     );
     let status = &world.hosts[leader].status;
-    assert!(status.starts_with("follower, region global, ") && status.contains("refuse"), "{status}");
+    assert!(status.starts_with("follower, region global, ") && status.contains("has 900 MiB free"), "{status}");
 
     // It is not made leader by request either.
     let transfer = format!("/v1/operator/raft/transfer-leadership?id={id}");

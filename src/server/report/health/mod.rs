@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::base::health::{Condition, Severity};
+use crate::base::health::{Condition, STARTING, Severity};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::server::outputs::Outputs;
@@ -31,7 +31,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Delay of a check from which the process counts as having been paused.
 const PAUSE: Duration = Duration::from_secs(2);
 /// Conditions that every process goes through, and that other lines of the log already announce.
-const UNLOGGED: [&str; 2] = [symptoms::STARTING, symptoms::SHUTTING_DOWN];
+const UNLOGGED: [&str; 2] = [STARTING, symptoms::SHUTTING_DOWN];
 
 /// The current conditions, and the symptoms that may become conditions.
 #[derive(Debug)]

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::base::health::{Condition, Severity};
+use crate::base::health::{Condition, STARTING, Severity};
 use crate::base::time::{Instant, WallTime};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Forwarding;
@@ -14,7 +14,6 @@ use crate::server::relay::discovery::Discovery;
 
 use super::GRACE;
 
-pub(super) const STARTING: &str = "starting";
 pub(super) const SHUTTING_DOWN: &str = "shutting_down";
 const WRITES_STALLED: &str = "writes_stalled";
 const MISSING_KEYS: &str = "missing_keys";

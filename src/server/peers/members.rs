@@ -230,7 +230,9 @@ impl Peers {
         let is_alive = |id: &str| id == at.settings.server_id || self.machine.links.to_server(id).is_some();
         let former = members().filter(|former| self.is_silent(at, former)).find(|former| {
             let mut voters = members().filter(|record| self.is_voter(record.replica) && is_alive(&record.id));
-            voters.any(|record| record.name == former.name && record.rpc_addr == former.rpc_addr)
+            voters.any(|record| {
+                record.id != former.id && (&record.name, &record.rpc_addr) == (&former.name, &former.rpc_addr)
+            })
         })?;
         let what = format!("removing a server that another has replaced: name={} id={}", former.name, former.id);
         Some((MemberChange::Remove(ReplicaId(former.replica)), what))

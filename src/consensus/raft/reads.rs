@@ -114,6 +114,10 @@ impl RaftReplica {
             // An answer to a later question answers the earlier ones too.
             let later = self.reads.waiting.split_off(&(number + 1));
             let answered = std::mem::replace(&mut self.reads.waiting, later);
+            if self.reads.waiting.is_empty() {
+                // A retry that is still in flight has nothing left to confirm.
+                self.reads.asked = None;
+            }
             self.reads.confirmed.extend(answered.into_values().flatten().map(|one| (state.index, one)));
         }
         self.answer_reads(now);
@@ -139,6 +143,7 @@ impl RaftReplica {
     /// Ends the wait of reads whose time is over, and asks again for the others.
     pub(super) fn expire_reads(&mut self, now: Instant) {
         if self.reads.count == 0 {
+            self.reads.asked = None;
             return;
         }
         // The waiting reads keep their request numbers, so that a late answer still confirms them.

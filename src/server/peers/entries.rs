@@ -147,7 +147,7 @@ impl Peers {
             stable_since: peer.stable.map(|(_, wall)| wall),
             disk: peer.beat.disk,
             lax: None,
-            conditions: HealthCondition::bounded(&peer.beat.conditions),
+            conditions: HealthCondition::bounded(&conditions.cloned().collect::<Vec<_>>()),
         }
     }
 

@@ -18,7 +18,7 @@ const SETTLED: Duration = Duration::from_secs(3);
 /// Time within which the cluster must refuse a copy.
 const REFUSAL: Duration = Duration::from_secs(3);
 /// Difference between the identities of a host before and after a wipe; more than any simulation has hosts.
-const GENERATION: usize = 16;
+pub(super) const GENERATION: usize = 16;
 
 /// A step of an operation.
 #[derive(Clone, Debug)]

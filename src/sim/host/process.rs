@@ -38,6 +38,7 @@ use crate::sim::mutants::relay::RelayMutants;
 use crate::sim::mutants::sessions::SessionMutants;
 use crate::sim::mutants::vars::VarMutants;
 use crate::sim::network::{LinkId, Side};
+use crate::sim::operations::GENERATION;
 use crate::sim::options::ELECTION_TIMEOUT;
 
 /// Time a proposal may wait for space in the channel to the consensus thread.
@@ -370,7 +371,10 @@ impl Process {
     /// Records a contact in the history if the bytes about to be read come from the presumed leader.
     pub(super) fn note_heard(&self, ground: &mut SimContext, from: HostNumber) {
         let now = ground.now;
-        if self.told_leader == Some(replica_id(ground.identity(from)))
+        // Bytes may still be in flight from the server that the host ran before a wipe.
+        let identity = ground.identity(from);
+        let mut senders = [identity].into_iter().chain(identity.checked_sub(GENERATION));
+        if senders.any(|sender| self.told_leader == Some(replica_id(sender)))
             && let Some(life) = ground.history.lives.get_mut(self.life)
         {
             life.heard.push(now);

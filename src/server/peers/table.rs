@@ -124,6 +124,10 @@ impl PeerTable {
         }
         let Some(peer) = self.peers.get_mut(&hello.server.id) else { return false };
         let news = peer.told.is_none() || peer.server != hello.server;
+        if news {
+            // The conditions were those of an earlier process.
+            peer.beat.conditions.clear();
+        }
         peer.server = hello.server.clone();
         peer.reported.clear();
         let told = HelloInfo {

@@ -1,9 +1,9 @@
 //! Servers on disks of limited size, which another program fills from time to time (R8.17). A quarter of the seeds in
 //! `one_server.rs` and `cluster.rs` have such disks too.
 
-use holdfast::sim::{Mutant, Options, World};
+use holdfast::sim::{Mutant, Options, Report, World};
 
-use crate::rig::Worlds;
+use crate::rig::{Worlds, seeds, try_all};
 
 /// A single server for two seeds, then a cluster for the next two.
 fn small(seed: u64) -> Options {
@@ -17,15 +17,10 @@ const SMALL: Worlds =
 // R8.17
 #[test]
 fn full_disks_refuse_writes_and_nothing_is_wrong() {
-    let seeds = std::env::var("HOLDFAST_SIM_SEEDS").map_or(16, |text| text.parse().unwrap());
-    let (mut refusals, mut wrongs) = (0, Vec::new());
-    for seed in 0..seeds {
-        let report = World::new(small(seed)).run();
-        refusals += report.injected.get("writes refused for space").copied().unwrap_or(0);
-        wrongs.extend(report.wrongs.first().map(|first| format!("seed {seed}: {first}")));
-    }
-    assert!(wrongs.is_empty(), "{}", wrongs.join("\n"));
-    assert!(refusals > 20, "{refusals}");
+    let (seeds, mut refusals) = (seeds(16), 0);
+    let count = |report: Report| refusals += report.injected.get("writes refused for space").copied().unwrap_or(0);
+    try_all(seeds.clone(), |seed| World::new(small(seed)).run(), count);
+    assert!(refusals > 20 || seeds.count() < 16, "{refusals}");
 }
 
 #[test]

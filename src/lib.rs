@@ -114,7 +114,7 @@
 //! sequence number, which makes it exactly-once.
 //!
 //! Never change what an existing command does, because logs are replayed and servers of two versions apply the same
-//! entries. Add a command instead. The server refuses a handler's `Outcome::Propose` while a member is known not to
+//! entries. Add a command instead. The server refuses a handler's `Outcome::Propose` until every member is known to
 //! support its command; code that proposes in any other way must call `Peers::check_all_support` itself.
 //!
 //! [`config`] explains how to add a configuration key.

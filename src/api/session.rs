@@ -124,7 +124,7 @@ pub(super) fn close(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerR
 /// Session.Outcome.
 pub(super) fn outcome(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     let args: SessionOutcomeRequest = arguments(request)?;
-    let meta = query_meta(ctx, state.index().0.max(1));
+    let meta = query_meta(ctx, state.api_index().0.max(1));
     let told = |outcome: &str, write_index, error: String| {
         Ok(body(&SessionOutcomeReply { outcome: outcome.to_owned(), write_index, error, meta: meta.clone() }))
     };
@@ -167,10 +167,10 @@ pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRe
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.operator_read())?;
     let meta = query_meta(ctx, state.sessions_index().0.max(1));
-    Ok(body(&SessionListReply { sessions: state.sessions().map(|session| stub(session)).collect(), meta }))
+    Ok(body(&SessionListReply { sessions: state.sessions().map(|session| stub(session, state)).collect(), meta }))
 }
 
-fn stub(session: &Session) -> SessionStub {
+fn stub(session: &Session, state: &State) -> SessionStub {
     let (replies, reply_bytes) = session.kept();
     SessionStub {
         id: session.id,
@@ -179,7 +179,7 @@ fn stub(session: &Session) -> SessionStub {
         accessor_id: session.open.accessor_id.clone(),
         ttl: session.open.ttl,
         opened: session.opened,
-        deadline: session.deadline(),
+        deadline: state.date_of(session.deadline()),
         acknowledged_below: session.acknowledged_below,
         replies: replies as u64,
         reply_bytes: reply_bytes as u64,

@@ -5,10 +5,12 @@
 //! The engine decides what is committed and passes it in by index and term. This module emits no output itself: the
 //! engine calls [`Applier::publish`] once per input.
 
+mod calendar;
 mod clock;
 
 use std::sync::Arc;
 
+use self::calendar::Calendar;
 use self::clock::EntryClock;
 use crate::base::id::{CallId, Index, ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
@@ -30,10 +32,14 @@ const SMALL_STATE_BYTES: u64 = 4 * 1024 * 1024;
 /// Capacity that each list of notices retains between rounds.
 const NOTICES_KEPT: usize = 128;
 
+/// ID of the entries that set the calendar. Nobody waits for their resolution.
+const CALENDAR_ID: CallId = CallId(u64::MAX);
+
 /// The replicated state, with its pending proposals and unpublished notices.
 pub(crate) struct Applier {
     state: State,
     clock: EntryClock,
+    calendar: Calendar,
     /// Index of the last entry in the leader's log that may acquire a lock. Until it is applied, the state does not show
     /// whether a lock is held.
     log_end: Index,
@@ -107,6 +113,7 @@ impl Applier {
     pub(crate) fn new(state: State, limits: &Limits) -> Applier {
         Applier {
             clock: EntryClock::new(state.time_unix_nanos()),
+            calendar: Calendar::default(),
             log_end: state.index(),
             waiting: Proposals::new(limits.max_waiting_proposals),
             limits: limits.clone(),
@@ -135,7 +142,13 @@ impl Applier {
 
     // Proposals.
 
-    /// Timestamps and encodes proposals, and rejects those that exceed a limit.
+    /// Sets whether this replica may write [`Command::CalendarSet`].
+    pub(crate) fn allow_calendar(&mut self, is_allowed: bool) {
+        self.calendar.is_allowed = is_allowed;
+    }
+
+    /// Timestamps and encodes proposals, and rejects those that exceed a limit. If their dates would differ from `wall`,
+    /// an entry that sets the calendar precedes them.
     ///
     /// Each batch carries the time at which it was accepted, which becomes its timestamp in the log.
     pub(crate) fn stamp(
@@ -147,7 +160,9 @@ impl Applier {
         let mut taken = Vec::with_capacity(batches.iter().map(|(_, proposals)| proposals.len()).sum());
         let mut taken_bytes = 0;
         // While a lock is held, a change of the wall clock must not move its expiry.
-        let follows = self.state.lock_count() == 0 && self.index() >= self.log_end;
+        let follows = self.state.lock_count() == 0
+            && self.index() >= self.log_end
+            && self.calendar.lets_log_time_jump(&self.state, wall, self.clock.read(now, wall, false));
         let time_now = self.clock.read(now, wall, follows);
         for (since, proposal) in
             batches.into_iter().flat_map(|(since, all)| all.into_iter().map(move |one| (since, one)))
@@ -165,6 +180,12 @@ impl Applier {
             }
             if bytes > self.limits.warn_entry_bytes {
                 self.notify(Notice::LargeEntry { kind, bytes });
+            }
+            if taken.is_empty()
+                && let Some(offset) = self.calendar.correct(&self.state, wall, time_now)
+            {
+                let entry = Entry { time_unix_nanos, session: None, command: Command::CalendarSet { offset } };
+                taken.push(Stamped { id: CALENDAR_ID, data: entry.encode(), entry: None });
             }
             self.clock.on_stamped(time_unix_nanos);
             taken_bytes += bytes;
@@ -187,6 +208,12 @@ impl Applier {
         self.waiting.refuse(bytes, more, more_bytes)
     }
 
+    /// Resolves a stamped proposal that the engine could not append as [`Resolution::NotLeader`].
+    pub(crate) fn drop_stamped(&mut self, id: CallId) {
+        self.calendar.forget_written();
+        self.resolve(id, Resolution::NotLeader);
+    }
+
     /// Registers a proposal at its index and term. The entry applied at that index decides its outcome.
     pub(crate) fn wait(&mut self, index: Index, term: Term, waiting: PendingProposal) {
         self.log_end = self.log_end.max(index);
@@ -196,6 +223,7 @@ impl Applier {
     /// Resolves the proposals at `from` and later, which are known not to be in the log. Their indexes will be reused.
     pub(crate) fn withdraw(&mut self, from: Index, resolution: &Resolution) {
         self.log_end = self.log_end.min(Index(from.0.saturating_sub(1)));
+        self.calendar.forget_written();
         self.waiting.withdraw(from, resolution, &mut self.round.resolved);
     }
 
@@ -223,6 +251,7 @@ impl Applier {
     /// command in the log, unless it has been applied.
     pub(crate) fn begin_term(&mut self, now: Instant, unapplied: Option<(Index, i64)>) {
         self.log_end = unapplied.map_or(self.index(), |(index, _)| index);
+        self.calendar.forget_written();
         self.clock.begin_term(now, self.state.time_unix_nanos(), unapplied.map(|(_, time)| time));
     }
 
@@ -257,19 +286,29 @@ impl Applier {
     }
 
     fn apply_entry(&mut self, index: Index, term: Term, entry: &Entry, bytes: usize) {
+        let offset = self.state.index_offset();
         let done = self.state.apply(index, term, entry);
+        self.notify_offset(offset);
         if matches!(entry.command, Command::DigestMark) {
             self.round.applied.push(Notice::Marked { index, state: self.root() });
         }
         self.snapshots.bytes_since += bytes as u64 + ENTRY_OVERHEAD_BYTES;
         self.round.root_changed = true;
         self.round.applied.push(Notice::Applied { index, touched: done.touched, events: done.events });
-        self.waiting.settle(index, term, done.result, &mut self.round.resolved);
+        let applied = Resolution::Applied { index: self.state.api_index(), result: done.result };
+        self.waiting.settle(index, term, applied, &mut self.round.resolved);
+    }
+
+    /// Queues the state's index offset if it is no longer `before`.
+    fn notify_offset(&mut self, before: u64) {
+        let offset = self.state.index_offset();
+        self.round.applied.extend((offset != before).then_some(Notice::IndexOffset(offset)));
     }
 
     /// Replaces the state with a snapshot, skipping all entries up to its index.
     pub(crate) fn install(&mut self, state: &State) {
-        self.state = state.clone();
+        let offset = std::mem::replace(&mut self.state, state.clone()).index_offset();
+        self.notify_offset(offset);
         let index = self.index();
         self.clock.on_applied(self.state.time_unix_nanos());
         self.snapshots = Snapshots { writing: self.snapshots.writing, ..Snapshots::from(&self.state) };
@@ -304,6 +343,7 @@ impl Applier {
         let mut notices = Vec::with_capacity(count);
         notices.extend(round.lease.take().map(Notice::Lease));
         notices.append(&mut round.applied);
+        round.resolved.retain(|notice| !matches!(notice, Notice::Resolved { id: CALENDAR_ID, .. }));
         notices.append(&mut round.resolved);
         notices.append(&mut round.others);
         for list in [&mut round.applied, &mut round.resolved, &mut round.others] {

@@ -92,6 +92,8 @@ pub enum Input {
         /// The new leader, or `None` for the most up-to-date member.
         to: Option<ReplicaId>,
     },
+    /// Says whether every member supports [`Command::CalendarSet`], so that the replica may write it as the leader.
+    MaySetCalendar(bool),
     /// A deadline may be due.
     Timeout,
     /// The server is shutting down: stop leading and resolve as many proposals as possible.
@@ -191,13 +193,15 @@ pub struct SnapshotMeta {
 pub enum Notice {
     /// Entries up to this index have been applied to the current state.
     Applied {
-        /// Index of the applied entry.
+        /// Log index of the applied entry.
         index: Index,
         /// Keys that the entry changed.
         touched: Touched,
         /// Events that the entry produced.
         events: Events,
     },
+    /// The API index exceeds the log index by this much, from the next [`Notice::Applied`] or [`Notice::Installed`] on.
+    IndexOffset(u64),
     /// A [`Command::DigestMark`] was applied. Holds the state at that entry, for comparison with other replicas.
     Marked {
         /// Index of the mark.
@@ -270,7 +274,7 @@ impl Notice {
 pub enum Resolution {
     /// Applied.
     Applied {
-        /// Index of the entry.
+        /// API index of the entry.
         index: Index,
         /// Result of applying the entry.
         result: ApplyResult,

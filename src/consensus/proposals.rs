@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use crate::base::id::{CallId, Index, Term};
 use crate::base::time::Instant;
 use crate::consensus::{Notice, Resolution};
-use crate::state::ApplyResult;
 use crate::wire::entry::Entry;
 
 /// Encoded bytes of all waiting proposals together; one more is rejected.
@@ -69,16 +68,13 @@ impl Proposals {
         self.by_place.get_mut(&(index, term))?.entry.take()
     }
 
-    /// Resolves the proposals up to `index`, now that the entry with this index and term has been applied.
-    pub(crate) fn settle(&mut self, index: Index, term: Term, result: ApplyResult, notices: &mut Vec<Notice>) {
-        let mut result = Some(result);
+    /// Resolves the proposals up to `index`, now that the entry with this index and term has been `applied`.
+    pub(crate) fn settle(&mut self, index: Index, term: Term, applied: Resolution, notices: &mut Vec<Notice>) {
+        let mut applied = Some(applied);
         while let Some(first) = self.by_place.first_entry().filter(|first| first.key().0 <= index) {
             let (place, waiting) = first.remove_entry();
             self.bytes -= waiting.bytes;
-            let resolution = match result.take_if(|_| place == (index, term)) {
-                Some(result) => Resolution::Applied { index, result },
-                None => Resolution::NotLeader,
-            };
+            let resolution = applied.take_if(|_| place == (index, term)).unwrap_or(Resolution::NotLeader);
             notices.push(resolved(waiting.id, resolution));
         }
         if self.by_place.is_empty() {
@@ -143,6 +139,7 @@ pub(crate) fn resolved(id: CallId, resolution: Resolution) -> Notice {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::ApplyResult;
     use std::time::Duration;
 
     fn of(id: u64, bytes: usize) -> PendingProposal {
@@ -158,7 +155,7 @@ mod tests {
 
     fn settle(proposals: &mut Proposals, index: u64, term: u64) -> Vec<Notice> {
         let mut notices = Vec::new();
-        proposals.settle(Index(index), Term(term), ApplyResult::Done, &mut notices);
+        proposals.settle(Index(index), Term(term), applied(index), &mut notices);
         notices
     }
 

@@ -38,7 +38,7 @@ use crate::base::id::{Index, ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::applier::{Applier, Stamped};
 use crate::consensus::proposals::PendingProposal;
-use crate::consensus::{self, Leadership, Limits, Membership, Proposal, Recovered, Replica, Resolution};
+use crate::consensus::{self, Leadership, Limits, Membership, Proposal, Recovered, Replica};
 use crate::state::State;
 use crate::wire::entry::Entry;
 
@@ -235,7 +235,7 @@ impl RaftReplica {
         let first = self.node.raft.raft_log.last_index() + 1;
         // The crate drops proposals whole, while leadership is handed over: nothing was appended then.
         if self.node.raft.step(message).is_err() {
-            taken.into_iter().for_each(|one| self.applier.resolve(one.id, Resolution::NotLeader));
+            taken.into_iter().for_each(|one| self.applier.drop_stamped(one.id));
             return;
         }
         if !self.is_alone() {
@@ -423,6 +423,7 @@ impl Replica for RaftReplica {
             consensus::Input::SnapshotWritten { index } => self.snapshot_written(index),
             consensus::Input::ReadIndex { id } => self.read(now, id),
             consensus::Input::Transfer { id, to } => self.transfer(now, id, to),
+            consensus::Input::MaySetCalendar(may) => self.applier.allow_calendar(may),
             consensus::Input::Timeout => {
                 self.tick(now);
                 self.expire(now);

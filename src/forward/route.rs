@@ -23,7 +23,7 @@ pub struct RouteStatus {
     pub here: bool,
     /// Whether another server leads and its address is known (R1.68).
     pub elsewhere: bool,
-    /// Index of the last entry that this server has applied.
+    /// API index of the last entry that this server has applied.
     pub applied: u64,
     /// Whether this server must not serve requests, because other servers require ACL tokens and it does not.
     pub is_barred: bool,

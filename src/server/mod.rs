@@ -99,8 +99,10 @@ pub struct Server {
     lock_queue: LockQueue,
     writes: ConsensusQueue,
     http: HttpState,
-    /// Index of the last entry whose changes the parked queries have been notified of.
+    /// Log index of the last entry whose changes the parked queries have been notified of.
     notified_index: u64,
+    /// API index minus log index at that entry.
+    index_offset: u64,
     // Streams.
     sources: ServedStreams,
     stalls: StallDetector,
@@ -128,7 +130,7 @@ pub struct Server {
 impl Server {
     /// Creates a server that reads the current replicated state from `root`.
     pub fn new(settings: Settings, root: Arc<ArcSwap<State>>, now: Instant, wall: WallTime) -> Server {
-        let index = root.load().index().0;
+        let (index, index_offset) = (root.load().index().0, root.load().index_offset());
         // Raft's internal entries produce no events, so a fresh server has lost none.
         let events_index = events_index(&root.load());
         let times = HeartbeatSettings {
@@ -156,6 +158,7 @@ impl Server {
             writes: ConsensusQueue::default(),
             http: HttpState::new(&settings.region, visitors, settings.ui),
             notified_index: index,
+            index_offset,
             sources: ServedStreams::new(EventBuffer::new(settings.events_buffer_bytes, events_index)),
             stalls: StallDetector::default(),
             leader: Leader::default(),

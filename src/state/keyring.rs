@@ -136,6 +136,7 @@ pub(super) const SECTION: Section = Section {
         Ok(())
     },
     restore_index: |state, index| state.signing_keys.index = index,
+    reconcile: |_, _, _| {},
     on_restore: |restored, current, _| restored.signing_keys.join(&current.signing_keys),
     lower_indexes: |state, most| state.signing_keys.lower_indexes(most),
     listed_rows: |_| 0,

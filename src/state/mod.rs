@@ -5,7 +5,7 @@
 //! `snapshot/sections.rs` lists the tables and explains how to add one.
 //!
 //! The state has no clock: all time comes from the entries. The same entries produce the same state, and the same
-//! snapshot bytes, on every server.
+//! snapshot bytes, on every server. `offsets.rs` explains the two kinds of index and of time.
 
 pub mod acl;
 mod compat;
@@ -13,7 +13,9 @@ pub mod events;
 pub mod keyring;
 mod namespaces;
 pub mod node;
+pub(crate) mod offsets;
 mod operator;
+mod restore;
 mod secret;
 mod section;
 mod servers;
@@ -38,7 +40,9 @@ use self::namespaces::Namespaces;
 use self::node::Node;
 use self::node::pools::NodePools;
 use self::node::table::{DrainUpdate, Nodes, StatusUpdate};
+use self::offsets::Offsets;
 use self::operator::Operator;
+use self::restore::Restore;
 pub use self::secret::same_secret_bytes;
 use self::servers::Servers;
 use self::session::results::StoredResult;
@@ -65,6 +69,8 @@ pub struct State {
     operator: Operator,
     servers: Servers,
     sessions: Sessions,
+    restore: Restore,
+    offsets: Offsets,
 }
 
 /// The effects of applying an entry.
@@ -74,7 +80,7 @@ pub struct Applied {
     pub result: ApplyResult,
     /// The data that changed, for waking parked queries.
     pub touched: Touched,
-    /// Events for event streams. All carry the entry's index.
+    /// Events for event streams. All carry the entry's API index.
     pub events: Events,
 }
 
@@ -140,7 +146,11 @@ impl State {
         // The leader never gives an entry an earlier time than the previous one. If it did, the clock would not go
         // back.
         self.time_unix_nanos = self.time_unix_nanos.max(entry.time_unix_nanos);
-        let at = EntryPosition { index: self.index, time_unix_nanos: self.time_unix_nanos };
+        let at = EntryPosition {
+            index: self.api_index(),
+            time_unix_nanos: self.time_unix_nanos,
+            date_unix_nanos: self.date_unix_nanos(),
+        };
         let Some(stamp) = &entry.session else { return self.apply_command(at, &entry.command) };
         let result = match self.sessions.admit(at, stamp, entry.command.tag()) {
             SequenceStatus::Free => {
@@ -216,7 +226,8 @@ impl State {
             Command::AclUpsertTokens { tokens } => self.acl.upsert_tokens(at, tokens),
             Command::AclDeleteTokens { accessor_ids } => self.acl.delete_tokens(at, accessor_ids, |_| true),
             Command::AclExpireTokens { accessor_ids } => {
-                self.acl.delete_tokens(at, accessor_ids, |token| token.is_expired(at.time_unix_nanos))
+                let date = at.date_unix_nanos.saturating_sub(self.untrusted_step(at.time_unix_nanos));
+                self.acl.delete_tokens(at, accessor_ids, |token| token.is_expired(date))
             }
             Command::AclUpsertPolicies { policies } => self.acl.upsert_policies(at, policies),
             Command::AclDeletePolicies { names } => self.acl.delete_policies(at, names),
@@ -234,9 +245,11 @@ impl State {
 
             Command::AutopilotSet { config, cas } => self.set_autopilot(at, config, *cas),
             Command::SchedulerSet { config, cas } => self.set_scheduler(at, config, *cas),
-            Command::RestoreBegin(begin) => self.operator.begin(begin),
-            Command::RestoreChunk(chunk) => self.operator.add_chunk(chunk),
+            Command::RestoreBegin(begin) => self.restore.begin(begin),
+            Command::RestoreChunk(chunk) => self.restore.add_chunk(chunk),
             Command::RestoreEnd(end) => self.end_restore(end),
+            Command::RestoreFinish { end, min_index } => self.finish_restore(at, end, *min_index),
+            Command::CalendarSet { offset } => self.offsets.set_calendar(at, *offset),
 
             Command::ServerUpsert(record) => self.servers.put(at, record),
             Command::ServerRemove { id } => self.servers.remove(at, id),
@@ -248,12 +261,12 @@ impl State {
         }
     }
 
-    /// Returns the index of the last applied entry.
+    /// Returns the log index of the last applied entry. Clients see [`State::api_index`].
     pub fn index(&self) -> Index {
         self.index
     }
 
-    /// Returns the time of the last applied entry, in nanoseconds since the Unix epoch.
+    /// Returns the log time of the last applied entry, in nanoseconds. Clients see [`State::date_unix_nanos`].
     pub fn time_unix_nanos(&self) -> i64 {
         self.time_unix_nanos
     }
@@ -285,7 +298,7 @@ impl State {
         const ROW_BYTES: u64 = 128;
         const NODE_BYTES: u64 = 4096;
         let variables: u64 = self.used().map(|(_, used)| used.bytes).sum();
-        let unlisted = self.session_answer_bytes() as u64 + self.operator.staged_bytes();
+        let unlisted = self.session_answer_bytes() as u64 + self.restore.staged_bytes();
         variables + unlisted + self.row_count() as u64 * ROW_BYTES + self.node_count() as u64 * NODE_BYTES
     }
 

@@ -87,6 +87,16 @@ pub(super) const SECTION: Section = Section {
         Ok(())
     },
     restore_index: |state, index| state.namespaces.table.touch(index),
+    reconcile: |restored, current, restore| {
+        let (table, live) = (&mut restored.namespaces.table, &current.namespaces.table);
+        // A locked variable outlives the restore, and needs its namespace.
+        for namespace in current.locked_vars().filter_map(|var| live.row(&var.namespace)) {
+            if table.row(&namespace.name).is_none() {
+                table.put(restore.at.index, namespace.name.as_str().into(), Arc::clone(namespace));
+            }
+        }
+        table.mark_restored(live, restore, |namespace| &mut namespace.modify_index);
+    },
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| state.namespaces.lower_indexes(most),
     listed_rows: |state| state.namespaces.table.len(),

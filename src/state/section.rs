@@ -3,6 +3,7 @@
 
 use crate::base::id::Index;
 use crate::state::State;
+use crate::state::restore::Restoring;
 use crate::wire::entry::CommandTag;
 use crate::wire::msgpack::{Decoder, Encoder, Result as Decoded};
 
@@ -28,6 +29,9 @@ pub(super) struct Section {
     pub(super) restore_row: fn(&mut State, &mut Decoder<'_>) -> Decoded<()>,
     /// Sets the table's index after its last row has been read.
     pub(super) restore_index: fn(&mut State, Index),
+    /// Compares the table of a restored snapshot with the current one: marks the rows that change, and carries over
+    /// locks, fences and the like. Runs for `RestoreFinish` only, before `on_restore`.
+    pub(super) reconcile: fn(restored: &mut State, current: &State, Restoring),
     /// Prepares the table of a snapshot that an operator restores, at the given index, over the current state: carries
     /// over what belongs to this cluster, and drops what must not come back. If only the current state has ever
     /// written the table, this is also the place to raise its index, which would otherwise fall to 0.
@@ -81,6 +85,7 @@ pub(super) mod tag {
     pub(in crate::state) const SESSIONS: u64 = 11;
     pub(in crate::state) const NODE_POOLS: u64 = 12;
     pub(in crate::state) const ONE_TIME_TOKENS: u64 = 13;
+    pub(in crate::state) const OFFSETS: u64 = 14;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;

@@ -57,6 +57,7 @@ pub(super) const SECTION: Section = Section {
         Ok(())
     },
     restore_index: |state, index| state.servers.table.touch(index),
+    reconcile: |_, _, _| {},
     // Membership belongs to this cluster, not to the one that was saved.
     on_restore: |restored, current, _| restored.servers = current.servers.clone(),
     lower_indexes: |state, most| state.servers.lower_indexes(most),

@@ -11,13 +11,17 @@ use equivalent::{Comparable, Equivalent};
 use imbl::OrdMap;
 
 use crate::base::id::Index;
+use crate::state::restore::Restoring;
 
-/// Index and leader's time of the entry that is being applied.
+/// Index, time and date of the entry that is being applied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EntryPosition {
+    /// The API index.
     pub(super) index: Index,
-    /// Nanoseconds since the Unix epoch.
+    /// Log time in nanoseconds, for deadlines.
     pub(super) time_unix_nanos: i64,
+    /// Calendar time in nanoseconds since the Unix epoch, for dates.
+    pub(super) date_unix_nanos: i64,
 }
 
 /// A key, ordered by its text. Most comparisons of IDs are decided by `head`, without loading the text from memory.
@@ -118,10 +122,24 @@ impl<T> Table<T> {
     /// Replaces each row for which `lowered` returns a new one, and sets the table's index to `most`. Only restores use
     /// this: it is the one operation that can decrease the index.
     pub(super) fn lower(&mut self, most: Index, lowered: impl Fn(&T) -> Option<T>) {
-        let changed: Vec<(Key, Arc<T>)> =
-            self.rows.iter().filter_map(|(key, row)| Some((key.clone(), Arc::new(lowered(row)?)))).collect();
-        self.rows.extend(changed);
+        self.rewrite(|_, row| lowered(row));
         self.index = most;
+    }
+
+    /// Replaces each row for which `changed`, given its key, returns a new one.
+    pub(super) fn rewrite(&mut self, changed: impl Fn(&str, &T) -> Option<T>) {
+        let changed: Vec<(Key, Arc<T>)> =
+            self.rows.iter().filter_map(|(key, row)| Some((key.clone(), Arc::new(changed(&key.text, row)?)))).collect();
+        self.rows.extend(changed);
+    }
+
+    /// Gives the index of a restore to each row that clients may have seen with other contents, so that blocking
+    /// queries return it and a check-and-set against its earlier contents fails.
+    pub(super) fn mark_restored(&mut self, current: &Table<T>, restore: Restoring, modify_index: fn(&mut T) -> &mut u64)
+    where
+        T: Clone + PartialEq,
+    {
+        self.rewrite(|key, row| restore.marked(row, current.row(key).map(Arc::as_ref), modify_index));
     }
 
     /// Returns the number of rows.

@@ -28,8 +28,9 @@ const FIRST_FORMAT: &str = "holdfast-1";
 /// The `Version` value in `meta.json`. Nomad's tools require a number, and no Raft snapshot uses this one.
 pub const VERSION: u64 = 4801;
 
-/// Maximum size of an archive, in bytes.
-pub const MAX_ARCHIVE_BYTES: usize = 1024 * 1024 * 1024;
+/// Maximum size of an archive, in bytes: [`MAX_STATE_BYTES`] and a margin for the envelope, since encrypted items do not
+/// compress.
+pub const MAX_ARCHIVE_BYTES: usize = 65_usize.saturating_mul(64 * 1024 * 1024);
 
 /// Maximum size of the state when writing or reading an archive, in bytes.
 pub const MAX_STATE_BYTES: u64 = 4 * 1024 * 1024 * 1024;
@@ -70,7 +71,7 @@ pub struct Meta {
     /// Names the snapshot.
     #[serde(rename = "ID")]
     pub id: String,
-    /// Index of the last entry in the snapshot.
+    /// API index of the last entry in the snapshot.
     pub index: u64,
     /// Term in which the snapshot was saved.
     pub term: u64,
@@ -207,7 +208,12 @@ pub fn write_with<C: Iterator<Item = Vec<u8>>, R: Iterator<Item = Vec<u8>>>(
     put(sums.as_bytes());
     put(padding(sums.len() as u64));
     put(&[0; 2 * BLOCK]);
-    Ok(out.finish().expect("memory takes every byte").end())
+    let archive = out.finish().expect("memory takes every byte").end();
+    // An archive that no server would accept must not pass for a backup.
+    if archive.pieces.iter().map(|piece| piece.len()).sum::<usize>() > MAX_ARCHIVE_BYTES {
+        return Err(ArchiveError::TooLarge(MAX_STATE_BYTES));
+    }
+    Ok(archive)
 }
 
 /// Writes a gzipped tar of arbitrary files, each with mode 0600 and the modification time `unix_seconds`.

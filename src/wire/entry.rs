@@ -33,8 +33,8 @@ pub use self::codec::is_known_to;
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
-    /// Time at which the leader proposed the entry, in nanoseconds since the Unix epoch. Never earlier than that of the
-    /// previous entry. The replicated state has no other clock.
+    /// Log time at which the leader proposed the entry, in nanoseconds. Never earlier than that of the previous entry.
+    /// It measures durations; the entry's date is this time plus the offset of the last [`Command::CalendarSet`].
     pub time_unix_nanos: i64,
     /// Session ID and sequence number, if the writer has a session (exactly-once writes; Raft dissertation, 6.3).
     pub session: Option<SessionStamp>,
@@ -156,7 +156,7 @@ commands! {
         /// Accessor IDs of the tokens.
         accessor_ids: Vec<String>,
     },
-    /// Removes those of the tokens whose ExpirationTime has passed at the entry's time. Proposed by the leader.
+    /// Removes those of the tokens whose ExpirationTime has passed at the entry's date. Proposed by the leader.
     18 "ACLTokenDeleteRequestType" AclExpireTokens {
         /// Accessor IDs of the tokens.
         accessor_ids: Vec<String>,
@@ -215,7 +215,8 @@ commands! {
     28 "RestoreRequestType" RestoreBegin(body: RestoreBegin),
     /// Adds bytes to the restore in progress.
     29 "RestoreRequestType" RestoreChunk(body: RestoreChunk),
-    /// Finishes the restore by replacing the state with the snapshot.
+    /// Finishes the restore by replacing the state with the snapshot. Proposed only while a member may not support
+    /// [`Command::RestoreFinish`].
     30 "RestoreRequestType" RestoreEnd(body: RestoreEnd),
     /// Adds a key to the keyring and makes it the active key for signing and encryption (Keyring.Rotate).
     31 "RootKeyMetaUpsertRequestType" RootKeyAdd(body: RootKey),
@@ -272,6 +273,20 @@ commands! {
     },
     /// Removes expired one-time tokens (ACL.ExpireOneTimeTokens).
     44 "OneTimeTokenExpireRequestType" OneTimeTokensExpire,
+    /// Sets the offset from log time to the calendar, by which later entries are dated. The leader writes it before a
+    /// proposal whose date would differ from its clock.
+    45 "NoopRequestType" CalendarSet {
+        /// Calendar time minus log time, in nanoseconds.
+        offset: i64,
+    },
+    /// Finishes the restore like [`Command::RestoreEnd`], but keeps the live locks and the higher fences, and raises the
+    /// API index instead of lowering the snapshot's indexes.
+    46 "RestoreRequestType" RestoreFinish {
+        /// The restore and its checksum.
+        end: RestoreEnd,
+        /// Least API index of this entry.
+        min_index: u64,
+    },
 }
 
 /// Number of array elements before the command's fields: version, time, session, tag.

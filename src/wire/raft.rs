@@ -236,6 +236,8 @@ pub struct Beat {
     pub disk: Option<DiskStatus>,
     /// The sender's health conditions. Empty from a build that does not send them.
     pub conditions: Vec<HealthCondition>,
+    /// The sender's wall clock, in nanoseconds since the Unix epoch. 0 from a build that does not send it.
+    pub wall: i64,
 }
 
 /// A message of the raft crate, field by field (`eraftpb.Message` without what is deprecated).

@@ -166,10 +166,11 @@ pub(in crate::api) fn active_signer<'a>(state: &State, ctx: &'a Ctx) -> Option<&
     Some(if is_published(newest, state, ctx.wall) { newest } else { older.unwrap_or(newest) })
 }
 
-/// Whether a key has been in the key set for longer than verifiers may cache the set.
+/// Whether a key has been in the key set for longer than verifiers may cache the set. A key that is dated as far in the
+/// future was made under a wrong clock, and counts as published too.
 pub fn is_published(signer: &Signer, state: &State, now: WallTime) -> bool {
     let made = state.signing_keys().iter().find(|key| key.key_id == signer.key_id()).map(|key| key.create_time);
-    made.is_some_and(|at| now.unix_nanos().saturating_sub(at) >= JWKS_MAX_AGE_SECONDS * 1_000_000_000)
+    made.is_some_and(|at| now.unix_nanos().saturating_sub(at).saturating_abs() >= JWKS_MAX_AGE_SECONDS * 1_000_000_000)
 }
 
 /// Characters of an Ed25519 signature in a token.
@@ -404,9 +405,12 @@ impl<'a> Identity<'a> {
         let Some(key) = self.said.key(state, signer) else { return Verification::UnknownKey };
         let holds = self.is_signed_by(key, state);
         let (said, now) = (&self.said, now.unix_seconds());
-        if !holds || !said.is_of_node || said.nbf > now.saturating_add(LEEWAY_SECONDS) {
+        if !holds || !said.is_of_node {
             Verification::Forged
-        } else if said.exp.saturating_add(LEEWAY_SECONDS) < now || self.is_for_old_registration(node) {
+        } else if said.exp.saturating_add(LEEWAY_SECONDS) < now
+            || self.is_postdated(now)
+            || self.is_for_old_registration(node)
+        {
             Verification::Expired
         } else {
             Verification::Valid
@@ -432,6 +436,11 @@ impl<'a> Identity<'a> {
         }
     }
 
+    /// Whether the identity was issued by a server whose clock was ahead. Its node must be able to get another.
+    fn is_postdated(&self, unix_seconds: i64) -> bool {
+        self.said.nbf > unix_seconds.saturating_add(LEEWAY_SECONDS)
+    }
+
     /// Whether the registration that the identity was issued for is gone, even if its ID has been registered again.
     fn is_for_old_registration(&self, node: Option<&Node>) -> bool {
         let registered = self.said.registered;
@@ -450,7 +459,11 @@ impl<'a> Identity<'a> {
     ) -> bool {
         let left = self.said.exp.saturating_sub(now.unix_seconds());
         let whole = self.said.exp.saturating_sub(self.said.iat);
-        left < whole / 3 || whole <= 0 || self.is_for_old_registration(node) || self.said.key(state, signer).is_none()
+        left < whole / 3
+            || whole <= 0
+            || self.is_postdated(now.unix_seconds())
+            || self.is_for_old_registration(node)
+            || self.said.key(state, signer).is_none()
     }
 
     /// Whether the claims still match the node. An agent whose pool, class or datacenter changed needs a new identity.

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use crate::state::State;
 use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{self, Configuration, Meta, Server};
-use crate::wire::body::operator::{SnapshotSaveResponse, WriteOnly};
+use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotSaveResponse};
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::NO_LEADER;
 use crate::wire::msgpack::Msg;
@@ -41,7 +41,7 @@ fn pack(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<Vec<Arc<[u8]>
     let packed = archive::write_with(meta(state, ctx), || snapshot::write(state), || nomad_rows::write(state));
     let packed = packed.map_err(|error| error.to_string())?;
     let snapshot_checksum = format!("sha-256={}", STANDARD.encode(packed.sha256));
-    let meta = query_meta(ctx, state.index().0);
+    let meta = query_meta(ctx, state.api_index().0);
     let first = SnapshotSaveResponse { snapshot_checksum, meta, ..SnapshotSaveResponse::default() };
     Ok([Arc::from(first.to_bytes())].into_iter().chain(packed.pieces).collect())
 }
@@ -65,9 +65,9 @@ pub fn meta(state: &State, ctx: &Ctx) -> Meta {
         id: server.id.clone(),
         address: server.rpc_addr.clone(),
     });
-    let (index, term) = (state.index().0, ctx.raft.last_term);
+    let (index, term) = (state.api_index().0, ctx.raft.last_term);
     Meta {
-        id: format!("{term}-{index}-{}", state.time_unix_nanos() / 1_000_000),
+        id: format!("{term}-{index}-{}", state.date_unix_nanos() / 1_000_000),
         index,
         term,
         configuration: Configuration { servers: servers.collect() },
@@ -78,7 +78,7 @@ pub fn meta(state: &State, ctx: &Ctx) -> Meta {
 /// Operator.SnapshotRestore. Only validates the request; the server receives and restores the archive.
 pub(in crate::api) fn restore(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamOutcome {
     let allowed = || -> Result<(), HandlerError> {
-        let args: WriteOnly = arguments(request)?;
+        let args: SnapshotRestoreRequest = arguments(request)?;
         check_served_here(&args.write.region, false, ctx)?;
         may_restore(&args, request, state, ctx)
     };
@@ -89,13 +89,18 @@ pub(in crate::api) fn restore(request: &Request<'_>, state: &State, ctx: &Ctx) -
 }
 
 /// Requires a management token.
-fn may_restore(args: &WriteOnly, request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), HandlerError> {
+fn may_restore(
+    args: &SnapshotRestoreRequest,
+    request: &Request<'_>,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<(), HandlerError> {
     access(&args.write.auth_token, request, state, ctx)?.require_management()
 }
 
 /// Whether the caller of an upload in progress is still authorized.
 pub(in crate::api) fn still_restores(request: &Request<'_>, state: &State, ctx: &Ctx) -> bool {
-    arguments::<WriteOnly>(request).is_ok_and(|args| may_restore(&args, request, state, ctx).is_ok())
+    arguments::<SnapshotRestoreRequest>(request).is_ok_and(|args| may_restore(&args, request, state, ctx).is_ok())
 }
 
 /// Checks that this server may answer: it is in the requested region, and leads unless `allow_stale` is set.

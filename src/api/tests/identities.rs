@@ -113,12 +113,12 @@ fn identities_are_checked() {
     let early = world.ctx.signer.as_ref().unwrap().sign(&node, "global", soon, 1);
     for (token, error) in [
         (stranger, "Permission denied"),
-        (early, "Permission denied"),
         (format!("{signed}."), "Permission denied"),
         (format!("{signed}.{}", &signature[..80]), "Permission denied"),
         (format!("{header}..{signature}"), "Permission denied"),
         (format!("{token}{}", "A".repeat(MAX_TOKEN_BYTES)), "Permission denied"),
-        // Over, or of keys that are gone: the agent proves itself by registering again.
+        // Over, postdated, or of keys that are gone: the agent proves itself by registering again.
+        (early, "node not found"),
         (gone, "node not found"),
         (unknown, "node not found"),
     ] {
@@ -159,6 +159,19 @@ fn what_was_good_once_makes_nothing_else_good() {
             assert_eq!(check(&forged, &world), Verification::Forged, "{forged}");
         }
     }
+}
+
+#[test]
+fn an_identity_or_key_dated_next_year_does_no_lasting_harm() {
+    const YEAR: i64 = 365 * 86_400 * 1_000_000_000;
+    let (world, _) = signing("2.0.5");
+    let (signer, node, now) = (world.ctx.signer.as_deref().unwrap(), world.state.node(NODE).unwrap(), world.ctx.wall);
+    let shifted = |nanos: i64| WallTime::from_unix_nanos(now.unix_nanos() + nanos);
+    let token = signer.sign(node, "global", shifted(YEAR), 2);
+    let identity = Identity::parse(&token).unwrap();
+    assert_eq!(identity.check(&world.state, None, now), Verification::Expired, "its node may get another");
+    assert!(identity.is_due(Some(node), &world.state, None, now));
+    assert!(auth::identity::is_published(signer, &world.state, shifted(-YEAR)));
 }
 
 /// The connection says who it is, and what it shows is made good: then there is nothing to look at with each heartbeat.

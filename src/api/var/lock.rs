@@ -72,7 +72,7 @@ pub(in crate::api) fn finish_renew(namespace: &str, path: &str, lock_id: &Redact
 }
 
 /// Returns the public description of a variable's lock, or `None` if it never had one.
-fn stub(var: &Var) -> Option<LockStub> {
+fn stub(var: &Var, state: &State) -> Option<LockStub> {
     let shown = LockStub {
         namespace: var.namespace.to_string(),
         path: var.path.to_string(),
@@ -84,7 +84,7 @@ fn stub(var: &Var) -> Option<LockStub> {
             held: true,
             owner: lock.owner.to_string(),
             since: lock.since,
-            deadline: lock.deadline,
+            deadline: state.date_of(lock.deadline),
             ttl: lock.ttl,
             lock_delay: lock.delay,
             ..shown
@@ -128,10 +128,10 @@ fn page_of(
             return Ok(false);
         }
         let Some(filter) = filter else { return Ok(true) };
-        let shown = stub(var).unwrap_or_default().to_bytes();
+        let shown = stub(var, state).unwrap_or_default().to_bytes();
         filter.matches_row(&shown).map_err(page::unreadable)
     })?;
-    let locks = vars.into_iter().filter_map(|var| stub(var)).collect();
+    let locks = vars.into_iter().filter_map(|var| stub(var, state)).collect();
     Ok((locks, next.map_or_else(String::new, |var| token_of(var))))
 }
 
@@ -148,7 +148,7 @@ pub(in crate::api) fn lock_read(request: &Request<'_>, state: &State, ctx: &Ctx)
     let index = var.map_or(state.vars_index(), |var| Index(var.modify_index));
     let keys = || vec![WatchKey::var(namespace, &args.path)];
     blocking(request, ctx, &args.query, index, keys, |meta| {
-        let lock = var.and_then(|var| stub(var)).map(|lock| LockStub { waiters: ctx.lock_waiters, ..lock });
+        let lock = var.and_then(|var| stub(var, state)).map(|lock| LockStub { waiters: ctx.lock_waiters, ..lock });
         Ok(body(&LockReadResponse { lock, meta }))
     })
 }

@@ -134,6 +134,9 @@ pub enum SnapshotCommand {
     /// Replace all stored data with a snapshot
     #[command(after_help = "Example: holdfast operator snapshot restore /var/backups/holdfast.snap")]
     Restore {
+        /// Restore even if keys are missing, or if locks would be dropped because a server runs an earlier version
+        #[arg(long)]
+        force: bool,
         /// Snapshot file, or "-" for standard input
         #[arg(value_name = "FILE")]
         file: PathBuf,

@@ -2,6 +2,7 @@
 
 mod database;
 mod keyring;
+mod progress;
 mod recover;
 mod snapshot;
 

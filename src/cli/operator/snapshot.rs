@@ -7,25 +7,26 @@ use std::time::Duration;
 use ring::digest;
 use serde_json::json;
 
+use super::progress::Progress;
 use crate::cli::args::SnapshotCommand;
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::{Context, Exit, Failure, read_bytes};
 use crate::state;
 use crate::wire::archive;
-use crate::wire::body::operator::SnapshotSaveResponse;
+use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotSaveResponse};
 use crate::wire::json::push_base64;
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError};
 
 /// Time limit for the server's reply, which comes only after it has compressed or restored the snapshot.
-const PACKING_TIME_MAX: Duration = Duration::from_secs(600);
+const PACKING_TIME_MAX: Duration = Duration::from_secs(3600);
+/// Status of a restore that was refused and could be forced.
+const NEEDS_FORCE: i64 = 409;
 /// Time without progress after which a transfer fails.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Size of one chunk of a transfer.
 const PIECE_BYTES: usize = 64 * 1024;
-/// Number of bytes between two progress updates.
-const PROGRESS_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Runs a `snapshot` subcommand.
 ///
@@ -35,42 +36,14 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &SnapshotComm
     match command {
         SnapshotCommand::Save { stale, file } => save(context, out, *stale, file),
         SnapshotCommand::Inspect { file } => inspect(context, out, file),
-        SnapshotCommand::Restore { file } => restore(context, out, file),
-    }
-}
-
-/// Shows the progress of a transfer on standard error.
-struct Progress {
-    shown: bool,
-    bytes: u64,
-    told: u64,
-}
-
-impl Progress {
-    fn new(context: &Context) -> Progress {
-        Progress { shown: context.shows_progress && !context.json, bytes: 0, told: 0 }
-    }
-
-    #[allow(clippy::print_stderr)]
-    fn add(&mut self, bytes: usize) {
-        self.bytes += bytes as u64;
-        if self.shown && self.bytes - self.told >= PROGRESS_BYTES {
-            self.told = self.bytes;
-            eprint!("\r{} MiB", self.bytes >> 20);
-        }
-    }
-
-    #[allow(clippy::print_stderr)]
-    fn end(&self) {
-        if self.told > 0 {
-            eprintln!("\r{} MiB", self.bytes >> 20);
-        }
+        SnapshotCommand::Restore { force, file } => restore(context, out, *force, file),
     }
 }
 
 fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Result<Exit, Failure> {
     let mut query = context.query();
     query.allow_stale = stale;
+    let progress = Progress::new(context, "The server packs the snapshot");
     let mut stream = context.client().stream("Operator.SnapshotSave", &query)?;
     let head = stream.next(PACKING_TIME_MAX)?.ok_or_else(|| Failure::Lost("the server said nothing".to_owned()))?;
     let head = SnapshotSaveResponse::from_bytes(&head)
@@ -79,7 +52,7 @@ fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Res
     // The file gets its final name only after its checksum was verified.
     let mut to = if file.as_os_str() == "-" { None } else { Some(PrivateFile::create(file)?) };
     let mut sum = digest::Context::new(&digest::SHA256);
-    let mut progress = Progress::new(context);
+    progress.begin("Downloading", None);
     let mut piece = vec![0; PIECE_BYTES];
     loop {
         let len = stream.read(&mut piece, SILENCE_MAX)?;
@@ -91,7 +64,7 @@ fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Res
         }
         progress.add(len);
     }
-    progress.end();
+    let bytes = progress.end();
     let mut text = "sha-256=".to_owned();
     push_base64(sum.finish().as_ref(), &mut text);
     if text != head.snapshot_checksum {
@@ -100,10 +73,10 @@ fn save(context: &Context, out: &mut dyn Write, stale: bool, file: &Path) -> Res
     let Some(to) = to else { return Ok(Exit::Done) };
     to.keep()?;
     if context.json {
-        let value = json!({"file": file, "bytes": progress.bytes, "index": head.meta.index, "checksum": text});
+        let value = json!({"file": file, "bytes": bytes, "index": head.meta.index, "checksum": text});
         output::json(out, &value)?;
     } else {
-        writeln!(out, "Saved {} bytes, index {}, to {}", progress.bytes, head.meta.index, file.display())?;
+        writeln!(out, "Saved {bytes} bytes, index {}, to {}", head.meta.index, file.display())?;
     }
     Ok(Exit::Done)
 }
@@ -156,12 +129,15 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
     Ok(Exit::Done)
 }
 
-fn restore(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, Failure> {
+fn restore(context: &Context, out: &mut dyn Write, force: bool, file: &Path) -> Result<Exit, Failure> {
     let bytes = read_bytes(file)?;
+    let progress = Progress::new(context, "Checking the snapshot");
     // Validate the archive before sending it.
     archive::read(&bytes).map_err(|error| wrong(file, &error))?;
-    let mut stream = context.client().stream("Operator.SnapshotRestore", &context.write())?;
-    let mut progress = Progress::new(context);
+    let mut stream = context
+        .client()
+        .stream("Operator.SnapshotRestore", &SnapshotRestoreRequest { force, write: context.write() })?;
+    progress.begin("Uploading", Some(bytes.len() as u64));
     let mut sent = Ok(());
     for piece in bytes.chunks(PIECE_BYTES) {
         let frame = StreamErrWrapper { error: None, payload: Some(Bytes(piece.to_vec())) };
@@ -171,7 +147,7 @@ fn restore(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
         }
         progress.add(piece.len());
     }
-    progress.end();
+    progress.begin("The servers check and restore the snapshot", None);
     let end = StreamErrWrapper { error: Some(StreamError { message: "EOF".to_owned(), code: None }), payload: None };
     let sent = sent.and_then(|()| stream.send_within(&end.to_bytes(), SILENCE_MAX));
     // If sending failed, the server has probably replied with the reason.
@@ -182,6 +158,10 @@ fn restore(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
     };
     let reply = SnapshotSaveResponse::from_bytes(&reply)
         .map_err(|error| Failure::Other(format!("answer cannot be read: {error}")))?;
+    progress.end();
+    if reply.error_code == NEEDS_FORCE {
+        return Err(Failure::Other(format!("{}. The option to force it is --force", reply.error_msg)));
+    }
     refused(&reply)?;
     context.done(out, "Restored", &file.display().to_string(), reply.meta.index)
 }

@@ -7,7 +7,7 @@
 
 use crate::base::time::{Instant, SteadyTime, WallTime};
 
-/// The source of entry timestamps, in nanoseconds since the Unix epoch.
+/// The source of log time, in nanoseconds. An empty log starts at the wall clock.
 #[derive(Debug)]
 pub(super) struct EntryClock {
     steady: SteadyTime,

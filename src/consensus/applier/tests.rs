@@ -192,3 +192,69 @@ fn a_snapshot_in_place_of_entries_leaves_their_proposals_unknown() {
     assert_eq!((root, ended(&notices)), (true, vec![(1, Resolution::Unknown)]));
     assert!(applying.is_awaited() && !applying.is_snapshot_due());
 }
+
+const SECOND: i64 = 1_000_000_000;
+const YEAR: i64 = 365 * 86_400 * SECOND;
+const NOW: i64 = 57 * YEAR;
+
+/// Stamps and applies a command, `seconds` after the start and at the wall time `wall`. Returns the number of entries.
+fn write_at(applier: &mut Applier, seconds: u64, wall: i64, command: Command) -> usize {
+    let now = Instant::ZERO + Duration::from_secs(seconds);
+    let proposals = vec![Proposal { id: CallId(1), session: None, command }];
+    let stamped = applier.stamp(now, WallTime::from_unix_nanos(wall), vec![(now, proposals)]);
+    for Stamped { id, data, .. } in &stamped {
+        let index = Index(applier.index().0 + 1);
+        applier.wait(index, Term(1), PendingProposal { id: *id, bytes: data.len(), entry: None });
+        applier.apply(index, Term(1), data).unwrap();
+    }
+    assert_eq!(ended(&told(applier).1).len(), 1, "only the proposal is resolved");
+    stamped.len()
+}
+
+#[test]
+fn dates_follow_a_clock_that_is_set_a_year_ahead_and_back_while_log_time_does_not() {
+    let mut applier = new();
+    applier.allow_calendar(true);
+    for (seconds, error, entries) in
+        [(0, 0, 1), (1, YEAR, 2), (2, YEAR, 1), (3, 0, 2), (4, 600 * SECOND, 2), (5, -YEAR, 2)]
+    {
+        let time = NOW + seconds * SECOND;
+        assert_eq!(write_at(&mut applier, seconds.cast_unsigned(), time + error, Command::Noop), entries, "{seconds}");
+        assert_eq!((applier.state.time_unix_nanos(), applier.state.date_unix_nanos()), (time, time + error));
+    }
+}
+
+#[test]
+fn a_spoiled_log_recovers_once_every_member_supports_the_calendar() {
+    let mut applier = new();
+    write_at(&mut applier, 0, NOW + YEAR, Command::Noop);
+    assert_eq!(write_at(&mut applier, 1, NOW, Command::Noop), 1);
+    assert_eq!((applier.state.newest_command(), applier.state.date_unix_nanos()), (0, NOW + YEAR + SECOND));
+    applier.allow_calendar(true);
+    write_at(&mut applier, 2, NOW, Command::Noop);
+    assert_eq!(applier.state.date_unix_nanos(), NOW);
+}
+
+#[test]
+fn writes_after_downtime_are_dated_now_with_or_without_a_lock() {
+    for (command, entries) in [(lock(), 2), (Command::Noop, 1)] {
+        let mut applier = new();
+        write_at(&mut applier, 0, NOW, command);
+        let mut restarted = Applier::new(applier.state.clone(), &limits());
+        restarted.allow_calendar(true);
+        restarted.begin_term(Instant::ZERO, None);
+        assert_eq!(write_at(&mut restarted, 0, NOW + 100 * SECOND, Command::Noop), entries);
+        assert_eq!(restarted.state.date_unix_nanos(), NOW + 100 * SECOND);
+        assert!(restarted.state.locks_due(restarted.state.time_unix_nanos(), 1).is_empty());
+    }
+}
+
+#[test]
+fn the_calendar_is_set_once_and_again_if_that_entry_is_withdrawn() {
+    let mut applier = new();
+    applier.allow_calendar(true);
+    write_at(&mut applier, 0, NOW, Command::Noop);
+    assert_eq!([1, 2].map(|id| stamp(&mut applier, NOW - YEAR, vec![key(id, 0)]).len()), [2, 1]);
+    applier.withdraw(Index(2), &Resolution::NotLeader);
+    assert_eq!(stamp(&mut applier, NOW - YEAR, vec![key(3, 0)]).len(), 2);
+}

@@ -26,6 +26,7 @@ use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::storage::direct_read;
 use crate::edge::storage::files::{free_bytes, sync_folder, sync_name, unusable as said};
 use crate::edge::storage::log_store::panic_text;
+use crate::edge::sys::clock;
 
 /// Default backup directory, relative to the data directory.
 const FOLDER: &str = "backups";
@@ -35,6 +36,9 @@ const UNFINISHED: &str = ".tmp";
 const TIME_BYTES: usize = 16;
 /// Resolution of the timestamp in a file name.
 const ONE_SECOND_NANOS: i64 = 1_000_000_000;
+
+/// Time by which a backup may be dated in the future, because of another server's clock, in nanoseconds.
+const SKEW_NANOS: i64 = 300 * ONE_SECOND_NANOS;
 
 /// The directory that holds the backups.
 #[derive(Clone, Debug)]
@@ -47,9 +51,11 @@ pub struct BackupFolder {
     data_dir: Option<PathBuf>,
 }
 
-/// A file whose name matches the pattern of a backup.
+/// A file whose name matches the pattern of a backup. Files are ordered from the oldest to the newest.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct BackupFile {
+    /// False if the file is dated in the future. Its age is then unknown, so it must not pass for a fresh backup.
+    is_past: bool,
     at: WallTime,
     name: String,
 }
@@ -78,7 +84,7 @@ impl BackupFolder {
     pub(in crate::edge) fn start(&self, request: BackupRequest, post: &InboxSender) -> Result<(), String> {
         let (folder, post) = (self.clone(), post.clone());
         let work = move || {
-            let done = catch_unwind(AssertUnwindSafe(|| folder.perform(request)));
+            let done = catch_unwind(AssertUnwindSafe(|| folder.perform(request, clock::wall())));
             let report = done.unwrap_or_else(|panic| {
                 let error = format!("{}: {}", folder.path.display(), panic_text(&*panic));
                 BackupReport { error: Some(error), ..BackupReport::default() }
@@ -89,10 +95,10 @@ impl BackupFolder {
         started.map(drop).map_err(|error| format!("starting the thread for backups: {error}"))
     }
 
-    fn perform(&self, request: BackupRequest) -> BackupReport {
+    fn perform(&self, request: BackupRequest, now: WallTime) -> BackupReport {
         let (BackupRequest::Look { keep } | BackupRequest::Take { keep, .. }) = request;
         let mut report = BackupReport::default();
-        let mut found = match self.look(keep, &mut report.troubles) {
+        let mut found = match self.look(keep, now, &mut report.troubles) {
             Ok(found) => found,
             Err(error) => return BackupReport { error: Some(error), ..report },
         };
@@ -109,7 +115,11 @@ impl BackupFolder {
         }
         report.looked = true;
         report.good = found.good.len();
-        report.newest = found.good.first().map(|(named, bytes)| {
+        if let Some(future) = found.all.iter().find(|file| !file.is_past) {
+            let path = self.path.join(&future.name);
+            report.troubles.push(format!("{} is dated in the future, and counts as old", path.display()));
+        }
+        report.newest = found.good.first().filter(|(named, _)| named.is_past).map(|(named, bytes)| {
             let file = self.path.join(&named.name).display().to_string();
             Backup { at: named.at, bytes: *bytes, file }
         });
@@ -118,14 +128,14 @@ impl BackupFolder {
     }
 
     /// Lists the backups and verifies them, newest first, until `keep` good ones are found.
-    fn look(&self, keep: usize, troubles: &mut Vec<String>) -> Result<BackupListing, String> {
+    fn look(&self, keep: usize, now: WallTime, troubles: &mut Vec<String>) -> Result<BackupListing, String> {
         // Only the last folder is made: what should lie on a disk that is not mounted is not put elsewhere.
         match DirBuilder::new().mode(0o700).create(&self.path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             Err(error) => return Err(said("making", &self.path, &error)),
             Ok(()) => sync_name(&self.path).map_err(|error| said("syncing the name of", &self.path, &error))?,
         }
-        let mut found = BackupListing { all: self.list(troubles)?, ..BackupListing::default() };
+        let mut found = BackupListing { all: self.list(now, troubles)?, ..BackupListing::default() };
         for named in &found.all {
             if found.good.len() >= keep {
                 break;
@@ -142,7 +152,7 @@ impl BackupFolder {
     }
 
     /// Lists the backups, newest first, and removes partial files left by a crash.
-    fn list(&self, troubles: &mut Vec<String>) -> Result<Vec<BackupFile>, String> {
+    fn list(&self, now: WallTime, troubles: &mut Vec<String>) -> Result<Vec<BackupFile>, String> {
         let listing = |error: io::Error| said("listing", &self.path, &error);
         let mut all = Vec::new();
         for entry in fs::read_dir(&self.path).map_err(listing)? {
@@ -152,7 +162,11 @@ impl BackupFolder {
                 continue;
             }
             if let Some(at) = self.time_of(&name) {
-                all.push(BackupFile { at, name });
+                all.push(BackupFile {
+                    is_past: at.unix_nanos().saturating_sub(now.unix_nanos()) <= SKEW_NANOS,
+                    at,
+                    name,
+                });
             } else if name.strip_suffix(UNFINISHED).and_then(|name| self.time_of(name)).is_some() {
                 self.remove(&name, troubles);
             }
@@ -184,8 +198,12 @@ impl BackupFolder {
         let packed = packed.map_err(|error| format!("{}: {error}", self.path.display()))?;
         let bytes: u64 = packed.pieces.iter().map(|piece| piece.len() as u64).sum();
         self.check_free_space(bytes, state)?;
-        // Names must sort in the order of creation, even if the wall clock was set back.
-        let after = found.all.first().map(|newest| newest.at.unix_nanos().saturating_add(ONE_SECOND_NANOS));
+        // Names must sort in the order of creation, even if two are taken in one second or clocks differ a little.
+        let after = found
+            .all
+            .first()
+            .filter(|newest| newest.is_past)
+            .map(|newest| newest.at.unix_nanos().saturating_add(ONE_SECOND_NANOS));
         let at = WallTime::from_unix_nanos(after.unwrap_or(i64::MIN).max(at.unix_nanos()));
         let name = format!("holdfast-{}-{}-{index}.snap", self.region, at.basic_utc());
         let (path, unfinished) = (self.path.join(&name), self.path.join(format!("{name}{UNFINISHED}")));
@@ -207,7 +225,7 @@ impl BackupFolder {
             let _ = fs::remove_file(&path);
             return Err(error);
         }
-        Ok((BackupFile { at: self.time_of(&name).unwrap_or(at), name }, bytes))
+        Ok((BackupFile { is_past: true, at: self.time_of(&name).unwrap_or(at), name }, bytes))
     }
 
     /// Checks that writing `bytes` leaves the configured minimum of free space and, on the data disk, space for a

@@ -44,8 +44,10 @@ pub(super) struct ServerContext<'a> {
     pub(super) leader: &'a Leader,
     pub(super) shutdown: &'a Shutdown,
     pub(super) space: &'a SpaceMonitor,
-    /// Index of the last entry whose changes the parked queries have been notified of.
+    /// Log index of the last entry whose changes the parked queries have been notified of.
     pub(super) notified_index: u64,
+    /// API index of that entry.
+    pub(super) notified_api_index: u64,
     pub(super) calls: &'a mut Calls,
     pub(super) conns: &'a mut Connections,
     pub(super) dials: &'a mut Dials,
@@ -67,6 +69,7 @@ macro_rules! context {
             shutdown: &$owner.shutdown,
             space: &$owner.space,
             notified_index: $owner.notified_index,
+            notified_api_index: $owner.notified_index + $owner.index_offset,
             calls: &mut $owner.calls,
             conns: &mut $owner.conns,
             dials: &mut $owner.dials,

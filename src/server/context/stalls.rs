@@ -23,7 +23,8 @@ const LATE: Duration = Duration::from_secs(1);
 pub(in crate::server) struct StallDetector {
     /// Time up to which all input has been delivered. `None` if the driver never reports it, and so is never behind.
     heard: Option<Instant>,
-    last_input: Instant,
+    /// Time of the latest input.
+    pub(in crate::server) last_input: Instant,
     pulse: Option<Instant>,
 }
 

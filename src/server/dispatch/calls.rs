@@ -129,7 +129,7 @@ impl Server {
 
     /// Runs a call's handler: light ones now, heavy ones on the pool.
     pub(super) fn run_call(&mut self, now: Instant, id: CallId) {
-        let (seen, decided_at) = (self.notified_index, self.current_state.load().index().0);
+        let (seen, decided_at) = (self.notified_index, self.current_state.load().api_index().0);
         self.calls.enter(id, Step::Running { seen });
         let Some(active) = self.calls.active(id) else { return };
         active.decided_at = decided_at;
@@ -178,9 +178,9 @@ impl Server {
                 if self.with_lock_queue(now, |lines, cx| lines.must_wait(cx, id, &finish, may_free)) {
                     return;
                 }
-                let level = space::refused_from_for_call(&command, &finish, &self.current_state.load());
-                let refusal = self.space.refusal_from(level);
-                if let Some(text) = refusal.or_else(|| self.peers.check_all_support(command.tag()).err()) {
+                let state = self.current_state.load();
+                let refusal = self.space.refusal_from(space::refused_from_for_call(&command, &finish, &state));
+                if let Some(text) = refusal.or_else(|| self.peers.check_all_support(&state, command.tag()).err()) {
                     return self.answer_error(now, id, &text);
                 }
                 self.lock_queue.note_write(id, &command);

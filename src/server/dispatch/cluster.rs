@@ -16,7 +16,7 @@ use crate::server::peers::keyring::KeyManager;
 use crate::server::peers::{PeerEvent, Peers};
 use crate::server::tasks;
 use crate::state::node::NodeStatus;
-use crate::wire::entry::Command;
+use crate::wire::entry::{Command, CommandTag};
 
 impl Server {
     /// Runs `work` on the peers state machine, then handles its events.
@@ -46,6 +46,7 @@ impl Server {
                 use_keys(&mut self.ctx, &self.current_state.load(), signer, sealer);
                 self.begin_to_serve(now);
             }
+            PeerEvent::KeyFiles(id, files) => self.with_restores(now, |restores| restores.on_key_files(id, &files)),
             PeerEvent::Call(id, next) => self.advance_call(now, id, next),
             PeerEvent::SpaceTransferEnded => self.space.on_led_elsewhere(),
             PeerEvent::Diverged => {
@@ -67,6 +68,8 @@ impl Server {
             self.ctx.passes = passes.into();
         }
         self.check_space(now);
+        let support = self.peers.check_all_support(&self.current_state.load(), CommandTag::CalendarSet as u64);
+        self.writes.allow_calendar(support.is_ok());
         let address = self.peers.leader_rpc_addr(context!(self, now));
         if *self.ctx.leader_rpc_addr != *address {
             let known = !address.is_empty();
@@ -178,6 +181,7 @@ impl Server {
             let node_id = node.id.to_string();
             self.writes.propose_own(Command::NodeDrainComplete { node_id }, OwnProposal::Other);
         }
+        self.drop_abandoned_restore();
         if self.peers.shares_keys() {
             return self.with_keyring(now, KeyManager::use_shared);
         }

@@ -47,7 +47,7 @@ impl Server {
             self.outputs.metrics.set(id, value as f64);
         }
         self.outputs.metrics.set(Id::RaftApplied, state.index().0 as f64);
-        for (id, value) in self.tasks.backups.gauges(self.ctx.wall) {
+        for (id, value) in self.tasks.backups.gauges(self.stalls.last_input) {
             self.outputs.metrics.set(id, value);
         }
         self.outputs.metrics.set(Id::RaftTerm, self.leader.known.term.0 as f64);

@@ -15,12 +15,10 @@ use crate::server::calls::audit;
 use crate::server::calls::handlers::{self, own_caller};
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::context;
-use crate::server::context::space;
 use crate::server::io::{JobOutcome, Output, Work};
 use crate::server::report::stats;
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
-use crate::server::tasks::restore::Unpacked;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::msgpack::Msg;
 
@@ -121,7 +119,7 @@ impl Server {
                 if let StreamOutcome::Refuse(message) = &outcome {
                     audit::refused_stream(context!(self, now), &self.sources, key, message);
                 }
-                let since = self.current_state.load().index().0;
+                let since = self.current_state.load().api_index().0;
                 self.with_streams(now, |sources, cx| sources.on_outcome(cx, key, outcome, since));
             }
             (JobPurpose::Show(showing), JobOutcome::Shown(reply)) => {
@@ -130,17 +128,7 @@ impl Server {
             (JobPurpose::Reseal(run), JobOutcome::Resealed(batch)) => {
                 self.drive_tasks(now, tasks::Input::Resealed { run, batch });
             }
-            (JobPurpose::Restore(run), JobOutcome::Unpacked(result)) => {
-                let id = self.rng.next_u64();
-                let known =
-                    |unpacked: Arc<Unpacked>| self.peers.check_all_support(unpacked.newest_command).map(|()| unpacked);
-                let fits = |unpacked: Arc<Unpacked>| {
-                    let (leader, bytes) = (self.settings.replica.0, unpacked.state.len() as u64);
-                    space::check_restore(&self.ctx.servers, leader, bytes).map(|()| unpacked)
-                };
-                let result = result.and_then(known).and_then(fits);
-                self.with_restores(now, |restores| restores.on_unpacked(id, run, result));
-            }
+            (JobPurpose::Restore(run), JobOutcome::Unpacked(result)) => self.on_unpacked(now, run, result),
             (JobPurpose::Digest, JobOutcome::Digested { index, digest }) => {
                 self.with_peers(now, |peers, cx| peers.on_digested(cx, index, digest))
             }
@@ -170,9 +158,7 @@ impl Server {
             }
             JobPurpose::Show(showing) => self.stream_context(now).1.http_fail(showing.conn, text),
             JobPurpose::Reseal(run) => self.drive_tasks(now, tasks::Input::NotResealed { run }),
-            JobPurpose::Restore(run) => {
-                self.with_restores(now, |restores| restores.on_unpacked(0, run, Err(text.to_owned())))
-            }
+            JobPurpose::Restore(run) => self.on_unpacked(now, run, Err(text.to_owned())),
             JobPurpose::Digest => self.peers.on_digest_failed(),
         }
     }

@@ -15,6 +15,7 @@ mod jobs;
 mod outbound;
 mod parked;
 mod relay;
+mod restore;
 mod shutdown;
 mod space;
 mod streams;
@@ -26,6 +27,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::api::ServerInfo;
+use crate::base::id::Index;
 use crate::base::metric::Id;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::{Notice, raft};
@@ -164,14 +166,17 @@ impl Server {
                 Notice::Applied { index, touched, events } => {
                     self.on_touched(now, index, &touched);
                     if !events.is_empty() {
-                        for id in rechecks::replaced_nodes(&self.current_state, index, &events) {
+                        let api_index = Index(index.0 + self.index_offset);
+                        for id in rechecks::replaced_nodes(&self.current_state, api_index, &events) {
                             self.recheck_node(now, index, id);
                         }
                         self.sources.notify_subscribers();
-                        let dropped = self.sources.events.push(index.0, events);
+                        let dropped = self.sources.events.push(api_index.0, events);
                         self.outputs.metrics.add(Id::EventsDropped, dropped as u64);
                     }
                 }
+                // A starting process is notified again of entries that it has already applied.
+                Notice::IndexOffset(offset) => self.index_offset = self.index_offset.max(offset),
                 Notice::Marked { index, state } => {
                     if self.peers.on_marked(index) {
                         self.run_own(Work::Digest { index: index.0, state }, JobPurpose::Digest);
@@ -267,6 +272,7 @@ impl Server {
         self.tasks.backups.set(now, reload.backup_every, reload.backup_keep);
         self.conns.recheck(now, self.ctx.wall, &self.settings, &mut self.outputs, reload.tls_changed);
         self.peers.machine.on_security(now, &self.settings.rpc_security);
+        self.with_peers(now, |peers, cx| peers.exchange(cx, |keys, ring, _| keys.reload(ring)));
     }
 
     /// Detects whether the process was stalled since the previous input. Runs before each input is handled.

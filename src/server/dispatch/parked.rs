@@ -98,8 +98,9 @@ impl Server {
         self.parking.touch(touched, index);
         self.with_lock_queue(now, |lines, cx| lines.step_lines(cx, &touched.vars, touched.everything));
         if touched.everything {
-            self.sources.events.begin_anew(index.0);
-            self.with_streams(now, |sources, cx| sources.close_subscribers(cx, index.0));
+            let api_index = index.0 + self.index_offset;
+            self.sources.events.begin_anew(api_index);
+            self.with_streams(now, |sources, cx| sources.close_subscribers(cx, api_index));
             self.tasks.expiry.grace_again();
             self.recheck_permissions(now);
             let index = self.current_state.load().index();

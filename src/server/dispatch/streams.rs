@@ -18,7 +18,7 @@ impl Server {
             wall: self.ctx.wall,
             is_leader: self.ctx.is_leader,
             settings: &self.settings,
-            index: self.current_state.load().index(),
+            index: self.current_state.load().api_index(),
             conns: &mut self.conns,
             outputs: &mut self.outputs,
             http: &mut self.http,

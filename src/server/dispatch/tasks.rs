@@ -1,15 +1,10 @@
-//! Drives the leader tasks, the key ring and snapshot restores, and performs the actions that they request.
+//! Drives the leader tasks and the key ring, and performs the actions that they request.
 
 use std::sync::Arc;
 
-use log::Level;
-
 use crate::api::operator::snapshot;
 use crate::api::outcome::Finish;
-use crate::api::stream_error;
-use crate::base::id::{CallId, Index};
-use crate::base::metric::Id;
-use crate::base::slab::Key;
+use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::consensus::Resolution;
 use crate::server::Server;
@@ -21,7 +16,6 @@ use crate::server::io::{Output, Work};
 use crate::server::peers::keyring::{self, KeyManager};
 use crate::server::tables::calls::Step;
 use crate::server::tasks::backups::BackupRequest;
-use crate::server::tasks::restore::{self, RestoreResult, Restores};
 use crate::server::tasks::{self, TaskContext, WritePurpose};
 use crate::wire::entry::Command;
 
@@ -151,60 +145,5 @@ impl Server {
     /// Returns whether the call still waits for its key. The caller may be gone, and the call's slot reused.
     fn waits_for_key(&mut self, call: CallId) -> bool {
         self.calls.active(call).is_some_and(|active| matches!(active.step(), Step::MakingKey))
-    }
-
-    /// Runs `work` on the restore state machine, then performs its actions.
-    pub(super) fn with_restores<R>(&mut self, now: Instant, work: impl FnOnce(&mut Restores) -> R) -> R {
-        let result = work(&mut self.restores);
-        self.apply_restore_actions(now);
-        result
-    }
-
-    fn apply_restore_actions(&mut self, now: Instant) {
-        while let Some(action) = self.restores.poll_action() {
-            match action {
-                restore::RestoreAction::Unpack { run, archive } => {
-                    self.run_own(Work::Restore { archive }, JobPurpose::Restore(run))
-                }
-                restore::RestoreAction::Propose(command, id) => {
-                    self.writes.propose_own(command, OwnProposal::Restore(id))
-                }
-                restore::RestoreAction::Ended(caller, result) => {
-                    self.on_restored(now, &result);
-                    if let Some(caller) = caller {
-                        self.send_restore_result(now, caller, result);
-                    }
-                }
-                restore::RestoreAction::Tell(caller, result) => self.send_restore_result(now, caller, result),
-            }
-        }
-    }
-
-    fn on_restored(&mut self, now: Instant, result: &RestoreResult<Index>) {
-        match result {
-            Ok(index) => {
-                self.outputs.metrics.count(Id::SnapshotRestored);
-                let nodes = self.current_state.load().node_count();
-                self.outputs.log(Level::Info, format!("snapshot restored: index={index} nodes={nodes}"));
-                // The nodes have changed, and the keys may have: proceed as at the start of leadership.
-                self.tasks.heartbeat_expiry.heartbeats.clear_all();
-                if self.ctx.is_leader {
-                    self.begin_to_lead(now);
-                }
-            }
-            Err((_, text)) => self.outputs.log(Level::Warn, format!("snapshot not restored: error={text:?}")),
-        }
-    }
-
-    /// Sends the result of a restore on the stream that delivered the archive.
-    fn send_restore_result(&mut self, now: Instant, caller: Key, result: RestoreResult<Index>) {
-        let message = match result {
-            Ok(index) => {
-                self.refresh_ctx(false);
-                snapshot::restored(&self.ctx, index.0)
-            }
-            Err((code, text)) => stream_error::response(code, &text),
-        };
-        self.with_streams(now, |sources, cx| sources.send_last(cx, caller, message.into()));
     }
 }

@@ -65,7 +65,7 @@ impl Forwarding {
             here: cx.leader.leads_with_lease(cx.now),
             // R1.68: a leader whose address is unknown counts as no leader.
             elsewhere: !view.is_self && self.servers.leader().is_some(),
-            applied: cx.notified_index,
+            applied: cx.notified_api_index,
             is_barred: cx.leader.is_barred,
             is_relay: cx.settings.is_relay(),
         }

@@ -12,6 +12,7 @@ use crate::wire::raft::Beat;
 
 use super::Peers;
 use super::links::LinkTiming;
+use super::support::split_build;
 use super::table::Peer;
 
 /// A server that was not heard for so long counts as failed, or longer with a long election timeout.
@@ -161,7 +162,7 @@ impl Peers {
             is_member: self.is_member(record.replica),
             replica: record.replica,
             http_addr: record.http_addr.clone(),
-            build: record.build.clone(),
+            build: split_build(&record.build).0.to_owned(),
             status: ServerStatus::Failed,
             ..ServerEntry::default()
         }

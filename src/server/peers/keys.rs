@@ -76,6 +76,8 @@ enum Read {
     Give(ConnId),
     /// Distribute a new key.
     Spread,
+    /// Find the keys of a snapshot, for the restore with this ID.
+    Restore(u64),
 }
 
 /// A key that was made on this server.
@@ -159,6 +161,8 @@ pub(in crate::server) enum KeyAction {
     Propose(Command, OwnProposal),
     /// Start using these keys.
     Use(Arc<Signer>, Arc<VariableCipher>),
+    /// Pass these key files to the restore with this ID.
+    Found(u64, Vec<(String, KeyFile)>),
     /// Write a log line.
     Log(Level, String),
 }
@@ -174,11 +178,23 @@ impl KeyExchange {
         let index = ring.state.signing_keys_index().0;
         let is_checked = self.checked == Some(index);
         let is_asked = self.reads.iter().any(|(what, _)| matches!(what, Read::Check(_)));
-        if !ring.is_shared || ring.state.signing_keys().is_empty() || is_checked || is_asked {
-            return;
+        if ring.is_shared && !is_checked && !is_asked {
+            self.reload(ring);
         }
-        let key_ids = ring.state.signing_keys().iter().map(|key| key.key_id.clone()).collect();
-        self.read(Read::Check(index), key_ids);
+    }
+
+    /// Loads the keys on the local disk again, including any that an operator has copied there.
+    pub(in crate::server) fn reload(&mut self, ring: &KeyContext<'_>) {
+        let key_ids: Vec<String> = ring.state.signing_keys().iter().map(|key| key.key_id.clone()).collect();
+        if !key_ids.is_empty() {
+            self.read(Read::Check(ring.state.signing_keys_index().0), key_ids);
+        }
+    }
+
+    /// Reads key files for the restore with this ID. One restore runs at a time, so the queue's limit does not apply.
+    pub(in crate::server) fn find(&mut self, id: u64, key_ids: Vec<String>) {
+        self.reads.push_back((Read::Restore(id), key_ids));
+        self.read_next();
     }
 
     /// Like [`KeyExchange::look`], but ignores the previous result. Also starts the timer for a replacement key if this
@@ -218,6 +234,7 @@ impl KeyExchange {
         let Some((what, key_ids)) = self.reads.pop_front() else { return };
         match what {
             Read::Check(index) => self.on_checked(ring, lines, index, &key_ids, &files),
+            Read::Restore(id) => self.actions.push_back(KeyAction::Found(id, files)),
             Read::Give(conn) => {
                 for (key_id, secret) in files {
                     lines.send(conn, &RaftFrame::Key { key_id, secret });
@@ -246,7 +263,7 @@ impl KeyExchange {
     ) {
         let has = |id: &&String| files.iter().any(|(there, _)| there == *id);
         let missing: BTreeSet<String> = key_ids.iter().filter(|id| !has(id)).cloned().collect();
-        let more = missing.difference(&self.wanted).count();
+        let is_news = !missing.is_subset(&self.wanted) || self.ask_at.is_none();
         self.checked = Some(index);
         self.wanted = missing;
         if let Some(newest) = key_ids.last()
@@ -255,9 +272,9 @@ impl KeyExchange {
             // This loads the older keys too, for data that is still encrypted with them.
             self.actions.push_back(KeyAction::Load(newest.clone()));
         }
-        if self.wanted.is_empty() {
+        if self.wanted.is_empty() || !ring.is_shared {
             self.ask_at = None;
-        } else if more > 0 {
+        } else if is_news {
             let text = format!("asking other servers for missing keys: keys={}", self.wanted.len());
             self.actions.push_back(KeyAction::Log(Level::Info, text));
             (self.ask_at, self.pause) = (Some(ring.now), RETRY_MIN);

@@ -422,6 +422,7 @@ impl PeerMachine {
             peer.heard = Some(now);
             if let Some(beat) = beat {
                 peer.acknowledged = peer.acknowledged.max(beat.applied);
+                peer.clock_ahead = (beat.wall != 0).then(|| beat.wall.saturating_sub(self.own_beat.wall));
                 peer.beat = beat;
             }
         }

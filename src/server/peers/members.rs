@@ -15,13 +15,14 @@ use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::io::Settings;
 use crate::state::State;
 use crate::wire::body::operator::AutopilotConfig;
-use crate::wire::entry::Command;
 use crate::wire::entry::server::ServerRecord;
+use crate::wire::entry::{Command, NEWEST_COMMAND};
 use crate::wire::raft::{Beat, RaftFrame, ServerHello};
 
 use super::PeerEvent;
 use super::Peers;
 use super::machine::REMOVED;
+use super::support::recorded_build;
 
 /// Interval between the leader's membership checks.
 pub(super) const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,7 +85,7 @@ fn former_self<'a>(voters: &[&'a ServerRecord], name: &str, address: &str) -> Op
     named.iter().copied().find(|record| record.rpc_addr == address || named.len() == 1)
 }
 
-fn record_of(server: &ServerHello) -> ServerRecord {
+fn record_of(server: &ServerHello, newest_command: u64) -> ServerRecord {
     ServerRecord {
         id: server.id.clone(),
         replica: server.replica,
@@ -92,7 +93,7 @@ fn record_of(server: &ServerHello) -> ServerRecord {
         datacenter: server.datacenter.clone(),
         rpc_addr: server.rpc_addr.clone(),
         http_addr: server.http_addr.clone(),
-        build: server.build.clone(),
+        build: recorded_build(&server.build, newest_command),
         ..ServerRecord::default()
     }
 }
@@ -162,9 +163,10 @@ impl Peers {
             let is_ours = peer.told.as_ref().is_some_and(|told| told.cluster_id == machine.cluster_id());
             is_ours && machine.links.to_server(id).is_some()
         });
-        let servers = heard.map(|(_, peer)| &peer.server).chain([machine.peer_table.own()]);
-        for server in servers.filter(|server| self.is_member(server.replica)) {
-            let record = record_of(server);
+        let servers = heard.filter_map(|(_, peer)| Some((&peer.server, peer.told.as_ref()?.newest_command)));
+        let servers = servers.chain([(machine.peer_table.own(), NEWEST_COMMAND)]);
+        for (server, newest_command) in servers.filter(|(server, _)| self.is_member(server.replica)) {
+            let record = record_of(server, newest_command);
             if state.server(&record.id).is_none_or(|known| !is_same(known, &record)) {
                 commands.push(Command::ServerUpsert(record));
             }

@@ -5,6 +5,7 @@
 
 mod bootstrap;
 mod change;
+mod clocks;
 mod digest;
 mod entries;
 mod handshake;
@@ -19,6 +20,7 @@ mod proof;
 mod rules;
 mod secret;
 mod snapshots;
+mod support;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -38,8 +40,7 @@ use crate::consensus::raft::{self, Progress};
 use crate::consensus::{self, Leadership, Membership};
 use crate::state::State;
 use crate::wire::body::health::HealthCondition;
-use crate::wire::entry::is_known_to;
-use crate::wire::raft::{Beat, RaftFrame, RaftMessage};
+use crate::wire::raft::{Beat, KeyFile, RaftFrame, RaftMessage};
 
 use self::change::Change;
 use self::digest::Digests;
@@ -49,7 +50,6 @@ use self::machine::{FrameOutcome, PeerAction, PeerMachine};
 use self::members::Changes;
 use self::secret::Rotation;
 use self::snapshots::Transfers;
-use self::table::Peer;
 use super::conns::ConnOrigin;
 use super::context::{Next, ServerContext};
 use super::io::{ClusterOutput, Output, Settings};
@@ -74,6 +74,8 @@ pub(super) enum PeerEvent {
     LeaderHeard,
     /// Keys that are on enough disks to be used.
     Keys(Arc<Signer>, Arc<VariableCipher>),
+    /// The key files that were found for the restore with this ID.
+    KeyFiles(u64, Vec<(String, KeyFile)>),
     /// An operator's call has finished waiting and continues with this step.
     Call(CallId, Next),
     /// A leadership transfer to a server with free disk space has ended, successfully or not.
@@ -140,23 +142,6 @@ impl Peers {
     /// Whether there are other members, which must store the keys too.
     pub(super) fn shares_keys(&self) -> bool {
         self.members.as_ref().is_some_and(|members| members.voters.len() + members.learners.len() > 1)
-    }
-
-    /// Checks that every member's build can apply commands up to number `command`, since a member stops at an unknown
-    /// command. Members not heard from since this server started are ignored.
-    ///
-    /// # Errors
-    /// Returns a message that names a member with an older build.
-    pub(super) fn check_all_support(&self, command: u64) -> Result<(), String> {
-        let is_old = |peer: &&Peer| peer.told.as_ref().is_some_and(|told| !is_known_to(told.newest_command, command));
-        let mut peers = self.machine.peer_table.peers().map(|(_, peer)| peer);
-        match peers.find(|peer| is_old(peer) && self.is_member(peer.server.replica)) {
-            None => Ok(()),
-            Some(peer) => {
-                let name = &peer.server.name;
-                Err(format!("all servers must run this version first, and {name} runs an earlier one"))
-            }
-        }
     }
 
     /// Returns the next deadlines for links, the periodic check, members, keys and snapshots.
@@ -246,6 +231,7 @@ impl Peers {
             digest,
             disk: cx.space.own,
             conditions: self.conditions.clone(),
+            wall: cx.ctx.wall.unix_nanos(),
         };
     }
 
@@ -387,6 +373,7 @@ impl Peers {
                 }
                 keys::KeyAction::Propose(command, internal) => cx.writes.propose_own(command, internal),
                 keys::KeyAction::Use(signer, sealer) => self.news.push_back(PeerEvent::Keys(signer, sealer)),
+                keys::KeyAction::Found(id, files) => self.news.push_back(PeerEvent::KeyFiles(id, files)),
                 keys::KeyAction::Log(level, text) => cx.outputs.log(level, text),
             }
         }

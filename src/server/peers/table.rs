@@ -24,6 +24,8 @@ pub(in crate::server) struct Peer {
     pub(in crate::server) heard: Option<Instant>,
     /// Status from the server's last heartbeat.
     pub(in crate::server) beat: Beat,
+    /// Nanoseconds by which the server's wall clock was ahead of this one's at that heartbeat, if it said.
+    pub(super) clock_ahead: Option<i64>,
     /// Time since which the server has been reachable and caught up, as the leader sees it.
     pub(in crate::server) stable: Option<(Instant, WallTime)>,
     /// Index of the newest committed entry that the server is known to have stored.

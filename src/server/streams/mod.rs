@@ -30,7 +30,9 @@ use crate::base::time::Instant;
 use crate::base::timers::Timers;
 use crate::conn::report::Cause;
 use crate::forward::resumable::{self, ResumableStream};
+use crate::wire::body::operator::SnapshotRestoreRequest;
 use crate::wire::body::query::route_fields;
+use crate::wire::msgpack::Msg;
 
 use self::context::StreamContext;
 use self::events::{EventBuffer, Next};
@@ -273,7 +275,8 @@ impl ServedStreams {
             StreamOutcome::Restore => {
                 let max_frame = source.http.is_none().then_some(cx.settings.conn.max_message_bytes);
                 source.kind = StreamKind::Restore(Upload::new(max_frame));
-                if let Err((code, text)) = cx.restores.begin(key, cx.is_leader) {
+                let args = source.granted.as_deref().and_then(|body| SnapshotRestoreRequest::from_bytes(body).ok());
+                if let Err((code, text)) = cx.restores.begin(key, cx.is_leader, args.is_some_and(|args| args.force)) {
                     return self.send_last(cx, key, stream_error::response(code, &text).into());
                 }
                 self.set_source_timer(key, Some(cx.now + UPLOAD_IDLE));

@@ -57,7 +57,7 @@ pub struct Backup {
 pub struct BackupReport {
     /// Whether the folder was scanned, so that `newest`, `good` and `damaged` describe its contents.
     pub looked: bool,
-    /// The newest good backup.
+    /// The newest good backup that is not dated in the future.
     pub newest: Option<Backup>,
     /// Number of good backups, at most the number to keep.
     pub good: usize,
@@ -97,7 +97,8 @@ pub(in crate::server) struct Backups {
     keep: usize,
     leads: bool,
     phase: Phase,
-    newest: Option<Backup>,
+    /// The newest good backup, a time, and the backup's age at that time. From then on the wall clock does not matter.
+    newest: Option<(Backup, Instant, Duration)>,
     good: usize,
     damaged: usize,
     /// Whether the last request of this leadership failed.
@@ -193,9 +194,10 @@ impl Backups {
     }
 
     /// Returns the values of the backup gauges.
-    pub(in crate::server) fn gauges(&self, wall: WallTime) -> [(Id, f64); 4] {
+    pub(in crate::server) fn gauges(&self, now: Instant) -> [(Id, f64); 4] {
         let newest = self.newest.as_ref();
-        let (age, bytes) = newest.map_or((0.0, 0), |newest| (age(wall, newest).as_secs_f64(), newest.bytes));
+        let (age, bytes) =
+            newest.map_or((0.0, 0), |(newest, at, age)| ((*age + now.since(*at)).as_secs_f64(), newest.bytes));
         [
             (Id::BackupAge, age.floor()),
             (Id::BackupSize, bytes as f64),
@@ -213,7 +215,13 @@ impl Backups {
             return None;
         }
         if report.looked {
-            (self.newest, self.good, self.damaged) = (report.newest.clone(), report.good, report.damaged.len());
+            let known = self.newest.take().filter(|(known, ..)| Some(known) == report.newest.as_ref());
+            let aged = |newest: &Backup| match report.taken {
+                true => (newest.clone(), since, Duration::ZERO),
+                false => (newest.clone(), now, age(wall, newest)),
+            };
+            self.newest = known.or_else(|| report.newest.as_ref().map(aged));
+            (self.good, self.damaged) = (report.good, report.damaged.len());
         }
         self.is_failing = report.error.is_some();
         if report.error.is_some() {
@@ -221,12 +229,7 @@ impl Backups {
             self.phase = if take { Phase::Due(now + retry) } else { Phase::New(now + retry) };
             return Some(retry);
         }
-        // An earlier backup's age comes from the wall clock, and counts as zero if that clock was set back.
-        let (from, age) = match &report.newest {
-            _ if report.taken => (since, Duration::ZERO),
-            Some(newest) => (now, age(wall, newest)),
-            None => (now, self.every),
-        };
+        let (from, age) = self.newest.as_ref().map_or((now, self.every), |(_, at, age)| (*at, *age));
         self.phase = Phase::Due(from + self.every.saturating_sub(age));
         None
     }
@@ -305,7 +308,7 @@ mod tests {
         let taken = BackupReport { taken: true, ..holds(Some(WALL)) };
         assert_eq!(backups.end(began + MINUTE * 5, wall(MINUTE * 5), &taken), None);
         assert_eq!(backups.next(), Some(began + HOUR));
-        assert_eq!(backups.newest.as_ref().map(|newest| age(wall(MINUTE * 5), newest)), Some(MINUTE * 5));
+        assert_eq!(backups.gauges(began + MINUTE * 5)[0], (Id::BackupAge, 300.0));
     }
 
     #[test]

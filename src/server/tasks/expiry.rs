@@ -1,4 +1,4 @@
-//! The leader task that expires locks and tokens, and grants every lock a grace period when leadership begins.
+//! The leader task that expires locks, and grants every lock a grace period when leadership begins.
 //!
 //! Deadlines come from the state: only the time of the next check is kept here. Expiry is an ordinary log entry that
 //! names the lock's ID, so a lock that was renewed, released or acquired by someone else in the meantime is unaffected
@@ -9,7 +9,7 @@ use std::time::Duration;
 use log::Level;
 
 use crate::base::metric::Id;
-use crate::base::time::{Instant, SteadyTime};
+use crate::base::time::{Instant, SteadyTime, WallTime};
 use crate::consensus::Resolution;
 use crate::state::State;
 use crate::wire::entry::Command;
@@ -20,26 +20,24 @@ use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 /// Grace period that a new leader grants: no lock expires before it has passed, so that holders who could not reach a
 /// leader can renew (R8.3). Documented in `holdfastd(8)`.
 pub const LOCK_LEADER_GRACE: Duration = Duration::from_secs(10);
-/// Maximum number of locks or tokens named in one entry (R8.22).
+/// Maximum number of locks named in one entry (R8.22).
 const NAMES_AN_ENTRY: usize = 256;
 /// Maximum number of lock expiry entries in flight.
 const ENTRIES_AT_ONCE: usize = 4;
 /// Minimum interval between two rounds of lock expiry.
 const LOCKS_PAUSE: Duration = Duration::from_millis(20);
-/// Minimum interval between two rounds of token expiry, and the delay after an entry that could not be written.
+/// Delay after an entry that could not be written.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 
-/// The schedule of lock and token expiry, and its entries in flight.
+/// The schedule of lock expiry, and its entries in flight.
 #[derive(Debug, Default)]
-pub(in crate::server) struct LockAndTokenExpiry {
+pub(in crate::server) struct LockExpiry {
     /// An estimate of log time, extrapolated from the last entry of this leadership.
     time: SteadyTime,
     /// Time of the next check; `None` while nothing can be due.
     next: Option<Instant>,
     locks_in_flight: usize,
     locks_not_before: Instant,
-    tokens_in_flight: bool,
-    tokens_not_before: Instant,
     grace: Grace,
     /// Whether any lock is held, so that a renewal may be expected.
     has_holders: bool,
@@ -54,7 +52,7 @@ enum Grace {
     Given,
 }
 
-impl LockAndTokenExpiry {
+impl LockExpiry {
     /// Returns the time of the next check.
     pub(super) fn next(&self) -> Option<Instant> {
         self.next
@@ -98,42 +96,19 @@ impl LockAndTokenExpiry {
         if self.grace == Grace::Wanted {
             self.give_grace(now, state, actions);
         }
-        let mut next: Vec<Instant> = self.next.into_iter().collect();
-        let (lock, token) = (state.next_lock_due(), state.next_token_expiry());
-        if lock.is_none() && token.is_none() {
+        let Some(due) = state.next_lock_due() else { return };
+        let time = self.time.read(now, WallTime::default(), state.time_unix_nanos(), false);
+        if self.locks_in_flight > 0 || self.grace != Grace::Given {
             return;
         }
-        let follows = state.lock_count() == 0;
-        let time = self.time.read(now, at.wall, state.time_unix_nanos(), follows);
-        let when = |due: i64| now + Duration::from_nanos(u64::try_from(due.saturating_sub(time)).unwrap_or(0));
-        if let Some(due) = lock
-            && self.locks_in_flight == 0
-            && self.grace == Grace::Given
-        {
-            let when = when(due).max(self.locks_not_before);
-            // A renewal may be waiting unread in a socket, so expire only up to the time by which all input has been
-            // read.
-            let unheard = i64::try_from(now.since(at.heard).as_nanos()).unwrap_or(i64::MAX);
-            let heard = time.saturating_sub(unheard);
-            if when <= now && due <= heard {
-                self.end_locks(now, heard, state, actions);
-            }
-            if self.locks_in_flight == 0 {
-                next.push(when.max(self.locks_not_before));
-            }
+        let when = now + Duration::from_nanos(u64::try_from(due.saturating_sub(time)).unwrap_or(0));
+        // A renewal may be waiting unread in a socket, so expire only up to the time by which all input has been read.
+        let unheard = i64::try_from(now.since(at.heard).as_nanos()).unwrap_or(i64::MAX);
+        let heard = time.saturating_sub(unheard);
+        if self.locks_not_before <= now && due <= heard {
+            self.end_locks(now, heard, state, actions);
         }
-        if let Some(due) = token
-            && !self.tokens_in_flight
-        {
-            let when = when(due).max(self.tokens_not_before);
-            if when <= now {
-                self.end_tokens(now, time, state, actions);
-            }
-            if !self.tokens_in_flight {
-                next.push(when.max(self.tokens_not_before));
-            }
-        }
-        self.next = next.into_iter().min();
+        self.next = (self.locks_in_flight == 0).then(|| when.max(self.locks_not_before));
     }
 
     fn give_grace(&mut self, now: Instant, state: &State, actions: &mut TaskActions) {
@@ -155,18 +130,6 @@ impl LockAndTokenExpiry {
             self.locks_in_flight += 1;
             let command = Command::LocksExpire { locks: locks.to_vec() };
             actions.push_back(TaskAction::Propose(command, WritePurpose::LocksExpired(locks.to_vec())));
-        }
-    }
-
-    fn end_tokens(&mut self, now: Instant, time: i64, state: &State, actions: &mut TaskActions) {
-        let accessor_ids = state.tokens_expired(time, NAMES_AN_ENTRY);
-        self.tokens_not_before = now + LONG_PAUSE;
-        // Readers with one of these tokens must be told that it has expired, not that it is unknown.
-        actions.push_back(TaskAction::RecheckPermissions);
-        if !accessor_ids.is_empty() {
-            self.tokens_in_flight = true;
-            actions
-                .push_back(TaskAction::Propose(Command::AclExpireTokens { accessor_ids }, WritePurpose::TokensExpired));
         }
     }
 
@@ -205,11 +168,6 @@ impl LockAndTokenExpiry {
         } else {
             self.locks_not_before = at.now + LONG_PAUSE;
         }
-        self.check(at, actions);
-    }
-
-    pub(super) fn on_tokens(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
-        self.tokens_in_flight = false;
         self.check(at, actions);
     }
 }

@@ -12,6 +12,7 @@ mod orphans;
 pub(crate) mod reencrypt;
 pub(crate) mod restore;
 mod sessions;
+mod tokens;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,12 +28,13 @@ use crate::wire::entry::Command;
 use crate::wire::entry::var::LockName;
 
 use self::backups::{BackupReport, Backups};
-use self::expiry::LockAndTokenExpiry;
+use self::expiry::LockExpiry;
 use self::heartbeat::HeartbeatSettings;
 use self::heartbeat_expiry::HeartbeatExpiry;
 use self::orphans::OrphanedSessions;
 use self::reencrypt::{ReencryptedBatch, Reencryption};
 use self::sessions::SessionExpiry;
+use self::tokens::TokenExpiry;
 
 /// The time, state and leadership status that a task runs with.
 pub(super) struct TaskContext<'a> {
@@ -120,7 +122,8 @@ pub(super) enum WritePurpose {
 /// All leader tasks, and their pending actions.
 pub(super) struct LeaderTasks {
     pub(super) heartbeat_expiry: HeartbeatExpiry,
-    pub(super) expiry: LockAndTokenExpiry,
+    pub(super) expiry: LockExpiry,
+    tokens: TokenExpiry,
     pub(super) sessions: SessionExpiry,
     owners: OrphanedSessions,
     pub(super) resealing: Reencryption,
@@ -132,7 +135,8 @@ impl LeaderTasks {
     pub(super) fn new(times: HeartbeatSettings, backups: Backups) -> LeaderTasks {
         LeaderTasks {
             heartbeat_expiry: HeartbeatExpiry::new(times),
-            expiry: LockAndTokenExpiry::default(),
+            expiry: LockExpiry::default(),
+            tokens: TokenExpiry::default(),
             sessions: SessionExpiry::default(),
             owners: OrphanedSessions::default(),
             resealing: Reencryption::default(),
@@ -150,6 +154,7 @@ impl LeaderTasks {
                     self.expiry.begin();
                 }
                 self.expiry.check(at, actions);
+                self.tokens.check(at, actions);
                 self.sessions.look_again(at, actions);
                 self.owners.look(at, true, actions);
             }
@@ -157,6 +162,9 @@ impl LeaderTasks {
                 self.heartbeat_expiry.on_due(at, silent_server, actions);
                 if self.expiry.next().is_some_and(|next| next <= at.now) {
                     self.expiry.check(at, actions);
+                }
+                if self.tokens.next().is_some_and(|next| next <= at.now) {
+                    self.tokens.check(at, actions);
                 }
                 if self.sessions.next().is_some_and(|next| next <= at.now) {
                     self.owners.look(at, false, actions);
@@ -169,7 +177,7 @@ impl LeaderTasks {
                 WritePurpose::NodeDown(node_id) => self.heartbeat_expiry.on_settled(at, &node_id, resolution),
                 WritePurpose::Grace => self.expiry.on_grace(at, resolution, actions),
                 WritePurpose::LocksExpired(locks) => self.expiry.on_locks(at, &locks, resolution, actions),
-                WritePurpose::TokensExpired => self.expiry.on_tokens(at, actions),
+                WritePurpose::TokensExpired => self.tokens.on_settled(at, actions),
                 WritePurpose::SessionsExpired(ids) => self.sessions.on_settled(at, &ids, resolution, actions),
                 WritePurpose::SessionClosed => self.owners.on_closed(at, actions),
                 WritePurpose::Reseal => self.resealing.on_settled(at.now, resolution, actions),
@@ -197,7 +205,7 @@ impl LeaderTasks {
     pub(super) fn deadlines(&self) -> [(&'static str, Option<Instant>); 5] {
         [
             ("heartbeats", self.heartbeat_expiry.next()),
-            ("locks and tokens", self.expiry.next()),
+            ("locks and tokens", self.expiry.next().into_iter().chain(self.tokens.next()).min()),
             ("sessions", self.sessions.next()),
             ("variables under a new key", self.resealing.next()),
             ("backups", self.backups.next()),

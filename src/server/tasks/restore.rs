@@ -4,6 +4,8 @@
 //! One restore runs at a time. The state changes only with the last entry, so any earlier failure changes nothing. This
 //! module knows no connections: a caller is the key of its served stream, on which it receives the result.
 
+pub(in crate::server) mod plan;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
@@ -11,16 +13,19 @@ use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 
+use self::plan::{Plan, Target};
 use crate::api::operator::snapshot::RESTORE_FAILED;
 use crate::base::id::Index;
 use crate::base::slab::Key;
 use crate::consensus::Resolution;
+use crate::state::keyring::SigningKey;
 use crate::state::{ApplyResult, State};
 use crate::wire::archive::{self, MAX_ARCHIVE_BYTES, Meta};
 use crate::wire::class::NO_LEADER;
 use crate::wire::entry::Command;
 use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use crate::wire::msgpack::{Bytes, Messages, Msg};
+use crate::wire::raft::KeyFile;
 use crate::wire::streaming::StreamErrWrapper;
 
 /// Bytes of the state per log entry.
@@ -41,6 +46,8 @@ pub(in crate::server) type RestoreResult<T> = Result<T, (u16, String)>;
 struct Restore {
     /// The stream that receives the result, unless it is gone.
     caller: Option<Key>,
+    /// Whether the caller accepts missing keys, or the earlier command to end the restore.
+    force: bool,
     phase: Phase,
 }
 
@@ -49,6 +56,8 @@ enum Phase {
     Receiving(Vec<u8>),
     /// The archive is being unpacked and validated, by the job with this run number.
     Unpacking(u64),
+    /// The snapshot's keys are being looked for on the disk.
+    ReadingKeys(Writing),
     /// The state is being written to the log.
     Writing(Writing),
 }
@@ -56,6 +65,7 @@ enum Phase {
 struct Writing {
     id: u64,
     unpacked: Arc<Unpacked>,
+    plan: Plan,
     begun: bool,
     offset: usize,
     in_flight: usize,
@@ -71,6 +81,12 @@ pub struct Unpacked {
     pub sha256: [u8; 32],
     /// Tag of the newest log command that a build must know to read this state.
     pub newest_command: u64,
+    /// API index of the state.
+    index: u64,
+    /// Date of the state's last entry, in nanoseconds since the Unix epoch.
+    date: i64,
+    /// The keys that encrypt the state's variables.
+    keys: Vec<Arc<SigningKey>>,
 }
 
 impl fmt::Debug for Unpacked {
@@ -94,8 +110,8 @@ fn looked_through(bytes: &[u8]) -> Result<(Meta, Vec<u8>, State), String> {
     }
     let (meta, state) = archive::read(bytes).map_err(|error| error.to_string())?;
     let read = crate::state::snapshot::read(&state).map_err(|error| error.to_string())?;
-    if read.index().0 != meta.index {
-        return Err(format!("state is of index {}, not {}", read.index(), meta.index));
+    if read.api_index().0 != meta.index {
+        return Err(format!("state is of index {}, not {}", read.api_index(), meta.index));
     }
     Ok((meta, state, read))
 }
@@ -108,13 +124,24 @@ pub(in crate::server) fn unpack(bytes: &[u8]) -> Result<Unpacked, String> {
     let (_, state, read) = looked_through(bytes).map_err(|error| format!("{RESTORE_FAILED}{error}"))?;
     let mut sha256 = [0; 32];
     sha256.copy_from_slice(digest(&SHA256, &state).as_ref());
-    Ok(Unpacked { state, sha256, newest_command: read.newest_command() })
+    let keys = read.signing_keys().iter().filter(|key| read.is_key_used(&key.key_id)).cloned().collect();
+    let (index, date) = (read.api_index().0, read.date_unix_nanos());
+    Ok(Unpacked { state, sha256, newest_command: read.newest_command(), index, date, keys })
+}
+
+/// Returns the error of a restore that would do harm unless the caller prepares or forces it.
+fn refusal(why: String) -> (u16, String) {
+    (409, format!("{RESTORE_FAILED}{why}. Nothing was changed"))
 }
 
 /// An action that a restore asks the server to perform.
 pub(in crate::server) enum RestoreAction {
     /// Unpack this archive, and report the result to [`Restores::on_unpacked`].
     Unpack { run: u64, archive: Arc<Vec<u8>> },
+    /// Read the files of these keys, and report them with this ID to [`Restores::on_key_files`].
+    ReadKeys(u64, Vec<String>),
+    /// Log this warning.
+    Warn(String),
     /// Propose this command, and report the resolution to [`Restores::on_settled`].
     Propose(Command, u64),
     /// The restore has ended. Send the result to the caller, if it is still there.
@@ -142,14 +169,14 @@ impl Restores {
     ///
     /// # Errors
     /// Another restore is under way, or this server does not lead.
-    pub(in crate::server) fn begin(&mut self, caller: Key, leads: bool) -> RestoreResult<()> {
+    pub(in crate::server) fn begin(&mut self, caller: Key, leads: bool, force: bool) -> RestoreResult<()> {
         if self.current.is_some() {
             return Err((429, "another snapshot is being restored".to_owned()));
         }
         if !leads {
             return Err((500, NO_LEADER.to_owned()));
         }
-        self.current = Some(Restore { caller: Some(caller), phase: Phase::Receiving(Vec::new()) });
+        self.current = Some(Restore { caller: Some(caller), force, phase: Phase::Receiving(Vec::new()) });
         Ok(())
     }
 
@@ -193,18 +220,55 @@ impl Restores {
         self.of(caller).is_some_and(|restore| !matches!(restore.phase, Phase::Receiving(_)))
     }
 
-    /// Starts writing an unpacked archive to the log, or fails the restore. `id` identifies the restore in the log.
-    pub(in crate::server) fn on_unpacked(&mut self, id: u64, run: u64, result: Result<Arc<Unpacked>, String>) {
+    /// Plans the restore of an unpacked archive, or fails it. `id` identifies the restore in the log.
+    pub(in crate::server) fn on_unpacked(
+        &mut self,
+        id: u64,
+        run: u64,
+        result: Result<Arc<Unpacked>, String>,
+        target: &Target<'_>,
+    ) {
         let is_its = |restore: &&mut Restore| matches!(restore.phase, Phase::Unpacking(its) if its == run);
         let Some(restore) = self.current.as_mut().filter(is_its) else { return };
-        match result {
-            Ok(unpacked) => {
-                restore.phase =
-                    Phase::Writing(Writing { id, unpacked, begun: false, offset: 0, in_flight: 0, ending: false });
+        let planned = result.map_err(|text| (500, text)).and_then(|unpacked| {
+            let plan = Plan::new(&unpacked, target, restore.force).map_err(refusal)?;
+            Ok(Writing { id, unpacked, plan, begun: false, offset: 0, in_flight: 0, ending: false })
+        });
+        let writing = match planned {
+            Ok(writing) => writing,
+            Err(error) => return self.end(Err(error)),
+        };
+        let key_ids = writing.plan.keys_to_read();
+        restore.phase = Phase::ReadingKeys(writing);
+        if key_ids.is_empty() {
+            return self.on_key_files(id, &[]);
+        }
+        self.actions.push_back(RestoreAction::ReadKeys(id, key_ids));
+    }
+
+    /// Starts writing the state to the log, or fails the restore if keys are missing.
+    pub(in crate::server) fn on_key_files(&mut self, id: u64, files: &[(String, KeyFile)]) {
+        let is_its = |restore: &mut Restore| matches!(&restore.phase, Phase::ReadingKeys(its) if its.id == id);
+        let Some(Restore { caller, force, phase: Phase::ReadingKeys(writing) }) = self.current.take_if(is_its) else {
+            return;
+        };
+        let checked = writing.plan.check_keys(files, force);
+        self.current = Some(Restore { caller, force, phase: Phase::Writing(writing) });
+        match checked {
+            Ok(warnings) => {
+                self.actions.extend(warnings.into_iter().map(RestoreAction::Warn));
                 self.write();
             }
-            Err(text) => self.end(Err((500, text))),
+            Err(why) => self.end(Err(refusal(why))),
         }
+    }
+
+    /// Returns the command that drops the chunks of a restore that nobody will finish, if `state` has any.
+    pub(in crate::server) fn cleanup(&self, state: &State) -> Option<Command> {
+        let is_ours = |id| matches!(&self.current, Some(Restore { phase: Phase::Writing(ours), .. }) if ours.id == id);
+        // A wrong checksum ends the restore and changes nothing else.
+        let id = state.restore_under_way().filter(|id| !is_ours(*id))?;
+        Some(Command::RestoreEnd(RestoreEnd { id, sha256: Bytes::default() }))
     }
 
     /// Proposes the next entries, up to the limit in flight.
@@ -227,7 +291,7 @@ impl Restores {
         if writing.in_flight == 0 && !writing.ending {
             writing.ending = true;
             writing.in_flight = 1;
-            commands.push(Command::RestoreEnd(RestoreEnd { id, sha256: Bytes(unpacked.sha256.to_vec()) }));
+            commands.push(writing.plan.last_command(RestoreEnd { id, sha256: Bytes(unpacked.sha256.to_vec()) }));
         }
         self.actions.extend(commands.into_iter().map(|command| RestoreAction::Propose(command, id)));
     }

@@ -67,9 +67,15 @@ fn an_election_raises_no_alarm_but_a_lasting_one_does() {
 
 #[test]
 fn a_leader_is_unavailable_until_it_has_a_key_and_degraded_while_it_lacks_one() {
-    let first = Rig::new();
-    let mut rig = Rig::on(State::clone(&first.root.load()), BTreeMap::from([("other".to_owned(), [1; 32])]));
-    rig.wait(6 * SECOND);
+    let mut first = Rig::new();
+    let without_its_key = |first: &Rig| {
+        let mut rig = Rig::on(State::clone(&first.root.load()), BTreeMap::from([("other".to_owned(), [1; 32])]));
+        rig.wait(6 * SECOND);
+        rig
+    };
+    assert_eq!(conditions(&mut without_its_key(&first)), NONE, "the key encrypts nothing");
+    first.put("a", &first.newest(), b"\x80");
+    let mut rig = without_its_key(&first);
     assert_eq!(conditions(&mut rig), ["degraded missing_keys"]);
 
     rig.disk = Ok(false);

@@ -8,5 +8,6 @@ mod machines;
 mod operators;
 mod rechecks;
 mod relay;
+mod restores;
 pub(super) mod rig;
 mod sessions;

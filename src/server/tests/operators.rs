@@ -19,13 +19,13 @@ impl Rig {
         self.call("Keyring.Rotate", &KeyringRotateRequest { full, write: write(), ..Default::default() })
     }
 
-    fn put(&mut self, path: &str, key_id: &str, plain: &[u8]) {
+    pub(super) fn put(&mut self, path: &str, key_id: &str, plain: &[u8]) {
         let sealed = Some(self.sealer(key_id).seal("default", path, 1, plain).unwrap());
         let op = VarOp { namespace: "default".into(), path: path.into(), sealed, ..VarOp::default() };
         self.apply(Command::VarApply(VarApply { ops: vec![op] }));
     }
 
-    fn newest(&self) -> String {
+    pub(super) fn newest(&self) -> String {
         self.root.load().signing_keys().last().unwrap().key_id.clone()
     }
 
@@ -45,7 +45,7 @@ impl Rig {
     }
 
     /// Saves a snapshot.
-    fn save(&mut self) -> Vec<u8> {
+    pub(super) fn save(&mut self) -> Vec<u8> {
         let options = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
         let conn = self.stream("Operator.SnapshotSave", &options);
         let bytes = self.heard(conn);
@@ -53,7 +53,7 @@ impl Rig {
         let first = SnapshotSaveResponse::decode(&mut d).unwrap();
         assert_eq!((first.error_code, first.error_msg.as_str()), (0, ""));
         assert!(first.snapshot_checksum.starts_with("sha-256="), "{}", first.snapshot_checksum);
-        assert_eq!(first.meta.index, self.root.load().index().0);
+        assert_eq!(first.meta.index, self.root.load().api_index().0);
         bytes[d.position()..].to_vec()
     }
 
@@ -62,13 +62,13 @@ impl Rig {
         self.stream("Operator.SnapshotRestore", &write())
     }
 
-    fn answered(&mut self, conn: ConnId) -> Option<SnapshotSaveResponse> {
+    pub(super) fn answered(&mut self, conn: ConnId) -> Option<SnapshotSaveResponse> {
         let bytes = self.heard(conn);
         (!bytes.is_empty()).then(|| SnapshotSaveResponse::from_bytes(&bytes).unwrap())
     }
 
     /// Restores, in frames of so many bytes.
-    fn restore(&mut self, archive: &[u8], frame_bytes: usize) -> SnapshotSaveResponse {
+    pub(super) fn restore(&mut self, archive: &[u8], frame_bytes: usize) -> SnapshotSaveResponse {
         let conn = self.begin_restore();
         for part in archive.chunks(frame_bytes) {
             self.say(conn, &frame(part));
@@ -78,15 +78,15 @@ impl Rig {
     }
 }
 
-fn write() -> WriteRequest {
+pub(super) fn write() -> WriteRequest {
     WriteRequest { region: "global".to_owned(), ..WriteRequest::default() }
 }
 
-fn frame(bytes: &[u8]) -> Vec<u8> {
+pub(super) fn frame(bytes: &[u8]) -> Vec<u8> {
     StreamErrWrapper { error: None, payload: Some(Bytes(bytes.to_vec())) }.to_bytes()
 }
 
-fn last_frame(text: &str) -> Vec<u8> {
+pub(super) fn last_frame(text: &str) -> Vec<u8> {
     StreamErrWrapper { error: Some(StreamError { message: text.to_owned(), code: None }), payload: None }.to_bytes()
 }
 
@@ -178,7 +178,7 @@ fn all_variables_are_put_under_a_new_key_and_the_old_one_can_go() {
         assert_eq!(open(var), open(was), "{}", var.path);
         assert_eq!((var.modify_index, var.modify_time), (was.modify_index, was.modify_time), "nobody sees a change");
     }
-    assert!(state.index().0 > before.index().0 + 4, "in several entries");
+    assert!(state.api_index().0 > before.index().0 + 4, "in several entries");
     let delete = |key_id: &str| KeyringDeleteRequest { key_id: key_id.to_owned(), write: write() };
     let conn = rig.call("Keyring.Delete", &delete(&key.key_id));
     let error = rig.answer::<KeyringRotateResponse>(conn).unwrap_err();

@@ -81,6 +81,41 @@ fn a_parked_query_ends_with_the_right_to_it() {
     assert_eq!(rig.answer::<NodeListResponse>(conn).unwrap_err(), "Permission denied");
 }
 
+/// Gives the token an expiration time `seconds` from now, and returns a query that is parked with it.
+fn park_until_expiry(rig: &mut Rig, seconds: i64) -> ConnId {
+    let known = rig.root.load().tokens_from("").next().unwrap().body.clone();
+    write(rig, Command::AclDeleteTokens { accessor_ids: vec![ACCESSOR.to_owned()] });
+    let expiration_time =
+        Some(crate::wire::body::node::go_time(rig.server.ctx.wall.unix_nanos() + seconds * 1_000_000_000));
+    write(rig, Command::AclUpsertTokens { tokens: vec![AclToken { expiration_time, ..known }] });
+    let query = QueryOptions { min_query_index: 1 << 40, allow_stale: true, ..query() };
+    rig.call("Node.List", &NodeListRequest { query, ..NodeListRequest::default() })
+}
+
+#[test]
+fn a_query_ends_with_its_token_although_the_deletion_is_deferred() {
+    let mut rig = rig();
+    let conn = park_until_expiry(&mut rig, 10);
+    // The calendar has just been corrected from a year behind.
+    write(&mut rig, Command::CalendarSet { offset: -365 * 86_400 * 1_000_000_000 });
+    write(&mut rig, Command::CalendarSet { offset: 0 });
+    rig.wait(std::time::Duration::from_secs(9));
+    assert!(rig.heard(conn).is_empty());
+    rig.wait(std::time::Duration::from_secs(100));
+    assert_eq!(rig.answer::<NodeListResponse>(conn).unwrap_err(), "Permission denied");
+    assert!(rig.proposed.iter().all(|command| !matches!(command, Command::AclExpireTokens { .. })));
+}
+
+#[test]
+fn deletions_of_tokens_back_off_while_log_time_lags() {
+    let mut rig = rig();
+    park_until_expiry(&mut rig, 10);
+    rig.log_lag = std::time::Duration::from_secs(500);
+    rig.wait(std::time::Duration::from_secs(600));
+    let tries = rig.proposed.iter().filter(|command| matches!(command, Command::AclExpireTokens { .. })).count();
+    assert!((2..20).contains(&tries) && rig.root.load().tokens_from("").count() == 0, "{tries}");
+}
+
 #[test]
 fn a_connection_leads_to_the_machine_that_has_the_id() {
     let mut rig = Rig::new();

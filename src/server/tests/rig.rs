@@ -9,6 +9,7 @@ use crate::conn::Limits;
 use crate::consensus::{LEASE_FOR_EVER, Leadership, Notice, Proposal, Resolution};
 use crate::server::Server;
 use crate::server::calls::run::run_job;
+use crate::server::io::ClusterOutput;
 use crate::server::io::{Input, JobOutcome, Listener, Output, Settings};
 use crate::state::State;
 use crate::wire::body::node_call::{NodeArgument, NodeRegisterRequest};
@@ -16,6 +17,7 @@ use crate::wire::body::query::WriteRequest;
 use crate::wire::entry::session::SessionStamp;
 use crate::wire::entry::{Command, Entry};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw};
+use crate::wire::raft::KeyFile;
 use crate::wire::rpc::{ReplyHead, RequestHead};
 use arc_swap::ArcSwap;
 use ring::signature::{Ed25519KeyPair, KeyPair};
@@ -147,7 +149,7 @@ impl Rig {
     }
 
     pub(in crate::server) fn feed(&mut self, input: Input<'_>) {
-        let wall = WallTime::from_unix_nanos(START);
+        let wall = self.wall();
         self.server.handle_input(self.now, wall, input);
         loop {
             let Some(output) = self.server.poll_output() else {
@@ -176,6 +178,10 @@ impl Rig {
                     Ok(true) => self.answer_keys(),
                     _ => Vec::new(),
                 }
+            }
+            Output::Cluster(ClusterOutput::ReadKeys(key_ids)) => {
+                let file = |id: String| self.keys.get(&id).map(|seed| (id, KeyFile(pkcs8(seed))));
+                vec![Input::KeyFiles(key_ids.into_iter().filter_map(file).collect())]
             }
             Output::ForgetKey { key_id } => {
                 self.keys.remove(&key_id);
@@ -222,8 +228,9 @@ impl Rig {
                 continue;
             }
             let (index, applied) = self.apply_in(session, command);
+            notices.push(Notice::IndexOffset(self.root.load().index_offset()));
             notices.push(Notice::Applied { index, touched: applied.touched, events: applied.events });
-            let resolution = Resolution::Applied { index, result: applied.result };
+            let resolution = Resolution::Applied { index: self.root.load().api_index(), result: applied.result };
             notices.push(Notice::Resolved { id, resolution });
         }
         notices
@@ -272,9 +279,13 @@ impl Rig {
         VariableCipher::new(keys.collect(), active).unwrap()
     }
 
+    fn wall(&self) -> WallTime {
+        WallTime::from_unix_nanos(START + i64::try_from(self.now.since(Instant::ZERO).as_nanos()).unwrap())
+    }
+
     /// Passes an input to the server without performing its outputs.
     pub(in crate::server) fn hand_in(&mut self, input: Input<'_>) {
-        self.server.handle_input(self.now, WallTime::from_unix_nanos(START), input);
+        self.server.handle_input(self.now, self.wall(), input);
     }
 
     /// Lets time pass, with every time-out that is wanted.

@@ -277,7 +277,7 @@ impl LockQueue {
         }
         // The lock may have been released since the handler ran. The first call runs again only if the state has
         // changed.
-        if self.first(&place) != Some(id) || cx.current_state.load().index().0 > decided_at {
+        if self.first(&place) != Some(id) || cx.current_state.load().api_index().0 > decided_at {
             self.step_line(cx, &place);
         }
     }
@@ -319,7 +319,7 @@ impl LockQueue {
         }
         let turn = cx.calls.active(id).and_then(|active| active.lock_wait.clone());
         let Some(turn) = turn.filter(|_| finish.kind == VarOpKind::LockAcquire) else { return false };
-        let told = cx.notified_index;
+        let told = cx.notified_api_index;
         let waits = self.must_defer_refusal((cx.now, id), &turn, &cx.current_state.load(), told, may_free);
         if waits {
             self.wait_in_line(cx, id, None, cx.now + OTHERS_LOOK);

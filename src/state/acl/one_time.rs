@@ -60,7 +60,7 @@ impl OneTimeTokens {
     }
 
     pub(in crate::state) fn take(&mut self, at: EntryPosition, secret_id: &str) -> Applied {
-        let good = self.by_secret(secret_id).filter(|token| !is_expired(token, at.time_unix_nanos)).cloned();
+        let good = self.by_secret(secret_id).filter(|token| !is_expired(token, at.date_unix_nanos)).cloned();
         let Some(token) = good else {
             return Applied { result: ApplyResult::Refused(DENIED.to_owned()), ..Applied::default() };
         };
@@ -69,7 +69,7 @@ impl OneTimeTokens {
     }
 
     pub(in crate::state) fn expire(&mut self, at: EntryPosition) -> Applied {
-        let over = self.table.rows().filter(|token| is_expired(token, at.time_unix_nanos)).cloned();
+        let over = self.table.rows().filter(|token| is_expired(token, at.date_unix_nanos)).cloned();
         for token in over.collect::<Vec<_>>() {
             self.remove(at.index, &token.accessor_id);
         }

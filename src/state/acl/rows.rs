@@ -20,6 +20,9 @@ pub(in crate::state) const TOKENS: Section = Section {
     rows: |state| Box::new(state.acl.tokens.rows().map(|token| token.body.to_bytes())),
     restore_row: restore_token,
     restore_index: |state, index| state.acl.tokens.touch(index),
+    reconcile: |restored, current, restore| {
+        restored.acl.tokens.mark_restored(&current.acl.tokens, restore, |row| &mut row.body.modify_index);
+    },
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| {
         state.acl.tokens.lower(most, |token| {
@@ -44,6 +47,9 @@ pub(in crate::state) const POLICIES: Section = Section {
     rows: |state| Box::new(state.acl.policies.rows().map(|policy| policy.body.to_bytes())),
     restore_row: restore_policy,
     restore_index: |state, index| state.acl.policies.touch(index),
+    reconcile: |restored, current, restore| {
+        restored.acl.policies.mark_restored(&current.acl.policies, restore, |row| &mut row.body.modify_index);
+    },
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| {
         state.acl.policies.lower(most, |policy| {
@@ -68,6 +74,9 @@ pub(in crate::state) const ROLES: Section = Section {
     rows: |state| Box::new(state.acl.roles.rows().map(|role| role.to_bytes())),
     restore_row: restore_role,
     restore_index: |state, index| state.acl.roles.touch(index),
+    reconcile: |restored, current, restore| {
+        restored.acl.roles.mark_restored(&current.acl.roles, restore, |row| &mut row.modify_index);
+    },
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| {
         state.acl.roles.lower(most, |role| {
@@ -100,6 +109,7 @@ pub(in crate::state) const ONE_TIME_TOKENS: Section = Section {
         Ok(())
     },
     restore_index: State::touch_one_time_tokens,
+    reconcile: |_, _, _| {},
     // Drop them all: one that was used after the snapshot would become valid again.
     on_restore: |restored, _, _| restored.acl.one_time = OneTimeTokens::default(),
     lower_indexes: |_, _| {},
@@ -116,6 +126,7 @@ pub(in crate::state) const BOOTSTRAP: Section = Section {
     rows: |_| Box::new(std::iter::empty()),
     restore_row: |_, d| Err(d.error("a row where none belongs")),
     restore_index: |state, index| state.acl.bootstrap_index = index,
+    reconcile: |_, _, _| {},
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| state.acl.bootstrap_index = state.acl.bootstrap_index.min(most),
     listed_rows: |_| 0,

@@ -248,6 +248,12 @@ impl State {
         self.acl.expirations.get_min().map(|(at, _)| *at)
     }
 
+    /// Returns the earliest expiration time after `unix_nanos`.
+    pub(crate) fn next_token_expiry_after(&self, unix_nanos: i64) -> Option<i64> {
+        self.acl.expirations.get_max().filter(|(last, _)| *last > unix_nanos)?;
+        self.acl.expirations.range((unix_nanos + 1, Arc::from(""))..).next().map(|(at, _)| *at)
+    }
+
     /// Returns the accessors of up to `most` tokens that have expired at `unix_nanos`, earliest first.
     pub fn tokens_expired(&self, unix_nanos: i64, most: usize) -> Vec<String> {
         let over = self.acl.expirations.iter().take_while(|(at, _)| *at <= unix_nanos);

@@ -77,6 +77,11 @@ pub(in crate::state) const SECTION: Section = Section {
         Ok(())
     },
     restore_index: |state, index| state.node_pools.table.touch(index),
+    reconcile: |restored, current, restore| {
+        restored.node_pools.table.mark_restored(&current.node_pools.table, restore, |pool| &mut pool.modify_index);
+        // The list changes also if the snapshot is from before the first pool.
+        restored.node_pools.table.touch(restore.at.index);
+    },
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| state.node_pools.lower_indexes(most),
     listed_rows: |state| state.node_pools.table.len(),

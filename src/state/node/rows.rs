@@ -25,6 +25,7 @@ pub(in crate::state) const SECTION: Section = Section {
         Ok(())
     },
     restore_index: |state, index| state.nodes.restore_index(index),
+    reconcile: |restored, current, restore| restored.nodes.mark_restored(&current.nodes, restore),
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| state.nodes.lower_indexes(most),
     listed_rows: State::node_count,

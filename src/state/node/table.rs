@@ -14,6 +14,7 @@ use crate::base::id::Index;
 use crate::state::events::{self, Event};
 use crate::state::node::registration::Registration;
 use crate::state::node::{MAX_EVENTS, Node, NodeStatus};
+use crate::state::restore::Restoring;
 use crate::state::secret::{SecretIndex, same_secret};
 use crate::state::table::{EntryPosition, Table};
 use crate::state::watch::WatchKey;
@@ -27,7 +28,7 @@ const DRAIN: &str = "Drain";
 
 impl EntryPosition {
     fn unix_seconds(self) -> i64 {
-        self.time_unix_nanos.div_euclid(1_000_000_000)
+        self.date_unix_nanos.div_euclid(1_000_000_000)
     }
 
     fn event(self, subsystem: &str, message: &str) -> NodeEvent {
@@ -35,7 +36,7 @@ impl EntryPosition {
             message: message.to_owned(),
             subsystem: subsystem.to_owned(),
             details: None,
-            timestamp: go_time(self.time_unix_nanos),
+            timestamp: go_time(self.date_unix_nanos),
             create_index: self.index.0,
         }
     }
@@ -86,6 +87,11 @@ impl Nodes {
     /// Sets the table's index from a snapshot.
     pub(in crate::state) fn restore_index(&mut self, index: Index) {
         self.table.touch(index);
+    }
+
+    /// Marks the nodes that a restore changes.
+    pub(in crate::state) fn mark_restored(&mut self, current: &Nodes, restore: Restoring) {
+        self.table.mark_restored(&current.table, restore, |node| &mut node.modify_index);
     }
 
     /// Caps every node's indexes at `most` and sets the table's index to it.
@@ -226,7 +232,7 @@ impl Nodes {
         node.status_updated_at = at.unix_seconds();
         if let Some(last) = &mut node.last_drain {
             last.status = "complete".to_owned();
-            last.updated_at = go_time(at.time_unix_nanos);
+            last.updated_at = go_time(at.date_unix_nanos);
         }
         self.write(at, node, events::NODE_DRAIN)
     }
@@ -400,7 +406,7 @@ fn known_node(at: EntryPosition, registration: &Registration<'_>, stored: &Node)
 fn push_event(node: &mut Node, at: EntryPosition, mut event: NodeEvent) {
     event.create_index = at.index.0;
     if event.timestamp == Bytes::default() {
-        event.timestamp = go_time(at.time_unix_nanos);
+        event.timestamp = go_time(at.date_unix_nanos);
     }
     node.events.push(event);
     let surplus = node.events.len().saturating_sub(MAX_EVENTS);
@@ -410,16 +416,16 @@ fn push_event(node: &mut Node, at: EntryPosition, mut event: NodeEvent) {
 /// Fills in a strategy's times. It starts at this entry, unless it changes a drain in progress.
 fn timed_strategy(asked: &DrainStrategy, at: EntryPosition, running: Option<&DrainStrategy>) -> DrainStrategy {
     let force_deadline = match asked.deadline {
-        1.. => go_time(at.time_unix_nanos.saturating_add(asked.deadline)),
+        1.. => go_time(at.date_unix_nanos.saturating_add(asked.deadline)),
         _ => go_zero_time(),
     };
-    let started_at = running.map_or_else(|| go_time(at.time_unix_nanos), |running| running.started_at.clone());
+    let started_at = running.map_or_else(|| go_time(at.date_unix_nanos), |running| running.started_at.clone());
     DrainStrategy { force_deadline, started_at, ..asked.clone() }
 }
 
 /// Brings LastDrain up to date, before the strategy is changed.
 fn note_drain(node: &mut Node, at: EntryPosition, update: &DrainUpdate<'_>) {
-    let now = go_time(at.time_unix_nanos);
+    let now = go_time(at.date_unix_nanos);
     let status = if update.strategy.is_some() { "draining" } else { "canceled" };
     let running = node.last_drain.take().filter(|_| node.drain.is_some());
     let meta = Some(update.meta.clone()).filter(|meta| !meta.is_empty());

@@ -46,9 +46,9 @@ pub struct Session {
     pub id: u64,
     /// Parameters with which the session was opened.
     pub open: Arc<SessionOpen>,
-    /// Time of the entry that opened the session, in nanoseconds since the Unix epoch.
+    /// Date of the entry that opened the session, in nanoseconds since the Unix epoch.
     pub opened: i64,
-    /// Time of the last activity, in nanoseconds since the Unix epoch.
+    /// Log time of the last activity, in nanoseconds.
     pub active: i64,
     /// The client has received the reply to every write below this sequence number and will not retry them.
     pub acknowledged_below: u64,
@@ -96,7 +96,7 @@ impl Session {
         Session { id, open, opened, active, acknowledged_below, answers, answer_bytes, indexed_at: 0 }
     }
 
-    /// Returns the time at which the session expires, in nanoseconds since the Unix epoch.
+    /// Returns the log time at which the session expires, in nanoseconds.
     pub fn deadline(&self) -> i64 {
         self.active.saturating_add(self.open.ttl)
     }
@@ -207,7 +207,7 @@ impl Sessions {
         let session = Session {
             id: at.index.0,
             open: Arc::new(open.clone()),
-            opened: at.time_unix_nanos,
+            opened: at.date_unix_nanos,
             active: at.time_unix_nanos,
             ..Session::default()
         };
@@ -285,6 +285,13 @@ impl Sessions {
         for session in current.by_id.values() {
             self.remove(most, session.id);
             self.put(Arc::clone(session));
+        }
+    }
+
+    /// Counts every session as active at `time`, because its last activity is in the log time of another cluster.
+    pub(super) fn restart_ttls(&mut self, time: i64) {
+        for session in std::mem::take(self).by_id.values() {
+            self.put(Arc::new(Session { active: time, ..Session::clone(session) }));
         }
     }
 

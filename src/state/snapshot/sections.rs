@@ -12,8 +12,9 @@
 
 use crate::state::acl;
 use crate::state::node::{self, pools};
+use crate::state::restore::Restoring;
 use crate::state::section::{Section, tag};
-use crate::state::{State, keyring, namespaces, operator, servers, session, var};
+use crate::state::{State, keyring, namespaces, offsets, operator, restore, servers, session, var};
 
 /// Maximum number of sections that a snapshot's header may list.
 pub(super) const MAX_SECTIONS: usize = 64;
@@ -42,11 +43,12 @@ sections! {
     acl::rows::BOOTSTRAP,
     namespaces::SECTION => namespaces,
     operator::CONFIGURATIONS => operator,
-    operator::RESTORE,
+    restore::SECTION => restore,
     servers::SECTION => servers,
     session::rows::SECTION => sessions,
     pools::SECTION => node_pools,
     acl::rows::ONE_TIME_TOKENS,
+    offsets::SECTION => offsets,
 }
 
 // Checks the list at compile time.
@@ -79,13 +81,18 @@ impl State {
         SECTIONS.iter().map(|section| (section.listed_rows)(self)).sum()
     }
 
+    /// Reconciles every table of this snapshot with the `current` state that it is about to replace.
+    pub(in crate::state) fn reconcile(&mut self, current: &State, restore: Restoring) {
+        SECTIONS.iter().for_each(|section| (section.reconcile)(self, current, restore));
+    }
+
     /// Replaces this state with a snapshot that an operator restores. The index and the time stay, and every table
     /// that is in use counts as changed at that index.
     pub(in crate::state) fn replace_with(&mut self, mut restored: State) {
         for section in SECTIONS {
-            (section.on_restore)(&mut restored, self, self.index);
+            (section.on_restore)(&mut restored, self, self.api_index());
             if section.is_in_use(&restored) {
-                (section.lower_indexes)(&mut restored, self.index);
+                (section.lower_indexes)(&mut restored, self.api_index());
             }
         }
         *self = State { index: self.index, time_unix_nanos: self.time_unix_nanos, ..restored };

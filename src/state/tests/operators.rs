@@ -16,7 +16,7 @@ use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use crate::wire::entry::var::{EncryptedItems, VarApply, VarOp};
 use crate::wire::msgpack::{Bytes, SharedBytes};
 
-fn bytes(state: &State) -> Vec<u8> {
+pub(super) fn bytes(state: &State) -> Vec<u8> {
     write(state).flatten().collect()
 }
 
@@ -102,7 +102,7 @@ fn keys_come_and_go_and_the_newest_stays() {
 }
 
 /// A restore of these bytes, in pieces of so many.
-fn restore_of(id: u64, state: &[u8], piece: usize) -> Vec<Command> {
+pub(super) fn restore_of(id: u64, state: &[u8], piece: usize) -> Vec<Command> {
     let begin = Command::RestoreBegin(RestoreBegin { id, total_bytes: state.len() as u64 });
     let chunks = state.chunks(piece).enumerate().map(|(nth, part)| {
         let offset = (nth * piece) as u64;
@@ -114,7 +114,7 @@ fn restore_of(id: u64, state: &[u8], piece: usize) -> Vec<Command> {
 }
 
 /// A state at a high index with a little of everything.
-fn high() -> State {
+pub(super) fn high() -> State {
     let mut world = World::of((0..100).map(|_| Command::Noop));
     let namespace = Namespace { name: "apps".into(), ..Namespace::default() };
     for command in [

@@ -75,7 +75,7 @@ impl Locks {
 }
 
 impl VarLock {
-    /// Returns the time at which the lock is due for release, in nanoseconds since the Unix epoch.
+    /// Returns the log time at which the lock is due for release, in nanoseconds.
     pub(in crate::state) fn due(&self) -> i64 {
         self.deadline.saturating_add(self.delay.max(0))
     }
@@ -130,7 +130,7 @@ impl Vars {
         }
         let deadline = at.time_unix_nanos.saturating_add(lock.ttl);
         let renewed = VarLock { deadline, graced: false, ..VarLock::clone(lock) };
-        self.set_lock(&key, renewed);
+        self.replace_lock(&key, Some(Arc::new(renewed)));
         Applied::default()
     }
 
@@ -157,7 +157,7 @@ impl Vars {
             let lock = self.table.row(&key).and_then(|var| var.lock.as_ref());
             if let Some(lock) = lock.filter(|lock| !lock.graced && lock.deadline < least) {
                 let graced = VarLock { deadline: least, graced: true, ..VarLock::clone(lock) };
-                self.set_lock(&key, graced);
+                self.replace_lock(&key, Some(Arc::new(graced)));
             }
         }
         Applied::default()
@@ -188,11 +188,11 @@ impl Vars {
         Applied::default()
     }
 
-    /// Updates a lock's deadline, which does not count as a change to its variable.
-    fn set_lock(&mut self, key: &str, lock: VarLock) {
-        self.index_lock(key, Some(&lock));
+    /// Replaces a variable's lock without recording a change to the variable.
+    pub(super) fn replace_lock(&mut self, key: &str, lock: Option<Arc<VarLock>>) {
+        self.index_lock(key, lock.as_deref());
         if let Some(row) = self.table.row_mut(key) {
-            Arc::make_mut(row).lock = Some(Arc::new(lock));
+            Arc::make_mut(row).lock = lock;
         }
     }
 }

@@ -8,6 +8,7 @@
 
 pub(super) mod fences;
 mod locks;
+mod restore;
 pub(super) mod rows;
 pub(super) mod table;
 pub(crate) mod usage;
@@ -79,9 +80,9 @@ pub struct VarLock {
     pub delay: i64,
     /// Human-readable name of the holder.
     pub owner: Arc<str>,
-    /// Time of the entry that acquired the lock, in nanoseconds since the Unix epoch.
+    /// Date of the entry that acquired the lock, in nanoseconds since the Unix epoch.
     pub since: i64,
-    /// Time after which the lock cannot be renewed, in nanoseconds since the Unix epoch. It is released `delay` later.
+    /// Log time after which the lock cannot be renewed, in nanoseconds. It is released `delay` later.
     pub deadline: i64,
     /// Whether a new leader has extended the deadline since the last renewal.
     pub graced: bool,

@@ -29,6 +29,7 @@ pub(in crate::state) const VARS: Section = Section {
         if state.vars.restore(var) { Ok(()) } else { Err(at) }
     },
     restore_index: |state, index| state.vars.table.touch(index),
+    reconcile: |restored, current, restore| restored.vars.reconcile(&current.vars, restore),
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| state.vars.lower_indexes(most),
     listed_rows: State::var_count,
@@ -60,6 +61,7 @@ pub(in crate::state) const FENCES: Section = Section {
         if state.vars.restore_fence(key, fence) { Ok(()) } else { Err(at) }
     },
     restore_index: |_, _| {},
+    reconcile: |_, _, _| {},
     on_restore: |_, _, _| {},
     lower_indexes: |_, _| {},
     listed_rows: |_| 0,

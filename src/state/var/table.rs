@@ -267,8 +267,7 @@ impl State {
         self.vars.locks.len()
     }
 
-    /// Returns the earliest time at which a lock is due for release (its deadline plus its delay), in nanoseconds since
-    /// the Unix epoch.
+    /// Returns the earliest log time at which a lock is due for release (its deadline plus its delay), in nanoseconds.
     pub fn next_lock_due(&self) -> Option<i64> {
         self.vars.locks.next_due()
     }

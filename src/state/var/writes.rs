@@ -118,14 +118,13 @@ impl Vars {
         if held.is_some() && !is_mine {
             return VarOutcome::Conflict(None);
         }
-        let now = write.at.time_unix_nanos;
         let lock = Arc::new(VarLock {
             id: held.map_or_else(|| op.lock_id.as_str().into(), |held| Arc::clone(&held.id)),
             ttl: op.ttl,
             delay: op.lock_delay,
             owner: op.owner.as_str().into(),
-            since: held.map_or(now, |held| held.since),
-            deadline: now.saturating_add(op.ttl),
+            since: held.map_or(write.at.date_unix_nanos, |held| held.since),
+            deadline: write.at.time_unix_nanos.saturating_add(op.ttl),
             graced: false,
         });
         // The index is higher than every fence that a lock got; a write may have brought a higher one.
@@ -149,7 +148,7 @@ impl Vars {
 
     /// Writes the row with the items, the lock and the fence given.
     fn put(&mut self, write: &Write<'_>, lock: Option<Arc<VarLock>>, fence: u64, applied: &mut Applied) -> Arc<Var> {
-        let (index, now) = (write.at.index.0, write.at.time_unix_nanos);
+        let (index, now) = (write.at.index.0, write.at.date_unix_nanos);
         let Some(stored) = &write.stored else {
             // Variables of one namespace share its name.
             let namespace = self.any_in(&write.op.namespace).map_or(&write.op.namespace, |var| &var.namespace);

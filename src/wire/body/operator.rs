@@ -186,6 +186,13 @@ wire_structs! {
     pub struct WriteOnly {
         ..write: WriteRequest,
     }
+    /// Arguments of Operator.SnapshotRestore.
+    #[non_exhaustive]
+    pub struct SnapshotRestoreRequest {
+        /// Whether to restore although keys are missing, or a member's version is not known. An extension.
+        force: bool = "Force",
+        ..write: WriteRequest,
+    }
     /// Arguments of Operator.RaftRemovePeerByID.
     pub struct RaftPeerByIdRequest {
         /// ID of the server to remove.

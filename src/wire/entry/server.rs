@@ -17,7 +17,7 @@ wire_structs! {
         rpc_addr: String = "a",
         /// `host:port` of the server's HTTP listener.
         http_addr: String = "h",
-        /// The server's build version.
+        /// The server's version, and after `+command.` the tag of its newest command if that is above 44.
         build: String = "b",
         /// Index of the entry that added the server.
         create_index: u64 = "c",

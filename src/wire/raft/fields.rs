@@ -153,7 +153,7 @@ arrays! {
     SecretFile { number, secret, before, is_strict }
     Rules { acl_enabled, variables_max_bytes, locks_min_ttl_ms }
     ServerHello { id, replica, name, region, datacenter, rpc_addr, http_addr, build, since }
-    Beat { number, term, applied, last_index, leader, leaving, digest_index, digest; disk, conditions }
+    Beat { number, term, applied, last_index, leader, leaving, digest_index, digest; disk, conditions, wall }
     HealthCondition { name, severity, cause, remedy }
     DiskStatus { free_bytes, floor_bytes, is_short; snapshot_bytes, surplus_bytes }
     RaftMessage {

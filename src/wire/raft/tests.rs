@@ -133,6 +133,7 @@ fn beat() -> impl Strategy<Value = RaftFrame> {
             leaving,
             digest_index: n[5],
             digest,
+            wall: n[4].cast_signed(),
             conditions: vec![HealthCondition { name: n[3].to_string(), ..Default::default() }; usize::from(leaving)],
             disk: leaving.then(|| DiskStatus {
                 free_bytes: n[0],
@@ -243,6 +244,7 @@ fn values_of_a_newer_build_are_passed_over() {
 fn beats_of_the_build_before_are_understood() {
     let old = b"\x92\x04\x98\x01\x02\x03\x04\x05\xc2\x06\xa1d";
     let beat = Beat {
+        wall: 0,
         number: 1,
         term: 2,
         applied: 3,
@@ -259,7 +261,10 @@ fn beats_of_the_build_before_are_understood() {
     let beat = RaftFrame::Beat(Beat { disk, ..beat });
     let without_snapshot = b"\x92\x04\x99\x01\x02\x03\x04\x05\xc2\x06\xa1d\x93\x07\x08\xc3";
     assert_eq!(after_hello(without_snapshot).unwrap()[1], beat);
-    assert_eq!(bytes_of(&[beat])[4..], *b"\x92\x04\x9a\x01\x02\x03\x04\x05\xc2\x06\xa1d\x95\x07\x08\xc3\x00\x00\x90");
+    assert_eq!(
+        bytes_of(&[beat])[4..],
+        *b"\x92\x04\x9b\x01\x02\x03\x04\x05\xc2\x06\xa1d\x95\x07\x08\xc3\x00\x00\x90\x00"
+    );
 }
 
 #[test]

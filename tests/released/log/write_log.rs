@@ -123,6 +123,7 @@ pub fn entries() -> Vec<Entry> {
     log.push(Command::RestoreBegin(RestoreBegin { id: 9, total_bytes: 100 }));
     log.push(Command::RestoreChunk(RestoreChunk { id: 9, offset: 0, bytes: Bytes(vec![7; 10]) }));
     log.push(Command::DigestMark);
+    offsets(&mut log);
     log.entries
 }
 
@@ -144,10 +145,9 @@ impl Log {
     fn push_in(&mut self, session: Option<SessionStamp>, command: Command) -> u64 {
         self.elapsed_seconds += 1;
         let entry = Entry { time_unix_nanos: self.time_in(0), session, command };
-        let index = self.skipped_indexes + self.entries.len() as u64 + 1;
-        self.state.apply(Index(index), Term(1), &entry);
+        self.state.apply(Index(self.skipped_indexes + self.entries.len() as u64 + 1), Term(1), &entry);
         self.entries.push(entry);
-        index
+        self.state.api_index().0
     }
 
     fn write(&mut self, ops: impl Into<Vec<VarOp>>) -> u64 {
@@ -346,6 +346,19 @@ fn restores(log: &mut Log) {
         log.push(Command::RestoreEnd(RestoreEnd { id: id + 10, sha256: sha256.clone() }));
         log.push(Command::RestoreEnd(RestoreEnd { id, sha256 }));
     }
+}
+
+/// Sets the calendar, restores a snapshot with a raised index, and writes to every table under both offsets.
+fn offsets(log: &mut Log) {
+    log.push(Command::CalendarSet { offset: 7_200 * SECOND });
+    let mut other = Log::default();
+    fill_every_table(&mut other, "saved");
+    let bytes = snapshot_bytes(&other.state);
+    let end = RestoreEnd { id: 3, sha256: Bytes(digest(&SHA256, &bytes).as_ref().into()) };
+    log.push(Command::RestoreBegin(RestoreBegin { id: 3, total_bytes: bytes.len() as u64 }));
+    log.push(Command::RestoreChunk(RestoreChunk { id: 3, offset: 0, bytes: Bytes(bytes) }));
+    log.push(Command::RestoreFinish { end, min_index: 1 << 40 });
+    fill_every_table(log, "raised");
 }
 
 fn names(names: &[&str]) -> Vec<String> {

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use crate::base::uuid::{UUID_BYTES, is_uuid};
 use crate::wire::body::keyring::{KeyringDeleteRequest, KeyringRotateRequest};
+use crate::wire::body::operator::SnapshotRestoreRequest;
 use crate::wire::body::operator::{
     AutopilotConfig, AutopilotSetConfigRequest, RaftPeerByIdRequest, RaftPeerRequest, SchedulerConfiguration,
     SchedulerSetConfigurationRequest, WriteOnly,
@@ -163,7 +164,9 @@ fn snapshot(ask: &RouteRequest<'_>) -> PlanResult {
         "PUT" | "POST" => {
             let name = "Operator.SnapshotRestore";
             let method = api::streaming_method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
-            Ok(Plan::Upload { method, argument: ask.write().to_bytes() })
+            let force = ask.query.bool("force").map_err(|why| refusal(400, &format!("invalid force value: {why}")))?;
+            let argument = SnapshotRestoreRequest { force: force.unwrap_or(false), write: ask.write() };
+            Ok(Plan::Upload { method, argument: argument.to_bytes() })
         }
         _ => Err(refusal(405, INVALID_METHOD)),
     }

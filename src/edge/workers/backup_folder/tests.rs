@@ -29,13 +29,16 @@ impl Rig {
     }
 
     fn look(&self) -> BackupReport {
-        self.backups.perform(BackupRequest::Look { keep: KEEP })
+        self.backups.perform(
+            BackupRequest::Look { keep: KEEP },
+            WallTime::from_unix_nanos((START_SECONDS + 86_400) * ONE_SECOND_NANOS),
+        )
     }
 
     fn take(&self, seconds: i64) -> BackupReport {
         let meta = Meta { index: self.state.index().0, term: 2, ..Meta::default() };
         let at = WallTime::from_unix_nanos((START_SECONDS + seconds) * ONE_SECOND_NANOS);
-        self.backups.perform(BackupRequest::Take { keep: KEEP, state: Arc::clone(&self.state), meta, at })
+        self.backups.perform(BackupRequest::Take { keep: KEEP, state: Arc::clone(&self.state), meta, at }, at)
     }
 
     fn name(&self, time: &str) -> String {
@@ -146,13 +149,25 @@ fn what_a_dead_process_left_is_removed() {
 #[test]
 fn names_are_in_order_though_the_calendar_is_set_back() {
     let rig = Rig::new();
-    for seconds in [600, 0, 0] {
+    for seconds in [600, 400, 400] {
         assert!(rig.take(seconds).taken);
     }
     assert_eq!(rig.names(), ["032500", "032501", "032502"].map(|time| rig.name(time)));
     // The newest stays also then.
-    assert!(rig.take(0).taken && rig.take(601).taken);
+    assert!(rig.take(400).taken && rig.take(601).taken);
     assert_eq!(rig.names(), ["032502", "032503", "032504"].map(|time| rig.name(time)));
+}
+
+#[test]
+fn a_backup_dated_next_year_is_not_fresh_and_does_not_date_later_ones() {
+    let rig = Rig::new();
+    assert!(rig.take(365 * 86_400).taken);
+    let report = rig.look();
+    assert_eq!((report.good, report.newest), (1, None));
+    assert!(report.troubles[0].ends_with("is dated in the future, and counts as old"), "{:?}", report.troubles);
+    assert!(rig.take(600).newest.unwrap().file.ends_with(&rig.name("032500")));
+    assert!(rig.take(601).taken && rig.take(602).taken);
+    assert_eq!(rig.names(), ["032500", "032501", "032502"].map(|time| rig.name(time)));
 }
 
 #[test]
@@ -170,11 +185,11 @@ fn what_cannot_be_written_is_told_with_its_path_and_leaves_nothing() {
     assert!(rig.take(60).taken);
 
     let nowhere = BackupFolder { path: rig.path("not/mounted"), ..rig.backups.clone() };
-    let report = nowhere.perform(BackupRequest::Look { keep: 1 });
+    let report = nowhere.perform(BackupRequest::Look { keep: 1 }, WallTime::default());
     assert!(!report.looked && report.error.as_ref().unwrap().starts_with("making "), "{report:?}");
     assert!(!rig.path("not").exists(), "nothing is put in the place of what is not mounted");
     let file = BackupFolder { path: rig.path(&rig.name("031500")), ..rig.backups.clone() };
-    let error = file.perform(BackupRequest::Look { keep: 1 }).error.unwrap();
+    let error = file.perform(BackupRequest::Look { keep: 1 }, WallTime::default()).error.unwrap();
     assert!(error.starts_with("listing "), "{error}");
 }
 

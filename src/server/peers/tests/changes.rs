@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use super::{World, cluster};
 use crate::base::id::ReplicaId;
-use crate::wire::entry::NEWEST_COMMAND;
+use crate::base::id::{Index, Term};
+use crate::state::State;
+use crate::wire::entry::server::ServerRecord;
+use crate::wire::entry::{Command, Entry, NEWEST_COMMAND};
 
 fn voters(world: &World, n: usize) -> Vec<u64> {
     let members = world.server(n).peers.members.clone().unwrap();
@@ -191,4 +194,21 @@ fn nothing_is_written_that_a_member_cannot_apply() {
     let conn = world.ask(leader, "DELETE", "/v1/node/pool/gpu");
     world.run(Duration::from_secs(1));
     assert!(world.heard(leader, conn).ends_with("node pool gpu not found"), "{}", world.heard(leader, conn));
+}
+
+#[test]
+fn a_silent_member_supports_a_new_command_only_if_its_record_says_so() {
+    let (mut world, leader) = cluster();
+    let silent = world.hosts[(leader + 1) % 3].settings.server_id.clone();
+    let server = world.hosts[leader].server.as_mut().unwrap();
+    server.peers.machine.peer_table.peer_mut(&silent).unwrap().told = None;
+    let mut state = State::clone(&server.current_state.load());
+    assert_eq!(server.peers.check_all_support(&state, NEWEST_COMMAND), Ok(()));
+    // An earlier leader records the version alone.
+    let record = ServerRecord { build: "0.1.0".to_owned(), ..ServerRecord::clone(state.server(&silent).unwrap()) };
+    let refusal = format!("all servers must run this version first, and {} has not been seen to run it", record.name);
+    let entry = Entry { time_unix_nanos: 0, session: None, command: Command::ServerUpsert(record) };
+    state.apply(Index(state.index().0 + 1), Term(1), &entry);
+    assert_eq!(server.peers.check_all_support(&state, NEWEST_COMMAND), Err(refusal));
+    assert_eq!(server.peers.check_all_support(&state, Command::OneTimeTokensExpire.tag()), Ok(()));
 }

@@ -11,6 +11,7 @@ use crate::server::forwarding::Forwarding;
 use crate::server::io::ProcessStats;
 use crate::server::peers::Peers;
 use crate::server::relay::discovery::Discovery;
+use crate::wire::archive::MAX_STATE_BYTES;
 
 use super::GRACE;
 
@@ -29,8 +30,8 @@ const AUDIT_LINGER: Duration = Duration::from_secs(60);
 const EXPIRY_SLEEP_MAX: Duration = Duration::from_secs(3600);
 
 const SEE_SERVERS: &str = "run \"holdfast server health\" and read the log";
-const RESTORE_KEYS: &str = "start a server that has the keys or restore their files from a backup; if they are lost, \
-                            write the variables again and remove the keys with \"holdfast operator keyring remove\"";
+const RESTORE_KEYS: &str = "start a server that has the keys or copy their files from a backup and reload; if they \
+                            are lost, write the variables again and remove the keys with \"holdfast operator keyring remove\"";
 
 /// Something that is wrong at this moment.
 #[derive(Debug)]
@@ -139,6 +140,7 @@ impl Observations {
             Condition::degraded("lax_rules", cause, "give all servers the same setting and restart this one")
         }));
         certain.extend(self.expired_certificate(cx.now, cx.ctx.wall));
+        certain.extend(large_state(cx.current_state.load().bytes_about()));
         certain.extend(self.audit(cx.now));
         if subjects.backups_fail {
             let remedy = "see the log for the error, and check the space and permissions of the backup directory";
@@ -146,6 +148,7 @@ impl Observations {
         }
         symptoms.extend(certain.into_iter().map(Symptom::Certain));
         symptoms.extend(missing_keys(cx));
+        symptoms.extend(subjects.peers.clock_condition().map(|clocks| Symptom::IfLasting(clocks.name, clocks)));
         symptoms.extend(self.database(cx));
         symptoms
     }
@@ -297,7 +300,16 @@ fn leader_unavailable(cx: &ServerContext<'_>, peers: &Peers) -> Option<Condition
     Some(Condition::unavailable("leader_unavailable", format!("the leader is unavailable: {name}"), SEE_SERVERS))
 }
 
-/// Reports the keys that the log names and this server has not loaded.
+/// Reports a state that has reached three quarters of the size up to which it can be backed up.
+fn large_state(bytes: u64) -> Option<Condition> {
+    (bytes >= MAX_STATE_BYTES / 4 * 3).then(|| {
+        let (percent, limit) = (bytes.saturating_mul(100) / MAX_STATE_BYTES, MAX_STATE_BYTES >> 30);
+        let cause = format!("the stored data is at about {percent}% of the {limit} GiB that a backup can hold");
+        Condition::degraded("state_too_large", cause, "delete variables, or move some to another cluster")
+    })
+}
+
+/// Reports the keys that encrypt variables, or will encrypt the next one, and that this server has not loaded.
 fn missing_keys(cx: &ServerContext<'_>) -> Option<Symptom> {
     // A server without a leader may not have tried to load them yet, and is unavailable in any case.
     if !cx.leader.serves() && !cx.leader.is_another() {
@@ -305,8 +317,9 @@ fn missing_keys(cx: &ServerContext<'_>) -> Option<Symptom> {
     }
     let state = cx.current_state.load();
     let has = |key_id: &str| cx.ctx.sealer.as_ref().is_some_and(|sealer| sealer.has(key_id));
-    let (all, missing) =
-        (state.signing_keys().len(), state.signing_keys().iter().filter(|key| !has(&key.key_id)).count());
+    let keys = state.signing_keys();
+    let needed = keys.iter().rev().enumerate().filter(|(age, key)| *age == 0 || state.is_key_used(&key.key_id));
+    let (all, missing) = (keys.len(), needed.filter(|(_, key)| !has(&key.key_id)).count());
     (missing > 0).then(|| {
         let cause =
             format!("this server lacks {missing} of {all} keys and cannot read the variables that they encrypt");

@@ -1,0 +1,105 @@
+//! Drives snapshot restores, and performs the actions that they request.
+
+use std::sync::Arc;
+
+use log::Level;
+
+use crate::api::operator::snapshot;
+use crate::api::stream_error;
+use crate::base::id::Index;
+use crate::base::metric::Id;
+use crate::base::slab::Key;
+use crate::base::time::Instant;
+use crate::server::Server;
+use crate::server::calls::jobs::JobPurpose;
+use crate::server::context::consensus_queue::OwnProposal;
+use crate::server::context::space;
+use crate::server::io::Work;
+use crate::server::tasks::restore::plan::Target;
+use crate::server::tasks::restore::{self, RestoreResult, Restores, Unpacked};
+use crate::wire::entry::CommandTag;
+
+impl Server {
+    /// Continues a restore whose archive has been validated, if the cluster can take it.
+    pub(super) fn on_unpacked(&mut self, now: Instant, run: u64, result: Result<Arc<Unpacked>, String>) {
+        let (id, state) = (self.rng.next_u64(), self.current_state.load_full());
+        let result = result.and_then(|unpacked| {
+            self.peers.check_all_support(&state, unpacked.newest_command)?;
+            space::check_restore(&self.ctx.servers, self.settings.replica.0, unpacked.state.len() as u64)?;
+            Ok(unpacked)
+        });
+        let support = self.peers.check_all_support(&state, CommandTag::RestoreFinish as u64);
+        let (sealer, name) = (self.ctx.sealer.clone(), self.settings.name.clone());
+        let target = Target { state: &state, wall: self.ctx.wall, support, sealer: sealer.as_deref(), leader: &name };
+        self.with_restores(now, |restores| restores.on_unpacked(id, run, result, &target));
+    }
+
+    /// Drops the chunks that a failed restore has left in the state, where they would fill every snapshot and backup.
+    pub(super) fn drop_abandoned_restore(&mut self) {
+        if let Some(command) = self.restores.cleanup(&self.current_state.load()) {
+            self.writes.propose_own(command, OwnProposal::Other);
+        }
+    }
+
+    /// Runs `work` on the restore state machine, then performs its actions.
+    pub(super) fn with_restores<R>(&mut self, now: Instant, work: impl FnOnce(&mut Restores) -> R) -> R {
+        let result = work(&mut self.restores);
+        self.apply_restore_actions(now);
+        result
+    }
+
+    fn apply_restore_actions(&mut self, now: Instant) {
+        while let Some(action) = self.restores.poll_action() {
+            match action {
+                restore::RestoreAction::Unpack { run, archive } => {
+                    self.run_own(Work::Restore { archive }, JobPurpose::Restore(run))
+                }
+                restore::RestoreAction::ReadKeys(id, key_ids) => {
+                    self.with_peers(now, |peers, cx| peers.exchange(cx, |keys, _, _| keys.find(id, key_ids)))
+                }
+                restore::RestoreAction::Warn(text) => self.outputs.log(Level::Warn, text),
+                restore::RestoreAction::Propose(command, id) => {
+                    self.writes.propose_own(command, OwnProposal::Restore(id))
+                }
+                restore::RestoreAction::Ended(caller, result) => {
+                    self.on_restored(now, &result);
+                    if let Some(caller) = caller {
+                        self.send_restore_result(now, caller, result);
+                    }
+                }
+                restore::RestoreAction::Tell(caller, result) => self.send_restore_result(now, caller, result),
+            }
+        }
+    }
+
+    fn on_restored(&mut self, now: Instant, result: &RestoreResult<Index>) {
+        match result {
+            Ok(index) => {
+                self.outputs.metrics.count(Id::SnapshotRestored);
+                let nodes = self.current_state.load().node_count();
+                self.outputs.log(Level::Info, format!("snapshot restored: index={index} nodes={nodes}"));
+                // The nodes have changed, and the keys may have: proceed as at the start of leadership.
+                self.tasks.heartbeat_expiry.heartbeats.clear_all();
+                if self.ctx.is_leader {
+                    self.begin_to_lead(now);
+                }
+            }
+            Err((_, text)) => {
+                self.outputs.log(Level::Warn, format!("snapshot not restored: error={text:?}"));
+                self.drop_abandoned_restore();
+            }
+        }
+    }
+
+    /// Sends the result of a restore on the stream that delivered the archive.
+    fn send_restore_result(&mut self, now: Instant, caller: Key, result: RestoreResult<Index>) {
+        let message = match result {
+            Ok(index) => {
+                self.refresh_ctx(false);
+                snapshot::restored(&self.ctx, index.0)
+            }
+            Err((code, text)) => stream_error::response(code, &text),
+        };
+        self.with_streams(now, |sources, cx| sources.send_last(cx, caller, message.into()));
+    }
+}

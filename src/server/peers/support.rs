@@ -1,0 +1,63 @@
+//! Decides whether a log command may be proposed. A member stops at a command that its build does not know.
+//!
+//! A server announces its newest command in its hello. The leader copies that number into the server's record, as build
+//! metadata after the version, so that it is known also while the server is down. An earlier leader removes it again,
+//! which errs on the safe side.
+
+use crate::state::State;
+use crate::wire::entry::{CommandTag, is_known_to};
+
+use super::Peers;
+
+/// Separates the version from the newest command in [`ServerRecord::build`](crate::wire::entry::server::ServerRecord).
+const SEPARATOR: &str = "+command.";
+
+/// The newest command that a member of unknown build is assumed to support, as released builds assume it too.
+const ASSUMED: u64 = CommandTag::OneTimeTokensExpire as u64;
+
+/// Returns the `build` field of a server's record.
+pub(super) fn recorded_build(version: &str, newest_command: u64) -> String {
+    if newest_command > ASSUMED { format!("{version}{SEPARATOR}{newest_command}") } else { version.to_owned() }
+}
+
+/// Splits the `build` field of a server's record into the version and the newest command.
+pub(super) fn split_build(build: &str) -> (&str, u64) {
+    let parts = build.rsplit_once(SEPARATOR).and_then(|(version, newest)| Some((version, newest.parse().ok()?)));
+    parts.unwrap_or((build, ASSUMED))
+}
+
+impl Peers {
+    /// Checks that every member is known to support the command with the tag `command`.
+    ///
+    /// # Errors
+    /// Returns a message that names a member whose build is older or unknown.
+    pub(in crate::server) fn check_all_support(&self, state: &State, command: u64) -> Result<(), String> {
+        if is_known_to(0, command) {
+            return Ok(());
+        }
+        let refusal = |why: String| Err(format!("all servers must run this version first, and {why}"));
+        let Some(members) = &self.members else {
+            return if command <= ASSUMED { Ok(()) } else { refusal("the members are not known yet".to_owned()) };
+        };
+        let table = &self.machine.peer_table;
+        let all = [&members.voters, &members.learners, &members.voters_outgoing].into_iter().flatten();
+        for replica in all.map(|replica| replica.0).filter(|replica| *replica != table.own().replica) {
+            if let Some(peer) = table.by_replica(replica)
+                && let Some(told) = &peer.told
+            {
+                if !is_known_to(told.newest_command, command) {
+                    return refusal(format!("{} runs an earlier one", peer.server.name));
+                }
+                continue;
+            }
+            let record = state.servers().find(|record| record.replica == replica);
+            // A member that cannot read the state is of no use already.
+            let newest = record.map_or(ASSUMED, |record| split_build(&record.build).1).max(state.newest_command());
+            if command > newest {
+                let name = record.map_or_else(|| format!("replica {replica}"), |record| record.name.clone());
+                return refusal(format!("{name} has not been seen to run it"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,114 @@
+//! Tests of the checks before a restore, and of what a restore means for waiting clients.
+
+use std::sync::Arc;
+
+use super::operators::{frame, last_frame, write};
+use super::rig::Rig;
+use crate::base::id::ReplicaId;
+use crate::consensus::{Leadership, Membership, Notice};
+use crate::server::io::Input;
+use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotSaveResponse};
+use crate::wire::body::query::QueryOptions;
+use crate::wire::body::var::VariablesReadRequest;
+use crate::wire::entry::Command;
+use crate::wire::entry::restore::RestoreBegin;
+use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
+
+const FOREIGN_KEY: &str = "ffffffff-0000-4000-8000-000000000000";
+const NO_ITEMS: &[u8] = b"\x80";
+
+/// Returns a leader that knows the members: itself, and perhaps a learner that it has never heard from.
+fn leader(has_silent_member: bool) -> Rig {
+    let mut rig = Rig::new();
+    let learners = has_silent_member.then_some(ReplicaId(99)).into_iter().collect();
+    let members = Membership { voters: vec![rig.server.settings.replica], learners, ..Membership::default() };
+    rig.feed(Input::Notices(vec![Notice::Members(members)]));
+    rig
+}
+
+/// Returns an archive of another cluster with one variable, `theirs`, under [`FOREIGN_KEY`].
+fn foreign_archive() -> Vec<u8> {
+    let mut rig = Rig::new();
+    rig.keys.insert(FOREIGN_KEY.to_owned(), [9; 32]);
+    rig.wanted.push_back((Some(FOREIGN_KEY.to_owned()), false));
+    rig.answer_keys().into_iter().for_each(|keys| rig.feed(keys));
+    rig.put("theirs", FOREIGN_KEY, NO_ITEMS);
+    rig.save()
+}
+
+fn force(rig: &mut Rig, archive: &[u8]) -> SnapshotSaveResponse {
+    let conn = rig.stream("Operator.SnapshotRestore", &SnapshotRestoreRequest { force: true, write: write() });
+    rig.say(conn, &[frame(archive), last_frame("EOF")].concat());
+    rig.answered(conn).unwrap()
+}
+
+fn has(rig: &Rig, path: &str) -> bool {
+    rig.root.load().var("default", path).is_some()
+}
+
+#[test]
+fn a_restore_needs_the_keys_of_its_variables() {
+    let (mut rig, archive) = (leader(false), foreign_archive());
+    rig.put("ours", &rig.newest(), NO_ITEMS);
+    for wrong_key in [None, Some([8; 32])] {
+        rig.keys.extend(wrong_key.map(|seed| (FOREIGN_KEY.to_owned(), seed)));
+        let reply = rig.restore(&archive, 1000);
+        assert!(reply.error_code == 409 && reply.error_msg.contains(FOREIGN_KEY), "{reply:?}");
+        assert!(has(&rig, "ours") && !has(&rig, "theirs"));
+    }
+    rig.keys.insert(FOREIGN_KEY.to_owned(), [9; 32]);
+    assert_eq!(rig.restore(&archive, 1000).error_msg, "");
+    assert!(has(&rig, "theirs") && rig.server.ctx.sealer.as_ref().unwrap().has(FOREIGN_KEY));
+}
+
+#[test]
+fn a_forced_restore_warns_and_a_reload_loads_keys_that_were_copied_in() {
+    let mut rig = leader(false);
+    assert_eq!(force(&mut rig, &foreign_archive()).error_msg, "");
+    assert!(rig.lines.iter().any(|line| line.contains("without its keys") && line.contains(FOREIGN_KEY)));
+    rig.keys.insert(FOREIGN_KEY.to_owned(), [9; 32]);
+    let before = Arc::clone(rig.server.ctx.sealer.as_ref().unwrap());
+    rig.server.with_peers(rig.now, |peers, cx| peers.exchange(cx, |keys, ring, _| keys.reload(ring)));
+    rig.feed(Input::Timeout);
+    assert!(!before.has(FOREIGN_KEY) && rig.server.ctx.sealer.as_ref().unwrap().has(FOREIGN_KEY));
+}
+
+#[test]
+fn beside_a_member_of_unknown_version_a_restore_that_would_drop_a_lock_must_be_forced() {
+    let mut rig = leader(true);
+    let archive = rig.save();
+    assert_eq!(rig.restore(&archive, 1000).error_msg, "");
+    let (kind, lock_id) = (VarOpKind::LockAcquire, "holder".to_owned());
+    let op =
+        VarOp { kind, lock_id, namespace: "default".into(), path: "lock".into(), ttl: 1 << 40, ..VarOp::default() };
+    rig.apply(Command::VarApply(VarApply { ops: vec![op] }));
+    let refusal = rig.restore(&archive, 1000).error_msg;
+    assert!(refusal.contains("replica 99 has not been seen to run it") && has(&rig, "lock"), "{refusal}");
+    assert_eq!(force(&mut rig, &archive).error_msg, "");
+    assert!(!has(&rig, "lock") && rig.proposed.iter().all(|command| command.tag() <= 44));
+}
+
+// R1.95
+#[test]
+fn a_restore_wakes_the_watcher_of_a_variable_that_goes_back() {
+    let mut rig = leader(false);
+    rig.put("a", &rig.newest(), NO_ITEMS);
+    let archive = rig.save();
+    rig.put("a", &rig.newest(), NO_ITEMS);
+    let min_query_index = rig.root.load().api_index().0;
+    let query = QueryOptions { region: "global".to_owned(), min_query_index, ..QueryOptions::default() };
+    let watcher = rig.call("Variables.Read", &VariablesReadRequest { path: "a".to_owned(), query });
+    assert!(rig.heard(watcher).is_empty());
+    assert!(rig.restore(&archive, 1000).meta.index > 1 << 32);
+    assert!(!rig.heard(watcher).is_empty());
+}
+
+#[test]
+fn a_new_leader_drops_the_chunks_of_an_unfinished_restore() {
+    let mut rig = leader(false);
+    rig.apply(Command::RestoreBegin(RestoreBegin { id: 7, total_bytes: 100 }));
+    let known = rig.server.leader.known.clone();
+    let next = Leadership { term: crate::base::id::Term(known.term.0 + 1), ..known };
+    rig.feed(Input::Notices(vec![Notice::Leadership(Leadership::default()), Notice::Leadership(next)]));
+    assert_eq!(rig.root.load().restore_under_way(), None);
+}

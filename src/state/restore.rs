@@ -1,0 +1,209 @@
+//! Snapshot restores through the log.
+//!
+//! Every replica collects a restore chunk by chunk. At the last entry, the snapshot replaces the state entirely or not
+//! at all. Rule: R1.95.
+//!
+//! **Invariant:** a restored state has no index above the API index of the entry that ended the restore.
+
+use std::sync::Arc;
+
+use imbl::Vector;
+use ring::digest::{Context, SHA256};
+
+use crate::base::id::Index;
+use crate::state::operator::row;
+use crate::state::section::{Rows, Section, encode, fields, tag};
+use crate::state::snapshot::StateReader;
+use crate::state::table::EntryPosition;
+use crate::state::watch::Touched;
+use crate::state::{Applied, ApplyResult, State};
+use crate::wire::archive::MAX_STATE_BYTES;
+use crate::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
+use crate::wire::msgpack::{Decoder, Msg, Result as Decoded};
+
+/// Highest API index to which a restore may lead. The writes that follow stay below 2^53, up to which JSON numbers are
+/// exact.
+const MAX_RESTORED_INDEX: u64 = (1 << 53) - (1 << 50);
+
+const NOT_UNDER_WAY: &str = "this restore is not under way any more";
+
+/// The restore in progress, if any.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Restore(Option<Staged>);
+
+/// The part of a snapshot received so far. A clone shares the bytes.
+#[derive(Clone)]
+struct Staged {
+    id: u64,
+    total_bytes: u64,
+    received_bytes: u64,
+    chunks: Vector<Arc<[u8]>>,
+}
+
+impl std::fmt::Debug for Staged {
+    /// Shows only the progress, never the contents.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Staged({} of {} bytes)", self.received_bytes, self.total_bytes)
+    }
+}
+
+/// The entry that finishes a restore, as the tables need it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Restoring {
+    pub(super) at: EntryPosition,
+    /// Whether the snapshot is newer than the current state, which then does not show what clients have seen.
+    is_ahead: bool,
+}
+
+impl Restoring {
+    /// Returns a restored row with the index of the restore, unless clients can only have seen it as it is.
+    pub(super) fn marked<T: Clone + PartialEq>(
+        self,
+        restored: &T,
+        current: Option<&T>,
+        modify_index: fn(&mut T) -> &mut u64,
+    ) -> Option<T> {
+        (self.is_ahead || current != Some(restored)).then(|| {
+            let mut row = restored.clone();
+            *modify_index(&mut row) = self.at.index.0;
+            row
+        })
+    }
+}
+
+impl State {
+    /// Returns the ID of the restore in progress, if any.
+    pub fn restore_under_way(&self) -> Option<u64> {
+        self.restore.0.as_ref().map(|staged| staged.id)
+    }
+
+    /// Applies `RestoreEnd`: replaces the state with the staged snapshot, if that is complete and valid.
+    pub(super) fn end_restore(&mut self, end: &RestoreEnd) -> Applied {
+        match self.restore.take(end) {
+            Ok(restored) => self.replace_with(restored),
+            Err(why) => return refused(&why),
+        }
+        replaced()
+    }
+
+    /// Applies `RestoreFinish`. The entry's API index is raised to `min_index`, and above that of the snapshot.
+    pub(super) fn finish_restore(&mut self, at: EntryPosition, end: &RestoreEnd, min_index: u64) -> Applied {
+        let mut restored = match self.restore.take(end) {
+            Ok(restored) => restored,
+            Err(why) => return refused(&why),
+        };
+        let saved = restored.api_index();
+        let index = at.index.max(Index(min_index.max(saved.0.saturating_add(1))));
+        if index.0 > MAX_RESTORED_INDEX {
+            return refused(&format!("the index would rise to {index}, and the limit is {MAX_RESTORED_INDEX}"));
+        }
+        self.offsets.raise_index(at.index, index);
+        restored.reconcile(self, Restoring { at: EntryPosition { index, ..at }, is_ahead: saved >= at.index });
+        self.replace_with(restored);
+        replaced()
+    }
+}
+
+impl Restore {
+    /// Returns the bytes that a restore in progress has received.
+    pub(super) fn staged_bytes(&self) -> u64 {
+        self.0.as_ref().map_or(0, |staged| staged.received_bytes)
+    }
+
+    pub(super) fn begin(&mut self, begin: &RestoreBegin) -> Applied {
+        if begin.total_bytes > MAX_STATE_BYTES {
+            return refused(&format!("state in snapshot is larger than {MAX_STATE_BYTES} bytes"));
+        }
+        self.0 =
+            Some(Staged { id: begin.id, total_bytes: begin.total_bytes, received_bytes: 0, chunks: Vector::new() });
+        Applied::default()
+    }
+
+    pub(super) fn add_chunk(&mut self, chunk: &RestoreChunk) -> Applied {
+        let Some(staged) = self.0.as_mut().filter(|staged| staged.id == chunk.id) else {
+            return refused(NOT_UNDER_WAY);
+        };
+        let after = staged.received_bytes.saturating_add(chunk.bytes.0.len() as u64);
+        if chunk.offset != staged.received_bytes || after > staged.total_bytes {
+            return refused("bytes of the snapshot are missing or too many");
+        }
+        staged.received_bytes = after;
+        staged.chunks.push_back(chunk.bytes.0.as_slice().into());
+        Applied::default()
+    }
+
+    /// Ends the restore, whether or not it is valid, and returns its state.
+    fn take(&mut self, end: &RestoreEnd) -> Result<State, String> {
+        let staged = self.0.take_if(|staged| staged.id == end.id).ok_or(NOT_UNDER_WAY)?;
+        if staged.received_bytes != staged.total_bytes {
+            return Err(format!("snapshot has {} of {} bytes", staged.received_bytes, staged.total_bytes));
+        }
+        let mut sum = Context::new(&SHA256);
+        staged.chunks.iter().for_each(|chunk| sum.update(chunk));
+        if sum.finish().as_ref() != end.sha256.0 {
+            return Err("checksum of the snapshot is wrong".to_owned());
+        }
+        let mut reader = StateReader::new();
+        let read = staged.chunks.into_iter().try_for_each(|chunk| reader.take(&chunk));
+        read.and_then(|()| reader.finish()).map_err(|error| error.to_string())
+    }
+}
+
+fn refused(why: &str) -> Applied {
+    Applied { result: ApplyResult::Refused(why.to_owned()), ..Applied::default() }
+}
+
+fn replaced() -> Applied {
+    Applied { touched: Touched { everything: true, ..Touched::default() }, ..Applied::default() }
+}
+
+/// Tags of rows. Never reuse one.
+const ROW_RESTORE: u64 = 3;
+const ROW_CHUNK: u64 = 4;
+
+/// Snapshot section of a restore in progress: its ID and size, then its chunks.
+pub(super) const SECTION: Section = Section {
+    tag: tag::RESTORE,
+    name: "restore",
+    introduced_with: None,
+    index: |_| Index(0),
+    rows,
+    restore_row,
+    restore_index: |_, _| {},
+    reconcile: |_, _, _| {},
+    on_restore: |restored, _, _| restored.restore = Restore::default(),
+    lower_indexes: |_, _| {},
+    listed_rows: |_| 0,
+    nomad_rows: None,
+};
+
+fn rows(state: &State) -> Rows<'_> {
+    let staged = || state.restore.0.iter();
+    let begin =
+        staged().map(|staged| row(ROW_RESTORE, &RestoreBegin { id: staged.id, total_bytes: staged.total_bytes }));
+    let chunks = staged().flat_map(|staged| &staged.chunks).map(|chunk| {
+        encode(|e| {
+            e.array(2);
+            e.u64(ROW_CHUNK);
+            e.bytes(chunk);
+        })
+    });
+    Box::new(begin.chain(chunks))
+}
+
+fn restore_row(state: &mut State, d: &mut Decoder<'_>) -> Decoded<()> {
+    let malformed = d.error("a row of a restore is malformed");
+    let restore = &mut state.restore;
+    let applied = fields(d, 2, |d| {
+        Ok(match d.u64()? {
+            ROW_RESTORE => restore.begin(&Msg::decode(d)?),
+            ROW_CHUNK => {
+                let Some(staged) = &restore.0 else { return Err(malformed.clone()) };
+                let (id, offset) = (staged.id, staged.received_bytes);
+                restore.add_chunk(&RestoreChunk { id, offset, bytes: Msg::decode(d)? })
+            }
+            _ => return Err(malformed.clone()),
+        })
+    })?;
+    if applied.result == ApplyResult::Done { Ok(()) } else { Err(malformed) }
+}

@@ -24,7 +24,7 @@ use super::oracle::Oracle;
 use super::trace::Trace;
 
 /// Wall-clock time at the start of a simulation: 2026-01-01T00:00:00Z.
-const EPOCH_UNIX_NANOS: i64 = 1_767_225_600_000_000_000;
+pub(super) const EPOCH_UNIX_NANOS: i64 = 1_767_225_600_000_000_000;
 
 /// Number of log lines kept for diagnosing a failure: all of an ordinary run, whose cause may lie minutes back.
 const LOG_LINES_KEPT: usize = 20_000;

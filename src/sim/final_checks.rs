@@ -2,6 +2,7 @@
 //! state must match a replay of the log.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::base::metric::{Id, Value};
 use crate::state::session::Session;
@@ -9,6 +10,9 @@ use crate::state::session::Session;
 use super::host::process::Process;
 use super::host::site::HostNumber;
 use super::world::World;
+
+/// Time in which a write under way ends, in a cluster without faults.
+const SETTLING: Duration = Duration::from_millis(300);
 
 /// Metrics that must be zero on an idle server.
 const OF_CLIENTS: [(Id, &str); 11] = [
@@ -28,12 +32,12 @@ const OF_CLIENTS: [(Id, &str); 11] = [
 impl World {
     /// Runs the final checks on all remaining servers.
     pub(super) fn check_final_state(&mut self) {
-        let mut left = Vec::new();
         let several = self.ground.options.servers > 1;
-        for site in 0..self.ground.sites.len() {
-            if !self.ground.site(site).gone {
-                self.check_server(site, several, &mut left);
-            }
+        let mut left = self.check_servers(several);
+        // Servers keep their own sessions alive, and such a write may be under way at this moment.
+        if several && !left.is_empty() {
+            self.run_longer(SETTLING);
+            left = self.check_servers(several);
         }
         self.check_space(&mut left);
         if several && self.ground.watch.leader().is_none() {
@@ -45,6 +49,16 @@ impl World {
         for text in left {
             self.ground.wrong(text);
         }
+    }
+
+    fn check_servers(&mut self, several: bool) -> Vec<String> {
+        let mut left = Vec::new();
+        for site in 0..self.ground.sites.len() {
+            if !self.ground.site(site).gone {
+                self.check_server(site, several, &mut left);
+            }
+        }
+        left
     }
 
     fn check_server(&mut self, site: HostNumber, several: bool, left: &mut Vec<String>) {

@@ -129,6 +129,11 @@ pub enum Request {
         /// The drained node.
         node: NodeNumber,
     },
+    /// The effect of a restore on one node. Its reply is that of a read right after it.
+    Restore {
+        /// The node that the restore changed.
+        node: NodeNumber,
+    },
 }
 
 impl Request {
@@ -151,6 +156,7 @@ impl Request {
             | Request::Get { node, .. }
             | Request::CallNode { node, .. }
             | Request::Expire { node, .. }
+            | Request::Restore { node }
             | Request::DrainComplete { node } => Some(*node),
         }
     }
@@ -339,6 +345,8 @@ pub struct History {
     pub troubles: Vec<(Instant, Instant)>,
     /// Process pauses: host, start and end.
     pub pauses: Vec<(HostNumber, Instant, Instant)>,
+    /// Each setting of a wall clock: the host, the time, and the new offset in nanoseconds.
+    pub calendars: Vec<(HostNumber, Instant, i64)>,
     /// Whether there are several servers.
     pub is_cluster: bool,
     /// Violations found during the run, such as bytes that no server should send.

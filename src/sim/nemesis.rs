@@ -72,6 +72,9 @@ pub(super) fn plan(ground: &mut SimContext) {
         ground.queue.push(at, Event::Nemesis(site, Nemesis::Start));
     }
     scenarios::plan(ground);
+    if ground.options.restores {
+        plan_wrong_clocks(ground);
+    }
     if ground.options.has_database() {
         plan_database(ground);
     }
@@ -89,6 +92,22 @@ pub(super) fn plan(ground: &mut SimContext) {
             _ => Event::Cluster(ClusterNemesis::Transfer),
         };
         ground.queue.push(at, what);
+    }
+}
+
+/// Schedules large steps of wall clocks, mostly the leader's, and the correction of all clocks after each.
+fn plan_wrong_clocks(ground: &mut SimContext) {
+    const YEAR: i64 = 365 * 86_400 * 1_000_000_000;
+    let mut at = Instant::ZERO + Duration::from_secs(5) + ground.rng.jitter(Duration::from_secs(10));
+    while at < ground.options.quiet_at() {
+        let (site, step) = (any(ground), Nemesis::SetCalendar(if ground.rng.chance(3, 4) { YEAR } else { -YEAR }));
+        let leads = ground.rng.chance(3, 4);
+        let what =
+            if leads { Event::Cluster(ClusterNemesis::ToLeader(site, step)) } else { Event::Nemesis(site, step) };
+        ground.queue.push(at, what);
+        at += ground.rng.jitter(Duration::from_secs(10));
+        ground.all_sites().for_each(|site| ground.queue.push(at, Event::Nemesis(site, Nemesis::SetCalendar(0))));
+        at += ground.rng.jitter(Duration::from_secs(15));
     }
 }
 
@@ -184,6 +203,11 @@ impl SimContext {
         }
     }
 
+    pub(super) fn set_calendar(&mut self, site: HostNumber, nanos: i64) {
+        self.site(site).calendar_offset = nanos;
+        self.history.calendars.push((site, self.now, nanos));
+    }
+
     fn all_sites(&self) -> std::ops::Range<HostNumber> {
         0..self.sites.len()
     }
@@ -248,7 +272,7 @@ impl World {
             }
             Nemesis::SetCalendar(nanos) => {
                 self.ground.inject("calendars set");
-                self.ground.site(site).calendar_offset = nanos;
+                self.ground.set_calendar(site, nanos);
             }
             Nemesis::FailDisk => {
                 self.ground.inject("disk errors");
@@ -340,7 +364,7 @@ impl World {
         self.administer(Request::Transfer { to }, None);
     }
 
-    /// Starts the quiet phase: clients start no new operations, and disk and network faults end.
+    /// Starts the quiet phase: clients start no new operations, and disk, network and clock faults end.
     fn quiet(&mut self) {
         self.ground.quiet = true;
         let sync_time = self.ground.options.sync_time;
@@ -350,6 +374,7 @@ impl World {
         }
         self.ground.mend(|_, _| true);
         for site in self.ground.all_sites() {
+            self.ground.set_calendar(site, 0);
             for other in self.ground.all_sites() {
                 self.ground.network.slow(Party::Site(site), Party::Site(other), None);
             }

@@ -133,7 +133,8 @@ impl World {
         let ahead = self.ground.rng.below(7200) as i64 - 3600;
         let host = self.ground.site(copy);
         host.take_data(data);
-        (host.identity, host.gone, host.calendar_offset) = (Some(identity), false, ahead * 1_000_000_000);
+        (host.identity, host.gone) = (Some(identity), false);
+        self.ground.set_calendar(copy, ahead * 1_000_000_000);
         self.start(copy);
         self.ground.after(REFUSAL, step(Operation::RestartOriginal(original)));
         self.ground.after(3 * REFUSAL, step(Operation::StopCopy));

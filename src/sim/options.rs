@@ -71,6 +71,8 @@ pub struct Options {
     pub drill: Option<Scenario>,
     /// Whether data directories are copied, wiped and put back. Needs one spare host, and no other faults.
     pub operations: bool,
+    /// Whether an operator restores earlier snapshots, and wall clocks are set wrong by up to a year.
+    pub restores: bool,
     /// Entries between snapshots.
     pub snapshot_entries: u64,
     /// The size of the servers' disks, if it is limited.
@@ -113,6 +115,7 @@ impl Options {
             sessions: pick(&mut rng, &[0, 0, 1]) as usize,
             drill: None,
             operations: false,
+            restores: false,
             servers: 1,
             spares: 0,
             relays: 0,
@@ -167,6 +170,16 @@ impl Options {
     pub fn with_operations(seed: u64) -> Options {
         let busy = Duration::from_secs(70);
         Options { operations: true, busy, spares: 1, nemeses: 0, drill: None, ..Options::cluster(seed) }
+    }
+
+    /// Derives the options of a cluster of any kind with restores and wrong clocks, in addition to its other faults.
+    pub fn with_restores(seed: u64) -> Options {
+        let usual = match seed % 3 {
+            0 => Options::cluster(seed),
+            1 => Options::relayed(seed),
+            _ => Options::with_database(seed),
+        };
+        Options { restores: true, keepers: 2, lockers: 3, ..usual }
     }
 
     /// Derives the options of a cluster whose clients connect through a relay.

@@ -10,7 +10,7 @@ use crate::consensus::{LogEntry, Recovered};
 use crate::state::State;
 use crate::state::events::Events;
 use crate::state::node::NodeStatus;
-use crate::state::{Applied, ApplyResult};
+use crate::state::{Applied, ApplyResult, snapshot};
 use crate::wire::entry::session::SessionStamp;
 use crate::wire::entry::{Command, Entry as WireEntry};
 
@@ -25,10 +25,14 @@ pub struct Oracle {
 /// The effect of one entry in a replay of the log.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// The entry's index.
+    /// The entry's API index.
     pub index: u64,
-    /// The entry's time, in nanoseconds since the Unix epoch.
+    /// The entry's log time, in nanoseconds.
     pub time: i64,
+    /// The entry's date, in nanoseconds since the Unix epoch.
+    pub date: i64,
+    /// If the entry ended a restore, the API index of the snapshot and the state after it.
+    pub restored: Option<(u64, State)>,
     /// The entry's command, or a no-op if its session made the state skip it.
     pub command: Command,
     /// The entry's session ID and sequence number.
@@ -141,15 +145,26 @@ impl Oracle {
         state
     }
 
+    /// Returns the log index of each entry, in the order of [`Oracle::replay`].
+    pub(super) fn indexes(&self) -> impl Iterator<Item = u64> {
+        self.entries.keys().copied()
+    }
+
     /// Replays the log and returns the effect of each entry, in order.
     pub fn replay(&self) -> Vec<Step> {
         let mut state = State::new();
-        let mut steps = Vec::new();
-        for (index, entry) in &self.entries {
+        let (mut steps, mut staged) = (Vec::new(), Vec::new());
+        for entry in self.entries.values() {
             let before = state.clone();
             let (command, stamp, applied) = apply(&mut state, entry);
             let is_passed_over = matches!(applied.result, ApplyResult::Repeated(_) | ApplyResult::OutOfPlace(_));
             let command = if is_passed_over { Command::Noop } else { command };
+            match &command {
+                Command::RestoreBegin(_) => staged.clear(),
+                Command::RestoreChunk(chunk) if !applied.result.is_refusal() => staged.extend(&chunk.bytes.0),
+                _ => {}
+            }
+            let saved = applied.touched.everything.then(|| snapshot::read(&staged).ok()).flatten();
             let ids: BTreeSet<&str> = before.nodes_from("").chain(state.nodes_from("")).map(|node| &*node.id).collect();
             let modified = |state: &State, id: &str| state.node(id).map(|node| node.modify_index);
             let touched: Vec<String> =
@@ -159,8 +174,10 @@ impl Oracle {
             let alive = touched.iter().filter(is_alive).cloned().collect();
             steps.push(Step {
                 alive,
-                index: *index,
+                index: state.api_index().0,
                 time: state.time_unix_nanos(),
+                date: state.date_unix_nanos(),
+                restored: saved.map(|saved| (saved.api_index().0, state.clone())),
                 vars,
                 command,
                 stamp,

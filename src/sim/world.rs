@@ -82,6 +82,12 @@ impl World {
         self.finish()
     }
 
+    /// Postpones the end of the simulation, and runs until then.
+    pub(super) fn run_longer(&mut self, time: Duration) {
+        self.end += time;
+        while self.step() {}
+    }
+
     /// Runs until a virtual time or the end of the simulation.
     pub fn run_until(&mut self, until: Instant) {
         while self.ground.now < until && self.step() {}
@@ -346,13 +352,13 @@ impl World {
     }
 
     fn finish(mut self) -> Report {
-        let now = self.ground.now;
         if self.ground.trace.steps() > self.ground.options.max_steps() {
             self.ground.wrong("the world does not come to rest".to_owned());
         }
         if !self.broken {
             self.check_final_state();
         }
+        let now = self.ground.now;
         for operation in 0..self.ground.history.operations.len() {
             self.ground.history.end(operation, now, Outcome::Unknown);
         }
@@ -426,6 +432,9 @@ fn clients(ground: &mut SimContext) -> Vec<Client> {
         roles.extend((0..WRITERS).map(|_| Role::Once(SessionRole::Write { of, pending: None })));
         clients.push(Client::new(clients.len(), &MUX, roles));
         clients.push(Client::new(clients.len(), &ANY, vec![Role::Once(SessionRole::Echo)]));
+    }
+    if ground.options.restores {
+        clients.push(Client::new(clients.len(), &EVENTS, vec![Role::Restorer(false)]));
     }
     if ground.options.servers > 1 {
         clients.push(Client::new(clients.len(), &MUX, vec![Role::Administrator(Administrator::default())]));

@@ -52,7 +52,7 @@ impl std::fmt::Debug for Staged {
 pub(super) struct Restoring {
     pub(super) at: EntryPosition,
     /// Whether the snapshot is newer than the current state, which then does not show what clients have seen.
-    is_ahead: bool,
+    pub(super) is_ahead: bool,
 }
 
 impl Restoring {

@@ -15,5 +15,6 @@ mod one_server;
 mod operations;
 mod planted_faults;
 mod relay;
+mod restores;
 mod second_engine;
 mod small_disks;

@@ -33,6 +33,11 @@ fn check_one(case: &Case<'_>, told: &LogEvents, subscription: &Subscription) -> 
         let events = told.get(&index).map_or(&[][..], Vec::as_slice);
         events.iter().filter(|(_, key, _)| id.is_none_or(|id| id == key)).collect()
     };
+    // Indexes jump at a restore, so only those with events are looked at.
+    let missing = |after: u64, before: u64| {
+        let between = told.range(after + 1..).map(|(index, _)| *index).take_while(|index| *index < before);
+        between.into_iter().find(|index| !wanted(*index).is_empty())
+    };
     // Everything up to here came, or was announced to be missing.
     let mut upto = match subscription.from {
         0 => None,
@@ -45,7 +50,7 @@ fn check_one(case: &Case<'_>, told: &LogEvents, subscription: &Subscription) -> 
             if *from > *to || *index != *to {
                 return Err(format!("a gap from {from} to {to} with the index {index}"));
             }
-            if upto.is_some_and(|upto| *from > upto + 1 && (upto + 1..*from).any(|index| !wanted(index).is_empty())) {
+            if upto.is_some_and(|upto| missing(upto, *from).is_some()) {
                 return Err(format!("events before the gap from {from} are missing"));
             }
             upto = Some((*to).max(upto.unwrap_or(0)));
@@ -60,7 +65,7 @@ fn check_one(case: &Case<'_>, told: &LogEvents, subscription: &Subscription) -> 
             return Err(format!("the index {index}, which was not asked for"));
         }
         if let Some(upto) = upto
-            && let Some(missing) = (upto + 1..*index).find(|index| !wanted(*index).is_empty())
+            && let Some(missing) = missing(upto, *index)
         {
             return Err(format!("the events of {missing} are missing before {index}"));
         }

@@ -46,7 +46,7 @@ fn of_node<'a>(all: &'a [Operation], node: NodeNumber, id: &str) -> Vec<Span<'a>
     };
     let gone: Vec<(Instant, Instant)> = all
         .iter()
-        .filter(|one| touches(one) && matches!(one.asked, Request::Deregister { .. }))
+        .filter(|one| touches(one) && matches!(one.asked, Request::Deregister { .. } | Request::Restore { .. }))
         .filter(|one| !matches!(one.outcome, Outcome::Refused(_)))
         .map(|one| (one.invoked, if matches!(one.outcome, Outcome::Done(_)) { one.returned } else { NEVER }))
         .collect();
@@ -67,6 +67,7 @@ fn of_node<'a>(all: &'a [Operation], node: NodeNumber, id: &str) -> Vec<Span<'a>
         let until = if unsure { NEVER } else { operation.returned };
         let index = match operation.outcome {
             Outcome::Done(Reply::Written(index) | Reply::Heard(index, _)) if index > 0 => Some(index),
+            Outcome::Done(Reply::Node(index, _)) if writes => Some(index),
             _ => None,
         };
         spans.push(Span { operation, until, optional: unsure, reads, index });

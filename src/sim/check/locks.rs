@@ -261,6 +261,8 @@ mod tests {
         let step = |index, seconds: i64| Step {
             index,
             time: seconds * 1_000_000_000,
+            date: 0,
+            restored: None,
             command: Command::Noop,
             stamp: None,
             result: ApplyResult::Done,

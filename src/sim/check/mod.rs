@@ -1,5 +1,6 @@
 //! Checkers for a finished simulation. They see only the history and the log, not the simulator's state.
 
+mod dates;
 mod durable;
 mod events;
 mod health;
@@ -8,6 +9,7 @@ mod linear;
 mod locks;
 mod model;
 mod queries;
+mod restores;
 mod rules;
 mod sessions;
 mod stale;
@@ -76,10 +78,12 @@ impl Case<'_> {
 /// Runs all checkers. Returns a description of each violation.
 pub fn all(history: &History, truth: &Oracle, end: Instant) -> Vec<String> {
     let steps = truth.replay();
+    let history = &*restores::as_clients_see_it(history, truth, &steps);
     let case = Case { history, steps: &steps, end };
     let mut wrongs = Vec::new();
     health::check(history, &mut wrongs);
     durable::check(&case, &mut wrongs);
+    dates::check(&case, &mut wrongs);
     linear::check(&case, &mut wrongs);
     queries::check(&case, &mut wrongs);
     events::check(&case, &mut wrongs);

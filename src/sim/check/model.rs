@@ -45,6 +45,11 @@ impl Node {
     pub(super) fn after(self, operation: &Operation, node: NodeNumber) -> Option<Node> {
         match (&operation.asked, &operation.outcome) {
             (Request::Get { .. }, Outcome::Done(Reply::Node(_, seen))) => self.is_seen(seen.as_ref()),
+            (Request::Restore { .. }, Outcome::Done(Reply::Node(index, seen))) => {
+                let restored =
+                    |&Seen { status, eligible, draining, .. }| Node { there: true, status, eligible, draining, ..self };
+                seen.as_ref().map_or(Node { there: false, ..self }, restored).written(Some(*index))
+            }
             (Request::List { .. }, Outcome::Done(Reply::Nodes(_, nodes))) => self.is_seen(nodes.get(&node)),
             (_, Outcome::Done(Reply::Written(0) | Reply::Heard(0, _))) => self.unchanged(&operation.asked),
             (asked, Outcome::Done(Reply::Written(index) | Reply::Heard(index, _))) => self.change(asked, Some(*index)),
@@ -135,7 +140,7 @@ impl Node {
             Request::Emit { .. } => return Some(self),
             Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => return Some(self),
             Request::Var(_) | Request::Transfer { .. } | Request::Remove { .. } => return Some(self),
-            Request::Stamped(_) | Request::Session(_) => return Some(self),
+            Request::Stamped(_) | Request::Session(_) | Request::Restore { .. } => return Some(self),
         }
         self.written(index)
     }

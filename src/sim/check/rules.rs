@@ -72,6 +72,8 @@ pub(super) struct Replay {
     /// Nonces of writes that were done twice, with the two entries.
     pub(super) doubled: Vec<(u64, u64, u64)>,
     rows: Vec<Row>,
+    /// The rows from each index on, for restores.
+    earlier: BTreeMap<u64, Vec<Row>>,
 }
 
 impl Replay {
@@ -136,7 +138,25 @@ impl Replay {
             }
             _ => {}
         }
+        if let Some((saved, _)) = step.restored {
+            self.restore(saved, index);
+        }
+        if self.rows != before {
+            self.earlier.insert(index, self.rows.clone());
+        }
         self.note(&before, step);
+    }
+
+    /// Puts the contents of the variables back as they were at the index `saved`. Locks and fences stay as they are.
+    fn restore(&mut self, saved: u64, index: u64) {
+        let saved = self.earlier.range(..=saved).next_back().map(|(_, rows)| rows);
+        for (path, row) in self.rows.iter_mut().enumerate() {
+            let without_items = row.stands.filter(|_| row.lock.is_some()).map(|(modify_index, _)| (modify_index, 0));
+            let stands = saved.and_then(|rows| rows.get(path)?.stands).or(without_items);
+            if stands != row.stands {
+                row.stands = stands.map(|(_, nonce)| (index, nonce));
+            }
+        }
     }
 
     fn note_done(&mut self, op: &VarOp, index: u64) {
@@ -229,7 +249,7 @@ impl Replay {
                 }
             }
         }
-        if changed {
+        if changed || step.restored.is_some() {
             self.table.push(index);
         }
     }

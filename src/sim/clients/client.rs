@@ -19,17 +19,20 @@ use crate::sim::network::{LinkFailure, LinkId, Party, ReadResult, Side, WriteRes
 /// Time a client waits for a reply, on top of the wait that the request asks for.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The call or event stream in progress on a lane.
+/// The call, event stream or restore in progress on a lane.
 #[derive(Debug)]
 pub(in crate::sim) enum InFlight {
     Call { operation: OperationId, asked: Request, stream: u32, seq: u64 },
     Events { subscription: usize, stream: u32, acked: bool },
+    Restore { stream: u32, acked: bool },
 }
 
 impl InFlight {
     fn stream(&self) -> u32 {
         match self {
-            InFlight::Call { stream, .. } | InFlight::Events { stream, .. } => *stream,
+            InFlight::Call { stream, .. } | InFlight::Events { stream, .. } | InFlight::Restore { stream, .. } => {
+                *stream
+            }
         }
     }
 }
@@ -114,6 +117,7 @@ impl Client {
         let Some(next) = self.lanes.get_mut(lane).map(|lane| lane.role.next(ground)) else { return };
         match next {
             LaneAction::Sleep(wait) => self.act_after(ground, lane, wait),
+            LaneAction::Restore => self.restore(ground, lane),
             LaneAction::Noise => self.make_noise(ground, lane),
             LaneAction::Ask(asked) => self.ask(ground, lane, asked),
             LaneAction::Subscribe { node, from } => self.subscribe(ground, lane, node, from),
@@ -328,6 +332,7 @@ impl Client {
         match self.lanes.get(lane).and_then(|lane| lane.busy.as_ref()) {
             Some(InFlight::Call { .. }) => self.on_reply(ground, lane),
             Some(InFlight::Events { .. }) => self.on_events(ground, lane),
+            Some(InFlight::Restore { .. }) => self.on_restored(ground, lane),
             None => {}
         }
     }
@@ -398,6 +403,7 @@ impl Client {
             let busy = lane.busy.take_if(|busy| busy.stream() == stream);
             match busy {
                 None => continue,
+                Some(InFlight::Restore { .. }) => {}
                 Some(InFlight::Call { operation, .. }) => ground.history.end(operation, now, Outcome::Unknown),
                 Some(InFlight::Events { subscription, .. }) => {
                     if let Some(seen) = ground.history.subscriptions.get_mut(subscription) {
@@ -515,6 +521,7 @@ impl Client {
             lane.stream = None;
             match lane.busy.take() {
                 None => continue,
+                Some(InFlight::Restore { .. }) => {}
                 Some(InFlight::Call { operation, asked, .. }) => {
                     ground.history.end(operation, now, Outcome::Unknown);
                     lane.role.learn(ground, &asked, &Outcome::Unknown);

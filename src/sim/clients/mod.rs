@@ -3,6 +3,7 @@
 pub(crate) mod client;
 pub(crate) mod keepers;
 pub(crate) mod requests;
+mod restorer;
 pub(crate) mod sessions;
 pub(super) mod subscriber;
 pub(crate) mod transport;

@@ -123,7 +123,7 @@ pub fn request(asked: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) 
         Request::Session(asked) => sessions::request(asked),
         Request::CallNode { node, nonce } => ("ClientStats.Stats", call_body(&id(node), *nonce)),
         // The server's own are not asked by anybody.
-        Request::Expire { .. } | Request::DrainComplete { .. } => ("", none()),
+        Request::Expire { .. } | Request::DrainComplete { .. } | Request::Restore { .. } => ("", none()),
     }
 }
 
@@ -266,7 +266,9 @@ pub fn answer(asked: &Request, body: &[u8], fleet: &[FleetNode]) -> std::result:
             let right = fleet.get(*node).is_some_and(|node| node.id == id) && answered == *nonce;
             if right { Ok(Reply::Fine) } else { Err(format!("{asked:?} was answered by {id} with {answered}")) }
         }
-        Request::Expire { .. } | Request::DrainComplete { .. } => Err("nobody asks this".to_owned()),
+        Request::Expire { .. } | Request::DrainComplete { .. } | Request::Restore { .. } => {
+            Err("nobody asks this".to_owned())
+        }
     }
 }
 

@@ -55,6 +55,8 @@ pub enum Role {
     Noise,
     /// Transfers leadership and removes members when the simulator asks for it.
     Administrator(Administrator),
+    /// Restores a snapshot from time to time. The flag says that it has paused since the last one.
+    Restorer(bool),
     /// Writes exactly once.
     Once(SessionRole),
 }
@@ -83,6 +85,8 @@ pub enum LaneAction {
     },
     /// Sends garbage on a separate connection.
     Noise,
+    /// Restores a snapshot.
+    Restore,
     /// Waits for this long.
     Sleep(Duration),
 }
@@ -129,6 +133,10 @@ impl Role {
             Role::Follower(follower) => follower.next(ground),
             Role::Locker(locker) => locker.next(ground),
             Role::Noise => LaneAction::Noise,
+            Role::Restorer(has_paused) => match std::mem::replace(has_paused, !*has_paused) {
+                true => LaneAction::Restore,
+                false => LaneAction::Sleep(ground.rng.jitter(Duration::from_secs(20))),
+            },
             Role::Once(once) => once.next(ground),
             Role::Administrator(administrator) => match administrator.asks.front() {
                 Some(asked) => LaneAction::Ask(asked.clone()),
@@ -189,7 +197,7 @@ impl Role {
             }
             Role::Once(once) => once.learn(ground, asked, outcome),
             Role::Operator => ground.rng.jitter(Duration::from_millis(1500)),
-            Role::Subscriber { .. } | Role::Noise => ground.rng.jitter(Duration::from_secs(3)),
+            Role::Subscriber { .. } | Role::Noise | Role::Restorer(_) => ground.rng.jitter(Duration::from_secs(3)),
         }
     }
 }

@@ -61,6 +61,7 @@ impl ClusterMutants {
                     ground.faults_done += 1;
                     index.0 = 0;
                 }
+                Input::MaySetCalendar(may) if ground.fault(Mutant::KeepCalendar, 100) => *may = false,
                 Input::Raft(raft::Input::Messages(messages)) => {
                     for message in messages.iter_mut().filter(|one| one.kind == APPEND) {
                         let change = message.entries.iter().rev().find(|entry| entry.kind != NORMAL);

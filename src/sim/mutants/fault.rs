@@ -120,6 +120,10 @@ pub enum Mutant {
     VoteAtOnce,
     /// A server ignores what others know it to have stored, and so votes after a loss of entries.
     IgnoreLoss,
+    /// A restore ends with the command that drops live locks and keeps the snapshot's indexes.
+    PlainRestore,
+    /// A leader never sets the calendar.
+    KeepCalendar,
     /// A leader whose lease is over answers parked queries at their deadlines all the same.
     StaleAtDeadline,
     /// A server's replies always claim that it has just heard from the leader.

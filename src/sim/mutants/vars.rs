@@ -37,6 +37,13 @@ impl VarMutants {
         state: &State,
         proposals: &mut Vec<Proposal>,
     ) {
+        for Proposal { command, .. } in proposals.iter_mut() {
+            if let Command::RestoreFinish { end, .. } = command
+                && ground.fault(Mutant::PlainRestore, 100)
+            {
+                *command = Command::RestoreEnd(end.clone());
+            }
+        }
         let mut before = Vec::new();
         for proposal in proposals.iter_mut() {
             match &mut proposal.command {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 
 use crate::base::id::Index;
+use crate::state::restore::Restoring;
 use crate::state::secret::same_secret_bytes;
 use crate::state::session::results::StoredResult;
 use crate::state::table::EntryPosition;
@@ -288,10 +289,11 @@ impl Sessions {
         }
     }
 
-    /// Counts every session as active at `time`, because its last activity is in the log time of another cluster.
-    pub(super) fn restart_ttls(&mut self, time: i64) {
-        for session in std::mem::take(self).by_id.values() {
-            self.put(Arc::new(Session { active: time, ..Session::clone(session) }));
+    /// Drops these sessions of a snapshot that is older than the current state, which has those that are still open.
+    /// Otherwise restarts their TTLs, because their last activity is in the log time of another cluster.
+    pub(super) fn reconcile(&mut self, restore: Restoring) {
+        for session in std::mem::take(self).by_id.values().filter(|_| restore.is_ahead) {
+            self.put(Arc::new(Session { active: restore.at.time_unix_nanos, ..Session::clone(session) }));
         }
     }
 

@@ -27,7 +27,7 @@ pub(in crate::state) const SECTION: Section = Section {
         if state.sessions.restore(session) { Ok(()) } else { Err(disorder) }
     },
     restore_index: |state, index| state.sessions.set_index(index),
-    reconcile: |restored, _, restore| restored.sessions.restart_ttls(restore.at.time_unix_nanos),
+    reconcile: |restored, _, restore| restored.sessions.reconcile(restore),
     on_restore: |restored, current, index| restored.sessions.join(&current.sessions, index),
     lower_indexes: |state, most| state.sessions.set_index(most),
     listed_rows: State::session_count,

@@ -124,7 +124,7 @@ fn live_locks_stay_with_their_holders_and_ended_ones_do_not_return() {
 
 #[test]
 fn a_new_cluster_gives_saved_locks_and_sessions_a_ttl_in_its_own_log_time() {
-    let mut lost = World::default();
+    let mut lost = World::of([const { Command::Noop }; 5]);
     lost.apply_at(START + YEAR, all([acquire("a", ID)]));
     lost.apply(Command::SessionOpen(SessionOpen { ttl: 20 * SECOND, ..SessionOpen::default() }));
     let mut world = World::default();
@@ -133,6 +133,10 @@ fn a_new_cluster_gives_saved_locks_and_sessions_a_ttl_in_its_own_log_time() {
     assert_eq!(world.state.next_lock_due(), Some(now + 25 * SECOND));
     assert_eq!(world.state.next_session_look(), Some(now + 20 * SECOND));
     assert!(world.renews("a", ID));
+    // A session that this cluster has closed stays closed.
+    world.apply(Command::SessionClose { id: 7 });
+    world.restore(&lost.state, MIN_INDEX);
+    assert_eq!(world.state.session_count(), 0);
 }
 
 fn any_op() -> impl Strategy<Value = VarOp> {

@@ -1,0 +1,70 @@
+//! A simulated operator who restores snapshots of the cluster's own past.
+
+use std::time::Duration;
+
+use crate::state::snapshot;
+use crate::wire::archive::{self, Meta};
+use crate::wire::body::operator::SnapshotSaveResponse;
+use crate::wire::body::query::WriteRequest;
+use crate::wire::msgpack::{Bytes, Msg};
+use crate::wire::streaming::{StreamErrWrapper, StreamError, StreamingAck};
+
+use super::client::{Client, InFlight};
+use crate::sim::context::SimContext;
+use crate::sim::options::REGION;
+
+/// Most entries that a restore goes back.
+const MAX_UNDONE: u64 = 80;
+
+/// Returns the argument and the frames that restore a recent state.
+fn upload(ground: &mut SimContext) -> Vec<u8> {
+    let last = ground.truth.last();
+    let state = ground.truth.replay_to(last - ground.rng.below(last.min(MAX_UNDONE) + 1));
+    let meta = Meta { index: state.api_index().0, ..Meta::default() };
+    let pieces = archive::write(meta, || snapshot::write(&state)).map(|archive| archive.pieces).unwrap_or_default();
+    let eof = StreamError { message: "EOF".to_owned(), code: None };
+    let frames = pieces.iter().map(|piece| StreamErrWrapper { error: None, payload: Some(Bytes(piece.to_vec())) });
+    let frames = frames.chain([StreamErrWrapper { error: Some(eof), payload: None }]);
+    let argument = WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
+    argument.to_bytes().into_iter().chain(frames.flat_map(|frame| frame.to_bytes())).collect()
+}
+
+impl Client {
+    /// Starts a restore on the client's only lane.
+    pub(super) fn restore(&mut self, ground: &mut SimContext, lane: usize) {
+        self.dial(ground);
+        let (bytes, now) = (upload(ground), ground.now);
+        let Some(connection) = &mut self.connection else { return };
+        let Some(stream) = connection.transport.open_streaming(now, "Operator.SnapshotRestore", &bytes) else {
+            self.hang_up(ground);
+            return self.act_after(ground, lane, Duration::from_millis(100));
+        };
+        if let Some(lane) = self.lanes.get_mut(lane) {
+            lane.busy = Some(InFlight::Restore { stream, acked: false });
+        }
+        self.flush(ground);
+    }
+
+    /// Reads the acknowledgement and the result of a restore. The log shows the checkers what it did.
+    pub(super) fn on_restored(&mut self, ground: &mut SimContext, lane: usize) {
+        loop {
+            let (Some(connection), Some(held)) = (&mut self.connection, self.lanes.get_mut(lane)) else { return };
+            let Some(InFlight::Restore { stream, acked }) = &mut held.busy else { return };
+            let value = match connection.transport.take_value(*stream) {
+                Ok(None) => return,
+                Ok(Some(value)) => value,
+                Err(why) => return self.garbled(ground, &why),
+            };
+            if !std::mem::replace(acked, true) && StreamingAck::from_bytes(&value).is_ok_and(|ack| ack.error.is_empty())
+            {
+                continue;
+            }
+            let reply = SnapshotSaveResponse::from_bytes(&value).unwrap_or_default();
+            ground.note(&format!("client {} restore -> {} {}", self.number, reply.meta.index, reply.error_msg));
+            if reply.meta.index > 0 {
+                ground.inject("restores");
+            }
+            return self.hang_up(ground);
+        }
+    }
+}

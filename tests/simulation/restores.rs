@@ -1,0 +1,44 @@
+//! Clusters of all kinds in which an operator restores snapshots and clocks are wrong by a year, under the usual faults.
+
+use holdfast::sim::{Mutant, Options, World};
+
+use crate::rig::Worlds;
+
+const RESTORES: Worlds = Worlds {
+    seeds: 24,
+    of: Options::with_restores,
+    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_restores(seed) },
+};
+
+#[test]
+fn all_is_well_in_even_seeds() {
+    RESTORES.try_seeds(0);
+}
+
+#[test]
+fn all_is_well_in_odd_seeds() {
+    RESTORES.try_seeds(1);
+}
+
+#[test]
+fn one_seed_shows_what_happened() {
+    RESTORES.show_one();
+}
+
+#[test]
+fn restores_succeed_on_both_engines_and_through_a_relay() {
+    for seed in 0..3 {
+        let report = World::new(Options { nemeses: 0, drill: None, ..Options::with_restores(seed) }).run();
+        assert!(report.injected.contains_key("restores") && report.wrongs.is_empty(), "{seed}: {:?}", report.wrongs);
+    }
+}
+
+#[test]
+fn a_restore_that_drops_locks_and_keeps_indexes() {
+    RESTORES.catch(Mutant::PlainRestore);
+}
+
+#[test]
+fn a_calendar_that_is_never_corrected() {
+    RESTORES.catch(Mutant::KeepCalendar);
+}

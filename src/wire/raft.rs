@@ -177,6 +177,18 @@ pub struct Hello {
     pub newest_command: u64,
     /// What the sender knows other servers to have stored. Empty from a build that does not send it.
     pub acknowledged: Vec<Acknowledged>,
+    /// The servers that the sender has been linked to at its present address. Empty from a build that does not send it.
+    pub met: Vec<MetServer>,
+}
+
+/// A server that another has been linked to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MetServer {
+    /// The server's ID.
+    pub id: String,
+    /// The server's RPC address at that time. Empty if it is withheld.
+    pub rpc_addr: String,
 }
 
 /// The newest committed entry that a server is known to have stored. A server whose log ends before it has lost data.

@@ -113,6 +113,11 @@ impl Bootstrap {
         }
     }
 
+    /// Returns the IDs and addresses of the servers in the cluster file.
+    pub(super) fn known(&self) -> &[(String, String)] {
+        &self.kept.known
+    }
+
     /// Returns the address at which the cluster file has a server.
     pub(super) fn address_of(&self, id: &str) -> Option<&str> {
         self.kept.known.iter().find(|(known, _)| known == id).map(|(_, address)| address.as_str())

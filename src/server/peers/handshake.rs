@@ -15,6 +15,7 @@ use crate::wire::body::session::SessionKey;
 use crate::wire::entry::NEWEST_COMMAND;
 use crate::wire::raft::{Hello, KeyFile, RaftFrame, ServerHello};
 
+use super::forks::contradicting;
 use super::identity::{DUPLICATE, Verdict};
 use super::links::LinkKind;
 use super::machine::{FrameOutcome, PeerAction, PeerMachine};
@@ -30,9 +31,10 @@ pub(super) fn shortened(reason: &str) -> String {
     reason.chars().take(REASON_MAX).collect()
 }
 
-/// Removes from a hello what is disclosed only to a peer that has proved its membership.
-fn bare(hello: Hello) -> Hello {
-    Hello { known: Vec::new(), regions: Vec::new(), acknowledged: Vec::new(), ..hello }
+/// Removes from the answer to `theirs` what is disclosed only to a peer that has proved its membership.
+fn bare(hello: Hello, theirs: &Hello) -> Hello {
+    let met = contradicting(hello.met, theirs);
+    Hello { known: Vec::new(), regions: Vec::new(), acknowledged: Vec::new(), met, ..hello }
 }
 
 impl PeerMachine {
@@ -55,6 +57,7 @@ impl PeerMachine {
             rules: Some(self.rules.clone()),
             newest_command: NEWEST_COMMAND,
             acknowledged: self.peer_table.acknowledged(),
+            met: self.met(),
         }
     }
 
@@ -108,7 +111,7 @@ impl PeerMachine {
         }
         match answer {
             _ if !is_first => {}
-            Some(hello) => self.send(conn, RaftFrame::Hello(Box::new(bare(hello)))),
+            Some(own) => self.send(conn, RaftFrame::Hello(Box::new(bare(own, hello)))),
             None => self.send_proof(conn),
         }
         None
@@ -136,6 +139,10 @@ impl PeerMachine {
         let is_incoming = matches!(kind, LinkKind::Incoming(_));
         if !self.admits(conn, &hello.server) {
             self.refuse(now, conn, is_incoming, hello, NO_PROOF.to_owned());
+            return None;
+        }
+        if let Some(why) = self.fork_objection(hello) {
+            self.refuse(now, conn, is_incoming, hello, why);
             return None;
         }
         let verdict = self.verdict(now, conn, &hello.server);
@@ -207,6 +214,9 @@ impl PeerMachine {
     }
 
     fn refuse(&mut self, now: Instant, conn: ConnId, is_incoming: bool, hello: &Hello, why: String) {
+        if self.is_taken_for_a_member(hello) {
+            self.identity.mistaken_at = Some(now);
+        }
         self.log_refusal(now, hello, &why);
         self.turn_away(now, conn, is_incoming, why);
     }
@@ -238,7 +248,7 @@ impl PeerMachine {
             if !is_itself {
                 self.log_seldom(now, Level::Error, text);
             }
-            let bare = bare(self.hello(conn));
+            let bare = bare(self.hello(conn), hello);
             self.send(conn, RaftFrame::Hello(Box::new(bare)));
             self.links.refuse(now, conn);
             return;

@@ -22,6 +22,8 @@ use super::machine::{PeerAction, PeerMachine};
 
 /// Beginning of the reason that is sent to a duplicate.
 pub(super) const DUPLICATE: &str = "duplicate server ID";
+/// Reason that a leader sends to a server that has been removed from the cluster.
+pub(super) const REMOVED: &str = "this server was removed from the cluster";
 /// Time for which a server's previous address is tried before a claimant at another address is admitted.
 const MOVE_WAIT: Duration = Duration::from_secs(2);
 /// Time after which an undecided claim is logged.
@@ -67,6 +69,8 @@ pub(super) struct Identity {
     pub(super) excluded: String,
     /// Time of the latest evidence that another process uses this server's ID.
     sighting: Option<Instant>,
+    /// Time at which a server of another cluster last took this one for its member.
+    pub(super) mistaken_at: Option<Instant>,
     /// With a shared log, the address of the lease's holder while the database names no server but this one.
     lease_holder: Option<String>,
 }
@@ -96,6 +100,21 @@ impl Identity {
     pub(super) fn expire(&mut self, now: Instant) {
         self.claims.retain(|_, claim| now.since(claim.since) < CLAIM_LIFETIME);
         self.sighting.take_if(|at| now.since(*at) >= SIGHTING_LIFETIME);
+        self.mistaken_at.take_if(|at| now.since(*at) >= SIGHTING_LIFETIME);
+    }
+
+    /// Returns the time at which [`Identity::expire`] ends a condition, which a server without links would miss.
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.sighting.into_iter().chain(self.mistaken_at).min().map(|at| at + SIGHTING_LIFETIME)
+    }
+
+    /// Reports that this server may have founded a second cluster. The evidence is not authenticated, so the server
+    /// keeps serving.
+    pub(super) fn other_cluster(&self) -> Option<Condition> {
+        let cause = "servers of another cluster have a member at this address, and this server has different data";
+        let remedy = "if it lost its data and founded a cluster by mistake, empty its data directory and start it with \
+                      cluster.join and the other servers' cluster.bootstrap_expect; otherwise remove that member there";
+        self.mistaken_at.map(|_| Condition::degraded("other_cluster", cause, remedy))
     }
 
     pub(super) fn condition(&self) -> Option<Condition> {
@@ -199,6 +218,28 @@ impl PeerMachine {
     fn on_duplicate_seen(&mut self, now: Instant, cause: String) {
         self.log_seldom(now, Level::Error, cause);
         self.identity.sighting = Some(now);
+    }
+
+    /// Handles a notice that this server was removed. It is believed only from a leader whose term is not stale.
+    pub(super) fn on_told_removed(&mut self, now: Instant, id: &str, reason: &str) {
+        let Some(peer) = self.peer_table.peer(id) else { return };
+        let leads = peer.beat.leader == peer.server.replica && peer.beat.term >= self.own_beat.term;
+        if reason == REMOVED && leads {
+            let by = peer.server.name.clone();
+            self.set_removed(now, &by);
+        }
+    }
+
+    /// Marks this server as removed. It does not rejoin by itself.
+    pub(super) fn set_removed(&mut self, now: Instant, by: &str) {
+        if !self.removed {
+            self.removed = true;
+            self.hello_is_old = true;
+            let text = "this server was removed from the cluster; to add it again, start it with an empty data folder and the \
+                        cluster's secret";
+            self.log(Level::Error, format!("{text}: by={by}"));
+            self.step(now);
+        }
     }
 
     /// Ends all links and the replica's part in elections, for good.

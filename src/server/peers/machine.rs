@@ -21,8 +21,6 @@ use super::links::{LinkAction, LinkKind, LinkTiming, Links};
 use super::proof::Proofs;
 use super::table::{Peer, PeerTable};
 
-/// Reason that a leader sends to a server that has been removed from the cluster.
-pub(super) const REMOVED: &str = "this server was removed from the cluster";
 /// Delay before the first report of what bootstrap is waiting for. If all servers are running, it finishes sooner.
 const FIRST_WAIT: Duration = Duration::from_secs(3);
 /// Minimum interval between repeats of the same log line.
@@ -93,6 +91,8 @@ pub(in crate::server) struct PeerMachine {
     pub(in crate::server) rules: Rules,
     /// Status that this server sends in its heartbeats.
     pub(super) own_beat: Beat,
+    /// The address of each server in the replicated state at the start, by ID.
+    pub(super) recorded: BTreeMap<String, String>,
     /// Whether this server has been removed from the cluster.
     pub(super) removed: bool,
     /// Servers of other regions, by region, as sent in hellos.
@@ -108,8 +108,13 @@ pub(in crate::server) struct PeerMachine {
 }
 
 impl PeerMachine {
-    /// Creates the state machine. `recorded` is this server's address in the replicated state, if it has one.
-    pub(super) fn new(settings: &Settings, recorded: Option<&str>, now: Instant, wall: WallTime) -> PeerMachine {
+    /// Creates the state machine. `recorded` has the servers' addresses in the replicated state.
+    pub(super) fn new(
+        settings: &Settings,
+        recorded: BTreeMap<String, String>,
+        now: Instant,
+        wall: WallTime,
+    ) -> PeerMachine {
         let own = ServerHello {
             id: settings.server_id.clone(),
             replica: settings.replica.0,
@@ -129,7 +134,7 @@ impl PeerMachine {
         for address in &settings.join {
             links.add_target(now, address, None, true);
         }
-        let last = founding.address_of(&own.id).or(recorded);
+        let last = founding.address_of(&own.id).or(recorded.get(&own.id).map(String::as_str));
         let former = last.filter(|last| *last != own.rpc_addr);
         let ignores_former_peers = named > 0 && last != Some(&own.rpc_addr);
         for (id, address) in settings.cluster.known.iter().filter(|(id, _)| *id != own.id && !ignores_former_peers) {
@@ -145,6 +150,7 @@ impl PeerMachine {
         let mut machine = PeerMachine {
             identity: Identity::new(former.is_some(), settings.cluster.duplicate.clone()),
             ignores_former_peers,
+            recorded,
             lost_entries,
             peer_table: PeerTable::new(own),
             links,
@@ -181,7 +187,7 @@ impl PeerMachine {
     pub(super) fn next(&self) -> Option<Instant> {
         let waiting = (self.bootstrap.is_waiting() && !self.links.is_empty()).then_some(self.waiting_at);
         let names = self.links.names_due().filter(|_| self.lacks_peers());
-        self.links.next().into_iter().chain(waiting).chain(names).chain(self.check_at).min()
+        self.links.next().into_iter().chain(waiting).chain(names).chain(self.check_at).chain(self.identity.next()).min()
     }
 
     /// Whether this server still has to find the other servers.
@@ -431,28 +437,6 @@ impl PeerMachine {
     pub(super) fn close(&mut self, conn: ConnId) {
         self.links.mark_over(conn);
         self.actions.push_back(PeerAction::Close(conn));
-    }
-
-    /// Handles a notice that this server was removed. It is believed only from a leader whose term is not stale.
-    fn on_told_removed(&mut self, now: Instant, id: &str, reason: &str) {
-        let Some(peer) = self.peer_table.peer(id) else { return };
-        let leads = peer.beat.leader == peer.server.replica && peer.beat.term >= self.own_beat.term;
-        if reason == REMOVED && leads {
-            let by = peer.server.name.clone();
-            self.set_removed(now, &by);
-        }
-    }
-
-    /// Marks this server as removed. It does not rejoin by itself.
-    pub(super) fn set_removed(&mut self, now: Instant, by: &str) {
-        if !self.removed {
-            self.removed = true;
-            self.hello_is_old = true;
-            let text = "this server was removed from the cluster; to add it again, start it with an empty data folder and the \
-                        cluster's secret";
-            self.log(Level::Error, format!("{text}: by={by}"));
-            self.step(now);
-        }
     }
 
     // Time.

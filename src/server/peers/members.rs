@@ -21,7 +21,7 @@ use crate::wire::raft::{Beat, RaftFrame, ServerHello};
 
 use super::PeerEvent;
 use super::Peers;
-use super::machine::REMOVED;
+use super::identity::REMOVED;
 use super::support::recorded_build;
 
 /// Interval between the leader's membership checks.

@@ -8,6 +8,7 @@ mod change;
 mod clocks;
 mod digest;
 mod entries;
+mod forks;
 mod handshake;
 mod identity;
 pub(crate) mod keyring;
@@ -114,7 +115,7 @@ pub(super) struct Peers {
 
 impl Peers {
     pub(super) fn new(settings: &Settings, state: &State, now: Instant, wall: WallTime) -> Peers {
-        let recorded = state.server(&settings.server_id).map(|record| record.rpc_addr.as_str());
+        let recorded = state.servers().map(|record| (record.id.clone(), record.rpc_addr.clone())).collect();
         Peers {
             machine: PeerMachine::new(settings, recorded, now, wall),
             members: None,
@@ -166,7 +167,12 @@ impl Peers {
             Condition::unavailable("lost_entries", cause, remedy)
         };
         let machine = &self.machine;
-        let all = [machine.identity.condition(), machine.removed.then(removed), (machine.lost_entries > 0).then(lost)];
+        let all = [
+            machine.identity.condition(),
+            machine.identity.other_cluster(),
+            machine.removed.then(removed),
+            (machine.lost_entries > 0).then(lost),
+        ];
         all.into_iter().flatten().collect()
     }
 

@@ -7,7 +7,7 @@ use crate::wire::body::health::HealthCondition;
 use crate::wire::msgpack::{Decoder, Encoder, Result, charge_copy};
 
 use super::{
-    Acknowledged, Beat, DiskStatus, Hello, KeyFile, RaftEntry, RaftMessage, Rules, SecretFile, ServerHello,
+    Acknowledged, Beat, DiskStatus, Hello, KeyFile, MetServer, RaftEntry, RaftMessage, Rules, SecretFile, ServerHello,
     SnapshotPosition,
 };
 
@@ -147,8 +147,9 @@ macro_rules! arrays {
 arrays! {
     Hello {
         version, cluster_id, server, bootstrap_expect, founders, known, regions, removed;
-        challenge, rules, newest_command, acknowledged
+        challenge, rules, newest_command, acknowledged, met
     }
+    MetServer { id, rpc_addr }
     Acknowledged { replica, index }
     SecretFile { number, secret, before, is_strict }
     Rules { acl_enabled, variables_max_bytes, locks_min_ttl_ms }

@@ -116,6 +116,7 @@ fn any_hello() -> impl Strategy<Value = RaftFrame> {
                 challenge,
                 rules,
                 newest_command: version / 5,
+                met: vec![MetServer { id: version.to_string(), rpc_addr: String::new() }; usize::from(removed)],
             };
             RaftFrame::Hello(Box::new(hello))
         },

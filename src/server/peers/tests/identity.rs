@@ -148,6 +148,66 @@ fn copies_of_all_servers_leave_the_originals_alone() {
 }
 
 #[test]
+fn a_cluster_of_copies_never_takes_the_place_of_an_original_that_is_down() {
+    for (copies, others_restart) in [(3, false), (3, true), (2, false)] {
+        let (mut world, _) = started(6);
+        for n in 3 - copies..3 {
+            world.copy(n, n + 3, &[3, 4, 5]);
+            world.start(n + 3, NO_SNAPSHOTS);
+        }
+        world.run(seconds(10));
+        let leader = (6 - copies..6).find(|n| world.server(*n).ctx.is_leader).unwrap();
+        world.write(leader, 50);
+        world.kill(2);
+        world.kill(5);
+        for n in [0, 1, 0, 1].into_iter().filter(|_| others_restart) {
+            world.kill(n);
+            world.start(n, NO_SNAPSHOTS);
+            world.run(seconds(3));
+        }
+        world.hosts[5].settings.join = [0, 1, 2, 3, 4].map(address).to_vec();
+        world.start(5, NO_SNAPSHOTS);
+        world.run(seconds(90));
+        assert!(world.said(0, "linked to a copy of") && (0..2).all(|n| !world.said(n, "linked to a server: name=s5")));
+        world.start(2, NO_SNAPSHOTS);
+        world.run(seconds(10));
+        world.assert_cluster(&[0, 1, 2]);
+    }
+}
+
+#[test]
+fn an_original_that_dials_a_cluster_of_copies_is_not_taken_in() {
+    let (mut world, _) = started(6);
+    for n in 0..3 {
+        world.copy(n, n + 3, &[3, 4, 5]);
+        world.start(n + 3, NO_SNAPSHOTS);
+    }
+    world.run(seconds(10));
+    [0, 2, 3].into_iter().for_each(|n| world.kill(n));
+    world.hosts[0].settings.join = [1, 2, 5].map(address).to_vec();
+    world.start(0, NO_SNAPSHOTS);
+    world.run(seconds(30));
+    assert!(!world.said(0, "linked to a server: name=s5") && !world.said(5, "linked to a server: name=s0"));
+    world.start(2, NO_SNAPSHOTS);
+    world.run(seconds(10));
+    world.assert_cluster(&[0, 1, 2]);
+}
+
+#[test]
+fn a_wiped_server_that_founds_a_cluster_at_its_former_address_says_so() {
+    let (mut world, [_, wiped, _]) = started(3);
+    world.wipe(wiped);
+    let settings = &mut world.hosts[wiped].settings;
+    (settings.bootstrap_expect, settings.join) = (1, Vec::new());
+    world.start(wiped, NO_SNAPSHOTS);
+    world.run(seconds(8));
+    assert_eq!(world.conditions(wiped), ["other_cluster"]);
+    (0..3).filter(|n| *n != wiped).for_each(|n| world.kill(n));
+    world.run(seconds(80));
+    assert_eq!(world.conditions(wiped), [""; 0]);
+}
+
+#[test]
 fn a_server_moves_while_its_former_host_is_silent() {
     let (mut world, [leader, moved, other]) = started(4);
     world.copy(moved, 3, &[other]);

@@ -116,7 +116,7 @@ impl Net {
         let wall = WallTime::from_unix_nanos(1_000 + i64::try_from(self.now.as_nanos()).unwrap());
         let host = &mut self.hosts[n];
         host.settings.cluster = host.file.clone();
-        let mut machine = PeerMachine::new(&host.settings, None, self.now, wall);
+        let mut machine = PeerMachine::new(&host.settings, BTreeMap::new(), self.now, wall);
         let members = Membership { voters: host.voters.clone().unwrap_or_default(), ..Membership::default() };
         machine.on_members(self.now, &members);
         host.machine = Some(machine);

@@ -218,8 +218,14 @@ impl Forwarding {
         let (hold, most) = (cx.settings.hold_timeout, cx.settings.max_query_time);
         let Some(elsewhere) = self.cancel_forward(cx, id) else { return Next::Wait };
         let leader = self.servers.leader();
+        // A leader that has kept a server's call waiting says this when it steps down, often before anybody else knows.
+        let stepped_down = matches!(ended, ForwardFailure::Error(NO_LEADER, _))
+            && now.since(elsewhere.since) >= hold
+            && !cx.settings.is_relay();
         let leads_another = matches!(elsewhere.destination, Destination::Leader)
-            && (cx.leader.leads_with_lease(now) || leader.is_some_and(|leader| *leader != elsewhere.to));
+            && (stepped_down
+                || cx.leader.leads_with_lease(now)
+                || leader.is_some_and(|leader| *leader != elsewhere.to));
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let kind = kind_of(active, cx.settings);
         active.maybe_applied |= kind == Idempotency::Stamped && ended.leaves_unsure();

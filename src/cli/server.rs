@@ -128,7 +128,9 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
         });
         output::json(out, &value)?;
     } else {
-        writeln!(out, "Healthy: {}, servers that may fail: {}\n", yes_no(reply.healthy), reply.failure_tolerance)?;
+        let has_conditions = each_condition(&reports).next().is_some();
+        let healthy = if reply.healthy && has_conditions { "degraded".to_owned() } else { yes_no(reply.healthy) };
+        writeln!(out, "Healthy: {healthy}, servers that may fail: {}\n", reply.failure_tolerance)?;
         let head = ["Name", "Address", "Status", "Healthy", "Leader", "Voter", "Heard", "Term", "Index", "So since"];
         let mut rows = vec![head.map(str::to_owned).to_vec()];
         rows.extend(reply.servers.iter().map(|one| {
@@ -147,7 +149,7 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
         }));
         output::table(out, &rows)?;
         let refusing: Vec<&ServerHealth> = reply.servers.iter().filter(|one| !one.refuses_writes.is_empty()).collect();
-        if !refusing.is_empty() || each_condition(&reports).next().is_some() {
+        if !refusing.is_empty() || has_conditions {
             writeln!(out)?;
         }
         for one in refusing {

@@ -286,6 +286,9 @@ fn start_consensus(
     bell: &Arc<LoopWaker>,
     signals: &mut Signals,
 ) -> Result<Option<Consensus>, String> {
+    if config.postgres.is_none() && settings.cluster.known.is_empty() {
+        super::storage::data_dir::check_only_log(folder.path())?;
+    }
     let dir = DataDir::open(folder.path())?;
     for warning in &dir.warnings {
         warn!(target: LOG_TARGET, "{warning}");

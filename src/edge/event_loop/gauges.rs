@@ -12,7 +12,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 
 use crate::base::time::{Clock, Instant};
-use crate::edge::storage::data_dir::lock_file_id;
+use crate::edge::storage::data_dir::part_ids;
 use crate::edge::storage::files::free_bytes;
 use crate::edge::storage::snapshots::SnapshotFiles;
 use crate::server::context::space::judge;
@@ -50,8 +50,8 @@ pub struct DiskSpace {
     read: Option<(Instant, Option<DiskStatus>)>,
     /// The free bytes that the server was last told of.
     reported_bytes: u64,
-    /// Device and inode of the directory's lock file at the start.
-    lock_file: Option<(u64, u64)>,
+    /// Device and inode of the directory's lock file and log folder at the start, and of its last key folder.
+    parts: [Option<(u64, u64)>; 3],
     /// Whether, at the last reading, the path no longer led to the directory that this process writes to.
     is_gone: bool,
 }
@@ -65,8 +65,8 @@ impl fmt::Debug for DiskSpace {
 impl DiskSpace {
     /// Watches the disk that holds this folder.
     pub fn new(data_dir: &Path, floor_bytes: u64) -> DiskSpace {
-        let (path, lock_file) = (data_dir.to_owned(), lock_file_id(data_dir));
-        DiskSpace { path, floor_bytes, snapshots: None, read: None, reported_bytes: 0, lock_file, is_gone: false }
+        let (path, parts) = (data_dir.to_owned(), part_ids(data_dir));
+        DiskSpace { path, floor_bytes, snapshots: None, read: None, reported_bytes: 0, parts, is_gone: false }
     }
 
     /// Takes the snapshots of `state` into account, if they are kept on this disk.
@@ -80,7 +80,10 @@ impl DiskSpace {
             return disk;
         }
         let disk = self.measure();
-        self.is_gone = lock_file_id(&self.path) != self.lock_file;
+        let ([lock, log, keys], [own_lock, own_log, own_keys]) = (part_ids(&self.path), &mut self.parts);
+        // Key files are opened by name, so their folder may be created later or replaced.
+        *own_keys = keys.or(*own_keys);
+        self.is_gone = lock != *own_lock || (log != *own_log && self.snapshots.is_some()) || keys != *own_keys;
         let spare = disk.map_or(u64::MAX, |disk| disk.free_bytes.saturating_sub(disk.reserve_bytes()));
         let age = Duration::from_millis(spare / FILL_BYTES_PER_MILLI).clamp(SPACE_AGE_MIN, SPACE_AGE);
         self.read = Some((now + age, disk));
@@ -153,6 +156,21 @@ impl<M: Machine> EventLoop<M> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deleted_log_or_key_folder_is_noticed() {
+        for name in ["raft", "keyring"] {
+            let folder = tempfile::tempdir().unwrap();
+            let dir = crate::edge::storage::data_dir::DataDir::open(folder.path()).unwrap();
+            let mut disk = DiskSpace::new(folder.path(), 0).of(Some(dir.snapshots), &Arc::default());
+            std::fs::create_dir(folder.path().join("keyring")).unwrap();
+            disk.status(Instant::ZERO);
+            assert!(!disk.is_gone);
+            std::fs::remove_dir_all(folder.path().join(name)).unwrap();
+            disk.status(Instant::ZERO + SPACE_AGE);
+            assert!(disk.is_gone, "{name}");
+        }
+    }
 
     // R8.17
     #[test]

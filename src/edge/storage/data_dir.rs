@@ -8,7 +8,7 @@
 //! ```
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{ErrorKind, Read, Seek, SeekFrom, Write};
+use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -22,6 +22,7 @@ use crate::edge::storage::files::{START_ANEW, make_private_folder, unusable};
 use crate::edge::storage::format;
 use crate::edge::storage::log_store::{self, LOCK_PAUSE, LOCK_TRIES, RaftEngineLog};
 use crate::edge::storage::snapshots::{self, SnapshotFiles, SnapshotReadError};
+use crate::edge::workers::keyring;
 use crate::state::State;
 
 /// An open data directory.
@@ -69,18 +70,36 @@ impl DataDir {
     }
 }
 
+/// Whether the log's folder is gone or has lost its log files. An empty folder is an operator's consent to start without.
+fn is_log_missing(data_dir: &Path) -> bool {
+    let is_empty = fs::read_dir(data_dir.join(log_store::FOLDER)).is_ok_and(|mut listing| listing.next().is_none());
+    !is_empty && !log_store::has_files(data_dir)
+}
+
+/// Fails if a server without peers has run in this directory and its log is gone. It would start empty under its former
+/// ID, and let anybody bootstrap its ACLs.
+///
+/// # Errors
+/// Names the folder and the remedy.
+pub(in crate::edge) fn check_only_log(data_dir: &Path) -> Result<(), String> {
+    let has_run = format::is_marked(data_dir) && data_dir.join(keyring::FOLDER).exists();
+    // With a snapshot, `has_log` has the better advice.
+    let has_snapshot = || fs::read_dir(data_dir.join("snapshots")).is_ok_and(|mut listing| listing.next().is_some());
+    if has_run && is_log_missing(data_dir) && !has_snapshot() {
+        let folder = data_dir.join(log_store::FOLDER);
+        return Err(format!(
+            "the log in {} is missing, and with it all that this server has stored. Put it back. To start empty \
+             instead, for example to restore a backup, make the folder anew, and empty",
+            folder.display()
+        ));
+    }
+    Ok(())
+}
+
 /// Fails if there is a snapshot but no log. Snapshots are only written beside a log, so the log was lost, together with
 /// every write acknowledged since the snapshot.
 fn has_log(data_dir: &Path, snapshots: &SnapshotFiles) -> Result<(), String> {
-    let folder = data_dir.join(log_store::FOLDER);
-    let is_missing = match fs::read_dir(&folder) {
-        Ok(listing) => {
-            let names: Vec<PathBuf> = listing.flatten().map(|entry| entry.path()).collect();
-            // An empty directory was created by an operator, as the error below advises.
-            !names.is_empty() && names.iter().all(|path| path.extension().is_none_or(|kind| kind != "raftlog"))
-        }
-        Err(error) => error.kind() == ErrorKind::NotFound,
-    };
+    let (folder, is_missing) = (data_dir.join(log_store::FOLDER), is_log_missing(data_dir));
     match snapshots.list()?.first() {
         Some(newest) if is_missing => Err(format!(
             "the log in {} is missing: the snapshot {} exists, but everything written after it is lost. {START_ANEW}. \
@@ -175,9 +194,11 @@ impl DataDirLock {
     }
 }
 
-/// Returns the device and inode of a data directory's lock file, which change if the directory is emptied or replaced.
-pub(crate) fn lock_file_id(data_dir: &Path) -> Option<(u64, u64)> {
-    fs::metadata(data_dir.join("lock")).ok().map(|meta| (meta.dev(), meta.ino()))
+/// Returns the device and inode of a data directory's lock file, log folder and key folder. They change if the directory
+/// or a folder is deleted or replaced.
+pub(crate) fn part_ids(data_dir: &Path) -> [Option<(u64, u64)>; 3] {
+    let id = |name| fs::metadata(data_dir.join(name)).ok().map(|meta| (meta.dev(), meta.ino()));
+    ["lock", log_store::FOLDER, keyring::FOLDER].map(id)
 }
 
 fn held(data_dir: &Path, file: &mut File) -> String {
@@ -309,5 +330,19 @@ mod tests {
         assert!(why.contains(&format!("in use by process {}", std::process::id())), "{why}");
         drop(first);
         assert!(found(folder.path()).is_ok());
+    }
+
+    #[test]
+    fn a_lone_server_does_not_start_empty_after_losing_its_log() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, log) = (folder.path(), folder.path().join(log_store::FOLDER));
+        fs::create_dir(path.join(keyring::FOLDER)).unwrap();
+        assert_eq!(check_only_log(path), Ok(()), "keys were copied into a new directory");
+        drop(DataDir::open(path).unwrap());
+        assert_eq!(check_only_log(path), Ok(()));
+        fs::remove_dir_all(&log).unwrap();
+        assert!(check_only_log(path).unwrap_err().contains("is missing"));
+        fs::create_dir(&log).unwrap();
+        assert_eq!(check_only_log(path), Ok(()));
     }
 }

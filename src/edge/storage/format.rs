@@ -66,6 +66,11 @@ fn read(data_dir: &Path) -> Result<Option<u32>, String> {
     }
 }
 
+/// Whether a server has opened this directory.
+pub(super) fn is_marked(data_dir: &Path) -> bool {
+    data_dir.join(FORMAT_FILE).exists()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

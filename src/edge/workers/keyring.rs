@@ -21,7 +21,7 @@ use crate::edge::sys::entropy;
 const LOG_TARGET: &str = "holdfast::edge::keyring";
 
 /// The folder below the data folder.
-const FOLDER: &str = "keyring";
+pub(in crate::edge) const FOLDER: &str = "keyring";
 /// `<key id>.pk8`: an Ed25519 key in PKCS#8 version 2 form (RFC 8410, RFC 5958).
 const EXTENSION: &str = "pk8";
 /// Extension of a deleted key's file.

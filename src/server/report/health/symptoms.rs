@@ -128,7 +128,8 @@ impl Observations {
             symptoms.extend(self.service(cx, subjects));
         }
         if self.data_dir_is_gone {
-            let cause = "the data directory was moved, emptied or replaced, so a restart will not find what is written";
+            let cause =
+                "the data directory, its log or its keys were moved or deleted, so a restart will not find them";
             let remedy = "move it back; if it was deleted, save a snapshot if this is the only server, then restart";
             certain.push(Condition::unavailable("data_dir_gone", cause, remedy));
         }

@@ -175,7 +175,7 @@ pub struct Hello {
     pub rules: Option<Rules>,
     /// Tag of the newest log command that the sender can apply. 0 from a build that does not send it.
     pub newest_command: u64,
-    /// What the sender knows other servers to have stored. Empty from a build that does not send it.
+    /// The entries that the sender knows other servers to have stored. Empty from a build that does not send it.
     pub acknowledged: Vec<Acknowledged>,
     /// The servers that the sender has been linked to at its present address. Empty from a build that does not send it.
     pub met: Vec<MetServer>,

@@ -25,7 +25,7 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Delay of an early snapshot per rank of the member, since disks of one size become tight at the same index.
 const EARLY_STAGGER: Duration = Duration::from_millis(500);
 
-/// What the replica knows of its disk's free space.
+/// The free space on the replica's disk, as far as the replica knows it.
 #[derive(Default)]
 pub(super) struct Space {
     /// The last reading, or `None` if the disk is not measured.

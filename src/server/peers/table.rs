@@ -216,6 +216,17 @@ mod tests {
     }
 
     #[test]
+    fn a_new_process_does_not_inherit_the_conditions_of_the_last() {
+        let mut table = PeerTable::new(server("a", 1, "a:1", 1));
+        let mut conditions_after_hello = |since| {
+            table.hear(Instant::ZERO, &Hello { server: server("b", 2, "b:1", since), ..Hello::default() });
+            let conditions = &mut table.peer_mut("b").unwrap().beat.conditions;
+            std::mem::replace(conditions, vec![crate::wire::body::health::HealthCondition::default()]).len()
+        };
+        assert_eq!([5, 5, 6].map(&mut conditions_after_hello), [0, 1, 0]);
+    }
+
+    #[test]
     fn the_book_is_bounded() {
         // R6.9
         let mut book = PeerTable::new(server("a", 1, "a:1", 1));

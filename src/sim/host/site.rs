@@ -61,7 +61,7 @@ impl HostClock {
 pub struct Host {
     /// The log and the snapshots.
     pub disk: Disk,
-    /// What else occupies a disk of limited size.
+    /// The size of the disk, if it is limited, and its other contents.
     pub space: HostSpace,
     /// Private signing keys: seed by key ID.
     pub signing_keys: BTreeMap<String, [u8; 32]>,

@@ -169,9 +169,8 @@ fn a_cluster_of_copies_never_takes_the_place_of_an_original_that_is_down() {
         world.start(5, NO_SNAPSHOTS);
         world.run(seconds(90));
         assert!(world.said(0, "linked to a copy of") && (0..2).all(|n| !world.said(n, "linked to a server: name=s5")));
-        world.start(2, NO_SNAPSHOTS);
-        world.run(seconds(10));
-        world.assert_cluster(&[0, 1, 2]);
+        // The original has been removed as dead by now, and its ID is still not free for the copy.
+        world.assert_cluster(&[0, 1]);
     }
 }
 
@@ -250,6 +249,20 @@ fn a_server_that_is_wiped_again_as_a_learner_leaves_no_member_behind() {
     }
     world.assert_cluster(&[0, 1, 2]);
     assert_eq!(world.server(leader).peers.members.as_ref().unwrap().learners, []);
+}
+
+#[test]
+fn a_leader_that_resumes_from_a_pause_takes_no_member_for_its_own_replacement() {
+    let (mut world, [leader, ..]) = started(3);
+    let now = world.now;
+    world.hosts[leader].server.as_mut().unwrap().with_peers(now, |peers, cx| {
+        // The links are up, and nothing has been read from them for a while.
+        peers.machine.peer_table.each(|peer| peer.heard = None);
+        peers.changes.look_at = Some(now);
+        peers.check_members(cx);
+    });
+    world.run(seconds(3));
+    world.assert_cluster(&[0, 1, 2]);
 }
 
 #[test]

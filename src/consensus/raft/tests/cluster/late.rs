@@ -51,3 +51,29 @@ fn a_right_to_campaign_that_comes_late_takes_no_lease() {
         world.settle_and_check();
     }
 }
+
+/// MsgReadIndexResp, as raft's messages are numbered.
+const READ_INDEX_RESP: u8 = 16;
+
+#[test]
+fn a_read_that_a_late_answer_confirms_leaves_no_deadline_due() {
+    let mut world = World::new(1, 3, cluster_limits());
+    let follower = world.elect() % 3 + 1;
+    world.run(Duration::from_millis(500));
+    world.input(follower, Input::ReadIndex { id: CallId(1) });
+    // Hold back the answers to the request and to its first retry.
+    let mut answers = Vec::new();
+    for _ in 0..1000 {
+        let is_answer = |packet: &Packet| matches!(packet, Packet::Message(message) if message.kind == READ_INDEX_RESP);
+        answers.extend(world.queue.extract_if(.., |_, packet| is_answer(packet)).map(|(_, packet)| packet));
+        if answers.len() >= 2 {
+            break;
+        }
+        world.step();
+    }
+    let Ok([Packet::Message(first), _]) = <[Packet; 2]>::try_from(answers) else { panic!("no retry") };
+    world.input(follower, Input::Raft(io::Input::Messages(vec![first])));
+    world.run(Duration::from_secs(1));
+    assert_eq!(world.reads.get(&1), Some(&true));
+    assert!(world.rig(follower).replica.poll_timeout().is_none_or(|at| at > world.now));
+}

@@ -12,7 +12,7 @@ use crate::client::Class;
 /// The last 1/n of a TTL is not relied on, because the servers measure it with other clocks.
 const TTL_MARGIN_DIVISOR: u64 = 20;
 
-/// What the lock holders observed.
+/// Counts of the calls on locks, and of the violations among them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LockFindings {
     pub(crate) acquired: u64,

@@ -124,9 +124,16 @@ fn calls(report: &mut Report, judgement: &Judgement, records: &[Record]) -> Resu
     Ok(())
 }
 
+/// Adds a row for each count, which is given with its JSON key and its label.
+fn add_counts(report: &mut Report, counts: &[(&str, &str, u64)]) {
+    for (key, words, count) in counts {
+        report.row(key, words, *count as f64, "");
+    }
+}
+
 /// Adds the count of each kind of violation to the report.
 fn promises(report: &mut Report, judgement: &Judgement) {
-    for (key, words, count) in [
+    let counts = [
         ("lost", "acknowledged or seen, and lost", judgement.lost),
         ("doubled", "doubled", judgement.doubled),
         ("stale", "stale reads", judgement.stale),
@@ -136,9 +143,8 @@ fn promises(report: &mut Report, judgement: &Judgement) {
         ("keys_unordered", "  without an order that fits", judgement.unordered),
         ("keys_undecided", "  with too many orders", judgement.undecided),
         ("keys_unread", "  not read back", judgement.unread),
-    ] {
-        report.row(key, words, count as f64, "");
-    }
+    ];
+    add_counts(report, &counts);
     locks_and_servers(report, judgement);
     judgement.examples.iter().for_each(|example| report.note(example));
 }
@@ -146,7 +152,7 @@ fn promises(report: &mut Report, judgement: &Judgement) {
 /// Adds what the lock holders and the probes observed to the report.
 fn locks_and_servers(report: &mut Report, judgement: &Judgement) {
     let (locks, servers) = (&judgement.locks, &judgement.servers);
-    for (key, words, count) in [
+    let counts = [
         ("locks_acquired", "locks acquired", locks.acquired),
         ("locks_released", "  released", locks.released),
         ("locks_expired", "  left to expire", locks.expired),
@@ -160,9 +166,8 @@ fn locks_and_servers(report: &mut Report, judgement: &Judgement) {
         ("lock_calls_failed", "lock calls failed or unknown", locks.failed),
         ("servers_probed", "servers probed", servers.probed),
         ("servers_read", "  that answered each kind of read", servers.read),
-    ] {
-        report.row(key, words, count as f64, "");
-    }
+    ];
+    add_counts(report, &counts);
     for consistency in Consistency::ALL {
         let (word, count) = (consistency.word(), servers.reads.get(&consistency).copied().unwrap_or(0));
         report.row(&format!("probe_reads_{word}"), &format!("probe reads answered: {word}"), count as f64, "");

@@ -15,7 +15,7 @@ const REPORT_WITHIN: Duration = Duration::from_secs(10);
 /// Minimum number of green reports in that time. A bench that was itself suspended has fewer.
 const REPORTS_MIN: usize = 4;
 
-/// What the probes observed.
+/// Counts of the probes, and of the outages that servers hid from them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServerFindings {
     /// Servers that were probed.

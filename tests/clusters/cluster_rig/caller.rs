@@ -60,21 +60,15 @@ impl Caller {
         time: Duration,
     ) -> Result<Answer, Trouble> {
         let watched = WatchedCall::begin(to, method, target);
-        let outcome = self.exchange(to, method, target, body, time);
+        let head = format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", body.len());
+        let outcome = self.exchange(to, &[head.as_bytes(), body].concat(), time);
         if let Some(watched) = watched {
             watched.end(&outcome);
         }
         outcome
     }
 
-    fn exchange(
-        &mut self,
-        to: SocketAddr,
-        method: &str,
-        target: &str,
-        body: &[u8],
-        time: Duration,
-    ) -> Result<Answer, Trouble> {
+    fn exchange(&mut self, to: SocketAddr, request: &[u8], time: Duration) -> Result<Answer, Trouble> {
         let deadline = Instant::now() + time;
         let kept = self.held.take().filter(|(at, stream)| *at == to && is_open(stream));
         let mut stream = match kept {
@@ -85,10 +79,7 @@ impl Caller {
                 stream
             }
         };
-        let request =
-            format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n", body.len());
-        let bytes = [request.as_bytes(), body].concat();
-        stream.write_all(&bytes).map_err(Trouble::NoAnswer)?;
+        stream.write_all(request).map_err(Trouble::NoAnswer)?;
         let (answer, keeps) = read_answer(&mut stream, deadline)?;
         if keeps {
             self.held = Some((to, stream));

@@ -171,9 +171,9 @@ pub enum BenchCommand {
         #[command(flatten)]
         common: Common,
     },
-    /// Test the consistency of a cluster during failures: record every call of writers, readers and lock holders, then
-    /// check that all calls fit into one order, that each write was carried out exactly once and that no lock had two
-    /// holders
+    /// Test the consistency of a cluster during failures: record every call of writers, readers, watchers and lock
+    /// holders, then check that all calls fit into one order, that each write was carried out exactly once, that no
+    /// watcher missed a change and that no lock had two holders
     Check {
         /// The workload, or a recorded history to check.
         #[command(flatten)]
@@ -261,6 +261,12 @@ pub struct CheckLoad {
     /// TTL of the locks [default: 10s, doubled until the servers accept it]
     #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     pub lock_ttl: Option<Duration>,
+    /// Number of watchers, which make blocking queries on variables and on lists
+    #[arg(long, value_name = "N", default_value_t = 6)]
+    pub(crate) watchers: usize,
+    /// Expect snapshots to be restored during the run, and excuse the writes that they undo
+    #[arg(long, value_enum, value_name = "WHERE", conflicts_with = "verify")]
+    pub(crate) restores: Option<RestoreTarget>,
     /// Fail if calls fail at a server for 10s while it reports no condition; give the HTTP address for each RPC
     /// address, in the same order, or none to ask the servers
     #[arg(long, value_name = "HOST:PORT,...", num_args = 0..=1, value_delimiter = ',', conflicts_with = "verify")]
@@ -295,6 +301,15 @@ pub enum CheckMode {
     /// Use the client library with a session, in which a write is sent again until it is answered, but
     /// carried out only once
     Session,
+}
+
+/// The cluster into which snapshots are restored during `bench check`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum RestoreTarget {
+    /// Into the running cluster, which keeps its locks
+    InPlace,
+    /// Into a new cluster at the same addresses, which knows only the locks of the snapshot
+    NewCluster,
 }
 
 /// Durations of the idle phases of a benchmark.

@@ -32,12 +32,24 @@ pub(crate) enum Kind {
     Release,
     /// Asks a server for its health. The call succeeds if the server reports no condition.
     Health,
+    /// Queries a variable, and blocks if the call has a `base`.
+    Watch,
+    /// Lists the variables whose paths start with the key, and blocks if the call has a `base`.
+    #[serde(rename = "watch-list")]
+    WatchList,
+    /// A restore of a snapshot, which happened at some time between the record's start and end.
+    Restore,
 }
 
 impl Kind {
     /// Returns whether the call reads or writes the value of a variable.
     pub(crate) fn is_of_value(self) -> bool {
         matches!(self, Kind::Append | Kind::Set | Kind::Read)
+    }
+
+    /// Returns whether the call is a query of a watcher.
+    pub(crate) fn is_of_watch(self) -> bool {
+        matches!(self, Kind::Watch | Kind::WatchList)
     }
 
     /// Returns whether the call concerns a lock.
@@ -94,10 +106,11 @@ pub(crate) struct Record {
     pub(crate) key: String,
     /// For a write, the element written. For a read, the space-separated elements seen, or `None` if the variable did
     /// not exist. For a call on a lock, the name of the claim: one attempt to acquire the lock, with its renewals and
-    /// its release. The name is not the lock ID, which is a secret.
+    /// its release. The name is not the lock ID, which is a secret. For a watcher's query, the space-separated modify
+    /// indexes of the variables in the reply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) value: Option<String>,
-    /// The modify index that an append expected.
+    /// The modify index that an append expected, or the index that a blocking query waited on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) base: Option<u64>,
     /// Start of the call, in nanoseconds since the start of the run.
@@ -105,7 +118,8 @@ pub(crate) struct Record {
     /// Time at which the caller got the reply or gave up, on the same scale.
     pub(crate) return_ns: u64,
     pub(crate) outcome: Outcome,
-    /// The variable's modify index in the reply; 0 if there was no reply or no variable.
+    /// The variable's modify index in the reply; 0 if there was no reply or no variable. For a watcher's query, the
+    /// index of the reply.
     #[serde(default)]
     pub(crate) index: u64,
     /// The variable's create index in the reply to a read.
@@ -120,7 +134,7 @@ pub(crate) struct Record {
     /// The guarantee that a read asked for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) consistency: Consistency,
-    /// For a probe, which is one attempt at one server, that server's RPC address. Empty for other calls.
+    /// For a probe or a watcher, which make one attempt at one server, that server's RPC address. Otherwise empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) server: String,
     /// The TTL that an acquisition asked for, in nanoseconds.
@@ -129,6 +143,12 @@ pub(crate) struct Record {
     /// The fence that an acquisition was given.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) fence: u64,
+    /// For a restore, the earliest and the latest time at which its snapshot can have been taken.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) snapshot_ns: [u64; 2],
+    /// Whether a restore went into a new cluster.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) new_cluster: bool,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -160,6 +180,8 @@ impl Record {
             server: String::new(),
             ttl_ns: 0,
             fence: 0,
+            snapshot_ns: [0; 2],
+            new_cluster: false,
         }
     }
 
@@ -171,6 +193,11 @@ impl Record {
     /// Returns whether the call is a read that may return an old value.
     pub(crate) fn allows_stale(&self) -> bool {
         self.kind == Kind::Read && self.consistency == Consistency::Stale
+    }
+
+    /// Returns whether the call was under way at some time between `from_ns` and `until_ns`.
+    pub(crate) fn overlaps(&self, from_ns: u64, until_ns: u64) -> bool {
+        self.call_ns <= until_ns && from_ns <= self.return_ns
     }
 
     /// Writes the record as one line of JSON.
@@ -207,7 +234,10 @@ impl Record {
         match (self.kind, self.outcome) {
             (Kind::Read, Outcome::Unknown) => Err("a read has no unknown outcome".to_owned()),
             (Kind::Health, _) if self.server.is_empty() => Err("a health request needs its server".to_owned()),
-            (Kind::Read | Kind::Health, _) => Ok(()),
+            (Kind::Restore, _) if ![self.snapshot_ns[0], self.snapshot_ns[1], self.return_ns].is_sorted() => {
+                Err("a restore needs a snapshot that was taken before it".to_owned())
+            }
+            (Kind::Read | Kind::Health | Kind::Watch | Kind::WatchList | Kind::Restore, _) => Ok(()),
             _ if self.value.as_deref().is_none_or(|value| value.is_empty() || value.contains(char::is_whitespace)) => {
                 Err("a write needs a value without spaces".to_owned())
             }
@@ -290,6 +320,7 @@ mod tests {
             (r#""value":"a""#, r#""value":"z""#, "line 2: writes the same as line 1"),
             (r#""append""#, r#""acquire""#, "line 2: an acquisition needs its TTL"),
             (r#""append""#, r#""health""#, "line 2: a health request needs its server"),
+            (r#""append""#, r#""restore","snapshot_ns":[2,10]"#, "line 2: a restore needs a snapshot"),
             (r#""process":1"#, r#""process":-1"#, "line 2: invalid value"),
         ] {
             let told = parse(&format!("{}\n{}", LINE.replace(r#""a""#, r#""z""#), LINE.replace(from, to))).unwrap_err();

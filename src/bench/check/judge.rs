@@ -2,7 +2,8 @@
 //! history, so it also works on one written by another program.
 //!
 //! Each variable is checked separately. The guarantee is that its calls are linearizable ([`order`]); the other rules
-//! classify a violation. [`locks`] and [`outages`] check the calls on locks and the servers' health reports.
+//! classify a violation. [`indexes`], [`locks`], [`watches`] and [`outages`] check the indexes of all writes, the calls
+//! on locks, the blocking queries and the servers' health reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +11,10 @@ use crate::bench::check::history::{Kind, Outcome, Record};
 use crate::bench::check::locks::LockFindings;
 use crate::bench::check::order::Order;
 use crate::bench::check::outages::ServerFindings;
+use crate::bench::check::restores::Restores;
 use crate::bench::check::values::{Values, elements};
-use crate::bench::check::{locks, order, outages};
+use crate::bench::check::watches::WatchFindings;
+use crate::bench::check::{indexes, locks, order, outages, watches};
 
 /// Maximum number of violations described in the report.
 const EXAMPLES_MAX: usize = 8;
@@ -39,6 +42,11 @@ pub(crate) struct Judgement {
     pub(crate) keys: u64,
     /// Writes that were acknowledged or observed but are missing at the end.
     pub(crate) lost: u64,
+    pub(crate) restores: u64,
+    /// Writes that are missing at the end because a restore undid them. They do not count as lost.
+    pub(crate) undone: u64,
+    /// Writes whose index was given out before, or is below that of an earlier write.
+    pub(crate) indexes_reused: u64,
     /// Writes that took place twice.
     pub(crate) doubled: u64,
     /// Reads that returned a value overwritten before the read began.
@@ -54,6 +62,7 @@ pub(crate) struct Judgement {
     /// Variables with acknowledged writes that nobody read afterwards.
     pub(crate) unread: u64,
     pub(crate) locks: LockFindings,
+    pub(crate) watches: WatchFindings,
     pub(crate) servers: ServerFindings,
     /// Descriptions of the first findings.
     pub(crate) examples: Vec<String>,
@@ -63,6 +72,7 @@ impl Judgement {
     /// Returns whether any guarantee was violated.
     pub(crate) fn is_broken(&self) -> bool {
         self.lost + self.doubled + self.stale + self.refused_there + self.invented + self.unordered > 0
+            || self.indexes_reused + self.watches.slept + self.watches.index_fell > 0
             || self.locks.is_broken()
             || self.servers.unreported > 0
     }
@@ -83,14 +93,16 @@ impl Judgement {
 pub(crate) fn judge(records: &[Record]) -> Judgement {
     let mut judgement = Judgement::default();
     count(records, &mut judgement);
+    let restores = Restores::of(records);
+    judgement.restores = restores.0.len() as u64;
     let mut by_key: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
     for record in records.iter().filter(|record| record.kind.is_of_value()) {
         by_key.entry(&record.key).or_default().push(record);
     }
     for (key, records) in by_key {
         judgement.keys += 1;
-        rules(key, &records, &mut judgement);
-        match order::find(&records) {
+        rules(key, &records, &restores, &mut judgement);
+        match order::find(&records, &restores) {
             Order::Fits => {}
             Order::None(stuck) => {
                 judgement.unordered += 1;
@@ -103,10 +115,12 @@ pub(crate) fn judge(records: &[Record]) -> Judgement {
         }
     }
     // Each subject has its own share of examples, so that a flood of one kind hides no other.
-    let (mut of_locks, mut of_servers) = (Vec::new(), Vec::new());
-    judgement.locks = locks::judge(records, &mut |text| keep_example(&mut of_locks, text));
+    let [mut of_indexes, mut of_locks, mut of_watches, mut of_servers] = [const { Vec::new() }; 4];
+    judgement.indexes_reused = indexes::judge(records, &mut |text| keep_example(&mut of_indexes, text));
+    judgement.watches = watches::judge(records, &restores, &mut |text| keep_example(&mut of_watches, text));
+    judgement.locks = locks::judge(records, &restores, &mut |text| keep_example(&mut of_locks, text));
     judgement.servers = outages::judge(records, &mut |text| keep_example(&mut of_servers, text));
-    judgement.examples.extend(of_locks.into_iter().chain(of_servers));
+    judgement.examples.extend([of_indexes, of_locks, of_watches, of_servers].into_iter().flatten());
     judgement
 }
 
@@ -156,10 +170,11 @@ struct OfKey<'a> {
     values: Values<'a, ()>,
     /// For each observed element, the return time of the first read that saw it.
     seen: BTreeMap<&'a str, u64>,
+    restores: &'a Restores<'a>,
 }
 
 /// Checks the calls on one variable for each specific kind of violation.
-fn rules(key: &str, records: &[&Record], into: &mut Judgement) {
+fn rules(key: &str, records: &[&Record], restores: &Restores<'_>, into: &mut Judgement) {
     let writers: BTreeMap<&str, &Record> =
         records.iter().filter_map(|record| Some((record.element()?, *record))).collect();
     let mut reads: Vec<&Record> =
@@ -178,7 +193,7 @@ fn rules(key: &str, records: &[&Record], into: &mut Judgement) {
         }
         values.insert(value, ());
     }
-    let of = OfKey { key, writers, reads, last, values, seen };
+    let of = OfKey { key, writers, reads, last, values, seen, restores };
     if settled.is_some() && of.last.is_none() {
         into.unread += 1;
         into.say(|| format!("{key} was not read after its last write"));
@@ -198,7 +213,7 @@ fn rules(key: &str, records: &[&Record], into: &mut Judgement) {
 
 fn refused_there(of: &OfKey<'_>, into: &mut Judgement) {
     for (element, write) in &of.writers {
-        if write.outcome == Outcome::Fail && of.seen.contains_key(element) {
+        if write.outcome == Outcome::Fail && of.seen.contains_key(element) && !of.restores.may_repeat(write) {
             into.refused_there += 1;
             into.say(|| format!("{element} was refused ({}) and is in {}", write.class, of.key));
         }
@@ -228,6 +243,10 @@ fn doubled(of: &OfKey<'_>, into: &mut Judgement) {
     }
     for read in &of.reads {
         let Some(newest) = read.elements().next_back() else { continue };
+        // A restore gives a variable a new index.
+        if of.writers.get(newest).is_some_and(|write| of.restores.may_separate(write, read)) {
+            continue;
+        }
         let known = *indexes.entry(read.value.as_deref().unwrap_or_default()).or_insert(read.index);
         // A value at the index of another write is misplaced, not duplicated.
         let is_misplaced = told.contains(&read.index);
@@ -258,20 +277,26 @@ fn lost(of: &OfKey<'_>, into: &mut Judgement) {
         // A write of unknown outcome may be applied, and seen by a stale read, after the last read.
         let was_seen = of.seen.get(element).is_some_and(|first| *first <= last.call_ns);
         let was_there = write.outcome == Outcome::Ok || was_seen;
-        if was_there && !there.contains(element) {
+        if !was_there || there.contains(element) {
+            continue;
+        }
+        if of.restores.may_undo(write) {
+            into.undone += 1;
+        } else {
             into.lost += 1;
             into.say(|| format!("{element}, written to {} at index {}, is not there in the end", of.key, write.index));
         }
     }
 }
 
-/// Counts linearizable reads whose index is below one returned before the read began, unless that later write is lost.
+/// Counts linearizable reads whose index is below one returned before the read began, unless that later write is lost
+/// or undone.
 fn stale(of: &OfKey<'_>, into: &mut Judgement) {
     let Some(last) = of.last else { return };
     let writes = of.writers.values().filter(|write| write.outcome == Outcome::Ok).copied();
     let reads = || of.reads.iter().copied().filter(|read| !read.allows_stale());
-    let mut told: Vec<(u64, u64)> =
-        writes.chain(reads()).filter(|one| one.index <= last.index).map(|one| (one.return_ns, one.index)).collect();
+    let stays = |one: &&Record| one.index <= last.index && !of.restores.may_undo(one);
+    let mut told: Vec<(u64, u64)> = writes.chain(reads()).filter(stays).map(|one| (one.return_ns, one.index)).collect();
     told.sort_unstable();
     let mut highest = 0;
     for (_, index) in &mut told {

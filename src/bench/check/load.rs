@@ -10,13 +10,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::bench::Bench;
-use crate::bench::args::{CheckLoad, CheckMode};
+use crate::bench::args::{CheckLoad, CheckMode, RestoreTarget};
 use crate::bench::check::fault::Faults;
 use crate::bench::check::health::HealthPort;
 use crate::bench::check::history::{Consistency, RECORDS_MAX, Record};
 use crate::bench::check::interrupt::Interrupt;
 use crate::bench::check::worker::{Caller, PAUSE, Pace, Shared, Sink, Worker};
-use crate::bench::check::{fault, health, holders, preflight, variables};
+use crate::bench::check::{counter, fault, health, holders, preflight, variables, watchers};
 use crate::bench::meter::Usage;
 use crate::client::{Client, SessionOptions, Settings};
 use crate::console::Failure;
@@ -25,12 +25,14 @@ use crate::console::Failure;
 const FINAL_READERS: usize = 8;
 /// Maximum number of calls that the writers and readers record together.
 const LOAD_RECORDS_MAX: usize = RECORDS_MAX / 2;
-/// Maximum number of calls that the holders and probes record together. The rest is reserved for the final reads.
+/// Maximum number of calls that the other workers record together. The rest is reserved for the final reads.
 const OTHER_RECORDS_MAX: usize = RECORDS_MAX / 8;
 /// Minimum pause between two writes of a probe. Each write adds a variable to read back and delete.
 const WRITE_PROBE_PAUSE: Duration = Duration::from_secs(1);
 /// Minimum pause between two health requests.
 const HEALTH_PAUSE: Duration = Duration::from_millis(250);
+/// Minimum pause before a watcher turns to another variable, or repeats a query that failed.
+const WATCH_PAUSE: Duration = Duration::from_millis(50);
 /// The pace of a worker whose calls are bounded in another way.
 const UNLIMITED: Pace = Pace { pause: Duration::ZERO, records_max: usize::MAX };
 
@@ -59,13 +61,18 @@ enum Role {
     WriteProbe(String),
     /// A probe that asks a server for its health.
     HealthProbe(HealthPort),
+    /// A watcher at the server with this address.
+    Watcher(String),
+    /// The worker that recognizes restores.
+    Counter(RestoreTarget),
 }
 
 /// The variables that a run may have created.
 #[derive(Default)]
 struct Created {
     values: BTreeSet<String>,
-    locks: BTreeSet<String>,
+    /// The locks and the counter, which are not read back.
+    others: BTreeSet<String>,
 }
 
 /// Runs the load, reads every variable back, and deletes the variables.
@@ -80,6 +87,7 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<LoadResult, Fail
         begun: Instant::now(),
         folder,
         recent: Mutex::default(),
+        newest_list: Mutex::default(),
         sink: sink(ask)?,
         query: bench.context.fresh_query(),
         write: bench.context.write(),
@@ -94,12 +102,13 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<LoadResult, Fail
     loaded.lock_ttl = preflight::may_write(&first, ask, &mut loaded.notes)?;
     loaded.notes.extend(preflight::unlisted_servers(&first, &bench.context.settings));
     let mut created = Created::default();
-    created.locks.extend((0..ask.holders).map(|nth| holders::path(&shared.folder, nth)));
+    created.others.extend((0..ask.holders).map(|nth| holders::path(&shared.folder, nth)));
+    created.others.extend(ask.restores.map(|_| counter::path(&shared.folder)));
     let ttl = loaded.lock_ttl;
     thread::scope(|scope| {
         let working: Vec<_> = workers
             .into_iter()
-            .map(|(role, mut worker)| scope.spawn(move || (work(&role, &mut worker, ttl), worker)))
+            .map(|(role, mut worker)| scope.spawn(move || (work(&role, &mut worker, ask, ttl), worker)))
             .collect();
         let harm = ask.exec_fault.as_ref().map(|command| {
             let over = &shared.over;
@@ -127,13 +136,15 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<LoadResult, Fail
 }
 
 /// Does a worker's job until the load ends. Returns the paths of the values written.
-fn work(role: &Role, worker: &mut Worker, lock_ttl: Duration) -> BTreeSet<String> {
+fn work(role: &Role, worker: &mut Worker, ask: &CheckLoad, lock_ttl: Duration) -> BTreeSet<String> {
     match role {
         Role::Writer => return variables::write(worker),
         Role::WriteProbe(_) => return variables::set(worker),
         Role::Reader | Role::ReadProbe(..) => variables::read(worker),
         Role::Holder(nth) => holders::contend(worker, *nth, lock_ttl),
         Role::HealthProbe(port) => health::watch(worker, port),
+        Role::Watcher(_) => watchers::watch(worker, ask.workers.duration),
+        Role::Counter(target) => counter::count(worker, *target),
     }
     BTreeSet::new()
 }
@@ -143,8 +154,11 @@ fn roles(bench: &Bench<'_>, ask: &CheckLoad) -> Result<Vec<Role>, Failure> {
     let mut roles: Vec<Role> = (0..ask.workers.writers).map(|_| Role::Writer).collect();
     roles.extend((0..ask.workers.readers).map(|_| Role::Reader));
     roles.extend((0..ask.holders).map(Role::Holder));
-    if ask.workers.readers > 0 || ask.health.is_some() {
-        for address in bench.context.settings.addresses() {
+    roles.extend(ask.restores.map(Role::Counter));
+    let addresses = bench.context.settings.addresses();
+    roles.extend(addresses.iter().cycle().take(ask.watchers).map(|address| Role::Watcher((*address).to_owned())));
+    if ask.workers.readers > 0 || ask.watchers > 0 || ask.health.is_some() {
+        for address in addresses {
             roles.extend(Consistency::ALL.map(|consistency| Role::ReadProbe(address.to_owned(), consistency)));
         }
     }
@@ -165,15 +179,17 @@ fn workers(
 ) -> Result<Vec<(Role, Worker)>, Failure> {
     let of_load = ask.workers.writers + ask.workers.readers;
     let load_pace = Pace { pause: ask.pause, records_max: LOAD_RECORDS_MAX / of_load.max(1) };
-    // Holders and probes spread their share of the history over the whole run, however long it is.
+    // The other workers spread their share of the history over the whole run, however long it is.
     let records_max = (OTHER_RECORDS_MAX / roles.len().saturating_sub(of_load).max(1)).max(1);
     let spread = ask.workers.duration / u32::try_from(records_max).unwrap_or(u32::MAX);
     let pace = |least: Duration| Pace { pause: least.max(spread).max(ask.pause), records_max };
-    let probe = |nth: usize, address: &str, pause: Duration| {
-        let settings = Settings { address: address.to_owned(), ..bench.context.settings.clone() };
+    let at_server = |nth: usize, address: &str, pause: Duration, timeout: Duration| {
+        let settings = Settings { address: address.to_owned(), timeout, ..bench.context.settings.clone() };
         let way = Caller::Plain(Client::new(Settings { waits_for_leader: false, ..settings }));
         Worker { server: address.to_owned(), ..Worker::new(way, shared, nth, pace(pause)) }
     };
+    let timeout = bench.context.settings.timeout;
+    let probe = |nth: usize, address: &str, pause: Duration| at_server(nth, address, pause, timeout);
     let worker = |(nth, role): (usize, Role)| {
         let worker = match &role {
             Role::Writer | Role::Reader => Worker::new(caller(bench, ask.mode, nth)?, shared, nth, load_pace),
@@ -181,6 +197,8 @@ fn workers(
             Role::ReadProbe(address, consistency) => Worker { consistency: *consistency, ..probe(nth, address, PAUSE) },
             Role::WriteProbe(address) => probe(nth, address, WRITE_PROBE_PAUSE),
             Role::HealthProbe(port) => probe(nth, &port.server, HEALTH_PAUSE),
+            Role::Watcher(address) => at_server(nth, address, WATCH_PAUSE, timeout.saturating_add(2 * watchers::WAIT)),
+            Role::Counter(_) => Worker::new(caller(bench, CheckMode::Library, nth)?, shared, nth, UNLIMITED),
         };
         if nth < of_load {
             preflight::may_read(&worker)?;
@@ -216,7 +234,7 @@ fn look_back(bench: &Bench<'_>, shared: &Arc<Shared>, created: Created, loaded: 
     let client = bench.context.client();
     let worker =
         |nth| Worker { is_final: true, ..Worker::new(Caller::Library(client.clone()), shared, nth, UNLIMITED) };
-    let (values, locks) = (Vec::from_iter(created.values), Vec::from_iter(created.locks));
+    let (values, others) = (Vec::from_iter(created.values), Vec::from_iter(created.others));
     let (mut left, lock_ttl) = (0, loaded.lock_ttl);
     thread::scope(|scope| {
         let chunks = values.chunks(values.len().div_ceil(FINAL_READERS).max(1));
@@ -231,7 +249,7 @@ fn look_back(bench: &Bench<'_>, shared: &Arc<Shared>, created: Created, loaded: 
                 })
             })
             .collect();
-        left += variables::delete(&worker(FINAL_READERS), &locks, lock_ttl);
+        left += variables::delete(&worker(FINAL_READERS), &others, lock_ttl);
         for (some, read) in reading.into_iter().filter_map(|thread| thread.join().ok()) {
             left += some;
             loaded.records.extend(read);

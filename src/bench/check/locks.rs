@@ -3,10 +3,14 @@
 //! A claim certainly holds its lock from the reply that granted it until it sends a release, or until the TTL has passed
 //! since it sent its last successful acquisition or renewal. A call of unknown outcome can only make the real tenure
 //! longer, or end it after a release was sent, so it adds nothing that is certain.
+//!
+//! A restore in place excuses nothing. A new cluster cannot know the locks that were granted after its snapshot, so
+//! these may be lost or have a second holder, but fences must still grow.
 
 use std::collections::BTreeMap;
 
 use crate::bench::check::history::{Kind, NOT_HOLDER, Outcome, Record};
+use crate::bench::check::restores::Restores;
 use crate::client::Class;
 
 /// The last 1/n of a TTL is not relied on, because the servers measure it with other clocks.
@@ -34,6 +38,8 @@ pub(crate) struct LockFindings {
     pub(crate) two_holders: u64,
     /// Locks that were granted with a fence that is not above every earlier one.
     pub(crate) fence_not_grown: u64,
+    /// Losses and second holders that a restore into a new cluster excuses.
+    pub(crate) forgotten: u64,
 }
 
 impl LockFindings {
@@ -64,7 +70,7 @@ fn claim(record: &Record) -> String {
 }
 
 /// Judges the calls on locks in a history, and passes a description of each violation to `say`.
-pub(crate) fn judge(records: &[Record], say: &mut dyn FnMut(String)) -> LockFindings {
+pub(crate) fn judge(records: &[Record], restores: &Restores<'_>, say: &mut dyn FnMut(String)) -> LockFindings {
     let mut findings = LockFindings::default();
     let mut by_lock: BTreeMap<&str, BTreeMap<Option<&str>, Vec<&Record>>> = BTreeMap::new();
     for record in records.iter().filter(|record| record.kind.is_of_lock()) {
@@ -79,10 +85,10 @@ pub(crate) fn judge(records: &[Record], say: &mut dyn FnMut(String)) -> LockFind
     }
     for claims in by_lock.into_values() {
         let mut tenures: Vec<Tenure<'_>> =
-            claims.into_values().filter_map(|calls| tenure(calls, &mut findings, say)).collect();
+            claims.into_values().filter_map(|calls| tenure(calls, restores, &mut findings, say)).collect();
         tenures.sort_by_key(|tenure| tenure.grant.return_ns);
         findings.expired += tenures.iter().rev().skip(1).filter(|tenure| tenure.is_abandoned).count() as u64;
-        exclusion(&tenures, &mut findings, say);
+        exclusion(&tenures, restores, &mut findings, say);
         fences(&tenures, &mut findings, say);
     }
     findings
@@ -90,7 +96,12 @@ pub(crate) fn judge(records: &[Record], say: &mut dyn FnMut(String)) -> LockFind
 
 /// Follows the calls of one claim, and counts the loss of its lock. Returns `None` unless it was told that it has the
 /// lock.
-fn tenure<'a>(mut calls: Vec<&'a Record>, into: &mut LockFindings, say: &mut dyn FnMut(String)) -> Option<Tenure<'a>> {
+fn tenure<'a>(
+    mut calls: Vec<&'a Record>,
+    restores: &Restores<'_>,
+    into: &mut LockFindings,
+    say: &mut dyn FnMut(String),
+) -> Option<Tenure<'a>> {
     calls.sort_by_key(|call| call.call_ns);
     let grant = *calls.iter().find(|call| call.kind == Kind::Acquire && call.outcome == Outcome::Ok)?;
     let valid_until = |call: &Record| call.call_ns.saturating_add(grant.ttl_ns - grant.ttl_ns / TTL_MARGIN_DIVISOR);
@@ -100,7 +111,9 @@ fn tenure<'a>(mut calls: Vec<&'a Record>, into: &mut LockFindings, say: &mut dyn
     for call in calls.iter().filter(|call| call.kind != Kind::Acquire) {
         let is_timely = call.return_ns < tenure.until;
         let is_lost = call.outcome == Outcome::Fail && call.class == NOT_HOLDER;
-        if is_lost && is_timely {
+        if is_lost && restores.may_forget_lock(grant, call.return_ns) {
+            into.forgotten += 1;
+        } else if is_lost && is_timely {
             into.lost_early += 1;
             let early = (tenure.until - call.return_ns) / 1_000_000;
             say(format!("{} lost the lock {} at least {early} ms before its TTL ended", claim(grant), grant.key));
@@ -118,7 +131,8 @@ fn tenure<'a>(mut calls: Vec<&'a Record>, into: &mut LockFindings, say: &mut dyn
         }
         if call.outcome == Outcome::Ok {
             (tenure.until, is_denied) = (tenure.until.max(valid_until(call)), false);
-        } else if is_timely {
+        } else if is_timely && !restores.may_change_cluster(call) {
+            // Until its restore, a new cluster refuses the holder's token.
             is_denied = call.outcome == Outcome::Fail && call.class == Class::Refused.word();
         }
     }
@@ -126,7 +140,7 @@ fn tenure<'a>(mut calls: Vec<&'a Record>, into: &mut LockFindings, say: &mut dyn
 }
 
 /// Counts the tenures that begin within an earlier one. `tenures` are ordered by their start.
-fn exclusion(tenures: &[Tenure<'_>], into: &mut LockFindings, say: &mut dyn FnMut(String)) {
+fn exclusion(tenures: &[Tenure<'_>], restores: &Restores<'_>, into: &mut LockFindings, say: &mut dyn FnMut(String)) {
     let mut longest: Option<&Tenure<'_>> = None;
     for tenure in tenures {
         let grant = tenure.grant;
@@ -134,10 +148,17 @@ fn exclusion(tenures: &[Tenure<'_>], into: &mut LockFindings, say: &mut dyn FnMu
         let overlaps = |held: &&Tenure<'_>| {
             grant.return_ns < held.until && (!tenure.is_empty() || held.grant.return_ns < grant.call_ns)
         };
-        if let Some(held) = longest.filter(overlaps) {
-            into.two_holders += 1;
-            let (one, other) = (claim(held.grant), claim(grant));
-            say(format!("{one} and {other} both held the lock {} at {} ns", grant.key, grant.return_ns));
+        match longest.filter(overlaps) {
+            // Either the first grant is forgotten, or the second is and the snapshot revives the first.
+            Some(held) if [held.grant, grant].iter().any(|one| restores.may_forget_lock(one, held.until)) => {
+                into.forgotten += 1;
+            }
+            Some(held) => {
+                into.two_holders += 1;
+                let (one, other) = (claim(held.grant), claim(grant));
+                say(format!("{one} and {other} both held the lock {} at {} ns", grant.key, grant.return_ns));
+            }
+            None => {}
         }
         if longest.is_none_or(|longest| longest.until < tenure.until) {
             longest = Some(tenure);
@@ -262,6 +283,32 @@ mod tests {
         }
     }
 
+    // R2.34
+    #[test]
+    fn only_a_new_cluster_may_forget_a_lock_and_only_one_that_its_snapshot_lacks() {
+        let (saved, later) = (|| acquire("a", (0, 2), 5), || acquire("a", (20, 22), 5));
+        let (b, lost) = (|times| acquire("b", times, 900), |times| failed(renew(times), NOT_HOLDER));
+        let (two_holders, fence, early) = ([1, 0, 0, 0], [0, 1, 0, 0], [0, 0, 1, 0]);
+        let refused = failed(renew((52, 54)), "refused");
+        for (what, calls, in_place, in_new_cluster) in [
+            ("a later lock is granted again", vec![later(), b((70, 72))], two_holders, [0; 4]),
+            ("a later lock is lost", vec![later(), lost((70, 72))], early, [0; 4]),
+            ("a saved lock returns", vec![saved(), b((30, 32)), renew((70, 72))], two_holders, [0; 4]),
+            ("the token is refused", vec![saved(), refused, lost((200, 202))], [0, 0, 0, 1], [0; 4]),
+            ("a saved lock is granted again", vec![saved(), b((70, 72))], two_holders, two_holders),
+            ("a saved lock is lost", vec![saved(), lost((70, 72))], early, early),
+            ("a loss before the restore", vec![later(), lost((30, 32))], early, early),
+            ("both come after it", vec![acquire("a", (65, 66), 5), b((70, 72))], two_holders, two_holders),
+            ("a fence falls", vec![later(), release((23, 24)), acquire("b", (70, 72), 4)], fence, fence),
+        ] {
+            for (new_cluster, expected) in [(false, in_place), (true, in_new_cluster)] {
+                let restore = Record { snapshot_ns: [10, 12], new_cluster, ..call(Kind::Restore, "", (50, 60)) };
+                let history = [calls.clone(), vec![restore]].concat();
+                assert_eq!(violations(&history), expected, "{what}, new cluster: {new_cluster}");
+            }
+        }
+    }
+
     #[test]
     fn the_ends_of_tenures_are_counted() {
         let history = [
@@ -276,7 +323,7 @@ mod tests {
         ];
         let ends = LockFindings { released: 1, expired: 1, lapsed: 1, ..LockFindings::default() };
         let expected = LockFindings { acquired: 3, renewals: 1, conflicts: 1, failed: 1, ..ends };
-        assert_eq!(judge(&history, &mut drop), expected);
+        assert_eq!(judge(&history, &Restores::default(), &mut drop), expected);
     }
 
     /// Returns the history of three holders at a correct server, with slow calls and lost replies.

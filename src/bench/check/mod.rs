@@ -1,16 +1,18 @@
-//! `bench check`: records every call of writers, readers and lock holders while faults are injected into the cluster,
-//! then checks that the history is linearizable, that each write took effect once, that no lock had two holders, and
-//! that no server hid an outage (R2.34).
+//! `bench check`: records every call of writers, readers, watchers and lock holders while faults are injected into the
+//! cluster, then checks that the history is linearizable, that each write took effect once, that no watcher missed a
+//! change, that no lock had two holders, and that no server hid an outage (R2.34).
 //!
-//! [`load`] runs the [`worker`] threads, whose jobs are in [`variables`], [`holders`] and [`health`]. A *probe* is a
-//! worker that makes one kind of call at one server, without retries. Calls are recorded in the format of [`history`].
-//! [`mod@judge`], [`order`], [`locks`] and [`outages`] depend only on the history. [`fault`] runs the fault command given
-//! on the command line.
+//! [`load`] runs the [`worker`] threads, whose jobs are in [`variables`], [`holders`], [`watchers`], [`health`] and
+//! [`counter`]. A *probe* is a worker that makes one kind of call at one server, without retries. Calls are recorded in
+//! the format of [`history`]. [`mod@judge`], [`order`], [`indexes`], [`locks`], [`watches`], [`outages`] and
+//! [`restores`] depend only on the history. [`fault`] runs the fault command given on the command line.
 
+mod counter;
 mod fault;
 mod health;
 mod history;
 mod holders;
+mod indexes;
 mod interrupt;
 mod judge;
 mod load;
@@ -18,14 +20,19 @@ mod locks;
 mod order;
 mod outages;
 mod preflight;
+mod restores;
 mod values;
 mod variables;
+mod watchers;
+mod watches;
 mod worker;
 
 use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 use std::time::Duration;
+
+use clap::ValueEnum;
 
 use crate::bench::Bench;
 use crate::bench::args::{CheckLoad, CheckMode};
@@ -56,6 +63,10 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<(Report, Exit), 
     report.parameter("holders", ask.holders);
     if ask.holders > 0 {
         report.parameter("lock_ttl", format!("{:?}", loaded.lock_ttl));
+    }
+    report.parameter("watchers", ask.watchers);
+    if let Some(target) = ask.restores.and_then(|target| target.to_possible_value()) {
+        report.parameter("restores", target.get_name());
     }
     if !ask.pause.is_zero() {
         report.parameter("pause", format!("{:?}", ask.pause));
@@ -139,12 +150,25 @@ fn promises(report: &mut Report, judgement: &Judgement) {
         ("stale", "stale reads", judgement.stale),
         ("refused_there", "refused, and there", judgement.refused_there),
         ("invented", "there, and written by nobody", judgement.invented),
+        ("indexes_reused", "with an index that did not grow", judgement.indexes_reused),
         ("keys", "variables", judgement.keys),
         ("keys_unordered", "  without an order that fits", judgement.unordered),
         ("keys_undecided", "  with too many orders", judgement.undecided),
         ("keys_unread", "  not read back", judgement.unread),
+        ("watches", "blocking queries answered", judgement.watches.answered),
+        ("watches_changed", "  with a change", judgement.watches.changed),
+        ("watches_slept", "  that slept through a change", judgement.watches.slept),
+        ("watches_index_fell", "  with an index that fell", judgement.watches.index_fell),
     ];
     add_counts(report, &counts);
+    if judgement.restores > 0 {
+        let counts = [
+            ("restores", "restores", judgement.restores),
+            ("undone", "  writes that they undid", judgement.undone),
+            ("locks_forgotten", "  locks lost or shared in a new cluster", judgement.locks.forgotten),
+        ];
+        add_counts(report, &counts);
+    }
     locks_and_servers(report, judgement);
     judgement.examples.iter().for_each(|example| report.note(example));
 }

@@ -4,11 +4,13 @@
 //! Variables are independent, so each is searched separately.
 //!
 //! Acknowledged writes are ordered by their indexes, and calls that change nothing are placed as soon as they fit. The
-//! search therefore branches only on writes of unknown outcome.
+//! search therefore branches only on writes of unknown outcome and on restores. A restore is two calls: one saves the
+//! variable's value in the snapshot, and the other puts it back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bench::check::history::{Kind, Outcome, Record};
+use crate::bench::check::restores::Restores;
 use crate::bench::check::values::Values;
 
 /// Search budget for one variable, in calls examined: `LOOKS_MIN` plus `LOOKS_A_CALL` for each of its calls.
@@ -83,7 +85,14 @@ enum Effect {
     Read {
         list: List,
         index: u64,
+        /// Whether the read tells the index of a write of unknown outcome. A stale read may instead show the index
+        /// that a later restore gave to the same value.
+        tells_index: bool,
     },
+    /// The snapshot of the restore with this number is taken.
+    Save(usize),
+    /// The restore with this number takes effect.
+    Restore(usize),
 }
 
 struct Call<'a> {
@@ -123,6 +132,8 @@ struct Position {
     rank: usize,
     /// Placed writes of unknown outcome that could otherwise be placed again.
     used: BTreeSet<usize>,
+    /// The value in each snapshot that is taken but not yet restored, by the number of its restore.
+    saved: BTreeMap<usize, List>,
     variable: Variable,
 }
 
@@ -134,6 +145,26 @@ impl Position {
         let gone = self.ahead.iter().enumerate().take_while(|(nth, at)| **at == self.first + nth).count();
         self.ahead.drain(..gone);
         self.first += gone;
+    }
+
+    /// Returns the states reached by placing the snapshot or the restore at `at` next.
+    fn after_restore_step(&self, at: usize, effect: Effect) -> Vec<Position> {
+        let mut next = self.clone();
+        next.place(at);
+        match effect {
+            Effect::Save(nth) => {
+                next.saved.insert(nth, self.variable.list);
+                vec![next]
+            }
+            Effect::Restore(nth) => {
+                let Some(list) = next.saved.remove(&nth) else { return Vec::new() };
+                // A value that stays the same may keep its index. Any other needs a higher one.
+                let kept = (list == self.variable.list && list != NOTHING).then(|| next.clone());
+                next.variable = Variable { list, index: (list == NOTHING).then_some(0), ..self.variable };
+                [next].into_iter().chain(kept).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 }
 
@@ -151,13 +182,18 @@ struct Search<'a> {
 }
 
 /// Looks for an order of the calls on one variable.
-pub(crate) fn find(records: &[&Record]) -> Order {
-    let mut search = Search::new(records);
-    search.run()
+pub(crate) fn find(records: &[&Record], restores: &Restores<'_>) -> Order {
+    let first_tries: Vec<Record> = records
+        .iter()
+        .filter(|record| restores.may_repeat(record))
+        .map(|write| Record { outcome: Outcome::Unknown, ..(*write).clone() })
+        .collect();
+    let records: Vec<&Record> = records.iter().copied().chain(&first_tries).collect();
+    Search::new(&records, &restores.0).run()
 }
 
 impl<'a> Search<'a> {
-    fn new(records: &[&'a Record]) -> Search<'a> {
+    fn new(records: &[&'a Record], restores: &[&'a Record]) -> Search<'a> {
         let (mut lists, mut sure, mut unsure) = (Lists::default(), Vec::new(), Vec::new());
         let written: BTreeMap<&str, u64> =
             records.iter().filter_map(|record| Some((record.element()?, record.call_ns))).collect();
@@ -166,16 +202,18 @@ impl<'a> Search<'a> {
             let element = record.element().map(|element| lists.element(element)).unwrap_or_default();
             let effect = match (record.kind, record.outcome) {
                 (Kind::Append, Outcome::Fail) if record.is_conflict() => Effect::Conflict { base: record.base },
-                (_, Outcome::Fail) | (Kind::Acquire | Kind::Renew | Kind::Release | Kind::Health, _) => continue,
+                (_, Outcome::Fail) => continue,
                 (Kind::Append, _) => Effect::Append { element, base: record.base },
                 (Kind::Set, _) => Effect::Set { element },
                 (Kind::Read, _) => {
                     let list = lists.value(record.value.as_deref().unwrap_or_default());
-                    Effect::Read { list, index: record.index }
+                    let tells_index = restores.is_empty() || !record.allows_stale();
+                    Effect::Read { list, index: record.index, tells_index }
                 }
+                _ => continue,
             };
             let mut from = record.call_ns;
-            if let (true, Effect::Read { list, index }) = (record.allows_stale(), effect) {
+            if let (true, Effect::Read { list, index, .. }) = (record.allows_stale(), effect) {
                 if !stale_states.insert((list, index)) {
                     continue;
                 }
@@ -187,12 +225,17 @@ impl<'a> Search<'a> {
             let into = if is_sure { &mut sure } else { &mut unsure };
             into.push(Call { record, effect, from, until, rank: None });
         }
+        for (nth, record) in restores.iter().enumerate() {
+            let call = |effect, [from, until]: [u64; 2]| Call { record, effect, from, until, rank: None };
+            sure.push(call(Effect::Save(nth), record.snapshot_ns));
+            sure.push(call(Effect::Restore(nth), [record.call_ns, record.return_ns]));
+        }
         sure.sort_by_key(|call| (call.from, call.until));
         unsure.sort_by_key(|call| call.from);
         let mut writes: Vec<(u64, usize)> = sure
             .iter()
             .enumerate()
-            .filter(|(_, call)| !call.is_passive())
+            .filter(|(_, call)| matches!(call.effect, Effect::Append { .. } | Effect::Set { .. }))
             .map(|(at, call)| (call.record.index, at))
             .collect();
         writes.sort_unstable();
@@ -229,7 +272,8 @@ impl<'a> Search<'a> {
 
     fn run(&mut self) -> Order {
         let variable = Variable { list: NOTHING, index: Some(0), last: 0 };
-        let start = Position { first: 0, ahead: Vec::new(), rank: 0, used: BTreeSet::new(), variable };
+        let (used, saved) = (BTreeSet::new(), BTreeMap::new());
+        let start = Position { first: 0, ahead: Vec::new(), rank: 0, used, saved, variable };
         let (mut stack, mut tried) = (vec![start], BTreeSet::new());
         let mut furthest: Option<Position> = None;
         while let Some(mut position) = stack.pop() {
@@ -260,6 +304,7 @@ impl<'a> Search<'a> {
     fn nexts(&mut self, position: &mut Position) -> Option<Vec<Position>> {
         loop {
             let (mut earliest_end, mut acknowledged, mut passive) = (u64::MAX, None, None);
+            let mut restore_steps = Vec::new();
             let mut ahead = position.ahead.iter().peekable();
             for (at, call) in self.sure.iter().enumerate().skip(position.first) {
                 self.looks = self.looks.checked_sub(1)?;
@@ -277,6 +322,8 @@ impl<'a> Search<'a> {
                     }
                 } else if call.rank == Some(position.rank) {
                     acknowledged = Some(at);
+                } else if call.record.kind == Kind::Restore {
+                    restore_steps.push((at, call.effect));
                 }
             }
             if let Some((at, variable)) = passive {
@@ -285,6 +332,7 @@ impl<'a> Search<'a> {
                 continue;
             }
             let mut nexts = self.unsure_nexts(position, earliest_end)?;
+            nexts.extend(restore_steps.into_iter().flat_map(|(at, effect)| position.after_restore_step(at, effect)));
             if let Some(at) = acknowledged
                 && let Some(call) = self.sure.get(at)
                 && let Some(variable) = after(&mut self.lists, call, position.variable)
@@ -311,7 +359,8 @@ impl<'a> Search<'a> {
             }
             if let Some(variable) = after(&mut self.lists, call, position.variable) {
                 let mut next = Position { variable, ..position.clone() };
-                // A conditional write can never be placed twice, because indexes only rise.
+                // A conditional write cannot be placed twice, because indexes only rise. A restore that removes the
+                // variable is the exception, and then nothing remains of the first time.
                 if is_free {
                     next.used.insert(at);
                 }
@@ -341,7 +390,8 @@ impl<'a> Search<'a> {
                 Kind::Append if record.is_conflict() => "refused append",
                 Kind::Append => "append",
                 Kind::Set => "set",
-                Kind::Acquire | Kind::Renew | Kind::Release | Kind::Health => "call",
+                Kind::Restore => "restore",
+                _ => "call",
             };
             let value: String = record.value.as_deref().unwrap_or("nothing").chars().rev().take(60).collect();
             let value: String = value.chars().rev().collect();
@@ -366,9 +416,14 @@ fn after(lists: &mut Lists<'_>, call: &Call<'_>, now: Variable) -> Option<Variab
         Effect::Append { element, .. } => written(lists.with(now.list, element)),
         Effect::Set { element } => written(lists.with(NOTHING, element)),
         Effect::Conflict { base } => (base.is_none() || base != now.index).then_some(now),
-        Effect::Read { list, index } => {
+        Effect::Read { list, index, tells_index } => {
             let fits = list == now.list && now.index.map_or(index > now.last, |known| known == index);
-            fits.then_some(Variable { list, index: Some(index), last: index })
+            fits.then_some(if tells_index {
+                Variable { list, index: Some(index), last: index.max(now.last) }
+            } else {
+                now
+            })
         }
+        Effect::Save(_) | Effect::Restore(_) => None,
     }
 }

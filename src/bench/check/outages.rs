@@ -38,7 +38,7 @@ pub(crate) struct ServerFindings {
 /// Judges the probes of a history, and passes a description of each finding to `say`.
 pub(crate) fn judge(records: &[Record], say: &mut dyn FnMut(String)) -> ServerFindings {
     let mut by_server: BTreeMap<&str, Vec<&Record>> = BTreeMap::new();
-    for record in records.iter().filter(|record| !record.server.is_empty()) {
+    for record in records.iter().filter(|record| !record.server.is_empty() && !record.kind.is_of_watch()) {
         by_server.entry(&record.server).or_default().push(record);
     }
     let mut findings = ServerFindings::default();

@@ -43,6 +43,7 @@ pub(crate) fn write(worker: &mut Worker) -> BTreeSet<String> {
             known = Some(KnownList { index: 0, elements: Vec::new() });
             keys.insert(list.clone());
             worker.shared.note_recent(&list);
+            *worker.shared.newest_list() = Some(list.clone());
         }
         // After a refusal or an unknown outcome, read the list again first.
         let Some(was) = known.take().or_else(|| worker.read_and_record(&list)) else { continue };

@@ -67,6 +67,8 @@ pub(crate) struct Shared {
     /// The path under which all variables of the run are.
     pub(crate) folder: String,
     pub(crate) recent: Mutex<VecDeque<String>>,
+    /// The list that a writer started last.
+    pub(crate) newest_list: Mutex<Option<String>>,
     pub(crate) sink: Option<Mutex<Sink>>,
     pub(crate) query: QueryOptions,
     pub(crate) write: WriteRequest,
@@ -80,6 +82,10 @@ impl Shared {
 
     fn recent(&self) -> MutexGuard<'_, VecDeque<String>> {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn newest_list(&self) -> MutexGuard<'_, Option<String>> {
+        self.newest_list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Offers a variable to the readers.
@@ -112,7 +118,7 @@ pub(crate) struct Worker {
     pub(crate) is_final: bool,
     /// The guarantee that this worker's reads ask for.
     pub(crate) consistency: Consistency,
-    /// The only address that a probe calls; empty for other workers.
+    /// The only address that a probe or a watcher calls; empty for other workers.
     pub(crate) server: String,
 }
 
@@ -149,6 +155,12 @@ impl Worker {
 
     /// Records a call in memory and in the history file, then pauses.
     pub(crate) fn record_call(&mut self, record: Record) {
+        self.record_without_pause(record);
+        self.wait(self.pace.pause);
+    }
+
+    /// Records a call in memory and in the history file.
+    pub(crate) fn record_without_pause(&mut self, record: Record) {
         if let Some(sink) = &self.shared.sink {
             let mut sink = sink.lock().unwrap_or_else(PoisonError::into_inner);
             if sink.failed.is_none()
@@ -158,7 +170,6 @@ impl Worker {
             }
         }
         self.records.push(record);
-        self.wait(self.pace.pause);
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -188,12 +199,18 @@ impl Worker {
     /// Reads a variable.
     pub(crate) fn read(&self, key: &str) -> Result<Option<Variable>, client::Error> {
         let query = QueryOptions { allow_stale: self.consistency == Consistency::Stale, ..self.shared.query.clone() };
-        let mut body = VariablesReadRequest { path: key.to_owned(), query }.to_bytes();
+        let request = VariablesReadRequest { path: key.to_owned(), query };
+        self.query("Variables.Read", &request).map(|reply: VariablesReadResponse| reply.data)
+    }
+
+    /// Makes a call that reads, and marks it as consistent if this worker's reads are.
+    pub(crate) fn query<Q: Msg, R: Msg>(&self, method: &str, request: &Q) -> Result<R, client::Error> {
+        let mut body = request.to_bytes();
         if self.consistency == Consistency::Consistent {
             body = patched(&body, &Patch { consistent: true, ..Patch::default() })
                 .ok_or_else(|| client::Error::System("a read cannot be marked as consistent".to_owned()))?;
         }
-        self.way.call("Variables.Read", &Raw(body.into())).map(|reply: VariablesReadResponse| reply.data)
+        self.way.call(method, &Raw(body.into()))
     }
 
     /// Reads a variable and records the call.

@@ -8,6 +8,8 @@ use super::history::{CONFLICT, Consistency, Kind, Outcome, Record};
 use super::judge::{Judgement, judge};
 use crate::base::rng::Rng;
 
+mod restores;
+
 fn record(kind: Kind, key: &str, value: Option<&str>, times: (u64, u64), index: u64) -> Record {
     let asked = Record::new(0, kind, key, value.map(str::to_owned), times.0);
     Record { return_ns: times.1, outcome: Outcome::Ok, index, ..asked }

@@ -10,6 +10,7 @@ mod rig;
 
 mod backup;
 mod certificates;
+mod clocks;
 mod disk;
 mod failover;
 mod forwarding;
@@ -25,5 +26,6 @@ mod operations;
 mod overload;
 mod relay;
 mod relay_matrix;
+mod restores;
 mod sessions;
 mod space;

@@ -12,7 +12,9 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::cluster_rig::clock::YEAR;
 use crate::cluster_rig::load::Work;
+use crate::cluster_rig::secured::{Host, SecuredCluster, require, throughout, until, until_whole};
 use crate::cluster_rig::{Cluster, Load, Shape};
 use crate::rig::nodes::{id, registration};
 #[cfg(feature = "postgres")]
@@ -22,6 +24,8 @@ use crate::rig::{Setup, eventually, json};
 
 /// Far above what a change of leader may take, for a machine with other work.
 const GAP_MAX: Duration = Duration::from_secs(10);
+/// Time in which a leader would have corrected the calendar several times over.
+const CORRECTION_TIME: Duration = Duration::from_secs(2);
 
 fn previous() -> PathBuf {
     env::var_os("HOLDFASTD_PREVIOUS").expect("SKIP: HOLDFASTD_PREVIOUS does not name the released program").into()
@@ -117,6 +121,97 @@ fn a_cluster_on_postgres_is_upgraded_server_by_server_under_load() {
         restart(cluster, load, other, Some(&previous));
         assert_eq!(cluster.until_leader(), at);
     });
+}
+
+/// Stops a host's server and starts this version on its data.
+fn upgrade_host(cluster: &mut SecuredCluster, at: usize) {
+    cluster.hosts[at].stop();
+    cluster.hosts[at].setup = cluster.hosts[at].setup.clone().program(None);
+    cluster.start(at);
+    until_whole(&cluster.hosts);
+}
+
+/// Writes until all servers have computed a digest at the same new index, and asserts that the digests are equal.
+#[track_caller]
+fn assert_digests_agree(hosts: &[Host]) {
+    let digest = |host: &Host| {
+        let stats = &host.get("/v1/agent/self")?["stats"]["holdfast"];
+        Ok((stats["digest_index"].as_str().unwrap().parse::<u64>().unwrap(), stats["digest"].clone()))
+    };
+    let digests = || hosts.iter().map(digest).collect::<Result<Vec<_>, String>>();
+    let before = until("the digests", digests).iter().map(|(index, _)| *index).max().unwrap();
+    let after = until("new digests at one index", || {
+        hosts[0].put("calendar/filler")?;
+        let all = digests()?;
+        require(all.iter().all(|(index, _)| *index > before && *index == all[0].0), &all).map(|()| all)
+    });
+    assert!(after.iter().all(|digest| *digest == after[0]), "{after:?}");
+}
+
+/// Spoils the calendar of released servers with one write under a wrong clock, and upgrades them one at a time.
+fn upgrade_spoiled(mut cluster: SecuredCluster) {
+    for host in &mut cluster.hosts {
+        host.setup = host.setup.clone().program(Some(&previous()));
+        host.cluster_lines.insert_str(0, "digest_entries = 5\n");
+    }
+    cluster.fake_clocks();
+    cluster.bootstrap();
+    cluster.set_clocks_ahead(YEAR);
+    let spoiled = until("a write", || cluster.hosts[0].put("calendar/spoiled"));
+    cluster.set_clocks_ahead(0);
+    // The spoiled time stands still whenever no leader runs, so it is only roughly a year ahead.
+    let assert_spoiled = |host: &Host| {
+        let var = until("a write", || host.put("calendar/dated"));
+        assert!(var["ModifyTime"].as_i64() >= spoiled["ModifyTime"].as_i64(), "the calendar was corrected early");
+    };
+    assert_spoiled(&cluster.hosts[0]);
+    (0..2).for_each(|at| upgrade_host(&mut cluster, at));
+    assert_spoiled(&cluster.hosts[0]);
+
+    // After their restart, the upgraded servers have never heard from the released one.
+    cluster.hosts[2].stop();
+    cluster.hosts[..2].iter_mut().for_each(|host| host.daemon = None);
+    (0..2).for_each(|at| cluster.start(at));
+    assert_spoiled(&cluster.hosts[0]);
+    throughout(CORRECTION_TIME, || assert_spoiled(&cluster.hosts[0]));
+    let lock = |cluster: &SecuredCluster, verb| {
+        until("a call on a lock", || cluster.hosts[0].lock(verb, "own/lock", "6f1c2a34-9d0b-4e57-8a21-3c5d7e9f0b12"))
+    };
+    cluster.snapshot("save").ok();
+    lock(&cluster, "acquire");
+    let refusal = cluster.snapshot("restore").failed(1);
+    assert!(refusal.contains("all servers must run this version first"), "{refusal}");
+    lock(&cluster, "release");
+
+    // The released server cannot get past an entry with a command that it does not know.
+    cluster.start(2);
+    until_whole(&cluster.hosts);
+    throughout(CORRECTION_TIME, || assert_spoiled(&cluster.hosts[0]));
+    assert_digests_agree(&cluster.hosts);
+
+    upgrade_host(&mut cluster, 2);
+    let host = &cluster.hosts[0];
+    until("the calendar to be corrected", || {
+        let var = host.put("calendar/dated")?;
+        require(var["ModifyTime"].as_i64() < spoiled["ModifyTime"].as_i64(), var)
+    });
+    host.assert_dates_ahead(0);
+    host.assert_token_stays(&host.token_with_ttl());
+    assert_eq!(until("a read", || host.get("/v1/var/calendar/spoiled")), spoiled);
+    assert_digests_agree(&cluster.hosts);
+}
+
+#[test]
+#[ignore = "needs the released program: run it by tests/run"]
+fn a_spoiled_calendar_is_corrected_once_the_last_server_is_upgraded() {
+    upgrade_spoiled(SecuredCluster::prepare());
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+#[ignore = "needs the released program: run it by tests/run"]
+fn a_spoiled_calendar_on_postgres_is_corrected_once_the_last_server_is_upgraded() {
+    upgrade_spoiled(SecuredCluster::prepare().on_postgres());
 }
 
 /// Kills a released server after a write, and reads it from this version.

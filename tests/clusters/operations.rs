@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use crate::cluster_rig::SmallDisk;
 use crate::cluster_rig::secured::{
-    Host, Member, SecuredCluster, copies_of, ports_of, require, start_all, throughout, until, until_whole,
+    Host, Member, SecuredCluster, assert_figures, copies_of, ports_of, require, start_all, throughout, until,
+    until_whole,
 };
 use crate::rig::{json, quiet_for};
 
@@ -38,7 +39,8 @@ fn length() -> (usize, Duration) {
 /// Bootstraps the cluster and performs `operations` under the bench.
 fn run(mut cluster: SecuredCluster, round: usize, operations: &[(&str, Operation)], time: Duration) {
     cluster.bootstrap();
-    let bench = cluster.start_bench(["session", "library"][round % 2]);
+    let mode = ["session", "library"][round % 2];
+    let bench = cluster.start_bench(&format!("--mode {mode} {}", cluster.health_option()));
     for (name, operation) in operations {
         eprintln!("round {round}: {name}");
         let begun = Instant::now();
@@ -51,9 +53,10 @@ fn run(mut cluster: SecuredCluster, round: usize, operations: &[(&str, Operation
     for key in ["lost", "doubled", "stale", "locks_two_holders", "locks_lost_early", "outages_unreported"] {
         assert_eq!(figure(key), 0.0, "{key} in {results:#}");
     }
-    for key in ["writes", "locks_acquired", "lock_renewals", "lock_conflicts", "health_green"] {
-        assert!(figure(key) > 0.0, "{key} in {results:#}");
-    }
+    assert_figures(
+        &results,
+        &["writes", "watches", "locks_acquired", "lock_renewals", "lock_conflicts", "health_green"],
+    );
     assert!(figure("servers_read") >= 3.0, "{results:#}");
 }
 

@@ -7,7 +7,9 @@
 #![allow(dead_code, unused_imports, missing_docs)]
 
 pub mod agents;
+pub mod calendar;
 pub mod caller;
+pub mod clock;
 pub mod disks;
 pub mod doors;
 pub mod health;

@@ -1,9 +1,10 @@
-//! A cluster set up as in holdfast-cluster(7), with TLS and tokens, whose hosts can be copied, wiped and moved while
-//! `holdfast bench check` runs against it.
+//! A cluster set up as in holdfast-cluster(7), with TLS and tokens, whose hosts can be copied, wiped and moved, or
+//! have their clocks set, while `holdfast bench check` runs against it.
 
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -11,10 +12,13 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::clock::FakeClock;
 use super::disks::SmallDisk;
 use super::doors::own_address;
 use super::servers::{Cluster, Shape};
 use crate::rig::cli::{self, Follow, Ran};
+#[cfg(feature = "postgres")]
+use crate::rig::postgres::Postgres;
 use crate::rig::tls::{Authority, Files};
 use crate::rig::{Daemon, Setup, patience, quiet_for};
 
@@ -22,6 +26,8 @@ use crate::rig::{Daemon, Setup, patience, quiet_for};
 const POLL: Duration = Duration::from_millis(100);
 /// Time limit of an HTTP request, above the time for which a server holds a call without a leader.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(8);
+/// Lifetime of the servers' certificates, which must outlast a clock that is set a year ahead.
+const CERTIFICATE_DAYS: u64 = 3 * 365;
 
 /// Polls until `check` succeeds. Panics with its last error if that takes too long.
 #[track_caller]
@@ -48,6 +54,14 @@ pub fn throughout(time: Duration, mut check: impl FnMut()) {
 /// Turns a condition into a result for [`until`], with `seen` as the error.
 pub fn require(holds: bool, seen: impl std::fmt::Debug) -> Result<(), String> {
     if holds { Ok(()) } else { Err(format!("{seen:?}")) }
+}
+
+/// Asserts that these figures of a bench are above zero.
+#[track_caller]
+pub fn assert_figures(results: &Value, keys: &[&str]) {
+    for key in keys {
+        assert!(results[key].as_f64().is_some_and(|figure| figure > 0.0), "{key} in {results:#}");
+    }
 }
 
 /// The addresses of a host.
@@ -77,6 +91,9 @@ pub struct Host {
     pub ports: Ports,
     pub daemon: Option<Daemon>,
     pub setup: Setup,
+    /// More lines of the table `[cluster]`, which may be followed by its subtables.
+    pub cluster_lines: String,
+    clock: Option<FakeClock>,
     /// The configuration tables that all hosts share.
     tables: String,
     token: String,
@@ -87,9 +104,13 @@ impl Host {
     pub fn start(&mut self, join: &[Ports]) {
         let join: Vec<String> = join.iter().map(|ports| ports.rpc.to_string()).collect();
         let cluster = format!("[cluster]\nbootstrap_expect = 3\njoin = {join:?}\nmin_free_space = \"16MiB\"");
-        let config = format!("name = {:?}\n{cluster}\n{}", self.name, self.tables);
+        let config = format!("name = {:?}\n{cluster}\n{}\n{}", self.name, self.cluster_lines, self.tables);
         let setup = self.setup.clone().rpc(&self.ports.rpc.to_string()).http(&self.ports.http.to_string());
-        self.daemon = Some(setup.config(&config).start());
+        let setup = setup.config(&config);
+        self.daemon = Some(match &self.clock {
+            Some(clock) => clock.start(setup),
+            None => setup.start(),
+        });
     }
 
     /// Shuts the server down in order.
@@ -101,16 +122,25 @@ impl Host {
         self.daemon.as_ref().unwrap()
     }
 
+    /// Returns the clock that [`SecuredCluster::fake_clocks`] gave to this host.
+    pub fn clock(&self) -> &FakeClock {
+        self.clock.as_ref().unwrap()
+    }
+
     pub fn is_running(&mut self) -> bool {
         self.daemon.as_mut().is_some_and(|daemon| daemon.child.try_wait().unwrap().is_none())
     }
 
     /// Makes an HTTP request with the management token. Returns the status and the body, or 0 and the I/O error.
     pub fn ask(&self, method: &str, target: &str, body: &str) -> (u16, String) {
+        self.ask_with_token(&self.token, method, target, body)
+    }
+
+    pub fn ask_with_token(&self, token: &str, method: &str, target: &str, body: &str) -> (u16, String) {
         let exchange = || {
             let mut stream = TcpStream::connect(self.ports.http)?;
             stream.set_read_timeout(Some(HTTP_TIMEOUT))?;
-            let head = format!("Host: localhost\r\nConnection: close\r\nX-Nomad-Token: {}", self.token);
+            let head = format!("Host: localhost\r\nConnection: close\r\nX-Nomad-Token: {token}");
             let request =
                 format!("{method} {target} HTTP/1.1\r\n{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
             stream.write_all(request.as_bytes())?;
@@ -137,6 +167,12 @@ impl Host {
 
     pub fn put(&self, path: &str) -> Result<Value, String> {
         self.json("PUT", &format!("/v1/var/{path}"), &json!({ "Items": { "by": self.name } }).to_string())
+    }
+
+    /// Acquires, renews or releases the lock at `path`. Its TTL outlasts any test.
+    pub fn lock(&self, verb: &str, path: &str, id: &str) -> Result<Value, String> {
+        let body = json!({ "Lock": { "ID": id, "TTL": "10m" } }).to_string();
+        self.json("PUT", &format!("/v1/var/{path}?lock-{verb}"), &body)
     }
 
     /// Succeeds if the server reports no condition, not even a degraded one.
@@ -175,12 +211,22 @@ impl Host {
     /// Returns a host with the same configuration and an empty disk, but another name and other addresses.
     fn sibling(&self, name: String) -> Host {
         let (tables, token) = (self.tables.clone(), self.token.clone());
-        Host { name, ports: Ports::unused(), daemon: None, setup: quiet_setup(), tables, token }
+        Host { token, cluster_lines: self.cluster_lines.clone(), ..Host::new(name, tables) }
     }
-}
 
-fn quiet_setup() -> Setup {
-    Setup::new("").without_leader().filter("info")
+    fn new(name: String, tables: String) -> Host {
+        let (ports, setup) = (Ports::unused(), Setup::new("").without_leader().filter("info"));
+        Host {
+            name,
+            ports,
+            daemon: None,
+            setup,
+            cluster_lines: String::new(),
+            clock: None,
+            tables,
+            token: String::new(),
+        }
+    }
 }
 
 pub fn ports_of(hosts: &[Host]) -> Vec<Ports> {
@@ -226,6 +272,9 @@ pub struct SecuredCluster {
     pub hosts: Vec<Host>,
     /// Unused addresses that the hosts can move to. The bench knows them from its start.
     pub spare: Vec<Ports>,
+    /// The database of the engine postgres, which outlives the servers.
+    #[cfg(feature = "postgres")]
+    database: Option<Postgres>,
     folder: TempDir,
     /// A cluster without servers, which counts this one against the limit on concurrent clusters.
     _turn: Cluster,
@@ -236,22 +285,65 @@ impl SecuredCluster {
     pub fn prepare() -> SecuredCluster {
         let turn = Cluster::prepare(Shape::of(0));
         let (authority, folder) = (Authority::new(), tempfile::tempdir().unwrap());
-        let files = Files::write(folder.path(), &authority, &authority.issue("server.global.nomad", 1));
-        let admin = authority.issue("cli.global.nomad", 2);
+        let files =
+            Files::write(folder.path(), &authority, &authority.issue_for("server.global.nomad", 1, CERTIFICATE_DAYS));
+        let admin = authority.issue_for("cli.global.nomad", 2, CERTIFICATE_DAYS);
         fs::write(folder.path().join("admin.pem"), admin.certificate.pem()).unwrap();
         fs::write(folder.path().join("admin-key.pem"), admin.key.serialize_pem()).unwrap();
         let tls = files.table("verify_server_hostname = true");
         let tables = format!("[acl]\nenabled = true\n[locks]\nmin_ttl = \"2s\"\n{tls}");
-        let host = |number: usize| Host {
-            name: format!("s{number}"),
-            ports: Ports::unused(),
-            daemon: None,
-            setup: quiet_setup(),
-            tables: tables.clone(),
-            token: String::new(),
-        };
+        let host = |number: usize| Host::new(format!("s{number}"), tables.clone());
         let (hosts, spare) = ((1..=3).map(host).collect(), (1..=3).map(|_| Ports::unused()).collect());
-        SecuredCluster { disks: Vec::new(), hosts, spare, folder, _turn: turn }
+        SecuredCluster {
+            disks: Vec::new(),
+            hosts,
+            spare,
+            #[cfg(feature = "postgres")]
+            database: None,
+            folder,
+            _turn: turn,
+        }
+    }
+
+    /// Selects the engine postgres, with a new database.
+    #[cfg(feature = "postgres")]
+    pub fn on_postgres(mut self) -> SecuredCluster {
+        let database = Postgres::start();
+        let lease = "lease_duration = \"5s\"\nlease_refresh = \"300ms\"";
+        let lines = format!("engine = \"postgres\"\n[cluster.postgres]\nurl = {:?}\n{lease}", database.url());
+        self.hosts.iter_mut().for_each(|host| host.cluster_lines.clone_from(&lines));
+        self.database = Some(database);
+        self
+    }
+
+    /// Gives each host a clock of its own, from its next start on. Skips the test where libfaketime is missing.
+    pub fn fake_clocks(&mut self) {
+        self.hosts.iter_mut().for_each(|host| host.clock = Some(FakeClock::new(&host.setup)));
+    }
+
+    /// Sets every host's clock to the real time plus `seconds`.
+    pub fn set_clocks_ahead(&self, seconds: i64) {
+        self.hosts.iter().for_each(|host| host.clock().set_ahead(seconds));
+    }
+
+    /// Kills all servers, and deletes their data directories and the contents of their database.
+    pub fn lose_everything(&mut self) {
+        self.hosts.iter_mut().for_each(|host| host.daemon = None);
+        self.hosts.iter().for_each(Host::wipe);
+        self.set_token("");
+        #[cfg(feature = "postgres")]
+        if let Some(database) = &self.database {
+            database.sql("DROP SCHEMA holdfast CASCADE");
+        }
+    }
+
+    /// Returns the secret of the management token that the test uses.
+    pub fn token(&self) -> String {
+        self.hosts[0].token.clone()
+    }
+
+    pub fn set_token(&mut self, secret: &str) {
+        self.hosts.iter_mut().for_each(|host| secret.clone_into(&mut host.token));
     }
 
     /// Puts each data directory on a disk of its own. Skips the test where mounting is not allowed.
@@ -263,7 +355,7 @@ impl SecuredCluster {
     pub fn bootstrap(&mut self) {
         start_all(&mut self.hosts);
         let token = until("the first token", || self.hosts[0].json("POST", "/v1/acl/bootstrap", ""));
-        self.hosts.iter_mut().for_each(|host| token["SecretID"].as_str().unwrap().clone_into(&mut host.token));
+        self.set_token(token["SecretID"].as_str().unwrap());
         // By default a new server waits 10 s for its vote.
         until("a short stabilization time", || {
             let path = "/v1/operator/autopilot/configuration";
@@ -296,16 +388,39 @@ impl SecuredCluster {
         command
     }
 
-    /// Starts a light `bench check` that watches the health of every host, and waits until it holds a lock.
-    pub fn start_bench(&self, mode: &str) -> Follow {
+    /// Returns the folder in which the command-line program runs.
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Runs a command line against the first host, with the management token.
+    pub fn holdfast(&self, line: &str) -> Ran {
+        let address = self.hosts[0].ports.rpc.to_string();
+        Ran::of(self.cli().env("HOLDFAST_RPC_ADDR", address).args(line.split(' ')).output().unwrap())
+    }
+
+    /// Saves or restores the test's one snapshot.
+    pub fn snapshot(&self, verb: &str) -> Ran {
+        self.holdfast(&format!("operator snapshot {verb} saved.snap"))
+    }
+
+    /// Lists one address of every host and of every spare.
+    fn addresses(&self, port: fn(&Ports) -> SocketAddr) -> String {
         let all = [ports_of(&self.hosts), self.spare.clone()].concat();
-        let list = |port: fn(&Ports) -> SocketAddr| -> String {
-            all.iter().map(|ports| port(ports).to_string()).collect::<Vec<_>>().join(",")
-        };
-        let load = "--writers 2 --readers 1 --pause 100ms --lock-ttl 3s --duration 15m --history history";
+        all.iter().map(|ports| port(ports).to_string()).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns the option with which the bench watches the health of every host.
+    pub fn health_option(&self) -> String {
+        format!("--health {}", self.addresses(|ports| ports.http))
+    }
+
+    /// Starts a light `bench check` with more `options`, and waits until it holds a lock.
+    pub fn start_bench(&self, options: &str) -> Follow {
+        let load = "--writers 2 --readers 1 --watchers 18 --pause 100ms --lock-ttl 3s --duration 15m --history history";
         let mut command = self.cli();
-        command.args(["--json", "--timeout", "5s", "--address", &list(|ports| ports.rpc), "bench", "check"]);
-        command.args(["--mode", mode, "--health", &list(|ports| ports.http)]).args(load.split(' '));
+        command.args(["--json", "--timeout", "5s", "--address", &self.addresses(|ports| ports.rpc), "bench", "check"]);
+        command.args(options.split(' ')).args(load.split(' '));
         let bench = Follow::start(&mut command);
         until("the bench's locks", || {
             let locks = self.hosts[0].get("/v1/holdfast/locks")?.to_string();
@@ -314,13 +429,29 @@ impl SecuredCluster {
         bench
     }
 
+    /// Waits until the bench has created more variables and passed on its first lock.
+    #[track_caller]
+    pub fn until_bench_advances(&self) {
+        let progress = || {
+            let listed = self.hosts[0].get("/v1/vars?prefix=bench/")?;
+            let vars = listed.as_array().unwrap();
+            let lock = vars.iter().find(|var| var["Path"].as_str().unwrap().ends_with("/lock/0"));
+            Ok((vars.len(), lock.and_then(|lock| lock["ModifyIndex"].as_u64())))
+        };
+        let before = until("the bench's variables", progress);
+        until("the bench to advance", || {
+            let now = progress()?;
+            require(now.0 >= before.0 + 10 && now.1 > before.1, (before, now))
+        });
+    }
+
     /// Ends the bench, asserts that it checked everything, found nothing and left nothing, and returns its figures.
     pub fn finish_bench(&self, mut bench: Follow) -> Value {
         bench.signal(Signal::INT);
         assert_eq!(bench.status(), Some(130), "{:?}", bench.err.lines());
         bench.out.until_end();
         let report: Value = serde_json::from_str(&bench.out.lines().join("\n")).unwrap();
-        let verdict = Ran::of(self.cli().args(["bench", "check", "--verify", "history"]).output().unwrap());
+        let verdict = self.holdfast("bench check --verify history");
         assert_eq!(verdict.status, Some(0), "{}{}", verdict.out, verdict.err);
         assert_eq!(until("a list", || self.hosts[0].get("/v1/vars?prefix=bench/")), json!([]), "{report:#}");
         report["results"].clone()

@@ -4,10 +4,13 @@
 //! calls is not overwritten unseen.
 
 use std::collections::BTreeMap;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crate::bench::args::RestoreTarget;
 use crate::bench::check::history::{Kind, Outcome, Record};
+use crate::bench::check::variables;
 use crate::bench::check::worker::Worker;
 use crate::wire::body::var::Variable;
 
@@ -57,20 +60,38 @@ impl Counter {
     }
 }
 
-/// Returns the path of the counter.
-pub(crate) fn path(folder: &str) -> String {
-    format!("{folder}/counter")
+/// The thread that raises the counter. It outlives the load, because a restore may also precede a final read.
+pub(crate) struct CounterThread {
+    /// Dropping the sender ends the thread.
+    running: Sender<()>,
+    thread: JoinHandle<(usize, Vec<Record>)>,
 }
 
-/// Raises the counter until the load ends, and records each restore that sets it back.
-pub(crate) fn count(worker: &mut Worker, target: RestoreTarget) {
-    let (path, mut counter) = (path(&worker.shared.folder), Counter::new());
+impl CounterThread {
+    pub(crate) fn start(mut worker: Worker, target: RestoreTarget) -> CounterThread {
+        let (running, end) = mpsc::channel();
+        let thread = thread::spawn(move || {
+            let path = format!("{}/counter", worker.shared.folder);
+            count(&mut worker, &path, target, &end);
+            (variables::delete(&worker, &[path], Duration::ZERO), worker.records)
+        });
+        CounterThread { running, thread }
+    }
+
+    /// Ends the thread and deletes the counter. Returns the number of variables not deleted, and the restores.
+    pub(crate) fn finish(self) -> (usize, Vec<Record>) {
+        drop(self.running);
+        self.thread.join().unwrap_or_default()
+    }
+}
+
+/// Raises the counter until `end` is disconnected, and records each restore that sets it back.
+fn count(worker: &mut Worker, path: &str, target: RestoreTarget, end: &Receiver<()>) {
+    let (mut counter, mut is_last) = (Counter::new(), false);
     loop {
-        // One more call after the end of the load finds a restore in its last moments.
-        let is_last = worker.is_over();
         let call_ns = worker.shared.now();
         let number = counter.next_number(call_ns);
-        let seen = write(worker, &path, number, counter.current.1).or_else(|| read(worker, &path));
+        let seen = write(worker, path, number, counter.current.1).or_else(|| read(worker, path));
         let restore = seen.and_then(|seen| counter.observe(seen, [call_ns, worker.shared.now()]));
         if let Some((snapshot_ns, [call_ns, return_ns])) = restore {
             worker.record_call(Record {
@@ -78,13 +99,14 @@ pub(crate) fn count(worker: &mut Worker, target: RestoreTarget) {
                 outcome: Outcome::Ok,
                 snapshot_ns,
                 new_cluster: target == RestoreTarget::NewCluster,
-                ..Record::new(worker.process, Kind::Restore, &path, None, call_ns)
+                ..Record::new(worker.process, Kind::Restore, path, None, call_ns)
             });
         }
         if is_last {
             return;
         }
-        worker.wait(TICK);
+        // One more call after the end finds a restore in the last moments.
+        is_last = end.recv_timeout(TICK) == Err(RecvTimeoutError::Disconnected);
     }
 }
 

@@ -10,13 +10,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::bench::Bench;
-use crate::bench::args::{CheckLoad, CheckMode, RestoreTarget};
+use crate::bench::args::{CheckLoad, CheckMode};
+use crate::bench::check::counter::CounterThread;
 use crate::bench::check::fault::Faults;
 use crate::bench::check::health::HealthPort;
 use crate::bench::check::history::{Consistency, RECORDS_MAX, Record};
 use crate::bench::check::interrupt::Interrupt;
 use crate::bench::check::worker::{Caller, PAUSE, Pace, Shared, Sink, Worker};
-use crate::bench::check::{counter, fault, health, holders, preflight, variables, watchers};
+use crate::bench::check::{fault, health, holders, preflight, variables, watchers};
 use crate::bench::meter::Usage;
 use crate::client::{Client, SessionOptions, Settings};
 use crate::console::Failure;
@@ -63,16 +64,13 @@ enum Role {
     HealthProbe(HealthPort),
     /// A watcher at the server with this address.
     Watcher(String),
-    /// The worker that recognizes restores.
-    Counter(RestoreTarget),
 }
 
 /// The variables that a run may have created.
 #[derive(Default)]
 struct Created {
     values: BTreeSet<String>,
-    /// The locks and the counter, which are not read back.
-    others: BTreeSet<String>,
+    locks: BTreeSet<String>,
 }
 
 /// Runs the load, reads every variable back, and deletes the variables.
@@ -102,8 +100,11 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<LoadResult, Fail
     loaded.lock_ttl = preflight::may_write(&first, ask, &mut loaded.notes)?;
     loaded.notes.extend(preflight::unlisted_servers(&first, &bench.context.settings));
     let mut created = Created::default();
-    created.others.extend((0..ask.holders).map(|nth| holders::path(&shared.folder, nth)));
-    created.others.extend(ask.restores.map(|_| counter::path(&shared.folder)));
+    created.locks.extend((0..ask.holders).map(|nth| holders::path(&shared.folder, nth)));
+    let counter = ask.restores.map(|target| {
+        let worker = Worker::new(Caller::Library(bench.context.client()), &shared, workers.len(), UNLIMITED);
+        CounterThread::start(worker, target)
+    });
     let ttl = loaded.lock_ttl;
     thread::scope(|scope| {
         let working: Vec<_> = workers
@@ -128,6 +129,9 @@ pub(crate) fn run(bench: &Bench<'_>, ask: &CheckLoad) -> Result<LoadResult, Fail
         loaded.faults = harm.and_then(|thread| thread.join().ok()).unwrap_or_default();
     });
     let left = look_back(bench, &shared, created, &mut loaded);
+    let (counter_left, restores) = counter.map(CounterThread::finish).unwrap_or_default();
+    loaded.records.extend(restores);
+    let left = left + counter_left;
     if left > 0 {
         loaded.notes.push(format!("{left} variables under {} could not be removed in time", shared.folder));
     }
@@ -144,7 +148,6 @@ fn work(role: &Role, worker: &mut Worker, ask: &CheckLoad, lock_ttl: Duration) -
         Role::Holder(nth) => holders::contend(worker, *nth, lock_ttl),
         Role::HealthProbe(port) => health::watch(worker, port),
         Role::Watcher(_) => watchers::watch(worker, ask.workers.duration),
-        Role::Counter(target) => counter::count(worker, *target),
     }
     BTreeSet::new()
 }
@@ -154,7 +157,6 @@ fn roles(bench: &Bench<'_>, ask: &CheckLoad) -> Result<Vec<Role>, Failure> {
     let mut roles: Vec<Role> = (0..ask.workers.writers).map(|_| Role::Writer).collect();
     roles.extend((0..ask.workers.readers).map(|_| Role::Reader));
     roles.extend((0..ask.holders).map(Role::Holder));
-    roles.extend(ask.restores.map(Role::Counter));
     let addresses = bench.context.settings.addresses();
     roles.extend(addresses.iter().cycle().take(ask.watchers).map(|address| Role::Watcher((*address).to_owned())));
     if ask.workers.readers > 0 || ask.watchers > 0 || ask.health.is_some() {
@@ -198,7 +200,6 @@ fn workers(
             Role::WriteProbe(address) => probe(nth, address, WRITE_PROBE_PAUSE),
             Role::HealthProbe(port) => probe(nth, &port.server, HEALTH_PAUSE),
             Role::Watcher(address) => at_server(nth, address, WATCH_PAUSE, timeout.saturating_add(2 * watchers::WAIT)),
-            Role::Counter(_) => Worker::new(caller(bench, CheckMode::Library, nth)?, shared, nth, UNLIMITED),
         };
         if nth < of_load {
             preflight::may_read(&worker)?;
@@ -234,7 +235,7 @@ fn look_back(bench: &Bench<'_>, shared: &Arc<Shared>, created: Created, loaded: 
     let client = bench.context.client();
     let worker =
         |nth| Worker { is_final: true, ..Worker::new(Caller::Library(client.clone()), shared, nth, UNLIMITED) };
-    let (values, others) = (Vec::from_iter(created.values), Vec::from_iter(created.others));
+    let (values, locks) = (Vec::from_iter(created.values), Vec::from_iter(created.locks));
     let (mut left, lock_ttl) = (0, loaded.lock_ttl);
     thread::scope(|scope| {
         let chunks = values.chunks(values.len().div_ceil(FINAL_READERS).max(1));
@@ -249,7 +250,7 @@ fn look_back(bench: &Bench<'_>, shared: &Arc<Shared>, created: Created, loaded: 
                 })
             })
             .collect();
-        left += variables::delete(&worker(FINAL_READERS), &others, lock_ttl);
+        left += variables::delete(&worker(FINAL_READERS), &locks, lock_ttl);
         for (some, read) in reading.into_iter().filter_map(|thread| thread.join().ok()) {
             left += some;
             loaded.records.extend(read);

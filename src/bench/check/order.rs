@@ -7,6 +7,7 @@
 //! search therefore branches only on writes of unknown outcome and on restores. A restore is two calls: one saves the
 //! variable's value in the snapshot, and the other puts it back.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::bench::check::history::{Kind, Outcome, Record};
@@ -132,8 +133,9 @@ struct Position {
     rank: usize,
     /// Placed writes of unknown outcome that could otherwise be placed again.
     used: BTreeSet<usize>,
-    /// The value in each snapshot that is taken but not yet restored, by the number of its restore.
-    saved: BTreeMap<usize, List>,
+    /// The values that each snapshot can contain, by the number of its restore. Choosing among them only at the
+    /// restore, where the next read tells which is right, keeps the search short.
+    saved: BTreeMap<usize, BTreeSet<List>>,
     variable: Variable,
 }
 
@@ -147,24 +149,28 @@ impl Position {
         self.first += gone;
     }
 
+    /// Notes the current value in each snapshot that can be taken now, and returns the states reached by placing one of
+    /// `steps` next, the most urgent last. A step is its latest time, its position and its effect.
+    fn after_restore_steps(&mut self, mut steps: Vec<(u64, usize, Effect)>) -> Vec<Position> {
+        for (_, _, effect) in &steps {
+            if let Effect::Save(nth) = effect {
+                self.saved.entry(*nth).or_default().insert(self.variable.list);
+            }
+        }
+        steps.sort_by_key(|(until, ..)| Reverse(*until));
+        steps.into_iter().flat_map(|(_, at, effect)| self.after_restore_step(at, effect)).collect()
+    }
+
     /// Returns the states reached by placing the snapshot or the restore at `at` next.
     fn after_restore_step(&self, at: usize, effect: Effect) -> Vec<Position> {
         let mut next = self.clone();
         next.place(at);
-        match effect {
-            Effect::Save(nth) => {
-                next.saved.insert(nth, self.variable.list);
-                vec![next]
-            }
-            Effect::Restore(nth) => {
-                let Some(list) = next.saved.remove(&nth) else { return Vec::new() };
-                // A value that stays the same may keep its index. Any other needs a higher one.
-                let kept = (list == self.variable.list && list != NOTHING).then(|| next.clone());
-                next.variable = Variable { list, index: (list == NOTHING).then_some(0), ..self.variable };
-                [next].into_iter().chain(kept).collect()
-            }
-            _ => Vec::new(),
-        }
+        let Effect::Restore(nth) = effect else { return vec![next] };
+        let lists = next.saved.remove(&nth).unwrap_or_default();
+        let restored = |list: &List| Variable { list: *list, index: (*list == NOTHING).then_some(0), ..self.variable };
+        // A value that stays the same may keep its index. Any other needs a higher one.
+        let kept = lists.contains(&self.variable.list).then_some(self.variable);
+        lists.iter().map(restored).chain(kept).map(|variable| Position { variable, ..next.clone() }).collect()
     }
 }
 
@@ -323,7 +329,7 @@ impl<'a> Search<'a> {
                 } else if call.rank == Some(position.rank) {
                     acknowledged = Some(at);
                 } else if call.record.kind == Kind::Restore {
-                    restore_steps.push((at, call.effect));
+                    restore_steps.push((call.until, at, call.effect));
                 }
             }
             if let Some((at, variable)) = passive {
@@ -332,7 +338,7 @@ impl<'a> Search<'a> {
                 continue;
             }
             let mut nexts = self.unsure_nexts(position, earliest_end)?;
-            nexts.extend(restore_steps.into_iter().flat_map(|(at, effect)| position.after_restore_step(at, effect)));
+            nexts.extend(position.after_restore_steps(restore_steps));
             if let Some(at) = acknowledged
                 && let Some(call) = self.sure.get(at)
                 && let Some(variable) = after(&mut self.lists, call, position.variable)

@@ -101,3 +101,28 @@ fn only_a_new_cluster_may_apply_a_write_of_a_session_again() {
         assert_eq!(judgement.is_broken(), !new_cluster, "{:?}", judgement.examples);
     }
 }
+
+#[test]
+fn many_restores_of_vaguely_dated_snapshots_are_judged() {
+    // Each round appends 20 elements, and a restore then removes all but the first.
+    let (mut history, mut kept) = (Vec::new(), Vec::new());
+    for round in 0..40 {
+        let start = 1000 * round;
+        for nth in 1..=20 {
+            let base = if round == 0 && nth == 1 { 0 } else { start + nth - 1 };
+            history.push(append(
+                &format!("{round}-{nth}"),
+                base,
+                (start + 10 * nth, start + 10 * nth + 1),
+                start + nth,
+            ));
+        }
+        kept.push(format!("{round}-1"));
+        let restore = record(Kind::Restore, "counter", None, (start + 500, start + 510), 0);
+        history.push(Record { snapshot_ns: [start + 5, start + 400], ..restore });
+        history.push(read("list", &kept.join(" "), (start + 600, start + 601), start + 1000));
+    }
+    let judgement = judge(&history);
+    assert!(!judgement.is_broken() && judgement.is_whole(), "{:?}", judgement.examples);
+    assert_eq!(judgement.undone, 40 * 19);
+}

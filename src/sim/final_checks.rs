@@ -11,8 +11,8 @@ use super::host::process::Process;
 use super::host::site::HostNumber;
 use super::world::World;
 
-/// Time in which a write under way ends, in a cluster without faults.
-const SETTLING: Duration = Duration::from_millis(300);
+/// Number and length of the periods in which a write under way must end, with the snapshot that it may cause.
+const SETTLING: (u32, Duration) = (12, Duration::from_millis(500));
 
 /// Metrics that must be zero on an idle server.
 const OF_CLIENTS: [(Id, &str); 11] = [
@@ -35,8 +35,11 @@ impl World {
         let several = self.ground.options.servers > 1;
         let mut left = self.check_servers(several);
         // Servers keep their own sessions alive, and such a write may be under way at this moment.
-        if several && !left.is_empty() {
-            self.run_longer(SETTLING);
+        for _ in 0..SETTLING.0 {
+            if !several || left.is_empty() {
+                break;
+            }
+            self.run_longer(SETTLING.1);
             left = self.check_servers(several);
         }
         self.check_space(&mut left);

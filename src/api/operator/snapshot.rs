@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use crate::state::State;
 use crate::state::snapshot::{self, nomad_rows};
 use crate::wire::archive::{self, Configuration, Meta, Server};
-use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotSaveResponse};
+use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
 use crate::wire::body::query::GenericRequest;
 use crate::wire::class::NO_LEADER;
 use crate::wire::msgpack::Msg;
@@ -138,5 +138,11 @@ fn split_code(text: &str) -> (u16, &str) {
 
 /// Encodes the message that reports a successful restore and its index.
 pub fn restored(ctx: &Ctx, index: u64) -> Vec<u8> {
-    SnapshotSaveResponse { meta: query_meta(ctx, index), ..SnapshotSaveResponse::default() }.to_bytes()
+    restored_with(ctx, index, Vec::new())
+}
+
+/// Like [`restored`], with warnings for the caller.
+pub(crate) fn restored_with(ctx: &Ctx, index: u64, warnings: Vec<String>) -> Vec<u8> {
+    let result = SnapshotSaveResponse { meta: query_meta(ctx, index), ..SnapshotSaveResponse::default() };
+    SnapshotRestoreResponse { warnings: Some(warnings), result }.to_bytes()
 }

@@ -12,19 +12,23 @@ use crate::cli::args::SnapshotCommand;
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
 use crate::cli::{Context, Exit, Failure, read_bytes};
+use crate::client::Error;
+use crate::console::log_line;
 use crate::state;
 use crate::wire::archive;
-use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotSaveResponse};
+use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse, SnapshotSaveResponse};
+use crate::wire::class::Class;
 use crate::wire::json::push_base64;
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError};
 
 /// Time limit for the server's reply, which comes only after it has compressed or restored the snapshot.
 const PACKING_TIME_MAX: Duration = Duration::from_secs(3600);
-/// Status of a restore that was refused and could be forced.
-const NEEDS_FORCE: i64 = 409;
 /// Time without progress after which a transfer fails.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Warning for a restore by a leader that checks nothing.
+const UNCHECKED: &str = "the leader runs an earlier version: it has not checked that it has the snapshot's keys, and \
+                         has replaced locks and fences too";
 /// Size of one chunk of a transfer.
 const PIECE_BYTES: usize = 64 * 1024;
 
@@ -151,17 +155,57 @@ fn restore(context: &Context, out: &mut dyn Write, force: bool, file: &Path) -> 
     let end = StreamErrWrapper { error: Some(StreamError { message: "EOF".to_owned(), code: None }), payload: None };
     let sent = sent.and_then(|()| stream.send_within(&end.to_bytes(), SILENCE_MAX));
     // If sending failed, the server has probably replied with the reason.
-    let reply = match (stream.next(PACKING_TIME_MAX), sent) {
-        (Ok(Some(reply)), _) => reply,
-        (_, Err(error)) | (Err(error), Ok(())) => return Err(error.into()),
-        (Ok(None), Ok(())) => return Err(Failure::Lost("the server said nothing".to_owned())),
-    };
-    let reply = SnapshotSaveResponse::from_bytes(&reply)
-        .map_err(|error| Failure::Other(format!("answer cannot be read: {error}")))?;
+    let reply = stream.next(PACKING_TIME_MAX);
     progress.end();
-    if reply.error_code == NEEDS_FORCE {
-        return Err(Failure::Other(format!("{}. The option to force it is --force", reply.error_msg)));
+    let SnapshotRestoreResponse { warnings, result } = restore_result(reply, sent)?;
+    for warning in warnings.unwrap_or_else(|| vec![UNCHECKED.to_owned()]) {
+        log_line(&format!("warning: {}", output::clean(&warning)));
     }
-    refused(&reply)?;
-    context.done(out, "Restored", &file.display().to_string(), reply.meta.index)
+    context.done(out, "Restored", &file.display().to_string(), result.meta.index)
+}
+
+/// Interprets the reply to a restore. Once the archive is `sent`, a missing reply leaves the outcome unknown.
+fn restore_result(
+    reply: Result<Option<Vec<u8>>, Error>,
+    sent: Result<(), Error>,
+) -> Result<SnapshotRestoreResponse, Failure> {
+    let unknown = |cause| Failure::Call(Error::OutcomeUnknown { place: None, cause: Box::new(cause) });
+    let reply = match (reply, sent) {
+        (Ok(Some(reply)), _) => reply,
+        (_, Err(error)) => return Err(error.into()),
+        (Err(error), Ok(())) => return Err(error.of_write(None).into()),
+        (Ok(None), Ok(())) => return Err(unknown(Error::Malformed("the server said nothing".to_owned()))),
+    };
+    let reply =
+        SnapshotRestoreResponse::from_bytes(&reply).map_err(|why| unknown(Error::Malformed(why.to_string())))?;
+    let text = &reply.result.error_msg;
+    // An earlier leader does not begin this error with the words of its class.
+    if Class::of_text(text) == Class::OutcomeUnknown || text.ends_with("whether it was restored is not known") {
+        return Err(unknown(Error::System(text.clone())));
+    }
+    refused(&reply.result).map(|()| reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_that_may_have_happened_is_not_reported_as_refused() {
+        let answer = |text: &str| {
+            let reply = SnapshotSaveResponse { error_code: 500, error_msg: text.to_owned(), ..Default::default() };
+            Ok(Some(reply.to_bytes()))
+        };
+        let late = || Error::Deadline { sent: true };
+        for (reply, sent, exit) in [
+            (answer("outcome unknown: the leader was lost after the write was sent"), Ok(()), Exit::OutcomeUnknown),
+            (answer("leadership lost: whether it was restored is not known"), Ok(()), Exit::OutcomeUnknown),
+            (answer("leadership lost while restoring the snapshot: nothing was changed"), Ok(()), Exit::Failed),
+            (Ok(None), Ok(()), Exit::OutcomeUnknown),
+            (Err(late()), Ok(()), Exit::OutcomeUnknown),
+            (Ok(None), Err(late()), Exit::Unreachable),
+        ] {
+            assert_eq!(restore_result(reply, sent).unwrap_err().exit(), exit);
+        }
+    }
 }

@@ -6,7 +6,6 @@ use log::Level;
 
 use crate::api::operator::snapshot;
 use crate::api::stream_error;
-use crate::base::id::Index;
 use crate::base::metric::Id;
 use crate::base::slab::Key;
 use crate::base::time::Instant;
@@ -16,7 +15,7 @@ use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::space;
 use crate::server::io::Work;
 use crate::server::tasks::restore::plan::Target;
-use crate::server::tasks::restore::{self, RestoreResult, Restores, Unpacked};
+use crate::server::tasks::restore::{self, RestoreResult, Restored, Restores, Unpacked};
 use crate::wire::entry::CommandTag;
 
 impl Server {
@@ -30,7 +29,15 @@ impl Server {
         });
         let support = self.peers.check_all_support(&state, CommandTag::RestoreFinish as u64);
         let (sealer, name) = (self.ctx.sealer.clone(), self.settings.name.clone());
-        let target = Target { state: &state, wall: self.ctx.wall, support, sealer: sealer.as_deref(), leader: &name };
+        let clocks_disagree = self.peers.clock_condition().is_some();
+        let target = Target {
+            state: &state,
+            wall: self.ctx.wall,
+            clocks_disagree,
+            support,
+            sealer: sealer.as_deref(),
+            leader: &name,
+        };
         self.with_restores(now, |restores| restores.on_unpacked(id, run, result, &target));
     }
 
@@ -57,7 +64,6 @@ impl Server {
                 restore::RestoreAction::ReadKeys(id, key_ids) => {
                     self.with_peers(now, |peers, cx| peers.exchange(cx, |keys, _, _| keys.find(id, key_ids)))
                 }
-                restore::RestoreAction::Warn(text) => self.outputs.log(Level::Warn, text),
                 restore::RestoreAction::Propose(command, id) => {
                     self.writes.propose_own(command, OwnProposal::Restore(id))
                 }
@@ -72,12 +78,15 @@ impl Server {
         }
     }
 
-    fn on_restored(&mut self, now: Instant, result: &RestoreResult<Index>) {
+    fn on_restored(&mut self, now: Instant, result: &RestoreResult<Restored>) {
         match result {
-            Ok(index) => {
+            Ok(Restored { index, warnings }) => {
                 self.outputs.metrics.count(Id::SnapshotRestored);
                 let nodes = self.current_state.load().node_count();
                 self.outputs.log(Level::Info, format!("snapshot restored: index={index} nodes={nodes}"));
+                for warning in warnings {
+                    self.outputs.log(Level::Warn, format!("snapshot restored with a warning: warning={warning:?}"));
+                }
                 // The nodes have changed, and the keys may have: proceed as at the start of leadership.
                 self.tasks.heartbeat_expiry.heartbeats.clear_all();
                 if self.ctx.is_leader {
@@ -92,11 +101,11 @@ impl Server {
     }
 
     /// Sends the result of a restore on the stream that delivered the archive.
-    fn send_restore_result(&mut self, now: Instant, caller: Key, result: RestoreResult<Index>) {
+    fn send_restore_result(&mut self, now: Instant, caller: Key, result: RestoreResult<Restored>) {
         let message = match result {
-            Ok(index) => {
+            Ok(Restored { index, warnings }) => {
                 self.refresh_ctx(false);
-                snapshot::restored(&self.ctx, index.0)
+                snapshot::restored_with(&self.ctx, index.0, warnings)
             }
             Err((code, text)) => stream_error::response(code, &text),
         };

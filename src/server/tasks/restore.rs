@@ -37,10 +37,19 @@ pub(in crate::server) const UPLOAD_IDLE: Duration = Duration::from_secs(60);
 /// Error text that marks the last frame of an upload.
 const LAST_FRAME: &str = "EOF";
 const LOST: &str = "leadership lost while restoring the snapshot: nothing was changed";
-const UNKNOWN: &str = "leadership lost while restoring the snapshot: whether it was restored is not known";
+const UNKNOWN: &str =
+    "outcome unknown: leadership lost while restoring the snapshot: whether it was restored is not known";
 
 /// The result of a restore. An error has an HTTP status and a message for the caller.
 pub(in crate::server) type RestoreResult<T> = Result<T, (u16, String)>;
+
+/// A successful restore.
+pub(in crate::server) struct Restored {
+    /// API index of its last entry.
+    pub(in crate::server) index: Index,
+    /// The harm that it may have done, for the log and the caller.
+    pub(in crate::server) warnings: Vec<String>,
+}
 
 /// A restore that is under way.
 struct Restore {
@@ -131,7 +140,10 @@ pub(in crate::server) fn unpack(bytes: &[u8]) -> Result<Unpacked, String> {
 
 /// Returns the error of a restore that would do harm unless the caller prepares or forces it.
 fn refusal(why: String) -> (u16, String) {
-    (409, format!("{RESTORE_FAILED}{why}. Nothing was changed"))
+    (
+        409,
+        format!("{RESTORE_FAILED}{why}. Nothing was changed; --force, or ?force=true over HTTP, restores all the same"),
+    )
 }
 
 /// An action that a restore asks the server to perform.
@@ -140,14 +152,12 @@ pub(in crate::server) enum RestoreAction {
     Unpack { run: u64, archive: Arc<Vec<u8>> },
     /// Read the files of these keys, and report them with this ID to [`Restores::on_key_files`].
     ReadKeys(u64, Vec<String>),
-    /// Log this warning.
-    Warn(String),
     /// Propose this command, and report the resolution to [`Restores::on_settled`].
     Propose(Command, u64),
     /// The restore has ended. Send the result to the caller, if it is still there.
-    Ended(Option<Key>, RestoreResult<Index>),
+    Ended(Option<Key>, RestoreResult<Restored>),
     /// Send this result to the caller and do nothing else, since nothing was changed.
-    Tell(Key, RestoreResult<Index>),
+    Tell(Key, RestoreResult<Restored>),
 }
 
 /// The restore that is under way, if one is.
@@ -249,16 +259,14 @@ impl Restores {
     /// Starts writing the state to the log, or fails the restore if keys are missing.
     pub(in crate::server) fn on_key_files(&mut self, id: u64, files: &[(String, KeyFile)]) {
         let is_its = |restore: &mut Restore| matches!(&restore.phase, Phase::ReadingKeys(its) if its.id == id);
-        let Some(Restore { caller, force, phase: Phase::ReadingKeys(writing) }) = self.current.take_if(is_its) else {
+        let Some(Restore { caller, force, phase: Phase::ReadingKeys(mut writing) }) = self.current.take_if(is_its)
+        else {
             return;
         };
         let checked = writing.plan.check_keys(files, force);
         self.current = Some(Restore { caller, force, phase: Phase::Writing(writing) });
         match checked {
-            Ok(warnings) => {
-                self.actions.extend(warnings.into_iter().map(RestoreAction::Warn));
-                self.write();
-            }
+            Ok(()) => self.write(),
             Err(why) => self.end(Err(refusal(why))),
         }
     }
@@ -308,7 +316,10 @@ impl Restores {
             Resolution::Applied { result: ApplyResult::Refused(why), .. } => {
                 self.end(Err((500, format!("{RESTORE_FAILED}{why}"))));
             }
-            Resolution::Applied { index, .. } if ending => self.end(Ok(index)),
+            Resolution::Applied { index, .. } if ending => {
+                let warnings = std::mem::take(&mut writing.plan.warnings);
+                self.end(Ok(Restored { index, warnings }));
+            }
             Resolution::Applied { .. } => self.write(),
             Resolution::Unknown if ending => self.end(Err((500, UNKNOWN.to_owned()))),
             Resolution::NotLeader | Resolution::Unknown => self.end(Err((500, LOST.to_owned()))),
@@ -316,7 +327,7 @@ impl Restores {
         }
     }
 
-    fn end(&mut self, result: RestoreResult<Index>) {
+    fn end(&mut self, result: RestoreResult<Restored>) {
         if let Some(restore) = self.current.take() {
             self.actions.push_back(RestoreAction::Ended(restore.caller, result));
         }

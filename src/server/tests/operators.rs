@@ -62,7 +62,7 @@ impl Rig {
         self.stream("Operator.SnapshotRestore", &write())
     }
 
-    pub(super) fn answered(&mut self, conn: ConnId) -> Option<SnapshotSaveResponse> {
+    fn answered(&mut self, conn: ConnId) -> Option<SnapshotSaveResponse> {
         let bytes = self.heard(conn);
         (!bytes.is_empty()).then(|| SnapshotSaveResponse::from_bytes(&bytes).unwrap())
     }

@@ -7,12 +7,13 @@ use super::rig::Rig;
 use crate::base::id::ReplicaId;
 use crate::consensus::{Leadership, Membership, Notice};
 use crate::server::io::Input;
-use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotSaveResponse};
+use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotRestoreResponse};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::var::VariablesReadRequest;
 use crate::wire::entry::Command;
 use crate::wire::entry::restore::RestoreBegin;
 use crate::wire::entry::var::{VarApply, VarOp, VarOpKind};
+use crate::wire::msgpack::Msg;
 
 const FOREIGN_KEY: &str = "ffffffff-0000-4000-8000-000000000000";
 const NO_ITEMS: &[u8] = b"\x80";
@@ -36,10 +37,11 @@ fn foreign_archive() -> Vec<u8> {
     rig.save()
 }
 
-fn force(rig: &mut Rig, archive: &[u8]) -> SnapshotSaveResponse {
+/// Forces a restore, and returns its warnings.
+fn force(rig: &mut Rig, archive: &[u8]) -> Vec<String> {
     let conn = rig.stream("Operator.SnapshotRestore", &SnapshotRestoreRequest { force: true, write: write() });
     rig.say(conn, &[frame(archive), last_frame("EOF")].concat());
-    rig.answered(conn).unwrap()
+    SnapshotRestoreResponse::from_bytes(&rig.heard(conn)).unwrap().warnings.unwrap()
 }
 
 fn has(rig: &Rig, path: &str) -> bool {
@@ -64,8 +66,8 @@ fn a_restore_needs_the_keys_of_its_variables() {
 #[test]
 fn a_forced_restore_warns_and_a_reload_loads_keys_that_were_copied_in() {
     let mut rig = leader(false);
-    assert_eq!(force(&mut rig, &foreign_archive()).error_msg, "");
-    assert!(rig.lines.iter().any(|line| line.contains("without its keys") && line.contains(FOREIGN_KEY)));
+    assert!(force(&mut rig, &foreign_archive())[0].contains(FOREIGN_KEY));
+    assert!(rig.lines.iter().any(|line| line.contains("cannot be read until") && line.contains(FOREIGN_KEY)));
     rig.keys.insert(FOREIGN_KEY.to_owned(), [9; 32]);
     let before = Arc::clone(rig.server.ctx.sealer.as_ref().unwrap());
     rig.server.with_peers(rig.now, |peers, cx| peers.exchange(cx, |keys, ring, _| keys.reload(ring)));
@@ -84,8 +86,18 @@ fn beside_a_member_of_unknown_version_a_restore_that_would_drop_a_lock_must_be_f
     rig.apply(Command::VarApply(VarApply { ops: vec![op] }));
     let refusal = rig.restore(&archive, 1000).error_msg;
     assert!(refusal.contains("replica 99 has not been seen to run it") && has(&rig, "lock"), "{refusal}");
-    assert_eq!(force(&mut rig, &archive).error_msg, "");
+    assert!(force(&mut rig, &archive)[0].starts_with("fences are those of the snapshot"));
     assert!(!has(&rig, "lock") && rig.proposed.iter().all(|command| command.tag() <= 44));
+}
+
+#[test]
+fn a_snapshot_that_is_dated_in_the_future_is_restored_with_a_warning() {
+    let mut rig = leader(false);
+    let sound = rig.save();
+    rig.apply(Command::CalendarSet { offset: 3_600_000_000_000 });
+    let postdated = rig.save();
+    assert_eq!(force(&mut rig, &sound), [""; 0]);
+    assert!(force(&mut rig, &postdated)[0].starts_with("the snapshot is dated after"));
 }
 
 // R1.95

@@ -193,6 +193,13 @@ wire_structs! {
         force: bool = "Force",
         ..write: WriteRequest,
     }
+    /// Reply of Operator.SnapshotRestore.
+    #[non_exhaustive]
+    pub struct SnapshotRestoreResponse {
+        /// The harm that a successful restore may have done. An extension: `None` from a leader that does not check.
+        warnings: Option<Vec<String>> = "Warnings",
+        ..result: SnapshotSaveResponse,
+    }
     /// Arguments of Operator.RaftRemovePeerByID.
     pub struct RaftPeerByIdRequest {
         /// ID of the server to remove.

@@ -26,6 +26,7 @@ const SKEW: i64 = 60_000_000_000;
 pub(in crate::server) struct Target<'a> {
     pub(in crate::server) state: &'a State,
     pub(in crate::server) wall: WallTime,
+    pub(in crate::server) clocks_disagree: bool,
     /// Whether every member supports [`Command::RestoreFinish`], or why not.
     pub(in crate::server) support: Result<(), String>,
     /// The keys that the leader has loaded.
@@ -36,8 +37,10 @@ pub(in crate::server) struct Target<'a> {
 
 /// The checks that remain for a restore, and its last command.
 pub(super) struct Plan {
-    /// The least index to continue at, or the reason why the restore ends with [`Command::RestoreEnd`].
-    min_index: Result<u64, String>,
+    /// The least index to continue at, or `None` if the restore ends with [`Command::RestoreEnd`].
+    min_index: Option<u64>,
+    /// The harm that the restore may do.
+    pub(super) warnings: Vec<String>,
     /// The snapshot's keys that are not in use in this cluster.
     foreign_keys: Vec<Arc<SigningKey>>,
     leader: String,
@@ -56,15 +59,23 @@ impl Plan {
         {
             return Err(format!(
                 "{why}; until then a restore drops the locks that are held and may lower indexes. Upgrade or remove \
-                 that server, or force the restore"
+                 that server"
             ));
         }
         let is_in_use = |key: &SigningKey| {
             sealer.is_some_and(|sealer| sealer.has(&key.key_id))
                 && state.signing_keys().iter().any(|own| own.key_id == key.key_id)
         };
+        let warning = match &target.support {
+            Err(why) => Some(format!("fences are those of the snapshot, and watchers may miss the restore: {why}")),
+            Ok(()) if is_postdated(snapshot.date, wall) => {
+                Some(doubt("the snapshot is dated after the leader's clock"))
+            }
+            Ok(()) => target.clocks_disagree.then(|| doubt("the servers' clocks disagree")),
+        };
         Ok(Plan {
-            min_index: target.support.clone().map(|()| first_index(snapshot.index, snapshot.date, wall)),
+            min_index: target.support.is_ok().then(|| first_index(snapshot.index, snapshot.date, wall)),
+            warnings: warning.into_iter().collect(),
             foreign_keys: snapshot.keys.iter().filter(|key| !is_in_use(key)).cloned().collect(),
             leader: target.leader.to_owned(),
         })
@@ -75,11 +86,11 @@ impl Plan {
         self.foreign_keys.iter().map(|key| key.key_id.clone()).collect()
     }
 
-    /// Checks that `files` are the snapshot's keys. Returns the warnings to log if the restore proceeds.
+    /// Checks that `files` are the snapshot's keys.
     ///
     /// # Errors
     /// Without `force`, names the keys that are missing.
-    pub(super) fn check_keys(&self, files: &[(String, KeyFile)], force: bool) -> Result<Vec<String>, String> {
+    pub(super) fn check_keys(&mut self, files: &[(String, KeyFile)], force: bool) -> Result<(), String> {
         let is_there = |key: &SigningKey| {
             let mut signers = files.iter().filter_map(|(id, file)| Signer::new(id, &file.0).ok());
             signers.any(|signer| signer.key_id() == key.key_id && signer.public_key() == key.public_key)
@@ -90,24 +101,31 @@ impl Plan {
         if !missing.is_empty() && !force {
             return Err(format!(
                 "the leader, {leader}, lacks keys that encrypt the snapshot's variables: {missing}. Copy the file \
-                 ID.pk8 of each into the folder keyring of its data directory (a removed key is ID.pk8.deleted), or \
-                 force the restore and leave those variables unreadable"
+                 ID.pk8 of each into the folder keyring of its data directory (a removed key is ID.pk8.deleted)"
             ));
         }
-        let keys = (!missing.is_empty()).then(|| format!("restoring a snapshot without its keys: keys={missing:?}"));
-        let limited = self.min_index.as_ref().err().map(|why| {
-            format!("restoring a snapshot with its own locks and fences, and watchers may miss it: reason={why:?}")
-        });
-        Ok(keys.into_iter().chain(limited).collect())
+        let warning = || format!("variables cannot be read until these keys are copied in and reloaded: {missing}");
+        self.warnings.extend((!missing.is_empty()).then(warning));
+        Ok(())
     }
 
     /// Returns the command that ends the restore.
     pub(super) fn last_command(&self, end: RestoreEnd) -> Command {
         match self.min_index {
-            Ok(min_index) => Command::RestoreFinish { end, min_index },
-            Err(_) => Command::RestoreEnd(end),
+            Some(min_index) => Command::RestoreFinish { end, min_index },
+            None => Command::RestoreEnd(end),
         }
     }
+}
+
+/// Words the warning that the new index may come from a wrong clock.
+fn doubt(why: &str) -> String {
+    format!("{why}, and the new index comes from that clock; see \"Indexes after a restore\" in holdfast-backup(7)")
+}
+
+/// Whether a snapshot's date is so far after `wall` that one of the two is wrong.
+fn is_postdated(saved_at: i64, wall: WallTime) -> bool {
+    saved_at.saturating_sub(wall.unix_nanos()) > SKEW
 }
 
 /// Returns the least index at which a cluster continues after restoring a snapshot with this index and date.
@@ -117,8 +135,7 @@ impl Plan {
 fn first_index(saved: u64, saved_at: i64, wall: WallTime) -> u64 {
     let micros_since = |from: i64| u64::try_from(wall.unix_nanos().saturating_sub(from) / 1_000).unwrap_or(0);
     let by_clock = micros_since(EPOCH).max(saved.saturating_add(micros_since(saved_at)));
-    // Either the snapshot or this server has a wrong date, or the clock cannot raise the index any further.
-    let is_blind = saved_at.saturating_sub(wall.unix_nanos()) > SKEW || by_clock > MAX_CLOCK_INDEX;
+    let is_blind = is_postdated(saved_at, wall) || by_clock > MAX_CLOCK_INDEX;
     by_clock.min(MAX_CLOCK_INDEX).max(if is_blind { saved.saturating_add(BLIND_GAP) } else { 0 })
 }
 
@@ -149,6 +166,7 @@ mod tests {
         let ahead = at(23, NOW, NOW + YEAR);
         assert!(at(ahead, NOW, NOW + SECOND) >= ahead + 1_000_000, "the clock has been corrected");
         assert!(at(ahead, NOW + YEAR, NOW) >= ahead + BLIND_GAP, "the snapshot is dated in the future");
+        assert!(at(23, NOW + YEAR, NOW + SECOND) > at(23, NOW + YEAR, NOW), "such a snapshot is restored twice");
         assert_eq!(at(23, NOW, 0), 23 + BLIND_GAP);
         assert_eq!(at(23, NOW, i64::MAX), MAX_CLOCK_INDEX);
         assert_eq!(at(MAX_CLOCK_INDEX + 5, NOW, NOW + SECOND), MAX_CLOCK_INDEX + 5 + BLIND_GAP);

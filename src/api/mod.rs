@@ -195,6 +195,7 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::SchedulerSet => operator::autopilot::finish_set_scheduler(index, &resolved.result),
         Finish::SessionOpen { key, ttl } => session::finish_open(key, *ttl, index),
         Finish::SessionKept { id, ttl } => session::finish_keep_alive(*id, *ttl, index),
+        Finish::Decided(result) => Ok(Outcome::Reply(Reply { result: result.clone(), effects: Vec::new() })),
     })
 }
 

@@ -229,6 +229,8 @@ pub enum Finish {
         /// The session's TTL in nanoseconds.
         ttl: i64,
     },
+    /// A resent write that its handler answered without a change. The entry only takes the write's sequence number.
+    Decided(ReplyResult),
 }
 
 /// A secret that `Debug` does not print.

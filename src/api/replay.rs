@@ -6,15 +6,15 @@
 
 use std::sync::Arc;
 
-use crate::state::State;
 use crate::state::session::SequenceStatus;
 use crate::state::session::results::StoredResult;
+use crate::state::{ApplyResult, State};
 use crate::wire::body::session::WriteStamp;
 use crate::wire::class::OUTCOME_UNKNOWN;
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
 use super::answer::into_outcome;
-use super::outcome::{Finish, Outcome, Redacted, Resolved};
+use super::outcome::{Finish, Outcome, Redacted, ReplyResult, Resolved};
 use super::session::owned;
 use super::{Ctx, Method, Request, finish};
 
@@ -55,6 +55,8 @@ kinds! {
     SchedulerSet = 14,
     OneTimeToken = 15,
     Exchanged = 16,
+    Refused = 17,
+    Unchanged = 18,
 }
 
 /// Encodes a write's continuation for storage. The result is empty if the request suffices to rebuild it.
@@ -114,6 +116,12 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
         }
         Finish::AutopilotSet => head(Kind::AutopilotSet, 0),
         Finish::SchedulerSet => head(Kind::SchedulerSet, 0),
+        Finish::Decided(ReplyResult::Error(text) | ReplyResult::BadArguments(text)) => {
+            head(Kind::Refused, 1);
+            e.str(text);
+        }
+        // A reply's body may hold secrets, so it is not stored.
+        Finish::Decided(ReplyResult::Body(_)) => head(Kind::Unchanged, 0),
     }
     e.out.into()
 }
@@ -154,6 +162,8 @@ fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
         Kind::KeyringDelete => Finish::KeyringDelete { key_id: Msg::decode(d)? },
         Kind::AutopilotSet => Finish::AutopilotSet,
         Kind::SchedulerSet => Finish::SchedulerSet,
+        Kind::Refused => Finish::Decided(ReplyResult::Error(Msg::decode(d)?)),
+        Kind::Unchanged => Finish::Decided(ReplyResult::Body(Vec::new().into())),
     }))
 }
 
@@ -165,12 +175,25 @@ pub fn place(stamp: &WriteStamp, state: &State) -> Result<SequenceStatus, &'stat
     owned(stamp.id, &stamp.key, state).map(|session| session.place(stamp.sequence, None))
 }
 
+/// Returns the result of a write as its caller sees it: an entry that only records a handler's refusal is a refusal.
+pub(crate) fn result_of(answered: &StoredResult) -> ApplyResult {
+    match read(&answered.finish) {
+        Ok(Some(Finish::Decided(ReplyResult::Error(text)))) => ApplyResult::Refused(text),
+        _ => answered.result.clone(),
+    }
+}
+
 /// Rebuilds the reply that an already applied write received, or would have received.
 pub fn repeat(method: &Method, request: &Request<'_>, answered: &StoredResult, state: &State, ctx: &Ctx) -> Outcome {
     let resolved = Resolved { index: answered.index, result: answered.result.clone() };
+    let run_again = || (method.run)(&Request { last_run: true, ..request.clone() }, state, ctx);
     match read(&answered.finish) {
+        Ok(Some(Finish::Decided(ReplyResult::Body(_)))) => match run_again() {
+            unchanged @ Outcome::Reply(_) => unchanged,
+            _ => lost(answered),
+        },
         Ok(Some(kept)) => finish(&kept, &resolved, state, ctx),
-        Ok(None) => match (method.run)(&Request { last_run: true, ..request.clone() }, state, ctx) {
+        Ok(None) => match run_again() {
             Outcome::Propose { finish: how, .. } => finish(&how, &resolved, state, ctx),
             refused @ Outcome::Reply(_) => refused,
             _ => lost(answered),
@@ -212,6 +235,7 @@ mod tests {
             Finish::KeyringDelete { key_id: "k".to_owned() },
             Finish::AutopilotSet,
             Finish::SchedulerSet,
+            Finish::Decided(ReplyResult::Error("node not found".to_owned())),
         ] {
             assert_eq!(read(&kept(&finish)).unwrap(), Some(finish));
         }
@@ -220,7 +244,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..40), kind in 0u8..19) {
+        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..40), kind in 0u8..21) {
             let _ = read(&bytes);
             let _ = read(&[&[0x94, kind], &bytes[..]].concat());
         }

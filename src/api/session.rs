@@ -26,7 +26,7 @@ use super::answer::{HandlerResult, PERMISSION_DENIED, arguments, body, coded, na
 use super::auth::access::{Identity, access};
 use super::auth::secrets::secret_bits;
 use super::outcome::{Finish, Outcome};
-use super::{Ctx, Request};
+use super::{Ctx, Request, replay};
 
 /// The TTL of a session whose owner requests none.
 pub const DEFAULT_TTL: Duration = Duration::from_secs(60);
@@ -138,7 +138,7 @@ pub(super) fn outcome(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handle
     match session.place(args.sequence, None) {
         SequenceStatus::Free => told("not-applied", 0, String::new()),
         SequenceStatus::Refused(text) => Err(coded(400, text)),
-        SequenceStatus::Answered(answered) => match refusal(&answered.result) {
+        SequenceStatus::Answered(answered) => match refusal(&replay::result_of(&answered)) {
             None => told("applied", answered.index.0, String::new()),
             Some(text) => told("refused", answered.index.0, text),
         },

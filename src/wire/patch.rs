@@ -2,7 +2,7 @@
 
 use crate::wire::body::node_call::NodeServerInfo;
 use crate::wire::body::query::{CALLER, CONSISTENT, CallerInfo, HOP};
-use crate::wire::body::session::{SEEN, STAMP, WriteStamp};
+use crate::wire::body::session::{RESENT, SEEN, STAMP, WriteStamp};
 use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg};
 
 /// The fields to overwrite. A field that is `None` or false is left unchanged.
@@ -24,6 +24,8 @@ pub struct Patch<'a> {
     pub auth_token: Option<&'a str>,
     /// The write's session ID and sequence number.
     pub stamp: Option<&'a WriteStamp>,
+    /// Marks a write of which an earlier attempt may still arrive.
+    pub resent: bool,
     /// Lowest index that a read must reflect.
     pub seen: Option<u64>,
     /// The target server of Agent.Monitor. Cleared when the request is sent to that server.
@@ -45,6 +47,7 @@ impl Patch<'_> {
             b"ServerID" => self.server_id.is_some(),
             b"Servers" => self.servers.is_some(),
             key if key == STAMP.as_bytes() => self.stamp.is_some(),
+            key if key == RESENT.as_bytes() => self.resent,
             key if key == SEEN.as_bytes() => self.seen.is_some(),
             key if key == CALLER.as_bytes() => self.caller.is_some(),
             key if key == HOP.as_bytes() => self.hop,
@@ -55,7 +58,9 @@ impl Patch<'_> {
 
     fn write(&self, e: &mut Encoder) -> usize {
         let mut count = 0;
-        for (name, set) in [("Forwarded", self.forwarded), (HOP, self.hop), (CONSISTENT, self.consistent)] {
+        let flags =
+            [("Forwarded", self.forwarded), (HOP, self.hop), (CONSISTENT, self.consistent), (RESENT, self.resent)];
+        for (name, set) in flags {
             if set {
                 e.str(name);
                 e.bool(true);

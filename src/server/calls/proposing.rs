@@ -4,7 +4,8 @@ use std::ops::ControlFlow;
 
 use log::Level;
 
-use crate::api::outcome::{Finish, Resolved};
+use crate::api::outcome::{Finish, ReplyResult, Resolved};
+use crate::api::replay;
 use crate::base::id::CallId;
 use crate::consensus::{Proposal, Resolution};
 use crate::state::ApplyResult;
@@ -12,7 +13,7 @@ use crate::wire::class::LEADERSHIP_LOST;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::VarOpKind;
 
-use super::sessions::entry_stamp;
+use super::sessions::{entry_stamp, on_out_of_place};
 use crate::server::context::{Next, ServerContext};
 use crate::server::forwarding::{OwnSessions, is_repeatable};
 use crate::server::outputs::Outputs;
@@ -40,11 +41,15 @@ pub(in crate::server) fn settle(
     let Some(finish) = active.take_finish() else { return ControlFlow::Break(Next::Wait) };
     ControlFlow::Break(match resolution {
         Resolution::Applied { result: ApplyResult::Repeated(answered), .. } => {
-            active.written = Some(Written::of(answered.index, &answered.result));
+            active.written = Some(Written::of(answered.index, &replay::result_of(&answered)));
             Next::Repeat(answered)
         }
-        Resolution::Applied { result: ApplyResult::OutOfPlace(text), .. } => stamps.on_refused(cx, id, &text),
+        Resolution::Applied { result: ApplyResult::OutOfPlace(text), .. } => on_out_of_place(cx, stamps, id, &text),
         Resolution::Applied { index, result } => {
+            let result = match &finish {
+                Finish::Decided(ReplyResult::Error(text)) => ApplyResult::Refused(text.clone()),
+                _ => result,
+            };
             active.written = Some(Written::of(index, &result));
             active.decided_at = index.0;
             let resolved = Resolved { index, result };

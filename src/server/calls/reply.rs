@@ -20,8 +20,13 @@ use crate::server::tables::parked::Query;
 /// If an earlier attempt of the write may have been applied, the error is reported as an unknown outcome, not as a
 /// refusal.
 pub(in crate::server) fn own_error(cx: &mut ServerContext<'_>, id: CallId, text: &str) -> String {
+    let class = Class::of_text(text);
     let unsure = match cx.calls.active(id) {
-        Some(active) if active.maybe_applied && Class::of_text(text) != Class::OutcomeUnknown => {
+        // The server that resent a write needs every other class to decide whether to try again.
+        Some(active)
+            if (active.maybe_applied && class != Class::OutcomeUnknown)
+                || (active.is_resent() && class == Class::Refused) =>
+        {
             Some(unknown_outcome_text(active.stamp.as_deref(), text))
         }
         _ => None,

@@ -2,17 +2,19 @@
 //! the reply to one that was already applied.
 
 use crate::api::Request;
-use crate::api::outcome::{Finish, Outcome};
+use crate::api::outcome::{Finish, Outcome, Reply, ReplyResult};
 use crate::api::replay::{self, kept};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::state::session::SequenceStatus;
 use crate::state::session::results::StoredResult;
 use crate::wire::body::session::WriteStamp;
+use crate::wire::class::Class;
 use crate::wire::entry::session::SessionStamp;
 
 use crate::server::context::{Next, ServerContext};
 use crate::server::forwarding::{OwnSessions, SequenceGrant};
+use crate::server::tables::calls::ActiveCall;
 use crate::server::tables::parked::Query;
 
 pub use crate::server::forwarding::OWN_TTL;
@@ -37,6 +39,30 @@ pub(in crate::server) fn before_run(
         Ok(SequenceStatus::Answered(answered)) => Some(Next::Repeat(answered)),
         Ok(SequenceStatus::Refused(text)) => Some(Next::fail(text)),
         Err(text) => Some(stamps.on_refused(cx, id, text)),
+    }
+}
+
+/// Returns whether a handler's reply to a write must wait for a log entry that takes the write's sequence number.
+///
+/// An earlier attempt of a resent write may still be on its way. Without the entry, it could be applied after the
+/// caller was told that the write was refused or had nothing to change. Heartbeats and lock renewals, whose replies
+/// have effects, are answered at once.
+pub(in crate::server) fn must_take_number(active: &ActiveCall, reply: &Reply) -> bool {
+    let is_final = match &reply.result {
+        ReplyResult::Body(_) => reply.effects.is_empty(),
+        ReplyResult::Error(text) => Class::of_handler(text) == Class::Refused,
+        ReplyResult::BadArguments(_) => false,
+    };
+    is_final && active.is_resent() && active.written.is_none() && !active.is_replayed
+}
+
+/// Handles a write whose log entry was passed over by its session, for the reason `text`.
+pub(super) fn on_out_of_place(cx: &mut ServerContext<'_>, stamps: &mut OwnSessions, id: CallId, text: &str) -> Next {
+    let stamp = cx.calls.active(id).and_then(|active| active.stamp.clone());
+    match stamp.map(|stamp| replay::place(&stamp, &cx.current_state.load())) {
+        // Two attempts were in the log at once, and only one of them had something to change. The first one counts.
+        Some(Ok(SequenceStatus::Answered(answered))) => Next::Repeat(answered),
+        _ => stamps.on_refused(cx, id, text),
     }
 }
 

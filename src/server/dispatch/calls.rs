@@ -33,6 +33,7 @@ use crate::server::tasks;
 use crate::server::waiting::holding;
 use crate::state::session::results::StoredResult;
 use crate::wire::class::Class;
+use crate::wire::entry::Command;
 use crate::wire::http::HttpRequest;
 
 impl Server {
@@ -160,6 +161,7 @@ impl Server {
     /// Answers a write that has already been applied with its original result.
     fn answer_again(&mut self, now: Instant, id: CallId, answered: &StoredResult) {
         let Some(active) = self.calls.active(id) else { return };
+        active.is_replayed = true;
         let (query, stamp) = (active.query.clone(), active.stamp.clone());
         self.refresh_ctx(query.method.heartbeat);
         self.ctx.stamp = stamp;
@@ -171,6 +173,12 @@ impl Server {
     /// Acts on a handler's outcome: replies, or starts the wait or write that the handler asked for.
     pub(in crate::server) fn on_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) {
         match outcome {
+            Outcome::Reply(reply)
+                if self.calls.active(id).is_some_and(|active| sessions::must_take_number(active, &reply)) =>
+            {
+                self.effects_for(now, id, reply.effects);
+                proposing::propose(context!(self, now), id, Command::Noop, Finish::Decided(reply.result));
+            }
             Outcome::Reply(reply) => self.forward(now, id, |forwarding, cx| forwarding.on_reply(cx, id, reply)),
             Outcome::Park(park) => self.park(now, id, park),
             Outcome::Propose { command, finish } => {

@@ -416,6 +416,7 @@ fn body_for(
         hop,
         auth_token: node.and_then(|node| token_for(&active.query, node)),
         stamp: active.stamp.as_deref(),
+        resent: active.is_resent(),
         caller: Some(&note),
         ..Patch::default()
     };

@@ -67,9 +67,16 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) stamp: Option<Arc<WriteStamp>>,
     /// Whether an earlier attempt may have been applied.
     pub(in crate::server) maybe_applied: bool,
+    /// Whether the call is answered from the result that its session has stored.
+    pub(in crate::server) is_replayed: bool,
 }
 
 impl ActiveCall {
+    /// Returns whether an earlier attempt of this write, sent by any server, may have been applied or may yet be.
+    pub(in crate::server) fn is_resent(&self) -> bool {
+        self.stamp.is_some() && (self.maybe_applied || self.fields.resent)
+    }
+
     /// Returns the call's current step.
     pub(in crate::server) fn step(&self) -> &Step {
         &self.step
@@ -114,6 +121,7 @@ impl ActiveCall {
             keyless_since: None,
             stamp,
             maybe_applied: false,
+            is_replayed: false,
         }
     }
 }

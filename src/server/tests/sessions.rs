@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::rig::{Rig, settings};
+use super::rig::{Log, Rig, node_id, registration, settings};
 use crate::base::id::{ConnId, Term};
 use crate::base::metric::Id;
 use crate::consensus::{Leadership, Notice};
@@ -13,6 +13,7 @@ use crate::server::io::Settings;
 use crate::state::State;
 use crate::state::session::MAX_SESSIONS_OF_ONE;
 use crate::wire::body::acl::{AclToken, AclTokenUpsertRequest, AclTokenUpsertResponse};
+use crate::wire::body::node_call::{NodeDeregisterRequest, NodeUpdateEligibilityRequest};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::body::session::{
     SessionKey, SessionOpenRequest, SessionOutcomeReply, SessionOutcomeRequest, SessionReply, SessionRequest,
@@ -125,6 +126,78 @@ fn a_write_whose_handler_looks_at_the_state_is_answered_from_the_session() {
     assert!(rig.answer::<Raw>(conn).is_err(), "a plain one is refused by now");
 }
 
+/// Marks a write as another attempt, as a server does that has lost the first one.
+fn resent(body: &Raw) -> Raw {
+    Raw(patched(&body.0, &Patch { resent: true, ..Patch::default() }).unwrap().into())
+}
+
+fn result(rig: &mut Rig, method: &str, body: &impl Msg) -> Result<Raw, String> {
+    let conn = rig.call(method, body);
+    rig.answer(conn)
+}
+
+fn deregistration(session: &SessionReply) -> Raw {
+    stamped(session, 1, &NodeDeregisterRequest { node_id: node_id(1), write: write() }.to_bytes())
+}
+
+#[test]
+fn a_late_attempt_is_not_applied_after_a_resent_one_was_refused() {
+    let mut rig = Rig::new();
+    let session = open(&mut rig, Duration::ZERO);
+    let late = deregistration(&session);
+    assert_eq!(result(&mut rig, "Node.Deregister", &late).unwrap_err(), "node not found");
+    assert!(!rig.proposed.contains(&Command::Noop), "the refusal of a first attempt needs no entry");
+
+    assert_eq!(result(&mut rig, "Node.Deregister", &resent(&late)).unwrap_err(), "node not found");
+    result(&mut rig, "Node.Register", &registration(1, "one")).unwrap();
+    for attempt in [&late, &resent(&late)] {
+        assert_eq!(result(&mut rig, "Node.Deregister", attempt).unwrap_err(), "node not found");
+    }
+    assert!(rig.root.load().node(&node_id(1)).is_some());
+
+    let query = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let conn =
+        rig.call("Session.Outcome", &SessionOutcomeRequest { id: session.id, key: session.key, sequence: 1, query });
+    let outcome: SessionOutcomeReply = rig.answer(conn).unwrap();
+    assert_eq!((outcome.outcome.as_str(), outcome.error.as_str()), ("refused", "node not found"));
+}
+
+#[test]
+fn a_late_attempt_is_not_applied_after_a_resent_one_had_nothing_to_change() {
+    let mut rig = Rig::new();
+    let session = open(&mut rig, Duration::ZERO);
+    result(&mut rig, "Node.Register", &registration(1, "one")).unwrap();
+    let set = |eligibility: &str| NodeUpdateEligibilityRequest {
+        node_id: node_id(1),
+        eligibility: eligibility.to_owned(),
+        write: write(),
+        ..Default::default()
+    };
+    let late = stamped(&session, 1, &set("eligible").to_bytes());
+    result(&mut rig, "Node.UpdateEligibility", &resent(&late)).unwrap();
+    result(&mut rig, "Node.UpdateEligibility", &resent(&late)).unwrap();
+    result(&mut rig, "Node.UpdateEligibility", &set("ineligible")).unwrap();
+    let proposed = rig.proposed.len();
+    assert!(result(&mut rig, "Node.UpdateEligibility", &late).unwrap_err().starts_with("outcome unknown"));
+    assert_eq!(rig.proposed.len(), proposed);
+}
+
+#[test]
+fn a_resent_write_gets_the_answer_of_an_attempt_that_is_ahead_of_it_in_the_log() {
+    let mut rig = Rig::new();
+    let session = open(&mut rig, Duration::ZERO);
+    rig.log = Log::Waits;
+    let conn = rig.call("Node.Deregister", &resent(&deregistration(&session)));
+    assert!(rig.heard(conn).is_empty(), "the refusal waits for its entry");
+    let refusal = std::mem::take(&mut rig.waiting);
+    rig.log = Log::Applies;
+    result(&mut rig, "Node.Register", &registration(1, "one")).unwrap();
+    let first = result(&mut rig, "Node.Deregister", &deregistration(&session)).unwrap();
+    rig.waiting = refusal;
+    rig.agree();
+    assert_eq!(rig.answer::<Raw>(conn), Ok(first));
+}
+
 // R2.12, R2.13, R2.28
 #[test]
 fn errors_about_sessions_say_their_class() {
@@ -152,15 +225,15 @@ fn errors_about_sessions_say_their_class() {
 fn a_stamped_write_outlives_the_loss_of_leadership() {
     let mut rig = Rig::new();
     let session = open(&mut rig, Duration::ZERO);
-    rig.log = super::rig::Log::Loses;
+    rig.log = Log::Loses;
     let conn = rig.call("Variables.Apply", &stamped(&session, 1, &set("a", "one")));
     assert!(rig.heard(conn).is_empty());
-    rig.log = super::rig::Log::Applies;
+    rig.log = Log::Applies;
     rig.wait(Duration::from_millis(400));
     let reply = rig.answer::<Raw>(conn);
     assert!(reply.is_ok(), "{reply:?}");
 
-    rig.log = super::rig::Log::Loses;
+    rig.log = Log::Loses;
     let conn = rig.call("Variables.Apply", &stamped(&session, 2, &set("a", "two")));
     let nobody = Leadership { term: Term(4), ..Leadership::default() };
     rig.feed(Input::Notices(vec![Notice::Leadership(nobody)]));

@@ -29,8 +29,8 @@ struct Row {
     ttl: i64,
     active: i64,
     below: u64,
-    /// Log index of each applied write, by sequence number.
-    answers: BTreeMap<u64, u64>,
+    /// Log index and command tag of each applied write, by sequence number.
+    answers: BTreeMap<u64, (u64, u64)>,
 }
 
 /// The reason a session ended.
@@ -75,11 +75,11 @@ impl Sessions {
         if stamp.sequence < below {
             return Some(Expected::Nothing);
         }
-        if let Some(index) = row.answers.get(&stamp.sequence) {
-            return Some(Expected::Repeated(*index));
+        if let Some((index, tag)) = row.answers.get(&stamp.sequence) {
+            return Some(if *tag == step.command.tag() { Expected::Repeated(*index) } else { Expected::Nothing });
         }
         if !(stamp.forgets_refusal && step.result.is_refusal()) {
-            row.answers.insert(stamp.sequence, step.index);
+            row.answers.insert(stamp.sequence, (step.index, step.command.tag()));
         }
         Some(Expected::Done)
     }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::wire::body::session::{SEEN, STAMP, WriteStamp};
+use crate::wire::body::session::{RESENT, SEEN, STAMP, WriteStamp};
 use crate::wire::msgpack::{Decoder, Encoder, Kind, Msg, Result};
 use crate::wire_structs;
 
@@ -122,6 +122,8 @@ pub struct RouteFields {
     pub consistent: bool,
     /// [`STAMP`].
     pub stamp: Option<Arc<WriteStamp>>,
+    /// Whether an earlier attempt of the write may still arrive.
+    pub resent: bool,
     /// [`SEEN`].
     pub seen: u64,
     /// [`CALLER`].
@@ -150,6 +152,7 @@ pub fn route_fields(body: &[u8], base: u64) -> Result<RouteFields> {
             key if key == HOP.as_bytes() => fields.hop = d.bool()?,
             key if key == CONSISTENT.as_bytes() => fields.consistent = d.bool()?,
             key if key == STAMP.as_bytes() => fields.stamp = Option::decode(&mut d)?.map(Arc::new),
+            key if key == RESENT.as_bytes() => fields.resent = d.bool()?,
             key if key == SEEN.as_bytes() => fields.seen = d.u64()?,
             key if key == CALLER.as_bytes() => fields.caller = Option::decode(&mut d)?.map(Arc::new),
             _ => d.skip()?,

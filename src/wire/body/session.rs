@@ -22,6 +22,9 @@ use super::query::{QueryMeta, QueryOptions, WriteMeta, WriteRequest};
 /// Name of the field that holds a write's session ID and sequence number.
 pub const STAMP: &str = "HoldfastStamp";
 
+/// Name of the field that marks a write of which an earlier attempt, with the same stamp, may still arrive.
+pub(crate) const RESENT: &str = "HoldfastResent";
+
 /// Name of the field that holds the lowest index that a read must reflect (R2.30).
 pub const SEEN: &str = "HoldfastSeen";
 

@@ -78,6 +78,19 @@ fn a_write_that_was_lost_goes_to_the_new_leader_with_the_same_place() {
     assert_eq!(rig.server.metrics().counter(Id::Stamped), 2);
 }
 
+#[test]
+fn only_a_write_that_is_sent_again_is_marked_as_resent() {
+    let mut rig = with_session(70);
+    let is_marked = |rig: &mut Rig| {
+        let (_, conn, _) = in_flight(&rig.server.forwarding)[0];
+        String::from_utf8_lossy(&rig.heard(conn)).contains("HoldfastResent")
+    };
+    write(&mut rig);
+    assert!(!is_marked(&mut rig));
+    follow(&mut rig, Some(3));
+    assert!(is_marked(&mut rig));
+}
+
 // R1.67, R2.31: a stamped write at a leader that is silent is taken to the next one at once.
 #[test]
 fn a_write_at_a_silent_leader_is_taken_back() {

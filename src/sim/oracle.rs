@@ -35,6 +35,8 @@ pub struct Step {
     pub restored: Option<(u64, State)>,
     /// The entry's command, or a no-op if its session made the state skip it.
     pub command: Command,
+    /// The tag of the command that the entry holds, even if it was skipped.
+    pub tag: u64,
     /// The entry's session ID and sequence number.
     pub stamp: Option<SessionStamp>,
     /// The result of applying the entry.
@@ -158,6 +160,7 @@ impl Oracle {
             let before = state.clone();
             let (command, stamp, applied) = apply(&mut state, entry);
             let is_passed_over = matches!(applied.result, ApplyResult::Repeated(_) | ApplyResult::OutOfPlace(_));
+            let tag = command.tag();
             let command = if is_passed_over { Command::Noop } else { command };
             match &command {
                 Command::RestoreBegin(_) => staged.clear(),
@@ -180,6 +183,7 @@ impl Oracle {
                 restored: saved.map(|saved| (saved.api_index().0, state.clone())),
                 vars,
                 command,
+                tag,
                 stamp,
                 result: applied.result,
                 events: applied.events,

@@ -259,6 +259,7 @@ mod tests {
     #[test]
     fn a_jump_of_log_time_under_a_lock_is_reported() {
         let step = |index, seconds: i64| Step {
+            tag: Command::Noop.tag(),
             index,
             time: seconds * 1_000_000_000,
             date: 0,

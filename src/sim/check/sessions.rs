@@ -76,10 +76,10 @@ impl Sessions {
             return Some(Expected::Nothing);
         }
         if let Some((index, tag)) = row.answers.get(&stamp.sequence) {
-            return Some(if *tag == step.command.tag() { Expected::Repeated(*index) } else { Expected::Nothing });
+            return Some(if *tag == step.tag { Expected::Repeated(*index) } else { Expected::Nothing });
         }
         if !(stamp.forgets_refusal && step.result.is_refusal()) {
-            row.answers.insert(stamp.sequence, (step.index, step.command.tag()));
+            row.answers.insert(stamp.sequence, (step.index, step.tag));
         }
         Some(Expected::Done)
     }

@@ -4,6 +4,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
+use crate::base::health::STARTING;
 use crate::base::time::{WallTime, format_duration};
 use crate::cli::args::ServerCommand;
 use crate::cli::output;
@@ -119,7 +120,11 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
             return Err(error.into());
         }
     };
-    let reports = conditions(&client, &request);
+    let mut reports = conditions(&client, &request);
+    if reply.healthy {
+        // The leader has heard from every server. Another server's reports can be a heartbeat older than that.
+        reports.iter_mut().for_each(|report| report.conditions.retain(|condition| condition.name != STARTING));
+    }
     if context.json {
         let value = json!({
             "healthy": reply.healthy, "failure_tolerance": reply.failure_tolerance, "leader": reply.leader,

@@ -186,9 +186,12 @@ fn a_backup_and_the_key_ring_make_a_new_server_of_the_same_state() {
     assert_eq!(read["items"]["password"], "s3cret");
     restored.holdfast(&["var", "put", "app/other", "k=v"]).ok();
 
-    // Without the keys there is everything but the items.
+    // Without the keys, only a forced restore proceeds. It brings back everything but the items.
     let without = Setup::new("").start();
-    without.holdfast(&["operator", "snapshot", "restore", kept.to_str().unwrap()]).ok();
+    let unforced = without.holdfast(&["operator", "snapshot", "restore", kept.to_str().unwrap()]);
+    assert!(unforced.status == Some(1) && unforced.err.contains("lacks keys"), "{unforced:?}");
+    let forced = without.holdfast(&["operator", "snapshot", "restore", "--force", kept.to_str().unwrap()]);
+    assert_eq!(forced.status, Some(0), "{forced:?}");
     let listed = without.holdfast(&["var", "list"]).ok();
     assert!(listed.contains("app/db"), "{listed}");
     let refused = without.holdfast(&["var", "get", "app/db"]);

@@ -337,8 +337,17 @@ fn the_command_tells_broken_promises_from_bad_luck() {
         (InjectedFault::Double, "library", "doubled", Exit::Failed),
     ] {
         let path = folder.path().join("history").to_str().unwrap().to_owned();
-        let line = format!("check --writers 2 --readers 1 --duration 300ms --json --mode {mode} --history {path}");
-        let (ended, out, err) = bench(&variables(harm), &line);
+        let run = |duration: &str| {
+            let line =
+                format!("check --writers 2 --readers 1 --duration {duration} --json --mode {mode} --history {path}");
+            bench(&variables(harm), &line)
+        };
+        // On a busy machine, a short run may end before the fault was injected and observed.
+        let is_enough = |(_, out, _): &(Exit, String, String)| {
+            let report: Value = serde_json::from_str(out).unwrap();
+            figure(&report["results"], "writes") > 20.0 && figure(&report["results"], "reads") > 2.0
+        };
+        let (ended, out, err) = Some(run("300ms")).filter(is_enough).unwrap_or_else(|| run("3s"));
         assert_eq!((ended, err.as_str()), (exit, ""), "{finding} {out}");
         let report: Value = serde_json::from_str(&out).unwrap();
         for key in ["unknown_applied", "lost", "doubled"] {

@@ -199,7 +199,11 @@ impl ConsensusThread {
         }
         match self.wait() {
             Woken::Inputs(inputs) => self.take_inputs(inputs),
-            Woken::Command(command) => self.gather(command),
+            Woken::Command(command) => {
+                // Inputs that were sent before the proposals may decide how they are dated, so they go first.
+                let drained = self.empty_inputs();
+                drained.and(self.gather(command))
+            }
             Woken::Stored(done) => self.stored(done),
             Woken::Lease(input) => self.input(Input::Lease(input)),
             Woken::Written(written) => self.snapshot_written(written),

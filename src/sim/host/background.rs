@@ -170,6 +170,10 @@ impl Process {
         let wait = ground.a_while(ground.options.thread_delay);
         let at = (ground.now + wait).max(self.last_lane_at);
         self.last_lane_at = at;
+        // In the daemon no proposal overtakes an earlier input. Only this one depends on that.
+        if inputs.iter().any(|input| matches!(input, consensus::Input::MaySetCalendar(_))) {
+            self.last_commands_at = self.last_commands_at.max(at);
+        }
         ground.queue.push(at, Event::Process(self.life, ProcessEvent::Lane(inputs)));
     }
 

@@ -87,7 +87,7 @@ pub struct Process {
     pub paused_until: Instant,
     /// Start of the current one-second window, and the number of timeouts in it.
     pub(in crate::sim) timeouts: (Instant, u32),
-    last_commands_at: Instant,
+    pub(super) last_commands_at: Instant,
     pub(super) last_lane_at: Instant,
     pub(super) last_notices_at: Instant,
     pub(in crate::sim) errands: PendingIo,

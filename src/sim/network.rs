@@ -388,9 +388,13 @@ impl SimContext {
         }
         link.end(from).arrived.clear();
         let at = (now + link.latency).max(link.end(from.other()).last_arrival);
-        let silent = link.silent;
+        let (silent, unblocks) = (link.silent, std::mem::take(&mut link.end(from).other_blocked));
         if !silent && !self.held_back(id, from.other(), HeldSegment::Fin) {
             self.queue.push(at, Event::Net(NetEvent::Fin(id, from.other())));
+        }
+        // The unread bytes are gone, so a writer that waited for room must not wait for ever.
+        if unblocks && !silent {
+            self.queue.push(at, Event::Net(NetEvent::Writable(id, from.other())));
         }
         self.forget_if_over(id);
     }

@@ -21,6 +21,15 @@ fn all_is_well_in_odd_seeds() {
     CLUSTER.try_seeds(1);
 }
 
+// R8.17: a new server on a small disk receives a log that is longer than its disk has room for.
+#[test]
+fn a_new_server_does_not_fill_its_disk_with_the_log() {
+    for seed in [1_798_290_000_006, 1_798_290_000_036] {
+        let report = World::new((CLUSTER.of)(seed)).run();
+        assert!(report.wrongs.is_empty(), "seed {seed}: {}", report.wrongs.join("\n"));
+    }
+}
+
 #[test]
 fn one_seed_shows_what_happened() {
     CLUSTER.show_one();

@@ -71,6 +71,9 @@ pub struct Disks {
     pub short: BTreeSet<ReplicaId>,
     /// Whether the local disk is too full to accept a leader's entries. The replica falls behind until space is freed.
     pub is_full: bool,
+    /// Free space that a leader's entries must leave for a snapshot of the state that they lead to. 0 if the group has
+    /// no majority without this replica.
+    pub(crate) snapshot_room_bytes: u64,
 }
 
 /// A change of one member. The new configuration is entered by joint consensus (Raft dissertation 4.3), so that any of

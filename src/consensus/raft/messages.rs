@@ -57,7 +57,10 @@ impl RaftReplica {
             None if self.declines(now, &message) => return,
             None => self.confirm_loss(&message),
         }
-        if message.get_msg_type() == MessageType::MsgAppend && !self.space.trim_append(&mut message) {
+        let snapshot_room_bytes = self.disks.snapshot_room_bytes;
+        if message.get_msg_type() == MessageType::MsgAppend
+            && !self.space.trim_append(&mut message, snapshot_room_bytes)
+        {
             return;
         }
         if seen.leads && seen.knows_sender {

@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use raft::GetEntriesContext;
 use raft::eraftpb::{Entry as RaftEntry, Message};
 
 use super::{RaftReplica, io};
@@ -30,8 +31,8 @@ const EARLY_STAGGER: Duration = Duration::from_millis(500);
 pub(super) struct Space {
     /// The last reading, or `None` if the disk is not measured.
     disk: Option<DiskStatus>,
-    /// Bytes of a leader's entries that may be accepted until the next reading; `None` for no limit.
-    entry_budget: Option<u64>,
+    /// Bytes of a leader's entries that were accepted but are not included in the last reading.
+    unmeasured_bytes: u64,
     /// Index up to which this process has dropped the log and the snapshots.
     compacted: Index,
     /// The time since which a snapshot is wanted ahead of its schedule, to free space.
@@ -43,13 +44,19 @@ pub(super) struct Space {
 }
 
 impl Space {
-    /// Cuts a leader's append down to the entries that fit, and charges them to the budget. The leader sends the rest
-    /// again. Returns false if no entry fits, so that the message must be treated as lost.
-    pub(super) fn trim_append(&mut self, message: &mut Message) -> bool {
-        let Some(budget) = &mut self.entry_budget else { return true };
+    /// Cuts a leader's append down to the entries that fit and leave `snapshot_room_bytes` free. The leader sends the
+    /// rest again. Returns false if no entry fits, so that the message must be treated as lost.
+    pub(super) fn trim_append(&mut self, message: &mut Message, snapshot_room_bytes: u64) -> bool {
+        let Some(disk) = self.disk.filter(|disk| disk.floor_bytes > 0) else { return true };
+        // A new leader's first entry must get through even at the very end, or no server could serve reads.
+        let budget = disk.free_bytes.saturating_sub(disk.exhausted_bytes() / 2).max(disk.floor_bytes / 256);
+        let budget = match snapshot_room_bytes {
+            0 => budget,
+            room => budget.min(disk.usable_bytes().saturating_sub(room)),
+        };
         let charge = |entry: &&RaftEntry| {
-            let rest = budget.checked_sub(entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES);
-            rest.map(|rest| *budget = rest).is_some()
+            let total = self.unmeasured_bytes + disk_bytes(entry);
+            (total <= budget).then(|| self.unmeasured_bytes = total).is_some()
         };
         let (fitting, sent) = (message.entries.iter().take_while(charge).count(), message.entries.len());
         message.entries.truncate(fitting);
@@ -75,6 +82,11 @@ impl Space {
     }
 }
 
+/// Returns the bytes that an entry takes in the log.
+fn disk_bytes(entry: &RaftEntry) -> u64 {
+    entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES
+}
+
 /// Returns the bytes that an early snapshot must free to be worth writing.
 fn worthwhile_bytes(disk: &DiskStatus) -> u64 {
     let floor = disk.floor_bytes;
@@ -90,9 +102,9 @@ impl RaftReplica {
     /// Records a reading of the disk, and frees space if it is tight.
     pub(super) fn note_space(&mut self, now: Instant, disk: DiskStatus) {
         self.space.disk = Some(disk);
-        // A new leader's first entry must get through even at the very end, or no server could serve reads.
-        let budget = disk.free_bytes.saturating_sub(disk.exhausted_bytes() / 2).max(disk.floor_bytes / 256);
-        self.space.entry_budget = (disk.floor_bytes > 0).then_some(budget);
+        let log = &self.node.raft.raft_log;
+        let unwritten = log.entries(log.persisted + 1, None, GetEntriesContext::empty(false));
+        self.space.unmeasured_bytes = unwritten.iter().flatten().map(disk_bytes).sum();
         self.compact(Index(0));
         let wants_early = disk.floor_bytes > 0
             && self.space.is_tight()

@@ -109,6 +109,17 @@ fn is_any_needed(servers: &[ServerEntry], lacking: impl Fn(&DiskStatus) -> bool)
     voters().any(lacks) && idle * 2 >= voters().count()
 }
 
+/// Returns whether the group commits entries without the server `own`: it has no vote, or a majority of the voters are
+/// others that are alive and have space.
+fn is_dispensable(servers: &[ServerEntry], own: u64) -> bool {
+    let voters = || servers.iter().filter(|server| server.voter);
+    let is_sound = |server: &&ServerEntry| server.status == ServerStatus::Alive && !is_short_of_space(server);
+    let others = voters().filter(|server| server.replica != own).filter(is_sound).count();
+    // A server that knows no configuration yet is listed as the only voter.
+    let has_vote = voters().any(|server| server.replica == own) && voters().count() > 1;
+    !has_vote || others * 2 > voters().count()
+}
+
 /// Returns the worst shortage among the voters that a write cannot do without.
 fn shortage_of_majority(servers: &[ServerEntry]) -> Option<Shortage> {
     let is_needed = |level: &Shortage| is_any_needed(servers, |disk| disk.shortage() >= Some(*level));
@@ -174,11 +185,17 @@ impl SpaceMonitor {
     /// Records a reading of this server's disk. Returns whether its level of shortage has changed.
     pub(in crate::server) fn read(&mut self, reading: DiskStatus) -> bool {
         let before = self.own.unwrap_or_default();
-        let mut disk = judge(before.is_short, reading);
+        let is_short = judge(before.is_short, self.once_caught_up(reading)).is_short;
+        let mut disk = DiskStatus { is_short, ..reading };
         // A quota, or a snapshot that is larger than its estimate, shows only in a snapshot that does not fit.
         disk.is_short |= self.is_postponed && disk.floor_bytes > 0;
         self.own = Some(disk);
         (disk.shortage(), disk.is_full()) != (before.shortage(), before.is_full())
+    }
+
+    /// Returns the status of this server's disk with a snapshot at least as large as the leader's.
+    fn once_caught_up(&self, disk: DiskStatus) -> DiskStatus {
+        DiskStatus { snapshot_bytes: disk.snapshot_bytes.max(self.leader_snapshot_bytes), ..disk }
     }
 
     /// Records whether a snapshot waits for space. This takes effect with the next reading.
@@ -222,12 +239,26 @@ impl SpaceMonitor {
             bytes => DiskStatus { snapshot_bytes: disk.snapshot_bytes.min(bytes), ..disk },
         };
         let is_full = self.own.is_some_and(|disk| smaller(disk).is_full()) && is_spared;
-        let disks = Disks { short, is_full };
+        let disks = Disks { short, is_full, snapshot_room_bytes: self.snapshot_room_bytes(servers) };
         if disks != self.told {
             self.told = disks.clone();
             self.actions.push_back(SpaceAction::Tell(disks));
         }
         self.lead_elsewhere(now, servers);
+    }
+
+    /// Returns the free space that the leader's entries must leave. A server that catches up would otherwise fill its
+    /// disk with the log, and have no room for the snapshot that lets it drop that log.
+    fn snapshot_room_bytes(&self, servers: &SpaceContext<'_>) -> u64 {
+        let floor_bytes = self.own.map_or(0, |disk| disk.floor_bytes);
+        if floor_bytes == 0 || servers.leads || !is_dispensable(servers.all, servers.own.0) {
+            return 0;
+        }
+        // A new server learns who leads only from the first entries.
+        let largest = || servers.all.iter().filter_map(|server| server.disk).map(|disk| disk.snapshot_bytes).max();
+        let snapshot_bytes = if servers.leader.is_some() { Some(self.leader_snapshot_bytes) } else { largest() };
+        // Rounded up, so that the replica is not told of every change of the state.
+        (snapshot_bytes.unwrap_or(0) + floor_bytes / 2).next_multiple_of(floor_bytes.div_ceil(32))
     }
 
     /// Transfers leadership if this server is short of space or has laxer rules, and another is eligible.

@@ -15,7 +15,7 @@ impl SpaceMonitor {
         let disk = self.own.unwrap_or_default();
         let (free, snapshot) = (size(disk.free_bytes), size(disk.snapshot_bytes));
         if disk.is_short {
-            found.push(self.own_condition(&disk));
+            found.push(self.own_condition(&self.once_caught_up(disk)));
         } else if !disk.fits_once_surplus_is_gone(self.leader_snapshot_bytes) && self.own.is_some() {
             let leaders = size(self.leader_snapshot_bytes);
             let cause =

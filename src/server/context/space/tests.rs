@@ -160,3 +160,27 @@ fn a_restore_needs_twice_its_size_on_the_leader_and_a_majority() {
     assert!(check_restore(&servers, 3, 2000).unwrap_err().ends_with("s3 has 900 bytes free and needs 4500"));
     assert!(check_restore(&servers, 1, 3000).unwrap_err().contains("s2 has 5000"));
 }
+
+// R8.17
+#[test]
+fn a_server_that_catches_up_keeps_room_for_the_leaders_snapshot_unless_it_is_needed() {
+    let large = |server| ServerEntry { disk: Some(reading(9000, 3500)), ..server };
+    let no_vote = |server| ServerEntry { voter: false, ..server };
+    let (own, leader) = (voter(1, 4000, 0), large(voter(2, 0, 9)));
+    for (name, all, known_leader, expected) in [
+        ("new", vec![own.clone(), no_vote(leader.clone())], None, 4000),
+        ("a learner", vec![no_vote(own.clone()), leader.clone()], Some(2), 4000),
+        ("one of three", vec![own.clone(), leader.clone(), voter(3, 9000, 9)], Some(2), 4000),
+        ("needed", vec![own.clone(), leader.clone(), dead(voter(3, 9000, 9))], Some(2), 0),
+    ] {
+        let mut space = SpaceMonitor::default();
+        space.read(reading(4000, 10));
+        let (own, leader) = (ReplicaId(1), known_leader.map(ReplicaId));
+        let servers =
+            SpaceContext { all: &all, own, leader, is_alone: false, leads: false, may_hand_over: false, is_lax: false };
+        space.evaluate(Instant::ZERO, &servers);
+        assert_eq!(space.told.snapshot_room_bytes, expected, "{name}");
+        space.read(reading(4000, 10));
+        assert_eq!(space.own.unwrap().is_short, leader.is_some(), "{name}: the leader's state will not fit");
+    }
+}

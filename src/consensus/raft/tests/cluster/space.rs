@@ -13,7 +13,10 @@ impl World {
         let all: Vec<u64> = self.rigs.keys().copied().collect();
         for n in all {
             let short: BTreeSet<_> = short.iter().map(|n| id(*n)).collect();
-            self.input(n, Input::Raft(io::Input::Disks(Disks { short, is_full: full.contains(&n) })));
+            self.input(
+                n,
+                Input::Raft(io::Input::Disks(Disks { short, is_full: full.contains(&n), ..Disks::default() })),
+            );
         }
     }
 }

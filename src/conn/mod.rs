@@ -299,6 +299,8 @@ pub struct Conn {
     peer_finished: bool,
     /// Whether to drain the connection as soon as its protocol is known.
     drain_requested: bool,
+    /// Time at which bytes last arrived.
+    pub(crate) received_at: Instant,
 }
 
 impl Conn {
@@ -336,11 +338,13 @@ impl Conn {
             takes_http: false,
             peer_finished: false,
             drain_requested: false,
+            received_at: Instant::ZERO,
         }
     }
 
     /// Processes bytes read from the socket, consuming all of them.
     pub fn handle_bytes(&mut self, now: Instant, bytes: &[u8]) {
+        self.received_at = now;
         self.take_bytes(now, bytes);
         self.settle(now);
     }

@@ -42,6 +42,8 @@ pub struct Servers {
     avoided: Option<Arc<str>>,
     /// The preferred server for calls that any server may answer, so that successive replies do not go back in time.
     preferred: Option<Arc<str>>,
+    /// Whether this region's servers are Nomad's, which forward any call to their leader but never take one back.
+    pub(crate) are_nomad: bool,
 }
 
 impl Servers {
@@ -56,6 +58,7 @@ impl Servers {
             learned: BTreeMap::new(),
             avoided: None,
             preferred: None,
+            are_nomad: false,
         }
     }
 

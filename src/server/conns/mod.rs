@@ -293,6 +293,13 @@ impl Connections {
         self.table.iter().filter(|(.., facts)| leads_there(facts)).map(|(id, ..)| id).collect()
     }
 
+    /// Returns the time at which bytes last arrived on a pooled connection to `address`.
+    pub(super) fn received_at(&self, address: &str) -> Instant {
+        let leads_there = |facts: &ConnInfo| matches!(&facts.via, ConnOrigin::Pool(other) if **other == *address);
+        let conns = self.table.iter().filter(|(.., facts)| leads_there(facts));
+        conns.map(|(_, conn, _)| conn.received_at).max().unwrap_or_default()
+    }
+
     pub(super) fn busy(&mut self, id: ConnId, stream: StreamId) -> Option<StreamUse> {
         self.info_mut(id)?.busy.get(&stream).copied()
     }

@@ -33,6 +33,7 @@ impl Server {
         while self.discovery.ask_next(context!(self, now), &mut self.forwarding) {
             self.process_outbound(now);
         }
+        self.probe_servers(now);
         self.node_sessions.on_due(context!(self, now), &mut self.forwarding.servers);
         while let Some(verdict) = self.forwarding.asks.pop_due(now) {
             self.on_node_located(now, verdict);
@@ -56,10 +57,14 @@ impl Server {
 
     /// Handles the outputs of the outbound calls: dials, metrics, and the results of finished calls.
     pub(super) fn process_outbound(&mut self, now: Instant) {
+        if self.forwarding.outbound.waiting() > 0 {
+            self.discovery.expect_answer(now);
+        }
         while let Some(output) = self.forwarding.outbound.poll_output() {
             match output {
                 outbound::Output::Dial(address) => self.dials.dial(&mut self.outputs, ConnOrigin::Pool(address)),
                 outbound::Output::Sent(ticket, Purpose::Call(id)) => {
+                    self.discovery.expect_answer(now);
                     self.forwarding.on_forward_sent(context!(self, now), id, ticket)
                 }
                 outbound::Output::Sent(..) => {}
@@ -79,6 +84,9 @@ impl Server {
 
     /// Dispatches the result of an outbound call according to its purpose.
     fn on_outbound(&mut self, now: Instant, ticket: Ticket, purpose: Purpose, to: &Arc<str>, how: OutboundResult) {
+        if purpose != Purpose::Liveness && matches!(how, OutboundResult::Lost | OutboundResult::Unsent { .. }) {
+            self.discovery.suspect(now, to);
+        }
         match (purpose, how) {
             (Purpose::Call(id), how) => {
                 self.forward(now, id, |forwarding, cx| forwarding.on_forward_result(cx, id, ticket, how))
@@ -114,6 +122,7 @@ impl Server {
                 self.node_sessions.on_introduced(context!(self, now), &node_id, conn, how)
             }
             (Purpose::Probe, how) => self.health.outages.on_probed(now, how.answer().is_ok()),
+            (Purpose::Liveness, how) => self.on_probed(now, to, how),
             (Purpose::Table(nth), how) => self.on_table(now, nth, to, how.answer()),
             (Purpose::Session, OutboundResult::Answered(result)) => {
                 self.on_session_open_result(now, SessionOpenResult::answered(result))

@@ -7,6 +7,7 @@ use crate::api::outcome::{Outcome, ReplyResult, ToNode};
 use crate::base::id::{CallId, ConnId};
 use crate::base::time::Instant;
 use crate::conn::{Answer, Refusal, RpcCall};
+use crate::forward::outbound::OutboundResult;
 use crate::server::Server;
 use crate::server::calls::handlers;
 use crate::server::conns::StreamUse;
@@ -25,7 +26,8 @@ impl Server {
             Err(text) => return self.answer_error(now, id, &text),
             Ok(RelayRequest::Run) => return self.run_call(now, id),
             Ok(RelayRequest::Table) => {
-                relay::calls::table(&self.forwarding, &self.node_sessions, &self.sources, &self.conns).to_shared()
+                relay::calls::table(&self.forwarding, &self.discovery, &self.node_sessions, &self.sources, &self.conns)
+                    .to_shared()
             }
             Ok(RelayRequest::Leave(server)) => {
                 self.leave(now, &server);
@@ -50,16 +52,44 @@ impl Server {
     /// Handles a server's reply to a request for the server table, or the failure of that request.
     pub(super) fn on_table(&mut self, now: Instant, nth: usize, to: &Arc<str>, result: Result<Box<[u8]>, Refusal>) {
         if self.discovery.on_answer(context!(self, now), &mut self.forwarding, (nth, to), result) {
-            self.ctx.leader_rpc_addr = Arc::clone(&self.discovery.leader);
-            self.ctx.known_leader = !self.discovery.leader.is_empty();
-            self.process_outbound(now);
-            self.node_sessions.leave_servers(context!(self, now), |to| !self.forwarding.servers.is_alive(to));
-            self.reroute_after_leader_change(now);
+            self.on_servers_changed(now);
         }
         if self.forwarding.servers.alive().next().is_some() {
             self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
             self.health.check_soon();
         }
+    }
+
+    /// Sends the probes that are due, and ends those that are overdue.
+    pub(super) fn probe_servers(&mut self, now: Instant) {
+        while let Some(has_changed) = self.discovery.probe_next(context!(self, now), &mut self.forwarding) {
+            self.process_outbound(now);
+            if has_changed {
+                self.on_servers_changed(now);
+            }
+        }
+    }
+
+    /// Handles a server's reply to a probe, or the failure of that probe.
+    pub(super) fn on_probed(&mut self, now: Instant, to: &str, how: OutboundResult) {
+        if self.discovery.on_probed(context!(self, now), &mut self.forwarding, to, how) {
+            self.on_servers_changed(now);
+        }
+    }
+
+    /// Moves traffic to the servers that the changed routing table prefers.
+    fn on_servers_changed(&mut self, now: Instant) {
+        let former_leader = std::mem::replace(&mut self.ctx.leader_rpc_addr, Arc::clone(&self.discovery.leader));
+        self.ctx.known_leader = !self.discovery.leader.is_empty();
+        self.process_outbound(now);
+        self.node_sessions.leave_servers(context!(self, now), |to| !self.forwarding.servers.is_alive(to));
+        self.reroute_after_leader_change(now);
+        if self.forwarding.servers.are_nomad && former_leader != self.discovery.leader {
+            for id in self.forwarding.forwarded_to(|_| true) {
+                self.forward(now, id, |forwarding, cx| forwarding.repeat_at_leader(cx, id));
+            }
+        }
+        self.health.check_soon();
     }
 
     /// Passes a server's call on to a node behind this relay.

@@ -13,6 +13,7 @@ use crate::forward::outbound::{self, OutboundRequest, Ticket};
 use crate::forward::patch::{Patch, patched};
 use crate::forward::retry::{self, ForwardFailure, Idempotency, LOST_AFTER_SENT};
 use crate::forward::retry_budget::FailedAttempt;
+use crate::forward::servers::Servers;
 use crate::server::context::{Next, ServerContext};
 use crate::server::io::Settings;
 use crate::server::tables::calls::{ActiveCall, Destination, Forwarded, Step};
@@ -227,7 +228,7 @@ impl Forwarding {
                 || cx.leader.leads_with_lease(now)
                 || leader.is_some_and(|leader| *leader != elsewhere.to));
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
-        let kind = kind_of(active, cx.settings);
+        let kind = kind_of(active, cx.settings, &self.servers);
         active.maybe_applied |= kind == Idempotency::Stamped && ended.leaves_unsure();
         if let ForwardFailure::Error(text, Class::SessionExpired) = ended {
             return self.stamps.on_refused(cx, id, text);
@@ -337,7 +338,7 @@ impl Forwarding {
         if is_sent && !cx.settings.migrates() {
             return Next::Wait;
         }
-        if kind_of(active, cx.settings) != Idempotency::Write || !is_sent {
+        if kind_of(active, cx.settings, &self.servers) != Idempotency::Write || !is_sent {
             active.maybe_applied |= active.stamp.is_some() && is_sent;
             active.retries.start_anew();
             self.cancel_forward(cx, id);
@@ -348,6 +349,28 @@ impl Forwarding {
         let deadline = elsewhere.deadline.min(cx.now + patience);
         cx.calls.set_forward_deadline(id, deadline);
         Next::Wait
+    }
+
+    /// Repeats a call at Nomad's new leader, if it needs a leader and is safe to repeat. The server that has it may have
+    /// passed it to a hung leader, and would wait for that one until its connection times out.
+    pub(in crate::server) fn repeat_at_leader(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
+        let (Some(leader), Some(active)) = (self.servers.leader().cloned(), cx.calls.active(id)) else {
+            return Next::Wait;
+        };
+        let is_own = active.fields.region == cx.settings.region || active.fields.region.is_empty();
+        let needs_leader = match active.query.method.access {
+            Access::Write => true,
+            Access::Read | Access::LocalRegion => !active.fields.allow_stale,
+            Access::Local | Access::AnyServer => false,
+        };
+        let is_safe = kind_of(active, cx.settings, &self.servers) == Idempotency::Read && cx.settings.migrates();
+        if !(is_own && needs_leader && is_safe) || active.forwarded_mut().is_none_or(|call| call.to == leader) {
+            return Next::Wait;
+        }
+        active.retries.start_anew();
+        self.cancel_forward(cx, id);
+        cx.outputs.metrics.count(Id::ForwardRetry);
+        self.forward_to(cx, id, leader, Destination::Any { rest: Vec::new() })
     }
 
     /// Cancels a forwarded blocking query and routes it again. Other calls are left alone.
@@ -438,9 +461,11 @@ fn body_for(
 }
 
 /// Classifies a call by whether it is safe to repeat.
-fn kind_of(active: &ActiveCall, settings: &Settings) -> Idempotency {
+fn kind_of(active: &ActiveCall, settings: &Settings, servers: &Servers) -> Idempotency {
     match &active.stamp {
         _ if is_repeatable(active.query.method) => Idempotency::Read,
+        // Nomad has no sessions. Its agents repeat heartbeats and registrations themselves, only later.
+        _ if active.query.method.heartbeat && servers.are_nomad => Idempotency::Read,
         Some(_) if settings.sends_again(active.query.body.len()) => Idempotency::Stamped,
         Some(_) => Idempotency::Write,
         None => Idempotency::Write,

@@ -75,6 +75,8 @@ pub(super) enum Purpose {
     SessionUpkeep(u64),
     /// A call that finds out whether the leader serves the calls that are forwarded to it.
     Probe,
+    /// A relay's call that finds out whether a server answers.
+    Liveness,
 }
 
 impl Forwarding {

@@ -63,8 +63,8 @@ impl Forwarding {
         let view = cx.leader.view();
         RouteStatus {
             here: cx.leader.leads_with_lease(cx.now),
-            // R1.68: a leader whose address is unknown counts as no leader.
-            elsewhere: !view.is_self && self.servers.leader().is_some(),
+            // R1.68: a leader whose address is unknown counts as no leader. Nomad's servers find theirs themselves.
+            elsewhere: !view.is_self && self.servers.leader().is_some() && !self.servers.are_nomad,
             applied: cx.notified_api_index,
             is_barred: cx.leader.is_barred,
             is_relay: cx.settings.is_relay(),

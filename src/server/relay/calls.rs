@@ -4,6 +4,7 @@ use crate::forward::servers::Neighbour;
 use crate::wire::body::operator::{RelayMoveRequest, RelayResponse, RelayServer};
 use crate::wire::msgpack::Msg;
 
+use super::discovery::Discovery;
 use super::node_sessions::NodeSessions;
 use crate::server::conns::Connections;
 use crate::server::forwarding::Forwarding;
@@ -52,6 +53,7 @@ pub(in crate::server) fn parse_request(query: &Query) -> Option<Result<RelayRequ
 /// Returns the relay's status: its servers with their load, and its streams.
 pub(in crate::server) fn table(
     forwarding: &Forwarding,
+    discovery: &Discovery,
     node_sessions: &NodeSessions,
     sources: &ServedStreams,
     conns: &Connections,
@@ -60,7 +62,7 @@ pub(in crate::server) fn table(
     let row = |server: &Neighbour| RelayServer {
         address: server.address.to_string(),
         name: server.name.clone(),
-        alive: server.is_alive,
+        alive: server.is_alive && !discovery.is_silent(&server.address),
         leader: server.leads,
         calls: forwarding.outbound.under_way().filter(|(_, to, _)| **to == server.address).count() as u64,
         streams: streams.iter().filter(|stream| *stream.server == *server.address).count() as u64,

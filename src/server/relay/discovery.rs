@@ -8,7 +8,10 @@
 //! stays only with a server that names the current leader. Otherwise it moves on: first among the servers that the table
 //! calls alive, then among all that are in the table or in the configuration.
 //!
-//! Servers without `Holdfast.Servers`, such as Nomad's, are polled periodically with `Status.Peers`.
+//! Servers without `Holdfast.Servers`, such as Nomad's, are polled periodically with `Status.Peers`. The relay's own
+//! probes (`probing.rs`) correct either kind of table.
+
+mod probing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,6 +31,7 @@ use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::body::status::{ServerRow, ServersRequest, ServersResponse};
 use crate::wire::msgpack::Msg;
 
+use super::probes::Probes;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::{Forwarding, Purpose};
 use crate::server::io::Relay;
@@ -51,6 +55,8 @@ const LOOK_AGAIN: Duration = Duration::from_secs(15);
 /// Text in the error of a server that does not know a method.
 const UNKNOWN_METHOD: &str = "can't find ";
 
+/// Parts of the names of Nomad's methods that change something although their requests have query fields.
+const ACTIONS: [&str; 5] = [".Restart", ".Signal", ".GarbageCollect", ".Reconcile", ".SetPauseState"];
 /// Maximum number of remembered methods that only the servers know.
 const FOREIGN_METHODS_MAX: usize = 1024;
 /// Maximum length of such a method's name.
@@ -103,7 +109,12 @@ pub(in crate::server) struct Discovery {
     /// Term of the newest table received.
     term: u64,
     pub(in crate::server) leader: Arc<str>,
-    /// Whether the servers are not holdfast's, and so neither support sessions nor report the leader.
+    /// The adopted table, as its server reported it.
+    listed: Vec<Neighbour>,
+    probes: Probes,
+    /// Time at which to look for calls whose answer is late.
+    check_at: Option<Instant>,
+    /// Whether the servers are not holdfast's, and so neither support sessions nor report each other's silence.
     servers_are_nomad: bool,
     /// Methods that only the servers know, by name and by whether the call is a read.
     foreign: BTreeMap<(&'static str, bool), &'static Method>,
@@ -119,21 +130,21 @@ impl Discovery {
         !self.configured.is_empty()
     }
 
-    /// Whether the last query of at least one watch was answered.
+    /// Whether the last query of at least one watch was answered, and not all servers have fallen silent since.
     pub(in crate::server) fn reaches_a_server(&self) -> bool {
-        self.watches.iter().any(|watch| watch.is_answered)
+        self.watches.iter().any(|watch| watch.is_answered) && !self.probes.are_all_silent()
     }
 
     /// Whether the servers report that they have no leader.
     pub(in crate::server) fn lacks_leader(&self) -> bool {
-        self.leader.is_empty() && !self.servers_are_nomad
+        self.leader.is_empty()
     }
 
     /// Returns a stub for a method that is unknown here, so that a relay can forward it.
     ///
     /// Reads are recognized by their query fields. Anything else counts as a write and is never repeated.
     pub(in crate::server) fn foreign_method(&mut self, name: &str, body: &[u8]) -> Option<&'static Method> {
-        let reads = has_field(body, "AllowStale");
+        let reads = has_field(body, "AllowStale") && !ACTIONS.iter().any(|action| name.contains(action));
         if let Some((_, method)) = self.foreign.iter().find(|((known, is_read), _)| *known == name && *is_read == reads)
         {
             return Some(method);
@@ -160,7 +171,10 @@ impl Discovery {
     /// Returns the time at which the next query is due, or one in flight is overdue.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
         let due = |watch: &ServerWatch| if watch.asked.is_some() { watch.deadline } else { Some(watch.next_at) };
-        self.watches.iter().filter_map(due).min().filter(|_| self.is_relay())
+        if !self.is_relay() {
+            return None;
+        }
+        self.watches.iter().filter_map(due).chain(self.probes.next()).chain(self.check_at).min()
     }
 
     /// Returns whether a watched server names a leader for the term of the adopted table.
@@ -290,7 +304,9 @@ impl Discovery {
             }
         };
         if self.servers_are_nomad {
-            let peers = Vec::<String>::from_bytes(&body).ok();
+            // Each server lists its peers in an order of its own. One that has not joined a cluster lists none.
+            let peers =
+                Vec::<String>::from_bytes(&body).ok().filter(|peers| !peers.is_empty()).map(BTreeSet::from_iter);
             self.end(now, nth, peers.is_some().then_some(LOOK_AGAIN));
             if peers.is_some() {
                 self.watches[nth].misses = 0;
@@ -355,18 +371,30 @@ impl Discovery {
         asked: (usize, &Arc<str>),
         result: Result<Box<[u8]>, Refusal>,
     ) -> bool {
-        let (now, leader) = (cx.now, Arc::clone(&self.leader));
-        let neighbours = self.on_table(now, cx.outputs, asked, result);
+        let leader = Arc::clone(&self.leader);
+        let listed = self.on_table(cx.now, cx.outputs, asked, result);
         forwarding.stamps.unsupported = self.servers_are_nomad;
+        forwarding.servers.are_nomad = self.servers_are_nomad;
         if self.leader != leader {
             forwarding.leader_changed();
         }
-        if !neighbours.is_some_and(|neighbours| forwarding.servers.set_neighbours(neighbours)) {
+        let Some(listed) = listed else { return false };
+        self.probes.set_servers(cx.now, &listed, self.servers_are_nomad);
+        self.listed = listed;
+        self.publish(cx, forwarding)
+    }
+
+    /// Updates the routing table from the adopted table and the probes. Returns whether it changed.
+    fn publish(&mut self, cx: &mut ServerContext<'_>, forwarding: &mut Forwarding) -> bool {
+        let now = cx.now;
+        if !forwarding.servers.set_neighbours(self.probes.routable(&self.listed, &self.leader)) {
             return false;
         }
         for nth in 0..WATCHES {
             let watch = &mut self.watches[nth];
             match &watch.asked {
+                // Nomad's servers answer at once, so two that disagree would be asked without a pause.
+                None if self.servers_are_nomad => {}
                 // The new table may have a server for this idle watch.
                 None => watch.next_at = watch.next_at.min(now + AFTER_NEWS),
                 Some((at, _)) if forwarding.servers.is_alive(at) => {}

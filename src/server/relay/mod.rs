@@ -1,5 +1,6 @@
-//! The parts that only a relay uses: server discovery, local calls and upstream sessions for its nodes.
+//! The parts that only a relay uses: server discovery and probes, local calls and upstream sessions for its nodes.
 
 pub(super) mod calls;
 pub(super) mod discovery;
 pub(super) mod node_sessions;
+mod probes;

@@ -3,6 +3,7 @@
 mod keys;
 mod loss;
 mod own_sessions;
+mod silence;
 
 use std::sync::Arc;
 use std::time::Duration;

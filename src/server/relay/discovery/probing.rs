@@ -1,0 +1,119 @@
+//! Sends a relay's probes, and corrects its table of servers by their results.
+
+use std::sync::Arc;
+
+use log::Level;
+
+use super::{AFTER_NEWS, Discovery};
+use crate::base::time::Instant;
+use crate::forward::outbound::{OutboundRequest, OutboundResult};
+use crate::server::context::ServerContext;
+use crate::server::forwarding::{Forwarding, Purpose};
+use crate::server::relay::probes::{LATE, ProbeResult};
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::msgpack::Msg;
+
+impl Discovery {
+    /// Whether a server has not answered the relay's probes.
+    pub(in crate::server) fn is_silent(&self, address: &str) -> bool {
+        self.probes.is_silent(address)
+    }
+
+    /// Notes that a call was forwarded or waits for a connection, so that its answer may become late.
+    pub(in crate::server) fn expect_answer(&mut self, now: Instant) {
+        if self.is_relay() {
+            self.check_at.get_or_insert(now + LATE);
+        }
+    }
+
+    /// Notes that a connection to a server has failed, or could not be made.
+    pub(in crate::server) fn suspect(&mut self, now: Instant, address: &str) {
+        self.probes.suspect(now, address, now);
+    }
+
+    /// Asks for probes of the servers whose answers are late. A call that may wait needs one sign of life; any other
+    /// needs them until it is answered.
+    fn check_calls(&mut self, cx: &mut ServerContext<'_>, forwarding: &Forwarding) {
+        let now = cx.now;
+        self.check_at = None;
+        for (purpose, to, _) in forwarding.outbound.under_way() {
+            let Purpose::Call(id) = purpose else { continue };
+            let Some(active) = cx.calls.active(*id) else { continue };
+            let may_wait = active.fields.min_query_index > 0 || active.fields.wait_time > 0;
+            let Some(since) = active.forwarded_mut().map(|forwarded| forwarded.since) else { continue };
+            let is_late = since + LATE <= now;
+            if is_late {
+                self.probes.suspect(now, to, if may_wait { since } else { now });
+            }
+            if !is_late || !may_wait {
+                // Not at each call's own time, since a check reads all calls.
+                self.check_at = Some(now + LATE / 2);
+            }
+        }
+    }
+
+    /// Sends a probe that is due, or ends one that is overdue. Returns `None` if there was nothing to do, and otherwise
+    /// whether the routing table changed.
+    pub(in crate::server) fn probe_next(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &mut Forwarding,
+    ) -> Option<bool> {
+        let now = cx.now;
+        if self.check_at.is_some_and(|at| at <= now) {
+            self.check_calls(cx, forwarding);
+        }
+        if let Some((to, ticket)) = self.probes.overdue(now, |address| cx.conns.received_at(address)) {
+            forwarding.outbound.give_up(now, &mut cx.conns.table, ticket);
+            return Some(self.end_probe(cx, forwarding, &to, ProbeResult::TimedOut, "no answer in time"));
+        }
+        let to = self.probes.due(now)?;
+        let method = if self.servers_are_nomad { "Status.Leader" } else { "Status.Ping" };
+        let query = QueryOptions { region: cx.settings.region.clone(), allow_stale: true, ..QueryOptions::default() };
+        let request = OutboundRequest::call(method, GenericRequest { query }.to_shared());
+        let ticket = forwarding.call(cx, &to, Purpose::Liveness, request);
+        self.probes.on_sent(now, &to, ticket);
+        Some(false)
+    }
+
+    /// Handles the reply to a probe, or its failure. Returns whether the routing table changed.
+    pub(in crate::server) fn on_probed(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &mut Forwarding,
+        to: &str,
+        how: OutboundResult,
+    ) -> bool {
+        let OutboundResult::Answered(answer) = how else {
+            let error = how.answer().err().map(|refusal| refusal.text).unwrap_or_default();
+            return self.end_probe(cx, forwarding, to, ProbeResult::Failed, &error);
+        };
+        let leader = answer.ok().filter(|_| self.servers_are_nomad).and_then(|body| String::from_bytes(&body).ok());
+        self.end_probe(cx, forwarding, to, ProbeResult::Answered(leader.as_deref()), "")
+    }
+
+    fn end_probe(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        forwarding: &mut Forwarding,
+        to: &str,
+        result: ProbeResult<'_>,
+        error: &str,
+    ) -> bool {
+        match self.probes.on_result(cx.now, to, result) {
+            Some(true) => {
+                cx.outputs.log(Level::Warn, format!("server does not answer: server={to} error={error:?}"));
+                // The server may have been replaced.
+                self.watches.iter_mut().for_each(|watch| watch.next_at = watch.next_at.min(cx.now + AFTER_NEWS));
+            }
+            Some(false) => cx.outputs.log(Level::Info, format!("server answers again: server={to}")),
+            None => {}
+        }
+        if self.servers_are_nomad && self.leader != *self.probes.leader() {
+            self.leader = Arc::clone(self.probes.leader());
+            cx.outputs.log(Level::Info, format!("leader of the servers: leader={:?}", self.leader));
+            forwarding.leader_changed();
+        }
+        self.publish(cx, forwarding)
+    }
+}

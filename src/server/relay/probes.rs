@@ -1,0 +1,204 @@
+//! A relay's own check of whether its servers answer.
+//!
+//! A hung server keeps its connections open, and only holdfast's servers report each other's silence. So the relay
+//! probes a server whose answer is late or whose connection fails, and avoids it until it answers again. Nomad's
+//! servers are also probed periodically, and name their leader in the reply.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::time::Instant;
+use crate::forward::outbound::Ticket;
+use crate::forward::servers::Neighbour;
+
+/// Time after which an answer is late, and the minimum interval between probes of a server that answers them.
+pub(super) const LATE: Duration = Duration::from_millis(500);
+/// Time without a byte from a probed server after which it counts as silent.
+const SILENCE: Duration = Duration::from_secs(2);
+/// Time limit of a probe whose reply may be queued behind other data.
+const PROBE_LIMIT: Duration = Duration::from_secs(10);
+/// Bounds of the exponential backoff between probes that fail.
+const RETRY_MIN: Duration = Duration::from_millis(100);
+const RETRY_MAX: Duration = Duration::from_secs(5);
+/// Interval between probes of a Nomad server, while there is a leader and while there is none.
+const POLL: Duration = Duration::from_secs(15);
+const POLL_LEADERLESS: Duration = Duration::from_secs(2);
+
+/// The result of a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ProbeResult<'a> {
+    /// The server answered, and perhaps named the leader. An empty name means that it knows none.
+    Answered(Option<&'a str>),
+    /// The connection failed. One such failure may be that of an old connection.
+    Failed,
+    /// The server did not answer in time.
+    TimedOut,
+}
+
+/// A probe in flight.
+#[derive(Clone, Copy, Debug)]
+struct Probe {
+    ticket: Ticket,
+    sent_at: Instant,
+    deadline: Instant,
+}
+
+/// What the probes have shown of one server.
+#[derive(Debug, Default)]
+struct Target {
+    probe: Option<Probe>,
+    /// Time of the next probe, if one is wanted.
+    due: Option<Instant>,
+    /// Earliest time for a probe that a call asks for.
+    not_before: Instant,
+    /// Time at which the last answered probe was sent.
+    alive_at: Instant,
+    /// Probes in a row that failed.
+    failures: u32,
+    is_silent: bool,
+    /// Whether the table no longer calls the server alive, so that it is kept only until its probe has ended.
+    is_unlisted: bool,
+    /// The leader that the server named last.
+    leader: Arc<str>,
+}
+
+impl Target {
+    fn want_probe(&mut self, now: Instant) {
+        if self.probe.is_none() {
+            let at = now.max(self.not_before);
+            self.due = Some(self.due.map_or(at, |due| due.min(at)));
+        }
+    }
+}
+
+/// The probes of all servers that the table of servers calls alive.
+#[derive(Debug, Default)]
+pub(super) struct Probes {
+    targets: BTreeMap<Arc<str>, Target>,
+    /// Whether the servers are probed periodically and name the leader.
+    polls: bool,
+    /// The leader that was named last; empty if no server that answers knows one.
+    leader: Arc<str>,
+}
+
+impl Probes {
+    /// Adopts the table of servers. A server that it calls dead is forgotten, and so is trusted when it returns.
+    pub(super) fn set_servers(&mut self, now: Instant, listed: &[Neighbour], polls: bool) {
+        let alive = || listed.iter().filter(|server| server.is_alive).map(|server| &server.address);
+        self.polls = polls;
+        self.targets.retain(|address, target| {
+            target.is_unlisted = !alive().any(|other| other == address);
+            !target.is_unlisted || target.probe.is_some()
+        });
+        for address in alive() {
+            let due = polls.then_some(now);
+            self.targets.entry(Arc::clone(address)).or_insert_with(|| Target { due, ..Target::default() });
+        }
+    }
+
+    /// Asks for a probe of a server, unless it has answered one that was sent after `since`.
+    pub(super) fn suspect(&mut self, now: Instant, address: &str, since: Instant) {
+        if let Some(target) = self.targets.get_mut(address).filter(|target| target.alive_at <= since) {
+            target.want_probe(now);
+        }
+    }
+
+    /// Returns the time at which a probe is due or overdue.
+    pub(super) fn next(&self) -> Option<Instant> {
+        self.targets.values().filter_map(|target| target.probe.map(|probe| probe.deadline).or(target.due)).min()
+    }
+
+    /// Returns a server whose probe is due. The caller must report the probe with [`Probes::on_sent`].
+    pub(super) fn due(&self, now: Instant) -> Option<Arc<str>> {
+        let is_due = |target: &Target| target.probe.is_none() && target.due.is_some_and(|at| at <= now);
+        self.targets.iter().find(|(_, target)| is_due(target)).map(|(address, _)| Arc::clone(address))
+    }
+
+    pub(super) fn on_sent(&mut self, now: Instant, address: &str, ticket: Ticket) {
+        if let Some(target) = self.targets.get_mut(address) {
+            (target.probe, target.due) = (Some(Probe { ticket, sent_at: now, deadline: now + SILENCE }), None);
+        }
+    }
+
+    /// Returns a probe that has timed out. `received_at` gives the time of the last byte from a server.
+    pub(super) fn overdue(
+        &mut self,
+        now: Instant,
+        received_at: impl Fn(&str) -> Instant,
+    ) -> Option<(Arc<str>, Ticket)> {
+        self.targets.iter_mut().find_map(|(address, target)| {
+            let probe = target.probe.as_mut().filter(|probe| probe.deadline <= now)?;
+            probe.deadline = (received_at(address) + SILENCE).min(probe.sent_at + PROBE_LIMIT);
+            (probe.deadline <= now).then(|| (Arc::clone(address), probe.ticket))
+        })
+    }
+
+    /// Ends a probe and schedules the next. Returns whether the server is silent, if that has changed.
+    pub(super) fn on_result(&mut self, now: Instant, address: &str, result: ProbeResult<'_>) -> Option<bool> {
+        let target = self.targets.get_mut(address)?;
+        let (probe, was_silent) = (target.probe.take()?, target.is_silent);
+        if target.is_unlisted {
+            self.targets.remove(address);
+            return None;
+        }
+        let mut is_news = false;
+        if let ProbeResult::Answered(leader) = result {
+            (target.failures, target.is_silent) = (0, false);
+            (target.alive_at, target.not_before) = (probe.sent_at, now + LATE);
+            if let Some(leader) = leader {
+                is_news = *target.leader != *leader && *self.leader != *leader;
+                target.leader = leader.into();
+                if !leader.is_empty() {
+                    self.leader = Arc::clone(&target.leader);
+                }
+            }
+        } else {
+            target.is_silent |= result == ProbeResult::TimedOut || target.failures > 0;
+            target.not_before = now + RETRY_MIN.saturating_mul(1 << target.failures.min(8)).min(RETRY_MAX);
+            (target.due, target.failures) = (Some(target.not_before), target.failures.saturating_add(1));
+        }
+        let is_silent = target.is_silent;
+        if self.polls {
+            self.plan_polls(now, is_news || (is_silent && !was_silent));
+        }
+        (is_silent != was_silent).then_some(is_silent)
+    }
+
+    /// Schedules the periodic probes of the servers that answer: soon if `has_changed`, since all may have news.
+    fn plan_polls(&mut self, now: Instant, has_changed: bool) {
+        if self.targets.values().all(|target| target.is_silent || target.leader.is_empty()) {
+            self.leader = "".into();
+        }
+        let interval = if self.leader.is_empty() || self.is_silent(&self.leader) { POLL_LEADERLESS } else { POLL };
+        for target in self.targets.values_mut().filter(|target| target.failures == 0) {
+            target.want_probe(if has_changed { now } else { now + interval });
+        }
+    }
+
+    pub(super) fn is_silent(&self, address: &str) -> bool {
+        self.targets.get(address).is_some_and(|target| target.is_silent)
+    }
+
+    /// Whether there are servers and none of them answers.
+    pub(super) fn are_all_silent(&self) -> bool {
+        let listed = || self.targets.values().filter(|target| !target.is_unlisted);
+        listed().next().is_some() && listed().all(|target| target.is_silent)
+    }
+
+    /// Returns the leader that the probed servers name; empty if they name none.
+    pub(super) fn leader(&self) -> &Arc<str> {
+        &self.leader
+    }
+
+    /// Returns the table to route by. If no server answers, none is avoided: calls had better wait than fail.
+    pub(super) fn routable(&self, listed: &[Neighbour], leader: &str) -> Vec<Neighbour> {
+        let avoids = !self.are_all_silent();
+        let row = |server: &Neighbour| {
+            let is_avoided = avoids && self.is_silent(&server.address);
+            let (leads, is_alive) = (*server.address == *leader && !is_avoided, server.is_alive && !is_avoided);
+            Neighbour { leads, is_alive, ..server.clone() }
+        };
+        listed.iter().map(row).collect()
+    }
+}

@@ -34,7 +34,7 @@ pub use self::codec::is_known_to;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
     /// Log time at which the leader proposed the entry, in nanoseconds. Never earlier than that of the previous entry.
-    /// It measures durations; the entry's date is this time plus the offset of the last [`Command::CalendarSet`].
+    /// Log time measures durations; the entry's date is this time plus the offset of the last [`Command::CalendarSet`].
     pub time_unix_nanos: i64,
     /// Session ID and sequence number, if the writer has a session (exactly-once writes; Raft dissertation, 6.3).
     pub session: Option<SessionStamp>,

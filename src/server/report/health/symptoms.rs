@@ -327,3 +327,15 @@ fn missing_keys(cx: &ServerContext<'_>) -> Option<Symptom> {
         Symptom::IfLasting(MISSING_KEYS, Condition::degraded(MISSING_KEYS, cause, RESTORE_KEYS))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_state_is_reported_from_three_quarters_of_what_a_backup_holds() {
+        assert!(large_state(MAX_STATE_BYTES / 4 * 3 - 1).is_none());
+        let condition = large_state(MAX_STATE_BYTES / 4 * 3).unwrap();
+        assert!(condition.cause.contains("about 75%"), "{condition:?}");
+    }
+}

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::histogram::BUCKETS_BYTES;
 pub use super::histogram::{BUCKETS_SECONDS, Histogram};
 
 /// The type of a metric.
@@ -14,7 +15,7 @@ pub enum Kind {
     Counter,
     /// A value that can rise and fall.
     Gauge,
-    /// A distribution of durations.
+    /// A distribution of durations or sizes.
     Histogram,
 }
 
@@ -31,6 +32,13 @@ pub struct Metric {
     pub label: Option<&'static str>,
     /// Help text: what the metric measures, and its unit.
     pub help: &'static str,
+}
+
+impl Metric {
+    /// Returns whether the metric's unit is bytes. A histogram's unit is otherwise seconds.
+    pub(crate) fn is_in_bytes(&self) -> bool {
+        self.prometheus.ends_with("_bytes")
+    }
 }
 
 macro_rules! metrics {
@@ -73,15 +81,18 @@ metrics! {
     Forwarded: Counter "holdfast.forward.calls" "holdfast_forwarded_calls_total" Some("outcome"),
         "Calls passed on to another server, by how that ended: ok, error, unsent, lost, timeout.";
     Migrations: Counter "holdfast.conn_migration.attempted" "holdfast_conn_migrations_total" None,
-        "Event streams that were to go on at another server, since theirs ended; each ended in one of the ways below.";
+        "Attempts to move an event stream, a blocking query or a node's session to another server.";
     MigrationsDone: Counter "holdfast.conn_migration.success" "holdfast_conn_migrations_done_total" None,
-        "Those that went on.";
+        "Attempts to move that ended at a different server.";
     MigrationsPut: Counter "holdfast.conn_migration.error_recoverable" "holdfast_conn_migrations_put_off_total" None,
-        "Those that found no server yet, and were tried again.";
+        "Attempts to move that failed, or ended at the same server, without the client noticing.";
     MigrationsLost: Counter "holdfast.conn_migration.error_fatal" "holdfast_conn_migrations_failed_total" None,
-        "Those that found none in time: their client was told.";
+        "Moves that were given up with an error for the client.";
     MigrationTime: Histogram "holdfast.conn_migration.attempted.latency" "holdfast_conn_migration_duration_seconds" Some("outcome"),
-        "From the end of a stream at one server until it went on at another, or its client was told: success, failure.";
+        "From the start of a move until another server took over, or the client got an error: success, failure.";
+    MigrationSize: Histogram "holdfast.conn_migration.transfer_response.message_size"
+        "holdfast_conn_migration_message_size_bytes" Some("kind"),
+        "Size of the state that a successful move sent to the new server: stream, query, node_session. Bytes.";
     RelayNodes: Gauge "holdfast.relay.nodes" "holdfast_relay_nodes" None,
         "Nodes behind this relay that have a session at a server.";
     ForwardRetry: Counter "holdfast.forward.retry" "holdfast_forwarded_calls_retried_total" None,
@@ -332,7 +343,13 @@ impl Metrics {
 
     /// Adds to a distribution.
     pub fn observe(&mut self, id: Id, label: &'static str, duration: Duration) {
-        self.histograms.entry((id, label)).or_default().observe(duration.as_secs_f64());
+        self.histograms.entry((id, label)).or_default().observe(&BUCKETS_SECONDS, duration.as_secs_f64());
+    }
+
+    /// Adds to a distribution of sizes.
+    pub(crate) fn observe_bytes(&mut self, id: Id, label: &'static str, bytes: usize) {
+        debug_assert!(id.metric().is_in_bytes());
+        self.histograms.entry((id, label)).or_default().observe(&BUCKETS_BYTES, bytes as f64);
     }
 
     /// Every metric with its label and value, in the order of the table. Unlabelled ones are there from the start.
@@ -393,7 +410,8 @@ impl Metrics {
                 }
                 Value::Distribution(h) => {
                     let mut total = 0;
-                    for (bound, n) in BUCKETS_SECONDS.iter().zip(h.buckets) {
+                    let bounds = if metric.is_in_bytes() { BUCKETS_BYTES } else { BUCKETS_SECONDS };
+                    for (bound, n) in bounds.iter().zip(h.buckets) {
                         total += n;
                         let _ = writeln!(out, "{last}_bucket{{{pair},le=\"{bound}\"}} {total}");
                     }
@@ -428,11 +446,12 @@ impl Metrics {
                     let count = h.count.max(1) as f64;
                     let mean = h.sum / count;
                     let variance = (h.sum_of_squares / count - mean * mean).max(0.0);
-                    // Nomad's samples are milliseconds.
+                    // Nomad's samples of time are milliseconds.
+                    let scale = if metric.is_in_bytes() { 1.0 } else { 1e3 };
                     samples.push(serde_json::json!({
-                        "Count": h.count, "Labels": labels, "Max": h.max * 1e3, "Mean": mean * 1e3,
-                        "Min": h.min * 1e3, "Name": name, "Rate": 0, "Stddev": variance.sqrt() * 1e3,
-                        "Sum": h.sum * 1e3,
+                        "Count": h.count, "Labels": labels, "Max": h.max * scale, "Mean": mean * scale,
+                        "Min": h.min * scale, "Name": name, "Rate": 0, "Stddev": variance.sqrt() * scale,
+                        "Sum": h.sum * scale,
                     }));
                 }
             }
@@ -472,6 +491,16 @@ mod tests {
             assert!(text.contains(&format!("\n{} 0\n", metric.prometheus)), "{}", metric.prometheus);
             assert!(json.contains(&format!("\"{}\"", metric.name)));
         }
+    }
+
+    #[test]
+    fn sizes_are_shown_in_bytes() {
+        let mut metrics = Metrics::default();
+        metrics.observe_bytes(Id::MigrationSize, "stream", 200);
+        let text = metrics.prometheus();
+        assert!(text.contains("_bytes_bucket{kind=\"stream\",le=\"128\"} 0\n"));
+        assert!(text.contains("_bytes_bucket{kind=\"stream\",le=\"256\"} 1\n"));
+        assert_eq!(metrics.json("now")["Samples"][0]["Sum"], 200.0);
     }
 
     #[test]

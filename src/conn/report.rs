@@ -57,6 +57,12 @@ pub enum Cause {
     StreamingCrowded,
     /// Too many bytes wait for a client to read them.
     Unread,
+    /// A stream, a query or a node's session has moved to another server.
+    Moved,
+    /// An attempt to move failed, and the client did not notice.
+    MoveRecovered,
+    /// A move was given up, and the client got an error.
+    MoveFailed,
 }
 
 impl Cause {
@@ -73,9 +79,11 @@ impl Cause {
             | Cause::Stray
             | Cause::Proxy
             | Cause::Unread
+            | Cause::MoveFailed
             | Cause::HttpWithoutTls
             | Cause::HttpInClear
             | Cause::HttpCrowded => Level::Warn,
+            Cause::Moved | Cause::MoveRecovered => Level::Info,
             Cause::Http => Level::Debug,
             _ => Level::Error,
         }
@@ -109,6 +117,9 @@ impl Cause {
             Cause::HttpCrowded => "rejecting client for exceeding maximum HTTP connections",
             Cause::StreamingCrowded => "rejecting client for exceeding maximum streaming RPC connections",
             Cause::Unread => "closing connection, its client has too many unread replies",
+            Cause::Moved => "transfer successful",
+            Cause::MoveRecovered => "transfer failed: connection recovered",
+            Cause::MoveFailed => "transfer failed: connection closed",
         }
     }
 }

@@ -3,6 +3,7 @@
 
 mod callers;
 mod calls;
+pub(super) mod moves;
 mod node_calls;
 mod node_search;
 mod own_sessions;

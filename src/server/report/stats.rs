@@ -105,7 +105,8 @@ pub(in crate::server) fn dump_metrics(outputs: &mut Outputs) {
             crate::base::metric::Value::Count(n) => n.to_string(),
             crate::base::metric::Value::Number(n) => n.to_string(),
             crate::base::metric::Value::Distribution(h) => {
-                format!("count={} sum={}s max={}s", h.count, h.sum, h.max)
+                let unit = if metric.is_in_bytes() { "B" } else { "s" };
+                format!("count={} sum={}{unit} max={}{unit}", h.count, h.sum, h.max)
             }
         };
         lines.push(format!("metric: {}{label}={value}", metric.name));

@@ -67,6 +67,7 @@ use self::outputs::Outputs;
 use self::peers::Peers;
 use self::peers::keyring::KeyManager;
 use self::relay::discovery::Discovery;
+use self::relay::node_methods::NodeMethods;
 use self::relay::node_sessions::NodeSessions;
 use self::report::health::HealthMonitor;
 use self::report::old_policies::OldPolicies;
@@ -119,6 +120,7 @@ pub struct Server {
     forwarding: Forwarding,
     discovery: Discovery,
     node_sessions: NodeSessions,
+    node_methods: NodeMethods,
     // The process itself.
     shutdown: Shutdown,
     health: HealthMonitor,
@@ -171,6 +173,7 @@ impl Server {
             forwarding: Forwarding::new(&settings),
             discovery: Discovery::new(settings.relay.as_ref()),
             node_sessions: NodeSessions::default(),
+            node_methods: NodeMethods::default(),
             shutdown: Shutdown::new(settings.election_timeout * 2, settings.drain_timeout),
             health: HealthMonitor::new(now),
             status: UnitStatus::default(),

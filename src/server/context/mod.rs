@@ -115,6 +115,8 @@ pub(super) enum Next {
     Wait,
     /// Decide again which server serves the call.
     Route,
+    /// Apply these effects to the caller's connection, then route the call again.
+    RouteAfter(Vec<Effect>),
     /// Run the call's handler on this server.
     Run,
     /// Hold the call until there is a leader.

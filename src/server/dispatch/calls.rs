@@ -89,6 +89,10 @@ impl Server {
         match next {
             Next::Wait => {}
             Next::Route => self.route_call(now, id),
+            Next::RouteAfter(effects) => {
+                self.effects_for(now, id, effects);
+                self.route_call(now, id);
+            }
             Next::Run => self.run_call(now, id),
             Next::Hold => self.forward(now, id, |forwarding, cx| holding::hold(cx, id, forwarding.known_leader(cx))),
             Next::Sent(effects) => {
@@ -319,17 +323,18 @@ impl Server {
         let Some(call) = self.calls.get(id) else { return };
         let (Origin::Rpc { conn, .. } | Origin::Http { conn, .. }) = call.origin;
         let passed_on = matches!(&call.phase, Phase::Active(active) if active.fields.hop);
+        let registers = matches!(&call.phase, Phase::Active(active) if active.query.method.name == "Node.Register");
         for effect in effects {
-            self.on_effect(now, conn, passed_on, effect);
+            self.on_effect(now, conn, (passed_on, registers), effect);
         }
     }
 
-    fn on_effect(&mut self, now: Instant, conn: ConnId, passed_on: bool, effect: Effect) {
+    fn on_effect(&mut self, now: Instant, conn: ConnId, (passed_on, registers): (bool, bool), effect: Effect) {
         match effect {
             Effect::ProveNode(node_id) => self.conns.prove_node(conn, node_id),
             Effect::BindNode(node_id) => {
                 self.conns.bind_node(conn, &node_id, self.ctx.wall);
-                self.node_sessions.ensure_session(context!(self, now), conn, &node_id);
+                self.node_sessions.ensure_session(context!(self, now), conn, &node_id, registers);
             }
             Effect::ResetHeartbeat(node_id) => {
                 if self.leader.view().is_self {

@@ -29,10 +29,12 @@ impl Server {
         };
         match &via {
             ConnOrigin::Raft(address) => self.peers.machine.links.on_dialled(now, address, id),
-            ConnOrigin::Node(node_id, _) => self.node_sessions.on_dialled(node_id, id),
-            ConnOrigin::Pool(_) | ConnOrigin::Accepted(_) => {}
+            ConnOrigin::Node(..) | ConnOrigin::Pool(_) | ConnOrigin::Accepted(_) => {}
         }
-        self.conns.adopt(id, via, peer, conn);
+        self.conns.adopt(id, via.clone(), peer, conn);
+        if let ConnOrigin::Node(node_id, to) = &via {
+            self.node_sessions.on_dialled(context!(self, now), node_id, to, id);
+        }
         self.process_conn_events(now, id);
     }
 
@@ -51,7 +53,9 @@ impl Server {
             Some(ConnOrigin::Pool(address)) => {
                 self.with_outbound(now, |calls, _| calls.on_dial_failed(now, &address, error))
             }
-            Some(ConnOrigin::Node(node_id, _)) => self.node_sessions.on_failed(now, &node_id, None),
+            Some(ConnOrigin::Node(node_id, to)) => {
+                self.node_sessions.on_dial_failed(context!(self, now), &node_id, &to, error)
+            }
             Some(ConnOrigin::Accepted(_)) | None => {}
         }
     }
@@ -135,7 +139,8 @@ impl Server {
                 Some(node_id) => self.on_call_for_node(now, id, node_id, call),
             },
             Event::Streaming { stream, method } => {
-                self.with_streams(now, |sources, cx| sources.on_streaming(cx, id, stream, &method))
+                let method = self.streaming_method(id, &method);
+                self.with_streams(now, |sources, cx| sources.on_streaming(cx, id, stream, method))
             }
             Event::Argument { stream, body, base } => {
                 self.with_streams(now, |sources, cx| sources.on_argument(cx, id, stream, body, base));
@@ -166,10 +171,7 @@ impl Server {
                 Some(ConnOrigin::Pool(address)) => {
                     self.with_outbound(now, |calls, conns| calls.on_ready(now, conns, id, &address))
                 }
-                Some(ConnOrigin::Node(node_id, _)) => {
-                    self.node_sessions.on_ready(context!(self, now), &mut self.forwarding.outbound, id, &node_id);
-                    self.process_outbound(now);
-                }
+                Some(ConnOrigin::Node(node_id, _)) => self.node_sessions.on_ready(context!(self, now), &node_id, id),
                 Some(ConnOrigin::Accepted(_)) | None => {}
             },
             Event::Lost { stream, written } => {
@@ -181,7 +183,7 @@ impl Server {
                     self.with_streams(now, |sources, cx| sources.leave_server(cx, id));
                 }
                 // Calls in flight to the node finish on this connection; later ones take another route.
-                Some(ConnOrigin::Node(..)) => drop(self.conns.with(now, id, |now, c| c.drain(now))),
+                Some(ConnOrigin::Node(node_id, _)) => self.node_sessions.on_ended(context!(self, now), &node_id, id),
                 _ => {}
             },
             Event::Closed => self.on_closed(now, id, true),
@@ -206,7 +208,7 @@ impl Server {
             ConnOrigin::Accepted(Listener::Rpc) if conn.protocol() == Protocol::Rpc(FirstByte::Raft) => {
                 self.with_peers(now, |peers, cx| peers.on_raft_closed(cx, id, None));
             }
-            ConnOrigin::Node(node_id, _) => self.node_sessions.on_failed(now, node_id, Some(id)),
+            ConnOrigin::Node(node_id, _) => self.node_sessions.on_ended(context!(self, now), node_id, id),
             ConnOrigin::Accepted(_) | ConnOrigin::Pool(_) => {}
         }
         if let Some(node_id) = &facts.node {

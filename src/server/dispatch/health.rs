@@ -57,6 +57,7 @@ impl Server {
             forwarding: &self.forwarding,
             discovery: &self.discovery,
             backups_fail: self.tasks.backups.is_failing(),
+            unreachable_nodes: self.node_sessions.condition(),
         };
         let symptoms = self.health.observations.gather(context!(self, now), &subjects);
         let is_busy = self.writes.stalled_since().is_some();

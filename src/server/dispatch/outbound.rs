@@ -34,7 +34,7 @@ impl Server {
             self.process_outbound(now);
         }
         self.probe_servers(now);
-        self.node_sessions.on_due(context!(self, now), &mut self.forwarding.servers);
+        self.node_sessions.on_due(context!(self, now), &mut self.forwarding.servers, &mut self.forwarding.outbound);
         while let Some(verdict) = self.forwarding.asks.pop_due(now) {
             self.on_node_located(now, verdict);
         }

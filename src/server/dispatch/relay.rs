@@ -92,14 +92,29 @@ impl Server {
         self.health.check_soon();
     }
 
+    /// Finds the method of a streaming call. A relay passes on any that a server sends to a node.
+    pub(super) fn streaming_method(
+        &mut self,
+        conn: ConnId,
+        name: &str,
+    ) -> Result<&'static api::StreamingMethod, api::UnknownMethod> {
+        if !self.settings.is_relay() {
+            return api::streaming_method(name);
+        }
+        self.node_methods.streaming(name, self.conns.represented_node(conn).is_some())
+    }
+
     /// Passes a server's call on to a node behind this relay.
     pub(super) fn on_call_for_node(&mut self, now: Instant, conn: ConnId, node_id: Arc<str>, call: RpcCall) {
-        let (Ok(method), Some(caller)) = (api::method(&call.method), self.conns.caller_of(conn)) else {
-            let text = format!("rpc: can't find method {}", call.method);
-            self.conns.with(now, conn, |now, c| {
-                c.reply(now, call.stream, call.seq, &call.method, Answer::Error(&text));
-            });
-            return;
+        let Some(caller) = self.conns.caller_of(conn) else { return };
+        let method = match self.node_methods.unary(&call.method) {
+            Ok(method) => method,
+            Err(unknown) => {
+                self.conns.with(now, conn, |now, c| {
+                    c.reply(now, call.stream, call.seq, &call.method, Answer::Error(&unknown.0));
+                });
+                return;
+            }
         };
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
         let body: Arc<[u8]> = call.body.into();

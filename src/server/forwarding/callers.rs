@@ -140,11 +140,12 @@ pub(super) fn effects_of(active: &ActiveCall, own_region: &str, state: &State) -
         "Node.UpdateStatus" if abroad.is_none() => {
             let Some(id) = text(&["NodeID"]) else { return Vec::new() };
             let proven = state.node(&id).map(|node| ProvenNode::of(node));
+            let proven = proven.or_else(|| super::node_proof::by_heartbeat(&active.query, &id));
             (id, proven)
         }
         // Only the node gets a reply, so the secret that it showed is valid. A relay has no state to check it against.
         "Node.GetClientAllocs" if abroad.is_none() => {
-            let shown = text(&["SecretID"]).or_else(|| text(&["AuthToken"])).filter(|secret| !secret.is_empty());
+            let shown = ["SecretID", "AuthToken"].iter().filter_map(|name| text(&[name])).find(|one| !one.is_empty());
             let Some((id, secret_id)) = text(&["NodeID"]).zip(shown) else { return Vec::new() };
             let proven = ProvenNode { id: Arc::clone(&id), secret_id, abroad: None };
             (id, Some(proven))

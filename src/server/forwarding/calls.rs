@@ -25,6 +25,7 @@ use crate::wire::class::{Class, NO_LEADER};
 use super::Forwarding;
 use super::Purpose;
 use super::callers::{early_effects, effects_of, for_client, node_of, note_of, token_for};
+use super::node_proof;
 use super::own_sessions::SequenceGrant;
 
 /// Time allowed for a forwarded non-blocking read, on top of the hold timeout.
@@ -155,6 +156,9 @@ impl Forwarding {
                 let Some(active) = cx.calls.active(id) else { return Next::Wait };
                 active.answered_remotely = true;
                 let effects = effects_of(active, own_region, &state);
+                if node_proof::is_wanted(active, cx.settings, &state) {
+                    return node_proof::on_proven(active, effects);
+                }
                 let method = active.query.method.name;
                 let body = for_client(cx.settings, method, body);
                 Next::Answer(Reply { result: ReplyResult::Body(body.into()), effects })
@@ -447,6 +451,7 @@ fn body_for(
         let asked = Duration::from_nanos(u64::try_from(active.fields.max_query_time).unwrap_or(0));
         let wait = if asked.is_zero() { settings.default_query_time } else { asked }.min(settings.max_query_time);
         let until = *active.until.get_or_insert(now + wait);
+        let until = if node_proof::is_wanted(active, settings, state) { now } else { until };
         // Zero would select the default wait time.
         let left = until.since(now).max(Duration::from_millis(1));
         patch.max_query_time = i64::try_from(left.as_nanos()).ok();

@@ -2,5 +2,6 @@
 
 pub(super) mod calls;
 pub(super) mod discovery;
+pub(super) mod node_methods;
 pub(super) mod node_sessions;
 mod probes;

@@ -1,222 +1,275 @@
 //! A relay's yamux sessions on behalf of its nodes (R4.21).
 //!
 //! Each node connected to the relay gets its own session at a server, which can then reach the node as if it were
-//! connected directly. If that server goes away, the session is reopened at another. Connections are known only by ID.
+//! connected directly. If that server goes away, the session is reopened at another. `session` makes the decisions for
+//! one node. This module keeps the table of sessions and carries those decisions out.
+
+mod session;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use log::Level;
+
+use crate::api::ProvenNode;
+use crate::base::health::Condition;
 use crate::base::id::ConnId;
 use crate::base::time::Instant;
-use crate::forward::outbound::{self, Outbound};
+use crate::conn::report::Cause;
+use crate::forward::outbound::{Outbound, OutboundResult};
 use crate::forward::servers::Servers;
 use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::QueryOptions;
 use crate::wire::msgpack::Msg;
 
+use self::session::{Action, NodeSession, Step};
 use crate::server::conns::ConnOrigin;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Purpose;
+use crate::server::forwarding::moves::MoveResult;
 
-/// Bounds of the exponential backoff before a node's session is reopened after a failure.
-const RETRY_MIN: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(10);
+/// Interval at which replaced connections are checked for calls in progress.
+const SWEEP_EVERY: Duration = Duration::from_millis(250);
 /// Error returned to a server that calls a node that is gone.
 pub(in crate::server) const NO_PATH: &str = "No path to node";
-
-/// The session of one node.
-#[derive(Debug)]
-struct NodeSession {
-    secret_id: Arc<str>,
-    /// The session's connection, from when it is dialled until it ends.
-    conn: Option<ConnId>,
-    /// Address of the session's server.
-    to: Arc<str>,
-    /// Time at which to dial; `None` while the session is being dialled or is open.
-    due: Option<Instant>,
-    failures: u32,
-}
 
 /// The sessions of all nodes behind this relay.
 #[derive(Debug, Default)]
 pub(in crate::server) struct NodeSessions {
     by_node: BTreeMap<Arc<str>, NodeSession>,
     due: BTreeSet<(Instant, Arc<str>)>,
+    /// Replaced connections that still carry calls. They get no GoAway, because a server prefers its own connection to
+    /// a node over a newer one elsewhere, and would fail further calls.
+    retired: BTreeSet<ConnId>,
+    sweep_at: Option<Instant>,
+    /// The connections on which a node is to be introduced.
+    introductions: Vec<(Arc<str>, ConnId)>,
 }
 
 impl NodeSessions {
-    /// Returns the time at which the next session is due to be dialled.
+    /// Returns the time at which to call [`NodeSessions::on_due`].
     pub(in crate::server) fn next(&self) -> Option<Instant> {
-        self.due.first().map(|(at, _)| *at)
+        let at_once = (!self.introductions.is_empty()).then_some(Instant::ZERO);
+        [self.due.first().map(|(at, _)| *at), self.sweep_at, at_once].into_iter().flatten().min()
     }
 
-    /// Adds a node that has authenticated to the relay and schedules its session, or updates a known node's secret.
-    fn enter(&mut self, now: Instant, node_id: &Arc<str>, secret_id: &Arc<str>) {
-        if let Some(one) = self.by_node.get_mut(node_id) {
-            one.secret_id = Arc::clone(secret_id);
-            return;
-        }
-        let one = NodeSession { secret_id: Arc::clone(secret_id), conn: None, to: "".into(), due: None, failures: 0 };
-        self.by_node.insert(Arc::clone(node_id), one);
-        self.set_due(node_id, Some(now));
-    }
-
-    /// Removes a node that has disconnected, and returns its session's connection.
-    fn leave(&mut self, node_id: &str) -> Option<ConnId> {
-        self.set_due(&Arc::from(node_id), None);
-        self.by_node.remove(node_id)?.conn
-    }
-
-    fn set_due(&mut self, node_id: &Arc<str>, at: Option<Instant>) {
-        let Some(one) = self.by_node.get_mut(node_id) else { return };
-        if let Some(old) = std::mem::replace(&mut one.due, at) {
-            self.due.remove(&(old, Arc::clone(node_id)));
-        }
-        self.due.extend(at.map(|at| (at, Arc::clone(node_id))));
-    }
-
-    /// Records the connection that was dialled for a node's session.
-    pub(in crate::server) fn on_dialled(&mut self, node_id: &Arc<str>, conn: ConnId) {
-        if let Some(one) = self.by_node.get_mut(node_id) {
-            one.conn = Some(conn);
-        }
-    }
-
-    /// Pops the next node whose session is due to be dialled.
-    fn pop_due(&mut self, now: Instant) -> Option<Arc<str>> {
-        let (_, node_id) = self.due.first().filter(|(at, _)| *at <= now)?.clone();
-        self.set_due(&node_id, None);
-        Some(node_id)
-    }
-
-    /// Schedules a retry, with backoff, for a session that has ended or could not be opened.
-    fn failed(&mut self, now: Instant, node_id: &Arc<str>) {
-        let Some(one) = self.by_node.get_mut(node_id) else { return };
-        one.conn = None;
-        let wait = RETRY_MIN.saturating_mul(1 << one.failures.min(8)).min(RETRY_MAX);
-        one.failures = one.failures.saturating_add(1);
-        self.set_due(node_id, Some(now + wait));
-    }
-
-    /// Returns the number of sessions at a server.
+    /// Returns the number of open sessions at a server.
     pub(in crate::server) fn at(&self, server: &str) -> usize {
-        self.by_node.values().filter(|one| one.conn.is_some() && *one.to == *server).count()
+        self.by_node.values().filter(|one| one.server().is_some_and(|to| **to == *server)).count()
     }
 
     /// Returns the number of open sessions.
     pub(in crate::server) fn len(&self) -> usize {
-        self.by_node.values().filter(|one| one.conn.is_some()).count()
+        self.by_node.values().filter(|one| one.server().is_some()).count()
     }
-}
 
-// Driving the sessions' connections.
-impl NodeSessions {
-    /// Ensures, on a relay, that a node that has proven itself on `conn` has a session at a server.
-    pub(in crate::server) fn ensure_session(&mut self, cx: &mut ServerContext<'_>, conn: ConnId, node_id: &Arc<str>) {
+    /// Returns the condition of a relay with nodes that no server can reach.
+    pub(in crate::server) fn condition(&self) -> Option<Condition> {
+        let cause = "the servers cannot call some nodes behind this relay";
+        let remedy = "see the log for the reason why their sessions cannot be opened";
+        let is_failing = self.by_node.values().any(NodeSession::is_failing);
+        is_failing.then(|| Condition::degraded("nodes_unreachable", cause, remedy))
+    }
+
+    /// Passes an event to a node's session, and performs the resulting actions.
+    fn step(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        node_id: &Arc<str>,
+        event: impl FnOnce(&mut NodeSession, &mut Step<'_>),
+    ) {
+        let Some(one) = self.by_node.get_mut(node_id) else { return };
+        let transfer_timeout = cx.settings.transfer_timeout();
+        let mut step = Step { now: cx.now, rng: cx.rng, transfer_timeout, actions: Vec::new() };
+        if let Some(at) = one.due() {
+            self.due.remove(&(at, Arc::clone(node_id)));
+        }
+        event(one, &mut step);
+        self.due.extend(one.due().map(|at| (at, Arc::clone(node_id))));
+        for action in step.actions {
+            self.perform(cx, node_id, action);
+        }
+    }
+
+    fn perform(&mut self, cx: &mut ServerContext<'_>, node_id: &Arc<str>, action: Action) {
+        match action {
+            Action::Dial(to) => cx.dial(ConnOrigin::Node(Arc::clone(node_id), to)),
+            Action::Introduce(conn) => self.introductions.push((Arc::clone(node_id), conn)),
+            Action::Close(conn) => drop(cx.with_conn(conn, |now, c| c.close(now))),
+            Action::Retire(conn) => self.retire(cx, conn),
+            Action::Failed { moving: Some(moving), to, error } => {
+                let result = MoveResult::Recoverable { to: &to, error: &error };
+                moving.report(cx.outputs, cx.now, format_args!("node_id={node_id}"), result);
+            }
+            Action::Failed { moving: None, to, error } => {
+                let text = format!("a node's session cannot be opened: node_id={node_id} server={to} error={error:?}");
+                cx.outputs.log_limited(cx.now, Cause::Dialled, Level::Warn, text);
+            }
+            Action::Arrived { moving, to } => {
+                let bytes = self.by_node.get(node_id).map_or(0, |one| introduction(cx, &one.node).len());
+                let result = MoveResult::Arrived { to: &to, bytes };
+                moving.report(cx.outputs, cx.now, format_args!("node_id={node_id}"), result);
+            }
+        }
+    }
+
+    /// Closes a replaced connection, or keeps it for the next sweep if it carries calls.
+    fn retire(&mut self, cx: &mut ServerContext<'_>, conn: ConnId) {
+        if cx.conns.is_busy(conn) {
+            self.retired.insert(conn);
+            self.sweep_at.get_or_insert(cx.now + SWEEP_EVERY);
+        } else {
+            cx.with_conn(conn, |now, c| c.drain(now));
+        }
+    }
+
+    /// Ensures, on a relay, that a node that has proven itself on `conn` has a session at a server. `has_registered` is
+    /// true if the proof was a registration.
+    pub(in crate::server) fn ensure_session(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        conn: ConnId,
+        node_id: &Arc<str>,
+        has_registered: bool,
+    ) {
         if !cx.settings.is_relay() || !cx.conns.nodes.of(node_id).any(|(its, _)| its == conn) {
             return;
         }
-        let proven = cx.conns.caller_of(conn).and_then(|caller| caller.proven_node.clone());
-        if let Some(proven) = proven.filter(|proven| proven.id == *node_id) {
-            self.enter(cx.now, node_id, &proven.secret_id);
+        let Some(node) = proven_on(cx, conn).filter(|proven| proven.id == *node_id) else { return };
+        if has_registered {
+            unbind_others(cx, &node);
         }
+        if !self.by_node.contains_key(node_id) {
+            self.by_node.insert(Arc::clone(node_id), NodeSession::new(cx.now, node.clone()));
+        }
+        self.step(cx, node_id, |one, step| {
+            one.node = node;
+            if has_registered {
+                one.on_registered(step);
+            }
+        });
     }
 
     /// Closes a node's session once its last connection to the relay has ended.
     pub(in crate::server) fn node_left(&mut self, cx: &mut ServerContext<'_>, node_id: &Arc<str>) {
-        if cx.settings.is_relay()
-            && cx.conns.nodes.of(node_id).next().is_none()
-            && let Some(conn) = self.leave(node_id)
+        if cx.conns.nodes.of(node_id).next().is_none()
+            && let Some(one) = self.by_node.remove(node_id)
         {
-            cx.with_conn(conn, |now, c| c.close(now));
-        }
-    }
-
-    /// Dials the sessions that are due.
-    pub(in crate::server) fn on_due(&mut self, cx: &mut ServerContext<'_>, servers: &mut Servers) {
-        while let Some(node_id) = self.pop_due(cx.now) {
-            let Some(to) = servers.alive_drawn(cx.rng).pop() else {
-                self.failed(cx.now, &node_id);
-                continue;
-            };
-            if let Some(one) = self.by_node.get_mut(&node_id) {
-                one.to = Arc::clone(&to);
+            if let Some(at) = one.due() {
+                self.due.remove(&(at, Arc::clone(node_id)));
             }
-            cx.dial(ConnOrigin::Node(node_id, to));
+            one.conns().for_each(|conn| self.retire(cx, conn));
         }
     }
 
-    /// Schedules a retry after a session's connection has ended or could not be dialled.
-    pub(in crate::server) fn on_failed(&mut self, now: Instant, node_id: &Arc<str>, conn: Option<ConnId>) {
-        // Ignore a connection that has already been replaced.
-        if self.by_node.get(node_id).is_some_and(|one| one.conn == conn) {
-            self.failed(now, node_id);
-        }
-    }
-
-    /// Identifies the node on a newly opened session, by making the query that every node makes.
-    pub(in crate::server) fn on_ready(
+    /// Dials the sessions that are due, fails overdue attempts, sends introductions and closes replaced connections.
+    pub(in crate::server) fn on_due(
         &mut self,
         cx: &mut ServerContext<'_>,
+        servers: &mut Servers,
         outbound: &mut Outbound<Purpose>,
-        conn: ConnId,
-        node_id: &Arc<str>,
     ) {
-        let region = cx.settings.region.clone();
-        let Some(one) = self.by_node.get_mut(node_id) else {
-            cx.with_conn(conn, |now, c| c.close(now));
-            return;
-        };
-        let secret_id = one.secret_id.to_string();
-        let query = QueryOptions { region, auth_token: secret_id.clone(), ..QueryOptions::default() };
-        let request = NodeSpecificRequest { node_id: node_id.to_string(), secret_id, query };
-        let (body, purpose) = (request.to_bytes(), Purpose::NodeSession(Arc::clone(node_id), conn));
-        outbound.call_over(cx.now, &mut cx.conns.table, conn, purpose, ("Node.GetClientAllocs", &body));
+        if cx.shutdown.is_draining() {
+            // Servers prefer a node's newest session, so one from this process would hide that of its successor.
+            *self = NodeSessions::default();
+        }
+        while let Some((_, node_id)) = self.due.first().filter(|(at, _)| *at <= cx.now).cloned() {
+            let alive = servers.alive_drawn(cx.rng);
+            self.step(cx, &node_id, |one, step| one.on_due(step, &alive));
+        }
+        for (node_id, conn) in std::mem::take(&mut self.introductions) {
+            let Some(one) = self.by_node.get(&node_id) else { continue };
+            let (body, purpose) = (introduction(cx, &one.node), Purpose::NodeSession(Arc::clone(&node_id), conn));
+            if outbound.call_over(cx.now, &mut cx.conns.table, conn, purpose, ("Node.GetClientAllocs", &body)).is_none()
+            {
+                self.on_ended(cx, &node_id, conn);
+            }
+        }
+        if self.sweep_at.take_if(|at| *at <= cx.now).is_some() {
+            std::mem::take(&mut self.retired).into_iter().for_each(|conn| self.retire(cx, conn));
+        }
     }
 
-    /// Handles the reply to that identifying query: resets the backoff, or closes the session if the query failed.
+    /// Records the connection that was dialled to the server `to` for a node's session.
+    pub(in crate::server) fn on_dialled(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        node_id: &Arc<str>,
+        to: &str,
+        conn: ConnId,
+    ) {
+        if self.by_node.contains_key(node_id) {
+            self.step(cx, node_id, |one, step| one.on_dialled(step, to, conn));
+        } else {
+            cx.with_conn(conn, |now, c| c.close(now));
+        }
+    }
+
+    /// Handles a failed dial to the server `to`.
+    pub(in crate::server) fn on_dial_failed(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        node_id: &Arc<str>,
+        to: &str,
+        error: &str,
+    ) {
+        self.step(cx, node_id, |one, step| one.on_dial_failed(step, to, error));
+    }
+
+    /// Handles a dialled connection that can carry calls.
+    pub(in crate::server) fn on_ready(&mut self, cx: &mut ServerContext<'_>, node_id: &Arc<str>, conn: ConnId) {
+        self.step(cx, node_id, |one, step| one.on_ready(step, conn));
+    }
+
+    /// Handles the reply to an introduction, or its failure.
     pub(in crate::server) fn on_introduced(
         &mut self,
         cx: &mut ServerContext<'_>,
         node_id: &Arc<str>,
         conn: ConnId,
-        how: outbound::OutboundResult,
+        how: OutboundResult,
     ) {
-        match how.answer() {
-            Ok(_) => {
-                if let Some(one) = self.by_node.get_mut(node_id) {
-                    one.failures = 0;
-                }
-            }
-            Err(_) => drop(cx.with_conn(conn, |now, c| c.close(now))),
-        }
+        let answer = how.answer();
+        let result = answer.as_ref().map(drop).map_err(|refusal| refusal.text.as_str());
+        self.step(cx, node_id, |one, step| one.on_introduced(step, conn, result));
     }
 
-    /// Closes the sessions at servers that match `is_left`, so that they are reopened elsewhere.
+    /// Replaces a connection that has closed, or whose server is going away.
+    pub(in crate::server) fn on_ended(&mut self, cx: &mut ServerContext<'_>, node_id: &Arc<str>, conn: ConnId) {
+        self.step(cx, node_id, |one, step| one.on_ended(step, conn, "connection closed"));
+    }
+
+    /// Moves the sessions at servers that match `is_left`. Each stays open until another server has taken over.
     pub(in crate::server) fn leave_servers(&mut self, cx: &mut ServerContext<'_>, is_left: impl Fn(&str) -> bool) {
-        let left = self.by_node.values().filter(|one| is_left(&one.to));
-        for conn in left.filter_map(|one| one.conn).collect::<Vec<_>>() {
-            cx.with_conn(conn, |now, c| c.close(now));
+        let is_there = |one: &NodeSession| one.server().into_iter().chain(one.target()).any(|to| is_left(to));
+        let there = self.by_node.iter().filter(|(_, one)| is_there(one)).map(|(node_id, _)| Arc::clone(node_id));
+        for node_id in there.collect::<Vec<_>>() {
+            self.step(cx, &node_id, |one, step| one.leave(step, &is_left));
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Returns the body of the query by which a server learns which node a connection leads to. Every node makes this
+/// query, and it changes nothing.
+fn introduction(cx: &ServerContext<'_>, node: &ProvenNode) -> Vec<u8> {
+    let (region, secret_id) = (cx.settings.region.clone(), node.secret_id.to_string());
+    let query = QueryOptions { region, auth_token: secret_id.clone(), ..QueryOptions::default() };
+    NodeSpecificRequest { node_id: node.id.to_string(), secret_id, query }.to_bytes()
+}
 
-    #[test]
-    fn a_node_has_one_session_and_gets_another_when_that_ends() {
-        let (mut all, now) = (NodeSessions::default(), Instant::ZERO);
-        let (node, secret): (Arc<str>, Arc<str>) = ("n".into(), "s".into());
-        all.enter(now, &node, &secret);
-        all.enter(now, &node, &secret);
-        assert_eq!((all.next(), all.pop_due(now), all.pop_due(now)), (Some(now), Some(Arc::clone(&node)), None));
-        all.failed(now, &node);
-        all.failed(now, &node);
-        assert_eq!(all.next(), Some(now + 2 * RETRY_MIN));
-        assert_eq!(all.leave("n"), None);
-        assert_eq!((all.next(), all.len()), (None, 0));
+fn proven_on(cx: &mut ServerContext<'_>, conn: ConnId) -> Option<ProvenNode> {
+    cx.conns.caller_of(conn)?.proven_node.clone()
+}
+
+/// Unbinds the connections that have shown another credential than the one with which the node has just registered.
+/// They may belong to a previous holder of the ID, or have claimed it before it existed.
+fn unbind_others(cx: &mut ServerContext<'_>, node: &ProvenNode) {
+    for conn in cx.conns.nodes.of(&node.id).map(|(conn, _)| conn).collect::<Vec<_>>() {
+        if proven_on(cx, conn).as_ref() != Some(node) {
+            cx.conns.unbind_node(conn, &node.id);
+        }
     }
 }

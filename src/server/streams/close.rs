@@ -46,6 +46,10 @@ impl ServedStreams {
             StreamKind::Bridge(bridge) if is_of_snapshots(source.method) && bridge.to != (conn, stream) => {
                 return self.on_bridged_upload(cx, key);
             }
+            // A node behind a relay gets all that the server has sent, and decides itself when the call ends.
+            StreamKind::Bridge(_) if cx.conns.represented_node(conn).is_some() => {
+                return self.on_bridged_upload(cx, key);
+            }
             _ => {}
         }
         if matches!(&source.kind, StreamKind::Bridge(bridge) if bridge.to == (conn, stream))

@@ -178,8 +178,14 @@ impl ServedStreams {
         self.timers.next()
     }
 
-    pub(super) fn on_streaming(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, stream: StreamId, name: &str) {
-        match api::streaming_method(name) {
+    pub(super) fn on_streaming(
+        &mut self,
+        cx: &mut StreamContext<'_>,
+        conn: ConnId,
+        stream: StreamId,
+        method: Result<&'static StreamingMethod, api::UnknownMethod>,
+    ) {
+        match method {
             Ok(method) => {
                 cx.outputs.metrics.count(Id::StreamingRequest);
                 let key = self.by_key.insert(ServedStream::new(conn, stream, method, StreamKind::AwaitsArgument));

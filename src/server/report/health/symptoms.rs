@@ -48,6 +48,7 @@ pub(in crate::server) struct Subjects<'a> {
     pub(in crate::server) forwarding: &'a Forwarding,
     pub(in crate::server) discovery: &'a Discovery,
     pub(in crate::server) backups_fail: bool,
+    pub(in crate::server) unreachable_nodes: Option<Condition>,
 }
 
 /// The facts about health that no other state machine keeps.
@@ -151,6 +152,7 @@ impl Observations {
         symptoms.extend(missing_keys(cx));
         symptoms.extend(subjects.peers.clock_condition().map(|clocks| Symptom::IfLasting(clocks.name, clocks)));
         symptoms.extend(self.database(cx));
+        symptoms.extend(subjects.unreachable_nodes.clone().map(|nodes| Symptom::IfLasting(nodes.name, nodes)));
         symptoms
     }
 

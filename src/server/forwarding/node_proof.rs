@@ -1,0 +1,48 @@
+//! How a relay learns which node a connection belongs to when the node does not register on it.
+//!
+//! A relay has no state to check a credential against, so only a server's reply proves a node. An agent that
+//! reconnects, as after the relay's restart, sends just heartbeats and a query for its allocations that blocks for
+//! minutes. Either serves as proof: the relay first sends the query without its wait, and then again as it came.
+
+use std::sync::Arc;
+
+use crate::api::outcome::Effect;
+use crate::api::{Caller, ProvenNode};
+use crate::base::uuid::is_uuid;
+use crate::forward::patch::text_at;
+use crate::server::context::Next;
+use crate::server::io::Settings;
+use crate::server::tables::calls::ActiveCall;
+use crate::server::tables::parked::Query;
+use crate::state::State;
+
+use super::callers::effects_of;
+
+/// Returns whether a relay forwards this blocking query without its wait, because the reply will prove the node.
+pub(super) fn is_wanted(active: &ActiveCall, settings: &Settings, state: &State) -> bool {
+    settings.is_relay()
+        && active.fields.min_query_index > 0
+        && active.query.method.name == "Node.GetClientAllocs"
+        && active.query.caller.proven_node.is_none()
+        && proven_by(&effects_of(active, &settings.region, state)).is_some()
+}
+
+/// Continues a query whose first reply has proven its node with `effects`. The caller does not get that reply.
+pub(super) fn on_proven(active: &mut ActiveCall, effects: Vec<Effect>) -> Next {
+    let proven_node = proven_by(&effects).cloned();
+    active.query.caller = Arc::new(Caller { proven_node, ..(*active.query.caller).clone() });
+    Next::RouteAfter(effects)
+}
+
+fn proven_by(effects: &[Effect]) -> Option<&ProvenNode> {
+    effects.iter().find_map(|effect| if let Effect::ProveNode(node) = effect { Some(node) } else { None })
+}
+
+/// Returns the node that an accepted heartbeat proves, with the heartbeat's token as its credential.
+///
+/// Returns `None` if the connection has already shown the node's secret, which unlike an identity does not expire.
+pub(super) fn by_heartbeat(query: &Query, id: &Arc<str>) -> Option<ProvenNode> {
+    let has_secret = query.caller.proven_node.as_ref().is_some_and(|node| node.id == *id && is_uuid(&node.secret_id));
+    let token = text_at(&query.body, &["AuthToken"]).filter(|token| !has_secret && !token.is_empty())?;
+    Some(ProvenNode { id: Arc::clone(id), secret_id: token.into(), abroad: None })
+}

@@ -1,0 +1,97 @@
+package interop
+
+import (
+	"errors"
+	"testing"
+	"time"
+)
+
+// leaveLimit is the 3 seconds in which a relay leaves a silent server, and a margin for a loaded machine.
+const leaveLimit = 3*time.Second + 3*time.Second
+
+// relayToStandIn starts a relay that is given one server, and waits until it knows all three and their leader.
+func relayToStandIn(t *testing.T) (*standIn, *relay) {
+	t.Helper()
+	c := startStandIn(t)
+	r := startRelay(t, c.addresses()[2:], "")
+	eventually(t, 20*time.Second, "the servers and their leader are listed", func() bool {
+		table := r.table(t)
+		for _, s := range c.servers {
+			if row := table[s.address]; !row.Alive || row.Leader != (s == c.currentLeader()) {
+				return false
+			}
+		}
+		return len(table) == len(c.servers)
+	})
+	return c, r
+}
+
+// servedBy makes a read through the relay, and returns the address of the server that answered it.
+func servedBy(r *relay, stale bool) (string, error) {
+	var reply struct{ ServedBy string }
+	err := (&plain{d: r.daemon}).do("Node.List", query{Region: "global", AllowStale: stale}, &reply)
+	return reply.ServedBy, err
+}
+
+// expectAnswersElsewhere freezes a server, and expects answers to the calls that are made at that moment.
+func expectAnswersElsewhere(t *testing.T, c *standIn, r *relay, n *relayedNode, frozen *standInServer) {
+	t.Helper()
+	frozen.freeze()
+	results := make(chan error, 3)
+	go func() { results <- n.beat() }()
+	for _, stale := range []bool{true, false} {
+		go func() {
+			_, err := servedBy(r, stale)
+			results <- err
+		}()
+	}
+	within(t, leaveLimit, "a heartbeat and two reads", func() error { return errors.Join(<-results, <-results, <-results) })
+	awaitReach(t, c.callNode, n, "at a server that runs")
+	eventually(t, leaveLimit, "the server is listed as dead", func() bool { return !r.table(t)[frozen.address].Alive })
+	frozen.thaw()
+	eventually(t, 20*time.Second, "the server is listed as alive", func() bool { return r.table(t)[frozen.address].Alive })
+}
+
+func TestAFrozenNomadFollowerCostsSeconds(t *testing.T) {
+	t.Parallel()
+	c, r := relayToStandIn(t)
+	r.move(t, c.currentLeader())
+	n := startNode(t, r, 1, false, true)
+	awaitReach(t, c.callNode, n, "at first")
+	address, err := servedBy(r, true)
+	if err != nil || c.server(address) == c.currentLeader() {
+		t.Fatalf("a stale read was not served by a follower: %q %v", address, err)
+	}
+	expectAnswersElsewhere(t, c, r, n, c.server(address))
+}
+
+func TestAFrozenNomadLeaderCostsSeconds(t *testing.T) {
+	t.Parallel()
+	c, r := relayToStandIn(t)
+	n := startNode(t, r, 1, false, true)
+	awaitReach(t, c.callNode, n, "at first")
+	expectAnswersElsewhere(t, c, r, n, c.currentLeader())
+}
+
+// The stand-in's servers list their peers in three different orders.
+func TestAnIdleRelayMakesFewCallsToNomad(t *testing.T) {
+	t.Parallel()
+	c, _ := relayToStandIn(t)
+	before, began := c.callCount(), time.Now()
+	<-time.After(3 * time.Second)
+	if rate := float64(c.callCount()-before) / time.Since(began).Seconds(); rate > 10 {
+		t.Fatalf("%.0f calls a second", rate)
+	}
+}
+
+func TestARelayListsNomadsLeaderAndADeadServer(t *testing.T) {
+	t.Parallel()
+	c, r := relayToStandIn(t)
+	dead := c.currentLeader()
+	dead.kill()
+	eventually(t, 20*time.Second, "the dead server and the new leader are listed", func() bool {
+		table, leader := r.table(t), c.currentLeader()
+		return leader != dead && table[leader.address].Leader && table[leader.address].Alive &&
+			table[dead.address] == relayRow{Address: dead.address}
+	})
+}

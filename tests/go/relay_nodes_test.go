@@ -129,6 +129,19 @@ func TestNodesAreReachedAfterTheRelayIsRestartedOrUpgraded(t *testing.T) {
 	}
 }
 
+// A real agent's heartbeat has only its identity, and may reach a restarted relay before the query that has its secret.
+func TestANodeThatShowsItsIdentityFirstIsIntroducedWithItsSecret(t *testing.T) {
+	c := startStandIn(t)
+	c.locked(func() { c.wantsSecret, c.secrets[idA] = true, secretA })
+	n := &relayedNode{id: idA, secret: secretA, token: identityOf(idA), index: allocsIndex}
+	n.to.rpc = startRelay(t, c.addresses(), "").rpc
+	if err := n.beat(); err != nil {
+		t.Fatal(err)
+	}
+	go func() { _ = n.poll() }()
+	awaitReach(t, c.callNode, n, "while its query waits")
+}
+
 func TestAWrongTokenGivesNoRouteToANode(t *testing.T) {
 	c, r, n, _ := reachedNode(t, "")
 	other := &relayedNode{id: n.id, secret: secretB, token: secretB, index: allocsIndex}

@@ -34,6 +34,8 @@ type standIn struct {
 	// routes has the connections that are tied to nodes, the newest last.
 	routes []route
 	calls  int
+	// wantsSecret makes Node.GetClientAllocs require the secret beside the token, as in Nomad 1.11.3.
+	wantsSecret bool
 }
 
 type route struct {
@@ -60,6 +62,7 @@ type standInRequest struct {
 	query
 	Forwarded bool
 	NodeID    string
+	SecretID  string
 	Node      struct{ ID, SecretID string }
 }
 
@@ -313,7 +316,7 @@ func (s *standInServer) handle(session *yamux.Session, method string, request *s
 		c.locked(func() { c.secrets[request.Node.ID] = request.Node.SecretID })
 		request.NodeID, request.AuthToken = request.Node.ID, request.Node.SecretID
 	}
-	if err := s.admitNode(session, request); err != nil {
+	if err := s.admitNode(session, method, request); err != nil {
 		return nil, err
 	}
 	if method == "Node.GetClientAllocs" {
@@ -331,13 +334,16 @@ func identityOf(nodeID string) string {
 }
 
 // admitNode authenticates a node's call, and ties the connection to the node.
-func (s *standInServer) admitNode(session *yamux.Session, request *standInRequest) error {
+func (s *standInServer) admitNode(session *yamux.Session, method string, request *standInRequest) error {
 	c := s.cluster
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	secret, known := c.secrets[request.NodeID]
 	if !known || (request.AuthToken != secret && request.AuthToken != identityOf(request.NodeID)) {
 		return errors.New("Permission denied")
+	}
+	if c.wantsSecret && method == "Node.GetClientAllocs" && request.SecretID != secret {
+		return errors.New("node secret ID does not match")
 	}
 	if !request.Forwarded && !slices.ContainsFunc(c.routes, func(r route) bool { return r.session == session }) {
 		c.routes = append(c.routes, route{request.NodeID, s, session})

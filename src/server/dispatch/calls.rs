@@ -331,6 +331,7 @@ impl Server {
 
     fn on_effect(&mut self, now: Instant, conn: ConnId, (passed_on, registers): (bool, bool), effect: Effect) {
         match effect {
+            Effect::ProveNode(node) if !registers && self.knows_better_credential(conn, &node) => {}
             Effect::ProveNode(node_id) => self.conns.prove_node(conn, node_id),
             Effect::BindNode(node_id) => {
                 self.conns.bind_node(conn, &node_id, self.ctx.wall);

@@ -12,6 +12,7 @@ use crate::server::Server;
 use crate::server::calls::handlers;
 use crate::server::conns::StreamUse;
 use crate::server::context::{Next, context};
+use crate::server::forwarding::node_proof;
 use crate::server::relay;
 use crate::server::relay::calls::RelayRequest;
 use crate::server::relay::node_sessions::NO_PATH;
@@ -90,6 +91,13 @@ impl Server {
             }
         }
         self.health.check_soon();
+    }
+
+    /// Returns whether a relay keeps a connection's credential although a reply has proven `node`. Replies to a node's
+    /// calls arrive in any order.
+    pub(super) fn knows_better_credential(&mut self, conn: ConnId, node: &api::ProvenNode) -> bool {
+        let caller = self.conns.caller_of(conn).filter(|_| self.settings.is_relay());
+        caller.is_some_and(|caller| caller.proven_node.as_ref().is_some_and(|known| node_proof::is_better(known, node)))
     }
 
     /// Finds the method of a streaming call. A relay passes on any that a server sends to a node.

@@ -5,7 +5,7 @@ mod callers;
 mod calls;
 pub(super) mod moves;
 mod node_calls;
-mod node_proof;
+pub(super) mod node_proof;
 mod node_search;
 mod own_sessions;
 mod routing;

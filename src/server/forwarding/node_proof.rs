@@ -18,13 +18,22 @@ use crate::state::State;
 
 use super::callers::effects_of;
 
-/// Returns whether a relay forwards this blocking query without its wait, because the reply will prove the node.
+/// Returns whether a relay forwards this blocking query without its wait, because the reply will prove the node or add
+/// its secret to an identity.
 pub(super) fn is_wanted(active: &ActiveCall, settings: &Settings, state: &State) -> bool {
-    settings.is_relay()
-        && active.fields.min_query_index > 0
-        && active.query.method.name == "Node.GetClientAllocs"
-        && active.query.caller.proven_node.is_none()
-        && proven_by(&effects_of(active, &settings.region, state)).is_some()
+    if !settings.is_relay() || active.fields.min_query_index == 0 || active.query.method.name != "Node.GetClientAllocs"
+    {
+        return false;
+    }
+    let known = active.query.caller.proven_node.as_ref();
+    proven_by(&effects_of(active, &settings.region, state))
+        .is_some_and(|shown| known.is_none_or(|known| is_better(shown, known)))
+}
+
+/// Returns whether `one` has a node's secret and `other` only that node's identity. The secret does not expire, and
+/// Nomad 1.11.3 and 2.0.0 accept no introduction without it. Like Nomad, this takes every UUID for a secret.
+pub(in crate::server) fn is_better(one: &ProvenNode, other: &ProvenNode) -> bool {
+    one.id == other.id && is_uuid(&one.secret_id) && !is_uuid(&other.secret_id)
 }
 
 /// Continues a query whose first reply has proven its node with `effects`. The caller does not get that reply.
@@ -40,7 +49,7 @@ fn proven_by(effects: &[Effect]) -> Option<&ProvenNode> {
 
 /// Returns the node that an accepted heartbeat proves, with the heartbeat's token as its credential.
 ///
-/// Returns `None` if the connection has already shown the node's secret, which unlike an identity does not expire.
+/// Returns `None` if the connection has already shown the node's secret.
 pub(super) fn by_heartbeat(query: &Query, id: &Arc<str>) -> Option<ProvenNode> {
     let has_secret = query.caller.proven_node.as_ref().is_some_and(|node| node.id == *id && is_uuid(&node.secret_id));
     let token = text_at(&query.body, &["AuthToken"]).filter(|token| !has_secret && !token.is_empty())?;

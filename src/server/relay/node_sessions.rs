@@ -146,9 +146,11 @@ impl NodeSessions {
             self.by_node.insert(Arc::clone(node_id), NodeSession::new(cx.now, node.clone()));
         }
         self.step(cx, node_id, |one, step| {
-            one.node = node;
             if has_registered {
+                one.node = node;
                 one.on_registered(step);
+            } else {
+                one.on_proven(step, node);
             }
         });
     }

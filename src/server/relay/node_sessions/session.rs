@@ -11,6 +11,7 @@ use crate::base::id::ConnId;
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
 use crate::server::forwarding::moves::{Move, MoveKind};
+use crate::server::forwarding::node_proof::is_better;
 
 /// Bounds of the exponential backoff between attempts.
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);
@@ -73,7 +74,7 @@ struct Attempt {
 /// The session of one node.
 #[derive(Debug)]
 pub(super) struct NodeSession {
-    /// The node and its most recent credential.
+    /// The node and its secret, or else its most recent identity.
     pub(super) node: ProvenNode,
     link: Option<Link>,
     attempt: Option<Attempt>,
@@ -263,6 +264,18 @@ impl NodeSession {
             self.fail_attempt(step, error);
         } else if self.link.as_ref().is_some_and(|link| link.conn == conn) {
             self.drop_link(step);
+        }
+    }
+
+    /// Takes a credential that a server has accepted from the node. A secret ends the backoff of a session that has
+    /// only had an identity, which may be what the servers refuse.
+    pub(super) fn on_proven(&mut self, step: &mut Step<'_>, node: ProvenNode) {
+        if is_better(&node, &self.node) && self.link.is_none() {
+            self.failures = self.failures.min(1);
+            self.due = if self.attempt.is_some() { self.due } else { Some(step.now) };
+        }
+        if !is_better(&self.node, &node) {
+            self.node = node;
         }
     }
 

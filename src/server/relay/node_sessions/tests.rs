@@ -199,3 +199,19 @@ fn a_node_that_registers_is_introduced_again_one_call_at_a_time() {
     assert_eq!(rig.next(), ["retire 1"], "an introduction without an answer");
     assert_eq!(rig.next(), ["dial b"]);
 }
+
+#[test]
+fn a_secret_replaces_an_identity_at_once_but_not_the_reverse() {
+    const SECRET: &str = "00000000-0000-4000-8000-000000000000";
+    let mut rig = Rig::new();
+    rig.next();
+    rig.connect("a", 1);
+    rig.answer(1, Err("node secret ID does not match"));
+    for (shown, kept, is_due) in
+        [("a.newer.identity", "a.newer.identity", false), (SECRET, SECRET, true), ("an.other.identity", SECRET, true)]
+    {
+        let node = ProvenNode { secret_id: shown.into(), ..rig.session.node.clone() };
+        rig.step(|one, step| one.on_proven(step, node));
+        assert_eq!((&*rig.session.node.secret_id, rig.wait_time().is_zero()), (kept, is_due));
+    }
+}

@@ -195,10 +195,10 @@ func TestAnyMethodPassesFromAServerToANode(t *testing.T) {
 func TestANodeSessionLeavesADeadOrSilentServer(t *testing.T) {
 	t.Parallel()
 	c, r, n, at := reachedNode(t, "")
-	frozen, last := c.others(at)[0], c.others(at)[1]
-	c.locked(func() { c.leader = last })
-	// The session may try the frozen server first, which accepts the connection and never answers.
-	frozen.freeze()
+	// The session may try the frozen server first, which accepts the connection and never answers. No election
+	// replaces it as the leader.
+	frozen := c.others(at)[0]
+	c.locked(func() { c.leader, frozen.thawed = frozen, make(chan struct{}) })
 	at.kill()
 	awaitReach(t, c.callNode, n, "at the last server")
 	eventually(t, reachLimit, "the move is counted", func() bool { return r.counter(t, movesDone) >= 1 })

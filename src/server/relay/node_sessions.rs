@@ -109,7 +109,7 @@ impl NodeSessions {
                 cx.outputs.log_limited(cx.now, Cause::Dialled, Level::Warn, text);
             }
             Action::Arrived { moving, to } => {
-                let bytes = self.by_node.get(node_id).map_or(0, |one| introduction(cx, &one.node).len());
+                let bytes = self.by_node.get(node_id).map_or(0, |one| introduction(cx, &one.node, false).len());
                 let result = MoveResult::Arrived { to: &to, bytes };
                 moving.report(cx.outputs, cx.now, format_args!("node_id={node_id}"), result);
             }
@@ -184,7 +184,10 @@ impl NodeSessions {
         }
         for (node_id, conn) in std::mem::take(&mut self.introductions) {
             let Some(one) = self.by_node.get(&node_id) else { continue };
-            let (body, purpose) = (introduction(cx, &one.node), Purpose::NodeSession(Arc::clone(&node_id), conn));
+            // A stale read needs no leader, which may have been lost together with the session. A holdfast server that
+            // lags would answer one without tying the connection to the node, where Nomad refuses it.
+            let body = introduction(cx, &one.node, servers.are_nomad && one.is_moving());
+            let purpose = Purpose::NodeSession(Arc::clone(&node_id), conn);
             if outbound.call_over(cx.now, &mut cx.conns.table, conn, purpose, ("Node.GetClientAllocs", &body)).is_none()
             {
                 self.on_ended(cx, &node_id, conn);
@@ -256,9 +259,9 @@ impl NodeSessions {
 
 /// Returns the body of the query by which a server learns which node a connection leads to. Every node makes this
 /// query, and it changes nothing.
-fn introduction(cx: &ServerContext<'_>, node: &ProvenNode) -> Vec<u8> {
+fn introduction(cx: &ServerContext<'_>, node: &ProvenNode, allow_stale: bool) -> Vec<u8> {
     let (region, secret_id) = (cx.settings.region.clone(), node.secret_id.to_string());
-    let query = QueryOptions { region, auth_token: secret_id.clone(), ..QueryOptions::default() };
+    let query = QueryOptions { region, allow_stale, auth_token: secret_id.clone(), ..QueryOptions::default() };
     NodeSpecificRequest { node_id: node.id.to_string(), secret_id, query }.to_bytes()
 }
 

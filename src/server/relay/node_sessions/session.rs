@@ -10,6 +10,7 @@ use crate::api::ProvenNode;
 use crate::base::id::ConnId;
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
+use crate::base::uuid::is_uuid;
 use crate::server::forwarding::moves::{Move, MoveKind};
 use crate::server::forwarding::node_proof::is_better;
 
@@ -24,6 +25,9 @@ pub(super) const ATTEMPT_LIMIT: Duration = Duration::from_secs(3);
 const LIMIT_FACTOR_MAX: u32 = 4;
 /// Time that a connection must last to reset the backoff, since a server may accept sessions and drop them at once.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(5);
+/// Time for which a node that has shown only its identity may yet show its secret before the first attempt. An agent
+/// asks for its allocations, with the secret, as soon as a heartbeat has succeeded.
+const SECRET_WAIT: Duration = Duration::from_millis(500);
 /// Error of an attempt or introduction that has reached its limit.
 const TIMED_OUT: &str = "no answer in time";
 
@@ -93,13 +97,14 @@ pub(super) struct NodeSession {
 }
 
 impl NodeSession {
-    /// Creates a session whose first attempt is due at once.
+    /// Creates a session whose first attempt is due at once, if the node has shown its secret.
     pub(super) fn new(now: Instant, node: ProvenNode) -> NodeSession {
+        let due = Some(if is_uuid(&node.secret_id) { now } else { now + SECRET_WAIT });
         NodeSession {
             node,
             link: None,
             attempt: None,
-            due: Some(now),
+            due,
             moving: None,
             failed: Vec::new(),
             failures: 0,
@@ -126,6 +131,11 @@ impl NodeSession {
     /// Whether no server can reach the node, for a reason other than that the session is new.
     pub(super) fn is_failing(&self) -> bool {
         self.link.is_none() && self.failures > 0
+    }
+
+    /// Whether the session is replacing a connection, so that the servers have known the node for some time.
+    pub(super) fn is_moving(&self) -> bool {
+        self.moving.is_some()
     }
 
     /// Returns the session's connections.

@@ -33,44 +33,54 @@ func servedBy(r *relay, stale bool) (string, error) {
 	return reply.ServedBy, err
 }
 
-// expectAnswersElsewhere freezes a server, and expects answers to the calls that are made at that moment.
-func expectAnswersElsewhere(t *testing.T, c *standIn, r *relay, n *relayedNode, frozen *standInServer) {
+// steerTo moves the relay's traffic until this server gets it.
+func steerTo(t *testing.T, c *standIn, r *relay, s *standInServer) {
 	t.Helper()
-	frozen.freeze()
-	results := make(chan error, 3)
-	go func() { results <- n.beat() }()
-	for _, stale := range []bool{true, false} {
-		go func() {
-			_, err := servedBy(r, stale)
-			results <- err
-		}()
-	}
-	within(t, leaveLimit, "a heartbeat and two reads", func() error { return errors.Join(<-results, <-results, <-results) })
-	awaitReach(t, c.callNode, n, "at a server that runs")
-	eventually(t, leaveLimit, "the server is listed as dead", func() bool { return !r.table(t)[frozen.address].Alive })
-	frozen.thaw()
-	eventually(t, 20*time.Second, "the server is listed as alive", func() bool { return r.table(t)[frozen.address].Alive })
+	eventually(t, 20*time.Second, "the relay uses the server", func() bool {
+		address, err := servedBy(r, true)
+		if err == nil && address != s.address {
+			r.move(t, c.server(address))
+		}
+		return address == s.address
+	})
 }
 
-func TestAFrozenNomadFollowerCostsSeconds(t *testing.T) {
+func TestAFrozenNomadServerCostsSeconds(t *testing.T) {
 	t.Parallel()
-	c, r := relayToStandIn(t)
-	r.move(t, c.currentLeader())
-	n := startNode(t, r, 1, false, true)
-	awaitReach(t, c.callNode, n, "at first")
-	address, err := servedBy(r, true)
-	if err != nil || c.server(address) == c.currentLeader() {
-		t.Fatalf("a stale read was not served by a follower: %q %v", address, err)
-	}
-	expectAnswersElsewhere(t, c, r, n, c.server(address))
-}
+	// Server 0 leads.
+	for name, servers := range map[string]struct{ used, frozen int }{
+		"follower": {1, 1}, "leader": {0, 0}, "leader behind a follower": {2, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c, r := relayToStandIn(t)
+			steerTo(t, c, r, c.servers[servers.used])
+			n := startNode(t, r, 1, false, true)
+			awaitReach(t, c.callNode, n, "at first")
 
-func TestAFrozenNomadLeaderCostsSeconds(t *testing.T) {
-	t.Parallel()
-	c, r := relayToStandIn(t)
-	n := startNode(t, r, 1, false, true)
-	awaitReach(t, c.callNode, n, "at first")
-	expectAnswersElsewhere(t, c, r, n, c.currentLeader())
+			frozen := c.servers[servers.frozen]
+			frozen.freeze()
+			results := make(chan error, 3)
+			go func() { results <- n.beat() }()
+			for _, stale := range []bool{true, false} {
+				go func() {
+					_, err := servedBy(r, stale)
+					results <- err
+				}()
+			}
+			within(t, leaveLimit, "a heartbeat and two reads", func() error {
+				return errors.Join(<-results, <-results, <-results)
+			})
+			awaitReach(t, c.callNode, n, "at a server that runs")
+			if servers.used != servers.frozen {
+				return
+			}
+			isAlive := func() bool { return r.table(t)[frozen.address].Alive }
+			eventually(t, leaveLimit, "the server is listed as dead", func() bool { return !isAlive() })
+			frozen.thaw()
+			eventually(t, 20*time.Second, "the server is listed as alive", isAlive)
+		})
+	}
 }
 
 // The stand-in's servers list their peers in three different orders.

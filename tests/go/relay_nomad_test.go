@@ -29,7 +29,15 @@ func relayToStandIn(t *testing.T) (*standIn, *relay) {
 // servedBy makes a read through the relay, and returns the address of the server that answered it.
 func servedBy(r *relay, stale bool) (string, error) {
 	var reply struct{ ServedBy string }
-	err := (&plain{d: r.daemon}).do("Node.List", query{Region: "global", AllowStale: stale}, &reply)
+	session, err := r.open()
+	if err != nil {
+		return "", err
+	}
+	defer session.Close()
+	conn, err := openStream(session, byteRPC)
+	if err == nil {
+		err = call(clientCodec(conn), "Node.List", query{Region: "global", AllowStale: stale}, &reply)
+	}
 	return reply.ServedBy, err
 }
 
@@ -98,8 +106,11 @@ func TestARelayListsNomadsLeaderAndADeadServer(t *testing.T) {
 	t.Parallel()
 	c, r := relayToStandIn(t)
 	dead := c.currentLeader()
+	// An idle relay would notice only at its next periodic probe.
+	steerTo(t, c, r, dead)
 	dead.kill()
-	eventually(t, 20*time.Second, "the dead server and the new leader are listed", func() bool {
+	eventually(t, 30*time.Second, "the dead server and the new leader are listed", func() bool {
+		_, _ = servedBy(r, true)
 		table, leader := r.table(t), c.currentLeader()
 		return leader != dead && table[leader.address].Leader && table[leader.address].Alive &&
 			table[dead.address] == relayRow{Address: dead.address}

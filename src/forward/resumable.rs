@@ -34,6 +34,11 @@ pub struct ResumableStream {
     is_refused: bool,
     /// Whether the final message has arrived, so that the stream must not be resumed.
     is_over: bool,
+    /// Number of messages of entry `seen` that the client has received from Nomad servers, which may split an entry
+    /// over several and do not mark the last. It is 0 with holdfast servers.
+    parts_passed: usize,
+    /// Number of messages of that entry that the current server has sent.
+    parts_read: usize,
 }
 
 impl ResumableStream {
@@ -70,7 +75,7 @@ impl ResumableStream {
         self.is_fresh = true;
         let Some(seen) = self.seen else { return Arc::clone(&self.argument) };
         let Ok(asked) = EventStreamRequest::from_bytes(&self.argument) else { return Arc::clone(&self.argument) };
-        let next = i64::try_from(seen.saturating_add(1)).unwrap_or(i64::MAX);
+        let next = i64::try_from(seen.saturating_add(u64::from(self.parts_passed == 0))).unwrap_or(i64::MAX);
         let index = if asked.index > next { asked.index } else { next };
         EventStreamRequest { index, ..asked }.to_bytes().into()
     }
@@ -92,6 +97,9 @@ impl ResumableStream {
 
     fn filter_message(&mut self, message: &[u8]) -> Result<Option<Arc<[u8]>>, DecodeError> {
         let is_first = std::mem::take(&mut self.is_fresh);
+        if is_first {
+            self.parts_read = 0;
+        }
         let EventStreamWrapper { error, event } = EventStreamWrapper::from_bytes(message)?;
         let document = event.unwrap_or_default().data.0;
         if let Some(error) = error {
@@ -109,11 +117,25 @@ impl ResumableStream {
             self.seen = self.seen.max(Some(index));
             return Ok((!had_begun).then(|| if self.is_passed_on { message.into() } else { heartbeat_message() }));
         }
+        if rest.is_empty() && self.seen <= Some(index) {
+            return Ok(self.is_new_part(index).then(|| message.into()));
+        }
         if self.seen.is_some_and(|seen| index <= seen) {
             return Ok(None);
         }
-        self.seen = Some(index);
+        (self.seen, self.parts_passed) = (Some(index), 0);
         Ok(Some(message.into()))
+    }
+
+    /// Counts a Nomad server's message of the entry `seen` or of a later one. Returns whether the client lacks it.
+    fn is_new_part(&mut self, index: u64) -> bool {
+        if self.seen.replace(index) != Some(index) {
+            (self.parts_passed, self.parts_read) = (0, 0);
+        }
+        self.parts_read += 1;
+        let is_new = self.parts_read > self.parts_passed;
+        self.parts_passed = self.parts_passed.max(self.parts_read);
+        is_new
     }
 }
 
@@ -171,6 +193,16 @@ mod tests {
 
     fn index_asked(argument: &[u8]) -> i64 {
         EventStreamRequest::from_bytes(argument).unwrap().index
+    }
+
+    #[test]
+    fn every_part_of_a_nomad_entry_is_passed_on_once() {
+        let part = |topic: &str| wrap(format!("{{\"Events\":[{{\"Topic\":\"{topic}\"}}],\"Index\":12}}").into_bytes());
+        let parts = [part("Job"), part("Evaluation"), part("Node")];
+        let mut carriage = carriage(0);
+        assert_eq!(carriage.take(&parts[..2].concat(), 1000).unwrap(), parts[..2]);
+        assert_eq!(index_asked(&carriage.go_on()), 12);
+        assert_eq!(carriage.take(&parts.concat(), 1000).unwrap(), parts[2..]);
     }
 
     // R4.17

@@ -23,6 +23,8 @@ use crate::base::secret;
 
 use self::blocks::{Block, blocks};
 
+#[cfg(feature = "server")]
+pub(crate) use self::der::rsa_numbers;
 #[doc(hidden)]
 pub use crate::wire::compat::pem::*;
 

@@ -113,6 +113,8 @@ pub struct HttpInfo {
     pub is_loopback: bool,
     /// Whether the web UI is enabled.
     pub ui: bool,
+    /// Whether this process is a relay in front of Nomad servers.
+    pub fronts_nomad: bool,
 }
 
 /// Decides how to serve a request. Never fails: a malformed request yields an error response.
@@ -154,7 +156,10 @@ fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool) -> PlanResult {
     };
     let (path, parts) = match found {
         RouteMatch::Here(path, parts) => (path, parts),
-        RouteMatch::NotServed => return Err(Box::new(not_served(request))),
+        RouteMatch::NotServed => return Err(Box::new(not_served(request, facts))),
+        RouteMatch::Nothing if facts.fronts_nomad && request.path.starts_with("/.well-known/") => {
+            return Err(Box::new(not_served(request, facts)));
+        }
         RouteMatch::Nothing => return Err(Box::new(empty_reply(404))),
     };
     if let Some(reply) = preflight(request, cors) {
@@ -165,6 +170,9 @@ fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool) -> PlanResult {
     let query = Query::parse(&request.query)?;
     if matches!(&*request.method, "PUT" | "POST" | "DELETE") {
         query.check_write(&request.path)?;
+    }
+    if facts.fronts_nomad {
+        refuse_extensions(request, &query)?;
     }
     let view = RenderOptions {
         pretty: query.flag("pretty"),
@@ -225,8 +233,22 @@ pub fn render_stream_error(code: i64, text: &str) -> HttpReply {
 }
 
 /// Returns the 501 response for a path that Nomad serves and holdfast does not.
-fn not_served(request: &HttpRequest) -> HttpReply {
-    text_reply(501, &format!("not served by holdfast: {} {}", request.method, request.path))
+fn not_served(request: &HttpRequest, facts: &HttpInfo) -> HttpReply {
+    let hint = match facts.fronts_nomad {
+        true => "; this is a relay in front of Nomad servers: use the HTTP port of the local Nomad agent",
+        false => "",
+    };
+    text_reply(501, &format!("not served by holdfast: {} {}{hint}", request.method, request.path))
+}
+
+/// Refuses a request that relies on a guarantee of holdfast servers, which a Nomad server would silently ignore.
+fn refuse_extensions(request: &HttpRequest, query: &Query<'_>) -> Result<(), reply::Refusal> {
+    let parameter = ["fence", "keep-items"].into_iter().find(|name| request.method != "GET" && query.has(name));
+    let is_sent = |name: &&str| request.headers.iter().any(|(sent, _)| sent.eq_ignore_ascii_case(name));
+    match parameter.or_else(|| [SESSION, SEQUENCE].into_iter().find(is_sent)) {
+        Some(name) => Err(refusal(501, &format!("the servers are Nomad's, which ignore {name}: nothing was sent"))),
+        None => Ok(()),
+    }
 }
 
 /// Whether a path allows cross-origin access.

@@ -208,6 +208,14 @@ wire_structs! {
         /// The region to search.
         region: String = "Region",
     }
+    /// Arguments of Agent.Host.
+    pub struct HostRequest {
+        /// ID of the node to ask.
+        node_id: String = "NodeID",
+        /// Name or ID of the server to ask, or `leader`.
+        server_id: String = "ServerID",
+        ..query: QueryOptions,
+    }
     /// Arguments of NodeMeta.Apply.
     pub struct NodeMetaApplyRequest {
         /// ID of the node.

@@ -32,7 +32,13 @@ pub(in crate::server) struct CachedResponse {
 impl HttpState {
     pub(in crate::server) fn new(region: &str, visitors: OriginPolicy, ui: bool) -> HttpState {
         HttpState {
-            facts: HttpInfo { region: region.into(), visitors: Arc::new(visitors), is_loopback: false, ui },
+            facts: HttpInfo {
+                region: region.into(),
+                visitors: Arc::new(visitors),
+                is_loopback: false,
+                ui,
+                fronts_nomad: false,
+            },
             packer: Compressor::default(),
             date_second: i64::MIN,
             date: String::new(),

@@ -43,6 +43,15 @@ fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     Some((tag, inside, rest))
 }
 
+/// Returns the modulus and the exponent of an RSA public key in PKCS#1 form, without leading zeros.
+#[cfg(feature = "server")]
+pub(crate) fn rsa_numbers(der: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (SEQUENCE, numbers, []) = element(der)? else { return None };
+    let (INTEGER, modulus, rest) = element(numbers)? else { return None };
+    let (INTEGER, exponent, []) = element(rest)? else { return None };
+    Some((modulus.strip_prefix(&[0]).unwrap_or(modulus), exponent.strip_prefix(&[0]).unwrap_or(exponent)))
+}
+
 /// Whether `der` is a complete SEQUENCE of definite length. Trailing bytes are allowed only if `more_may_follow`.
 pub(super) fn is_whole(der: &[u8], more_may_follow: bool) -> bool {
     der.get(1) != Some(&0x80)

@@ -12,8 +12,9 @@ use crate::wire::body::status::{Member, ServerMembersResponse};
 use crate::wire::http::HttpReply;
 use crate::wire::json::{JsonStyle, go_time_text, push_go_duration, push_json_string};
 use crate::wire::msgpack::{Bytes, Decoder, Encoder, Msg, Result};
+use crate::wire::pem::rsa_numbers;
 
-use super::{NIL, is_nil, json_of, split};
+use super::{NIL, is_nil, json_of, nomad, split};
 use crate::api::auth::identity::{JWKS_MAX_AGE_SECONDS, base64url};
 use crate::api::http::reply::{json_reply, read_headers, text_reply};
 
@@ -137,7 +138,18 @@ pub(in crate::api::http) fn jwks(body: &[u8], pretty: bool) -> Result<HttpReply>
     Ok(reply)
 }
 
+/// Encodes a key: Ed25519 as holdfast makes them, or RSA as Nomad does (RFC 7518 section 6.3.1).
 fn jwk(key: &PublicKey) -> String {
+    if let Some((modulus, exponent)) = rsa_numbers(&key.public_key.0).filter(|_| key.algorithm != "EdDSA") {
+        return format!(
+            "{{\"use\":{},\"kty\":\"RSA\",\"kid\":{},\"alg\":{},\"n\":\"{}\",\"e\":\"{}\"}}",
+            quoted(&key.usage),
+            quoted(&key.key_id),
+            quoted(&key.algorithm),
+            base64url(modulus),
+            base64url(exponent)
+        );
+    }
     let x = base64url(&key.public_key.0);
     format!(
         "{{\"use\":{},\"kty\":\"OKP\",\"kid\":{},\"crv\":\"Ed25519\",\"alg\":{},\"x\":\"{x}\"}}",
@@ -151,7 +163,7 @@ fn jwk(key: &PublicKey) -> String {
 pub(in crate::api::http) fn node(body: &[u8], pretty: bool) -> Result<HttpReply> {
     let ([node], meta) = split(body, ["Node"])?;
     let mut reply = match node.filter(|_| !is_nil(node)) {
-        Some(node) => json_reply(200, json_of(&with_drain(node)?, JsonStyle::PUBLIC)?, pretty),
+        Some(node) => json_reply(200, json_of(&with_drain(&nomad::public_form(node)?)?, JsonStyle::PUBLIC)?, pretty),
         None => text_reply(404, "node not found"),
     };
     reply.headers.extend(read_headers(&meta));

@@ -5,6 +5,7 @@
 
 mod acl;
 mod agent;
+mod nomad;
 mod session;
 mod var;
 
@@ -175,6 +176,7 @@ pub(super) fn error(view: &RenderOptions, text: &str) -> HttpReply {
         Rendering::Caller if text.ends_with("ACL token not found") || text.contains("parse signed token") => {
             text_reply(403, "Permission denied")
         }
+        _ if nomad::lacks_extension(text) => text_reply(501, nomad::NO_EXTENSIONS),
         _ => error_reply(text),
     };
     if is_leaderless(text) && reply.status >= 500 {
@@ -232,6 +234,8 @@ fn style_of(field: &str) -> JsonStyle {
     match field {
         "Lock" | "Locks" | "Sessions" => DURATION_STRINGS,
         "Nodes" => NODES,
+        "Allocs" | "Allocations" => nomad::ALLOCATIONS,
+        "Jobs" => nomad::JOBS,
         _ => JsonStyle::PUBLIC,
     }
 }
@@ -247,6 +251,9 @@ fn headers(heads: MetaHeaders, body: &[u8]) -> Result<Vec<(&'static str, String)
 fn list(body: &[u8], field: &str, pretty: bool) -> Result<HttpReply> {
     let ([value], meta) = split(body, [field])?;
     let json = match value.filter(|value| *value != NIL) {
+        Some(value) if matches!(field, "Allocs" | "Allocations" | "Nodes" | "Volumes") => {
+            json_of(&nomad::public_form(value)?, style_of(field))?
+        }
         Some(value) => json_of(value, style_of(field))?,
         None => "[]".to_owned(),
     };

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 
 use crate::wire::body::agent::MonitorRequest;
 use crate::wire::body::event::EventStreamRequest;
-use crate::wire::body::node_call::NodeSpecificRequest;
 use crate::wire::body::query::GenericRequest;
 
 use super::{PlanResult, Route, RouteRequest};
 use crate::api::http::query::parse_int;
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, Refusal, json_reply, refusal};
+use crate::api::http::shapes::HostRequest;
 use crate::api::http::{Plan, StreamBody};
 
 /// Below `/v1/status`.
@@ -48,6 +48,7 @@ pub(super) static AGENT: &[Route] = &[
 
 /// Answers with the fixed JSON `none`, since holdfast has no scheduler workers.
 fn no_workers(ask: &RouteRequest<'_>, none: &str) -> PlanResult {
+    ask.not_for_nomad()?;
     ask.only_read_here()?;
     Ok(Plan::Reply(json_reply(200, none.to_owned(), ask.view.pretty)))
 }
@@ -111,6 +112,7 @@ fn agent_self(ask: &RouteRequest<'_>) -> PlanResult {
 
 /// Refuses `/v1/agent/servers`: only client agents keep a server list.
 fn servers(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.not_for_nomad()?;
     match ask.method() {
         "GET" | "PUT" | "POST" => Err(refusal(501, INVALID_METHOD)),
         _ => Err(refusal(405, INVALID_METHOD)),
@@ -118,6 +120,7 @@ fn servers(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 fn join(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.not_for_nomad()?;
     ask.put_only()?;
     if !ask.query.has("address") {
         return Err(refusal(400, "missing address to join"));
@@ -126,6 +129,7 @@ fn join(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 fn force_leave(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.not_for_nomad()?;
     ask.put_only()?;
     if ask.query.non_empty("node").is_none() {
         return Err(refusal(400, "missing node to force leave"));
@@ -139,11 +143,15 @@ fn reload(ask: &RouteRequest<'_>) -> PlanResult {
     ask.call("Holdfast.Reload", &GenericRequest { query: ask.local()? }, Rendering::Empty(MetaHeaders::None))
 }
 
-/// Requests a node's host information.
+/// Requests the host information of a node or of a Nomad server.
 fn host(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    let arguments =
-        NodeSpecificRequest { node_id: ask.query.text("node_id"), secret_id: String::new(), query: ask.read()? };
+    let (node_id, server_id) = (ask.query.text("node_id"), ask.query.text("server_id"));
+    if node_id.is_empty() && server_id.is_empty() {
+        // The request is about the local host, but an arbitrary server would answer it.
+        ask.not_for_nomad()?;
+    }
+    let arguments = HostRequest { node_id, server_id, query: ask.read()? };
     ask.call("Agent.Host", &arguments, Rendering::Whole(MetaHeaders::None))
 }
 

@@ -6,6 +6,7 @@
 
 mod acl;
 mod agent;
+mod jobs;
 mod nodes;
 mod operator;
 mod others;
@@ -60,14 +61,14 @@ static GROUPS: &[RouteGroup] = &[
     RouteGroup { segment: "operator", paths: operator::OPERATOR },
     RouteGroup { segment: "system", paths: operator::SYSTEM },
     RouteGroup { segment: "search", paths: others::SEARCH },
-    RouteGroup { segment: "jobs", paths: others::JOBS },
-    RouteGroup { segment: "allocations", paths: others::ALLOCATIONS },
-    RouteGroup { segment: "evaluations", paths: others::EVALUATIONS },
-    RouteGroup { segment: "deployments", paths: others::DEPLOYMENTS },
-    RouteGroup { segment: "services", paths: others::SERVICES },
-    RouteGroup { segment: "volumes", paths: others::VOLUMES },
-    RouteGroup { segment: "plugins", paths: others::PLUGINS },
-    RouteGroup { segment: "scaling", paths: others::SCALING },
+    RouteGroup { segment: "jobs", paths: jobs::JOBS },
+    RouteGroup { segment: "allocations", paths: jobs::ALLOCATIONS },
+    RouteGroup { segment: "evaluations", paths: jobs::EVALUATIONS },
+    RouteGroup { segment: "deployments", paths: jobs::DEPLOYMENTS },
+    RouteGroup { segment: "services", paths: jobs::SERVICES },
+    RouteGroup { segment: "volumes", paths: jobs::VOLUMES },
+    RouteGroup { segment: "plugins", paths: jobs::PLUGINS },
+    RouteGroup { segment: "scaling", paths: jobs::SCALING },
 ];
 
 /// Segments after `/v1` that Nomad serves and holdfast does not.
@@ -233,9 +234,21 @@ impl RouteRequest<'_> {
     /// Refuses any method but GET, for a resource that is writable in Nomad only: writes get 501, other methods 405.
     pub(super) fn only_read_here(&self) -> Result<(), Refusal> {
         match self.method() {
-            "PUT" | "POST" | "DELETE" => Err(not_served(self.request).into()),
+            "PUT" | "POST" | "DELETE" => Err(not_served(self.request, self.facts).into()),
             _ => self.get_only(),
         }
+    }
+
+    /// Refuses a request in front of Nomad servers, for a path whose answer only a Nomad agent knows.
+    pub(super) fn not_for_nomad(&self) -> Result<(), Refusal> {
+        if self.facts.fronts_nomad { Err(not_served(self.request, self.facts).into()) } else { Ok(()) }
+    }
+
+    /// Returns the value of a boolean parameter that selects fields of a list, or `None` if it is absent.
+    pub(super) fn selects(&self, name: &str) -> Result<Option<bool>, Refusal> {
+        self.query.bool(name).map_err(|error| {
+            refusal(400, &format!("Failed to parse value of {name:?} ({}) as a bool: {error}", self.query.text(name)))
+        })
     }
 
     /// Refuses any method but PUT and POST, which mean the same.

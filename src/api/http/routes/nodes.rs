@@ -25,7 +25,7 @@ pub(in crate::api::http) static NODES: &[Route] = &[Route { pattern: "", plan: l
 pub(super) static NODE: &[Route] = &[
     Route { pattern: "pools", plan: pools },
     Route { pattern: "pool/:/nodes", plan: nodes_of_pool },
-    Route { pattern: "pool/:/jobs", plan: jobs_of_pool },
+    Route { pattern: "pool/:/jobs", plan: super::jobs::of_pool },
     Route { pattern: "pool/:", plan: pool },
     Route { pattern: ":/allocations", plan: allocations },
     Route { pattern: ":/drain", plan: drain },
@@ -46,6 +46,11 @@ pub(super) static CLIENT: &[Route] = &[
 
 fn list(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
+    ask.call("Node.List", &NodeListRequest { query: ask.read()?, list: list_fields(ask)? }, Rendering::List("Nodes"))
+}
+
+/// Returns the optional fields that a list of nodes is asked to include.
+fn list_fields(ask: &RouteRequest<'_>) -> Result<NodeListFields, Refusal> {
     let wanted = |name: &str| match ask.query.bool(name) {
         Ok(wanted) => Ok(wanted.unwrap_or(false)),
         Err(error) => {
@@ -56,10 +61,7 @@ fn list(ask: &RouteRequest<'_>) -> PlanResult {
             Err(refusal(400, &text))
         }
     };
-    let query = ask.read()?;
-    let fields = NodeItemFields { resources: wanted("resources")?, os: wanted("os")? };
-    let arguments = NodeListRequest { query, list: NodeListFields { fields: Some(fields) } };
-    ask.call("Node.List", &arguments, Rendering::List("Nodes"))
+    Ok(NodeListFields { fields: Some(NodeItemFields { resources: wanted("resources")?, os: wanted("os")? }) })
 }
 
 fn of_node(ask: &RouteRequest<'_>, node_id: &str) -> Result<NodeSpecificRequest, Refusal> {
@@ -187,14 +189,8 @@ fn pools(ask: &RouteRequest<'_>) -> PlanResult {
 fn nodes_of_pool(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
     let (name, query) = (ask.part(0).to_owned(), ask.read()?);
-    let arguments = NodePoolNodesRequest { name, query, ..NodePoolNodesRequest::default() };
+    let arguments = NodePoolNodesRequest { name, query, list: list_fields(ask)? };
     ask.call("NodePool.ListNodes", &arguments, Rendering::List("Nodes"))
-}
-
-fn jobs_of_pool(ask: &RouteRequest<'_>) -> PlanResult {
-    ask.get_only()?;
-    let arguments = NodePoolRequest { name: ask.part(0).to_owned(), query: ask.read()? };
-    ask.call("NodePool.ListJobs", &arguments, Rendering::List("Jobs"))
 }
 
 fn pool(ask: &RouteRequest<'_>) -> PlanResult {

@@ -174,6 +174,7 @@ fn snapshot(ask: &RouteRequest<'_>) -> PlanResult {
 
 /// Answers 204, since there is no licence to read or install.
 fn license(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.not_for_nomad()?;
     ask.only_read_here()?;
     Ok(Plan::Reply(empty_reply(204)))
 }

@@ -1,4 +1,4 @@
-//! Routes for `/v1/search`, the always-empty lists, holdfast's own `/v1/holdfast`, and paths outside `/v1`.
+//! Routes for `/v1/search`, holdfast's own `/v1/holdfast`, and paths outside `/v1`.
 //!
 //! Source: Nomad `command/agent/http.go`, `search_endpoint.go`.
 
@@ -11,40 +11,10 @@ use super::{agent, nodes, sessions, vars};
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, refusal, text_reply};
 use crate::api::http::shapes::{self, SearchBody};
-use crate::api::http::{Plan, not_served, ui};
+use crate::api::http::{Plan, ui};
 
 /// Below `/v1/search`.
 pub(in crate::api::http) static SEARCH: &[Route] = &[Route { pattern: "", plan: search }];
-
-/// Below `/v1/jobs`: an empty list.
-pub(super) static JOBS: &[Route] = &[Route { pattern: "", plan: |ask| empty_list(ask, "Job.List", "Jobs") }];
-
-/// Below `/v1/allocations`: an empty list.
-pub(super) static ALLOCATIONS: &[Route] =
-    &[Route { pattern: "", plan: |ask| empty_list(ask, "Alloc.List", "Allocations") }];
-
-/// Below `/v1/evaluations`: an empty list.
-pub(super) static EVALUATIONS: &[Route] =
-    &[Route { pattern: "", plan: |ask| empty_list(ask, "Eval.List", "Evaluations") }];
-
-/// Below `/v1/deployments`: an empty list.
-pub(super) static DEPLOYMENTS: &[Route] =
-    &[Route { pattern: "", plan: |ask| empty_list(ask, "Deployment.List", "Deployments") }];
-
-/// Below `/v1/services`: an empty list.
-pub(super) static SERVICES: &[Route] =
-    &[Route { pattern: "", plan: |ask| empty_list(ask, "ServiceRegistration.List", "Services") }];
-
-/// Below `/v1/volumes`: an empty list.
-pub(super) static VOLUMES: &[Route] = &[Route { pattern: "", plan: volumes }];
-
-/// Below `/v1/plugins`: an empty list.
-pub(super) static PLUGINS: &[Route] =
-    &[Route { pattern: "", plan: |ask| empty_list(ask, "CSIPlugin.List", "Plugins") }];
-
-/// Below `/v1/scaling`: an empty list.
-pub(super) static SCALING: &[Route] =
-    &[Route { pattern: "policies", plan: |ask| empty_list(ask, "Scaling.ListPolicies", "Policies") }];
 
 /// Below `/v1/holdfast`.
 pub(super) static HOLDFAST: &[Route] = &[
@@ -95,18 +65,6 @@ fn search(ask: &RouteRequest<'_>) -> PlanResult {
         &SearchRequest { context: body.context, query },
         Rendering::Whole(MetaHeaders::Read),
     )
-}
-
-fn empty_list(ask: &RouteRequest<'_>, method: &str, field: &'static str) -> PlanResult {
-    if ask.method() != "GET" {
-        return Err(Box::new(not_served(ask.request)));
-    }
-    ask.call(method, &GenericRequest { query: ask.read()? }, Rendering::List(field))
-}
-
-fn volumes(ask: &RouteRequest<'_>) -> PlanResult {
-    let method = if ask.query.get("type") == Some("host") { "HostVolume.List" } else { "CSIVolume.List" };
-    empty_list(ask, method, "Volumes")
 }
 
 fn connections(ask: &RouteRequest<'_>) -> PlanResult {

@@ -5,6 +5,7 @@ mod agent;
 mod common;
 mod guards;
 mod nodes;
+mod nomad;
 mod operator;
 mod origin_policy;
 mod sessions;
@@ -47,7 +48,16 @@ pub(super) fn request(line: &str, body: &str) -> HttpRequest {
 pub(super) fn planned_for(request: &HttpRequest) -> Plan {
     // With ACLs, as at the peer: what holds without them is in `origin_policy`.
     let visitors = OriginPolicy { acl_enabled: true, ..OriginPolicy::default() };
-    plan(request, &HttpInfo { region: Arc::from("west"), visitors: Arc::new(visitors), is_loopback: true, ui: true })
+    plan(
+        request,
+        &HttpInfo {
+            region: Arc::from("west"),
+            visitors: Arc::new(visitors),
+            is_loopback: true,
+            ui: true,
+            fronts_nomad: false,
+        },
+    )
 }
 
 /// The plan of a request line with a body.

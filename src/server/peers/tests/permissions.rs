@@ -213,7 +213,13 @@ fn methods() -> String {
 
 /// The methods that each path calls.
 fn paths() -> String {
-    let facts = http::HttpInfo { region: "global".into(), is_loopback: false, visitors: Arc::default(), ui: true };
+    let facts = http::HttpInfo {
+        region: "global".into(),
+        is_loopback: false,
+        visitors: Arc::default(),
+        ui: true,
+        fronts_nomad: false,
+    };
     let id = "id=a1b2c3d4-0001-0002-0003-00000000abcd";
     let queries = ["", id, "address=10.0.0.1:1&node=x&node_id=x", "lock-acquire", "lock-renew", "lock-release"];
     let bodies = [

@@ -1,0 +1,150 @@
+//! Routes for the lists of jobs and of what belongs to them. They are empty at holdfast servers, but a relay in front of
+//! Nomad returns real rows, so each passes on the parameters that select rows and fields.
+//!
+//! Source: Nomad's HTTP API documentation.
+
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire_structs;
+
+use super::{PlanResult, Route, RouteRequest};
+use crate::api::http::not_served;
+use crate::api::http::render::Rendering;
+use crate::api::http::reply::Refusal;
+
+/// Below `/v1/jobs`.
+pub(super) static JOBS: &[Route] = &[Route { pattern: "", plan: jobs }];
+
+/// Below `/v1/allocations`.
+pub(super) static ALLOCATIONS: &[Route] = &[Route { pattern: "", plan: allocations }];
+
+/// Below `/v1/evaluations`.
+pub(super) static EVALUATIONS: &[Route] = &[Route { pattern: "", plan: evaluations }];
+
+/// Below `/v1/deployments`.
+pub(super) static DEPLOYMENTS: &[Route] =
+    &[Route { pattern: "", plan: |ask| plain_list(ask, "Deployment.List", "Deployments") }];
+
+/// Below `/v1/services`.
+pub(super) static SERVICES: &[Route] =
+    &[Route { pattern: "", plan: |ask| plain_list(ask, "ServiceRegistration.List", "Services") }];
+
+/// Below `/v1/volumes`.
+pub(super) static VOLUMES: &[Route] = &[Route { pattern: "", plan: volumes }];
+
+/// Below `/v1/plugins`.
+pub(super) static PLUGINS: &[Route] =
+    &[Route { pattern: "", plan: |ask| plain_list(ask, "CSIPlugin.List", "Plugins") }];
+
+/// Below `/v1/scaling`.
+pub(super) static SCALING: &[Route] = &[Route { pattern: "policies", plan: scaling_policies }];
+
+wire_structs! {
+    /// The optional fields of a listed job.
+    pub struct JobFields {
+        /// The job's metadata.
+        meta: bool = "Meta",
+    }
+    /// Arguments of Job.List and NodePool.ListJobs.
+    pub struct JobListRequest {
+        /// Name of the pool, for NodePool.ListJobs.
+        name: String = "Name",
+        /// The optional fields to include.
+        fields: JobFields = "Fields",
+        ..query: QueryOptions,
+    }
+    /// The optional fields of a listed allocation.
+    pub struct AllocFields {
+        /// The allocated resources.
+        resources: bool = "Resources",
+        /// The states of the tasks.
+        task_states: bool = "TaskStates",
+    }
+    /// Arguments of Alloc.List.
+    pub struct AllocListRequest {
+        /// The optional fields to include.
+        fields: AllocFields = "Fields",
+        ..query: QueryOptions,
+    }
+    /// Arguments of Eval.List. An empty field selects all rows.
+    pub struct EvalListRequest {
+        /// ID of the job.
+        job: String = "FilterJobID",
+        /// Status of the evaluation.
+        status: String = "FilterEvalStatus",
+        ..query: QueryOptions,
+    }
+    /// Arguments of Scaling.ListPolicies. An empty field selects all rows.
+    pub struct ScalingListRequest {
+        /// ID of the job.
+        job: String = "Job",
+        /// Type of the policy.
+        kind: String = "Type",
+        ..query: QueryOptions,
+    }
+    /// Arguments of CSIVolume.List and HostVolume.List. An empty field selects all rows.
+    pub struct VolumeListRequest {
+        /// ID of the node.
+        node_id: String = "NodeID",
+        /// Name of the node pool, for host volumes.
+        node_pool: String = "NodePool",
+        /// ID of the plugin, for CSI volumes.
+        plugin_id: String = "PluginID",
+        ..query: QueryOptions,
+    }
+}
+
+/// Returns the query options of a list. Any method but GET gets 501, since Nomad accepts writes on these paths.
+fn options(ask: &RouteRequest<'_>) -> Result<QueryOptions, Refusal> {
+    if ask.method() == "GET" { ask.read() } else { Err(not_served(ask.request, ask.facts).into()) }
+}
+
+fn plain_list(ask: &RouteRequest<'_>, method: &str, field: &'static str) -> PlanResult {
+    ask.call(method, &GenericRequest { query: options(ask)? }, Rendering::List(field))
+}
+
+fn jobs(ask: &RouteRequest<'_>) -> PlanResult {
+    job_list(ask, "Job.List", options(ask)?)
+}
+
+/// GET `/v1/node/pool/:name/jobs`.
+pub(super) fn of_pool(ask: &RouteRequest<'_>) -> PlanResult {
+    ask.get_only()?;
+    job_list(ask, "NodePool.ListJobs", ask.read()?)
+}
+
+fn job_list(ask: &RouteRequest<'_>, method: &str, query: QueryOptions) -> PlanResult {
+    let fields = JobFields { meta: ask.selects("meta")?.unwrap_or(false) };
+    ask.call(method, &JobListRequest { name: ask.part(0).to_owned(), fields, query }, Rendering::List("Jobs"))
+}
+
+fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
+    let query = options(ask)?;
+    let fields = AllocFields {
+        resources: ask.selects("resources")?.unwrap_or(false),
+        task_states: ask.selects("task_states")?.unwrap_or(true),
+    };
+    ask.call("Alloc.List", &AllocListRequest { fields, query }, Rendering::List("Allocations"))
+}
+
+fn evaluations(ask: &RouteRequest<'_>) -> PlanResult {
+    let arguments =
+        EvalListRequest { job: ask.query.text("job"), status: ask.query.text("status"), query: options(ask)? };
+    ask.call("Eval.List", &arguments, Rendering::List("Evaluations"))
+}
+
+fn scaling_policies(ask: &RouteRequest<'_>) -> PlanResult {
+    let arguments =
+        ScalingListRequest { job: ask.query.text("job"), kind: ask.query.text("type"), query: options(ask)? };
+    ask.call("Scaling.ListPolicies", &arguments, Rendering::List("Policies"))
+}
+
+fn volumes(ask: &RouteRequest<'_>) -> PlanResult {
+    let method = if ask.query.get("type") == Some("host") { "HostVolume.List" } else { "CSIVolume.List" };
+    let arguments = VolumeListRequest {
+        node_id: ask.query.text("node_id"),
+        node_pool: ask.query.text("node_pool"),
+        plugin_id: ask.query.text("plugin_id"),
+        query: options(ask)?,
+    };
+    ask.call(method, &arguments, Rendering::List("Volumes"))
+}

@@ -190,6 +190,17 @@ fn the_sample_of_a_relay_is_accepted_and_shows_its_defaults() {
 }
 
 #[test]
+fn the_unit_of_a_relay_always_brings_it_back_in_time() {
+    let unit = read("packaging/holdfast-relay.service");
+    let value = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+    let seconds = |keys: &[&str]| keys.iter().map(|key| value(key).unwrap().parse::<u64>().unwrap()).sum::<u64>();
+    assert_eq!((value("Restart"), value("StartLimitIntervalSec")), (Some("always"), Some("0")));
+    assert_eq!(value("RestartPreventExitStatus"), None);
+    assert!(seconds(&["TimeoutStopSec", "RestartSec"]) <= 12);
+    assert!(seconds(&["WatchdogSec", "TimeoutAbortSec", "RestartSec"]) <= 12);
+}
+
+#[test]
 fn every_metric_is_in_its_page_and_the_other_way_round() {
     // R1.101
     use holdfast::base::metric::ALL;

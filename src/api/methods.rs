@@ -136,7 +136,7 @@ methods! {
     "Holdfast.LockRead" Light => var::lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;
     "Holdfast.NodeHeard" Light => node::read::heard, "node:read" (nomad "no such call"), COMMON;
     "Holdfast.Relay" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
-    "Holdfast.RelayMove" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
+    "Holdfast.RelayMove" Light => agent::no_relay, "none" (nomad "no such call"), Audit::with(&[Name("Server")]);
     "Holdfast.Reload" Light => agent::reload, "agent:write", COMMON;
     "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), COMMON;
     "Holdfast.ServerConditions" Light => operator::health::of_servers, "operator:read" (nomad "no such call"), COMMON;

@@ -91,6 +91,11 @@ pub fn split_address(text: &str) -> Result<(&str, u16), String> {
     }
 }
 
+/// Returns the path in the address of a Unix socket, `unix:/PATH` or `/PATH`, or `None` for any other address.
+pub(crate) fn socket_path(address: &str) -> Option<&str> {
+    Some(address.strip_prefix("unix:").unwrap_or(address)).filter(|path| path.starts_with('/'))
+}
+
 /// Returns the full error message for an invalid address.
 pub fn not_an_address(text: &str, why: &str) -> String {
     format!("{} is not an address: {why}, write for example \"10.0.0.1:4647\"", quoted(text))

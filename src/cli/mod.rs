@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Parser;
 
-use crate::base::host::{not_an_address, split_address};
+use crate::base::host::{not_an_address, socket_path, split_address};
 use crate::base::{encoding, secret};
 use crate::bench;
 use crate::cli::args::{Cli, Command, Global};
@@ -118,7 +118,7 @@ fn settings(global: &Global) -> Result<Settings, Failure> {
     if address.split(',').all(|address| address.trim().is_empty()) {
         return Err(Failure::Usage("--address names no server".to_owned()));
     }
-    for one in address.split(',').map(str::trim).filter(|one| !one.is_empty()) {
+    for one in address.split(',').map(str::trim).filter(|one| !one.is_empty() && socket_path(one).is_none()) {
         split_address(one).map_err(|why| Failure::Usage(format!("--address: {}", not_an_address(one, &why))))?;
     }
     let file = |flag: &Option<PathBuf>, name| flag.clone().or_else(|| environment(name).map(PathBuf::from));

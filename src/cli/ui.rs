@@ -1,4 +1,4 @@
-//! `holdfast ui`: prints the URL of a server's web interface and opens it in a browser.
+//! `holdfast ui`: prints the URL of the web interface of a server or relay, and opens it in a browser.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -13,6 +13,7 @@ use crate::client;
 use crate::wire::body::acl::OneTimeTokenUpsertResponse;
 use crate::wire::body::operator::WriteOnly;
 use crate::wire::body::query::GenericRequest;
+use crate::wire::body::relay::ProcessHealth;
 use crate::wire::body::status::ServerMembersResponse;
 
 /// Maximum body size to read when probing whether a port uses TLS.
@@ -21,21 +22,15 @@ const ANSWER_BYTES: usize = 1024;
 /// Prints the URL. Also opens it if there is a desktop and standard output is a terminal, unless `only_print` is set.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> Result<Exit, Failure> {
     let servers = context.client();
-    let reply: ServerMembersResponse = servers.call("Status.Members", &GenericRequest { query: context.query() })?;
-    let member = reply.members.iter().find(|member| asked(member, &reply)).or(reply.members.first());
-    let address = member.map(|member| tag(member, "http_addr")).unwrap_or_default();
-    if address.is_empty() {
-        return Err(Failure::Other("the server does not say where its HTTP port is: see advertise.http".to_owned()));
-    }
-    // A TLS port answers plain HTTP with status 400. If the port is unreachable from here, assume that it uses TLS if
-    // the RPC port does.
-    let site = Endpoint { address, tls: None, token: "" };
-    let speaks_tls = match web::get(site, "/livez", context.settings.timeout, ANSWER_BYTES) {
-        Ok(answer) => answer.status == 400,
-        Err(_) => context.settings.tls.is_some(),
+    // Older servers lack the method, and any other failure shows in the next call.
+    let process = servers.call::<_, ProcessHealth>("Holdfast.Health", &GenericRequest { query: context.query() });
+    let mut url = match process.ok().and_then(|process| process.relay) {
+        Some(relay) if relay.ui.is_empty() => {
+            return Err(Failure::Other("the web page of this relay is switched off: see listen.ui".to_owned()));
+        }
+        Some(relay) => output::clean(&relay.ui),
+        None => server_url(context, &servers)?,
     };
-    let scheme = if speaks_tls { "https" } else { "http" };
-    let mut url = format!("{scheme}://{address}/ui/");
     if !context.token.is_empty() {
         let made = servers.call("ACL.UpsertOneTimeToken", &WriteOnly { write: context.write() });
         match made {
@@ -61,4 +56,23 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, only_print: bool) -> R
         }
     }
     Ok(Exit::Done)
+}
+
+/// Returns the URL of the web interface of the server that answers.
+fn server_url(context: &Context, servers: &client::Client) -> Result<String, Failure> {
+    let reply: ServerMembersResponse = servers.call("Status.Members", &GenericRequest { query: context.query() })?;
+    let member = reply.members.iter().find(|member| asked(member, &reply)).or(reply.members.first());
+    let address = member.map(|member| tag(member, "http_addr")).unwrap_or_default();
+    if address.is_empty() {
+        return Err(Failure::Other("the server does not say where its HTTP port is: see advertise.http".to_owned()));
+    }
+    // A TLS port answers plain HTTP with status 400. If the port is unreachable from here, assume that it uses TLS if
+    // the RPC port does.
+    let site = Endpoint { address, tls: None, token: "" };
+    let speaks_tls = match web::get(site, "/livez", context.settings.timeout, ANSWER_BYTES) {
+        Ok(answer) => answer.status == 400,
+        Err(_) => context.settings.tls.is_some(),
+    };
+    let scheme = if speaks_tls { "https" } else { "http" };
+    Ok(format!("{scheme}://{address}/ui/"))
 }

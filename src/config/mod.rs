@@ -12,8 +12,8 @@
 //! 4. Document it in `man/holdfastd.toml.5` and `packaging/holdfastd.toml`.
 //!
 //! Leaving out step 1, 2 or 4 fails to compile or fails a test; the key's effect needs a test of its own. A change of
-//! the key takes effect after a restart, unless `Reloader::take` passes it on. A key that must be equal on all servers
-//! also belongs in `server/peers/rules.rs`.
+//! the key takes effect after a restart, unless `Reloader::take` passes it on; if not, name it in `restart.rs`. A key
+//! that must be equal on all servers also belongs in `server/peers/rules.rs`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,6 +27,8 @@ mod check;
 mod compat;
 pub mod keys;
 mod reader;
+mod relay;
+mod restart;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -298,6 +300,7 @@ impl Config {
                  tokens, variables and keys: see holdfast-tls(1)"
             )
         })
+        .chain(relay::warnings(self))
         .collect()
     }
 

@@ -162,6 +162,7 @@ impl Reader {
         }
         self.check_needed(dev, host_name);
         self.check_listen();
+        self.check_relay_servers();
         self.check_bootstrap_majority();
         self.check_regions();
         self.check_query_times();
@@ -201,6 +202,17 @@ impl Reader {
         let (rpc, http) = (self.values.listen("listen.rpc"), self.values.listen("listen.http"));
         if rpc == http && rpc.port() != 0 && !self.is_refused(&names) {
             self.error(self.values.last_line(&names), "listen.http", format!("is the same as listen.rpc, {rpc}"));
+        }
+    }
+
+    fn check_relay_servers(&mut self) {
+        let (listen, advertised) = (self.values.listen("listen.rpc"), self.values.text("advertise.rpc"));
+        let servers = self.values.list("relay.servers");
+        let is_own = |address: &String| super::relay::is_own_address(address, listen, advertised.as_deref());
+        let is_relay = super::is_relay(&self.values);
+        if is_relay && !servers.is_empty() && servers.iter().all(is_own) && !self.is_refused(&["listen.rpc"]) {
+            let what = "lists only the relay itself: list the servers, or give the relay another port in listen.rpc";
+            self.error(self.values.last_line(&["relay.servers"]), "relay.servers", what);
         }
     }
 

@@ -69,6 +69,7 @@ use self::peers::keyring::KeyManager;
 use self::relay::discovery::Discovery;
 use self::relay::node_methods::NodeMethods;
 use self::relay::node_sessions::NodeSessions;
+use self::relay::server_rules::ServerRules;
 use self::report::health::HealthMonitor;
 use self::report::old_policies::OldPolicies;
 use self::report::status::UnitStatus;
@@ -121,6 +122,7 @@ pub struct Server {
     discovery: Discovery,
     node_sessions: NodeSessions,
     node_methods: NodeMethods,
+    server_rules: ServerRules,
     // The process itself.
     shutdown: Shutdown,
     health: HealthMonitor,
@@ -142,7 +144,8 @@ impl Server {
             failover_ttl: settings.heartbeat_failover_ttl,
         };
         let visitors = OriginPolicy {
-            acl_enabled: settings.acl_enabled,
+            // A relay learns from its servers whether they have ACLs.
+            acl_enabled: settings.acl_enabled && !settings.is_relay(),
             names: settings.http_names.clone(),
             trusted: settings.http_origins.clone(),
         };
@@ -174,6 +177,7 @@ impl Server {
             discovery: Discovery::new(settings.relay.as_ref()),
             node_sessions: NodeSessions::default(),
             node_methods: NodeMethods::default(),
+            server_rules: ServerRules::default(),
             shutdown: Shutdown::new(settings.election_timeout * 2, settings.drain_timeout),
             health: HealthMonitor::new(now),
             status: UnitStatus::default(),

@@ -36,6 +36,7 @@ mod operator;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod proxy;
+mod relay_operators;
 mod small_log;
 mod stopped_holders;
 mod unread;

@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn the_files_are_small_and_all_of_them_are_served() {
-        assert!(FILES.iter().map(|file| file.content.len()).sum::<usize>() < 100 * 1024);
+        assert!(FILES.iter().map(|file| file.content.len()).sum::<usize>() < 200 * 1024);
         let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/api/http/ui");
         let mut there: Vec<String> = std::fs::read_dir(folder)
             .expect("the folder")

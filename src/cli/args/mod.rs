@@ -95,8 +95,8 @@ pub struct Cli {
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 #[command(next_help_heading = "Connection and output")]
 pub struct Global {
-    /// RPC address of a server, or several: the first reachable is called [default: HOLDFAST_RPC_ADDR, or
-    /// 127.0.0.1:4647]
+    /// RPC address of a server, or several: the first reachable is called; unix:/PATH for a relay's socket [default:
+    /// HOLDFAST_RPC_ADDR, or 127.0.0.1:4647]
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
     pub address: Option<String>,
     /// Region that the request is for

@@ -11,6 +11,9 @@ use super::ports::own_rpc;
 pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
     let Ok(client) = site.client(&own_rpc(site), &site.config.region) else { return Vec::new() };
     let reply = client.call::<_, HealthResponse>("Holdfast.Health", &GenericRequest::default());
+    if site.config.relay.is_some() && reply.as_ref().is_ok_and(|reply| reply.conditions.is_empty()) {
+        return vec![Finding::ok("conditions", "the relay reports none")];
+    }
     reply.map(|reply| judge(&reply.conditions)).unwrap_or_default()
 }
 

@@ -10,6 +10,7 @@ mod health;
 mod host;
 mod peers;
 mod ports;
+mod relay;
 mod settings;
 
 use std::io::Write;
@@ -48,6 +49,11 @@ struct InspectedServer {
 }
 
 impl InspectedServer {
+    /// Returns the configured servers of this region: `relay.servers` for a relay, and otherwise `cluster.join`.
+    fn servers(&self) -> &[String] {
+        self.config.relay.as_ref().map_or(&self.config.join, |relay| &relay.servers)
+    }
+
     /// Loads the TLS settings with which this server would dial the servers of `region`.
     fn tls(&self, region: &str) -> Result<TlsSettings, String> {
         let tls = &self.config.tls;
@@ -67,8 +73,11 @@ impl InspectedServer {
 
     /// Creates a client that connects to `address` as this server would.
     fn client(&self, address: &str, region: &str) -> Result<Client, String> {
+        // A relay may use TLS to its servers and not on its own port, or the other way round.
+        let is_upstream = self.config.relay.is_some() && address != ports::own_rpc(self);
+        let uses_tls = if is_upstream { self.config.tls.dials } else { self.config.tls.rpc };
         Ok(Client::new(Settings {
-            tls: self.config.tls.rpc.then(|| self.tls(region)).transpose()?,
+            tls: uses_tls.then(|| self.tls(region)).transpose()?,
             timeout: WAIT_MAX,
             speech: Speech::Plain,
             waits_for_leader: false,
@@ -116,7 +125,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DoctorArgs) -> 
 type Check = fn(&InspectedServer) -> Vec<Finding>;
 
 /// The groups of checks, in the order of the report.
-const CHECKS: [(&str, Check); 10] = [
+const CHECKS: [(&str, Check); 11] = [
     ("secrets", |site| settings::check(&site.config, site.user.as_ref())),
     ("data", |site| disk::check(&site.config, site.user.as_ref())),
     ("database", check_database),
@@ -125,6 +134,7 @@ const CHECKS: [(&str, Check); 10] = [
     ("clock", |_| host::check_clock()),
     ("limits", |site| host::check_limits(&site.config)),
     ("conditions", health::check),
+    ("relay", relay::check),
     ("peers", peers::check_peers),
     ("cluster", peers::check_cluster),
 ];

@@ -33,10 +33,11 @@ pub(super) fn check_peers(site: &InspectedServer) -> Vec<Finding> {
     let own =
         |address: &String| config.advertise_rpc.as_ref() == Some(address) || *address == config.listen_rpc.to_string();
     let ours =
-        config.join.iter().filter(|address| !own(address)).map(|address| (config.region.clone(), address.clone()));
+        site.servers().iter().filter(|address| !own(address)).map(|address| (config.region.clone(), address.clone()));
     let others = config.regions.iter().flat_map(|(region, list)| list.iter().map(|one| (region.clone(), one.clone())));
     let asked: Vec<(String, String)> = ours.chain(others).take(ADDRESSES_MAX).collect();
-    if let Some(why) = config.tls.rpc.then(|| site.tls(&config.region).err()).flatten().filter(|_| !asked.is_empty()) {
+    let uses_tls = config.tls.rpc || config.tls.dials;
+    if let Some(why) = uses_tls.then(|| site.tls(&config.region).err()).flatten().filter(|_| !asked.is_empty()) {
         return vec![Finding::note("peers", format!("cannot be asked with these files: {why}"), "")];
     }
     let deadline = Instant::now() + GROUP_MAX;
@@ -75,6 +76,9 @@ fn look(site: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
             Finding::fail(address, detail, "is the machine up, and does a firewall allow the connection?")
         }];
     }
+    if site.config.relay.as_ref().is_some_and(|relay| relay.proxy_protocol) {
+        return vec![Finding::note(address, "accepts connections; only the relay can send it a PROXY header", "")];
+    }
     let (dialling, asking) = (dialling.elapsed(), Instant::now());
     let members = match site.fetch_members(address, region) {
         Ok(Some(members)) => members,
@@ -88,7 +92,11 @@ fn look(site: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
     let name = format!("{}.{}", members.server_name, members.server_region);
     if members.server_region != region {
         let detail = format!("{name} is of another region than {region}");
-        return vec![Finding::fail(address, detail, "servers of other regions belong under [regions]")];
+        let hint = match site.config.relay {
+            Some(_) => "give the relay the region of its servers",
+            None => "servers of other regions belong under [regions]",
+        };
+        return vec![Finding::fail(address, detail, hint)];
     }
     let member = members.members.iter().find(|member| member.name == name);
     let build = member.and_then(|member| member.tags.get("holdfast")).cloned().unwrap_or_default();
@@ -147,7 +155,8 @@ fn judge_clock(what: &str, date: &str, before: WallTime, after: WallTime) -> Fin
 
 /// Checks the cluster's members, leader and health, as reported by the first server that answers.
 pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
-    let (own, joined) = (own_rpc(site), site.config.join.iter().cloned());
+    let (own, joined) = (own_rpc(site), site.servers().iter().cloned());
+    let is_relay = site.config.relay.is_some();
     let query = QueryOptions {
         region: site.config.region.clone(),
         auth_token: site.token.clone(),
@@ -167,6 +176,8 @@ pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
         return vec![Finding::note("cluster", format!("no server answers: {last}"), "")];
     };
     let mut found = match client.call::<_, ServerMembersResponse>("Status.Members", &request) {
+        // A relay does not know how many servers to expect.
+        Ok(members) if is_relay => judge_members(&members.members, members.members.len() as u64),
         Ok(members) => judge_members(&members.members, site.config.bootstrap_expect),
         Err(client::Error::Answered { text, .. }) => vec![Finding::note("servers", text, TOKEN_HINT)],
         Err(error) => vec![Finding::note("servers", format!("cannot be checked: {error}"), "")],

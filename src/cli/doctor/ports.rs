@@ -14,7 +14,7 @@ use crate::edge::sys::service_user;
 
 use super::finding::Finding;
 use super::peers::TOKEN_HINT;
-use super::{InspectedServer, WAIT_MAX};
+use super::{InspectedServer, WAIT_MAX, relay};
 
 /// Checks the RPC and HTTP ports.
 pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
@@ -33,7 +33,7 @@ pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
 
 /// The identity of the server that answers on a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Holder {
+pub(super) enum Holder {
     /// The server that owns this data folder.
     Ours(String),
     /// A server that may be this one. It reveals its ID only to a caller with a token.
@@ -102,6 +102,9 @@ pub(super) fn own_rpc(site: &InspectedServer) -> String {
 }
 
 fn answers_rpc(site: &InspectedServer, address: &str) -> Result<Holder, String> {
+    if site.config.relay.is_some() {
+        return relay::answers_rpc(site, address);
+    }
     let members = site.fetch_members(address, &site.config.region)?;
     let data_dir = site.config.data_dir.as_deref();
     let Some(members) = members else { return Ok(judge_id(data_dir, None, "a server")) };
@@ -112,6 +115,9 @@ fn answers_rpc(site: &InspectedServer, address: &str) -> Result<Holder, String> 
 
 /// Identifies the server on an HTTP port by its liveness and member endpoints, which work without a leader.
 fn answers_http(site: &InspectedServer, address: &str) -> Result<Holder, String> {
+    if site.config.relay.is_some() {
+        return relay::answers_http(site, address);
+    }
     let tls = site.http_tls(&site.config.region)?;
     let get = |path, token| web::get(web::Endpoint { address, tls: tls.as_ref(), token }, path, WAIT_MAX, 1024 * 1024);
     let alive = get("/livez", "")?;

@@ -80,7 +80,8 @@ pub(super) fn check(config: &Config, user: Option<&ServiceUser>) -> Vec<Finding>
 /// Warns if ACLs are off and other hosts can reach the ports, which gives them full access.
 fn open_to_all(config: &Config) -> Option<Finding> {
     let is_here_only = config.listen_rpc.ip().is_loopback() && config.listen_http.ip().is_loopback();
-    if config.acl_enabled || is_here_only {
+    // Behind a relay, the servers decide.
+    if config.acl_enabled || is_here_only || config.relay.is_some() {
         return None;
     }
     let detail = "off, and other machines can reach the ports: whoever does may do everything";
@@ -88,7 +89,7 @@ fn open_to_all(config: &Config) -> Option<Finding> {
 }
 
 /// Checks whether other users can read a key file. The certificate checks report its other problems.
-fn key_finding(what: &str, file: &Path) -> Option<Finding> {
+pub(super) fn key_finding(what: &str, file: &Path) -> Option<Finding> {
     let name = secret::path(file);
     let mode = match fs::metadata(file) {
         Ok(meta) => meta.mode() & 0o777,

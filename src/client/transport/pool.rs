@@ -7,7 +7,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::base::host::{not_an_address, split_address};
+use crate::base::host::{not_an_address, socket_path, split_address};
 use crate::client::counters::{LiveCounters, add, subtract};
 use crate::client::error::Error;
 use crate::client::transport::link::{DeadLink, Link};
@@ -235,7 +235,8 @@ impl Pool {
     /// Fails on an I/O error, or if the TLS handshake fails.
     pub(crate) fn dial(&self, address: &str, speech: FirstByte, deadline: Instant) -> io::Result<Channel> {
         let socket = connect(address, deadline)?;
-        let mut channel = match &self.settings.tls {
+        // A relay's Unix socket never speaks TLS.
+        let mut channel = match self.settings.tls.as_ref().filter(|_| socket_path(address).is_none()) {
             None => Channel::plain(socket),
             Some(tls) => Channel::secure(socket, tls, deadline)?,
         };
@@ -312,8 +313,11 @@ fn log_dead(server: &str, found: DeadLink, idle: Duration) {
     log::log!(level, "closing bad idle connection: {error} server={server} idle_ms={idle}");
 }
 
-/// Connects to the first address of `name` that accepts the connection.
+/// Connects to the first address of `name` that accepts the connection, or to the Unix socket that it names.
 pub(crate) fn connect(name: &str, deadline: Instant) -> io::Result<TimedSocket> {
+    if let Some(path) = socket_path(name) {
+        return TimedSocket::unix(path, deadline);
+    }
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidInput, not_an_address(name, &why));
     split_address(name).map_err(invalid)?;

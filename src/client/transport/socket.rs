@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 use rustix::net::RecvFlags;
-use socket2::{SockRef, TcpKeepalive};
+use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::client::tls::TlsSettings;
 use crate::mux::liveness::{ASKED_AFTER, ASKED_AGAIN, GONE_AFTER};
@@ -62,6 +62,19 @@ impl TimedSocket {
         options.set_tcp_keepalive(&TcpKeepalive::new().with_time(ASKED_AFTER).with_interval(ASKED_AGAIN))?;
         options.set_tcp_user_timeout(Some(GONE_AFTER))?;
         Ok(TimedSocket { stream, deadline, written: 0, early_close_text: None })
+    }
+
+    /// Connects to a Unix socket, which is read and written like a TCP socket.
+    ///
+    /// # Errors
+    /// Fails if nothing accepts the connection before the deadline.
+    pub(crate) fn unix(path: &str, deadline: Instant) -> io::Result<TimedSocket> {
+        let stream = Socket::new(Domain::UNIX, Type::STREAM, None)?.into();
+        let socket = TimedSocket { stream, deadline, written: 0, early_close_text: None };
+        // The send timeout also limits the wait for room in the listener's backlog.
+        socket.stream.set_write_timeout(Some(socket.left()?))?;
+        SockRef::from(&socket.stream).connect(&SockAddr::unix(path)?)?;
+        Ok(socket)
     }
 
     /// Checks the result of the first read, and turns an immediate close or a foreign protocol into a helpful error.

@@ -9,11 +9,17 @@ use crate::edge::event_loop::upgrade;
 use crate::edge::net::listener::{self, ListenSocket};
 use crate::edge::sys::systemd;
 
+const LOG_TARGET: &str = "holdfast::edge::daemon";
+
 /// Returns the sockets inherited from a predecessor or the service manager, and opens the configured ones that are
 /// still missing.
 pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSocket)>, String> {
     let mut listeners = match upgrade::inherited()? {
-        Some(handed_over) => handed_over,
+        Some(_) if config.relay.is_none() => return Err("a relay cannot hand over to a server: see role".to_owned()),
+        Some(handed_over) => {
+            warn_of_kept_addresses(config, &handed_over);
+            handed_over
+        }
         None => systemd::inherited_listeners()?,
     };
     for (listener, address, key) in
@@ -31,6 +37,25 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
         listeners.push((Listener::Local, ListenSocket::Unix(socket)));
     }
     Ok(listeners)
+}
+
+/// Warns of each socket from a predecessor that is not at the configured address.
+fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)]) {
+    for (listener, socket) in listeners {
+        let is_at = |wanted: SocketAddr| wanted.port() == 0 || systemd::address_of(socket).is_ok_and(|at| at == wanted);
+        let (key, is_current) = match (listener, socket) {
+            (_, ListenSocket::Unix(socket)) => {
+                let is_configured =
+                    |at: std::os::unix::net::SocketAddr| at.as_pathname() == config.listen_unix.as_deref();
+                ("listen.unix", socket.local_addr().is_ok_and(is_configured))
+            }
+            (Listener::Http, _) => ("listen.http", is_at(config.listen_http)),
+            _ => ("listen.rpc", is_at(config.listen_rpc)),
+        };
+        if !is_current {
+            log::warn!(target: LOG_TARGET, "{key} differs from the socket that was handed over, which stays until a restart");
+        }
+    }
 }
 
 pub(in crate::edge) fn address_of(

@@ -1,8 +1,5 @@
 //! Runs the daemon as a relay: the event loop and the server state machine, without a data directory or consensus.
 
-use std::fs;
-use std::io::Read;
-use std::path::Path;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -10,12 +7,10 @@ use log::{error, info, warn};
 use mio::Poll;
 
 use crate::api::quotas::Quotas;
-use crate::base::encoding;
 use crate::base::rng::Rng;
 use crate::base::time::Clock;
-use crate::config::RelayConfig;
 use crate::server::Server;
-use crate::server::io::{Listener, Relay, Settings, Token};
+use crate::server::io::{Listener, Settings};
 use crate::state::State;
 
 use super::listeners::{address_of, open_listeners};
@@ -37,38 +32,6 @@ use crate::edge::workers::logging::Logs;
 use crate::edge::workers::reload::{ConfigSource, LoadedConfig, Reloader};
 
 const LOG_TARGET: &str = "holdfast::edge::relay";
-
-/// Maximum size of a token file, in bytes.
-const TOKEN_BYTES_MAX: u64 = 1024;
-
-/// Converts `[relay]` into the state machine's settings.
-///
-/// # Errors
-/// The token cannot be read. The message names its file.
-pub(in crate::edge) fn settings(config: &RelayConfig) -> Result<Relay, String> {
-    let token = config.token_file.as_deref().map(read_token).transpose()?.unwrap_or_default();
-    Ok(Relay {
-        servers: config.servers.clone(),
-        token,
-        says_who: config.proxy_protocol,
-        migrates: config.migrate,
-        transfer_timeout: config.transfer_timeout,
-        replay_bytes: config.replay_bytes,
-    })
-}
-
-fn read_token(path: &Path) -> Result<Token, String> {
-    let wrong = |why: &str| format!("relay.token_file = {path:?}: {why}");
-    let mut bytes = Vec::new();
-    let read = fs::File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX + 1).read_to_end(&mut bytes));
-    let length = read.map_err(|error| wrong(&error.to_string()))?;
-    let text = encoding::read(bytes).map_err(|error| wrong(&error.to_string()))?;
-    let token = text.trim();
-    if token.is_empty() || length as u64 > TOKEN_BYTES_MAX || token.contains(char::is_whitespace) {
-        return Err(wrong("must hold a token's secret and nothing else"));
-    }
-    Ok(Token(token.to_owned()))
-}
 
 /// Runs a relay until it is asked to stop. Returns the exit status.
 ///

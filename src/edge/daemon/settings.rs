@@ -12,7 +12,6 @@ use crate::server::io::{Listener, Settings};
 use super::config_json::config_json;
 use super::host_name;
 use super::listeners::address_of;
-use super::relay;
 use crate::edge::net::listener::ListenSocket;
 use crate::edge::net::own_address::dialable;
 use crate::edge::sys::entropy;
@@ -52,7 +51,7 @@ pub(in crate::edge) fn settings(
         (advertised(&config.advertise_rpc, Listener::Rpc)?, advertised(&config.advertise_http, Listener::Http)?);
     Ok(Settings {
         server_id,
-        relay: config.relay.as_ref().map(relay::settings).transpose()?,
+        relay: loaded.relay.clone()?,
         dial_tls: loaded.tls.dial.clone(),
         rpc_security: loaded.tls.rpc.clone(),
         http_security: loaded.tls.http.clone(),

@@ -285,6 +285,7 @@ impl<M: Machine> EventLoop<M> {
     /// Polling failed, so the daemon can no longer receive events.
     pub fn run(mut self) -> io::Result<(u8, Services)> {
         let mut events = Events::with_capacity(EVENTS_MAX);
+        self.leave_clients_to_predecessor();
         self.drain_outputs();
         while self.exit.is_none() {
             self.wait(&mut events)?;

@@ -5,7 +5,6 @@ use crate::server::io::{Input, Output};
 use crate::server::machine::Machine;
 use crate::server::tasks::backups::BackupReport;
 
-use super::upgrade;
 use super::{EventLoop, Timer};
 use crate::edge::workers::logging;
 use crate::edge::workers::reload::LoadedConfig;
@@ -122,7 +121,7 @@ impl<M: Machine> EventLoop<M> {
         self.ready = true;
         self.services.notifier.ready();
         self.notify_waiting();
-        upgrade::tell_predecessor();
+        self.take_over();
         log::info!(target: LOG_TARGET, "ready");
     }
 
@@ -161,11 +160,13 @@ impl<M: Machine> EventLoop<M> {
                 }
                 self.services.expiry.watch(&new.tls.ends);
                 self.timers.set(self.clock.now(), Timer::Certificates);
+                let wanted = new.config.clone();
                 let (reload, needs_restart) = reloader.take(*new);
+                let keys = reloader.unapplied(&wanted).join(",");
                 self.feed(Input::Reload(Box::new(reload)));
                 log::info!(target: LOG_TARGET, "configuration reloaded");
                 if needs_restart {
-                    log::warn!(target: LOG_TARGET, "some settings that changed need a restart");
+                    log::warn!(target: LOG_TARGET, "some settings that changed need a restart: keys={keys}");
                 }
             }
             Err(errors) => {

@@ -12,7 +12,7 @@ use crate::server::io::{Input, Listener};
 use crate::server::machine::Machine;
 
 use super::{EventLoop, Timer};
-use crate::edge::net::listener::Accepted;
+use crate::edge::net::listener::{Accepted, owner_uid};
 use crate::edge::net::socket::{ReadStep, WriteStep};
 
 const LOG_TARGET: &str = "holdfast::edge::traffic";
@@ -63,8 +63,12 @@ impl<M: Machine> EventLoop<M> {
     }
 
     fn admit(&mut self, listener: Listener, stream: TcpStream, peer: SocketAddr) {
+        let owner = (listener == Listener::Local).then(|| owner_uid(&stream)).flatten();
         let conn = self.connections.insert(stream);
         self.feed(Input::Accepted { conn, listener, peer });
+        if let Some(uid) = owner {
+            self.feed(Input::OwnerConnected { conn, uid });
+        }
         // One that was rejected at once is gone, and never costs a registration.
         if let Err(error) = self.connections.register(conn, self.poll.registry()) {
             self.fail(conn, &error);

@@ -30,6 +30,9 @@ const DELAY_TRANSIENT_MAX: Duration = Duration::from_secs(1);
 /// The longest delay after any other error.
 const DELAY_OTHER_MAX: Duration = Duration::from_secs(5);
 
+/// The ID of `nobody`, which the kernel also reports for every user that this process's user namespace does not map.
+const OVERFLOW_UID: u32 = 65_534;
+
 /// Opens a listening TCP socket.
 ///
 /// `[::]` accepts IPv4 too. The event loop makes the socket non-blocking when it takes it over.
@@ -75,6 +78,16 @@ pub fn listen_at(path: &Path) -> io::Result<UnixListener> {
     let socket = UnixListener::bind(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o666))?;
     Ok(socket)
+}
+
+/// Returns the user ID of a Unix socket's peer, if that is root or the user of this process.
+pub(in crate::edge) fn owner_uid(socket: &TcpStream) -> Option<u32> {
+    let uid = rustix::net::sockopt::socket_peercred(socket).ok()?.uid.as_raw();
+    is_owner(uid, rustix::process::geteuid().as_raw()).then_some(uid)
+}
+
+fn is_owner(peer_uid: u32, own_uid: u32) -> bool {
+    peer_uid == 0 || (peer_uid == own_uid && peer_uid != OVERFLOW_UID)
 }
 
 /// Sets the options that every connection has: no send delay, keepalive probes, and a timeout for dead peers.
@@ -261,6 +274,12 @@ mod tests {
             assert_eq!(&seen[..4], [5, 10, 20, 40], "{errno:?}");
             assert_eq!(&seen[10..], [max_ms, max_ms], "{errno:?}");
         }
+    }
+
+    #[test]
+    fn only_root_and_the_own_user_are_owners() {
+        assert!(is_owner(0, 990) && is_owner(990, 990));
+        assert!(!is_owner(1000, 990) && !is_owner(1000, 0) && !is_owner(OVERFLOW_UID, OVERFLOW_UID));
     }
 
     #[test]

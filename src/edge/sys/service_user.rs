@@ -12,8 +12,9 @@ use crate::config::Config;
 
 use crate::edge::tls::validate::Fault;
 
-/// The name of the packaged unit (`systemd.unit(5)`).
+/// The names of the packaged units (`systemd.unit(5)`).
 const UNIT: &str = "holdfastd.service";
+const RELAY_UNIT: &str = "holdfast-relay.service";
 /// Directories of systemd units, in order of precedence.
 const UNIT_FOLDERS: [&str; 4] =
     ["/etc/systemd/system", "/run/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
@@ -79,7 +80,8 @@ impl ServiceUser {
         let used = named.iter().filter(|_| tls.rpc || tls.http || tls.dials);
         let secret = ("cluster.secret_file", &config.secret_file);
         let files = used.chain([&secret]).filter_map(|(key, file)| Some((*key, file.as_deref()?)));
-        files.filter(|(_, file)| !self.may_read(file)).map(|(key, file)| self.refused(key, file)).collect()
+        let token = config.relay.iter().filter_map(|relay| Some(("relay.token_file", relay.token_file.as_deref()?)));
+        files.chain(token).filter(|(_, file)| !self.may_read(file)).map(|(key, file)| self.refused(key, file)).collect()
     }
 
     fn refused(&self, key: &'static str, file: &Path) -> Fault {
@@ -138,13 +140,17 @@ fn named(table: &str, id: u32) -> String {
     line.and_then(|line| line.split(':').next()).map_or(id.clone(), str::to_owned)
 }
 
-/// Returns `User=` of the unit and its drop-ins, if the unit starts a server with this configuration file.
+/// Returns `User=` of the packaged unit and its drop-ins, if one starts the daemon with this configuration file.
 fn unit_user(folders: &[PathBuf], config_file: &Path) -> Option<String> {
-    let unit = folders.iter().find_map(|folder| fs::read_to_string(folder.join(UNIT)).ok())?;
+    [UNIT, RELAY_UNIT].into_iter().find_map(|name| user_of_unit(name, folders, config_file))
+}
+
+fn user_of_unit(name: &str, folders: &[PathBuf], config_file: &Path) -> Option<String> {
+    let unit = folders.iter().find_map(|folder| fs::read_to_string(folder.join(name)).ok())?;
     let mut added: Vec<PathBuf> = folders
         .iter()
         .rev()
-        .filter_map(|folder| fs::read_dir(folder.join(format!("{UNIT}.d"))).ok())
+        .filter_map(|folder| fs::read_dir(folder.join(format!("{name}.d"))).ok())
         .flat_map(|entries| entries.filter_map(|entry| Some(entry.ok()?.path())))
         .filter(|path| path.extension().is_some_and(|end| end == "conf"))
         .collect();

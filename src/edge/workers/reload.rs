@@ -2,14 +2,15 @@
 //! the event loop, and changes nothing if the configuration is invalid.
 
 use std::fs;
-use std::path::PathBuf;
+use std::io::Read;
+use std::path::{Path, PathBuf};
 use std::thread;
 
 use rustix::process::geteuid;
 
-use crate::base::encoding;
-use crate::config::{Config, Overrides};
-use crate::server::io::Reload;
+use crate::base::{encoding, secret};
+use crate::config::{Config, Overrides, RelayConfig};
+use crate::server::io::{Relay, Reload, Token};
 
 use super::inbox::{InboxMessage, InboxSender};
 use crate::edge::net::own_address;
@@ -19,6 +20,9 @@ use crate::edge::sys::service_user::ServiceUser;
 use crate::edge::tls;
 use crate::edge::tls::load::TlsMaterial;
 use crate::edge::tls::validate::Fault;
+
+/// Maximum size of a token file, in bytes.
+const TOKEN_BYTES_MAX: u64 = 1024;
 
 /// The sources of the configuration.
 #[derive(Clone, Debug)]
@@ -38,6 +42,8 @@ pub struct LoadedConfig {
     pub config: Config,
     /// Certificates and keys.
     pub tls: TlsMaterial,
+    /// The settings of a relay, or the reason why its token cannot be read.
+    pub relay: Result<Option<Relay>, String>,
 }
 
 impl ConfigSource {
@@ -63,9 +69,10 @@ impl ConfigSource {
     /// reloads and for `-t`.
     ///
     /// # Errors
-    /// As [`ConfigSource::read_all`], plus the faults of the certificate.
+    /// As [`ConfigSource::read_all`], plus the faults of the certificate and of a relay's token file.
     pub fn read_strictly(&self) -> Result<LoadedConfig, Vec<String>> {
         let read = self.read_all()?;
+        read.relay.as_ref().map_err(|why| vec![why.clone()])?;
         if read.tls.faults.is_empty() { Ok(read) } else { Err(lines(&read.tls.faults)) }
     }
 
@@ -104,8 +111,38 @@ impl ConfigSource {
             super::logging::check_filter(filter).map_err(|error| vec![format!("--log: {error}")])?;
         }
         let tls = tls::load::load(&config.tls, &config.region, clock::wall()).map_err(|faults| lines(&faults))?;
-        Ok(LoadedConfig { config, tls })
+        let relay = config.relay.as_ref().map(relay_settings).transpose();
+        Ok(LoadedConfig { config, tls, relay })
     }
+}
+
+/// Converts `[relay]` into the state machine's settings.
+///
+/// # Errors
+/// The token cannot be read. The message names its file.
+pub(crate) fn relay_settings(config: &RelayConfig) -> Result<Relay, String> {
+    let token = config.token_file.as_deref().map(read_token).transpose()?.unwrap_or_default();
+    Ok(Relay {
+        servers: config.servers.clone(),
+        token,
+        says_who: config.proxy_protocol,
+        migrates: config.migrate,
+        transfer_timeout: config.transfer_timeout,
+        replay_bytes: config.replay_bytes,
+    })
+}
+
+fn read_token(path: &Path) -> Result<Token, String> {
+    let wrong = |why: &str| format!("relay.token_file = {:?}: {why}", secret::path(path));
+    let mut bytes = Vec::new();
+    let read = fs::File::open(path).and_then(|file| file.take(TOKEN_BYTES_MAX + 1).read_to_end(&mut bytes));
+    let length = read.map_err(|error| wrong(&error.to_string()))?;
+    let text = encoding::read(bytes).map_err(|error| wrong(&error.to_string()))?;
+    let token = text.trim();
+    if token.is_empty() || length as u64 > TOKEN_BYTES_MAX || token.contains(char::is_whitespace) {
+        return Err(wrong("must hold a token's secret and nothing else"));
+    }
+    Ok(Token(token.to_owned()))
 }
 
 fn lines(faults: &[Fault]) -> Vec<String> {
@@ -151,6 +188,11 @@ impl Reloader {
         std::mem::take(&mut self.again)
     }
 
+    /// Returns the keys whose values in `wanted` are not in force.
+    pub(in crate::edge) fn unapplied(&self, wanted: &Config) -> Vec<&'static str> {
+        self.in_force.config.keys_needing_restart(wanted)
+    }
+
     /// Adopts a new configuration. Returns the settings to pass to the server, and whether anything changed that needs
     /// a restart.
     pub fn take(&mut self, new: LoadedConfig) -> (Reload, bool) {
@@ -165,6 +207,8 @@ impl Reloader {
             dial_tls: new.tls.dial.clone(),
             backup_every: new.config.backup_every,
             backup_keep: new.config.backup_keep,
+            // A change of the role needs a restart.
+            relay: new.relay.ok().flatten().filter(|_| self.in_force.config.relay.is_some()),
         };
         // What can change while running is made equal; a difference that is left needs a restart.
         let mut rest = self.in_force.config.clone();
@@ -175,9 +219,40 @@ impl Reloader {
         rest.proxy_protocol_from.clone_from(&new.config.proxy_protocol_from);
         rest.backup_every = new.config.backup_every;
         rest.backup_keep = new.config.backup_keep;
+        if reload.relay.is_some() {
+            rest.relay.clone_from(&new.config.relay);
+        }
         let needs_restart = rest != new.config;
         self.in_force.config = rest;
         self.in_force.tls = new.tls;
         (reload, needs_restart)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::tests::keys::changes;
+
+    #[test]
+    fn a_changed_key_is_either_applied_or_named() {
+        let source = ConfigSource {
+            file: None,
+            overrides: Overrides { dev: true, ..Overrides::default() },
+            host_name: "h".into(),
+        };
+        let base = source.read_all().unwrap();
+        let loaded = |config: &Config| LoadedConfig {
+            config: config.clone(),
+            relay: Ok(config.relay.as_ref().map(|_| Relay::default())),
+            ..base.clone()
+        };
+        for (key, before, after) in changes() {
+            let mut reloader = Reloader::new(source.clone(), loaded(&before));
+            let (_, needs_restart) = reloader.take(loaded(&after));
+            let is_named = reloader.unapplied(&after).iter().any(|named| key.name.starts_with(named));
+            assert_eq!(is_named, needs_restart, "{}: see `Config::keys_needing_restart`", key.name);
+            assert!(!(needs_restart && key.name.starts_with("relay.")), "{}", key.name);
+        }
     }
 }

@@ -5,11 +5,15 @@
 
 use std::fmt::Write as _;
 
+use log::Level;
+
 use crate::api::audit::{self, Subject};
 use crate::api::outcome::ReplyResult;
 use crate::api::{Access, Caller};
+use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::slab::Key;
+use crate::conn::report::Cause;
 use crate::wire::class::{LEADERSHIP_LOST, OUTCOME_UNKNOWN};
 
 use crate::server::context::ServerContext;
@@ -35,7 +39,7 @@ impl<'a> AuditRecord<'a> {
     fn of(call: &'a Call, parked: Option<&'a Query>, error: &'a str, is_refusal: bool) -> Option<AuditRecord<'a>> {
         let (query, written) = match &call.phase {
             // The server that served the call has audited it.
-            Phase::Active(active) if active.answered_remotely => return None,
+            Phase::Active(active) if active.answered_remotely || active.is_audited => return None,
             Phase::Active(active) => (&active.query, active.written),
             Phase::Parked { .. } => (parked?, None),
         };
@@ -114,6 +118,28 @@ pub(in crate::server) fn answer(cx: &mut ServerContext<'_>, call: &Call, parked:
         && let Some(record) = AuditRecord::of(call, parked, error, refusal.is_some())
     {
         write(cx, &record);
+    }
+}
+
+/// Audits a command that a relay has carried out or refused. Without an audit log, the line goes to the ordinary log.
+pub(in crate::server) fn relay_command(cx: &mut ServerContext<'_>, id: CallId, accessor: String, error: &str) {
+    let Some(active) = cx.calls.active(id) else { return };
+    // A server has only answered a question about the token.
+    active.answered_remotely = false;
+    let Some(record) = cx.calls.get(id).and_then(|call| AuditRecord::of(call, None, error, true)) else { return };
+    let mut subject = audit::subject(record.method, record.body, &cx.current_state.load(), cx.ctx, record.caller);
+    subject.accessor = accessor;
+    let line = record.line(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, &subject);
+    if cx.settings.audit {
+        cx.outputs.metrics.count(Id::AuditLines);
+        cx.outputs.output(Output::Audit(line));
+    } else if error.is_empty() {
+        cx.outputs.log(Level::Info, format!("audit: {line}"));
+    } else {
+        cx.outputs.log_limited(cx.now, Cause::Rpc, Level::Warn, format!("audit: {line}"));
+    }
+    if let Some(active) = cx.calls.active(id) {
+        active.is_audited = true;
     }
 }
 

@@ -64,6 +64,8 @@ pub(super) struct ConnInfo {
     pub(super) via: ConnOrigin,
     peer: SocketAddr,
     caller: Arc<Caller>,
+    /// The peer's user ID, if it is root or this process's user on the Unix socket.
+    owner_uid: Option<u32>,
     pub(super) node: Option<Arc<str>>,
     pub(super) busy: BTreeMap<StreamId, StreamUse>,
     /// The key that the connection is counted under; `None` for dialled and local connections.
@@ -92,6 +94,7 @@ impl ConnInfo {
             via,
             peer,
             caller: Arc::new(Caller { peer, tls_names: None, proven_node: None }),
+            owner_uid: None,
             node: None,
             busy: BTreeMap::new(),
             client_key: place,
@@ -317,6 +320,17 @@ impl Connections {
 
     pub(super) fn caller_of(&mut self, id: ConnId) -> Option<Arc<Caller>> {
         self.info_mut(id).map(|facts| facts.caller.clone())
+    }
+
+    /// Returns the peer's user ID, if it is root or this process's user on the Unix socket.
+    pub(super) fn owner_uid(&self, id: ConnId) -> Option<u32> {
+        self.table.own(id)?.owner_uid
+    }
+
+    pub(super) fn set_owner_uid(&mut self, id: ConnId, uid: u32) {
+        if let Some(facts) = self.info_mut(id) {
+            facts.owner_uid = Some(uid);
+        }
     }
 
     pub(super) fn prove_node(&mut self, id: ConnId, node: ProvenNode) {

@@ -26,7 +26,6 @@ use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, context, space};
 use crate::server::forwarding::{SessionOpenResult, is_cluster_server};
 use crate::server::io::{Output, Work};
-use crate::server::relay;
 use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step};
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
@@ -66,6 +65,7 @@ impl Server {
 
     /// Handles an HTTP request, which is answered at once or becomes a call or a stream.
     pub(super) fn on_http(&mut self, now: Instant, conn: ConnId, request: HttpRequest) {
+        self.http.facts.fronts_nomad = self.forwarding.fronts_nomad();
         match self.stream_context(now).1.on_http(conn, request) {
             None => {}
             Some(HttpWork::Metrics { prometheus, pretty, gzip }) => {
@@ -111,11 +111,8 @@ impl Server {
 
     /// Decides which server serves a call, then runs, forwards, holds or refuses it.
     pub(super) fn route_call(&mut self, now: Instant, id: CallId) {
-        if self.settings.is_relay()
-            && let Some(relay_request) =
-                self.calls.active(id).and_then(|active| relay::calls::parse_request(&active.query))
-        {
-            return self.on_relay_call(now, id, relay_request);
+        if self.settings.is_relay() && self.intercept_relay_call(now, id) {
+            return;
         }
         if let Some(active) = self.calls.active(id) {
             self.health.outages.on_call(now, id, active, &self.settings.region);
@@ -300,6 +297,9 @@ impl Server {
         result: &ReplyResult,
         class: Class,
     ) {
+        if self.settings.is_relay() && self.intercept_relay_answer(now, id, result) {
+            return;
+        }
         if self.conns.defer_large_reply(now, &mut self.calls, self.notified_index, id, parked, result) {
             return;
         }

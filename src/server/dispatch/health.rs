@@ -56,6 +56,7 @@ impl Server {
             peers: &self.peers,
             forwarding: &self.forwarding,
             discovery: &self.discovery,
+            server_rules: &self.server_rules,
             backups_fail: self.tasks.backups.is_failing(),
             unreachable_nodes: self.node_sessions.condition(),
         };

@@ -15,6 +15,7 @@ mod jobs;
 mod outbound;
 mod parked;
 mod relay;
+mod relay_commands;
 mod restore;
 mod shutdown;
 mod space;
@@ -57,6 +58,7 @@ impl Server {
                 self.conns.accept(now, &self.settings, &mut self.outputs, (conn, listener, peer));
                 self.process_conn_events(now, conn);
             }
+            Input::OwnerConnected { conn, uid } => self.conns.set_owner_uid(conn, uid),
             Input::Received { conn, bytes } => self.drive(now, conn, |now, c| c.handle_bytes(now, bytes)),
             Input::Eof { conn } => self.on_eof(now, conn),
             Input::Failed { conn, error } => self.on_failed(now, conn, &error),
@@ -125,7 +127,8 @@ impl Server {
     /// inputs.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.deadlines().into_iter().filter_map(|(_, at)| at).chain(self.health.next()).min()
+        let rules = self.server_rules.next(&self.settings, &self.forwarding);
+        self.deadlines().into_iter().filter_map(|(_, at)| at).chain(self.health.next()).chain(rules).min()
     }
 
     /// Returns each state machine's deadline by name, which helps to find one that keeps asking for a timeout.
@@ -256,6 +259,7 @@ impl Server {
         self.with_peers(now, |peers, cx| peers.on_due(cx, heard));
         self.drain_after_handover(now);
         self.on_forwarding_due(now);
+        self.on_server_rules_due(now);
         self.step_parked(now);
         self.with_streams(now, ServedStreams::notify_batch);
     }
@@ -269,6 +273,9 @@ impl Server {
         self.settings.dial_tls = reload.dial_tls;
         self.conns.set_limits(reload.rpc_max_conns_per_client, reload.http_max_conns_per_client);
         self.settings.proxy_protocol_from = reload.proxy_protocol_from;
+        if let Some(relay) = reload.relay {
+            self.reload_relay(relay);
+        }
         self.tasks.backups.set(now, reload.backup_every, reload.backup_keep);
         self.conns.recheck(now, self.ctx.wall, &self.settings, &mut self.outputs, reload.tls_changed);
         self.peers.machine.on_security(now, &self.settings.rpc_security);

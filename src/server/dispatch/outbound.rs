@@ -124,6 +124,7 @@ impl Server {
             (Purpose::Probe, how) => self.health.outages.on_probed(now, how.answer().is_ok()),
             (Purpose::Liveness, how) => self.on_probed(now, to, how),
             (Purpose::Table(nth), how) => self.on_table(now, nth, to, how.answer()),
+            (Purpose::Rules, how) => self.on_server_rules(now, how.answer()),
             (Purpose::Session, OutboundResult::Answered(result)) => {
                 self.on_session_open_result(now, SessionOpenResult::answered(result))
             }
@@ -163,7 +164,12 @@ impl Server {
     /// Handles the result of opening one of this server's own sessions.
     pub(super) fn on_session_open_result(&mut self, now: Instant, opening: SessionOpenResult) {
         if let SessionOpenResult::Refused(text) = &opening {
-            self.outputs.log(Level::Debug, format!("no session for forwarded writes: error={text:?}"));
+            let is_news = self.settings.is_relay() && self.forwarding.stamps.note_denial(text);
+            let level = if is_news { Level::Warn } else { Level::Debug };
+            self.outputs.log(level, format!("no session for forwarded writes: error={text:?}"));
+            if is_news {
+                self.server_rules.ask_soon();
+            }
         }
         if self.forwarding.stamps.on_open_result(now, opening) {
             self.retry_held(now);

@@ -1,45 +1,24 @@
-//! Dispatch for relays only: calls about the relay itself, calls to its nodes, and updates of its server table.
+//! Dispatch for relays only: moves, calls to its nodes, and updates of its server table.
 
 use std::sync::Arc;
 
 use crate::api;
-use crate::api::outcome::{Outcome, ReplyResult, ToNode};
-use crate::base::id::{CallId, ConnId};
+use crate::api::outcome::{Outcome, ToNode};
+use crate::base::id::ConnId;
 use crate::base::time::Instant;
 use crate::conn::{Answer, Refusal, RpcCall};
 use crate::forward::outbound::OutboundResult;
 use crate::server::Server;
 use crate::server::calls::handlers;
 use crate::server::conns::StreamUse;
-use crate::server::context::{Next, context};
+use crate::server::context::context;
 use crate::server::forwarding::node_proof;
-use crate::server::relay;
-use crate::server::relay::calls::RelayRequest;
 use crate::server::relay::node_sessions::NO_PATH;
 use crate::server::tables::calls::Origin;
-use crate::wire::body::query::GenericResponse;
-use crate::wire::msgpack::Msg;
 
 impl Server {
-    /// Serves a call that is about this relay.
-    pub(super) fn on_relay_call(&mut self, now: Instant, id: CallId, relay_request: Result<RelayRequest, String>) {
-        let body = match relay_request {
-            Err(text) => return self.answer_error(now, id, &text),
-            Ok(RelayRequest::Run) => return self.run_call(now, id),
-            Ok(RelayRequest::Table) => {
-                relay::calls::table(&self.forwarding, &self.discovery, &self.node_sessions, &self.sources, &self.conns)
-                    .to_shared()
-            }
-            Ok(RelayRequest::Leave(server)) => {
-                self.leave(now, &server);
-                GenericResponse::default().to_shared()
-            }
-        };
-        self.advance_call(now, id, Next::answer(ReplyResult::Body(body)));
-    }
-
     /// Moves traffic off a server at an operator's request. Calls and streams that cannot move stay there.
-    fn leave(&mut self, now: Instant, server: &str) {
+    pub(super) fn leave(&mut self, now: Instant, server: &str) {
         self.forwarding.servers.leave(server);
         for conn in self.conns.pooled(|address| address == server) {
             self.with_streams(now, |sources, cx| sources.leave_server(cx, conn));
@@ -52,11 +31,14 @@ impl Server {
 
     /// Handles a server's reply to a request for the server table, or the failure of that request.
     pub(super) fn on_table(&mut self, now: Instant, nth: usize, to: &Arc<str>, result: Result<Box<[u8]>, Refusal>) {
+        if result.is_err() || !self.discovery.reaches_a_server() {
+            // The server may come back with other rules.
+            self.server_rules.ask_soon();
+        }
         if self.discovery.on_answer(context!(self, now), &mut self.forwarding, (nth, to), result) {
             self.on_servers_changed(now);
         }
         if self.forwarding.servers.alive().next().is_some() {
-            self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
             self.health.check_soon();
         }
     }

@@ -71,6 +71,8 @@ pub(super) enum Purpose {
     Table(usize),
     /// A call that tells a server which node a relay's connection represents.
     NodeSession(Arc<str>, ConnId),
+    /// This relay's inquiry about the rules of its servers.
+    Rules,
     /// A request to the leader to open a session for this server.
     Session,
     /// A keepalive or close request for this server's session with this ID.

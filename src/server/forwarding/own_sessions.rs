@@ -102,6 +102,8 @@ impl SessionOpenResult {
 pub(in crate::server) struct OwnSessions {
     /// Whether the servers behind this relay lack support for sessions.
     pub(in crate::server) unsupported: bool,
+    /// Whether the servers have denied this relay a session because of its token, and have not opened one since.
+    pub(in crate::server) is_denied: bool,
     actions: VecDeque<SessionAction>,
     current: Option<OwnSession>,
     /// Sessions that take no new writes but still have some in flight.
@@ -187,7 +189,7 @@ impl OwnSessions {
     pub(in crate::server) fn on_open_result(&mut self, now: Instant, opening: SessionOpenResult) -> bool {
         match opening {
             SessionOpenResult::Opened(id, key) => {
-                (self.opening, self.refusals) = (None, 0);
+                (self.opening, self.refusals, self.is_denied) = (None, 0, false);
                 self.keep_alive_at = Some(now + KEEP_ALIVE);
                 let fresh = OwnSession { id, key, next: 1, in_flight: BTreeSet::new(), used: now };
                 if let Some(before) = self.current.replace(fresh) {
@@ -210,6 +212,21 @@ impl OwnSessions {
                 self.opening = None;
                 false
             }
+        }
+    }
+
+    /// Records a refusal to open a session if it concerns the token: its validity, or the limit on its sessions. Returns
+    /// `true` for the first such refusal.
+    pub(in crate::server) fn note_denial(&mut self, error: &str) -> bool {
+        let is_denial = api::audit::refusal(error).is_some() || error.contains("RPC Error:: 429,");
+        is_denial && !std::mem::replace(&mut self.is_denied, true)
+    }
+
+    /// Gives up the session and the refusals of this relay's previous token.
+    pub(in crate::server) fn token_changed(&mut self) {
+        (self.opening, self.refusals, self.refused_until, self.is_denied) = (None, 0, None, false);
+        if let Some(own) = self.current.take() {
+            self.retire(own);
         }
     }
 
@@ -334,6 +351,11 @@ impl OwnSessions {
 }
 
 impl Forwarding {
+    /// Whether this is a relay whose servers are Nomad's.
+    pub(in crate::server) fn fronts_nomad(&self) -> bool {
+        self.servers.are_nomad
+    }
+
     /// Sends the next session request to the leader, without waiting for the result. `cluster_id` and `pass` prove to
     /// the leader that the request comes from a server.
     pub(in crate::server) fn send_session_action(

@@ -54,6 +54,13 @@ pub enum Input<'a> {
         /// Address of the peer, with an IPv4-mapped address already converted to IPv4.
         peer: SocketAddr,
     },
+    /// The peer of a connection just accepted on the Unix socket runs as root or as the user of this process.
+    OwnerConnected {
+        /// The connection.
+        conn: ConnId,
+        /// The peer's user ID, as the kernel reports it.
+        uid: u32,
+    },
     /// Bytes arrived.
     Received {
         /// The connection they arrived on.
@@ -217,6 +224,8 @@ pub struct Reload {
     pub backup_every: Duration,
     /// Number of good backups to keep.
     pub backup_keep: usize,
+    /// Settings of a relay; `None` for a server.
+    pub relay: Option<Relay>,
 }
 
 /// Gauges of the process, sampled by the I/O layer.

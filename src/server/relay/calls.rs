@@ -1,53 +1,123 @@
-//! Calls that a relay answers itself.
+//! Calls that a relay answers itself, because they concern its own process.
 
-use crate::forward::servers::Neighbour;
-use crate::wire::body::operator::{RelayMoveRequest, RelayResponse, RelayServer};
+use serde_json::{Value, json};
+
+use crate::forward::servers::{Neighbour, Servers};
+use crate::wire::body::operator::{AgentSelfResponse, RelayMoveRequest, RelayResponse, RelayServer};
+use crate::wire::body::relay::RelayInfo;
 use crate::wire::msgpack::Msg;
 
+use super::authorization::Permission;
 use super::discovery::Discovery;
 use super::node_sessions::NodeSessions;
 use crate::server::conns::Connections;
 use crate::server::forwarding::Forwarding;
+use crate::server::io::Settings;
 use crate::server::streams::ServedStreams;
-use crate::server::tables::parked::Query;
-
-/// Methods that a relay answers itself, because they concern its own process. All but the last two are restricted to
-/// callers on its host.
-const OWN_METHODS: [&str; 6] = [
-    "Holdfast.Connections",
-    "Holdfast.Drain",
-    "Holdfast.Relay",
-    "Holdfast.RelayMove",
-    "Holdfast.Health",
-    "Status.Ping",
-];
 
 /// Maximum number of streams in a listing.
 const LISTED_MAX: usize = 10_000;
 
 /// A request that a relay serves itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum RelayRequest {
-    /// Run the method's ordinary handler, which reports on this process.
-    Run,
+    /// Answer a ping.
+    Ping,
+    /// Return the health conditions and the relay's [`info`].
+    Health,
+    /// Return the configuration; see [`agent_self`].
+    AgentSelf,
+    /// List the connections.
+    Connections,
     /// Return the relay's status [`table`].
     Table,
-    /// Move traffic off this server.
-    Leave(String),
+    /// Move traffic off a server; see [`server_to_leave`].
+    Leave,
+    /// Reload the configuration.
+    Reload,
+    /// Finish the calls in progress and exit.
+    Drain,
 }
 
-/// Parses a call that concerns this relay. Returns `None` for any other call.
-pub(in crate::server) fn parse_request(query: &Query) -> Option<Result<RelayRequest, String>> {
-    let is_here = query.caller.peer.ip().to_canonical().is_loopback();
-    OWN_METHODS.contains(&query.method.name).then(|| match query.method.name {
-        "Holdfast.Health" | "Status.Ping" => Ok(RelayRequest::Run),
-        _ if !is_here => Err("RPC Error:: 403,a relay is asked this on its own machine alone".to_owned()),
-        "Holdfast.Relay" => Ok(RelayRequest::Table),
-        "Holdfast.RelayMove" => match RelayMoveRequest::from_bytes(&query.body) {
-            Ok(request) => Ok(RelayRequest::Leave(request.server)),
-            Err(error) => Err(error.to_string()),
+impl RelayRequest {
+    /// Returns the request that a method stands for, or `None` if the relay forwards the method.
+    pub(in crate::server) fn of(method: &str) -> Option<RelayRequest> {
+        Some(match method {
+            "Status.Ping" => RelayRequest::Ping,
+            "Holdfast.Health" => RelayRequest::Health,
+            "Holdfast.AgentSelf" => RelayRequest::AgentSelf,
+            "Holdfast.Connections" => RelayRequest::Connections,
+            "Holdfast.Relay" => RelayRequest::Table,
+            "Holdfast.RelayMove" => RelayRequest::Leave,
+            "Holdfast.Reload" => RelayRequest::Reload,
+            "Holdfast.Drain" => RelayRequest::Drain,
+            _ => return None,
+        })
+    }
+
+    /// Returns the permission that the caller needs, if any.
+    pub(super) fn permission(self) -> Option<Permission> {
+        match self {
+            RelayRequest::Ping | RelayRequest::Health => None,
+            RelayRequest::AgentSelf => Some(Permission::AgentRead),
+            RelayRequest::Connections | RelayRequest::Table => Some(Permission::OperatorRead),
+            RelayRequest::Leave | RelayRequest::Reload | RelayRequest::Drain => Some(Permission::AgentWrite),
+        }
+    }
+
+    /// Whether only callers on the relay's host may make the request, whatever their token.
+    pub(super) fn is_local_only(self) -> bool {
+        matches!(self, RelayRequest::Connections | RelayRequest::Table | RelayRequest::Leave | RelayRequest::Drain)
+    }
+}
+
+/// Returns the address of the server that a request to move traffic names.
+///
+/// # Errors
+/// The relay knows no such server, or none to move the traffic to.
+pub(in crate::server) fn server_to_leave(body: &[u8], servers: &Servers) -> Result<String, String> {
+    let wanted = RelayMoveRequest::from_bytes(body).map_err(|error| error.to_string())?.server;
+    let addresses = || servers.neighbours().iter().map(|server| &*server.address);
+    let found = addresses().find(|address| *address == wanted).or_else(|| Some(servers.named(&wanted)?));
+    let Some(address) = found else {
+        let known =
+            if addresses().next().is_some() { addresses().collect::<Vec<_>>().join(", ") } else { "none".into() };
+        return Err(format!("RPC Error:: 400,the relay knows no such server; it knows: {known}"));
+    };
+    if servers.alive().all(|other| **other == *address) {
+        return Err(format!("RPC Error:: 400,nothing was moved: no server but {address} is alive"));
+    }
+    Ok(address.to_owned())
+}
+
+/// Returns the description of this relay that any caller may read.
+pub(in crate::server) fn info(settings: &Settings, forwarding: &Forwarding) -> RelayInfo {
+    let scheme = if settings.http_security.tls.is_some() { "https" } else { "http" };
+    let ui = if settings.ui { format!("{scheme}://{}/ui/", settings.advertise_http) } else { String::new() };
+    RelayInfo { ui, fronts_nomad: forwarding.fronts_nomad() }
+}
+
+/// Returns the relay's configuration and statistics. `has_acls` is true if its servers require tokens.
+pub(in crate::server) fn agent_self(settings: &Settings, forwarding: &Forwarding, has_acls: bool) -> AgentSelfResponse {
+    let mut config: Value = serde_json::from_str(&settings.config_json).unwrap_or_default();
+    if let Some(config) = config.as_object_mut() {
+        // The `nomad` CLI would print links to pages of jobs, which this web UI does not have.
+        let hints = settings.ui && !forwarding.fronts_nomad();
+        config.insert("UI".to_owned(), json!({ "Enabled": hints, "ShowCLIHints": hints }));
+        config.insert("ACL".to_owned(), json!({ "Enabled": has_acls }));
+        config.insert("Server".to_owned(), json!({ "Enabled": false }));
+        config.insert("Relay".to_owned(), json!({ "Enabled": true, "Servers": settings.relay_servers() }));
+    }
+    let servers = &forwarding.servers;
+    let stats = json!({
+        "relay": {
+            "known_servers": servers.neighbours().len().to_string(),
+            "alive_servers": servers.alive().count().to_string(),
+            "leader_addr": servers.leader().map_or("", |leader| &**leader),
         },
-        _ => Ok(RelayRequest::Run),
-    })
+        "runtime": { "version": settings.version },
+    });
+    AgentSelfResponse { config_json: config.to_string(), stats_json: stats.to_string() }
 }
 
 /// Returns the relay's status: its servers with their load, and its streams.

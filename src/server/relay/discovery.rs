@@ -126,6 +126,11 @@ impl Discovery {
         Discovery { configured: given.collect(), ..Discovery::default() }
     }
 
+    /// Replaces the configured addresses after a reload.
+    pub(in crate::server) fn set_configured(&mut self, addresses: &[String]) {
+        self.configured = addresses.iter().map(|address| address.as_str().into()).collect();
+    }
+
     fn is_relay(&self) -> bool {
         !self.configured.is_empty()
     }

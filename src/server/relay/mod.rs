@@ -1,7 +1,9 @@
 //! The parts that only a relay uses: server discovery and probes, local calls and upstream sessions for its nodes.
 
+pub(super) mod authorization;
 pub(super) mod calls;
 pub(super) mod discovery;
 pub(super) mod node_methods;
 pub(super) mod node_sessions;
 mod probes;
+pub(super) mod server_rules;

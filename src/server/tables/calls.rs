@@ -69,6 +69,17 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) maybe_applied: bool,
     /// Whether the call is answered from the result that its session has stored.
     pub(in crate::server) is_replayed: bool,
+    /// The command to a relay that waits while `query` asks the servers about its token.
+    pub(in crate::server) command: Option<Box<PendingCommand>>,
+    /// Whether the call's audit line has been written.
+    pub(in crate::server) is_audited: bool,
+}
+
+/// A command to a relay whose token the servers are checking.
+pub(in crate::server) struct PendingCommand {
+    pub(in crate::server) query: Query,
+    /// The caller's name for the audit log, as far as it is known.
+    pub(in crate::server) accessor: String,
 }
 
 impl ActiveCall {
@@ -122,6 +133,8 @@ impl ActiveCall {
             stamp,
             maybe_applied: false,
             is_replayed: false,
+            command: None,
+            is_audited: false,
         }
     }
 }

@@ -8,6 +8,7 @@ mod machines;
 mod operators;
 mod rechecks;
 mod relay;
+mod relay_commands;
 mod restores;
 pub(super) mod rig;
 mod sessions;

@@ -12,6 +12,8 @@ pub mod node_call;
 pub mod node_pool;
 pub mod operator;
 pub mod query;
+#[cfg(feature = "server")]
+pub(crate) mod relay;
 pub mod search;
 pub mod session;
 pub mod status;

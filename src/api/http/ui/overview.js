@@ -5,12 +5,15 @@ import { command, facts, fill, h, mark, rows, table } from './dom.js';
 import { metrics } from './metrics.js';
 import { plot } from './plot.js';
 import { problems } from './problems.js';
+import { session } from './session.js';
 import { count, duration, plural, size, span, time } from './words.js';
 
 const MANY = 500;
 
 export function overview({ root, signal }) {
-	const plots = [
+	const { relay } = session;
+	// A relay has no log and no nodes of its own.
+	const plots = relay ? [plot('Requests', [['requests', 'a second']])] : [
 		plot('Requests', [['requests', 'a second']]),
 		plot('Writes', [['writes', 'a second']]),
 		plot('Latency, ms', [['write', 'writes'], ['read', 'reads', 'two']]),
@@ -26,9 +29,9 @@ export function overview({ root, signal }) {
 		h('section', null, verdict, summary, list),
 		h('section', { class: 'plots', 'aria-label': 'The last minutes' }, plots.map(one => one.el)),
 		h('section', null, h('h2', null, 'Servers'), view.el, note),
-		h('section', null, h('h2', null, 'This server'), own));
+		h('section', null, h('h2', null, relay ? 'This relay' : 'This server'), own));
 
-	const known = { reports: [], health: null, members: null, down: null, isMany: false };
+	const known = { reports: [], own: null, health: null, members: null, down: null, isMany: false };
 	let [name, leader, refusal] = ['', '', ''];
 	let before = null;
 
@@ -40,7 +43,7 @@ export function overview({ root, signal }) {
 		if (!before || now - before.t > 60e3) before = reading;
 		// Who may not see the health, or gets none without a leader, sees at least the members.
 		const servers = health?.Servers ?? known.members?.map(one => ({ Name: one.Name, Address: `${one.Addr}:${one.Port}`, SerfStatus: one.Status, Healthy: one.Status === 'alive', Voter: true })) ?? [];
-		const found = problems({ ...known, servers, reading, before, now });
+		const found = problems({ ...known, relay, servers, reading, before, now });
 		const [level, said] = found.length ? [found[0].level, `${plural(found.length, 'thing needs', 'things need')} attention`]
 			: link.fault ? ['bad', link.fault]
 				: health || refusal ? ['good', 'All is well'] : ['', 'Looking …'];
@@ -49,8 +52,9 @@ export function overview({ root, signal }) {
 		const up = metrics.samples.at(-1)?.up;
 		const number = health?.Servers.length;
 		summary.textContent = [
+			relay && `This is a relay to ${relay.FrontsNomad ? 'Nomad' : 'holdfast'} servers.`,
 			number === 1 ? 'One server: if it fails, nothing answers.' : number && `${number} servers, of which ${health.FailureTolerance || 'none'} may fail.`,
-			up != null && `${plural(up, 'node')} up.`,
+			!relay && up != null && `${plural(up, 'node')} up.`,
 		].filter(Boolean).join(' ');
 		rows(list, found, one => one.text, one => [
 			h('div', null, mark(one.level, one.text), ' ', one.href && h('a', { href: one.href }, 'Show them')),
@@ -79,7 +83,7 @@ export function overview({ root, signal }) {
 			};
 		}).sort((a, b) => (a.name < b.name ? -1 : 1));
 		view.show(items, one => one.name, one => [
-			[one.name.replace(/\.[^.]*$/, ''), one.name === name && h('span', { class: 'tag' }, 'this one'), h('small', { class: 'quiet' }, one.address)],
+			[one.name.replace(/\.[^.]*$/, ''), !relay && one.name === name && h('span', { class: 'tag' }, 'this one'), h('small', { class: 'quiet' }, one.address)],
 			one.role === 'leader' ? h('strong', null, 'leader') : one.role,
 			mark(...one.health), one.behind, one.contact, one.disk, one.version, one.since,
 		]);
@@ -87,7 +91,9 @@ export function overview({ root, signal }) {
 
 	function drawOwn(reading) {
 		const value = of => count(reading.value(of));
-		const items = [
+		const items = relay ? [
+			['Connections', value('connections')], ['Nodes behind it', value('relay.nodes')], ['Memory', size(reading.value('process.resident'))],
+		] : [
 			['Variables', value('variables'), '/ui/variables'], ['Locks held', value('locks'), '/ui/locks'], ['Lock waiters', value('locks.waiters')],
 			['Nodes', value('nodes'), '/ui/clients'], ['Connections', value('connections')], ['Event streams', value('events.subscribers'), '/ui/events'],
 			['Memory', size(reading.value('process.resident'))], ['Log index', value('raft.applied_index')], ['Term', value('raft.term')],
@@ -119,14 +125,21 @@ export function overview({ root, signal }) {
 	}, error => { refusal = error.message; draw(); });
 
 	// A loop of its own, since the one above may wait for a leader.
-	let seesAll = true;
+	let seesAll = !relay;
 	whileShown(signal, async turn => {
 		const data = await get(`/v1/holdfast/health${seesAll ? '/servers' : ''}`, { signal: turn, accept: seesAll ? [403] : [] });
 		if (!data) return seesAll = false;
-		known.reports = data.Servers ?? [data];
+		if (relay) known.own = data;
+		else known.reports = data.Servers ?? [data];
 		draw();
 		await pause(2000, turn);
 	});
+	if (relay && !relay.FrontsNomad) {
+		whileShown(signal, async turn => {
+			known.reports = (await get('/v1/holdfast/health/servers', { signal: turn, accept: [403] }))?.Servers ?? [];
+			await pause(4000, turn);
+		});
+	}
 
 	watch(`/v1/nodes?stale&per_page=${MANY}&filter=${encodeURIComponent('Status != "ready"')}`, {
 		signal,

@@ -17,10 +17,14 @@ const ABOVE = [
 ];
 
 /** Each is {level, text, hint, command, href}, the worst first. `servers` are as their leader sees them, `reports` as they see themselves. */
-export function problems({ reports, health, servers, members, reading, before, down, isMany, now }) {
+export function problems({ relay, own, reports, health, servers, members, reading, before, down, isMany, now }) {
 	const found = [];
 	const say = (level, text, hint, command, href) => found.push({ level, text, hint, command, href });
+	// The metrics are those of the process that serves the page.
+	const sayOwn = (level, ...texts) => say(level, ...texts.map(text => (relay
+		? text.replace(/(This|the) server\b/, '$1 relay').replace('holdfastd', 'holdfast-relay').replace('doctor', 'doctor -c /etc/holdfast/relay.toml') : text)));
 
+	for (const one of own?.Conditions ?? []) sayOwn(one.Severity === 'unavailable' ? 'bad' : 'warn', `This server is ${one.Severity}: ${one.Cause}.`, `Remedy: ${one.Remedy}.`, LOG);
 	for (const { Name, Conditions } of reports) {
 		for (const one of Conditions ?? []) say(one.Severity === 'unavailable' ? 'bad' : 'warn', `${Name} is ${one.Severity}: ${one.Cause}.`, `Remedy: ${one.Remedy}.`, 'holdfast server health');
 	}
@@ -37,10 +41,10 @@ export function problems({ reports, health, servers, members, reading, before, d
 
 	if (reading) {
 		for (const [name, most, level, ...rest] of ABOVE) if (reading.value(name) > most) say(level, ...rest);
-		for (const [names, ...rest] of GROWING) if (names.some(name => reading.value(name) > before.value(name))) say('warn', ...rest);
+		for (const [names, ...rest] of GROWING) if (names.some(name => reading.value(name) > before.value(name))) sayOwn('warn', ...rest);
 		for (const { Value, Labels } of reading.all('tls.certificate_expiry')) {
 			const left = Value * 1000 - now;
-			if (left < 14 * DAY) say(left < 2 * DAY ? 'bad' : 'warn', `${Labels.file ?? 'A certificate'} ${left < 0 ? 'has expired' : `expires in ${span(left)}`}.`, 'Put a new one in its place, then reload the server.', 'systemctl reload holdfastd');
+			if (left < 14 * DAY) sayOwn(left < 2 * DAY ? 'bad' : 'warn', `${Labels.file ?? 'A certificate'} ${left < 0 ? 'has expired' : `expires in ${span(left)}`}.`, 'Put a new one in its place, then reload the server.', 'systemctl reload holdfastd');
 		}
 	}
 	if (down?.length) {

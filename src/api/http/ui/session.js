@@ -3,11 +3,12 @@
 import { call, get, hasToken, setToken } from './api.js';
 import { ask, field, h } from './dom.js';
 
-/** `acl` is false while the servers ask nobody for a token, `isBlind` true for who would be refused everything. */
-export const session = { acl: false, isManager: false, isBlind: false, name: '', namespace: 'default', namespaces: ['default'] };
+/** `acl` is false while the servers ask nobody for a token, `isBlind` true for who would be refused everything, `relay` set at a relay. */
+export const session = { acl: false, isManager: false, isBlind: false, relay: null, name: '', namespace: 'default', namespaces: ['default'] };
 
 /** Once, when the page opens. Any server may answer, so that the page opens without a leader too. */
 export async function start() {
+	session.relay = await get('/v1/holdfast/health').then(own => own.Relay ?? null, () => null);
 	if (hasToken()) {
 		Object.assign(session, { acl: true, name: 'Token' });
 		try {

@@ -55,6 +55,7 @@ impl Cluster {
                 ServersResponse { mark: 1, term: 1, leader, servers }.to_bytes()
             }
             Purpose::Liveness => self.leader.to_owned().to_bytes(),
+            Purpose::Rules => return Some(Err("Permission denied")),
             Purpose::Call(_) if !(self.is_nomad && self.frozen.contains(&passed_to)) => self.reply.clone(),
             _ => return None,
         }))

@@ -11,6 +11,7 @@ use crate::server::forwarding::Forwarding;
 use crate::server::io::ProcessStats;
 use crate::server::peers::Peers;
 use crate::server::relay::discovery::Discovery;
+use crate::server::relay::server_rules::ServerRules;
 use crate::wire::archive::MAX_STATE_BYTES;
 
 use super::GRACE;
@@ -47,6 +48,7 @@ pub(in crate::server) struct Subjects<'a> {
     pub(in crate::server) peers: &'a Peers,
     pub(in crate::server) forwarding: &'a Forwarding,
     pub(in crate::server) discovery: &'a Discovery,
+    pub(in crate::server) server_rules: &'a ServerRules,
     pub(in crate::server) backups_fail: bool,
     pub(in crate::server) unreachable_nodes: Option<Condition>,
 }
@@ -122,6 +124,7 @@ impl Observations {
             certain.push(Condition::unavailable("diverged", cause, remedy));
         }
         certain.extend(subjects.peers.identity_conditions());
+        certain.extend(subjects.server_rules.condition(subjects.forwarding));
         // Each of the above explains why there is no leader to be reached.
         let is_explained = certain.iter().any(|condition| condition.severity == Severity::Unavailable);
         let mut symptoms = Vec::new();

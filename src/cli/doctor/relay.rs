@@ -1,0 +1,63 @@
+//! The checks that only a relay needs: its own token, the warnings about its settings, and who holds its ports.
+
+use serde_json::Value;
+
+use crate::cli::web;
+use crate::client;
+use crate::edge::workers::reload::relay_settings;
+use crate::wire::body::query::GenericRequest;
+use crate::wire::body::relay::ProcessHealth;
+
+use super::finding::Finding;
+use super::ports::Holder;
+use super::settings::key_finding;
+use super::{InspectedServer, WAIT_MAX};
+
+/// Checks the token file and the settings. Finds nothing for a server.
+///
+/// Whether the servers accept the token is among the conditions of the running relay.
+pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
+    let Some(relay) = &site.config.relay else { return Vec::new() };
+    let warning = |text| Finding::warn("settings", text, "see holdfast-relay(7)");
+    let mut found: Vec<Finding> = site.config.warnings().into_iter().map(warning).collect();
+    let what = "relay.token_file";
+    found.extend(match relay.token_file.as_deref() {
+        None => Some(Finding::note(what, "not set", "holdfast servers with ACLs need it for exactly-once writes")),
+        Some(file) => match (std::fs::File::open(file), relay_settings(relay)) {
+            (Err(error), _) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+                Some(Finding::unseen(what, &error))
+            }
+            (_, Err(why)) => Some(Finding::fail(what, why, "the relay does not start like this")),
+            (_, Ok(_)) => key_finding(what, file),
+        },
+    });
+    found
+}
+
+/// Identifies the process on the relay's RPC port.
+pub(super) fn answers_rpc(site: &InspectedServer, address: &str) -> Result<Holder, String> {
+    let client = site.client(address, &site.config.region)?;
+    match client.call::<_, ProcessHealth>("Holdfast.Health", &GenericRequest::default()) {
+        Ok(reply) => Ok(judge(site, reply.relay.is_some(), &reply.health.name)),
+        Err(client::Error::Answered { .. }) => Ok(Holder::Other("a server or an older relay".to_owned())),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Identifies the process on the relay's HTTP port.
+pub(super) fn answers_http(site: &InspectedServer, address: &str) -> Result<Holder, String> {
+    let tls = site.http_tls(&site.config.region)?;
+    let endpoint = web::Endpoint { address, tls: tls.as_ref(), token: "" };
+    let answer = web::get(endpoint, "/v1/holdfast/health", WAIT_MAX, 1024 * 1024)?;
+    let reply: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    let name = reply["Name"].as_str().ok_or_else(|| format!("its answer is {}", answer.status))?;
+    Ok(judge(site, reply["Relay"].is_object(), name))
+}
+
+fn judge(site: &InspectedServer, is_relay: bool, name: &str) -> Holder {
+    match is_relay {
+        true if name == site.config.name => Holder::Ours(format!("the relay {name}, which answers")),
+        true => Holder::Other(format!("the relay {name}")),
+        false => Holder::Other(format!("{name}, which is no relay")),
+    }
+}

@@ -1,0 +1,36 @@
+//! Names the keys that differ between two configurations and that a reload cannot apply.
+
+use super::Config;
+
+impl Config {
+    /// Returns the keys that take effect only at a start and whose values differ in `other`. A name that ends with a
+    /// dot stands for a table.
+    pub(crate) fn keys_needing_restart(&self, other: &Config) -> Vec<&'static str> {
+        macro_rules! differing {
+            ($($key:literal $($field:ident)+,)*) => { [$(($key, $(self.$field != other.$field)||+),)*] };
+        }
+        let keys = differing! {
+            "name" name, "region" region, "datacenter" datacenter, "data_dir" data_dir,
+            "listen.rpc" listen_rpc, "listen.http" listen_http, "listen.unix" listen_unix,
+            "listen.http_origins" http_origins, "listen.ui" ui,
+            "advertise.rpc" advertise_rpc, "advertise.http" advertise_http,
+            "cluster." postgres bootstrap_expect join secret_file election_timeout dead_server_after stalled_sync
+                min_free_bytes digest_entries,
+            "regions." regions,
+            "rpc.hold_timeout" hold_timeout, "rpc.max_query_time" max_query_time,
+            "rpc.default_query_time" default_query_time, "rpc.handshake_timeout" handshake_timeout,
+            "rpc.handler_threads" handler_threads, "rpc.max_message" max_message_bytes,
+            "rpc.drain_timeout" drain_timeout, "rpc.pool_idle_timeout" pool_idle_timeout,
+            "variables.max_size" variables_max_size_bytes, "locks.min_ttl" locks_min_ttl,
+            "events.buffer" events_buffer_bytes,
+            "limits.variables_per_namespace" variables_per_namespace,
+            "limits.variable_bytes_per_namespace" variable_bytes_per_namespace,
+            "limits.new_nodes_per_client" new_nodes_per_client,
+            "acl.enabled" acl_enabled,
+            "heartbeat." heartbeat_min_ttl heartbeat_grace heartbeat_max_per_second heartbeat_failover_ttl,
+            "telemetry.prometheus" prometheus, "audit.file" audit_file, "backup.dir" backup_dir,
+        };
+        let role = ("role", self.relay.is_some() != other.relay.is_some());
+        keys.into_iter().chain([role]).filter(|(_, differs)| *differs).map(|(key, _)| key).collect()
+    }
+}

@@ -1,0 +1,122 @@
+//! Dispatch for relays only: the calls that a relay answers itself, and its inquiries about the servers' rules.
+
+use crate::api::outcome::{Effect, Outcome, Reply, ReplyResult};
+use crate::base::id::CallId;
+use crate::base::time::Instant;
+use crate::conn::Refusal;
+use crate::server::Server;
+use crate::server::calls::audit;
+use crate::server::context::{Next, context};
+use crate::server::io::Relay;
+use crate::server::relay::authorization::{self, Verdict};
+use crate::server::relay::calls::{self, RelayRequest};
+use crate::server::tables::parked::Query;
+use crate::wire::body::health::HealthResponse;
+use crate::wire::body::query::GenericResponse;
+use crate::wire::body::relay::ProcessHealth;
+use crate::wire::msgpack::Msg;
+
+impl Server {
+    /// Takes over a call if it is about this relay. Returns `false` for a call that is to be forwarded.
+    pub(super) fn intercept_relay_call(&mut self, now: Instant, id: CallId) -> bool {
+        let active = self.calls.active(id).filter(|active| active.command.is_none());
+        let Some(request) = active.and_then(|active| RelayRequest::of(active.query.method.name)) else { return false };
+        if let Some(verdict) = authorization::begin(context!(self, now), id, request) {
+            self.on_verdict(now, id, verdict);
+        }
+        true
+    }
+
+    /// Takes over an answer if it is the servers' word on a command's token. Returns `false` for any other answer.
+    pub(super) fn intercept_relay_answer(&mut self, now: Instant, id: CallId, answer: &ReplyResult) -> bool {
+        let at_nomad = self.forwarding.fronts_nomad();
+        let Some(verdict) = authorization::on_answer(context!(self, now), id, answer, at_nomad) else { return false };
+        self.on_verdict(now, id, verdict);
+        true
+    }
+
+    fn on_verdict(&mut self, now: Instant, id: CallId, verdict: Verdict) {
+        let Verdict::Decided { request, accessor, result } = verdict else { return self.route_call(now, id) };
+        let Some(query) = self.calls.active(id).map(|active| active.query.clone()) else { return };
+        let result = result.and_then(|()| self.serve_relay_request(now, request, &query));
+        let error = result.as_ref().err().map_or("", String::as_str);
+        // The web UI and the `nomad` CLI read the configuration routinely, so that is audited only if it is refused.
+        let is_routine = request == RelayRequest::AgentSelf && error.is_empty();
+        if !is_routine && !matches!(request, RelayRequest::Ping | RelayRequest::Health) {
+            audit::relay_command(context!(self, now), id, accessor, error);
+        }
+        self.advance_call(now, id, result.map_or_else(Next::fail, Next::Answer));
+    }
+
+    /// Carries out a request that has been allowed.
+    fn serve_relay_request(&mut self, now: Instant, request: RelayRequest, query: &Query) -> Result<Reply, String> {
+        let with_effect = |effect| Ok(Reply { effects: vec![effect], ..Reply::default() });
+        let body = match request {
+            RelayRequest::Reload => return with_effect(Effect::Reload),
+            RelayRequest::Drain => return with_effect(Effect::Drain),
+            RelayRequest::Ping => return self.run_own_handler(now, query),
+            RelayRequest::Health => {
+                let reply = self.run_own_handler(now, query)?;
+                let ReplyResult::Body(body) = &reply.result else { return Ok(reply) };
+                let health = HealthResponse::from_bytes(body).map_err(|error| error.to_string())?;
+                ProcessHealth { relay: Some(calls::info(&self.settings, &self.forwarding)), health }.to_shared()
+            }
+            RelayRequest::AgentSelf => {
+                calls::agent_self(&self.settings, &self.forwarding, self.server_rules.has_acls()).to_shared()
+            }
+            RelayRequest::Connections => self.conns.list_conns().to_shared(),
+            RelayRequest::Table => {
+                calls::table(&self.forwarding, &self.discovery, &self.node_sessions, &self.sources, &self.conns)
+                    .to_shared()
+            }
+            RelayRequest::Leave => {
+                let server = calls::server_to_leave(&query.body, &self.forwarding.servers)?;
+                self.leave(now, &server);
+                GenericResponse::default().to_shared()
+            }
+        };
+        Ok(Reply { result: ReplyResult::Body(body), effects: Vec::new() })
+    }
+
+    /// Runs the ordinary handler of a method that reports on this process and needs no token.
+    fn run_own_handler(&mut self, now: Instant, query: &Query) -> Result<Reply, String> {
+        match self.run_light(now, query, true) {
+            Outcome::Reply(reply) => Ok(reply),
+            _ => Err("internal error".to_owned()),
+        }
+    }
+
+    /// Asks the servers for their rules, if that is due.
+    pub(super) fn on_server_rules_due(&mut self, now: Instant) {
+        if self.server_rules.on_due(context!(self, now), &mut self.forwarding) {
+            self.apply_server_rules(now);
+        }
+        self.process_outbound(now);
+    }
+
+    /// Handles a server's answer about its rules.
+    pub(super) fn on_server_rules(&mut self, now: Instant, result: Result<Box<[u8]>, Refusal>) {
+        self.server_rules.on_answer(context!(self, now), &self.forwarding, result);
+        self.apply_server_rules(now);
+    }
+
+    /// Applies what is known of the servers' rules. The relay is ready only then, so that it treats its first HTTP
+    /// request like every later one.
+    fn apply_server_rules(&mut self, now: Instant) {
+        self.http.facts.visitors = self.server_rules.origin_policy(&self.settings);
+        if self.server_rules.allows_serving() {
+            self.status.report_ready(context!(self, now), self.forwarding.servers.neighbours().len());
+        }
+        self.health.check_soon();
+    }
+
+    /// Adopts the reloaded settings of `[relay]`.
+    pub(super) fn reload_relay(&mut self, relay: Relay) {
+        if self.settings.relay.as_ref().is_some_and(|old| old.token != relay.token) {
+            self.forwarding.stamps.token_changed();
+        }
+        self.discovery.set_configured(&relay.servers);
+        self.settings.relay = Some(relay);
+        self.server_rules.ask_soon();
+    }
+}

@@ -245,7 +245,7 @@ mod tests {
         let stream = |from: u64| [heartbeat_message(), entry(from), entry(from + 1)].concat();
         let mut carriage = carriage(0);
         assert_eq!(carriage.take(&stream(7), 1000).unwrap(), [heartbeat_message(), entry(7), entry(8)]);
-        assert_eq!(index_asked(&carriage.go_on()), 9);
+        assert_eq!(index_asked(&carriage.go_on()), 8, "more of that entry may follow");
         // It begins with the oldest that it has, whatever it was asked for.
         assert_eq!(carriage.take(&stream(8), 1000).unwrap(), [entry(9)]);
     }

@@ -61,7 +61,8 @@ fn descriptors(config: &Config) -> Finding {
         }
     }
     let own = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let detail = format!("no server runs; {own} in this shell");
+    let why = if config.relay.is_some() { "not checked for a relay" } else { "no server runs" };
+    let detail = format!("{why}; {own} in this shell");
     Finding::note(
         "open files",
         detail,

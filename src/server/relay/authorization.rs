@@ -22,7 +22,7 @@ use crate::wire::class::without_prefixes;
 use crate::wire::msgpack::Msg;
 use crate::wire_structs;
 
-use super::calls::RelayRequest;
+use super::calls::{Permission, RelayRequest};
 
 /// The method that identifies a token.
 pub(super) const WHO_AM_I: &str = "ACL.WhoAmI";
@@ -43,14 +43,6 @@ wire_structs! {
         profile: String = "ReqType",
         ..query: QueryOptions,
     }
-}
-
-/// A permission that a command needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Permission {
-    AgentRead,
-    AgentWrite,
-    OperatorRead,
 }
 
 impl Permission {

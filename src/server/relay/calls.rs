@@ -7,7 +7,6 @@ use crate::wire::body::operator::{AgentSelfResponse, RelayMoveRequest, RelayResp
 use crate::wire::body::relay::RelayInfo;
 use crate::wire::msgpack::Msg;
 
-use super::authorization::Permission;
 use super::discovery::Discovery;
 use super::node_sessions::NodeSessions;
 use crate::server::conns::Connections;
@@ -17,6 +16,14 @@ use crate::server::streams::ServedStreams;
 
 /// Maximum number of streams in a listing.
 const LISTED_MAX: usize = 10_000;
+
+/// A permission that a command needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Permission {
+    AgentRead,
+    AgentWrite,
+    OperatorRead,
+}
 
 /// A request that a relay serves itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,9 +13,21 @@ use crate::wire::msgpack::{Decoder, Encoder, Kind, Result};
 pub(super) const NO_EXTENSIONS: &str =
     "not served: this needs holdfast servers, and those behind this relay are Nomad's";
 
-/// Fields whose keys the author of a job or the operator of a node chooses.
-const USER_DEFINED: &[&str] =
-    &["Attributes", "Config", "Details", "Env", "Header", "Links", "Meta", "CanaryMeta", "Options", "Policy", "Tags"];
+/// Fields whose keys the author of a job or the operator of a node chooses, and one whose `Payload` is a word.
+const USER_DEFINED: &[&str] = &[
+    "Attributes",
+    "Config",
+    "Details",
+    "Env",
+    "Header",
+    "Links",
+    "Meta",
+    "CanaryMeta",
+    "Options",
+    "ParameterizedJob",
+    "Policy",
+    "Tags",
+];
 
 /// JSON style of allocations, which may contain their job.
 pub(super) const ALLOCATIONS: JsonStyle = JsonStyle {

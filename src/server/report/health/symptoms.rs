@@ -293,7 +293,8 @@ impl Observations {
 
 fn relay_obstacle(subjects: &Subjects<'_>) -> Option<Condition> {
     if subjects.forwarding.servers.alive().next().is_none() || !subjects.discovery.reaches_a_server() {
-        let remedy = "check that the servers run, and that the relay can connect to them";
+        let remedy = "check that the servers run, that relay.servers names their RPC ports, and that region, TLS and \
+                      relay.proxy_protocol match them; the log has the error";
         return Some(Condition::unavailable("no_servers", "no server can be reached", remedy));
     }
     subjects.discovery.lacks_leader().then(|| Condition::unavailable("no_leader", "no leader", SEE_SERVERS))

@@ -6,6 +6,7 @@
 mod compat;
 pub mod outbound;
 pub mod pool;
+pub(crate) mod preview;
 pub(crate) mod resumable;
 pub mod retry;
 pub(crate) mod retry_budget;

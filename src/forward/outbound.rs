@@ -264,6 +264,7 @@ impl<P: Clone> Outbound<P> {
     pub fn on_answer(&mut self, now: Instant, conn: ConnId, stream: StreamId, result: Result<Box<[u8]>, Refusal>) {
         let Some(ticket) = self.by_stream.get(&(conn, stream)).copied() else { return };
         let Some(Call { purpose, to, .. }) = self.take(now, ticket) else { return };
+        self.pool.answered(&to, conn);
         self.outputs.push_back(Output::Ended { ticket, purpose, to, how: OutboundResult::Answered(result) });
     }
 
@@ -287,6 +288,7 @@ impl<P: Clone> Outbound<P> {
             self.on_lost(now, conn, stream, true);
         }
         let Some(address) = address else { return };
+        self.pool.lost(now, address, conn);
         self.forget(now, address, conn, "closed");
         let waited = self.pool.closed(now, address, conn);
         self.fail(now, waited, "connection closed before it was ready");

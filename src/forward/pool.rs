@@ -20,6 +20,9 @@ const MAX_ADDRESSES: usize = 1024;
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 /// Upper limit of the delay between dials.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
+/// A connection that ends sooner than this without an answer counts as a failed dial. A TCP proxy accepts connections
+/// for a dead server and closes them at once.
+const PROVEN_AFTER: Duration = Duration::from_secs(1);
 
 /// The pooled connections, by address. `W` identifies a waiter for a connection.
 #[derive(Debug)]
@@ -48,6 +51,17 @@ struct Session {
     /// Time at which the connection became ready.
     since: Instant,
     used: Instant,
+    /// Whether the server has answered a call on the connection.
+    has_answered: bool,
+}
+
+impl<W> Remote<W> {
+    /// Counts a failed dial and starts the backoff.
+    fn back_off(&mut self, now: Instant, error: &str) {
+        let backoff = FIRST_BACKOFF.saturating_mul(1 << self.failed.min(8)).min(MAX_BACKOFF);
+        self.failed = self.failed.saturating_add(1);
+        self.refused = Some((now + backoff, error.into()));
+    }
 }
 
 /// The result of asking to wait for a connection.
@@ -117,9 +131,9 @@ impl<W> Pool<W> {
     /// Adds a dialled connection and returns the waiters for it.
     pub fn ready(&mut self, now: Instant, address: &Arc<str>, conn: ConnId) -> Vec<W> {
         let place = self.remote(address);
-        (place.dialling, place.failed, place.refused) = (false, 0, None);
+        (place.dialling, place.refused) = (false, None);
         // Newest first: it has the most capacity for streams.
-        place.sessions.insert(0, Session { conn, busy: 0, since: now, used: now });
+        place.sessions.insert(0, Session { conn, busy: 0, since: now, used: now, has_answered: false });
         std::mem::take(&mut place.waiting)
     }
 
@@ -127,10 +141,27 @@ impl<W> Pool<W> {
     pub fn dial_failed(&mut self, now: Instant, address: &str, error: &str) -> Vec<W> {
         let Some(place) = self.remotes.get_mut(address) else { return Vec::new() };
         place.dialling = false;
-        let backoff = FIRST_BACKOFF.saturating_mul(1 << place.failed.min(8)).min(MAX_BACKOFF);
-        place.failed += 1;
-        place.refused = Some((now + backoff, error.into()));
+        place.back_off(now, error);
         std::mem::take(&mut place.waiting)
+    }
+
+    /// Records that the server has answered a call on a connection, which resets the backoff.
+    pub(crate) fn answered(&mut self, address: &str, conn: ConnId) {
+        let Some(place) = self.remotes.get_mut(address) else { return };
+        if let Some(session) = place.sessions.iter_mut().find(|session| session.conn == conn) {
+            (session.has_answered, place.failed) = (true, 0);
+        }
+    }
+
+    /// Records that a connection was lost while it was pooled. Starts the backoff if the connection never worked.
+    pub(crate) fn lost(&mut self, now: Instant, address: &str, conn: ConnId) {
+        let Some(place) = self.remotes.get_mut(address) else { return };
+        let Some(session) = place.sessions.iter().find(|session| session.conn == conn) else { return };
+        if session.has_answered || now.since(session.since) >= PROVEN_AFTER {
+            place.failed = 0;
+        } else {
+            place.back_off(now, "connection closed before any answer");
+        }
     }
 
     /// Records that a connection has closed. Returns its waiters if it closed before becoming ready.
@@ -257,6 +288,24 @@ mod tests {
         pool.ready(at(300), &a, ConnId(2));
         assert!(pool.closed(at(301), &a, ConnId(2)).is_empty());
         assert_eq!(pool.wait(at(302), &a, 6), Wait::Dial, "one that worked is dialled again at once");
+    }
+
+    #[test]
+    fn a_server_that_accepts_and_closes_is_dialled_ever_more_rarely() {
+        let (mut pool, a) = pool();
+        let mut dials = Vec::new();
+        for millis in 0..4000 {
+            if pool.wait(at(millis), &a, 0) == Wait::Dial {
+                dials.push(millis);
+                pool.ready(at(millis), &a, ConnId(millis));
+                if dials.len() == 5 {
+                    pool.answered(&a, ConnId(millis));
+                }
+                pool.lost(at(millis), &a, ConnId(millis));
+                pool.closed(at(millis), &a, ConnId(millis));
+            }
+        }
+        assert_eq!(dials[..8], [0, 100, 300, 700, 1500, 1501, 1601, 1801]);
     }
 
     // Else those who wait for the next one are sent away, and each of them gives up the one that came meanwhile.

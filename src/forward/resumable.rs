@@ -5,14 +5,17 @@
 
 use std::sync::Arc;
 
+use crate::api::event::RESUBSCRIBE;
 use crate::wire::body::event::EventStreamRequest;
 use crate::wire::body::query::{RouteFields, route_fields};
 use crate::wire::class::Class;
 use crate::wire::msgpack::{Bytes, DecodeError, Messages, Msg};
-use crate::wire::streaming::{EventData, EventStreamWrapper};
+use crate::wire::streaming::{EventData, EventStreamWrapper, StreamError};
 
 /// Prefix of the JSON document that carries an entry's events.
 const INDEX: &[u8] = b"{\"Index\":";
+/// What follows the index in a document that announces a gap.
+const GAP: &[u8] = b",\"Events\":[],\"Gap\":{\"From\":";
 /// The JSON document that serves as the stream's heartbeat.
 const HEARTBEAT: &[u8] = b"{}";
 
@@ -71,8 +74,18 @@ impl ResumableStream {
 
     /// Returns the request that resumes the stream on another server, and discards any incomplete message.
     pub fn go_on(&mut self) -> Arc<[u8]> {
+        self.restart();
+        self.request()
+    }
+
+    /// Prepares for the first message of another server, and discards any incomplete message.
+    pub(crate) fn restart(&mut self) {
         self.messages.clear();
         self.is_fresh = true;
+    }
+
+    /// Returns the request that resumes the stream after what the client has received so far.
+    pub(crate) fn request(&self) -> Arc<[u8]> {
         let Some(seen) = self.seen else { return Arc::clone(&self.argument) };
         let Ok(asked) = EventStreamRequest::from_bytes(&self.argument) else { return Arc::clone(&self.argument) };
         let next = i64::try_from(seen.saturating_add(u64::from(self.parts_passed == 0))).unwrap_or(i64::MAX);
@@ -85,6 +98,12 @@ impl ResumableStream {
     /// # Errors
     /// Fails if a message is malformed or larger than `max_bytes`.
     pub fn take(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Vec<Arc<[u8]>>, DecodeError> {
+        let before = (self.seen, self.has_begun);
+        // After an error, the client gets none of the messages before it either.
+        self.take_messages(bytes, max_bytes).inspect_err(|_| (self.seen, self.has_begun) = before)
+    }
+
+    fn take_messages(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Vec<Arc<[u8]>>, DecodeError> {
         let mut messages = std::mem::take(&mut self.messages);
         messages.push(bytes);
         let mut out = Vec::new();
@@ -121,6 +140,13 @@ impl ResumableStream {
             return Ok(self.is_new_part(index).then(|| message.into()));
         }
         if self.seen.is_some_and(|seen| index <= seen) {
+            // A leader announces a gap from 0 to a subscriber whose index its cluster never reached. All of its events
+            // would be dropped here as duplicates.
+            if gap_start(rest) == Some(0) {
+                self.is_over = true;
+                let error = Some(StreamError { message: RESUBSCRIBE.to_owned(), code: Some(500) });
+                return Ok(Some(EventStreamWrapper { error, event: None }.to_shared()));
+            }
             return Ok(None);
         }
         (self.seen, self.parts_passed) = (Some(index), 0);
@@ -140,14 +166,24 @@ impl ResumableStream {
 }
 
 /// Returns the entry index in a document, and the bytes after the number. Nomad servers put the index at the end.
-fn index_of(document: &[u8]) -> Option<(u64, &[u8])> {
+pub(super) fn index_of(document: &[u8]) -> Option<(u64, &[u8])> {
     let Some(rest) = document.strip_prefix(INDEX) else {
         let IndexedDocument { index } = serde_json::from_slice(document).ok()?;
         return Some((index?, b""));
     };
+    leading_number(rest)
+}
+
+/// Splits bytes into the decimal number that they begin with, and the rest.
+fn leading_number(rest: &[u8]) -> Option<(u64, &[u8])> {
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let (number, rest) = rest.split_at(digits);
     Some((std::str::from_utf8(number).ok()?.parse().ok()?, rest))
+}
+
+/// Returns the first missing index, if `rest` is what follows the index in a document that announces a gap.
+pub(super) fn gap_start(rest: &[u8]) -> Option<u64> {
+    leading_number(rest.strip_prefix(GAP)?).map(|(from, _)| from)
 }
 
 /// The only field of a document that is parsed.
@@ -181,7 +217,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::streaming::StreamError;
 
     fn entry(index: u64) -> Vec<u8> {
         wrap(format!("{{\"Index\":{index},\"Events\":[{{\"Index\":{index}}}]}}").into_bytes()).to_vec()
@@ -256,6 +291,24 @@ mod tests {
         let message = EventStreamWrapper { error, event: None }.to_bytes();
         let mut carriage = carriage(0);
         assert_eq!(carriage.take(&message, 1000).unwrap().len(), 1);
+        assert!(!carriage.can_move());
+    }
+
+    #[test]
+    fn entries_before_a_malformed_message_are_requested_again() {
+        let mut carriage = carriage(0);
+        carriage.take(&entry(5), 1000).unwrap();
+        assert!(carriage.take(&[entry(7), vec![0xc1]].concat(), 1000).is_err());
+        assert_eq!(index_asked(&carriage.go_on()), 6);
+    }
+
+    #[test]
+    fn a_cluster_that_never_reached_the_index_ends_the_stream() {
+        let mut carriage = carriage(0);
+        carriage.take(&entry(50), 1000).unwrap();
+        let gap = wrap(br#"{"Index":9,"Events":[],"Gap":{"From":0,"To":9}}"#.to_vec());
+        let got = carriage.take(&gap, 1000).unwrap();
+        assert_eq!(EventStreamWrapper::from_bytes(&got[0]).unwrap().error.unwrap().message, RESUBSCRIBE);
         assert!(!carriage.can_move());
     }
 

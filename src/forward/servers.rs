@@ -6,8 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::base::rng::Rng;
+use crate::base::time::Instant;
 
 /// Maximum number of regions learned from other servers.
 pub(crate) const MAX_REGIONS: usize = 256;
@@ -15,6 +17,8 @@ pub(crate) const MAX_REGIONS: usize = 256;
 const MAX_SERVERS: usize = 32;
 /// Maximum length in bytes of a region's name and of an address.
 const MAX_NAME: usize = 128;
+/// Time for which a server that has failed is tried last, unless it answers again.
+const FAILURE_MEMORY: Duration = Duration::from_secs(10);
 
 /// Another server of this region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,6 +48,8 @@ pub struct Servers {
     preferred: Option<Arc<str>>,
     /// Whether this region's servers are Nomad's, which forward any call to their leader but never take one back.
     pub(crate) are_nomad: bool,
+    /// The servers of this region that have failed recently, with the time of the last failure.
+    failed: BTreeMap<Arc<str>, Instant>,
 }
 
 impl Servers {
@@ -59,6 +65,7 @@ impl Servers {
             avoided: None,
             preferred: None,
             are_nomad: false,
+            failed: BTreeMap::new(),
         }
     }
 
@@ -99,7 +106,8 @@ impl Servers {
     /// Returns the live servers in reverse order of preference: try the last one first.
     ///
     /// The preferred server is chosen at random and kept until the table changes. The others are shuffled on each call,
-    /// except that a server passed to [`Servers::leave`] is tried last.
+    /// except that a server passed to [`Servers::leave`] comes after them. Last come the servers that have just failed,
+    /// in the order of their failures.
     pub fn alive_drawn(&mut self, rng: &mut Rng) -> Vec<Arc<str>> {
         let mut drawn = shuffled(self.alive().cloned().collect(), rng);
         drawn.sort_by_key(|address| match address {
@@ -107,8 +115,31 @@ impl Servers {
             _ if self.preferred.as_ref() == Some(address) => 2,
             _ => 1,
         });
+        drawn.sort_by_key(|address| std::cmp::Reverse(self.failed.get(address)));
         self.preferred = drawn.last().cloned();
         drawn
+    }
+
+    /// Records that a server could not be reached, closed a connection or stayed silent.
+    pub(crate) fn note_failure(&mut self, now: Instant, address: &str) {
+        if let Some(server) = self.neighbours.iter().find(|server| *server.address == *address) {
+            self.failed.insert(Arc::clone(&server.address), now);
+        }
+    }
+
+    /// Records that a server has answered.
+    pub(crate) fn note_success(&mut self, address: &str) {
+        self.failed.remove(address);
+    }
+
+    /// Forgets the failures that are no longer recent.
+    pub(crate) fn forget_failures(&mut self, now: Instant) {
+        self.failed.retain(|_, at| now.since(*at) < FAILURE_MEMORY);
+    }
+
+    /// Returns whether the leader has failed recently.
+    pub(crate) fn leader_has_failed(&self) -> bool {
+        self.leader().is_some_and(|leader| self.failed.contains_key(leader))
     }
 
     /// Makes a server the last choice until the table changes.

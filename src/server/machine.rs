@@ -36,6 +36,8 @@ pub trait Machine {
     fn metrics(&mut self) -> Option<&Metrics> {
         None
     }
+    /// Moves a relay's traffic off the server at this address, as `holdfast operator relay move` does.
+    fn leave_server(&mut self, _now: Instant, _address: &str) {}
 }
 
 impl Machine for Server {
@@ -66,5 +68,9 @@ impl Machine for Server {
 
     fn metrics(&mut self) -> Option<&Metrics> {
         Some(Server::metrics(self))
+    }
+
+    fn leave_server(&mut self, now: Instant, address: &str) {
+        self.leave(now, address);
     }
 }

@@ -55,6 +55,8 @@ pub enum ClusterNemesis {
     RestartAllBut(HostNumber, HostNumber),
     /// Performs a step of an operation on a data directory.
     Operate(Operation),
+    /// Tells the relays to move their traffic off this server.
+    MoveRelays(HostNumber),
 }
 
 /// Schedules the faults of a simulation.
@@ -353,6 +355,7 @@ impl World {
             }
             ClusterNemesis::Drill(drill) => self.drill(drill, leader),
             ClusterNemesis::RestartAllBut(first, other) => self.restart_all_but(first, other),
+            ClusterNemesis::MoveRelays(from) => self.move_relays(from),
             ClusterNemesis::Operate(_) => {}
         }
     }

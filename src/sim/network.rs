@@ -172,6 +172,8 @@ pub struct Network {
     /// The cut paths: from and to.
     pub(super) cuts: BTreeSet<(Party, Party)>,
     pub(super) slow: BTreeMap<(Party, Party), Slow>,
+    /// The paths on which a proxy accepts connections and closes them at once: from and to.
+    pub(super) closing: BTreeSet<(Party, Party)>,
 }
 
 impl Network {

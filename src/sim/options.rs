@@ -184,7 +184,9 @@ impl Options {
 
     /// Derives the options of a cluster whose clients connect through a relay.
     pub fn relayed(seed: u64) -> Options {
-        Options { relays: 1, spares: 0, ..Options::cluster(seed) }
+        let usual = Options::cluster(seed);
+        let drill = usual.drill.or((seed % 5 < 2).then_some(Scenario::FailingTargets));
+        Options { relays: 1, spares: 0, drill, ..usual }
     }
 
     /// Derives the options of a cluster with a relay and a mutant.

@@ -88,6 +88,7 @@ impl SimContext {
     /// Heals the cuts that `which` selects and delivers the segments held back.
     pub fn mend(&mut self, which: impl Fn(Party, Party) -> bool) {
         self.network.cuts.retain(|(from, to)| !which(*from, *to));
+        self.network.closing.retain(|(from, to)| !which(*from, *to));
         for id in self.network.ids() {
             for to in [Side::Client, Side::Server] {
                 self.release(id, to);

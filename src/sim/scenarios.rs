@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::base::time::Instant;
 
-use super::context::{Event, Nemesis, SimContext};
+use super::context::{Event, Nemesis, NetEvent, SimContext};
 use super::host::site::HostNumber;
 use super::nemesis::ClusterNemesis;
 use super::network::Party;
@@ -48,6 +48,8 @@ pub enum Scenario {
     Calendars,
     /// Calls fail for longer than health may stay silent, at some servers or at all. Runs once per simulation.
     Outage,
+    /// A relay is told to leave a server while the others accept and close, stall, or lag behind.
+    FailingTargets,
 }
 
 /// Schedules the repetitions of the simulation's scenario.
@@ -89,6 +91,7 @@ impl World {
             }
             Scenario::ChangeAlone => self.cluster_nemesis(ClusterNemesis::Retire(other)),
             Scenario::Outage => self.outage(leader, other),
+            Scenario::FailingTargets => self.fail_targets(leader, other),
             Scenario::FlipFlop => self.transfer(other),
             Scenario::Calendars => {
                 for site in 0..servers {
@@ -121,6 +124,38 @@ impl World {
             3 if ground.options.has_database() => servers.for_each(|site| ground.cut_database(site, OUTAGE)),
             _ => servers.for_each(|site| ground.part("partitions", &[site])),
         }
+    }
+
+    /// Makes all servers but one fail for the relay, then tells the relay to leave that one. `follower` may lag.
+    fn fail_targets(&mut self, leader: HostNumber, follower: HostNumber) {
+        let ground = &mut self.ground;
+        let (servers, relay) = (ground.options.servers, Party::Site(ground.sites.len() - 1));
+        let healthy = ground.rng.below(servers as u64) as usize;
+        for site in (0..servers).filter(|site| *site != healthy) {
+            let target = Party::Site(site);
+            match ground.rng.below(3) {
+                0 if site == follower => {
+                    ground.injected_long("targets that lag");
+                    ground.network.cut(Party::Site(leader), target);
+                }
+                1 => {
+                    ground.injected_long("targets that stall");
+                    ground.network.cut(relay, target);
+                }
+                _ => {
+                    ground.injected_long("targets that close");
+                    ground.network.closing.insert((relay, target));
+                    for id in ground.network.ids() {
+                        if ground.network.link(id).is_some_and(|link| link.from == relay && link.to == site) {
+                            ground.after(Duration::ZERO, Event::Net(NetEvent::Expire(id)));
+                        }
+                    }
+                }
+            }
+        }
+        let wait = ground.rng.jitter(ALONE / 2);
+        ground.after(wait, Event::Cluster(ClusterNemesis::MoveRelays(healthy)));
+        ground.after(ALONE, Event::Cluster(ClusterNemesis::Mend));
     }
 
     /// Partitions the current leader from all other servers for `ALONE`.

@@ -17,7 +17,7 @@ use super::clients::workload::{Administrator, Role};
 use super::context::{Event, Nemesis, NetEvent, SimContext};
 use super::history::{Outcome, ProcessRecord, Request};
 use super::host::process::Process;
-use super::host::site::HostNumber;
+use super::host::site::{HostNumber, address};
 use super::nemesis;
 use super::network::{LinkId, Party, Side};
 use super::options::{FAILOVER_TTL, GRACE, MIN_TTL, Options};
@@ -169,6 +169,18 @@ impl World {
     pub(super) fn feed(&mut self, site: HostNumber, input: Input<'_>) {
         if let Some(process) = self.processes.get_mut(site).and_then(Option::as_mut) {
             process.feed(&mut self.ground, input);
+        }
+    }
+
+    /// Tells the relays to move their traffic off a server.
+    pub(super) fn move_relays(&mut self, from: HostNumber) {
+        self.ground.inject("relay moves");
+        for process in self.processes.iter_mut().flatten() {
+            if self.ground.options.is_relay(process.site) {
+                let now = process.loop_now(&self.ground);
+                process.server.leave_server(now, &address(from));
+                process.feed(&mut self.ground, Input::Timeout);
+            }
         }
     }
 
@@ -375,6 +387,12 @@ fn accept(ground: &mut SimContext, process: Option<&mut Process>, link: LinkId) 
     let Some((from, to)) = ground.network.link(link).map(|link| (link.from, Party::Site(link.to))) else { return };
     if ground.network.is_apart(from, to) {
         return ground.after(Duration::from_secs(1), Event::Net(NetEvent::Accept(link)));
+    }
+    if ground.network.closing.contains(&(from, to)) {
+        ground.inject("connections closed by a proxy");
+        let wait = ground.latency_of(link);
+        ground.after(wait, Event::Net(NetEvent::Connected(link)));
+        return ground.close(link, Side::Server);
     }
     match process {
         Some(process) => process.accept(ground, link),

@@ -24,7 +24,8 @@ pub fn relay_to(cluster: &Cluster, lines: &str) -> Daemon {
     relay_setup(cluster, lines).start()
 }
 
-fn relay_setup(cluster: &Cluster, lines: &str) -> Setup {
+/// The setup of such a relay, with more lines in its `[relay]` table.
+pub fn relay_setup(cluster: &Cluster, lines: &str) -> Setup {
     let servers: Vec<String> = (0..cluster.servers.len()).map(|at| cluster.address(at).to_string()).collect();
     let relay = format!("role = \"relay\"\nname = \"relay\"\n[relay]\nservers = {servers:?}\n{lines}\n");
     Setup::new(&relay)

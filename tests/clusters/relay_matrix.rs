@@ -3,10 +3,10 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use crate::cluster_rig::{Cluster, Shape};
-use crate::relay::relay_to;
+use crate::cluster_rig::{Cluster, Rule, Shape};
+use crate::relay::{relay_setup, relay_to};
 use crate::rig::http::request;
 use crate::rig::nodes::{id, registration};
 use crate::rig::talk::call_bytes;
@@ -305,4 +305,54 @@ fn all_go_on_when_a_server_is_killed() {
 #[test]
 fn all_go_on_when_a_server_stands_still() {
     all_go_on("standing still", Cluster::pause, Cluster::resume);
+}
+
+/// The number by which the cluster's doors know the relay.
+const RELAY: usize = 99;
+
+// R4.17
+#[test]
+fn all_go_on_when_the_targets_of_a_move_close_stall_or_lag() {
+    let cluster = Cluster::three();
+    let old = cluster.until_leader();
+    let mut relay = relay_setup(&cluster, "transfer_timeout = \"5s\"").spawn();
+    cluster.net.runs(relay.child.id(), RELAY);
+    relay.take_ports();
+    eventually("a ready relay", || (Web::dial(relay.http).get("/v1/namespaces").status == 200).then_some(()));
+    let clients = Clients::start(&relay);
+    clients.until_more(2);
+    let leave = |at: usize| relay.holdfast(&["operator", "relay", "move", &cluster.address(at).to_string()]).ok();
+    let streams_at = |at: usize| {
+        let listed = relay.holdfast(&["operator", "relay", "--json"]).json();
+        let streams = listed["streams"].as_array().unwrap().iter();
+        streams.filter(|stream| stream["server"] == cluster.address(at).to_string()).count()
+    };
+    let targets = cluster.running_but(old);
+    let (closing, other) = (targets[0], targets[1]);
+    cluster.net.rule(RELAY, closing, Rule::Cut);
+    eventually("all streams at one server", || {
+        leave(other);
+        (streams_at(old) == 3).then_some(())
+    });
+
+    cluster.net.rule(RELAY, other, Rule::Hold { there: true, back: true });
+    let (dials, began) = (relay.metric("holdfast.pool.dial"), Instant::now());
+    leave(old);
+    clients.until_more(2);
+    relay.log.until("given up, the stream stays");
+    clients.until_more(2);
+    assert_eq!(streams_at(old), 3);
+    let dials = relay.metric("holdfast.pool.dial") - dials;
+    assert!(dials < 20.0 + 5.0 * began.elapsed().as_secs_f64(), "{dials} dials");
+
+    // The only server that can take over gets each entry later than the clients do.
+    cluster.net.rule(old, other, Rule::Slow(Duration::from_millis(100)));
+    cluster.net.rule(RELAY, other, Rule::Pass);
+    eventually("the move", || {
+        leave(old);
+        (streams_at(other) == 3).then_some(())
+    });
+    clients.until_more(5);
+    assert_eq!(relay.metric("holdfast.conn_migration.error_fatal"), 0.0);
+    eprintln!("failing targets: {}", clients.finish());
 }

@@ -40,6 +40,23 @@ fn leaders_that_die_leave_nothing_unknown_behind_a_relay() {
     }
 }
 
+// R4.17: one server always works, so no move ends with an error.
+#[test]
+fn targets_that_close_stall_or_lag_cost_no_client_its_stream() {
+    let mut lines = Vec::new();
+    for seed in 0..6 {
+        let calm = Options { nemeses: 0, bad_wires: 0, others: 4, keep_log: true, ..Options::relayed(seed) };
+        let report = World::new(Options { drill: Some(Scenario::FailingTargets), ..calm }).run();
+        assert!(report.wrongs.is_empty(), "{seed}: {}", report.wrongs.join("\n"));
+        let count = |kind: &str| report.injected.get(kind).copied().unwrap_or(0);
+        assert!(count("connections closed by a proxy") <= 30 * count("targets that close"), "{:?}", report.injected);
+        lines.extend(report.log.into_iter().filter(|line| line.contains("kind=stream")));
+    }
+    let count = |text: &str| lines.iter().filter(|line| line.contains(text)).count();
+    assert_eq!(count("transfer failed: connection closed"), 0, "{lines:#?}");
+    assert!(count("transfer successful") > 0 && count("connection recovered") > 0, "{lines:#?}");
+}
+
 // R7.2
 faults! {
     RELAYED, all of Mutant::OF_RELAY;

@@ -283,6 +283,7 @@ impl Server {
 
     /// Ends a call with an error of this server.
     pub(super) fn answer_error(&mut self, now: Instant, id: CallId, text: &str) {
+        self.forwarding.on_query_failed(context!(self, now), id, text);
         let text = reply::own_error(context!(self, now), id, text);
         let class = Class::of_text(&text);
         self.answer(now, id, None, &ReplyResult::Error(text), class);

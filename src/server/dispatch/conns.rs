@@ -17,6 +17,7 @@ use crate::server::conns::dials;
 use crate::server::conns::{ConnOrigin, StreamUse};
 use crate::server::context::context;
 use crate::server::io::{Listener, Output};
+use crate::server::streams::MoveReason;
 use crate::wire::first_byte::FirstByte;
 
 impl Server {
@@ -180,7 +181,7 @@ impl Server {
             Event::GoesAway => match self.conns.via(id) {
                 Some(ConnOrigin::Pool(address)) => {
                     self.with_outbound(now, |calls, _| calls.on_going_away(now, id, &address));
-                    self.with_streams(now, |sources, cx| sources.leave_server(cx, id));
+                    self.with_streams(now, |sources, cx| sources.move_off(cx, id, MoveReason::Voluntary));
                 }
                 // Calls in flight to the node finish on this connection; later ones take another route.
                 Some(ConnOrigin::Node(node_id, _)) => self.node_sessions.on_ended(context!(self, now), &node_id, id),

@@ -27,6 +27,7 @@ impl Server {
     }
 
     pub(super) fn on_forwarding_due(&mut self, now: Instant) {
+        self.forwarding.servers.forget_failures(now);
         self.with_outbound(now, |calls, conns| calls.on_due(now, conns, ConnInfo::is_busy));
         self.forwarding.ask_regions(context!(self, now));
         self.process_outbound(now);
@@ -40,6 +41,9 @@ impl Server {
         }
         for key in self.forwarding.due_streams(now) {
             self.forward_stream(now, key, |forwarding, cx, sources| forwarding.on_stream_due(cx, sources, key));
+        }
+        while let Some((id, next)) = self.forwarding.pop_due_query(context!(self, now)) {
+            self.advance_call(now, id, next);
         }
         self.forwarding.stamps.on_due(now);
     }
@@ -87,6 +91,7 @@ impl Server {
         if purpose != Purpose::Liveness && matches!(how, OutboundResult::Lost | OutboundResult::Unsent { .. }) {
             self.discovery.suspect(now, to);
         }
+        self.forwarding.note_result(context!(self, now), to, &how);
         match (purpose, how) {
             (Purpose::Call(id), how) => {
                 self.forward(now, id, |forwarding, cx| forwarding.on_forward_result(cx, id, ticket, how))
@@ -96,14 +101,15 @@ impl Server {
             }
             (Purpose::Stream(key), OutboundResult::Opened(at, argument)) => {
                 self.forwarding.stop_waiting(context!(self, now), key);
-                self.with_streams(now, |sources, cx| sources.bridge_to_server(cx, key, at, argument));
+                let is_nomad = self.forwarding.servers.are_nomad;
+                self.with_streams(now, |sources, cx| sources.bridge_to_server(cx, key, at, argument, is_nomad));
             }
             (Purpose::Stream(key), OutboundResult::Unsent { error, .. }) => {
                 self.forward_stream(now, key, |forwarding, cx, sources| {
                     forwarding.on_stream_unsent(cx, sources, key, ticket, &error)
                 })
             }
-            (Purpose::Stream(_), _) => {}
+            (Purpose::Stream(_) | Purpose::MovePing, _) => {}
             (Purpose::NodeSearch(ask), how) => {
                 let result = how.answer().map_err(|refusal| refusal.text);
                 if let Some(verdict) = self.forwarding.asks.on_answer(now, ask, to, result) {

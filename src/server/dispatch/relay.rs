@@ -14,14 +14,15 @@ use crate::server::conns::StreamUse;
 use crate::server::context::context;
 use crate::server::forwarding::node_proof;
 use crate::server::relay::node_sessions::NO_PATH;
+use crate::server::streams::MoveReason;
 use crate::server::tables::calls::Origin;
 
 impl Server {
     /// Moves traffic off a server at an operator's request. Calls and streams that cannot move stay there.
-    pub(super) fn leave(&mut self, now: Instant, server: &str) {
+    pub(in crate::server) fn leave(&mut self, now: Instant, server: &str) {
         self.forwarding.servers.leave(server);
         for conn in self.conns.pooled(|address| address == server) {
-            self.with_streams(now, |sources, cx| sources.leave_server(cx, conn));
+            self.with_streams(now, |sources, cx| sources.move_off(cx, conn, MoveReason::Voluntary));
         }
         self.node_sessions.leave_servers(context!(self, now), |to| to == server);
         for id in self.forwarding.forwarded_to(|to| to == server) {

@@ -43,6 +43,7 @@ impl Server {
         while let Some(action) = self.sources.poll_action() {
             match action {
                 streams::StreamAction::Route(key) => self.route_stream(now, key),
+                streams::StreamAction::ServerFailed(address) => self.forwarding.servers.note_failure(now, &address),
                 streams::StreamAction::NoNode(key, to_node) => {
                     self.forward_stream(now, key, |forwarding, cx, sources| {
                         forwarding.no_node_here(cx, sources, key, &to_node)
@@ -68,6 +69,13 @@ impl Server {
         match work(&mut self.forwarding, context!(self, now), &self.sources) {
             StreamNext::Wait => {}
             StreamNext::Sent => self.process_outbound(now),
+            // This server cannot continue a stream that another region has served.
+            StreamNext::Run if self.sources.is_moving(key) => {
+                self.with_streams(now, |sources, cx| sources.refuse(cx, key, "No path to region"))
+            }
+            StreamNext::Unreached(to, error) => {
+                self.with_streams(now, |sources, cx| sources.on_attempt_failed(cx, key, &to, &error))
+            }
             StreamNext::Run => self.run_streaming(now, key),
             StreamNext::ToNode(to_node) => {
                 self.with_streams(now, |sources, cx| sources.send_to_node(cx, key, &to_node))

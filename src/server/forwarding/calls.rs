@@ -125,6 +125,7 @@ impl Forwarding {
         let Some(elsewhere) = active.forwarded_mut().filter(|elsewhere| elsewhere.ticket == ticket) else { return };
         elsewhere.since = now;
         cx.calls.set_forward_deadline(id, deadline);
+        self.on_query_sent(cx, id);
     }
 
     /// Stops forwarding the call and resets its upstream stream, if open. Returns `None` if the call is not being
@@ -196,6 +197,7 @@ impl Forwarding {
     /// Handles a call of which no byte was sent: tries the next candidate server, holds the call or fails it.
     fn on_forward_unsent(&mut self, cx: &mut ServerContext<'_>, id: CallId, error: &str) -> Next {
         let Some(elsewhere) = self.cancel_forward(cx, id) else { return Next::Wait };
+        self.on_query_attempt_failed(cx, id, &elsewhere.to, error);
         match elsewhere.destination {
             Destination::Leader => Next::Hold,
             Destination::Any { mut rest } => match rest.pop() {
@@ -222,6 +224,9 @@ impl Forwarding {
         let now = cx.now;
         let (hold, most) = (cx.settings.hold_timeout, cx.settings.max_query_time);
         let Some(elsewhere) = self.cancel_forward(cx, id) else { return Next::Wait };
+        if ended == ForwardFailure::Lost {
+            self.on_query_left(cx, id, &elsewhere.to, Some("stream closed"));
+        }
         let leader = self.servers.leader();
         // A leader that has kept a server's call waiting says this when it steps down, often before anybody else knows.
         let stepped_down = matches!(ended, ForwardFailure::Error(NO_LEADER, _))
@@ -345,7 +350,9 @@ impl Forwarding {
         if kind_of(active, cx.settings, &self.servers) != Idempotency::Write || !is_sent {
             active.maybe_applied |= active.stamp.is_some() && is_sent;
             active.retries.start_anew();
-            self.cancel_forward(cx, id);
+            if let Some(left) = self.cancel_forward(cx, id).filter(|_| is_sent) {
+                self.on_query_left(cx, id, &left.to, Some("the server is down or no longer leads"));
+            }
             cx.outputs.metrics.count(Id::ForwardRetry);
             return Next::Route;
         }
@@ -372,7 +379,9 @@ impl Forwarding {
             return Next::Wait;
         }
         active.retries.start_anew();
-        self.cancel_forward(cx, id);
+        if let Some(left) = self.cancel_forward(cx, id) {
+            self.on_query_left(cx, id, &left.to, Some("another server leads"));
+        }
         cx.outputs.metrics.count(Id::ForwardRetry);
         self.forward_to(cx, id, leader, Destination::Any { rest: Vec::new() })
     }
@@ -380,7 +389,9 @@ impl Forwarding {
     /// Cancels a forwarded blocking query and routes it again. Other calls are left alone.
     pub(in crate::server) fn recall_query(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
         let is_query = cx.calls.active(id).is_some_and(|active| active.fields.min_query_index > 0);
-        if is_query && self.cancel_forward(cx, id).is_some() { Next::Route } else { Next::Wait }
+        let Some(left) = is_query.then(|| self.cancel_forward(cx, id)).flatten() else { return Next::Wait };
+        self.on_query_left(cx, id, &left.to, None);
+        Next::Route
     }
 
     /// Returns the calls that are being forwarded to an address that matches `is_meant`.

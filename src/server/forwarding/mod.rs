@@ -8,6 +8,7 @@ mod node_calls;
 pub(super) mod node_proof;
 mod node_search;
 mod own_sessions;
+mod query_moves;
 mod routing;
 mod streams;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use crate::forward::servers::{Neighbour, Servers};
 use crate::wire::msgpack::Msg;
 
 use self::node_search::NodeSearches;
+use self::query_moves::QueryMoves;
 use self::streams::PendingStreams;
 use super::context::ServerContext;
 use super::io::Settings;
@@ -50,6 +52,7 @@ pub(super) struct Forwarding {
     pub(super) servers: Servers,
     pub(super) asks: NodeSearches,
     streams: PendingStreams,
+    queries: QueryMoves,
     pub(super) stamps: OwnSessions,
     refresh_at: Option<Instant>,
 }
@@ -73,6 +76,8 @@ pub(super) enum Purpose {
     NodeSession(Arc<str>, ConnId),
     /// This relay's inquiry about the rules of its servers.
     Rules,
+    /// A ping that shows whether the server that blocking queries have moved to answers.
+    MovePing,
     /// A request to the leader to open a session for this server.
     Session,
     /// A keepalive or close request for this server's session with this ID.
@@ -92,6 +97,7 @@ impl Forwarding {
             servers,
             asks: NodeSearches::default(),
             streams: PendingStreams::default(),
+            queries: QueryMoves::default(),
             stamps: OwnSessions::default(),
             refresh_at,
         }
@@ -101,7 +107,7 @@ impl Forwarding {
     pub(super) fn next(&self) -> Option<Instant> {
         let times =
             [self.outbound.poll_timeout(), self.refresh_at, self.asks.next(), self.streams.next(), self.stamps.next()];
-        times.into_iter().flatten().min()
+        times.into_iter().flatten().chain(self.queries.next()).min()
     }
 
     /// Notes that the leader has changed or was lost.

@@ -408,8 +408,8 @@ impl Forwarding {
                 (Purpose::SessionUpkeep(id), "Session.KeepAlive", SessionRequest { id, key, write }.to_bytes())
             }
         };
-        let servers = &self.servers;
-        match servers.leader().or_else(|| relay.and_then(|_| servers.alive().next())).cloned() {
+        let leader = self.servers.leader().filter(|_| relay.is_none() || !self.servers.leader_has_failed()).cloned();
+        match leader.or_else(|| relay.and_then(|_| self.servers.alive_drawn(cx.rng).pop())) {
             Some(to) => {
                 let outgoing = OutboundRequest::call(method, body.into());
                 self.call(cx, &to, purpose, outgoing);

@@ -83,6 +83,8 @@ impl Forwarding {
         match route(served, &active.fields, &cx.settings.region, known) {
             Decision::Here => Next::Run,
             Decision::HereOnceCaughtUp => holding::catch_up(cx, id),
+            // Another server may still reach a leader that this relay cannot.
+            Decision::Leader if known.is_relay && self.servers.leader_has_failed() => self.forward_to_any(cx, id),
             Decision::Leader => self.forward_to_leader(cx, id),
             Decision::AnyServer => self.forward_to_any(cx, id),
             Decision::Region => self.forward_to_region(cx, id),

@@ -26,6 +26,7 @@ use super::Purpose;
 use super::SearchOwner;
 use super::caller_of_stream;
 use super::callers::note_of;
+use super::moves::attempt_limit;
 use super::node_search::SearchResult;
 
 /// Time allowed for opening a stream to another server.
@@ -84,6 +85,8 @@ pub(in crate::server) enum StreamNext {
     Run,
     /// Bridge the call to a node behind this relay.
     ToNode(ToNode),
+    /// Tell the call's move that the server at this address could not be reached, with the error.
+    Unreached(Arc<str>, String),
     /// End the call with this error.
     Refuse(String),
 }
@@ -118,12 +121,16 @@ impl Forwarding {
                 }
                 _ => self.serve_stream(cx, key),
             },
-            Decision::Leader => match self.servers.leader().cloned() {
-                Some(to) => self.open_stream(cx, sources, key, to, StreamDestination::Leader),
-                None => self.hold_stream(cx, sources, key),
-            },
-            Decision::AnyServer => {
+            // A relay asks any server if the leader has just failed: another one may still reach it.
+            Decision::Leader if !(known.is_relay && self.servers.leader_has_failed()) => {
+                match self.servers.leader().cloned() {
+                    Some(to) => self.open_stream(cx, sources, key, to, StreamDestination::Leader),
+                    None => self.hold_stream(cx, sources, key),
+                }
+            }
+            Decision::Leader | Decision::AnyServer => {
                 let mut rest = self.servers.alive_drawn(cx.rng);
+                sources.rank_servers(key, &mut rest);
                 match rest.pop() {
                     Some(to) => self.open_stream(cx, sources, key, to, StreamDestination::Any(rest)),
                     None => self.hold_stream(cx, sources, key),
@@ -131,9 +138,11 @@ impl Forwarding {
             }
             Decision::Region if self.servers.knows(&fields.region) => {
                 let mut rest = self.servers.drawn(&fields.region, cx.rng);
+                sources.rank_servers(key, &mut rest);
                 cx.outputs.metrics.count_labelled(Id::RpcCrossRegion, &fields.region);
                 match rest.pop() {
                     Some(to) => self.open_stream(cx, sources, key, to, StreamDestination::Region(rest, Vec::new())),
+                    None if sources.is_moving(key) => self.hold_stream(cx, sources, key),
                     None => self.serve_stream(cx, key),
                 }
             }
@@ -165,12 +174,12 @@ impl Forwarding {
     }
 
     /// Holds a streaming call while there is no leader. After the hold timeout, the local handler runs and reports the
-    /// error; a relay or a barred server refuses the call instead.
+    /// error; a relay or a barred server refuses the call instead. A moving stream is held until its move ends.
     fn hold_stream(&mut self, cx: &mut ServerContext<'_>, sources: &ServedStreams, key: Key) -> StreamNext {
         let now = cx.now;
         let since = self.stop_waiting(cx, key).unwrap_or(now);
-        let hold = if sources.is_moving(key) { cx.settings.transfer_timeout() } else { cx.settings.hold_timeout };
-        if now.since(since) >= hold || cx.shutdown.is_draining() {
+        let hold = cx.settings.hold_timeout;
+        if !sources.is_moving(key) && (now.since(since) >= hold || cx.shutdown.is_draining()) {
             let is_barred = cx.leader.is_barred || cx.settings.is_relay();
             return if is_barred { StreamNext::Refuse(NO_LEADER.to_owned()) } else { self.serve_stream(cx, key) };
         }
@@ -203,6 +212,8 @@ impl Forwarding {
         let since = self.stop_waiting(cx, key).unwrap_or(now);
         let next = if matches!(toward, StreamDestination::Leader) {
             since + cx.settings.hold_timeout
+        } else if sources.is_moving(key) {
+            now + attempt_limit(cx.settings)
         } else {
             now + OPEN_LIMIT
         };
@@ -222,11 +233,22 @@ impl Forwarding {
         ticket: Ticket,
         error: &str,
     ) -> StreamNext {
+        if sources.starting(key).is_none() {
+            // The caller is gone, or the stream's move has been given up.
+            self.stop_waiting(cx, key);
+        }
         let Some(waiting) = self.streams.waiting.get_mut(&key) else { return StreamNext::Wait };
         if waiting.ticket.take_if(|its| *its == ticket).is_none() {
             return StreamNext::Wait;
         }
+        // The timeout of an attempt is no result of an outbound call, so nothing else records it.
+        self.servers.note_failure(cx.now, &waiting.to);
         match waiting.toward.clone() {
+            _ if sources.is_moving(key) => {
+                let to = Arc::clone(&waiting.to);
+                self.stop_waiting(cx, key);
+                StreamNext::Unreached(to, error.to_owned())
+            }
             StreamDestination::Leader | StreamDestination::Nobody => self.hold_stream(cx, sources, key),
             StreamDestination::Any(mut rest) => match rest.pop() {
                 Some(next) => self.open_stream(cx, sources, key, next, StreamDestination::Any(rest)),

@@ -2,23 +2,22 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::api::outcome::ToNode;
-use log::Level;
-
 use crate::base::id::{ConnId, StreamId};
-use crate::base::metric::Id;
 use crate::base::slab::Key;
-use crate::base::time::Instant;
-use crate::forward::resumable::ResumableStream;
-use crate::forward::retry::{LOST_AFTER_SENT, told};
+use crate::forward::retry::{LOST_AFTER_SENT, no_connection, told};
 use crate::wire::body::operator::RelayStream;
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError};
 
 use super::super::conns::{Connections, StreamUse};
 use super::context::StreamContext;
-use super::{ServedStream, ServedStreams, StreamKind};
+use super::{ServedStream, ServedStreams, StreamAction, StreamKind};
+
+/// Time that another server gets to acknowledge a stream that cannot move.
+const ACK_LIMIT: Duration = Duration::from_secs(11);
 
 /// The upstream half of a bridged stream. Buffering is bounded by the two streams' windows, because bytes are credited
 /// only once they have been passed on.
@@ -61,8 +60,29 @@ impl Bridge {
         }
     }
 
+    /// Returns the size of the argument, until the stream is acknowledged.
+    pub(super) fn argument_bytes(&self) -> usize {
+        self.argument.len()
+    }
+
+    /// Notes the upstream's ack, and queues the argument ahead of the caller's bytes.
+    pub(super) fn on_acked(&mut self) {
+        self.acked = true;
+        let argument = std::mem::take(&mut self.argument);
+        if let Some(framed) = &mut self.framed {
+            framed.push_front((argument.len(), 0));
+        }
+        self.onward.push_front((argument, 0));
+    }
+
+    /// Sends queued bytes upstream once the stream is acknowledged, and returns the credit to grant the caller.
+    pub(super) fn send_onward(&mut self, cx: &mut StreamContext<'_>) -> usize {
+        let sent = if self.acked { cx.send_queue(self.to, &mut self.onward) } else { 0 };
+        self.credit(sent)
+    }
+
     /// Queues bytes from the caller for the upstream, framing them if necessary.
-    fn take(&mut self, bytes: Vec<u8>) {
+    pub(super) fn take(&mut self, bytes: Vec<u8>) {
         if bytes.is_empty() {
             return;
         }
@@ -109,12 +129,6 @@ impl Bridge {
     }
 }
 
-/// Formats the log fields that describe a stream's move to another server.
-pub(super) fn move_log_fields(cx: &StreamContext<'_>, source: &ServedStream, since: Instant, from: &str) -> String {
-    let (client, stream, time) = (cx.conns.peer_of(source.conn), source.stream.0, cx.now.since(since));
-    format!("remote_addr={client} stream={stream} from={from} time={time:?}")
-}
-
 impl ServedStreams {
     /// Bridges a streaming call to a node that is connected to this relay.
     pub(in crate::server) fn send_to_node(&mut self, cx: &mut StreamContext<'_>, key: Key, to_node: &ToNode) {
@@ -123,11 +137,6 @@ impl ServedStreams {
         };
         let early = std::mem::take(early);
         self.bridge(cx, key, to_node, early);
-    }
-
-    /// Returns whether a stream has been served by another server and can be resumed.
-    pub(in crate::server) fn is_moving(&self, key: Key) -> bool {
-        self.by_key.get(key).is_some_and(|source| source.resumable.is_some())
     }
 
     /// Lists the streams that are bridged or are moving between servers.
@@ -148,53 +157,6 @@ impl ServedStreams {
         self.by_key.iter().map(|(_, source)| source).filter(is_carried).map(row).collect()
     }
 
-    /// Moves the resumable event streams off a connection whose server is going away or has stalled.
-    pub(in crate::server) fn leave_server(&mut self, cx: &mut StreamContext<'_>, conn: ConnId) {
-        let leads_there =
-            |source: &ServedStream| matches!(&source.kind, StreamKind::Bridge(bridge) if bridge.to.0 == conn);
-        let streams = self.by_key.iter().filter(|(_, source)| source.resumable.is_some() && leads_there(source));
-        for key in streams.map(|(key, _)| key).collect::<Vec<_>>() {
-            self.resume_elsewhere(cx, key);
-        }
-    }
-
-    /// Logs and counts a successful move, once the new server has begun to send.
-    fn on_moved(&mut self, cx: &mut StreamContext<'_>, key: Key) {
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        let StreamKind::Bridge(bridge) = &source.kind else { return };
-        let Some((since, from)) = source.moving.take() else { return };
-        let to = cx.conns.server_of(bridge.to.0);
-        cx.outputs.metrics.count(Id::Migrations);
-        cx.outputs.metrics.count(Id::MigrationsDone);
-        cx.outputs.metrics.observe(Id::MigrationTime, "success", cx.now.since(since));
-        let line = move_log_fields(cx, source, since, &from);
-        cx.outputs.log(Level::Info, format!("transfer successful: {line} to={to}"));
-    }
-
-    /// Reroutes an event stream so that another server resumes it. Returns `false` if it cannot be resumed.
-    pub(super) fn resume_elsewhere(&mut self, cx: &mut StreamContext<'_>, key: Key) -> bool {
-        let Some(source) = self.by_key.get_mut(key) else { return false };
-        let (StreamKind::Bridge(bridge), Some(carriage)) = (&source.kind, &mut source.resumable) else { return false };
-        if source.ending || cx.conns.is_draining || !carriage.can_move() {
-            return false;
-        }
-        let ((conn, stream), body) = (bridge.to, carriage.go_on());
-        cx.conns.set_busy(conn, stream, None);
-        cx.with_conn(conn, |now, c| c.reset(now, stream));
-        let at = cx.conns.server_of(conn);
-        if let Some((since, from)) = source.moving.clone() {
-            // The previous move had not completed.
-            cx.outputs.metrics.count(Id::Migrations);
-            cx.outputs.metrics.count(Id::MigrationsPut);
-            let line = move_log_fields(cx, source, since, &from);
-            cx.outputs.log(Level::Info, format!("transfer failed: connection recovered: {line} to={at}"));
-        }
-        source.moving.get_or_insert((cx.now, at));
-        source.kind = StreamKind::Starting { body, base: 0, early: Vec::new(), finished: false };
-        self.actions.push_back(super::StreamAction::Route(key));
-        true
-    }
-
     /// Bridges a streaming call to a node over one of its connections here, or asks for a search of the other servers.
     pub(super) fn bridge(&mut self, cx: &mut StreamContext<'_>, key: Key, to_node: &ToNode, early: Vec<u8>) {
         let conns: Vec<ConnId> = cx.conns.nodes.of(&to_node.node_id).map(|(conn, _)| conn).collect();
@@ -213,7 +175,7 @@ impl ServedStreams {
         if let Some(ServedStream { kind: StreamKind::Starting { early: kept, .. }, .. }) = self.by_key.get_mut(key) {
             *kept = early;
         }
-        self.actions.push_back(super::StreamAction::NoNode(key, to_node.clone()));
+        self.actions.push_back(StreamAction::NoNode(key, to_node.clone()));
     }
 
     /// Bridges a streaming call to the stream that was opened to another server.
@@ -223,18 +185,16 @@ impl ServedStreams {
         key: Key,
         to: (ConnId, StreamId),
         argument: Arc<[u8]>,
+        is_nomad: bool,
     ) {
-        let Some(source) = self.by_key.get_mut(key) else {
-            cx.with_conn(to.0, |now, c| c.reset(now, to.1));
-            return;
-        };
-        let StreamKind::Starting { early, finished, body, .. } = &mut source.kind else { return };
-        let (early, finished) = (std::mem::take(early), *finished);
-        if source.method.name == "Event.Stream" && source.resumable.is_none() && cx.settings.migrates() {
-            source.resumable = Some(Box::new(ResumableStream::new(Arc::clone(body))));
-        }
-        let conn = source.conn;
         let mut bridge = Bridge::new(to, argument, true);
+        let Some(source) = self.by_key.get_mut(key).filter(|source| !source.ending) else { return cx.release(to) };
+        if source.method.name == "Event.Stream" && cx.settings.migrates() {
+            return self.try_candidate(cx, key, bridge, is_nomad);
+        }
+        let StreamKind::Starting { early, finished, .. } = &mut source.kind else { return cx.release(to) };
+        let (early, finished) = (std::mem::take(early), *finished);
+        let conn = source.conn;
         // An upload by HTTP is the bare archive; between servers it comes in frames.
         let uploads = source.http.is_some() && source.method.name == "Operator.SnapshotRestore";
         bridge.framed = uploads.then(VecDeque::new);
@@ -244,6 +204,7 @@ impl ServedStreams {
         }
         source.kind = StreamKind::Bridge(Box::new(bridge));
         cx.conns.set_busy(to.0, to.1, Some(StreamUse::Source(key)));
+        self.set_source_timer(key, Some(cx.now + ACK_LIMIT));
         if uploads {
             cx.with_conn(conn, |now, c| c.http_continue(now));
         }
@@ -257,19 +218,27 @@ impl ServedStreams {
         error: &str,
     ) {
         let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
+        let Some(source) = self.by_key.get_mut(key) else { return };
+        if source.is_candidate((conn, stream)) {
+            return self.on_candidate_acked(cx, key, error);
+        }
         if !error.is_empty() {
             cx.conns.set_busy(conn, stream, None);
             return self.refuse(cx, key, error);
         }
-        if let Some(ServedStream { kind: StreamKind::Bridge(bridge), .. }) = self.by_key.get_mut(key) {
-            bridge.acked = true;
-            let argument = std::mem::take(&mut bridge.argument);
-            if let Some(framed) = &mut bridge.framed {
-                framed.push_front((argument.len(), 0));
-            }
-            bridge.onward.push_front((argument, 0));
+        if let StreamKind::Bridge(bridge) = &mut source.kind {
+            bridge.on_acked();
+            self.set_source_timer(key, None);
         }
         self.pump_upstream(cx, key);
+    }
+
+    /// Ends a stream that another server has not acknowledged in time.
+    pub(super) fn on_ack_overdue(&mut self, cx: &mut StreamContext<'_>, key: Key) {
+        let Some(ServedStream { kind: StreamKind::Bridge(bridge), .. }) = self.by_key.get(key) else { return };
+        self.actions.push_back(StreamAction::ServerFailed(cx.conns.server_of(bridge.to.0)));
+        cx.release(bridge.to);
+        self.refuse(cx, key, &no_connection("i/o timeout"));
     }
 
     /// Passes on bytes that arrived from the upstream (`from_far`) or from the caller.
@@ -289,10 +258,15 @@ impl ServedStreams {
                     }
                     let Some(source) = self.by_key.get_mut(key) else { return };
                     source.unsent.extend(taken.into_iter().flatten().map(|message| (message, 0)));
+                    if source.resumable.as_ref().is_some_and(|resumable| !resumable.can_move()) {
+                        source.take_move(cx);
+                        self.set_source_timer(key, None);
+                    }
                 }
             }
-            self.on_moved(cx, key);
             self.pump(cx, key);
+            // A candidate may have been waiting for the old server to reach its first events.
+            self.continue_move(cx, key);
         } else {
             bridge.take(bytes);
             self.pump_upstream(cx, key);
@@ -312,15 +286,8 @@ impl ServedStreams {
         let Some(source) = self.by_key.get_mut(key) else { return };
         let (conn, stream) = (source.conn, source.stream);
         let StreamKind::Bridge(bridge) = &mut source.kind else { return };
-        if !bridge.acked {
-            return;
-        }
-        let to = bridge.to;
-        let mut waiting = std::mem::take(&mut bridge.onward);
-        let sent = cx.send_queue(to, &mut waiting);
-        let Some(ServedStream { kind: StreamKind::Bridge(bridge), .. }) = self.by_key.get_mut(key) else { return };
-        bridge.onward = waiting;
-        let (credit, over) = (bridge.credit(sent), bridge.finishing && bridge.onward.is_empty());
+        let (to, credit) = (bridge.to, bridge.send_onward(cx));
+        let over = bridge.acked && bridge.finishing && bridge.onward.is_empty();
         if credit > 0 {
             cx.with_conn(conn, |now, c| c.consumed(now, stream, credit));
         }
@@ -334,8 +301,11 @@ impl ServedStreams {
     pub(super) fn on_upstream_lost(&mut self, cx: &mut StreamContext<'_>, key: Key, ended: (ConnId, StreamId)) -> bool {
         let Some(source) = self.by_key.get(key) else { return false };
         let StreamKind::Bridge(bridge) = &source.kind else { return false };
-        if bridge.to == ended && self.resume_elsewhere(cx, key) {
-            return true;
+        if bridge.to == ended {
+            self.actions.push_back(StreamAction::ServerFailed(cx.conns.server_of(ended.0)));
+            if self.resume_elsewhere(cx, key) {
+                return true;
+            }
         }
         let Some(source) = self.by_key.get(key) else { return false };
         let StreamKind::Bridge(bridge) = &source.kind else { return false };

@@ -14,6 +14,7 @@ impl ServedStreams {
         self.set_source_timer(key, None);
         if let Some(source) = self.by_key.get_mut(key) {
             source.ending = true;
+            source.take_move(cx);
         }
         self.pump(cx, key);
     }
@@ -34,6 +35,9 @@ impl ServedStreams {
     pub(in crate::server) fn on_finished(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, stream: StreamId) {
         let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
         let Some(source) = self.by_key.get_mut(key) else { return };
+        if source.is_candidate((conn, stream)) {
+            return self.on_candidate_lost(cx, key);
+        }
         match &mut source.kind {
             // A snapshot call has a single reply, which a caller that half-closes still waits for.
             StreamKind::Starting { finished, .. } if is_of_snapshots(source.method) => {
@@ -72,6 +76,9 @@ impl ServedStreams {
 
     /// Handles the reset of a call's own or upstream stream, or the end of that stream's connection.
     pub(in crate::server) fn on_gone(&mut self, cx: &mut StreamContext<'_>, key: Key, conn: ConnId, stream: StreamId) {
+        if self.by_key.get(key).is_some_and(|source| source.is_candidate((conn, stream))) {
+            return self.on_candidate_lost(cx, key);
+        }
         if self.on_upstream_lost(cx, key, (conn, stream)) {
             return;
         }
@@ -88,7 +95,8 @@ impl ServedStreams {
 
     /// Removes a served stream, and resets its own and its upstream stream except the one that has `ended`.
     pub(super) fn remove_source(&mut self, cx: &mut StreamContext<'_>, key: Key, ended: Option<(ConnId, StreamId)>) {
-        let Some(source) = self.by_key.remove(key) else { return };
+        let Some(mut source) = self.by_key.remove(key) else { return };
+        source.take_move(cx);
         if let Some(at) = source.timer {
             self.timers.cancel(at, key);
         }
@@ -100,12 +108,7 @@ impl ServedStreams {
         if let StreamKind::Bridge(bridge) = source.kind {
             ends.push(bridge.to);
         }
-        for (other_conn, other_stream) in ends {
-            if Some((other_conn, other_stream)) != ended {
-                cx.conns.set_busy(other_conn, other_stream, None);
-                cx.with_conn(other_conn, |now, c| c.reset(now, other_stream));
-            }
-        }
+        ends.into_iter().filter(|end| Some(*end) != ended).for_each(|end| cx.release(end));
         self.update_monitor_level(cx);
     }
 

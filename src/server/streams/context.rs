@@ -37,6 +37,12 @@ impl StreamContext<'_> {
         self.conns.with(self.now, id, work)
     }
 
+    /// Resets a stream, and ignores its further events.
+    pub(super) fn release(&mut self, (conn, stream): (ConnId, StreamId)) {
+        self.conns.set_busy(conn, stream, None);
+        self.with_conn(conn, |now, c| c.reset(now, stream));
+    }
+
     /// Sends as much of a queue as the stream accepts, and returns the number of bytes sent.
     pub(super) fn send_queue(&mut self, to: (ConnId, StreamId), queue: &mut VecDeque<(Arc<[u8]>, usize)>) -> usize {
         let mut total = 0;

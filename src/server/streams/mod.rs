@@ -9,6 +9,7 @@ pub(crate) mod events;
 pub(super) mod http;
 pub(super) mod http_stream;
 mod monitor;
+mod moving;
 mod permissions;
 mod subscribers;
 mod timers;
@@ -42,6 +43,8 @@ use super::io::LogLine;
 use super::tasks::restore::{Restores, UPLOAD_IDLE, Upload};
 
 use self::bridge::Bridge;
+pub(super) use self::moving::MoveReason;
+use self::moving::Moving;
 use self::subscribers::NotifyRound;
 
 /// Interval between the heartbeats of an event stream (Nomad `nomad/event_endpoint.go`).
@@ -62,7 +65,7 @@ pub(super) struct ServedStream {
     conn: ConnId,
     stream: StreamId,
     method: &'static StreamingMethod,
-    /// Deadline of the stream's own next task: a heartbeat, a batch of log lines or an upload timeout.
+    /// Deadline of the stream's own next task: a heartbeat, a batch of log lines, a timeout or a step of a move.
     due: Option<Instant>,
     /// Time for which the stream's timer is set: the earlier of `due` and the timeout of a blocked HTTP reader.
     timer: Option<Instant>,
@@ -76,8 +79,8 @@ pub(super) struct ServedStream {
     ending: bool,
     /// For an event stream from another server, the state needed to resume it elsewhere.
     resumable: Option<Box<ResumableStream>>,
-    /// While the stream is moving to another server: when the move began, and the server that it left.
-    moving: Option<(Instant, Arc<str>)>,
+    /// Set while an event stream needs a server. Its old server, if any, stays in `kind` until another takes over.
+    moving: Option<Box<Moving>>,
     /// The request that was authorized, kept for rechecking the caller's permission.
     granted: Option<Arc<[u8]>>,
     kind: StreamKind,
@@ -142,6 +145,8 @@ pub(super) enum StreamAction {
     Route(Key),
     /// Search other servers for the call's node, which is not connected here.
     NoNode(Key, ToNode),
+    /// Avoid the server at this address, which has closed a stream or stayed silent.
+    ServerFailed(Arc<str>),
 }
 
 /// All streaming calls that are being served.
@@ -245,7 +250,12 @@ impl ServedStreams {
                 let (position, gap) = self.events.begin(filter.index);
                 let seen = self.events.index_before(position).unwrap_or_default();
                 let first = match resumes {
-                    true => resumable::beginning(self.events.last_before((position, gap))),
+                    true => {
+                        // An index below the requested one tells the forwarder that this server lags.
+                        let applied =
+                            u64::try_from(filter.index).map_or(0, |wanted| wanted.saturating_sub(1).min(since));
+                        resumable::beginning(self.events.last_before((position, gap)).max(applied))
+                    }
                     false => events::heartbeat_message(),
                 };
                 source.unsent.push_back((first, 0));
@@ -322,16 +332,12 @@ impl ServedStreams {
         self.end_after_sending(cx, key);
     }
 
-    /// Ends a stream with an error, in the wrapper of its method.
+    /// Ends a stream with an error, in the wrapper of its method. During a voluntary move, ends only the move.
     pub(super) fn refuse(&mut self, cx: &mut StreamContext<'_>, key: Key, text: &str) {
-        let Some(source) = self.by_key.get_mut(key) else { return };
-        if let Some((since, from)) = source.moving.take() {
-            cx.outputs.metrics.count(Id::Migrations);
-            cx.outputs.metrics.count(Id::MigrationsLost);
-            cx.outputs.metrics.observe(Id::MigrationTime, "failure", cx.now.since(since));
-            let line = bridge::move_log_fields(cx, source, since, &from);
-            cx.outputs.log(Level::Warn, format!("transfer failed: connection closed: {line} error={text:?}"));
+        if self.give_up_move(cx, key, text) {
+            return;
         }
+        let Some(source) = self.by_key.get(key) else { return };
         let message = stream_error(source.method.name, text);
         self.send_last(cx, key, message.into());
     }
@@ -339,6 +345,9 @@ impl ServedStreams {
     pub(super) fn on_bytes(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, stream: StreamId, bytes: Vec<u8>) {
         let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
         let Some(source) = self.by_key.get_mut(key) else { return };
+        if source.is_candidate((conn, stream)) {
+            return self.on_candidate_bytes(cx, key, &bytes);
+        }
         let from_node = (source.conn, source.stream) != (conn, stream);
         match &mut source.kind {
             StreamKind::Bridge(_) => self.on_bridge_bytes(cx, key, from_node, bytes),
@@ -388,6 +397,9 @@ impl ServedStreams {
                     let (conn, stream) = bridge.to;
                     let credit = match &source.resumable {
                         None => sent,
+                        // A message may be larger than the window, so a part of one earns credit unless the client is
+                        // behind.
+                        Some(_) if unsent_bytes == 0 => bridge.passed_on(0),
                         Some(carriage) => bridge.passed_on(unsent_bytes + carriage.held()),
                     };
                     if credit > 0 {
@@ -422,9 +434,13 @@ impl ServedStreams {
 
     pub(super) fn on_writable(&mut self, cx: &mut StreamContext<'_>, conn: ConnId, stream: StreamId) {
         let Some(StreamUse::Source(key)) = cx.conns.busy(conn, stream) else { return };
-        let Some(source) = self.by_key.get(key) else { return };
+        let Some(source) = self.by_key.get_mut(key) else { return };
         if (source.conn, source.stream) == (conn, stream) {
             self.pump(cx, key);
+        } else if source.is_candidate((conn, stream)) {
+            if let Some(bridge) = source.moving.as_mut().and_then(|moving| moving.bridge_mut()) {
+                bridge.send_onward(cx);
+            }
         } else {
             self.pump_upstream(cx, key);
         }
@@ -438,13 +454,15 @@ impl ServedStreams {
         }
     }
 
-    /// Returns the connection, transport name, method and argument of a stream that is still starting.
+    /// Returns the connection, transport name, method and argument of a stream that waits to be routed.
     pub(super) fn starting(&self, key: Key) -> Option<(ConnId, &'static str, &'static StreamingMethod, Arc<[u8]>)> {
         let source = self.by_key.get(key)?;
         let via = if source.http.is_some() { "http" } else { "rpc" };
-        match &source.kind {
-            StreamKind::Starting { body, .. } => Some((source.conn, via, source.method, Arc::clone(body))),
-            _ => None,
-        }
+        let body = match (&source.moving, &source.kind) {
+            (Some(moving), _) => moving.request()?,
+            (None, StreamKind::Starting { body, .. }) if source.resumable.is_none() => body,
+            _ => return None,
+        };
+        Some((source.conn, via, source.method, Arc::clone(body)))
     }
 }

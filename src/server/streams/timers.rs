@@ -55,6 +55,9 @@ impl ServedStreams {
             return self.set_timer(key);
         }
         let Some(source) = self.by_key.get_mut(key) else { return };
+        if source.moving.is_some() {
+            return self.continue_move(cx, key);
+        }
         let is_behind = !source.unsent.is_empty() || source.http.as_ref().is_some_and(|http| !http.out.is_empty());
         let next = match &mut source.kind {
             StreamKind::Events { heartbeat_at, filter, position, seen, .. } => {
@@ -97,6 +100,7 @@ impl ServedStreams {
                 Some(send_at.map_or(*heartbeat_at, |at| at.min(*heartbeat_at)))
             }
             StreamKind::Restore(_) => return self.upload(cx, key, |restores, upload| restores.on_silence(key, upload)),
+            StreamKind::Bridge(_) => return self.on_ack_overdue(cx, key),
             _ => None,
         };
         self.set_source_timer(key, next);

@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 use super::rig::Rig;
 use crate::base::id::Index;
 use crate::consensus::Notice;
+use crate::forward::patch::{Patch, patched};
+use crate::forward::resumable::beginning;
 use crate::server::io::Input;
 use crate::state::events::Events;
 use crate::state::watch::Touched;
 use crate::wire::body::acl::AclPolicy;
 use crate::wire::body::event::EventStreamRequest;
-use crate::wire::body::query::QueryOptions;
+use crate::wire::body::query::{CallerInfo, QueryOptions};
 use crate::wire::entry::Command;
+use crate::wire::msgpack::{Msg, Raw};
 
 // R8.6. The consensus thread publishes an installed snapshot before the event loop hears of it.
 #[test]
@@ -46,5 +49,19 @@ fn a_subscriber_that_starts_between_a_snapshot_and_its_notice_is_told_of_the_gap
             Some(gap) => assert!(heard.contains(&gap), "from {index}: {heard}"),
             None => assert!(!heard.contains("Gap"), "from {index}: {heard}"),
         }
+    }
+}
+
+#[test]
+fn a_resumed_stream_starts_below_the_requested_index_only_if_the_server_lags() {
+    let mut rig = Rig::new();
+    // This entry has no events.
+    let applied = rig.apply(Command::Noop).0.0;
+    for wanted in [applied + 1, applied + 9] {
+        let request = EventStreamRequest { index: i64::try_from(wanted).unwrap(), ..EventStreamRequest::default() };
+        let note = CallerInfo { resumes: true, ..CallerInfo::default() };
+        let body = patched(&request.to_bytes(), &Patch { caller: Some(&note), ..Patch::default() }).unwrap();
+        let conn = rig.stream("Event.Stream", &Raw(body.into()));
+        assert_eq!(rig.heard(conn), *beginning(applied));
     }
 }

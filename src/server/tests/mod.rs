@@ -5,6 +5,7 @@ mod health;
 mod http;
 mod locks;
 mod machines;
+mod moves;
 mod operators;
 mod rechecks;
 mod relay;

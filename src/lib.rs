@@ -83,7 +83,7 @@
 //!
 //! A relay is the same state machine without a replicated state (`src/edge/daemon/relay.rs`): [`forward::route`] sends
 //! every call to another server. `src/server/relay/discovery.rs` keeps track of the servers,
-//! `src/forward/resumable.rs` moves event streams from one server to the next, and
+//! `src/server/streams/moving.rs` moves event streams from one server to the next, and
 //! `src/server/relay/node_sessions.rs` keeps a yamux session at a server for each node behind the relay.
 //!
 //! HTTP requests differ only at the two ends: [`api::http`] turns a request into the same kind of call, and the result

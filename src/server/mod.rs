@@ -17,6 +17,7 @@
 //! | `waiting` | calls that wait for a leader, a change or a lock |
 //! | `streams` | event streams, log monitors, uploads and bridges |
 //! | `forwarding` | calls that another server or a node must answer |
+//! | `moves` | counting and logging the moves of streams, queries and node sessions between servers |
 //! | `peers` | links to the other servers, membership, keys and snapshot transfer |
 //! | `relay` | the parts that only a relay uses |
 //! | `tasks` | the leader's background work: expiry, backups, re-encryption, restores |
@@ -30,6 +31,7 @@ mod dispatch;
 mod forwarding;
 pub(crate) mod io;
 pub mod machine;
+mod moves;
 mod outputs;
 mod peers;
 mod relay;

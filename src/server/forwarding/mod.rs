@@ -3,7 +3,6 @@
 
 mod callers;
 mod calls;
-pub(super) mod moves;
 mod node_calls;
 pub(super) mod node_proof;
 mod node_search;

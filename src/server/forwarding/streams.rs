@@ -16,6 +16,7 @@ use crate::forward::retry;
 use crate::forward::route::{Decision, RouteStatus, route};
 use crate::forward::servers::Servers;
 use crate::server::context::ServerContext;
+use crate::server::moves::attempt_limit;
 use crate::server::streams::ServedStreams;
 use crate::server::waiting::holding::JITTER_FRACTION;
 use crate::wire::body::query::{CallerInfo, RouteFields, route_fields};
@@ -26,7 +27,6 @@ use super::Purpose;
 use super::SearchOwner;
 use super::caller_of_stream;
 use super::callers::note_of;
-use super::moves::attempt_limit;
 use super::node_search::SearchResult;
 
 /// Time allowed for opening a stream to another server.

@@ -15,7 +15,7 @@ use crate::base::time::Instant;
 use crate::forward::preview::{Defect, Preview};
 use crate::forward::resumable::ResumableStream;
 use crate::server::conns::StreamUse;
-use crate::server::forwarding::moves::{Move, MoveKind, MoveResult, attempt_limit};
+use crate::server::moves::{Move, MoveKind, MoveResult, attempt_limit};
 use crate::wire::class::NO_LEADER;
 
 use super::bridge::Bridge;

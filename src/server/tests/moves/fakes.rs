@@ -60,7 +60,7 @@ pub(super) struct Fakes {
     pub(super) relay: Server,
     pub(super) now: Instant,
     is_nomad: bool,
-    scripts: [Script; 3],
+    pub(super) scripts: [Script; 3],
     peers: BTreeMap<ConnId, Peer>,
     /// Index of the last entry. Every entry has events.
     pub(super) index: u64,

@@ -65,7 +65,7 @@ impl Fakes {
     /// Asserts that a subscriber has every entry once and in order, and no error.
     #[track_caller]
     fn assert_whole(&self, conn: ConnId) {
-        assert_eq!(self.events(conn), ((1..=self.index).collect(), None));
+        assert_eq!(self.events(conn), ((1..=self.index).collect(), None), "{:?}", self.scripts);
     }
 }
 
@@ -90,7 +90,6 @@ fn a_stream_moves_without_losing_or_repeating_an_event() {
 fn a_failed_move_leaves_the_stream_where_it_was() {
     let at_nomad = [Script::Closes, Script::Stalls, Script::Refuses, Script::Quits, Script::Forgot];
     for (script, is_nomad) in FAILING.map(|script| (script, false)).into_iter().chain(at_nomad.map(|s| (s, true))) {
-        println!("{script:?}, Nomad: {is_nomad}");
         let mut fakes = Fakes::new(is_nomad);
         let (conn, old) = fakes.subscriber();
         fakes.script_others(old, script);
@@ -100,7 +99,7 @@ fn a_failed_move_leaves_the_stream_where_it_was() {
             fakes.assert_whole(conn);
         }
         let counts @ [done, recovered, failed] = fakes.counts();
-        assert!(done == 0 && (1..20).contains(&recovered) && failed == 0, "{counts:?}");
+        assert!(done == 0 && (1..20).contains(&recovered) && failed == 0, "{script:?}: {counts:?}");
         assert!(fakes.dials < 60, "{}", fakes.dials);
         // The move is over: nothing happens when the others recover.
         fakes.script_others(old, Script::Works);
@@ -113,7 +112,6 @@ fn a_failed_move_leaves_the_stream_where_it_was() {
 #[test]
 fn a_stream_whose_server_is_lost_finds_the_one_that_works() {
     for (script, offset) in FAILING.into_iter().flat_map(|script| [(script, 1), (script, 2)]) {
-        println!("{script:?} at {offset}");
         let mut fakes = Fakes::new(false);
         let (conn, old) = fakes.subscriber();
         fakes.script((old + offset) % 3, script);
@@ -121,7 +119,7 @@ fn a_stream_whose_server_is_lost_finds_the_one_that_works() {
         fakes.write_for(5 * SECOND);
         fakes.assert_whole(conn);
         assert_eq!(fakes.only_server(), (old + 3 - offset) % 3);
-        assert!(matches!(fakes.counts(), [1, 0 | 1, 0]), "{:?}", fakes.counts());
+        assert!(matches!(fakes.counts(), [1, 0 | 1, 0]), "{script:?}: {:?}", fakes.counts());
     }
 }
 

@@ -9,12 +9,8 @@ use std::time::Duration;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
-use crate::forward::outbound::OutboundResult;
-use crate::server::context::ServerContext;
 use crate::server::io::Settings;
 use crate::server::outputs::Outputs;
-
-use super::Forwarding;
 
 /// Minimum time for one attempt, unless that is more than half of the transfer timeout.
 const ATTEMPT_MIN: Duration = Duration::from_secs(2);
@@ -97,19 +93,5 @@ impl Move {
         outputs.metrics.count(counter);
         let text = format!("{}: kind={kind} {subject} from={} time={time:?} {detail}", cause.text(), self.from);
         outputs.log_limited(now, cause, cause.level(), text);
-    }
-}
-
-impl Forwarding {
-    /// Notes what the result of an outbound call shows about its server, for the choice of servers and for moves.
-    pub(in crate::server) fn note_result(&mut self, cx: &mut ServerContext<'_>, to: &str, how: &OutboundResult) {
-        match how {
-            OutboundResult::Answered(_) => {
-                self.servers.note_success(to);
-                self.confirm_queries(cx, to);
-            }
-            OutboundResult::Lost | OutboundResult::Unsent { .. } => self.servers.note_failure(cx.now, to),
-            OutboundResult::Opened(..) => {}
-        }
     }
 }

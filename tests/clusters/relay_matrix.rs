@@ -118,7 +118,10 @@ fn write_again_and_again(world: &World, count: &AtomicU64, first: u8) {
 fn tell(world: &World, count: &AtomicU64) {
     let mut talk = Talk::dial(world.rpc, 6);
     let stream = talk.open();
-    while world.goes_on() {
+    let mut is_last = false;
+    while !is_last {
+        // Listeners notice the end only when an event arrives, so one more follows it.
+        is_last = !world.goes_on();
         let number = world.told.load(Ordering::Relaxed) + 1;
         let mut node = registration(&id(1));
         node["Node"]["Attributes"]["n"] = number.to_string().into();

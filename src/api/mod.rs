@@ -28,6 +28,7 @@ mod stubs;
 mod tests;
 pub(crate) mod var;
 
+pub use self::auth::certificates::{CertificatePolicy, Provenance};
 pub use self::auth::node::ProvenNode;
 pub use self::session::session_key;
 pub use self::stream_error::stream_error;
@@ -223,6 +224,15 @@ pub struct Caller {
     pub tls_names: Option<Arc<[String]>>,
     /// The node that has authenticated on this connection.
     pub proven_node: Option<ProvenNode>,
+    /// The caller's certificates and relay.
+    pub provenance: Provenance,
+}
+
+impl Caller {
+    /// Creates a caller of which only the address is known.
+    pub fn at(peer: SocketAddr) -> Caller {
+        Caller { peer, tls_names: None, proven_node: None, provenance: Provenance::default() }
+    }
 }
 
 /// The liveness of a server of this region, as this server sees it.

@@ -20,6 +20,8 @@ const CONNS_MAX: i64 = 1_000_000;
 const NETWORKS_MAX: usize = 256;
 /// Maximum number of origins. Every request from a web page is matched against all of them.
 const ORIGINS_MAX: usize = 256;
+/// Maximum number of names in a list. Every forwarded call is matched against all of them.
+const NAMES_MAX: usize = 256;
 /// Bytes of a name.
 const NAME_BYTES_MAX: usize = 128;
 
@@ -58,6 +60,7 @@ pub(super) fn check(key: &Key, value: &DeValue<'_>) -> Result<Checked, String> {
         (Kind::Addresses, DeValue::Array(list)) => addresses(list),
         (Kind::Networks, DeValue::Array(list)) => networks(list),
         (Kind::Origins, DeValue::Array(list)) => origins(list),
+        (Kind::Names, DeValue::Array(list)) => names(list),
         // `check_text` rejects the kinds that do not take a string.
         (kind, DeValue::String(text)) => check_text(kind, text),
         (kind, other) => Err(wrong_type(kind, other.type_str())),
@@ -98,6 +101,7 @@ pub(super) fn check_text(kind: Kind, text: &str) -> Result<Checked, String> {
         Kind::Addresses
         | Kind::Networks
         | Kind::Origins
+        | Kind::Names
         | Kind::Flag
         | Kind::Count(..)
         | Kind::Conns
@@ -122,6 +126,7 @@ fn wrong_type(kind: Kind, found: &str) -> String {
         Kind::Listen | Kind::Address => "an address such as \"127.0.0.1:4647\"",
         Kind::Networks => "a list of addresses and networks such as [\"10.0.0.10\", \"fd00:1::/64\"]",
         Kind::Origins => "a list of origins such as [\"https://tools.example.org\"]",
+        Kind::Names => "a list of names such as [\"relay.global.nomad\"]",
         Kind::Addresses => "a list of addresses such as [\"10.0.0.2:4647\"]",
         Kind::Flag => "true or false",
         Kind::Count(..) | Kind::Conns => "a whole number",
@@ -204,6 +209,17 @@ fn name(text: &str) -> Result<Checked, String> {
     } else {
         Ok(Checked::Text(text.to_owned()))
     }
+}
+
+fn names(list: &DeArray<'_>) -> Result<Checked, String> {
+    if list.len() > NAMES_MAX {
+        return Err(format!("must not have more than {NAMES_MAX} names; found: {}", list.len()));
+    }
+    let texts = list.iter().map(|item| match item.get_ref() {
+        DeValue::String(text) => name(text).map(|_| text.as_ref().to_owned()),
+        other => Err(format!("must be a name in quotes; found in the list: {}", other.type_str())),
+    });
+    texts.collect::<Result<_, _>>().map(Checked::List)
 }
 
 fn addresses(list: &DeArray<'_>) -> Result<Checked, String> {

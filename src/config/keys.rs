@@ -46,6 +46,8 @@ pub enum Kind {
     Networks,
     /// A list of origins of web pages, and of names of hosts.
     Origins,
+    /// A list of names without spaces.
+    Names,
     /// `postgres://...`
     Url,
     /// `true` or `false`.
@@ -84,6 +86,7 @@ impl Kind {
             Kind::Addresses => "addresses",
             Kind::Networks => "networks",
             Kind::Origins => "origins",
+            Kind::Names => "names",
             Kind::Flag => "boolean",
             Kind::Count(..) | Kind::Conns => "integer",
             Kind::Size(..) => "size",
@@ -354,6 +357,8 @@ pub const KEYS: &[Key] = &[
     ),
     key("tls.rpc_upgrade_mode", Kind::Flag, "false", "Whether plain connections are let in beside TLS for a while"),
     unset("tls.crl_file", Kind::Path, "none", "Revoked certificates, PEM"),
+    key("tls.verify_https_client", Kind::Flag, "false", "Whether HTTP clients need a certificate too"),
+    key("tls.trusted_relays", Kind::Names, "[]", "Certificate names of the relays that may say who their callers are"),
     key("acl.enabled", Kind::Flag, "false", "Whether callers need a token"),
     key(
         "heartbeat.min_ttl",
@@ -386,6 +391,8 @@ pub const KEYS: &[Key] = &[
         "none",
         "The file with a token, where the servers have ACLs: with it the relay opens the session of its writes",
     ),
+    unset("relay.cert_file", Kind::Path, "what tls.cert_file is", "The certificate that a relay shows to servers, PEM"),
+    unset("relay.key_file", Kind::Path, "what tls.key_file is", "The key of that certificate, PEM"),
     key(
         "relay.proxy_protocol",
         Kind::Flag,

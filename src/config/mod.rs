@@ -211,6 +211,14 @@ pub struct TlsConfig {
     pub rpc_upgrade_mode: bool,
     /// `tls.crl_file`
     pub crl_file: Option<PathBuf>,
+    /// `tls.verify_https_client`
+    pub verify_https_client: bool,
+    /// `tls.trusted_relays`
+    pub trusted_relays: Vec<String>,
+    /// `relay.cert_file`, which is reloaded with the other TLS files.
+    pub relay_cert_file: Option<PathBuf>,
+    /// `relay.key_file`
+    pub relay_key_file: Option<PathBuf>,
 }
 
 /// Command-line options that override the file.
@@ -325,6 +333,8 @@ impl Config {
             "NewNodesPerClient": self.new_nodes_per_client,
             "EventsBufferBytes": self.events_buffer_bytes,
             "CRLFile": path_text(&self.tls.crl_file),
+            "VerifyHTTPSClient": self.tls.verify_https_client,
+            "TrustedRelays": self.tls.trusted_relays,
             "ElectionTimeout": format_duration(self.election_timeout),
             "DeadServerAfter": format_duration(self.dead_server_after),
             "StalledSync": format_duration(self.stalled_sync),
@@ -417,6 +427,10 @@ fn assemble(values: &Values, overrides: &Overrides, host_name: &str) -> Config {
             verify_server_hostname: values.set_flag("tls.verify_server_hostname").unwrap_or(tls_rpc || dials),
             rpc_upgrade_mode: values.flag("tls.rpc_upgrade_mode"),
             crl_file: values.path("tls.crl_file"),
+            verify_https_client: values.flag("tls.verify_https_client"),
+            trusted_relays: values.list("tls.trusted_relays"),
+            relay_cert_file: values.path("relay.cert_file").filter(|_| dials),
+            relay_key_file: values.path("relay.key_file").filter(|_| dials),
         },
         acl_enabled: values.flag("acl.enabled"),
         heartbeat_min_ttl: values.span("heartbeat.min_ttl"),

@@ -275,6 +275,10 @@ impl Reader {
     }
 
     fn check_tls(&mut self) {
+        let line = self.values.last_line(&["relay.cert_file", "relay.key_file"]);
+        if line > 0 && self.values.path("tls.ca_file").is_none() && !self.is_refused(&["tls.ca_file"]) {
+            self.error(line, "tls.ca_file", "is needed, since relay.cert_file or relay.key_file is set");
+        }
         let Some(wanted_by) = ["tls.rpc", "tls.http"].into_iter().find(|name| self.values.flag(name)) else { return };
         for name in ["tls.ca_file", "tls.cert_file", "tls.key_file"] {
             if self.values.path(name).is_none() && !self.is_refused(&[name]) {

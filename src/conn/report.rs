@@ -63,6 +63,8 @@ pub enum Cause {
     MoveRecovered,
     /// A move was given up, and the client got an error.
     MoveFailed,
+    /// A call that the caller's certificate does not permit.
+    Certificate,
 }
 
 impl Cause {
@@ -80,6 +82,7 @@ impl Cause {
             | Cause::Proxy
             | Cause::Unread
             | Cause::MoveFailed
+            | Cause::Certificate
             | Cause::HttpWithoutTls
             | Cause::HttpInClear
             | Cause::HttpCrowded => Level::Warn,
@@ -116,6 +119,7 @@ impl Cause {
             Cause::RpcCrowded => "rejecting client for exceeding maximum RPC connections",
             Cause::HttpCrowded => "rejecting client for exceeding maximum HTTP connections",
             Cause::StreamingCrowded => "rejecting client for exceeding maximum streaming RPC connections",
+            Cause::Certificate => "denied a call because of the caller's certificate",
             Cause::Unread => "closing connection, its client has too many unread replies",
             Cause::Moved => "transfer successful",
             Cause::MoveRecovered => "transfer failed: connection recovered",

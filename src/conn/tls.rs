@@ -15,6 +15,7 @@ use x509_parser::prelude::FromDer;
 use x509_parser::prelude::X509Certificate;
 
 use crate::base::time::WallTime;
+use crate::wire::caller::{CertificateId, certificate_id};
 
 /// Placeholder for an invalid server name when names are not verified.
 const UNVERIFIED_NAME: &str = "server.invalid";
@@ -89,6 +90,12 @@ impl PeerCertificate {
             }
         }
         PeerCertificate { names: names.into(), counted_name, chain }
+    }
+
+    /// Returns the IDs by which a revocation list would name the certificates of the chain.
+    pub(crate) fn ids(&self) -> Arc<[CertificateId]> {
+        let parsed = self.chain.iter().filter_map(|der| X509Certificate::from_der(der).ok());
+        parsed.map(|(_, one)| certificate_id(one.issuer().as_raw(), one.raw_serial())).collect()
     }
 }
 

@@ -5,6 +5,8 @@
 #[cfg(feature = "server")]
 pub mod archive;
 pub mod body;
+#[cfg(feature = "server")]
+pub(crate) mod caller;
 pub(crate) mod chain_only;
 pub mod class;
 mod compat;

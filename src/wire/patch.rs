@@ -108,6 +108,11 @@ impl Patch<'_> {
 
 /// Returns `body` with `patch` applied, or `None` if it is malformed or its fields are unnamed.
 pub fn patched(body: &[u8], patch: &Patch<'_>) -> Option<Vec<u8>> {
+    rewrite(body, patch, None)
+}
+
+/// Like [`patched`], and also sets one more field, given by its name and its encoded value.
+pub(super) fn rewrite(body: &[u8], patch: &Patch<'_>, more: Option<(&str, &[u8])>) -> Option<Vec<u8>> {
     let mut d = Decoder::new(body);
     let len = match body.first() {
         None => 0,
@@ -119,10 +124,16 @@ pub fn patched(body: &[u8], patch: &Patch<'_>) -> Option<Vec<u8>> {
     };
     let mut fields = Encoder { out: Vec::with_capacity(body.len() + 256) };
     let mut count = patch.write(&mut fields);
+    if let Some((name, value)) = more {
+        fields.str(name);
+        fields.raw(value);
+        count += 1;
+    }
+    let is_replaced = |key: &[u8]| patch.names(key) || more.is_some_and(|(name, _)| name.as_bytes() == key);
     for _ in 0..len {
         let key = d.raw().ok()?;
         let value = d.raw().ok()?;
-        if !Decoder::new(key).bytes().is_ok_and(|name| patch.names(name)) {
+        if !Decoder::new(key).bytes().is_ok_and(is_replaced) {
             fields.raw(key);
             fields.raw(value);
             count += 1;

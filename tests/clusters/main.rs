@@ -26,6 +26,7 @@ mod operations;
 mod overload;
 mod relay;
 mod relay_matrix;
+mod relay_trust;
 mod restores;
 mod sessions;
 mod space;

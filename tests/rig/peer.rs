@@ -47,6 +47,11 @@ impl Peer {
         Peer { local: stream.local_addr().unwrap(), io: Io::Plain(stream) }
     }
 
+    /// On a Unix socket, which is read and written like a TCP socket.
+    pub fn over_unix(socket: std::os::fd::OwnedFd) -> Peer {
+        Peer { local: ([127, 0, 0, 1], 0).into(), io: Io::Plain(socket.into()) }
+    }
+
     /// Byte 0x04, then a handshake; its error is the alert, where there is one.
     pub fn secure(mut self, config: &std::sync::Arc<rustls::ClientConfig>, name: &str) -> io::Result<Peer> {
         self.write(&[4]);

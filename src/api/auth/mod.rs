@@ -2,6 +2,7 @@
 
 pub(super) mod access;
 mod cache;
+pub(crate) mod certificates;
 pub(crate) mod identity;
 pub(crate) mod node;
 pub(crate) mod secrets;

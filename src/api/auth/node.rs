@@ -13,6 +13,7 @@ use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::node::Node;
 
+use super::certificates::Role;
 use super::identity::{Identity, Verification};
 use crate::api::answer::{HandlerError, PERMISSION_DENIED};
 use crate::api::{Caller, Ctx, Request, methods};
@@ -137,14 +138,7 @@ pub(in crate::api) fn require_tls_name(request: &Request<'_>, ctx: &Ctx) -> Resu
 }
 
 fn tls_name_allows(caller: &Caller, ctx: &Ctx) -> bool {
-    if !ctx.server.verify_tls_names {
-        return true;
-    }
-    let allowed = |name: &String| {
-        let region = &ctx.server.region;
-        ["client", "server"].iter().any(|role| *name == format!("{role}.{region}.nomad"))
-    };
-    caller.tls_names.as_deref().is_some_and(|names| names.iter().any(allowed))
+    !ctx.server.verify_tls_names || Role::of(caller, &ctx.server.region) >= Role::Node
 }
 
 /// Compares two secrets in a time that depends only on their lengths. An empty secret matches nothing.

@@ -128,7 +128,7 @@ impl World {
 
     /// A connection that showed nothing.
     pub(super) fn connection() -> Caller {
-        Caller { peer: "192.0.2.7:4000".parse().unwrap(), tls_names: None, proven_node: None }
+        Caller::at("192.0.2.7:4000".parse().unwrap())
     }
 
     /// With a node that a fresh connection registered.

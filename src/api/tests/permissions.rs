@@ -4,6 +4,7 @@ use super::super::methods::{self, METHODS, STREAMING};
 use super::acl_world::*;
 use super::*;
 use crate::api::auth::access::{Identity, identify};
+use crate::api::auth::certificates::Role;
 use crate::wire::body::acl::WhoAmIResponse;
 use crate::wire::body::node_call::{NodeClientAllocsResponse, NodeUpdateResponse};
 use crate::wire::body::node_pool::NodePoolListResponse;
@@ -161,6 +162,74 @@ fn the_right_rule_opens_a_method_and_all_others_do_not() {
         let mut world = planted();
         let came = world.call_as(ROOT, known.name, &arguments);
         assert!(!is_denied(&came), "{}: {came:?}", known.name);
+    }
+}
+
+/// Returns a caller whose certificate has this role's name, or that has no certificate if `role` is empty.
+fn holder(role: &str) -> Caller {
+    let tls_names = (!role.is_empty()).then(|| Arc::from([format!("{role}.global.nomad")]));
+    Caller { tls_names, ..World::connection() }
+}
+
+fn relay_policy(dials_as: Role) -> CertificatePolicy {
+    CertificatePolicy { dials_as, servers_check_names: true, ..CertificatePolicy::default() }
+}
+
+/// The column for relays. A server that does not trust the relay sees only the relay's certificate, and so does Nomad.
+#[test]
+fn a_caller_gets_the_same_verdict_through_a_relay() {
+    for known in METHODS {
+        let mut arguments = arguments_of(known.name);
+        arguments.extend([("SecretID", text(SECRET)), ("Node", node_map(NODE, SECRET, "2.0.5"))]);
+        for token in ["", SECRET, ROOT] {
+            let is_denied_to = |role: &str| {
+                let mut world = planted();
+                Arc::make_mut(&mut world.ctx.server).verify_tls_names = true;
+                world.caller = holder(role);
+                is_denied(&world.call_as(token, known.name, &arguments))
+            };
+            let direct = ["", "cli", "client", "server"].map(|role| (role, is_denied_to(role)));
+            for (dials_as, (_, is_relay_denied)) in [(Role::Node, direct[2]), (Role::Server, direct[3])] {
+                for (role, is_denied_directly) in direct {
+                    let refusal = relay_policy(dials_as).refusal(known.name, &holder(role), "global", false);
+                    let is_denied_relayed = refusal.is_some() || is_relay_denied;
+                    assert_eq!(is_denied_relayed, is_denied_directly, "{} {token:?} {role} {dials_as:?}", known.name);
+                }
+            }
+        }
+    }
+    for known in STREAMING {
+        assert_eq!(relay_policy(Role::Server).refusal(known.name, &holder(""), "global", false), None);
+    }
+}
+
+/// The required roles are those of Nomad 1.11.3, whose RPC port admits only nodes and servers.
+#[test]
+fn a_relay_lends_its_certificate_for_none_of_nomads_methods() {
+    for (method, required) in [
+        ("Keyring.Get", Role::Server),
+        ("Eval.Reap", Role::Server),
+        ("Eval.Dequeue", Role::Server),
+        ("Deployment.Reap", Role::Server),
+        ("Plan.Submit", Role::Server),
+        ("ClientCSI.ControllerAttachVolume", Role::Server),
+        ("ClientHostVolume.Create", Role::Server),
+        ("Job.NotYetInvented", Role::Server),
+        ("Alloc.SignIdentities", Role::Node),
+        ("ServiceRegistration.Upsert", Role::Node),
+        ("Job.Register", Role::User),
+        ("Eval.GetEval", Role::User),
+        ("Agent.MonitorExport", Role::User),
+    ] {
+        for (name, role) in [("", Role::User), ("cli", Role::User), ("client", Role::Node), ("server", Role::Server)] {
+            let passes =
+                |dials_as, is_rpc| relay_policy(dials_as).refusal(method, &holder(name), "global", is_rpc).is_none();
+            assert_eq!(passes(Role::Server, false), role >= required, "{method} {name}");
+            assert_eq!(passes(Role::Server, true), role >= required.max(Role::Node), "{method} {name}");
+            // Nomad itself refuses the methods of servers to a relay with a client certificate.
+            assert_eq!(passes(Role::Node, false), role >= required.min(Role::Node), "{method} {name}");
+            assert_eq!(passes(Role::Node, true), role >= Role::Node, "{method} {name}");
+        }
     }
 }
 

@@ -18,6 +18,7 @@ pub enum TlsCommand {
     #[command(after_help = "\
 Examples:
   holdfast tls cert --server --dns hf1.example.com --ip 10.0.0.1
+  holdfast tls cert --relay --name web1
   holdfast tls cert --cli --name operator")]
     Cert(CertArgs),
     /// Create a list of revoked certificates, or add certificates to an existing list
@@ -55,7 +56,7 @@ pub struct Signer {
 
 /// A certificate that is to be made.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
-#[command(group = ArgGroup::new("role").required(true).args(["server", "client", "cli"]))]
+#[command(group = ArgGroup::new("role").required(true).args(["server", "client", "cli", "relay"]))]
 pub struct CertArgs {
     /// For a server, with the name server.REGION.nomad
     #[arg(long)]
@@ -66,6 +67,9 @@ pub struct CertArgs {
     /// For people and programs that only make calls, with the name cli.REGION.nomad
     #[arg(long)]
     pub cli: bool,
+    /// For a relay: one certificate to listen with, and STEM-client.pem to connect to servers with
+    #[arg(long)]
+    pub relay: bool,
     /// Additional DNS name; can be given more than once
     #[arg(long, value_name = "NAME")]
     pub dns: Vec<String>,
@@ -75,7 +79,7 @@ pub struct CertArgs {
     /// How many days the certificate is valid, at most until the CA expires
     #[arg(long, value_name = "N", default_value_t = 825, value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX))]
     pub days: u32,
-    /// Name the files STEM.pem and STEM-key.pem [default: server, client or cli]
+    /// Name the files STEM.pem and STEM-key.pem [default: server, client, cli or relay]
     #[arg(long, value_name = "STEM")]
     pub name: Option<String>,
     /// Directory for the files

@@ -34,7 +34,13 @@ pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
 }
 
 fn look(tls: &TlsConfig, region: &str, now: WallTime) -> Vec<Finding> {
-    let named = [("tls.ca_file", &tls.ca_file), ("tls.cert_file", &tls.cert_file), ("tls.key_file", &tls.key_file)];
+    let named = [
+        ("tls.ca_file", &tls.ca_file),
+        ("tls.cert_file", &tls.cert_file),
+        ("tls.key_file", &tls.key_file),
+        ("relay.cert_file", &tls.relay_cert_file),
+        ("relay.key_file", &tls.relay_key_file),
+    ];
     for (what, file) in named.iter().filter_map(|(what, file)| Some((what, file.as_deref()?))) {
         match fs::File::open(file) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -53,6 +59,7 @@ fn look(tls: &TlsConfig, region: &str, now: WallTime) -> Vec<Finding> {
         found.push(chain(tls, region, now));
     }
     found.extend(material.faults.iter().map(Finding::of_fault));
+    found.extend(material.warnings.iter().map(|warning| Finding::warn("certificate", warning.clone(), HINT)));
     let is_told = |end: &CertificateExpiry| {
         end.unix_seconds <= now.unix_seconds()
             && material.faults.iter().any(|fault| end.name.split('#').next() == Some(fault.file.as_str()))
@@ -67,6 +74,9 @@ fn look(tls: &TlsConfig, region: &str, now: WallTime) -> Vec<Finding> {
 /// Reports how a client would judge the chain and the name of an otherwise valid certificate.
 fn chain(tls: &TlsConfig, region: &str, now: WallTime) -> Finding {
     let name = format!("server.{region}.nomad");
+    if tls.dials {
+        return Finding::ok("chain", "the certificate that the relay shows to servers ends in tls.ca_file");
+    }
     if !tls.rpc {
         return Finding::ok("chain", "HTTP clients check it against their own authorities");
     }

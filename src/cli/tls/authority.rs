@@ -40,6 +40,10 @@ pub(super) enum Role {
     Client,
     /// A person or a program that only calls.
     Cli,
+    /// A relay towards its callers. It has a server's name, because agents accept no other, but cannot dial.
+    RelayListener,
+    /// A relay towards the servers. It has a node's name too, because it makes the calls of nodes.
+    RelayClient,
 }
 
 impl Role {
@@ -49,6 +53,7 @@ impl Role {
             Role::Server => "server",
             Role::Client => "client",
             Role::Cli => "cli",
+            Role::RelayListener | Role::RelayClient => "relay",
         }
     }
 }
@@ -153,7 +158,8 @@ impl Authority {
             Role::Server | Role::Client => {
                 vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
             }
-            Role::Cli => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            Role::Cli | Role::RelayClient => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            Role::RelayListener => vec![ExtendedKeyUsagePurpose::ServerAuth],
         };
         let key = KeyPair::generate().map_err(|error| error.to_string())?;
         let names = params.subject_alt_names.iter().map(shown).collect();
@@ -273,10 +279,19 @@ fn since_1970(unix_seconds: i64) -> Duration {
 /// the loopback and the requested addresses.
 fn alternative_names(name: &str, wanted: &CertRequest<'_>) -> Result<Vec<SanType>, String> {
     let mut names = Vec::new();
-    for dns in [name, "localhost"].into_iter().chain(wanted.dns.iter().map(String::as_str)) {
+    let of_role = match wanted.role {
+        Role::RelayListener => vec![format!("server.{}.nomad", wanted.region)],
+        Role::RelayClient => vec![name.to_owned(), format!("client.{}.nomad", wanted.region)],
+        Role::Server | Role::Client | Role::Cli => vec![name.to_owned()],
+    };
+    for dns in of_role.iter().map(String::as_str).chain(["localhost"]).chain(wanted.dns.iter().map(String::as_str)) {
         let bare = dns.strip_prefix("*.").unwrap_or(dns);
         if DnsName::try_from(bare).is_err() || bare.parse::<IpAddr>().is_ok() {
             return Err(format!("--dns {dns:?} is not a name; use --ip for an address"));
+        }
+        let lower = dns.to_ascii_lowercase();
+        if wanted.role == Role::RelayClient && lower.starts_with("server.") && lower.ends_with(".nomad") {
+            return Err(format!("--dns {dns:?} would let the relay join the cluster as a server; leave it out"));
         }
         let text = Ia5String::try_from(dns.to_owned()).map_err(|error| error.to_string())?;
         names.push(SanType::DnsName(text));

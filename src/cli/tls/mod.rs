@@ -23,6 +23,9 @@ use self::authority::{Authority, AuthorityError, CertRequest, Issued, Role};
 
 /// The folder from which the packaged service reads certificates.
 const SERVICE_FOLDER: &str = "/etc/holdfast/tls";
+/// Modes with which certificates and keys are installed there.
+const PUBLIC_MODE: &str = "0644";
+const KEY_MODE: &str = "0640";
 
 /// Runs a `tls` subcommand.
 ///
@@ -31,6 +34,7 @@ const SERVICE_FOLDER: &str = "/etc/holdfast/tls";
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &TlsCommand) -> Result<Exit, Failure> {
     match command {
         TlsCommand::Ca(args) => ca(context, out, args),
+        TlsCommand::Cert(args) if args.relay => relay_certs(context, out, args),
         TlsCommand::Cert(args) => cert(context, out, args),
         TlsCommand::Crl(args) => crl(context, out, args),
     }
@@ -65,8 +69,9 @@ fn cert(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Result<Exit,
     writeln!(out, "{}  good for {}; until {}", files.cert(), made.names.join(", "), until(&made))?;
     writeln!(out, "{}  its key: only the user that runs the program may read it", files.key())?;
     writeln!(out)?;
-    let own = [&ca_file, &files.cert_file, &files.key_file].map(|file| absolute(file));
-    let [ca, cert, key] = if role == Role::Server { for_the_service(out, own)? } else { own };
+    let own = [(&ca_file, PUBLIC_MODE), (&files.cert_file, PUBLIC_MODE), (&files.key_file, KEY_MODE)];
+    let [ca, cert, key] =
+        if role == Role::Server { for_the_service(out, "server", own)? } else { own.map(|(file, _)| absolute(file)) };
     let three = format!("ca_file = {ca:?}\ncert_file = {cert:?}\nkey_file = {key:?}");
     match role {
         Role::Server => writeln!(
@@ -79,7 +84,7 @@ fn cert(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Result<Exit,
             writeln!(out, "In the agent's configuration:\n\ntls {{\n  rpc = true\n  {three}")?;
             writeln!(out, "  verify_server_hostname = true\n}}")?;
         }
-        Role::Cli => {
+        Role::Cli | Role::RelayListener | Role::RelayClient => {
             let (ca, cert, key) = (ca.display(), cert.display(), key.display());
             let region = if region == "global" { String::new() } else { format!(" --region {region}") };
             writeln!(out, "holdfast --ca-file {ca} --cert-file {cert} --key-file {key}{region} status")?;
@@ -88,17 +93,63 @@ fn cert(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Result<Exit,
     Ok(Exit::Done)
 }
 
+/// Creates the two certificates of a relay.
+fn relay_certs(context: &Context, out: &mut dyn Write, args: &CertArgs) -> Result<Exit, Failure> {
+    let (authority, ca_file) = signer(&args.signer, &args.dir)?;
+    let stem = args.name.as_deref().unwrap_or(Role::RelayListener.word());
+    let listener = Files::new(&args.dir, stem, args.force)?;
+    let client = Files::new(&args.dir, &format!("{stem}-client"), args.force)?;
+    let (region, dns, ip, days) = (context.region.as_str(), args.dns.as_slice(), args.ip.as_slice(), args.days);
+    let issue = |role| authority.issue(&CertRequest { role, region, dns, ip, days }, clock::wall());
+    let listens = issue(Role::RelayListener).map_err(Failure::Usage)?;
+    let dials = issue(Role::RelayClient).map_err(Failure::Usage)?;
+    listener.write(&listens)?;
+    client.write(&dials)?;
+    if context.json {
+        let mut told = listener.json(&listens);
+        told["client"] = client.json(&dials);
+        output::json(out, &told)?;
+        return Ok(Exit::Done);
+    }
+    for (files, made, purpose) in [(&listener, &listens, "to listen"), (&client, &dials, "to connect")] {
+        writeln!(out, "{}  good only {purpose} as {}; until {}", files.cert(), made.names.join(", "), until(made))?;
+        writeln!(out, "{}  its key: only the user that runs the program may read it", files.key())?;
+    }
+    writeln!(out)?;
+    let own = [
+        (&ca_file, PUBLIC_MODE),
+        (&listener.cert_file, PUBLIC_MODE),
+        (&listener.key_file, KEY_MODE),
+        (&client.cert_file, PUBLIC_MODE),
+        (&client.key_file, KEY_MODE),
+    ];
+    let [ca, cert, key, client_cert, client_key] = for_the_service(out, "relay's machine", own)?;
+    writeln!(
+        out,
+        "In /etc/holdfast/relay.toml:\n\n[relay]\ncert_file = {client_cert:?}\nkey_file = {client_key:?}\n\n\
+         [tls]\nrpc = true\nhttp = true\nca_file = {ca:?}\ncert_file = {cert:?}\nkey_file = {key:?}\n\n\
+         On holdfast servers, so that limits and the audit log apply to the relay's callers:\n\n\
+         [tls]\ntrusted_relays = [\"relay.{region}.nomad\"]"
+    )?;
+    Ok(Exit::Done)
+}
+
 /// Returns the paths at which the service can read the files, and prints the commands that install them there. The
 /// service runs as its own user and cannot see home folders.
-fn for_the_service(out: &mut dyn Write, files: [PathBuf; 3]) -> Result<[PathBuf; 3], Failure> {
+fn for_the_service<const N: usize>(
+    out: &mut dyn Write,
+    machine: &str,
+    files_and_modes: [(&PathBuf, &str); N],
+) -> Result<[PathBuf; N], Failure> {
+    let files = files_and_modes.map(|(file, _)| absolute(file));
     let folder = Path::new(SERVICE_FOLDER);
     if files.iter().all(|file| file.starts_with("/etc")) {
         return Ok(files);
     }
-    writeln!(out, "On the server, as root, where its service may read them:\n")?;
+    writeln!(out, "On the {machine}, as root, where its service may read them:\n")?;
     writeln!(out, "install -d -m 0750 -g holdfast {SERVICE_FOLDER}")?;
     let there = files.clone().map(|file| folder.join(file.file_name().unwrap_or_default()));
-    for ((from, to), mode) in files.iter().zip(&there).zip(["0644", "0644", "0640"]) {
+    for ((from, to), (_, mode)) in files.iter().zip(&there).zip(files_and_modes) {
         writeln!(out, "install -m {mode} -g holdfast {} {}", quoted(from), to.display())?;
     }
     writeln!(out)?;
@@ -197,9 +248,12 @@ impl Files {
         cert.keep()
     }
 
+    fn json(&self, made: &Issued) -> serde_json::Value {
+        json!({ "cert_file": self.cert(), "key_file": self.key(), "names": made.names, "until": until(made) })
+    }
+
     fn tell_json(&self, out: &mut dyn Write, made: &Issued) -> Result<Exit, Failure> {
-        let (cert, key, names, until) = (self.cert(), self.key(), &made.names, until(made));
-        output::json(out, &json!({ "cert_file": cert, "key_file": key, "names": names, "until": until }))?;
+        output::json(out, &self.json(made))?;
         Ok(Exit::Done)
     }
 }

@@ -211,3 +211,19 @@ fn a_revoked_certificate_is_refused_and_the_list_forgets_nobody() {
         assert!(err.contains(said), "{err}");
     }
 }
+
+#[test]
+fn a_relay_gets_one_certificate_to_listen_and_one_to_dial() {
+    let folder = tempfile::tempdir().unwrap();
+    let at = folder.path();
+    tls(at, &["ca"]);
+    let told = tls(at, &["cert", "--relay"]);
+    assert!(told.contains("[relay]") && told.contains("trusted_relays = [\"relay.global.nomad\"]"), "{told}");
+    assert!(judged(at, "relay.pem", "server.global.nomad", 0).is_ok() && as_client(at, "relay.pem").is_err());
+    assert!(judged(at, "relay-client.pem", "localhost", 0).is_err() && as_client(at, "relay-client.pem").is_ok());
+    assert_eq!((mode(at.join("relay-key.pem")), mode(at.join("relay-client-key.pem"))), (0o600, 0o600));
+
+    let line = ["tls", "cert", "--relay", "--name", "r", "--dns", "server.global.nomad", "--dir", at.to_str().unwrap()];
+    let (_, _, error) = holdfast(&line);
+    assert!(error.contains("join the cluster") && !at.join("r.pem").exists(), "{error}");
+}

@@ -36,6 +36,7 @@ fn samples(kind: Kind) -> Vec<String> {
         Kind::Addresses => one("['10.0.0.9:1']"),
         Kind::Networks => one("['10.0.0.0/8']"),
         Kind::Origins => one("['https://example.org']"),
+        Kind::Names => one("['other']"),
         Kind::Url => one("'postgres://db/other'"),
         Kind::Flag => vec!["true".to_owned(), "false".to_owned()],
         Kind::Conns => vec!["0".to_owned(), "26".to_owned()],

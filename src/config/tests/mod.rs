@@ -189,6 +189,8 @@ fn every_key_of_this_build_reaches_its_setting() {
         verify_server_hostname = false
         rpc_upgrade_mode = true
         crl_file = "/crl"
+        verify_https_client = true
+        trusted_relays = ["relay.eu.nomad"]
         [acl]
         enabled = true
         [heartbeat]
@@ -261,6 +263,9 @@ fn every_key_of_this_build_reaches_its_setting() {
             verify_server_hostname: false,
             rpc_upgrade_mode: true,
             crl_file: Some("/crl".into()),
+            verify_https_client: true,
+            trusted_relays: vec!["relay.eu.nomad".to_owned()],
+            ..TlsConfig::default()
         },
         acl_enabled: true,
         heartbeat_min_ttl: secs(1),

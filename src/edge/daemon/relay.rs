@@ -62,7 +62,7 @@ pub(super) fn serve(source: &ConfigSource, loaded: LoadedConfig, signals: Signal
         settings.relay_servers()
     );
     info!(target: LOG_TARGET, "listening: rpc={rpc} http={http}");
-    config.warnings().iter().for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
+    config.warnings().iter().chain(&loaded.tls.warnings).for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
     for fault in &loaded.tls.faults {
         error!(target: LOG_TARGET, "others will refuse this relay's certificate, replace it and reload: {fault}");
     }

@@ -53,6 +53,7 @@ pub(in crate::edge) fn settings(
         server_id,
         relay: loaded.relay.clone()?,
         dial_tls: loaded.tls.dial.clone(),
+        certificates: loaded.tls.policy.clone(),
         rpc_security: loaded.tls.rpc.clone(),
         http_security: loaded.tls.http.clone(),
         http_names: own_names(config, [&rpc, &http]),

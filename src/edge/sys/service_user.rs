@@ -76,6 +76,8 @@ impl ServiceUser {
             ("tls.cert_file", &tls.cert_file),
             ("tls.key_file", &tls.key_file),
             ("tls.crl_file", &tls.crl_file),
+            ("relay.cert_file", &tls.relay_cert_file),
+            ("relay.key_file", &tls.relay_key_file),
         ];
         let used = named.iter().filter(|_| tls.rpc || tls.http || tls.dials);
         let secret = ("cluster.secret_file", &config.secret_file);

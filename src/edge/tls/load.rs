@@ -2,7 +2,8 @@
 //!
 //! Outgoing connections verify servers against the same CAs and revocation list, and present our certificate. The RPC
 //! listener always requires and verifies a client certificate (R1.24). The HTTP listener requests one to count clients
-//! by (R8.12), but it is optional; if presented, it is verified.
+//! by (R8.12), and verifies it if presented; it is optional unless `tls.verify_https_client` is set. A relay may dial
+//! with another certificate than it listens with.
 //!
 //! Handshakes use TLS 1.2 or 1.3 with `ring`. Sessions are resumed from a small in-memory cache, never from
 //! self-contained tickets. A reload creates a new cache, so that no session survives a change of CA or a revocation.
@@ -21,6 +22,7 @@ use rustls::server::{ServerSessionMemoryCache, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
+use crate::api::CertificatePolicy;
 use crate::base::secret;
 use crate::base::time::WallTime;
 use crate::config::TlsConfig;
@@ -30,7 +32,9 @@ use crate::wire::chain_only::ChainOnly;
 use crate::wire::pem::{self, PemError};
 
 use super::expiry::{self, CertificateExpiry};
-use super::validate::{self, ChainTrust, Fault, PresentedChain};
+use super::members::MembersOnly;
+use super::policy;
+use super::validate::{self, ChainTrust, Fault, PresentedChain, Purpose};
 
 /// Size of each listener's session cache. The oldest session is evicted first.
 const RESUMABLE_SESSIONS_MAX: usize = 1024;
@@ -48,7 +52,11 @@ pub struct TlsMaterial {
     pub dial: Option<TlsClient>,
     /// Reasons why peers will reject the certificate, although it can be loaded.
     pub faults: Vec<Fault>,
-    /// Expiry times of all certificates and CAs.
+    /// Rules for the certificates of callers whose calls are forwarded.
+    pub policy: CertificatePolicy,
+    /// Problems of a relay's certificates that do not keep it from serving.
+    pub warnings: Vec<String>,
+    /// Expiry times of all certificates and CAs. The first is that of the own certificate that expires first.
     pub ends: Vec<CertificateExpiry>,
     /// Changes with the keys, the certificates and the authorities, not with the revocation list (R1.13, R8.13).
     pub fingerprint: [u8; 32],
@@ -61,53 +69,108 @@ pub struct TlsMaterial {
 pub fn load(config: &TlsConfig, region: &str, now: WallTime) -> Result<TlsMaterial, Vec<Fault>> {
     let mut material = TlsMaterial::default();
     let mut digest = Context::new(&SHA256);
-    digest.update(&[u8::from(config.rpc), u8::from(config.http), u8::from(config.rpc_upgrade_mode)]);
+    let switches = [config.rpc, config.http, config.rpc_upgrade_mode, config.verify_https_client];
+    digest.update(&switches.map(u8::from));
     if config.rpc || config.http || config.dials {
-        let (identity, trust) = read_all(config, &mut digest)?;
-        let one = |fault| vec![fault];
-        material.ends.extend(expiry::ends(&identity.cert_file, &identity.chain));
-        if let Some(trust) = &trust {
-            material.ends.extend(expiry::ends(trust.ca_file, &trust.authorities));
-        }
-        let name = config.verify_server_hostname.then(|| format!("server.{region}.nomad"));
-        let mut shown = PresentedChain { cert_file: &identity.cert_file, chain: &identity.chain, trust: None, name };
-        if config.rpc || config.dials {
-            let trust = trust.as_ref().ok_or_else(|| one(missing("tls.ca_file")))?;
-            let of_servers = trust.of_servers().map_err(one)?;
-            shown.trust = Some(ChainTrust {
-                ca_file: trust.ca_file,
-                crl_file: config.crl_file.as_deref(),
-                authorities: &trust.authorities,
-                verifier: &of_servers,
-            });
-            material.faults = validate::validate(&shown, now);
-            material.dial = Some(identity.client(Arc::clone(&of_servers), config.verify_server_hostname).map_err(one)?);
-            if config.rpc {
-                let verifier = trust.of_clients(ClientAuth::Required).map_err(one)?;
-                material.rpc = Security {
-                    tls: Some(Arc::new(identity.server(Some(verifier)).map_err(one)?)),
-                    require_tls: !config.rpc_upgrade_mode,
-                    raft_name: shown.name.filter(|_| !config.rpc_upgrade_mode).map(Arc::from),
-                };
-            }
-        } else {
-            material.faults = validate::validate(&shown, now);
-        }
-        if config.http {
-            let verifier =
-                trust.as_ref().map(|trust| trust.of_clients(ClientAuth::Optional)).transpose().map_err(one)?;
-            let tls = identity.server(verifier).map_err(one)?;
-            material.http = Security { tls: Some(Arc::new(tls)), require_tls: true, raft_name: None };
-        }
+        let files = read_all(config, &mut digest)?;
+        files.build(config, region, &mut material).map_err(|fault| vec![fault])?;
+        files.judge(config, region, now, &mut material);
     }
     material.fingerprint.copy_from_slice(digest.finish().as_ref());
     Ok(material)
 }
 
+/// The contents of all TLS files.
+struct Files<'a> {
+    /// The certificate of the listeners. On a relay whose listeners have no TLS, the one that it dials with.
+    own: Identity,
+    /// The certificate that a relay dials with, if that is another one.
+    dialling: Option<Identity>,
+    trust: Option<Trust<'a>>,
+}
+
+impl Files<'_> {
+    fn dials_with(&self) -> &Identity {
+        self.dialling.as_ref().unwrap_or(&self.own)
+    }
+
+    /// Builds the configurations for dialling and for both listeners.
+    fn build(&self, config: &TlsConfig, region: &str, material: &mut TlsMaterial) -> Result<(), Fault> {
+        if config.rpc || config.dials {
+            let trust = self.trust.as_ref().ok_or_else(|| missing("tls.ca_file"))?;
+            let chain = trust.of_servers()?;
+            let verifier: Arc<dyn ServerCertVerifier> = match config.verify_server_hostname {
+                false => Arc::new(ChainOnly { chain }),
+                // A relay with one certificate may be in front of a single server whose certificate cannot dial.
+                true if config.dials && config.relay_cert_file.is_none() => chain,
+                true => Arc::new(MembersOnly(chain)),
+            };
+            material.dial = Some(self.dials_with().client(verifier, config.verify_server_hostname)?);
+            if config.rpc {
+                material.rpc = Security {
+                    tls: Some(Arc::new(self.own.server(Some(trust.of_clients(ClientAuth::Required)?))?)),
+                    require_tls: !config.rpc_upgrade_mode,
+                    raft_name: config.checks_names().then(|| format!("server.{region}.nomad").into()),
+                };
+            }
+        }
+        if config.http {
+            let demand = if config.verify_https_client { ClientAuth::Required } else { ClientAuth::Optional };
+            let tls = self.own.server(self.trust.as_ref().map(|trust| trust.of_clients(demand)).transpose()?)?;
+            material.http = Security { tls: Some(Arc::new(tls)), require_tls: true, raft_name: None };
+        }
+        let revoked = self.trust.as_ref().map_or(&[][..], |trust| &trust.revoked);
+        material.policy = policy::policy(config, region, &self.dials_with().chain, revoked);
+        Ok(())
+    }
+
+    /// Finds the expiry times, and the reasons why peers will reject a certificate.
+    fn judge(&self, config: &TlsConfig, region: &str, now: WallTime, material: &mut TlsMaterial) {
+        let own = [Some(&self.own), self.dialling.as_ref()].into_iter().flatten();
+        let mut ends: Vec<_> = own.map(|one| expiry::ends(&one.cert_file, &one.chain)).collect();
+        ends.sort_by_key(|ends| ends.first().map(|end| end.unix_seconds));
+        ends.dedup();
+        ends.extend(self.trust.iter().map(|trust| expiry::ends(trust.ca_file, &trust.authorities)));
+        material.ends = ends.concat();
+
+        let mut check = |identity: &Identity, purpose: Purpose, by_our_cas: bool| {
+            let trust = self.trust.as_ref().filter(|_| by_our_cas).map(|trust| ChainTrust {
+                ca_file: trust.ca_file,
+                crl_file: config.crl_file.as_deref(),
+                authorities: &trust.authorities,
+                revoked: &trust.revoked,
+            });
+            let (key, cert_file, chain) = (identity.keys[0], identity.cert_file.as_path(), identity.chain.as_slice());
+            let shown = PresentedChain { key, cert_file, chain, trust, purpose, is_relay: config.dials };
+            for fault in validate::validate(&shown, now) {
+                if !material.faults.contains(&fault) {
+                    material.faults.push(fault);
+                }
+            }
+        };
+        if config.rpc || config.http {
+            // A relay serves callers that do not check its name, so a wrong one is only a warning there.
+            let name = (config.verify_server_hostname && !config.dials).then(|| format!("server.{region}.nomad"));
+            check(&self.own, Purpose::Listen(name), config.rpc);
+        }
+        if config.dials {
+            check(self.dials_with(), Purpose::Dial, true);
+            let [listens, dials] = [&self.own, self.dials_with()].map(|one| (one.keys[0], one.chain.as_slice()));
+            material.warnings = policy::relay_warnings(config, region, listens, dials);
+        }
+    }
+}
+
 /// Reads every file, collecting the faults of all of them.
-fn read_all<'a>(config: &'a TlsConfig, digest: &mut Context) -> Result<(Identity, Option<Trust<'a>>), Vec<Fault>> {
+fn read_all<'a>(config: &'a TlsConfig, digest: &mut Context) -> Result<Files<'a>, Vec<Fault>> {
     let mut faults = Vec::new();
-    let identity = Identity::read(config, digest, &mut faults);
+    let has_second = config.relay_cert_file.is_some() || config.relay_key_file.is_some();
+    let mut identity = |keys, files| Identity::read(keys, files, digest, &mut faults);
+    let own = (config.rpc || config.http || !has_second)
+        .then(|| identity(["tls.cert_file", "tls.key_file"], [&config.cert_file, &config.key_file]));
+    let dialling = has_second
+        .then(|| identity(["relay.cert_file", "relay.key_file"], [&config.relay_cert_file, &config.relay_key_file]));
+    let mut identities = [own, dialling].into_iter().flatten().flatten();
     let trust = config.ca_file.as_deref().map(|ca_file| {
         let authorities = read("tls.ca_file", ca_file, Some(digest), pem::authorities);
         let revoked = match config.crl_file.as_deref() {
@@ -128,14 +191,16 @@ fn read_all<'a>(config: &'a TlsConfig, digest: &mut Context) -> Result<(Identity
         }
         None => None,
     };
-    match identity {
-        Some(identity) if faults.is_empty() => Ok((identity, trust)),
+    match identities.next() {
+        Some(own) if faults.is_empty() => Ok(Files { own, dialling: identities.next(), trust }),
         _ => Err(faults),
     }
 }
 
-/// This server's certificate chain and private key.
+/// A certificate chain of this process and its private key.
 struct Identity {
+    /// The configuration keys of the two files.
+    keys: [&'static str; 2],
     cert_file: PathBuf,
     key_file: PathBuf,
     chain: Vec<CertificateDer<'static>>,
@@ -143,20 +208,19 @@ struct Identity {
 }
 
 impl Identity {
-    /// Reads the certificate and key. On failure, adds to `faults` and returns `None`.
-    fn read(config: &TlsConfig, digest: &mut Context, faults: &mut Vec<Fault>) -> Option<Identity> {
-        let mut named = |key, file: &Option<PathBuf>| {
-            let file = file.clone();
-            faults.extend(file.is_none().then(|| missing(key)));
-            file
-        };
-        let (cert_file, key_file) =
-            (named("tls.cert_file", &config.cert_file), named("tls.key_file", &config.key_file));
-        let (cert_file, key_file) = cert_file.zip(key_file)?;
-        let chain = read("tls.cert_file", &cert_file, Some(&mut *digest), pem::certificates);
-        let key = read("tls.key_file", &key_file, Some(digest), pem::private_key);
+    /// Reads a certificate and its key. On failure, adds to `faults` and returns `None`.
+    fn read(
+        keys: [&'static str; 2],
+        files: [&Option<PathBuf>; 2],
+        digest: &mut Context,
+        faults: &mut Vec<Fault>,
+    ) -> Option<Identity> {
+        faults.extend(keys.into_iter().zip(files).filter(|(_, file)| file.is_none()).map(|(key, _)| missing(key)));
+        let (cert_file, key_file) = files[0].clone().zip(files[1].clone())?;
+        let chain = read(keys[0], &cert_file, Some(&mut *digest), pem::certificates);
+        let key = read(keys[1], &key_file, Some(digest), pem::private_key);
         match (chain, key) {
-            (Ok(chain), Ok(key)) => Some(Identity { cert_file, key_file, chain, key }),
+            (Ok(chain), Ok(key)) => Some(Identity { keys, cert_file, key_file, chain, key }),
             (chain, key) => {
                 faults.extend(chain.err());
                 faults.extend(key.err());
@@ -167,10 +231,14 @@ impl Identity {
 
     /// Converts a rustls error into a fault. Reveals nothing about a key except that it does not match.
     fn wrong(&self, error: &rustls::Error) -> Fault {
-        let fault = |cause: String, remedy: &str| Fault::new("tls.cert_file", &self.cert_file, cause, remedy);
+        let fault = |cause: String, remedy: &str| Fault::new(self.keys[0], &self.cert_file, cause, remedy);
         match error {
             rustls::Error::InconsistentKeys(_) => fault(
-                format!("the certificate does not match the key in tls.key_file = {}", secret::path(&self.key_file)),
+                format!(
+                    "the certificate does not match the key in {} = {}",
+                    self.keys[1],
+                    secret::path(&self.key_file)
+                ),
                 "name the two files that were made together",
             ),
             rustls::Error::InvalidCertificate(error) => {
@@ -182,10 +250,8 @@ impl Identity {
 
     /// Builds the configuration for outgoing connections. It presents our certificate, and resumes only sessions that
     /// it has verified itself.
-    fn client(&self, verifier: Arc<WebPkiServerVerifier>, verify_names: bool) -> Result<TlsClient, Fault> {
+    fn client(&self, verifier: Arc<dyn ServerCertVerifier>, verify_names: bool) -> Result<TlsClient, Fault> {
         let wrong = |error: rustls::Error| self.wrong(&error);
-        let verifier: Arc<dyn ServerCertVerifier> =
-            if verify_names { verifier } else { Arc::new(ChainOnly { chain: verifier }) };
         let config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
             .map_err(wrong)?

@@ -2,6 +2,8 @@
 
 pub(crate) mod expiry;
 pub(crate) mod load;
+mod members;
+mod policy;
 #[cfg(test)]
 mod tests;
 pub(crate) mod validate;

@@ -94,7 +94,7 @@ impl Folder {
             key_file: path("server-key.pem"),
             verify_server_hostname: true,
             rpc_upgrade_mode: false,
-            crl_file: None,
+            ..TlsConfig::default()
         };
         let this = Folder { folder, config };
         this.write("ca.pem", &ca.pem);
@@ -379,4 +379,41 @@ fn what_others_would_refuse_is_a_fault_and_no_error() {
     folder.config.rpc = false;
     assert_eq!(faults(&folder, 2030), "");
     assert!(faults(&folder, 2036).contains("has expired"));
+}
+
+#[test]
+fn a_relays_second_certificate_is_checked_watched_and_reloaded() {
+    let ca = Ca::new("ca");
+    let mut folder = Folder::new(&ca, &ca.leaf("server.global.nomad", 1));
+    let use_leaf = |folder: &mut Folder, leaf: Leaf| {
+        folder.config.relay_cert_file = Some(folder.write("dial.pem", &leaf.pem));
+        folder.config.relay_key_file = Some(folder.write("dial-key.pem", &leaf.key));
+        folder.load().unwrap()
+    };
+    folder.config.dials = true;
+    folder.config.crl_file = Some(folder.write("crl.pem", &ca.revoke(3)));
+    let good = use_leaf(&mut folder, ca.leaf("client.global.nomad", 2));
+    assert!(good.faults.is_empty() && good.ends.iter().any(|end| end.name.ends_with("dial.pem")), "{good:?}");
+
+    let revoked = use_leaf(&mut folder, ca.leaf("client.global.nomad", 3));
+    assert_ne!(revoked.fingerprint, good.fingerprint);
+    assert_eq!(revoked.faults.iter().map(|fault| fault.key).collect::<Vec<_>>(), ["relay.cert_file"]);
+
+    // Without TLS on its own ports, a relay needs no certificate for them.
+    (folder.config.rpc, folder.config.http, folder.config.cert_file) = (false, false, None);
+    assert!(use_leaf(&mut folder, ca.leaf("client.global.nomad", 2)).dial.is_some());
+    folder.config.relay_key_file = None;
+    assert!(folder.load().unwrap_err().starts_with("relay.key_file: is missing"));
+}
+
+#[test]
+fn verify_https_client_refuses_http_clients_without_a_certificate() {
+    let ca = Ca::new("ca");
+    let mut folder = Folder::new(&ca, &ca.leaf("server.global.nomad", 1));
+    folder.config.verify_https_client = true;
+    let material = folder.load().unwrap();
+    let http = &material.http.tls.as_ref().unwrap().config;
+    assert!(handshake(http, &ca, None).is_err() && handshake(http, &ca, Some(&ca.leaf("cli", 2))).is_ok());
+    let anonymous = crate::api::Caller::at(([127, 0, 0, 1], 1).into());
+    assert!(material.policy.refusal("Node.List", &anonymous, "global", false).is_some());
 }

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::server::WebPkiClientVerifier;
 use rustls::{CertificateError, Error, RootCertStore};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::base::secret;
@@ -22,6 +23,8 @@ use crate::wire::pem::PemError;
 
 /// Remedy for an unsuitable certificate.
 const MAKE_NEW: &str = "have a new one made, for example with \"holdfast tls cert --server\"";
+/// Remedy for an unsuitable certificate of a relay.
+const MAKE_NEW_FOR_RELAY: &str = "have a new one made, for example with \"holdfast tls cert --relay\"";
 
 /// A problem with a configured file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,13 +68,58 @@ impl fmt::Display for Fault {
 
 /// A configured certificate chain and what it is verified against.
 pub(in crate::edge) struct PresentedChain<'a> {
+    /// The configuration key of the file.
+    pub(super) key: &'static str,
     pub(in crate::edge) cert_file: &'a Path,
     /// Our certificate first, then those between it and the authority.
     pub(in crate::edge) chain: &'a [CertificateDer<'static>],
-    /// The CAs and the server verifier; `None` if no peer verifies this server with them.
+    /// The CAs and the revocation list; `None` if no peer verifies the chain with them.
     pub(super) trust: Option<ChainTrust<'a>>,
-    /// The name that clients expect; `None` if they do not check it.
-    pub(in crate::edge) name: Option<String>,
+    pub(super) purpose: Purpose,
+    pub(super) is_relay: bool,
+}
+
+/// The side of a connection on which a certificate is presented.
+pub(super) enum Purpose {
+    /// To clients, which expect this name; `None` if they do not check it.
+    Listen(Option<String>),
+    /// To servers.
+    Dial,
+}
+
+impl PresentedChain<'_> {
+    fn fault(&self, cause: String, remedy: &str) -> Fault {
+        Fault::new(self.key, self.cert_file, cause, remedy)
+    }
+
+    fn make_new(&self) -> &'static str {
+        if self.is_relay { MAKE_NEW_FOR_RELAY } else { MAKE_NEW }
+    }
+
+    /// Verifies the chain as a peer would that has these CAs and revocation lists.
+    fn verify(
+        &self,
+        authorities: &[CertificateDer<'static>],
+        revoked: &[CertificateRevocationListDer<'static>],
+        (asked, at): (&ServerName<'_>, UnixTime),
+    ) -> Result<(), Error> {
+        let (first, between) = self.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities.iter().cloned());
+        let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
+        let unbuilt = |error: rustls::server::VerifierBuilderError| Error::General(error.to_string());
+        let Purpose::Listen(name) = &self.purpose else {
+            let builder = WebPkiClientVerifier::builder_with_provider(roots, provider).with_crls(revoked.to_vec());
+            return builder.build().map_err(unbuilt)?.verify_client_cert(first, between, at).map(|_| ());
+        };
+        let builder = WebPkiServerVerifier::builder_with_provider(roots, provider).with_crls(revoked.to_vec());
+        match builder.build().map_err(unbuilt)?.verify_server_cert(first, between, asked, &[], at) {
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) if name.is_none() => Ok(()),
+            verdict => verdict.map(|_| ()),
+        }
+    }
 }
 
 /// The CAs and revocation list with which peers verify the certificate.
@@ -79,7 +127,7 @@ pub(in crate::edge) struct ChainTrust<'a> {
     pub(in crate::edge) ca_file: &'a Path,
     pub(in crate::edge) crl_file: Option<&'a Path>,
     pub(super) authorities: &'a [CertificateDer<'static>],
-    pub(super) verifier: &'a WebPkiServerVerifier,
+    pub(super) revoked: &'a [CertificateRevocationListDer<'static>],
 }
 
 /// Returns the reasons why peers would reject the certificate at the time `now`.
@@ -92,44 +140,31 @@ pub(super) fn validate(shown: &PresentedChain<'_>, now: WallTime) -> Vec<Fault> 
         let which = if at == 0 { "the certificate".to_owned() } else { format!("certificate {} of the file", at + 1) };
         if ends <= now.unix_seconds() {
             let cause = format!("{which} has expired: it ended {}", format_rfc3339(ends, 0));
-            faults.push(Fault::new("tls.cert_file", shown.cert_file, cause, MAKE_NEW));
+            faults.push(shown.fault(cause, shown.make_new()));
         } else if begins > now.unix_seconds() {
             let cause = format!("{which} is not good yet: it begins {}", format_rfc3339(begins, 0));
-            faults.push(Fault::new("tls.cert_file", shown.cert_file, cause, "is the clock of this machine right?"));
+            faults.push(shown.fault(cause, "is the clock of this machine right?"));
         }
     }
-    if let (Some(trust), Some((first, between))) = (&shown.trust, shown.chain.split_first()) {
+    if let Some(trust) = &shown.trust {
         // Verify at a time when the chain is valid, so that the name and CA of an expired certificate are checked too.
         let at = now.unix_seconds().min(until.saturating_sub(1)).max(from);
-        faults.extend(validate_chain(shown, trust, first, between, at, now));
+        faults.extend(validate_chain(shown, trust, at, now));
     }
     faults
 }
 
-fn validate_chain(
-    shown: &PresentedChain<'_>,
-    trust: &ChainTrust<'_>,
-    first: &CertificateDer<'_>,
-    between: &[CertificateDer<'_>],
-    at: i64,
-    now: WallTime,
-) -> Option<Fault> {
-    let name = shown.name.as_deref().unwrap_or("server.invalid");
-    let fault = |cause: String, remedy: &str| Some(Fault::new("tls.cert_file", shown.cert_file, cause, remedy));
+fn validate_chain(shown: &PresentedChain<'_>, trust: &ChainTrust<'_>, at: i64, now: WallTime) -> Option<Fault> {
+    let name = if let Purpose::Listen(Some(name)) = &shown.purpose { name.as_str() } else { "server.invalid" };
+    let (fault, make_new) = (|cause: String, remedy: &str| Some(shown.fault(cause, remedy)), shown.make_new());
     let Ok(asked) = ServerName::try_from(name.to_owned()) else {
         return fault(format!("no certificate can be made for {name}"), "see region in the configuration");
     };
     let at = UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(at).unwrap_or(0)));
-    let verdict = |verifier: &WebPkiServerVerifier| match verifier.verify_server_cert(first, between, &asked, &[], at) {
-        Err(Error::InvalidCertificate(
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        )) if shown.name.is_none() => Ok(()),
-        verdict => verdict.map(|_| ()),
-    };
-    let why = match verdict(trust.verifier) {
-        Ok(()) => return ended_authority(trust, &verdict, now),
+    let why = match shown.verify(trust.authorities, trust.revoked, (&asked, at)) {
+        Ok(()) => return ended_authority(shown, trust, (&asked, at), now),
         Err(Error::InvalidCertificate(why)) => why,
-        Err(error) => return fault(error.to_string(), MAKE_NEW),
+        Err(error) => return fault(error.to_string(), make_new),
     };
     let (ca, crl) = (secret::path(trust.ca_file), trust.crl_file.map(secret::path).unwrap_or_default());
     match why {
@@ -141,38 +176,37 @@ fn validate_chain(
             format!("no authority of tls.ca_file = {ca} has signed the certificate"),
             "add its authority to that file, and to cert_file what is between them",
         ),
-        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            fault("the certificate is for callers only (it lacks the use serverAuth)".to_owned(), MAKE_NEW)
-        }
-        CertificateError::Revoked => fault(format!("tls.crl_file = {crl} revokes this very certificate"), MAKE_NEW),
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => match shown.purpose {
+            Purpose::Listen(_) => {
+                fault("the certificate is for callers only (it lacks the use serverAuth)".to_owned(), make_new)
+            }
+            Purpose::Dial => fault(
+                "the certificate is for listening only (it lacks the use clientAuth)".to_owned(),
+                "name the relay's client certificate in relay.cert_file, and its key in relay.key_file",
+            ),
+        },
+        CertificateError::Revoked => fault(format!("tls.crl_file = {crl} revokes this very certificate"), make_new),
         CertificateError::UnknownRevocationStatus => fault(
             format!("tls.crl_file = {crl} has no list of the authority that signed the certificate"),
             "add its list: \"holdfast tls crl\" makes one",
         ),
-        other => fault(Error::InvalidCertificate(other).to_string(), MAKE_NEW),
+        other => fault(Error::InvalidCertificate(other).to_string(), make_new),
     }
 }
 
 /// Returns a fault if the chain depends on an expired CA. This server accepts such a CA, but Nomad agents do not.
 fn ended_authority(
+    shown: &PresentedChain<'_>,
     trust: &ChainTrust<'_>,
-    verdict: &dyn Fn(&WebPkiServerVerifier) -> Result<(), Error>,
+    asked: (&ServerName<'_>, UnixTime),
     now: WallTime,
 ) -> Option<Fault> {
     let is_good = |one: &&CertificateDer<'static>| validity(one).is_none_or(|(_, ends)| ends > now.unix_seconds());
-    let good: Vec<_> = trust.authorities.iter().filter(is_good).collect();
-    if good.len() == trust.authorities.len() {
+    let good: Vec<_> = trust.authorities.iter().filter(is_good).cloned().collect();
+    if good.len() == trust.authorities.len() || shown.verify(&good, &[], asked).is_ok() {
         return None;
     }
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(good.into_iter().cloned());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    // Without any authority there is no verifier.
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().ok();
-    if verifier.is_some_and(|verifier| verdict(&verifier).is_ok()) {
-        return None;
-    }
-    let cause = "the authority that signed tls.cert_file has expired";
+    let cause = format!("the authority that signed {} has expired", shown.key);
     Some(Fault::new(
         "tls.ca_file",
         trust.ca_file,

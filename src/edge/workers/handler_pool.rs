@@ -143,7 +143,7 @@ mod tests {
     }
 
     fn job_of(peer: &str, id: u64, method: &'static Method) -> Job {
-        let caller = Caller { peer: peer.parse().unwrap(), tls_names: None, proven_node: None };
+        let caller = Caller::at(peer.parse().unwrap());
         let work = Work::Call { method, body: Arc::from([]), base: 0, last_run: false };
         Job { id: CallId(id), work, caller: Arc::new(caller), ctx: Arc::new(ctx()) }
     }

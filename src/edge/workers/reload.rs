@@ -91,6 +91,7 @@ impl ConfigSource {
         }
         secret_file::given(read.config.secret_file.as_deref()).map_err(|why| vec![why])?;
         let mut known = read.config.warnings();
+        known.extend(read.tls.warnings);
         known.extend(own_address::implicit_advertised(&read.config).into_iter().map(|(key, bound, told)| match told {
             Some(told) => {
                 format!("{key} is not set: advertising {told}, the address of the default route")
@@ -200,6 +201,7 @@ impl Reloader {
             rpc_security: new.tls.rpc.clone(),
             http_security: new.tls.http.clone(),
             verify_tls_names: new.config.tls.checks_names(),
+            certificates: new.tls.policy.clone(),
             tls_changed: new.tls.fingerprint != self.in_force.tls.fingerprint,
             rpc_max_conns_per_client: new.config.rpc_max_conns_per_client,
             http_max_conns_per_client: new.config.http_max_conns_per_client,

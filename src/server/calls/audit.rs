@@ -84,6 +84,10 @@ impl<'a> AuditRecord<'a> {
         text(&mut line, "peer", &self.caller.peer.to_string());
         let tls_name = self.caller.tls_names.as_deref().and_then(|names| names.first());
         text(&mut line, "tls_name", tls_name.map_or("", String::as_str));
+        if let Some(relay) = &self.caller.provenance.relay {
+            text(&mut line, "relay", &relay.peer.to_string());
+            text(&mut line, "relay_name", &relay.name);
+        }
         text(&mut line, "accessor", &subject.accessor);
         text(&mut line, "node_id", subject.node_id.as_deref().unwrap_or_default());
         text(&mut line, "namespace", &subject.namespace);

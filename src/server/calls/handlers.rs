@@ -115,17 +115,20 @@ pub(in crate::server) fn begin(
 ) -> CallId {
     cx.outputs.metrics.count(Id::RpcRequest);
     // An undecodable body is routed as a local one, so that its handler refuses it with the decoder's error.
-    let fields = match method.access {
-        Access::Local => RouteFields::default(),
-        _ => route_fields(&body, base)
-            .unwrap_or_else(|_| RouteFields { region: cx.settings.region.clone(), ..RouteFields::default() }),
+    let decoded = (method.access != Access::Local).then(|| route_fields(&body, base));
+    // A caller must not be able to hide a forwarder's note behind a routing field that cannot be decoded.
+    let has_no_note = matches!(&decoded, Some(Ok(fields)) if fields.caller.is_none());
+    let caller = if has_no_note { caller } else { effective_caller(cx, caller, &body) };
+    let fields = match decoded {
+        None => RouteFields::default(),
+        Some(Ok(fields)) => fields,
+        Some(Err(_)) => RouteFields { region: cx.settings.region.clone(), ..RouteFields::default() },
     };
-    let caller = effective_caller(caller, fields.caller.as_deref(), &cx.current_state.load(), cx.ctx);
     cx.calls.begin(cx.now, origin, Query { method, body, base, caller }, fields)
 }
 
 /// Returns the caller identity for work that the server starts itself.
 pub(in crate::server) fn own_caller() -> Arc<Caller> {
     let peer = ([0, 0, 0, 0], 0).into();
-    Arc::new(Caller { peer, tls_names: None, proven_node: None })
+    Arc::new(Caller::at(peer))
 }

@@ -100,14 +100,9 @@ impl QuotaMonitor {
     }
 
     /// Returns the error for a registration if it is of a new node and its address has exceeded the quota for those.
-    pub(in crate::server) fn refuse_new_node(
-        &mut self,
-        cx: &mut ServerContext<'_>,
-        id: CallId,
-        from_server: bool,
-    ) -> Option<String> {
-        // A forwarding server has already checked the call; a relay has not.
-        let active = cx.calls.active(id).filter(|active| !(active.fields.forwarded && from_server))?;
+    pub(in crate::server) fn refuse_new_node(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Option<String> {
+        // Forwarded calls count too: a relay checks nothing, and cannot be told from a server that has.
+        let active = cx.calls.active(id)?;
         let (body, address) = (&active.query.body, active.query.caller.peer.ip());
         let most = cx.ctx.server.shares.new_nodes;
         let node_id = text_at(body, &["Node", "ID"])?;

@@ -1,13 +1,14 @@
 //! Admits connections within the per-client limits.
 //!
 //! A connection is first counted by its source address, then by the client's address once a load balancer has sent it,
-//! and by certificate name and address once TLS has verified a certificate.
+//! and by certificate name and address once TLS has verified a certificate. A relay's connection for a node is counted
+//! by that node once it has proven whose it is.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::api::Caller;
 use crate::api::http::is_health_check;
+use crate::api::{Caller, Provenance};
 use crate::base::id::ConnId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
@@ -120,11 +121,23 @@ impl Connections {
     ) {
         let Some(facts) = self.info_mut(id) else { return };
         let tls_names = certificate.map(|certificate| certificate.names.clone());
-        facts.caller = Arc::new(Caller { tls_names, ..(*facts.caller).clone() });
+        let provenance = Provenance { certificates: certificate.map(PeerCertificate::ids), relay: None };
+        facts.caller = Arc::new(Caller { tls_names, provenance, ..(*facts.caller).clone() });
         let name = certificate.and_then(|certificate| certificate.counted_name.clone());
         if let (ConnOrigin::Accepted(listener), Some(name)) = (&facts.via, name) {
             let (listener, place) = (*listener, ClientKey::Certificate(facts.peer.ip(), name));
             self.count_under(now, outputs, id, listener, place);
+        }
+    }
+
+    /// Counts a connection under the node that it is bound to, instead of its address.
+    pub(in crate::server) fn count_by_node(&mut self, now: Instant, outputs: &mut Outputs, id: ConnId) {
+        let Some(facts) = self.info_mut(id) else { return };
+        if let (ConnOrigin::Accepted(Listener::Rpc), Some(node_id)) = (&facts.via, &facts.node)
+            && !matches!(facts.client_key, Some(ClientKey::Node(_)))
+        {
+            let place = ClientKey::Node(Arc::clone(node_id));
+            self.count_under(now, outputs, id, Listener::Rpc, place);
         }
     }
 
@@ -270,7 +283,7 @@ impl Connections {
             self.with(now, id, |now, c| c.admit(now));
             return;
         }
-        let limit = self.rpc_counts.streaming_limit().unwrap_or_default();
+        let limit = self.rpc_counts.streaming_limit_of(&place).unwrap_or_default();
         let (cause, option, key) = (Cause::StreamingCrowded, option_of(Listener::Rpc), place.to_string());
         let text = format!("{}: remote_addr={peer} stream_limit={limit} option={option} key={key:?}", cause.text());
         outputs.log_limited(now, cause, cause.level(), text);
@@ -294,7 +307,7 @@ impl Connections {
         let (limit, key) = (self.counts(listener).limit_of(place), place.to_string());
         let option = match place {
             ClientKey::Unnamed(_) => String::new(),
-            ClientKey::Address(_) | ClientKey::Certificate(..) | ClientKey::Crowded(_) => {
+            ClientKey::Address(_) | ClientKey::Certificate(..) | ClientKey::Crowded(_) | ClientKey::Node(_) => {
                 format!(" option={}", option_of(listener))
             }
         };

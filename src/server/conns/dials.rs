@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::base::network::names_no_other_host;
 use crate::base::time::Instant;
 use crate::conn::Conn;
 use crate::forward::servers::Servers;
@@ -109,6 +110,8 @@ pub(in crate::server) fn open(
             ConnOrigin::Node(node_id, _) => conns.client_of_node(node_id),
             _ => None,
         };
+        // Without a client in the header, the server attributes the connection to this relay.
+        let client = client.filter(|client| !names_no_other_host(client.ip(), peer.ip()));
         conn.beginning_with(&proxy::header(client, peer))
     } else {
         conn

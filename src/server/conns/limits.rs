@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use crate::base::id::ConnId;
+use crate::base::network::is_localhost;
 
 /// Number of a client's connections that streaming may not use, so that plain calls can always connect (R1.2).
 const RESERVED_FROM_STREAMING: usize = 20;
@@ -17,6 +18,9 @@ const RESERVED_FROM_STREAMING: usize = 20;
 /// A balancer sends the header at once, so there are only as many as arrive within a round trip. They are counted
 /// separately, so that they use up no client's limit.
 const UNNAMED_MAX: usize = 4096;
+
+/// Number of clients that the programs on a relay's own machine count as, since they all have one address.
+const LOCAL_CLIENTS: usize = 40;
 
 /// Number of connections that each client may have beyond its limit, for health checks.
 const OVER_LIMIT_PER_CLIENT_MAX: usize = 4;
@@ -36,6 +40,8 @@ pub enum ClientKey {
     Certificate(IpAddr, Arc<str>),
     /// The address of a client that has reached its limit: see [`OverLimitConns`].
     Crowded(IpAddr),
+    /// The ID of a node, for the connection that a trusted relay keeps on its behalf.
+    Node(Arc<str>),
 }
 
 impl fmt::Display for ClientKey {
@@ -45,6 +51,7 @@ impl fmt::Display for ClientKey {
             ClientKey::Address(address) => write!(f, "address {address}"),
             ClientKey::Certificate(address, name) => write!(f, "certificate {name} at {address}"),
             ClientKey::Crowded(address) => write!(f, "address {address} beyond its places"),
+            ClientKey::Node(id) => write!(f, "node {id}"),
         }
     }
 }
@@ -53,13 +60,20 @@ impl fmt::Display for ClientKey {
 #[derive(Clone, Debug, Default)]
 pub struct ConnCounts {
     limit: usize,
+    /// Whether `localhost` counts as [`LOCAL_CLIENTS`] clients.
+    serves_host: bool,
     taken: BTreeMap<ClientKey, (usize, usize)>,
 }
 
 impl ConnCounts {
     /// Creates empty counts with a limit of `limit` connections per client; 0 for no limit.
     pub fn new(limit: usize) -> ConnCounts {
-        ConnCounts { limit, taken: BTreeMap::new() }
+        ConnCounts { limit, serves_host: false, taken: BTreeMap::new() }
+    }
+
+    /// Creates the counts of a relay if `is_relay` is true, and else those of a server.
+    pub(super) fn for_role(limit: usize, is_relay: bool) -> ConnCounts {
+        ConnCounts { serves_host: is_relay, ..ConnCounts::new(limit) }
     }
 
     /// Changes the limit. Existing connections are not closed (R1.12).
@@ -76,7 +90,10 @@ impl ConnCounts {
     pub fn limit_of(&self, place: &ClientKey) -> usize {
         match place {
             ClientKey::Unnamed(_) => UNNAMED_MAX,
-            ClientKey::Address(_) | ClientKey::Certificate(..) => self.limit,
+            ClientKey::Address(at) | ClientKey::Certificate(at, _) if self.serves_host && is_localhost(*at) => {
+                self.limit.saturating_mul(LOCAL_CLIENTS)
+            }
+            ClientKey::Address(_) | ClientKey::Certificate(..) | ClientKey::Node(_) => self.limit,
             ClientKey::Crowded(_) => OVER_LIMIT_PER_CLIENT_MAX,
         }
     }
@@ -84,6 +101,11 @@ impl ConnCounts {
     /// The limit of streaming connections, when there is one.
     pub fn streaming_limit(&self) -> Option<usize> {
         (self.limit > 0).then(|| self.limit.saturating_sub(RESERVED_FROM_STREAMING))
+    }
+
+    /// Returns the limit of streaming connections for a key, when there is one.
+    pub(super) fn streaming_limit_of(&self, place: &ClientKey) -> Option<usize> {
+        (self.limit > 0).then(|| self.limit_of(place).saturating_sub(RESERVED_FROM_STREAMING))
     }
 
     /// Counts a connection. Returns `false`, without counting it, if the key is at its limit.
@@ -99,7 +121,7 @@ impl ConnCounts {
 
     /// Counts an admitted connection as streaming. Returns `false` if the key is at its streaming limit.
     pub fn enter_streaming(&mut self, place: &ClientKey) -> bool {
-        let limit = self.streaming_limit();
+        let limit = self.streaming_limit_of(place);
         let (_, streaming) = self.taken.entry(place.clone()).or_default();
         if limit.is_some_and(|limit| *streaming >= limit) {
             return false;

@@ -93,7 +93,7 @@ impl ConnInfo {
         ConnInfo {
             via,
             peer,
-            caller: Arc::new(Caller { peer, tls_names: None, proven_node: None }),
+            caller: Arc::new(Caller::at(peer)),
             owner_uid: None,
             node: None,
             busy: BTreeMap::new(),
@@ -157,8 +157,8 @@ impl Connections {
             nodes: NodeConns::default(),
             is_draining: false,
             limits: Arc::new(settings.conn.clone()),
-            rpc_counts: ConnCounts::new(settings.rpc_max_conns_per_client),
-            http_counts: ConnCounts::new(settings.http_max_conns_per_client),
+            rpc_counts: ConnCounts::for_role(settings.rpc_max_conns_per_client, settings.is_relay()),
+            http_counts: ConnCounts::for_role(settings.http_max_conns_per_client, settings.is_relay()),
             over_limit: OverLimitConns::default(),
             unread: Unread::default(),
         }

@@ -24,7 +24,7 @@ use crate::server::calls::sessions;
 use crate::server::conns::StreamUse;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, context, space};
-use crate::server::forwarding::{SessionOpenResult, is_cluster_server};
+use crate::server::forwarding::{SessionOpenResult, count_node_session};
 use crate::server::io::{Output, Work};
 use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step};
 use crate::server::tables::parked::Query;
@@ -52,11 +52,10 @@ impl Server {
             };
         let Some(caller) = self.conns.caller_of(conn) else { return };
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
-        let registration_from_server = (method.name == "Node.Register").then(|| is_cluster_server(&caller, &self.ctx));
         let id = handlers::begin(context!(self, now), origin, method, call.body.into(), call.base, caller);
         self.conns.set_busy(conn, call.stream, Some(StreamUse::Call(id)));
-        if let Some(from_server) = registration_from_server
-            && let Some(why) = self.quotas.refuse_new_node(context!(self, now), id, from_server)
+        if method.name == "Node.Register"
+            && let Some(why) = self.quotas.refuse_new_node(context!(self, now), id)
         {
             return self.answer_error(now, id, &why);
         }
@@ -336,6 +335,7 @@ impl Server {
             Effect::ProveNode(node_id) => self.conns.prove_node(conn, node_id),
             Effect::BindNode(node_id) => {
                 self.conns.bind_node(conn, &node_id, self.ctx.wall);
+                count_node_session(context!(self, now), conn);
                 self.node_sessions.ensure_session(context!(self, now), conn, &node_id, registers);
             }
             Effect::ResetHeartbeat(node_id) => {

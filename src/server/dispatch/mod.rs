@@ -271,6 +271,8 @@ impl Server {
         let proxies = reload.proxy_protocol_from.as_slice().into();
         self.ctx.server = Arc::new(ServerInfo { verify_tls_names, proxies, ..ServerInfo::clone(&self.ctx.server) });
         self.settings.dial_tls = reload.dial_tls;
+        self.settings.certificates = reload.certificates;
+        self.with_streams(now, ServedStreams::end_revoked);
         self.conns.set_limits(reload.rpc_max_conns_per_client, reload.http_max_conns_per_client);
         self.settings.proxy_protocol_from = reload.proxy_protocol_from;
         if let Some(relay) = reload.relay {

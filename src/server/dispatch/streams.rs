@@ -3,6 +3,7 @@
 use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::server::Server;
+use crate::server::calls::audit;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::{ServerContext, context};
 use crate::server::forwarding::{Forwarding, StreamNext, caller_of_stream};
@@ -81,6 +82,10 @@ impl Server {
                 self.with_streams(now, |sources, cx| sources.send_to_node(cx, key, &to_node))
             }
             StreamNext::Refuse(text) => self.with_streams(now, |sources, cx| sources.refuse(cx, key, &text)),
+            StreamNext::Deny(text) => {
+                audit::refused_stream(context!(self, now), &self.sources, key, text.as_bytes());
+                self.with_streams(now, |sources, cx| sources.refuse(cx, key, &text));
+            }
         }
     }
 

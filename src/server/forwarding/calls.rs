@@ -10,7 +10,7 @@ use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
 use crate::forward::outbound::{self, OutboundRequest, Ticket};
-use crate::forward::patch::{Patch, patched};
+use crate::forward::patch::Patch;
 use crate::forward::retry::{self, ForwardFailure, Idempotency, LOST_AFTER_SENT};
 use crate::forward::retry_budget::FailedAttempt;
 use crate::forward::servers::Servers;
@@ -27,6 +27,7 @@ use super::Purpose;
 use super::callers::{early_effects, effects_of, for_client, node_of, note_of, token_for};
 use super::node_proof;
 use super::own_sessions::SequenceGrant;
+use super::trust::NOT_A_MAP;
 
 /// Time allowed for a forwarded non-blocking read, on top of the hold timeout.
 const READ_LIMIT: Duration = Duration::from_secs(30);
@@ -92,7 +93,7 @@ impl Forwarding {
         }
         let Some(body) = body_for(now, active, cx.settings, &state, &toward) else {
             // The body cannot be decoded. The local handler reports that, with the decoder's error.
-            return Next::Run;
+            return if cx.settings.is_relay() { Next::fail(NOT_A_MAP) } else { Next::Run };
         };
         let hold = cx.settings.hold_timeout;
         let deadline = match toward {
@@ -448,14 +449,13 @@ fn body_for(
         Destination::Any { .. } => (is_own, false),
     };
     let node = node_of(&active.query, &active.fields.region, &settings.region, state);
-    let note = note_of(&active.query.caller, node);
+    let note = note_of(settings, &active.query.caller, node);
     let mut patch = Patch {
         forwarded,
         hop,
         auth_token: node.and_then(|node| token_for(&active.query, node)),
         stamp: active.stamp.as_deref(),
         resent: active.is_resent(),
-        caller: Some(&note),
         ..Patch::default()
     };
     if active.fields.min_query_index > 0 {
@@ -473,7 +473,7 @@ fn body_for(
     if active.fields.region.is_empty() {
         patch.region = Some(&settings.region);
     }
-    patched(&active.query.body, &patch).map(Arc::from)
+    note.attach(&active.query.body, &patch).map(Arc::from)
 }
 
 /// Classifies a call by whether it is safe to repeat.

@@ -12,6 +12,7 @@ mod routing;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,12 +33,12 @@ use self::streams::PendingStreams;
 use super::context::ServerContext;
 use super::io::Settings;
 
-pub(super) use self::callers::{caller_of_stream, effective_caller, is_cluster_server};
 pub(super) use self::calls::is_repeatable;
 pub(super) use self::node_search::{SearchOwner, SearchResult};
 pub use self::own_sessions::OWN_TTL;
 pub(super) use self::own_sessions::{OwnSessions, SequenceGrant, SessionOpenResult};
 pub(super) use self::streams::StreamNext;
+pub(super) use self::trust::{caller_of_stream, count_node_session, effective_caller};
 
 /// Interval at which the server lists of other regions are refreshed.
 const REFRESH: Duration = Duration::from_secs(60);

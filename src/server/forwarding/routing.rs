@@ -1,6 +1,7 @@
 //! Routes a call by the current leadership, and intercepts handler errors that only mean it must be served elsewhere or
 //! later.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::outcome::{Reply, ReplyResult};
@@ -9,12 +10,13 @@ use crate::base::id::CallId;
 use crate::base::time::Instant;
 use crate::forward::route::{Decision, RouteStatus, after_hold, route};
 use crate::server::context::{Next, ServerContext};
-use crate::server::tables::calls::ActiveCall;
+use crate::server::tables::calls::{ActiveCall, Origin};
 use crate::server::waiting::holding;
 use crate::wire::class::HEARTBEAT_NOT_RESET;
 
 use super::Forwarding;
 use super::calls::no_path_to_region;
+use super::trust::DENIED;
 
 /// The alternative to returning an error that only means that this server cannot answer yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +75,12 @@ impl Forwarding {
 
     /// Decides where a call is served, and sends it there if that is elsewhere.
     pub(in crate::server) fn route_call(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
+        let is_rpc = cx.calls.get(id).is_some_and(|call| matches!(call.origin, Origin::Rpc { .. }));
+        let Some(active) = cx.calls.active(id) else { return Next::Wait };
+        let (method, caller) = (active.query.method.name, Arc::clone(&active.query.caller));
+        if self.denies(cx, method, &caller, is_rpc) {
+            return Next::fail(DENIED);
+        }
         let known = self.known_leader(cx);
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let served = active.query.method.served(cx.settings.acl_enabled);

@@ -11,7 +11,7 @@ use crate::base::slab::Key;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
 use crate::forward::outbound::{OutboundRequest, Ticket};
-use crate::forward::patch::{Patch, patched, text_at};
+use crate::forward::patch::{Patch, text_at};
 use crate::forward::retry;
 use crate::forward::route::{Decision, RouteStatus, route};
 use crate::forward::servers::Servers;
@@ -19,7 +19,7 @@ use crate::server::context::ServerContext;
 use crate::server::moves::attempt_limit;
 use crate::server::streams::ServedStreams;
 use crate::server::waiting::holding::JITTER_FRACTION;
-use crate::wire::body::query::{CallerInfo, RouteFields, route_fields};
+use crate::wire::body::query::{RouteFields, route_fields};
 use crate::wire::class::NO_LEADER;
 
 use super::Forwarding;
@@ -28,6 +28,7 @@ use super::SearchOwner;
 use super::caller_of_stream;
 use super::callers::note_of;
 use super::node_search::SearchResult;
+use super::trust::{DENIED, NOT_A_MAP};
 
 /// Time allowed for opening a stream to another server.
 const OPEN_LIMIT: Duration = Duration::from_secs(11);
@@ -89,6 +90,8 @@ pub(in crate::server) enum StreamNext {
     Unreached(Arc<str>, String),
     /// End the call with this error.
     Refuse(String),
+    /// End the call with this error, and record the denial in the audit log.
+    Deny(String),
 }
 
 impl Forwarding {
@@ -99,11 +102,15 @@ impl Forwarding {
         sources: &ServedStreams,
         key: Key,
     ) -> StreamNext {
-        let Some((conn, _, method, body)) = sources.starting(key) else { return StreamNext::Wait };
+        let Some((conn, via, method, body)) = sources.starting(key) else { return StreamNext::Wait };
         if let Some(node_id) = cx.conns.represented_node(conn) {
             let to_node =
                 ToNode { node_id, method: method.name.to_owned(), body, no_path: "No path to node".to_owned() };
             return StreamNext::ToNode(to_node);
+        }
+        if caller_of_stream(cx, conn, &body).is_some_and(|caller| self.denies(cx, method.name, &caller, via == "rpc")) {
+            self.stop_waiting(cx, key);
+            return StreamNext::Deny(format!("RPC Error:: 403,{DENIED}"));
         }
         let told = route_fields(&body, 0).unwrap_or_default();
         let own = cx.settings.region.clone();
@@ -204,10 +211,15 @@ impl Forwarding {
         let in_region = !matches!(toward, StreamDestination::Region(..) | StreamDestination::Any(_));
         let server_id = matches!(toward, StreamDestination::Server(true)).then_some("");
         let resumes = method.name == "Event.Stream" && cx.settings.migrates();
-        let note = CallerInfo { resumes, ..note_of(&caller, None) };
-        let patch = Patch { forwarded: true, hop: in_region, server_id, caller: Some(&note), ..Patch::default() };
-        let Some(argument) = patched(&body, &patch) else {
-            return self.serve_stream(cx, key);
+        let mut note = note_of(cx.settings, &caller, None);
+        note.info.resumes = resumes;
+        let patch = Patch { forwarded: true, hop: in_region, server_id, ..Patch::default() };
+        let Some(argument) = note.attach(&body, &patch) else {
+            return if cx.settings.is_relay() {
+                StreamNext::Refuse(NOT_A_MAP.into())
+            } else {
+                self.serve_stream(cx, key)
+            };
         };
         let since = self.stop_waiting(cx, key).unwrap_or(now);
         let next = if matches!(toward, StreamDestination::Leader) {

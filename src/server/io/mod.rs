@@ -210,6 +210,8 @@ pub struct Reload {
     pub http_security: Security,
     /// Whether certificates' names are to be checked.
     pub verify_tls_names: bool,
+    /// Rules for the certificates of callers whose calls are forwarded.
+    pub certificates: crate::api::CertificatePolicy,
     /// Whether keys, certificates or the CA changed, so that connections made under the old ones end (R1.13).
     pub tls_changed: bool,
     /// Maximum number of RPC connections per client address; 0 for no limit.

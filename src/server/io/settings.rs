@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::CertificatePolicy;
 use crate::api::auth::secrets::Entropy;
 use crate::api::quotas::Quotas;
 use crate::base::host::{Host, TrustedOrigin};
@@ -116,6 +117,8 @@ pub struct Settings {
     pub http_security: Security,
     /// Whether certificates' names are checked for methods.
     pub verify_tls_names: bool,
+    /// Rules for the certificates of callers whose calls are forwarded.
+    pub certificates: CertificatePolicy,
     /// Maximum number of RPC connections per client address; 0 for no limit.
     pub rpc_max_conns_per_client: usize,
     /// Maximum number of HTTP connections per client address; 0 for no limit.
@@ -233,6 +236,7 @@ impl Settings {
             cluster: ClusterFile::default(),
             belonging: ClusterSecrets::default(),
             dial_tls: None,
+            certificates: CertificatePolicy::default(),
             rpc_security: Security::default(),
             http_security: Security::default(),
             http_names: Vec::new(),

@@ -7,6 +7,7 @@ use crate::api::{Caller, Ctx, Request};
 use crate::base::id::ConnId;
 use crate::base::slab::Key;
 use crate::state::State;
+use crate::wire::caller::CallerNote;
 
 use super::context::StreamContext;
 use super::{ServedStream, ServedStreams, StreamKind};
@@ -30,6 +31,18 @@ impl ServedStreams {
         };
         let lost = self.by_key.iter().filter(|(_, source)| !may_go_on(source)).map(|(key, _)| key);
         for key in lost.collect::<Vec<_>>() {
+            self.deny_stream(cx, key);
+        }
+    }
+
+    /// Ends the forwarded streams whose original caller presented a certificate that has been revoked.
+    pub(in crate::server) fn end_revoked(&mut self, cx: &mut StreamContext<'_>) {
+        let is_revoked = |source: &ServedStream| {
+            let note = source.granted.as_deref().and_then(CallerNote::find);
+            note.is_some_and(|note| cx.settings.certificates.revokes(note.certificate_ids()))
+        };
+        let revoked = self.by_key.iter().filter(|(_, source)| is_revoked(source)).map(|(key, _)| key);
+        for key in revoked.collect::<Vec<_>>() {
             self.deny_stream(cx, key);
         }
     }

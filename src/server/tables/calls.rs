@@ -425,7 +425,7 @@ mod tests {
     }
 
     fn query() -> Query {
-        let caller = Caller { peer: ([127, 0, 0, 1], 1).into(), tls_names: None, proven_node: None };
+        let caller = Caller::at(([127, 0, 0, 1], 1).into());
         Query { method: api::method("Status.Ping").unwrap(), body: [].into(), base: 0, caller: Arc::new(caller) }
     }
 

@@ -75,7 +75,7 @@ pub(in crate::server) struct Rig {
     /// Every command proposed so far.
     pub(in crate::server) proposed: Vec<Command>,
     /// Lines of the audit log.
-    pub(super) audited: Vec<String>,
+    pub(in crate::server) audited: Vec<String>,
     /// IDs of the keys that were deleted.
     pub(in crate::server) forgotten: Vec<String>,
     pub(in crate::server) lines: Vec<String>,

@@ -75,7 +75,7 @@ pub fn conn_limits() -> Limits {
 }
 
 pub fn caller() -> Caller {
-    Caller { peer: "192.0.2.7:4000".parse().unwrap(), tls_names: None, proven_node: None }
+    Caller::at("192.0.2.7:4000".parse().unwrap())
 }
 
 pub fn state_with_nodes() -> State {

@@ -4,6 +4,7 @@ mod keys;
 mod loss;
 mod own_sessions;
 mod silence;
+mod trust;
 
 use std::sync::Arc;
 use std::time::Duration;

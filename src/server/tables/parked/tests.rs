@@ -15,7 +15,7 @@ static METHOD: Method = Method {
 };
 
 fn query(body: &[u8]) -> Query {
-    let caller = Caller { peer: ([127, 0, 0, 1], 1).into(), tls_names: None, proven_node: None };
+    let caller = Caller::at(([127, 0, 0, 1], 1).into());
     Query { method: &METHOD, body: body.into(), base: 0, caller: Arc::new(caller) }
 }
 

@@ -1,0 +1,257 @@
+//! Tests of what a server believes about forwarded calls, of limits behind a relay, and of what a relay refuses.
+
+use std::collections::BTreeSet;
+
+use super::super::callers::note_of;
+use super::super::effective_caller;
+use super::*;
+use crate::api::auth::certificates::{CertificatePolicy, Provenance, Role};
+use crate::api::{Caller, quotas::Quotas};
+use crate::base::network::Network;
+use crate::forward::patch::Patch;
+use crate::forward::servers::Neighbour;
+use crate::server::io::{Listener, Relay};
+use crate::server::tests::rig::{node_id, registration};
+use crate::wire::msgpack::Raw;
+use crate::wire::proxy;
+use crate::wire::rpc::RequestHead;
+
+const SERVER: &str = "server.global.nomad";
+const CLIENT: &str = "client.global.nomad";
+const RELAY: &str = "relay.global.nomad";
+const CLI: &str = "cli.global.nomad";
+
+fn caller(peer: &str, names: &[&str]) -> Caller {
+    let tls_names = (!names.is_empty()).then(|| names.iter().map(ToString::to_string).collect());
+    Caller { tls_names, ..Caller::at(peer.parse().unwrap()) }
+}
+
+fn relay_settings() -> Settings {
+    let relay = Some(Relay { servers: vec![SECOND.to_owned()], ..Relay::default() });
+    Settings { name: "web1".to_owned(), relay, ..settings() }
+}
+
+/// Returns `body` as a process with these settings forwards it for `caller`.
+fn forwarded(by: &Settings, caller: &Caller, body: &[u8]) -> Vec<u8> {
+    note_of(by, caller, None).attach(body, &Patch { forwarded: true, ..Patch::default() }).unwrap()
+}
+
+/// Returns the caller that a server takes a request on this connection to be from.
+fn believed(settings: &Settings, conn: &Caller, body: &[u8]) -> Caller {
+    let mut rig = rig_with(settings.clone());
+    Caller::clone(&effective_caller(context!(rig.server, rig.now), Arc::new(conn.clone()), body))
+}
+
+fn trusting(verify_tls_names: bool) -> Settings {
+    let certificates = CertificatePolicy { trusted_relays: vec![RELAY.to_owned()], ..CertificatePolicy::default() };
+    let proxy_protocol_from = vec![Network::parse("10.0.0.8").unwrap()];
+    Settings { verify_tls_names, certificates, proxy_protocol_from, ..settings() }
+}
+
+fn accept(rig: &mut Rig, listener: Listener, peer: &str) -> ConnId {
+    rig.conns += 1;
+    let conn = ConnId(rig.conns);
+    rig.feed(Input::Accepted { conn, listener, peer: peer.parse().unwrap() });
+    conn
+}
+
+/// Sends a call on a new connection from `peer`, with a PROXY header if that is the listed relay.
+fn send(rig: &mut Rig, peer: &str, method: &str, body: &[u8]) -> ConnId {
+    let conn = accept(rig, Listener::Rpc, peer);
+    if peer.starts_with("10.0.0.8:") {
+        rig.say(conn, &proxy::header(None, SECOND.parse().unwrap()));
+    }
+    let head = RequestHead { seq: 1, service_method: method.to_owned() }.to_bytes();
+    rig.say(conn, &[&[1][..], &head, body].concat());
+    conn
+}
+
+fn call(rig: &mut Rig, peer: &str, method: &str, body: &[u8]) -> Result<(), String> {
+    let conn = send(rig, peer, method, body);
+    rig.answer::<Raw>(conn).map(|_| ())
+}
+
+#[test]
+fn only_servers_and_trusted_relays_are_believed() {
+    let real = caller("192.0.2.7:4000", &[CLI]);
+    let body = forwarded(&relay_settings(), &real, b"");
+    for (verify_tls_names, peer, names, is_believed) in [
+        (false, "10.0.0.2:999", &[][..], true),
+        (false, "[::ffff:10.0.0.3]:999", &[], true),
+        (false, "10.0.0.8:999", &[], true),
+        (false, "10.0.0.9:999", &[RELAY], true),
+        (false, "10.0.0.9:4647", &[], false),
+        // A server does not forward to itself.
+        (false, "10.0.0.1:999", &[], false),
+        (true, "10.0.0.9:999", &[SERVER], true),
+        (true, "10.0.0.9:999", &[RELAY, CLIENT], true),
+        (true, "10.0.0.2:999", &[], false),
+        (true, "10.0.0.8:999", &[CLIENT], false),
+        (true, "10.0.0.2:999", &["relay.west.nomad", CLIENT], false),
+        (true, "10.0.0.2:999", &["server.west.nomad"], false),
+    ] {
+        let conn = caller(peer, names);
+        let told = believed(&trusting(verify_tls_names), &conn, &body);
+        let expected = if is_believed { &real } else { &conn };
+        assert_eq!((told.peer, &told.tls_names), (expected.peer, &expected.tls_names), "{peer} {names:?}");
+        assert_eq!(told.provenance.relay.map(|relay| relay.peer), is_believed.then_some(conn.peer), "{peer} {names:?}");
+    }
+    let conn = caller("10.0.0.9:999", &[RELAY, CLIENT]);
+    assert_eq!(believed(&Settings { verify_tls_names: true, ..settings() }, &conn, &body), conn);
+    // A relay does not believe even those whom a server would.
+    let conn = caller("10.0.0.9:999", &[SERVER]);
+    assert_eq!(believed(&Settings { verify_tls_names: true, ..relay_settings() }, &conn, &body), conn);
+}
+
+#[test]
+fn a_trusted_relay_cannot_claim_more_than_its_own_certificate_proves() {
+    for (relay, claimed, role) in [
+        (&[RELAY, CLIENT][..], SERVER, Role::Node),
+        (&[RELAY, CLIENT], CLIENT, Role::Node),
+        (&[RELAY, CLIENT], CLI, Role::User),
+        (&[RELAY], SERVER, Role::User),
+        (&[RELAY], CLIENT, Role::User),
+    ] {
+        let body = forwarded(&relay_settings(), &caller("192.0.2.7:4000", &[claimed]), b"");
+        let told = believed(&trusting(true), &caller("10.0.0.9:999", relay), &body);
+        assert_eq!(Role::of(&told, "global"), role, "{relay:?} {claimed}");
+    }
+}
+
+#[test]
+fn the_leader_learns_caller_relay_and_certificates_from_a_follower() {
+    let provenance = Provenance { certificates: Some(Arc::from([[7; 16]])), relay: None };
+    let local = Caller { provenance, ..caller("127.0.0.1:4000", &[CLIENT]) };
+    let body = forwarded(&relay_settings(), &local, b"");
+    let at_follower = believed(&trusting(true), &caller("10.0.0.9:999", &[RELAY, CLIENT]), &body);
+    assert_eq!(at_follower.peer.to_string(), "10.0.0.9:4000");
+    assert_eq!(at_follower.provenance.certificates, local.provenance.certificates);
+
+    let body = forwarded(&settings(), &at_follower, &body);
+    assert_eq!(believed(&trusting(true), &caller("10.0.0.2:1", &[SERVER]), &body), at_follower);
+    // Only a server may name another relay than itself.
+    let told = believed(&trusting(true), &caller("10.0.0.7:1", &[RELAY]), &body);
+    assert_eq!(told.provenance.relay.unwrap().peer.to_string(), "10.0.0.7:1");
+}
+
+#[test]
+fn audit_lines_name_the_caller_and_its_relay_whatever_else_the_caller_sends() {
+    let mut rig = rig_with(Settings { audit: true, acl_enabled: true, ..trusting(false) });
+    let region = GenericRequest { query: QueryOptions { region: "global".to_owned(), ..Default::default() } };
+    for (method, body) in [
+        ("Node.List", region.to_bytes()),
+        ("Node.List", b"\x81\xacHoldfastSeen\xa1x".to_vec()),
+        ("Holdfast.Reload", region.to_bytes()),
+    ] {
+        let body = forwarded(&relay_settings(), &caller("127.0.0.1:4000", &[]), &body);
+        assert_eq!(call(&mut rig, "10.0.0.8:999", method, &body), Err("Permission denied".to_owned()));
+        let line = rig.audited.pop().unwrap();
+        assert!(line.contains(r#""peer":"10.0.0.8:4000","relay":"10.0.0.8:999","relay_name":"web1""#), "{line}");
+    }
+}
+
+#[test]
+fn a_revoked_certificate_is_refused_through_any_relay() {
+    let certificates = CertificatePolicy { revoked: Arc::new(BTreeSet::from([[7; 16]])), ..Default::default() };
+    let mut rig = rig_with(Settings { certificates, ..settings() });
+    for (id, expected) in [(7, Err("Permission denied".to_owned())), (8, Ok(()))] {
+        let provenance = Provenance { certificates: Some(Arc::from([[1; 16], [id; 16]])), relay: None };
+        let agent = Caller { provenance, ..caller("192.0.2.7:4000", &[CLIENT]) };
+        let body = forwarded(&relay_settings(), &agent, &registration(1, "a").to_bytes());
+        assert_eq!(call(&mut rig, "10.0.0.9:999", "Node.Register", &body), expected);
+    }
+}
+
+#[test]
+fn new_nodes_count_against_their_real_address_through_a_relay_that_looks_like_a_server() {
+    let mut rig = rig_with(Settings { shares: Quotas { new_nodes: 2, ..Quotas::default() }, ..settings() });
+    for (number, relay, agent, is_admitted) in [
+        (1, "10.0.0.2:9", "127.0.0.1:1", true),
+        (2, "10.0.0.2:9", "127.0.0.1:2", true),
+        (3, "10.0.0.2:9", "127.0.0.1:3", false),
+        (3, "10.0.0.3:9", "127.0.0.1:3", true),
+        (4, "10.0.0.2:9", "192.0.2.7:4", true),
+    ] {
+        let body = forwarded(&relay_settings(), &caller(agent, &[]), &registration(number, "a").to_bytes());
+        let result = call(&mut rig, relay, "Node.Register", &body);
+        assert_eq!(result.is_ok(), is_admitted, "{number} {relay} {agent}: {result:?}");
+    }
+}
+
+#[test]
+fn a_trusted_relays_node_sessions_do_not_share_a_limit() {
+    for (peer, admitted) in [("10.0.0.2:9", 40), ("10.0.0.8:9", 40), ("10.0.0.9:9", 26)] {
+        let mut rig = rig_with(Settings { rpc_max_conns_per_client: 26, ..trusting(false) });
+        let mut answered = 0;
+        for number in 0..40 {
+            let from = format!("192.0.2.{number}:1");
+            assert_eq!(call(&mut rig, &from, "Node.Register", &registration(number, "a").to_bytes()), Ok(()));
+            let (id, region) = (node_id(number), "global".to_owned());
+            let query = QueryOptions { region, auth_token: id.clone(), ..QueryOptions::default() };
+            let body = NodeSpecificRequest { node_id: id.clone(), secret_id: id, query }.to_bytes();
+            let conn = send(&mut rig, peer, "Node.GetClientAllocs", &body);
+            answered += usize::from(!rig.heard(conn).is_empty());
+        }
+        assert_eq!(answered, admitted, "{peer}");
+    }
+}
+
+#[test]
+fn a_relay_admits_many_local_programs_and_limits_other_machines() {
+    for (peer, admitted) in [("127.0.0.1:9", 200), ("[::1]:9", 200), ("192.0.2.7:9", 100)] {
+        let mut rig = rig_with(Settings { http_max_conns_per_client: 100, ..relay_settings() });
+        let is_admitted = |_: &u32| {
+            let conn = accept(&mut rig, Listener::Http, peer);
+            rig.say(conn, b"GET /v1/nodes HTTP/1.1\r\nHost: localhost\r\n\r\n");
+            !rig.heard(conn).starts_with(b"HTTP/1.1 429") && rig.server.conns.is_busy(conn)
+        };
+        assert_eq!((0..200).filter(is_admitted).count(), admitted, "{peer}");
+    }
+}
+
+/// Returns a relay that dials with a server's certificate and is connected to a server.
+fn relay_as_server(servers_check_names: bool) -> Rig {
+    let certificates = CertificatePolicy { dials_as: Role::Server, servers_check_names, ..Default::default() };
+    let mut rig = Rig::with(Settings { certificates, ..relay_settings() }, State::new(), Default::default());
+    let server = Neighbour { address: SECOND.into(), id: "a".into(), name: "a".into(), leads: true, is_alive: true };
+    rig.server.forwarding.servers.set_neighbours(vec![server]);
+    rig.server.forwarding.stamps.refuse();
+    rig
+}
+
+/// Returns whether the relay passes a call on. Otherwise it must have denied it.
+fn is_passed_on(rig: &mut Rig, method: &str, body: &[u8]) -> bool {
+    let before = rig.server.forwarding.forwarded_to(|_| true).len();
+    let conn = send(rig, "127.0.0.1:9", method, body);
+    if rig.server.forwarding.forwarded_to(|_| true).len() > before {
+        return true;
+    }
+    assert_eq!(rig.answer::<Raw>(conn).map(|_| ()), Err("Permission denied".to_owned()), "{method}");
+    false
+}
+
+#[test]
+fn a_relay_does_not_lend_its_certificate_to_callers_that_claim_to_be_servers() {
+    let body = forwarded(&settings(), &caller("10.0.0.3:1", &[SERVER]), b"");
+    for (method, when_names_are_checked, when_not) in [
+        ("Keyring.Get", false, false),
+        ("Eval.Reap", false, false),
+        ("Later.Method", false, false),
+        ("Node.Register", false, true),
+        ("Alloc.SignIdentities", false, true),
+        ("Job.Register", true, true),
+        ("Node.List", true, true),
+    ] {
+        assert_eq!(is_passed_on(&mut relay_as_server(true), method, &body), when_names_are_checked, "{method}");
+        assert_eq!(is_passed_on(&mut relay_as_server(false), method, &body), when_not, "{method}");
+    }
+}
+
+#[test]
+fn a_relay_never_runs_a_handler_for_a_request_that_it_cannot_forward() {
+    let mut rig = relay_as_server(true);
+    for method in ["Holdfast.Join", "Holdfast.ForceLeave", "Node.List"] {
+        let error = call(&mut rig, "127.0.0.1:9", method, b"\x90").unwrap_err();
+        assert!(error.contains("must be a map"), "{method}: {error}");
+    }
+}

@@ -98,9 +98,10 @@ impl ResumableStream {
     /// # Errors
     /// Fails if a message is malformed or larger than `max_bytes`.
     pub fn take(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Vec<Arc<[u8]>>, DecodeError> {
-        let before = (self.seen, self.has_begun);
+        let before = (self.seen, self.has_begun, self.parts_passed, self.parts_read);
         // After an error, the client gets none of the messages before it either.
-        self.take_messages(bytes, max_bytes).inspect_err(|_| (self.seen, self.has_begun) = before)
+        self.take_messages(bytes, max_bytes)
+            .inspect_err(|_| (self.seen, self.has_begun, self.parts_passed, self.parts_read) = before)
     }
 
     fn take_messages(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Vec<Arc<[u8]>>, DecodeError> {

@@ -58,7 +58,8 @@ impl InspectedServer {
     fn tls(&self, region: &str) -> Result<TlsSettings, String> {
         let tls = &self.config.tls;
         let ca_file = tls.ca_file.clone().ok_or_else(|| "tls.ca_file is not set".to_owned())?;
-        let own = tls.cert_file.clone().zip(tls.key_file.clone());
+        let of_relay = tls.relay_cert_file.clone().zip(tls.relay_key_file.clone());
+        let own = of_relay.or_else(|| tls.cert_file.clone().zip(tls.key_file.clone()));
         let name = match tls.verify_server_hostname {
             true => ServerName::Expect(format!("server.{region}.nomad")),
             false => ServerName::Any,

@@ -295,9 +295,11 @@ impl Discovery {
     ) -> Option<Vec<Neighbour>> {
         let body = match result {
             Ok(body) => body,
-            Err(refusal) if refusal.text.contains(UNKNOWN_METHOD) && !self.servers_are_nomad => {
-                outputs.log(Level::Info, format!("the servers do not support sessions: server={to}"));
-                self.servers_are_nomad = true;
+            // Both watches may have asked before either was answered.
+            Err(refusal) if refusal.text.contains(UNKNOWN_METHOD) && refusal.text.contains("Holdfast") => {
+                if !std::mem::replace(&mut self.servers_are_nomad, true) {
+                    outputs.log(Level::Info, format!("the servers do not support sessions: server={to}"));
+                }
                 self.end(now, nth, Some(Duration::ZERO));
                 return None;
             }

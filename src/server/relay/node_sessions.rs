@@ -29,7 +29,7 @@ use self::session::{Action, NodeSession, Step};
 use crate::server::conns::ConnOrigin;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Purpose;
-use crate::server::forwarding::moves::MoveResult;
+use crate::server::moves::MoveResult;
 
 /// Interval at which replaced connections are checked for calls in progress.
 const SWEEP_EVERY: Duration = Duration::from_millis(250);

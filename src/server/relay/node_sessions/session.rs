@@ -11,8 +11,8 @@ use crate::base::id::ConnId;
 use crate::base::rng::Rng;
 use crate::base::time::Instant;
 use crate::base::uuid::is_uuid;
-use crate::server::forwarding::moves::{Move, MoveKind};
 use crate::server::forwarding::node_proof::is_better;
+use crate::server::moves::{Move, MoveKind};
 
 /// Bounds of the exponential backoff between attempts.
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(50);

@@ -24,7 +24,7 @@ use crate::base::secret;
 use self::blocks::{Block, blocks};
 
 #[cfg(feature = "server")]
-pub(crate) use self::der::rsa_numbers;
+pub(crate) use self::der::{pkcs8, rsa_numbers};
 #[doc(hidden)]
 pub use crate::wire::compat::pem::*;
 

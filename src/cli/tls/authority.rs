@@ -123,13 +123,10 @@ impl Authority {
             return Err(wrong("it is not the certificate of an authority: it cannot sign others"));
         }
         let key = pem::private_key(key).map_err(AuthorityError::KeyFile)?;
-        let key = KeyPair::try_from(&key).map_err(|_| {
-            let convert = "openssl pkcs8 -topk8 -nocrypt -in OLD-FILE -out NEW-FILE";
-            AuthorityError::Key(format!("the key cannot sign in this form: convert it to PKCS #8: {convert}"))
-        })?;
-        if parsed.public_key().raw != key.subject_public_key_info() {
+        let key = pem::pkcs8(&key, parsed.public_key().raw).and_then(|key| KeyPair::try_from(key).ok());
+        let Some(key) = key.filter(|key| parsed.public_key().raw == key.subject_public_key_info()) else {
             return Err(AuthorityError::Key("the key does not match the authority's certificate".to_owned()));
-        }
+        };
         let issuer = Issuer::from_ca_cert_der(&der, key).map_err(|error| wrong(&error.to_string()))?;
         Ok(Authority { issuer, certificate: der })
     }

@@ -227,3 +227,20 @@ fn a_relay_gets_one_certificate_to_listen_and_one_to_dial() {
     let (_, _, error) = holdfast(&line);
     assert!(error.contains("join the cluster") && !at.join("r.pem").exists(), "{error}");
 }
+
+// `nomad tls ca create` writes its key in this form.
+#[test]
+fn an_authority_with_a_key_in_sec1_form_signs() {
+    use base64::Engine;
+    let folder = tempfile::tempdir().unwrap();
+    tls(folder.path(), &["ca"]);
+    let key_file = folder.path().join("ca-key.pem");
+    let pkcs8 = rustls_pki_types::PrivatePkcs8KeyDer::from_pem_file(&key_file).unwrap();
+    // The SEC1 key follows the 29 bytes of the envelope of a P-256 key.
+    let sec1 = base64::engine::general_purpose::STANDARD.encode(&pkcs8.secret_pkcs8_der()[29..]);
+    let label = "EC PRIVATE KEY";
+    fs::write(&key_file, format!("-----BEGIN {label}-----\n{sec1}\n-----END {label}-----\n")).unwrap();
+
+    tls(folder.path(), &["cert", "--relay"]);
+    assert_eq!(judged(folder.path(), "relay.pem", "server.global.nomad", 0), Ok(()));
+}

@@ -52,6 +52,27 @@ pub(crate) fn rsa_numbers(der: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((modulus.strip_prefix(&[0]).unwrap_or(modulus), exponent.strip_prefix(&[0]).unwrap_or(exponent)))
 }
 
+/// Returns a private key in PKCS#8 form. A key in SEC1 or PKCS#1 form takes its algorithm from its public key's
+/// SubjectPublicKeyInfo (RFC 5958, section 2).
+#[cfg(feature = "server")]
+pub(crate) fn pkcs8(key: &PrivateKeyDer<'_>, public_key_info: &[u8]) -> Option<Vec<u8>> {
+    if let PrivateKeyDer::Pkcs8(key) = key {
+        return Some(key.secret_pkcs8_der().to_vec());
+    }
+    let encode = |tag: u8, contents: &[u8]| {
+        let length = match u16::try_from(contents.len()).ok()?.to_be_bytes() {
+            [0, short @ 0..=0x7f] => vec![short],
+            [0, low] => vec![0x81, low],
+            [high, low] => vec![0x82, high, low],
+        };
+        Some([&[tag], length.as_slice(), contents].concat())
+    };
+    let (SEQUENCE, info, _) = element(public_key_info)? else { return None };
+    let (SEQUENCE, algorithm, _) = element(info)? else { return None };
+    let fields = [encode(INTEGER, &[0])?, encode(SEQUENCE, algorithm)?, encode(OCTETS, key.secret_der())?];
+    encode(SEQUENCE, &fields.concat())
+}
+
 /// Whether `der` is a complete SEQUENCE of definite length. Trailing bytes are allowed only if `more_may_follow`.
 pub(super) fn is_whole(der: &[u8], more_may_follow: bool) -> bool {
     der.get(1) != Some(&0x80)

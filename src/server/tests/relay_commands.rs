@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::rig::{Rig, settings};
+use crate::api::auth::certificates::{CertificatePolicy, Role};
 use crate::base::id::ConnId;
 use crate::conn::Refusal;
 use crate::forward::servers::Neighbour;
@@ -15,10 +16,11 @@ use crate::wire::body::query::{GenericRequest, QueryOptions};
 use crate::wire::msgpack::{Msg, Raw};
 use crate::wire::rpc::RequestHead;
 
-/// Returns a relay in front of one Nomad server, and its connection to that server.
+/// Returns a relay in front of one Nomad server with mTLS, and its connection to that server.
 fn relay() -> (Rig, ConnId) {
     let relay = Some(Relay { servers: vec!["a:1".to_owned()], ..Relay::default() });
-    let mut rig = Rig::with(Settings { relay, audit: true, ..settings() }, State::new(), BTreeMap::new());
+    let certificates = CertificatePolicy { dials_as: Role::Node, servers_check_names: true, ..Default::default() };
+    let mut rig = Rig::with(Settings { relay, audit: true, certificates, ..settings() }, State::new(), BTreeMap::new());
     let server = Neighbour { address: "a:1".into(), is_alive: true, ..Neighbour::default() };
     rig.server.forwarding.servers.set_neighbours(vec![server]);
     rig.server.forwarding.servers.are_nomad = true;

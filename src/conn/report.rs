@@ -65,6 +65,8 @@ pub enum Cause {
     MoveFailed,
     /// A call that the caller's certificate does not permit.
     Certificate,
+    /// A server in a relay's configuration belongs to another cluster than the one that the relay uses.
+    OtherCluster,
 }
 
 impl Cause {
@@ -83,6 +85,7 @@ impl Cause {
             | Cause::Unread
             | Cause::MoveFailed
             | Cause::Certificate
+            | Cause::OtherCluster
             | Cause::HttpWithoutTls
             | Cause::HttpInClear
             | Cause::HttpCrowded => Level::Warn,
@@ -119,6 +122,7 @@ impl Cause {
             Cause::RpcCrowded => "rejecting client for exceeding maximum RPC connections",
             Cause::HttpCrowded => "rejecting client for exceeding maximum HTTP connections",
             Cause::StreamingCrowded => "rejecting client for exceeding maximum streaming RPC connections",
+            Cause::OtherCluster => "a server belongs to another cluster",
             Cause::Certificate => "denied a call because of the caller's certificate",
             Cause::Unread => "closing connection, its client has too many unread replies",
             Cause::Moved => "transfer successful",

@@ -177,6 +177,9 @@ impl Server {
                 self.server_rules.ask_soon();
             }
         }
+        if matches!(opening, SessionOpenResult::Opened(..)) {
+            self.server_rules.on_session_opened();
+        }
         if self.forwarding.stamps.on_open_result(now, opening) {
             self.retry_held(now);
         }

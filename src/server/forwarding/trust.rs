@@ -75,7 +75,10 @@ pub(in crate::server) fn effective_caller(cx: &ServerContext<'_>, own: Arc<Calle
     let is_server = is_cluster_server(&own, cx.ctx);
     let peer = note.info.peer.parse().ok().filter(|_| is_server || is_trusted_relay(cx, &own));
     let Some(peer) = peer else {
+        // A forwarder's word that its caller has no certificate can only cause a refusal.
+        let lacks_certificate = cx.settings.certificates.requires_certificate && note.info.names.is_none();
         return Arc::new(Caller {
+            tls_names: own.tls_names.clone().filter(|_| !lacks_certificate),
             proven_node,
             provenance: Provenance { certificates, relay: None },
             ..(*own).clone()

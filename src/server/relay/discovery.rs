@@ -12,6 +12,7 @@
 //! probes (`probing.rs`) correct either kind of table.
 
 mod probing;
+mod replacement;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -111,6 +112,8 @@ pub(in crate::server) struct Discovery {
     pub(in crate::server) leader: Arc<str>,
     /// The adopted table, as its server reported it.
     listed: Vec<Neighbour>,
+    /// The last time at which a server of that table was known to answer.
+    contact_at: Instant,
     probes: Probes,
     /// Time at which to look for calls whose answer is late.
     check_at: Option<Instant>,
@@ -293,6 +296,7 @@ impl Discovery {
         (nth, to): (usize, &Arc<str>),
         result: Result<Box<[u8]>, Refusal>,
     ) -> Option<Vec<Neighbour>> {
+        self.note_contact(now);
         let body = match result {
             Ok(body) => body,
             // Both watches may have asked before either was answered.
@@ -311,25 +315,17 @@ impl Discovery {
             }
         };
         if self.servers_are_nomad {
-            // Each server lists its peers in an order of its own. One that has not joined a cluster lists none.
-            let peers =
-                Vec::<String>::from_bytes(&body).ok().filter(|peers| !peers.is_empty()).map(BTreeSet::from_iter);
+            let peers = nomad_peers(&body).filter(|peers| self.admits(now, outputs, to, peers));
             self.end(now, nth, peers.is_some().then_some(LOOK_AGAIN));
             if peers.is_some() {
                 self.watches[nth].misses = 0;
             }
-            let neighbour = |address: String| Neighbour {
-                address: address.as_str().into(),
-                id: address.clone(),
-                name: address,
-                leads: false,
-                is_alive: true,
-            };
-            return Some(peers?.into_iter().map(neighbour).collect());
+            return peers;
         }
-        let table = ServersResponse::from_bytes(&body).ok();
+        let table = ServersResponse::from_bytes(&body).ok().map(|table| (neighbours(&table), table));
+        let table = table.filter(|(servers, _)| self.admits(now, outputs, to, servers));
         self.end(now, nth, table.is_some().then_some(AFTER_NEWS));
-        let table = table?;
+        let (servers, table) = table?;
         if !self.judge(nth, &table) {
             return None;
         }
@@ -338,15 +334,34 @@ impl Discovery {
         if is_other {
             outputs.log(Level::Info, format!("leader of the servers: leader={:?} term={}", table.leader, table.term));
         }
-        let neighbour = |row: ServerRow| Neighbour {
-            leads: row.address == table.leader,
-            address: row.address.as_str().into(),
-            id: row.id,
-            name: row.name,
-            is_alive: row.alive,
-        };
-        Some(table.servers.into_iter().map(neighbour).collect())
+        Some(servers)
     }
+}
+
+/// Returns the servers in a holdfast server's table.
+fn neighbours(table: &ServersResponse) -> Vec<Neighbour> {
+    let neighbour = |row: &ServerRow| Neighbour {
+        address: row.address.as_str().into(),
+        id: row.id.clone(),
+        name: row.name.clone(),
+        leads: row.address == table.leader,
+        is_alive: row.alive,
+    };
+    table.servers.iter().map(neighbour).collect()
+}
+
+/// Returns the servers in a Nomad server's reply, sorted, since each lists them in an order of its own. Returns `None`
+/// if it lists none, as before it has joined a cluster.
+fn nomad_peers(body: &[u8]) -> Option<Vec<Neighbour>> {
+    let peers = BTreeSet::from_iter(Vec::<String>::from_bytes(body).ok().filter(|peers| !peers.is_empty())?);
+    let neighbour = |address: String| Neighbour {
+        address: address.as_str().into(),
+        id: address.clone(),
+        name: address,
+        leads: false,
+        is_alive: true,
+    };
+    Some(peers.into_iter().map(neighbour).collect())
 }
 
 impl Discovery {

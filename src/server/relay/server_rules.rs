@@ -82,6 +82,13 @@ impl ServerRules {
         self.due = self.due.min(self.not_before);
     }
 
+    /// Advances the next inquiry if the servers have opened a session despite their last verdict on the relay's token.
+    pub(in crate::server) fn on_session_opened(&mut self) {
+        if matches!(self.acls, Some(Acls::Missing | Acls::Refused)) {
+            self.ask_soon();
+        }
+    }
+
     /// Whether the relay knows enough to declare itself ready.
     pub(in crate::server) fn allows_serving(&self) -> bool {
         self.has_asked && !self.is_wrong_region

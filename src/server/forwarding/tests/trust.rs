@@ -10,6 +10,7 @@ use crate::api::{Caller, quotas::Quotas};
 use crate::base::network::Network;
 use crate::forward::patch::Patch;
 use crate::forward::servers::Neighbour;
+use crate::server::context::ServerContext;
 use crate::server::io::{Listener, Relay};
 use crate::server::tests::rig::{node_id, registration};
 use crate::wire::msgpack::Raw;
@@ -39,7 +40,8 @@ fn forwarded(by: &Settings, caller: &Caller, body: &[u8]) -> Vec<u8> {
 /// Returns the caller that a server takes a request on this connection to be from.
 fn believed(settings: &Settings, conn: &Caller, body: &[u8]) -> Caller {
     let mut rig = rig_with(settings.clone());
-    Caller::clone(&effective_caller(context!(rig.server, rig.now), Arc::new(conn.clone()), body))
+    let cx: &ServerContext<'_> = context!(rig.server, rig.now);
+    Caller::clone(&effective_caller(cx, Arc::new(conn.clone()), body))
 }
 
 fn trusting(verify_tls_names: bool) -> Settings {
@@ -101,6 +103,17 @@ fn only_servers_and_trusted_relays_are_believed() {
     // A relay does not believe even those whom a server would.
     let conn = caller("10.0.0.9:999", &[SERVER]);
     assert_eq!(believed(&Settings { verify_tls_names: true, ..relay_settings() }, &conn, &body), conn);
+}
+
+#[test]
+fn a_caller_without_a_certificate_does_not_borrow_that_of_an_untrusted_relay() {
+    let certificates = CertificatePolicy { requires_certificate: true, ..CertificatePolicy::default() };
+    let settings = Settings { verify_tls_names: true, certificates, ..settings() };
+    for (names, is_refused) in [(&[][..], true), (&[CLI], false)] {
+        let body = forwarded(&relay_settings(), &caller("192.0.2.7:4000", names), b"");
+        let told = believed(&settings, &caller("10.0.0.9:999", &[RELAY, CLIENT]), &body);
+        assert_eq!(settings.certificates.refusal("Variables.Read", &told, "global", false).is_some(), is_refused);
+    }
 }
 
 #[test]

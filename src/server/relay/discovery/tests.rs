@@ -131,6 +131,7 @@ impl Rig {
                     Some(Server::Answers(table)) => Ok(table.to_bytes().into()),
                 };
                 if let Some(table) = self.discovery.on_table(self.now, &mut outputs, (nth, &to), result) {
+                    self.discovery.listed.clone_from(&table);
                     self.table = table;
                 }
             }
@@ -201,4 +202,22 @@ fn a_configured_address_outside_the_table_is_left_alone_while_a_server_names_the
     rig.discovery.configured.push("f:1".into());
     servers.push(answers(9, "f:1", ""));
     assert_eq!(rig.run(60, &servers), "a:1");
+}
+
+#[test]
+fn another_cluster_is_followed_only_once_the_known_one_has_been_gone_for_a_while() {
+    let mut servers = vec![Server::Dead; 5];
+    servers[..3].fill(answers(5, "a:1", "abc"));
+    let mut rig = Rig::knowing(&servers);
+    rig.discovery.configured.push("f:1".into());
+    let row = ServerRow { address: "f:1".to_owned(), alive: true, ..ServerRow::default() };
+    servers.push(Server::Answers(ServersResponse { mark: 1, term: 9, leader: "f:1".to_owned(), servers: vec![row] }));
+    assert_eq!(rig.run(60, &servers), "a:1");
+
+    servers[..3].fill(Server::Dead);
+    assert_eq!(rig.run(15, &servers), "a:1", "a short outage of all servers");
+    servers[0] = answers(6, "", "a");
+    assert_eq!(rig.run(120, &servers), "", "a lasting loss of the quorum");
+    servers[0] = Server::Dead;
+    assert_eq!(rig.run(35, &servers), "f:1");
 }

@@ -32,7 +32,7 @@ impl Rig {
         assert_eq!(rig.next(), ["dial a"]);
         assert_eq!(rig.accept("a", 1), [""; 0]);
         assert_eq!(rig.session.due(), None);
-        rig.now = rig.now + STABLE_AFTER;
+        rig.now += STABLE_AFTER;
         rig
     }
 

@@ -23,14 +23,17 @@ pub(super) fn check(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) 
         };
         let VarReply::Glanced { index, seen, last_contact } = answered else { continue };
         let Some(life) = case.history.lives.get(operation.life) else { continue };
-        let began_before = life.started <= operation.invoked;
+        // A connection that a paused process never accepted can be served by its successor.
+        let is_successor = |other: &ProcessRecord| other.site == life.site && other.started <= operation.returned;
+        let was_replaced = case.history.lives.iter().skip(operation.life + 1).any(is_successor);
+        let began_before = life.started <= operation.invoked && !was_replaced;
         // A server that lacks a key forwards the read to the leader, whose last contact is zero.
         let is_leaders = last_contact.is_zero() && !life.led.iter().any(|(from, _)| *from <= operation.returned);
         let lives = if is_leaders { &case.history.lives[..] } else { std::slice::from_ref(life) };
         let applied = lives.iter().flat_map(|life| &life.applied).filter(|(_, at)| **at <= operation.returned);
         let applied = applied.map(|(index, _)| *index).max();
         // A process that has applied nothing yet serves the state recovered from its disk.
-        let most = applied.unwrap_or(u64::MAX);
+        let most = applied.filter(|_| !was_replaced).unwrap_or(u64::MAX);
         let expected = seen.map(|SeenVar { modify_index, nonce, locked }| (modify_index, nonce, locked));
         let spans = meet(&replay.spans(*path, |version| version.seen == expected), &[(0, most)]);
         if spans.is_empty() {

@@ -1,30 +1,38 @@
 //! The system's monotonic and wall clocks. The only file that reads either for the daemon.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::base::time::{Clock, Instant, WallTime};
 
-/// The system clocks. Monotonic time counts from the creation of this value.
+/// The system clocks. Monotonic time counts from the creation of this value. It includes system suspend, during which
+/// the other servers go on and a leader's lease runs out.
 #[derive(Clone, Copy, Debug)]
 pub struct SystemClock {
-    began: std::time::Instant,
+    began: Duration,
 }
 
 impl SystemClock {
     /// Returns a clock whose monotonic time starts at zero.
     pub fn start() -> SystemClock {
-        SystemClock { began: std::time::Instant::now() }
+        SystemClock { began: since_boot() }
     }
 }
 
 impl Clock for SystemClock {
     fn now(&self) -> Instant {
-        Instant::from_nanos(u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX))
+        Instant::ZERO + since_boot().saturating_sub(self.began)
     }
 
     fn wall(&self) -> WallTime {
         wall()
     }
+}
+
+/// Reads `CLOCK_BOOTTIME`. The standard library's `CLOCK_MONOTONIC` stops during suspend.
+fn since_boot() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default()
 }
 
 /// Returns the wall-clock time.
@@ -45,5 +53,26 @@ mod tests {
         assert!(first.as_nanos() < 10_000_000_000);
         assert!(clock.now() >= first);
         assert!(clock.wall().unix_seconds() > 1_700_000_000);
+    }
+
+    // A time namespace whose boot clock is ahead of its monotonic clock looks like a machine that was suspended.
+    #[test]
+    fn time_includes_suspend() {
+        const INSIDE: &str = "HOLDFAST_TEST_SUSPENDED";
+        const SUSPENDED: Duration = Duration::from_secs(1_000_000_000);
+        if std::env::var_os(INSIDE).is_some() {
+            let since_boot = SystemClock { began: Duration::ZERO }.now();
+            return assert!(since_boot >= Instant::ZERO + SUSPENDED);
+        }
+        let suspended = || {
+            let mut command = std::process::Command::new("unshare");
+            command.args(["--time", "--fork", "--boottime", &SUSPENDED.as_secs().to_string()]).env(INSIDE, "1");
+            command
+        };
+        let works = suspended().arg("true").output().is_ok_and(|ran| ran.status.success());
+        assert!(works, "SKIP: time namespaces cannot be made here");
+        let ran = suspended().arg(std::env::current_exe().unwrap()).arg("time_includes_suspend").output().unwrap();
+        let said = String::from_utf8_lossy(&ran.stdout);
+        assert!(said.contains("1 passed"), "{said}");
     }
 }

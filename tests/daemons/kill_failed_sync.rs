@@ -103,6 +103,8 @@ fn a_record_whose_sync_failed_is_not_trusted_after_a_restart() {
     let lost = put(&daemon, "large", &"x".repeat(40_000));
     assert!(lost.is_err(), "it was acknowledged, and its sync cannot have succeeded");
     assert_eq!(daemon.exit().code(), Some(3), "a server whose disk failed ends");
+    let line = daemon.log.until("the log cannot be used any more");
+    assert!(line.contains("syncing") && line.contains("(os error "), "{line}");
     fs::remove_file(ballast).unwrap();
     // As a service manager does.
     daemon = setup.start();

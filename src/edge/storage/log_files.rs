@@ -103,6 +103,9 @@ impl Shared {
 
     fn failed(&self, doing: &str, path: &Path, error: io::Error) -> io::Error {
         let kind = error.kind();
+        // raft-engine keeps only the kind of a system call's error, and for EIO and others that is "uncategorized". The
+        // call was this thread's last, so errno still has the number.
+        let error = Some(io::Error::last_os_error()).filter(|last| last.kind() == kind).unwrap_or(error);
         // raft-engine looks for a word in the text of a full disk; the kind keeps its meaning.
         let text = self.note(unusable(doing, path, &io::Error::new(kind, format!("{error} ({kind})")))).to_string();
         io::Error::new(kind, text)

@@ -11,6 +11,7 @@ mod host;
 mod peers;
 mod ports;
 mod relay;
+mod round_trip;
 mod settings;
 
 use std::io::Write;

@@ -16,7 +16,7 @@ use crate::wire::body::status::{Member, ServerMembersResponse};
 
 use super::finding::Finding;
 use super::ports::own_rpc;
-use super::{GROUP_MAX, InspectedServer, WAIT_MAX, run_concurrently};
+use super::{GROUP_MAX, InspectedServer, WAIT_MAX, round_trip, run_concurrently};
 
 /// Hint for checks that need a token.
 pub(super) const TOKEN_HINT: &str = "see --token-file and HOLDFAST_TOKEN";
@@ -101,6 +101,9 @@ fn look(site: &InspectedServer, region: &str, address: &str) -> Vec<Finding> {
     let member = members.members.iter().find(|member| member.name == name);
     let build = member.and_then(|member| member.tags.get("holdfast")).cloned().unwrap_or_default();
     let mut found = vec![judge_build(address, &build, format!("{name}, {times}"))];
+    if region == site.config.region {
+        found.extend(round_trip::check(site, address));
+    }
     if let Some(http) = member.and_then(|member| member.tags.get("http_addr")).filter(|http| !http.is_empty()) {
         found.push(look_at_clock(site, region, address, http));
     }

@@ -16,6 +16,7 @@ pub(crate) mod changes;
 mod check;
 mod commit_broadcast;
 mod disk;
+mod elections;
 pub(crate) mod io;
 mod leading;
 pub(crate) mod log;
@@ -25,6 +26,7 @@ mod members;
 mod messages;
 mod reads;
 mod space;
+mod stalls;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -69,6 +71,9 @@ const COMMITTED_BYTES: u64 = 2 * 1024 * 1024;
 /// Election timeouts after a loss of leadership until pending proposals resolve as unknown.
 const SETTLE_ELECTIONS: u32 = 10;
 
+/// Time after a loss of leadership until pending proposals resolve as unknown, if the disk is stalled.
+const SETTLE_STALLED: Duration = Duration::from_millis(500);
+
 /// Interval at which a leader reports the members' replication progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
@@ -93,6 +98,8 @@ pub struct RaftReplica {
     lease: Instant,
     /// Whether leases are suspended, because another replica may be entitled to take over leadership at once.
     lease_barred: bool,
+    /// The last term whose leader this replica has known, or the term in which it started.
+    last_led_term: u64,
     beats: u64,
     ticks_since_beat: usize,
     commit_news: CommitBroadcast,
@@ -158,6 +165,7 @@ impl RaftReplica {
             handing_over: None,
             lease: Instant::ZERO,
             lease_barred: false,
+            last_led_term: recovered.hard_state.term.0,
             beats: 0,
             ticks_since_beat: 0,
             commit_news: CommitBroadcast::default(),
@@ -239,7 +247,7 @@ impl RaftReplica {
             return;
         }
         if !self.is_alone() {
-            self.commit_news.on_append(now, self.node.raft.raft_log.committed);
+            self.commit_news.on_append(now, self.applier.index().0);
         }
         let term = Term(self.node.raft.term);
         for (index, waiting) in (first..).zip(taken) {
@@ -274,7 +282,11 @@ impl RaftReplica {
     fn handle_ready(&mut self, now: Instant) -> u64 {
         let mut ready = self.node.ready();
         let number = ready.number();
-        self.send(ready.take_messages());
+        // Only a leader sends before its writes are durable. Its messages are published with the entries applied below.
+        let mut messages = ready.take_messages();
+        let applied = ready.committed_entries().last().map_or(self.applier.index().0, |entry| entry.index);
+        commit_broadcast::limit_to_applied(&mut messages, applied, self.is_of_current_term(applied));
+        self.send(messages);
         self.hold(number, ready.take_persisted_messages());
         let hard_state = ready.hs().map(|stored| HardState {
             term: Term(stored.term),
@@ -312,7 +324,7 @@ impl RaftReplica {
             address: leader.map(|leader| self.applier.address_of(leader)).unwrap_or_default(),
             is_self,
             // The crate writes an empty entry when it wins: the barrier (R1.66).
-            ready: is_self && raft.raft_log.term(self.applier.index().0).is_ok_and(|term| term == raft.term),
+            ready: is_self && self.is_of_current_term(self.applier.index().0),
         };
         if known == self.leadership {
             return;
@@ -334,6 +346,10 @@ impl RaftReplica {
         }
     }
 
+    fn is_of_current_term(&self, index: u64) -> bool {
+        self.node.raft.raft_log.term(index).is_ok_and(|term| term == self.node.raft.term)
+    }
+
     /// Returns the index and timestamp of the last command in the log, unless it has been applied.
     fn last_unapplied(&self) -> Option<(Index, i64)> {
         let unapplied = self.node.store().after(self.applier.index().0);
@@ -341,8 +357,11 @@ impl RaftReplica {
     }
 
     fn settle_wait(&self) -> Duration {
-        let ticks = u32::try_from(self.limits.election_ticks).unwrap_or(u32::MAX);
-        self.limits.tick.saturating_mul(ticks).saturating_mul(SETTLE_ELECTIONS)
+        // A replica applies nothing while its disk is stalled, so its callers learn more by asking the next leader.
+        if self.disk.is_stalled() {
+            return SETTLE_STALLED;
+        }
+        self.election_timeout().saturating_mul(SETTLE_ELECTIONS)
     }
 
     fn has_configuration(&self) -> bool {
@@ -395,6 +414,7 @@ impl RaftReplica {
             Input::LinkChanged(replica) => self.forget_progress(now, replica),
             Input::Acknowledged(index) => self.check_acknowledged(now, index.0),
             Input::LostEntries(index) => self.lose_entries(now, index.0),
+            Input::SnapshotSynced => self.disk.on_snapshot_synced(now),
             Input::Disks(disks) => self.disks = disks,
             Input::Space(disk) => self.note_space(now, disk),
             Input::SnapshotDidNotFit { index } => self.snapshot_did_not_fit(now, index),
@@ -413,7 +433,6 @@ impl Replica for RaftReplica {
             return;
         }
         self.renew_offer();
-        self.node.skip_bcast_commit(self.commit_news.waits());
         match input {
             consensus::Input::Propose(proposals) => self.propose(now, wall, vec![(now, proposals)]),
             consensus::Input::ProposeSince(batches) => self.propose(now, wall, batches),
@@ -470,13 +489,15 @@ fn start_node(
     let config = Config {
         id: id.0,
         election_tick: limits.election_ticks,
-        max_election_tick: limits.election_ticks.saturating_mul(leading::WAIT_ELECTIONS_MAX),
+        max_election_tick: limits.election_ticks.saturating_mul(elections::WAIT_ELECTIONS_MAX),
         // The replica sends heartbeats itself, each as a lease renewal, so the crate's own are made rare.
         heartbeat_tick: limits.election_ticks.saturating_sub(1),
         applied,
         max_size_per_msg: MESSAGE_BYTES,
         max_inflight_msgs: MESSAGES_IN_FLIGHT,
         max_committed_size_per_ready: COMMITTED_BYTES,
+        // `CommitBroadcast` decides when to send the commit index.
+        skip_bcast_commit: true,
         check_quorum: true,
         pre_vote: true,
         ..Config::default()

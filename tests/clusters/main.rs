@@ -29,4 +29,5 @@ mod relay_matrix;
 mod relay_trust;
 mod restores;
 mod sessions;
+mod slow_disks;
 mod space;

@@ -1,4 +1,8 @@
-//! Decides when a leader sends the commit index to its followers.
+//! Decides which commit index a leader sends to its followers, and when.
+//!
+//! **Invariant:** a leader announces only entries that it has applied itself. The crate commits an entry once any
+//! majority has stored it, but applies it only after the local sync. A follower that learned of the commit earlier
+//! could show a write that the leader's lease reads do not show yet.
 //!
 //! A separate message for the index, with its reply, wakes five threads per follower, whereas the next append carries
 //! it for free. While writes arrive in quick succession, the leader therefore waits briefly for the next append. Writes
@@ -6,6 +10,8 @@
 //! much later.
 
 use std::time::Duration;
+
+use raft::eraftpb::{Message, MessageType};
 
 use crate::base::time::Instant;
 
@@ -26,28 +32,41 @@ pub(super) struct CommitBroadcast {
 }
 
 impl CommitBroadcast {
-    /// Records that an append has carried `committed` to the followers.
-    pub(super) fn on_append(&mut self, now: Instant, committed: u64) {
+    /// Records that an append has carried the commit index `applied` to the followers.
+    pub(super) fn on_append(&mut self, now: Instant, applied: u64) {
         let series = if now.since(self.last_append) <= GAP_MAX { self.series.saturating_add(1) } else { 1 };
-        *self = CommitBroadcast { last_append: now, series, told: committed, due: None };
+        *self = CommitBroadcast { last_append: now, series, told: applied, due: None };
     }
 
-    /// Whether a new commit index waits for the next append. Otherwise the crate sends it immediately.
-    pub(super) fn waits(&self) -> bool {
-        self.series >= SERIES_MIN
-    }
-
-    /// Records the commit index. Returns whether it must be sent in a separate message now.
-    pub(super) fn on_committed(&mut self, now: Instant, committed: u64) -> bool {
-        let is_due = self.waits() && committed > self.told && *self.due.get_or_insert(now + WAIT_MAX) <= now;
+    /// Records the leader's applied index. Returns whether it must be sent in a separate message now.
+    pub(super) fn on_applied(&mut self, now: Instant, applied: u64) -> bool {
+        let is_due =
+            applied > self.told && (self.series < SERIES_MIN || *self.due.get_or_insert(now + WAIT_MAX) <= now);
         if is_due {
-            (self.told, self.due) = (committed, None);
+            (self.told, self.due) = (applied, None);
         }
         is_due
     }
 
-    /// Returns the time at which [`CommitBroadcast::on_committed`] must be called again.
+    /// Returns the time at which [`CommitBroadcast::on_applied`] must be called again.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.due
+    }
+}
+
+/// Removes from a leader's messages every mention of a commit beyond `applied`.
+///
+/// `is_ready` says whether `applied` is of the leader's own term. Only then does it cover everything that earlier leaders
+/// have shown, and can serve as a read index. Until then read requests go unanswered, and followers repeat them.
+pub(super) fn limit_to_applied(messages: &mut Vec<Message>, applied: u64, is_ready: bool) {
+    messages.retain(|message| is_ready || message.get_msg_type() != MessageType::MsgReadIndexResp);
+    for message in messages {
+        match message.get_msg_type() {
+            MessageType::MsgAppend | MessageType::MsgHeartbeat => message.commit = message.commit.min(applied),
+            MessageType::MsgReadIndexResp => message.index = message.index.min(applied),
+            // A refused vote carries a commit index together with the term of that entry.
+            _ if message.commit > applied => (message.commit, message.commit_term) = (0, 0),
+            _ => {}
+        }
     }
 }

@@ -6,9 +6,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft::ProgressState;
 use raft::eraftpb::{Entry as RaftEntry, Message, MessageType, Snapshot};
-use raft::{ProgressState, StateRole};
 
+use super::stalls::SyncTimer;
 use super::{RaftReplica, wire};
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::base::time::Instant;
@@ -23,13 +24,6 @@ const TAIL_ENTRIES: u64 = 1024;
 /// Maximum total bytes of the [`TAIL_ENTRIES`] entries.
 const TAIL_BYTES: u64 = 1024 * 1024;
 
-/// A sync that lasts this many times the limit ends the process.
-const STALLS_TO_END: u32 = 3;
-
-/// Gap between two disk checks that indicates a stall of the whole process, including the writing thread. Normally
-/// checks are at most one tick apart.
-const PROCESS_STALL: Duration = Duration::from_secs(1);
-
 /// The disk request in flight and the data for the next one.
 #[derive(Default)]
 pub(super) struct Disk {
@@ -40,8 +34,7 @@ pub(super) struct Disk {
     /// Number of the last `Ready` batch included in `pending` or in an earlier request.
     pending_number: u64,
     in_flight: Option<InFlight>,
-    /// Time of the last call to [`RaftReplica::watch_disk`].
-    looked_at: Option<Instant>,
+    pub(super) timer: SyncTimer,
     last_ticket: u64,
     /// The term that a restart would find.
     stored_term: Term,
@@ -58,8 +51,6 @@ struct InFlight {
     number: u64,
     /// The term that is on disk afterwards.
     term: Term,
-    since: Instant,
-    stalled: bool,
     install: Option<Install>,
 }
 
@@ -76,13 +67,36 @@ impl Disk {
         Disk { stored_term, ..Disk::default() }
     }
 
-    /// Whether a message may be sent before pending writes are durable. A heartbeat response acknowledges only the
-    /// term, not entries. If it waited for every sync, a leader would consider followers with slow disks lost (R8.23).
+    /// Whether a message may be sent before pending writes are durable, because it promises nothing about them.
     fn may_overtake(&self, message: &Message) -> bool {
-        message.get_msg_type() == MessageType::MsgHeartbeatResponse
-            && message.term == self.stored_term.0
-            && !self.is_installing()
-            && !self.is_stalled()
+        match message.get_msg_type() {
+            // A heartbeat response acknowledges only the term. If it waited for every sync, a leader would consider
+            // followers with slow disks lost (R8.23).
+            MessageType::MsgHeartbeatResponse => {
+                message.term == self.stored_term.0 && !self.is_installing() && !self.is_stalled()
+            }
+            // A leader that steps down must not keep its successor waiting for the sync that it stepped down for.
+            MessageType::MsgTimeoutNow | MessageType::MsgReadIndex => true,
+            _ => false,
+        }
+    }
+
+    /// Whether a request for votes, or a vote, is waiting for the disk.
+    pub(super) fn holds_vote(&self) -> bool {
+        let mut held = self.messages.iter().flat_map(|(_, messages)| messages).map(Message::get_msg_type);
+        held.any(|kind| matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestVoteResponse))
+    }
+
+    /// Returns the time that a sync has taken recently.
+    pub(super) fn sync_time(&self) -> Duration {
+        self.timer.usual()
+    }
+
+    /// Counts a synced part of a snapshot as progress of the installation in flight, if there is one.
+    pub(super) fn on_snapshot_synced(&mut self, now: Instant) {
+        if self.in_flight.as_ref().is_some_and(|request| request.install.is_some()) {
+            self.timer.begin(now);
+        }
     }
 
     /// Whether a leader's snapshot is being written. Meanwhile the crate is ahead of the applied state.
@@ -92,17 +106,11 @@ impl Disk {
 
     /// Whether a sync is over its limit just now.
     pub(super) fn is_stalled(&self) -> bool {
-        self.in_flight.as_ref().is_some_and(|request| request.stalled)
+        self.timer.is_stalled()
     }
 
     fn is_idle(&self) -> bool {
         self.in_flight.is_none() && self.install.is_none()
-    }
-
-    /// Returns the time at which [`RaftReplica::watch_disk`] must be called, given the sync time `limit`.
-    pub(super) fn poll_timeout(&self, limit: Duration) -> Option<Instant> {
-        let request = self.in_flight.as_ref()?;
-        Some(request.since + if request.stalled { limit.saturating_mul(STALLS_TO_END) } else { limit })
     }
 }
 
@@ -153,6 +161,7 @@ impl RaftReplica {
     pub(super) fn persisted(&mut self, now: Instant, ticket: u64) {
         let Some(request) = self.disk.in_flight.take_if(|request| request.ticket == ticket) else { return };
         self.disk.stored_term = request.term;
+        self.disk.timer.end(now);
         self.mark_durable(request.number);
         if let Some(install) = request.install {
             self.finish_install(now, &install);
@@ -224,13 +233,13 @@ impl RaftReplica {
             let (term, vote) = (Term(raft.term), ReplicaId(raft.vote));
             let hard_state = HardState { term, vote, commit: meta.index };
             let number = install.number;
-            let request = InFlight { ticket, number, term, since: now, stalled: false, install: Some(install) };
+            let request = InFlight { ticket, number, term, install: Some(install) };
             disk.in_flight = Some(request);
             self.outputs.push_back(Output::Raft(io::Output::Install { ticket, meta, state, hard_state }));
         } else if disk.pending_must_sync {
             let number = disk.pending_number;
             let term = disk.pending.hard_state.map_or(disk.stored_term, |stored| stored.term);
-            disk.in_flight = Some(InFlight { ticket, number, term, since: now, stalled: false, install: None });
+            disk.in_flight = Some(InFlight { ticket, number, term, install: None });
             disk.pending_must_sync = false;
             let persist = Persist { ticket, ..std::mem::take(&mut disk.pending) };
             self.outputs.push_back(Output::Raft(io::Output::Persist(persist)));
@@ -238,31 +247,7 @@ impl RaftReplica {
             return;
         }
         disk.last_ticket = ticket;
-    }
-
-    /// Checks for a slow sync. Past the limit, a leader with other voters steps down; past [`STALLS_TO_END`] times the
-    /// limit, the process ends (R8.4). A single-member group is exempt, since no other replica could lead.
-    pub(super) fn watch_disk(&mut self, now: Instant) {
-        let limit = self.limits.stalled_sync;
-        let since_last = self.disk.looked_at.replace(now).map_or(Duration::ZERO, |last| now.since(last));
-        if self.is_alone() {
-            return;
-        }
-        let Some(request) = self.disk.in_flight.as_mut() else { return };
-        if since_last >= PROCESS_STALL.max(self.limits.tick * 2) {
-            // The process stalled, not the disk.
-            request.since += since_last;
-        }
-        let took = now.since(request.since);
-        if took >= limit.saturating_mul(STALLS_TO_END) {
-            self.fail(format!("the disk has not finished a sync for {} s", took.as_secs()));
-        } else if took >= limit && !request.stalled {
-            request.stalled = true;
-            if self.node.raft.state == StateRole::Leader && !self.node.raft.prs().is_singleton() {
-                self.step_down(now);
-            }
-            self.applier.notify(Notice::Raft(io::Notice::DiskStalled { took }));
-        }
+        disk.timer.begin(now);
     }
 
     pub(super) fn ask_snapshot(&mut self) {

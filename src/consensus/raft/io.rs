@@ -49,6 +49,8 @@ pub enum Input {
     Acknowledged(Index),
     /// An earlier process received [`Notice::LostEntries`] with this index, and the log has not been repaired since.
     LostEntries(Index),
+    /// A part of a snapshot has been synced, so an [`Output::Install`] in flight is making progress.
+    SnapshotSynced,
     /// A new reading of the local disk.
     Space(DiskStatus),
     /// The snapshot requested by [`consensus::Output::WriteSnapshot`] was abandoned for lack of space.
@@ -163,7 +165,8 @@ pub enum Notice {
     /// This replica has lost acknowledged entries, at least up to this index, and does not vote. `None` reports that
     /// its log is repaired.
     LostEntries(Option<Index>),
-    /// A sync took longer than [`consensus::Limits::stalled_sync`]; a leader has stepped down for it (R8.4).
+    /// A sync is overdue: it took longer than [`consensus::Limits::stalled_sync`], or on a leader much longer than those
+    /// of its followers. A leader hands over for it (R8.4).
     DiskStalled {
         /// Time that the sync has taken so far.
         took: Duration,

@@ -8,7 +8,6 @@ use raft::{ProgressState, StateRole};
 
 use super::{CommitBroadcast, RaftReplica, reads};
 use crate::base::id::{CallId, ReplicaId};
-use crate::base::rng::Rng;
 use crate::base::time::Instant;
 use crate::consensus::{LEASE_FOR_EVER, Notice, Resolution};
 use crate::state::ApplyResult;
@@ -16,18 +15,15 @@ use crate::state::ApplyResult;
 /// Number of pending reads at which heartbeats stop requesting a lease renewal.
 const READS_MAX: usize = 1024;
 
-/// Election timeouts that a replica low on disk space waits before campaigning, if another voter has enough space. By
-/// then each such voter has had a chance. It cannot wait forever, because its log may be the only one that can win.
-const GIVES_WAY_ELECTIONS: usize = 3;
-
-/// Election time-outs that any replica waits at most, the random part included.
-pub(super) const WAIT_ELECTIONS_MAX: usize = GIVES_WAY_ELECTIONS + 1;
+/// Syncs that a leadership transfer or a read may have to wait for, one after another.
+const SYNCS_PER_ROUND: u32 = 4;
 
 /// Maximum entries by which a voter may lag and still be preferred for its free disk space.
 const PREFERRED_LAG_MAX: u64 = 1000;
 
 /// A leadership transfer in progress.
 pub(super) struct LeaderTransfer {
+    to: ReplicaId,
     /// The call that waits for the transfer, and the reason, which determines its answer on success.
     asked: Option<(CallId, TransferReason)>,
     /// Deadline of the transfer.
@@ -51,19 +47,19 @@ impl RaftReplica {
         self.limits.tick.saturating_mul(ticks)
     }
 
+    /// Returns the time to allow for an exchange among the members that includes syncs.
+    pub(super) fn round_timeout(&self) -> std::time::Duration {
+        // One sync that hung must not let a transfer, during which nothing is written, last as long.
+        let sync_time = self.disk.sync_time().min(self.election_timeout() * 2);
+        self.election_timeout() + sync_time * SYNCS_PER_ROUND
+    }
+
     pub(super) fn tick(&mut self, now: Instant) {
         if self.next_tick.is_none_or(|due| now < due) {
             return;
         }
         self.next_tick = Some(now + self.limits.tick);
-        let min = self.limits.election_ticks;
-        let mixed = self.seed ^ self.id.0.rotate_left(32) ^ self.node.raft.term.rotate_left(48);
-        let extra = Rng::from_seed(mixed).below((min as u64 / 2).max(1));
-        let wait = if self.gives_way() { min.saturating_mul(GIVES_WAY_ELECTIONS) } else { min };
-        self.node.raft.set_randomized_election_timeout(wait + usize::try_from(extra).unwrap_or(0));
-        if self.node.raft.state == StateRole::Leader || self.may_campaign() {
-            self.node.tick();
-        }
+        self.tick_node();
         if self.node.raft.state == StateRole::Leader {
             self.ticks_since_beat += 1;
             if self.ticks_since_beat >= self.limits.heartbeat_ticks {
@@ -71,20 +67,6 @@ impl RaftReplica {
             }
             self.note_progress(now);
         }
-    }
-
-    /// Whether to delay campaigning because this replica is low on disk space and another voter is not.
-    fn gives_way(&self) -> bool {
-        let short = &self.disks.short;
-        short.contains(&self.id) && self.members.voters.iter().any(|voter| !short.contains(voter))
-    }
-
-    /// Whether this replica is in a condition to campaign and lead.
-    pub(super) fn may_campaign(&self) -> bool {
-        let raft = &self.node.raft;
-        // With no other voter the crate elects itself on the spot, and takes all of its log for stored.
-        let stored = !raft.prs().is_singleton() || raft.raft_log.persisted == raft.raft_log.last_index();
-        stored && self.loss.is_none() && !self.stopping && !self.disk.is_installing() && !self.disk.is_stalled()
     }
 
     /// Sends a round of heartbeats. Where possible it is sent as a read-index request, whose result shows when a quorum
@@ -106,9 +88,8 @@ impl RaftReplica {
 
     /// Sends the commit index to the followers if no append has carried it in time.
     pub(super) fn tell_commit(&mut self, now: Instant) {
-        let raft = &mut self.node.raft;
-        if self.commit_news.on_committed(now, raft.raft_log.committed) && raft.state == StateRole::Leader {
-            raft.bcast_append();
+        if self.commit_news.on_applied(now, self.applier.index().0) && self.node.raft.state == StateRole::Leader {
+            self.node.raft.bcast_append();
         }
     }
 
@@ -142,6 +123,13 @@ impl RaftReplica {
         }
     }
 
+    /// Gives up leadership because of a stalled disk: by a transfer if one can be started, otherwise at once.
+    pub(super) fn resign(&mut self, now: Instant) {
+        if self.handing_over.is_none() && self.hand_over(now, None, None).is_err() {
+            self.step_down(now);
+        }
+    }
+
     fn hand_over(
         &mut self,
         now: Instant,
@@ -159,7 +147,7 @@ impl RaftReplica {
         };
         self.set_lease(Instant::ZERO);
         self.lease_barred = true;
-        self.handing_over = Some(LeaderTransfer { asked, until: now + self.election_timeout(), told: false });
+        self.handing_over = Some(LeaderTransfer { to, asked, until: now + self.round_timeout(), told: false });
         self.node.transfer_leader(to.0);
         Ok(())
     }
@@ -189,6 +177,10 @@ impl RaftReplica {
         let leads = self.node.raft.state == StateRole::Leader;
         let elsewhere = !leads && self.node.raft.leader_id != raft::INVALID_ID;
         if !elsewhere && now < handing_over.until {
+            // The crate abandons a transfer after one election timeout, in which a slow disk may not have caught up.
+            if leads && self.node.raft.lead_transferee.is_none() {
+                self.node.transfer_leader(handing_over.to.0);
+            }
             return;
         }
         let (told, asked) = (handing_over.told, handing_over.asked);
@@ -208,7 +200,7 @@ impl RaftReplica {
             return;
         }
         self.node.raft.abort_leader_transfer();
-        if told || self.stopping {
+        if told || self.stopping || self.disk.is_stalled() {
             // The request to campaign may still arrive, and that campaign would be heard regardless of this leader's
             // lease, so there must be no further lease in this term. Later terms are safe. The request carries this
             // term: a replica that has seen a later one drops it, and any other campaigns for the next term only. A
@@ -292,7 +284,7 @@ impl RaftReplica {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let disk = if self.is_alone() { None } else { self.disk.poll_timeout(self.limits.stalled_sync) };
+        let disk = if self.is_alone() { None } else { self.disk.timer.poll_timeout(self.limits.stalled_sync) };
         let handing_over = self.handing_over.as_ref().map(|one| one.until);
         let change = self.change_until.filter(|_| self.changing.is_some());
         let all = [self.next_tick, self.applier.poll_timeout(), disk, handing_over, change, self.reads.poll_timeout()];

@@ -23,8 +23,8 @@ const READ: u8 = 2;
 /// Reads that wait at most; one more fails at once.
 const WAITING_MAX: usize = 65_536;
 
-/// Election time-outs that a read waits at most.
-const WAIT_ELECTIONS: u32 = 4;
+/// Election timeouts that a read waits for a leader, in addition to the time of its own round.
+const WAIT_ELECTIONS: u32 = 3;
 
 /// Reads under way.
 #[derive(Default)]
@@ -81,7 +81,7 @@ impl RaftReplica {
             self.tell_read(id, false);
             return;
         }
-        let until = now + self.election_timeout().saturating_mul(WAIT_ELECTIONS);
+        let until = now + self.round_timeout() + self.election_timeout().saturating_mul(WAIT_ELECTIONS);
         self.reads.count += 1;
         self.reads.fresh.push(PendingRead { id, until });
     }

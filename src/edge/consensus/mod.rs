@@ -130,6 +130,7 @@ pub(super) fn spawn_on(
             unsent_notices: Vec::new(),
             members: Membership::default(),
             snapshot: None,
+            snapshot_syncs: 0,
             batching: Batching::default(),
             pace: SyncPace::default(),
             emptied_inputs: false,
@@ -164,6 +165,8 @@ struct ConsensusThread {
     /// The membership last reported. A single server writes its log on this thread.
     members: Membership,
     snapshot: Option<PendingSnapshot>,
+    /// Number of snapshot syncs that the replica has been told of.
+    snapshot_syncs: u64,
     batching: Batching,
     pace: SyncPace,
     /// Whether the last step drained `inputs`.
@@ -207,10 +210,19 @@ impl ConsensusThread {
             Woken::Stored(done) => self.stored(done),
             Woken::Lease(input) => self.input(Input::Lease(input)),
             Woken::Written(written) => self.snapshot_written(written),
-            Woken::Deadline => self.input(Input::Timeout),
+            Woken::Deadline => self.timeout(),
             Woken::Alone => self.stop(),
             Woken::Again => Ok(()),
         }
+    }
+
+    /// Reports a deadline, and before that any progress of a snapshot, which postpones the deadline of an installation.
+    fn timeout(&mut self) -> Result<(), ExitReason> {
+        let syncs = self.local.as_ref().map_or(0, |local| local.files.syncs());
+        if std::mem::replace(&mut self.snapshot_syncs, syncs) != syncs {
+            self.hand_in(raft::Input::SnapshotSynced.into());
+        }
+        self.input(Input::Timeout)
     }
 
     fn has_stopped(&self) -> bool {

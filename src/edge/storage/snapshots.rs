@@ -46,6 +46,8 @@ pub enum SnapshotReadError {
 pub struct SnapshotFiles {
     folder: PathBuf,
     surplus: Arc<Surplus>,
+    /// Number of syncs that have finished. It tells a slow write from one that hangs.
+    syncs: Arc<AtomicU64>,
 }
 
 /// Bytes in snapshot files other than the newest. They are counted here so that the event loop need not list the
@@ -75,7 +77,7 @@ impl SnapshotFiles {
         make_private_folder(&folder).map_err(|error| unusable("making the folder", &folder, &error))?;
         // An unsynced rename could still be undone by a crash, but the log is compacted up to the snapshots found here.
         sync_folder(&folder)?;
-        let files = SnapshotFiles { folder, surplus: Arc::default() };
+        let files = SnapshotFiles { folder, surplus: Arc::default(), syncs: Arc::default() };
         for path in files.list_paths()? {
             if path.extension().is_some_and(|kind| kind == "tmp") {
                 fs::remove_file(&path).map_err(|e| unusable("removing", &path, &e))?;
@@ -129,7 +131,7 @@ impl SnapshotFiles {
         let path = self.folder.join(format!("{}-{}.snap", meta.term, meta.index));
         let temporary = path.with_extension("tmp");
         let mut counted = 0;
-        let written = write_file(&temporary, meta, state, |bytes| {
+        let written = write_file(&temporary, meta, state, &self.syncs, |bytes| {
             if margin_bytes > 0 && free_bytes(&self.folder).is_some_and(|free| free < margin_bytes + bytes) {
                 return Err(io::Error::new(io::ErrorKind::StorageFull, "the rest of the disk is kept for the log"));
             }
@@ -138,7 +140,7 @@ impl SnapshotFiles {
             Ok(())
         });
         let result = match written.and_then(|()| fs::rename(&temporary, &path)) {
-            Ok(()) => sync_folder(&self.folder).and_then(|()| self.remove_old()).map_err(SnapshotWriteError::Failed),
+            Ok(()) => self.sync_folder().and_then(|()| self.remove_old()).map_err(SnapshotWriteError::Failed),
             Err(error) => {
                 // A full disk gets its space back; the error that counts is the first.
                 let _ = fs::remove_file(&temporary);
@@ -154,6 +156,17 @@ impl SnapshotFiles {
     /// Returns the bytes in older snapshots and in those that are being written.
     pub(crate) fn surplus_bytes(&self) -> u64 {
         self.surplus.writing.load(Ordering::SeqCst) + self.surplus.older.load(Ordering::SeqCst)
+    }
+
+    /// Returns the number of syncs of snapshots and their directory that have finished.
+    pub(crate) fn syncs(&self) -> u64 {
+        self.syncs.load(Ordering::Relaxed)
+    }
+
+    fn sync_folder(&self) -> Result<(), String> {
+        sync_folder(&self.folder)?;
+        self.syncs.fetch_add(1, Ordering::Relaxed);
+        Ok(())
     }
 
     fn remove_old(&self) -> Result<(), String> {
@@ -176,7 +189,7 @@ impl SnapshotFiles {
         }
         if has_removed {
             // A journalling file system counts the blocks as free only once the removal is committed.
-            sync_folder(&self.folder)?;
+            self.sync_folder()?;
         }
         self.surplus.older.store(older_bytes, Ordering::SeqCst);
         Ok(())
@@ -224,11 +237,12 @@ pub(crate) fn parse_name(path: &Path) -> Option<(u64, u64)> {
     Some((term.parse().ok()?, index.parse().ok()?))
 }
 
-/// Writes and syncs a snapshot file. `admit` is asked for the bytes of each chunk before it is written.
+/// Writes and syncs a snapshot file, counting its `syncs`. `admit` is asked for the bytes of each chunk before it is written.
 fn write_file(
     path: &Path,
     meta: &SnapshotMeta,
     state: &State,
+    syncs: &AtomicU64,
     mut admit: impl FnMut(u64) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut file = File::create(path)?;
@@ -241,10 +255,13 @@ fn write_file(
         // Otherwise the log, whose syncs writers wait for, would stand behind all of it.
         if not_synced >= SYNCED_BYTES {
             file.sync_data()?;
+            syncs.fetch_add(1, Ordering::Relaxed);
             not_synced = 0;
         }
     }
-    file.sync_all()
+    file.sync_all()?;
+    syncs.fetch_add(1, Ordering::Relaxed);
+    Ok(())
 }
 
 /// Sends a file's chunks until the end of the file, an error, or until the receiver is dropped.
@@ -305,7 +322,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::open(folder.path()).unwrap();
         for index in [1, 2, 3] {
-            write_file(&files.folder.join(format!("2-{index}.snap")), &meta(index), &state(index), |_| Ok(())).unwrap();
+            let path = files.folder.join(format!("2-{index}.snap"));
+            write_file(&path, &meta(index), &state(index), &files.syncs, |_| Ok(())).unwrap();
         }
         let kept = SnapshotFiles::open(folder.path()).unwrap().list().unwrap();
         assert_eq!(kept, ["2-3.snap", "2-2.snap"].map(|name| files.folder.join(name)));

@@ -5,6 +5,7 @@
 
 mod busy;
 mod late;
+mod slow;
 mod space;
 
 use std::collections::BTreeMap;
@@ -43,6 +44,11 @@ struct World {
     cut: Vec<u64>,
     /// Replicas whose disks currently complete no writes.
     slow_disks: Vec<u64>,
+    /// Duration of every sync, and by replica the start of the one in flight.
+    sync_time: Duration,
+    syncing: BTreeMap<u64, Instant>,
+    /// Least time that a message takes.
+    latency: Duration,
     /// Leases as told: by whom, until when.
     leases: BTreeMap<u64, Instant>,
     members: BTreeMap<u64, Membership>,
@@ -78,6 +84,9 @@ impl World {
             rough: false,
             cut: Vec::new(),
             slow_disks: Vec::new(),
+            sync_time: Duration::ZERO,
+            syncing: BTreeMap::new(),
+            latency: Duration::from_micros(200),
             leases: BTreeMap::new(),
             members: BTreeMap::new(),
             ended: BTreeMap::new(),
@@ -195,7 +204,7 @@ impl World {
             return;
         }
         let far = if rough && self.rng.chance(1, 10) { 800 } else { 4 };
-        let wait = Duration::from_micros(200) + self.rng.jitter(Duration::from_millis(far));
+        let wait = self.latency + self.rng.jitter(Duration::from_millis(far));
         if let Packet::Message(message) = &packet
             && rough
             && self.rng.chance(1, 15)
@@ -236,7 +245,11 @@ impl World {
                 && let Some(Some(rig)) = self.rigs.get_mut(&n)
             {
                 rig.now = self.now;
-                rig.sync();
+                let is_asked = !rig.asked.is_empty() || rig.asked_install.is_some();
+                if is_asked && self.now.since(*self.syncing.entry(n).or_insert(self.now)) >= self.sync_time {
+                    self.syncing.remove(&n);
+                    rig.sync();
+                }
                 rig.snapshot();
             }
             self.collect(n);
@@ -462,7 +475,8 @@ fn finish_the_write(mut world: World, leader: u64, asked: &Persist) {
     world.rigs.get_mut(&leader).unwrap().as_mut().unwrap().disk.persist(asked);
     world.input(leader, Input::Persisted { ticket: asked.ticket });
     world.settle_and_check();
-    assert!(matches!(world.ended[&1], Resolution::Applied { .. }));
+    assert!(matches!(world.ended[&1], Resolution::Applied { .. } | Resolution::Unknown));
+    assert_eq!(world.rig(leader).root.signing_keys().len(), 1, "the write was committed");
 }
 
 // R8.4

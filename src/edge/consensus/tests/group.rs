@@ -207,7 +207,7 @@ fn hanging_in(writer: &str) -> (Running, Others, HangingLog) {
 #[test]
 fn a_leader_goes_on_during_a_slow_write_of_its_own_and_after_it() {
     let (running, mut others, log) = hanging_in("consensus");
-    let later = running.clock.now() + Duration::from_secs(3);
+    let later = running.clock.now() + Duration::from_millis(1500);
     others.until(&running, |notice| matches!(notice, Notice::Lease(until) if *until > later));
     log.hang(false);
     others.stride = Duration::ZERO;
@@ -237,7 +237,7 @@ fn steps_down_and_gives_up(writer: &str) -> (Running, HangingLog) {
             || matches!(notice, Notice::Lease(until) if *until == Instant::ZERO)
     });
     assert_eq!(lost, Notice::Lease(Instant::ZERO), "no read is answered here any more, first of all");
-    assert!(running.clock.now().since(since) >= limits().stalled_sync, "its own ticks went on until then");
+    assert!(running.clock.now().since(since) >= Duration::from_secs(1), "its own ticks went on until then");
     others.until(&running, |notice| matches!(notice, Notice::Leadership(known) if !known.is_self));
     others.until(&running, |notice| matches!(notice, Notice::Fatal(why) if why.contains("has not finished a sync")));
     assert!(running.clock.now().since(since) >= limits().stalled_sync * 3);

@@ -61,6 +61,8 @@ pub struct Options {
     pub latency: Duration,
     /// Approximate duration of a sync.
     pub sync_time: Duration,
+    /// By host, the time that each sync of its log takes in addition. Hosts beyond the list add nothing.
+    pub sync_delays: Vec<Duration>,
     /// Maximum delay of a message between the threads of a server.
     pub thread_delay: Duration,
     /// Percentage of client links that are reset or go silent.
@@ -123,6 +125,7 @@ impl Options {
             skew_ppm: 0,
             chunk_bytes: 64 * 1024,
             small_disk: None,
+            sync_delays: Vec::new(),
         }
     }
 
@@ -162,6 +165,7 @@ impl Options {
             chunk_bytes: pick(&mut rng, &[200, 4096, 256 * 1024]) as usize,
             drill: drills.get(rng.below(24) as usize).copied(),
             sessions: pick(&mut rng, &[0, 1, 2]) as usize,
+            sync_delays: (0..6).map(|_| Duration::from_millis(pick(&mut rng, &[0, 0, 0, 5, 20]))).collect(),
             ..alone
         }
     }

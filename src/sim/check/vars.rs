@@ -1,8 +1,9 @@
 //! Checks variables: the state machine agrees with the reference model, every reply matches the log, and all operations
 //! are linearizable. (R7.1, R7.4, R7.5, R8.29.)
 //!
-//! The log gives the order. A read must see the state at an index no lower than any acknowledged before its request,
-//! and no higher than the last one applied before its reply.
+//! The log gives the order. A read must see the state at an index no lower than any that a write was acknowledged at,
+//! or that a default or consistent read has shown, before its request, and no higher than the last one applied
+//! before its reply.
 
 use std::collections::BTreeMap;
 
@@ -59,7 +60,7 @@ fn check_state(case: &Case<'_>, replay: &Replay, wrongs: &mut Vec<String>) {
 
 /// The times at which indexes were acknowledged and applied.
 struct Times {
-    /// The time of each write's reply, with the highest index acknowledged by then.
+    /// The time of each reply, with the highest index acknowledged or shown by then.
     acknowledged: Vec<(Instant, u64)>,
     /// For each process: when something was applied, and the index.
     applied: Vec<Vec<(Instant, u64)>>,
@@ -74,6 +75,8 @@ impl Times {
             let index = match &operation.outcome {
                 Outcome::Done(Reply::Written(index) | Reply::Heard(index, _)) => *index,
                 Outcome::Done(Reply::Var(VarReply::Written { index, .. })) => *index,
+                Outcome::Done(Reply::Var(VarReply::Read(_, Some(seen)))) => seen.modify_index,
+                Outcome::Done(Reply::Var(VarReply::List(_, listed))) => listed.values().copied().max().unwrap_or(0),
                 _ => continue,
             };
             acknowledged.push((operation.returned, index));

@@ -16,6 +16,8 @@ use crate::sim::history::{Outcome, Reply, Request};
 pub struct Keeper {
     /// The last known ModifyIndex of each variable.
     seen: BTreeMap<PathNumber, u64>,
+    /// The path of a consistent read that a default read follows at once, which must not show an older state.
+    reads_again: Option<PathNumber>,
 }
 
 /// Follows one variable, or all under a prefix.
@@ -70,6 +72,9 @@ pub(in crate::sim) fn write(ground: &mut SimContext, kind: VarOpKind, path: Path
 impl Keeper {
     /// Chooses the next action.
     pub fn next(&mut self, ground: &mut SimContext) -> LaneAction {
+        if let Some(path) = self.reads_again.take() {
+            return LaneAction::Ask(Request::Var(VarRequest::Read { path, min: 0, wait_nanos: 0, consistent: false }));
+        }
         let path = ground.rng.below(PATHS.len() as u64) as usize;
         if ground.options.servers > 1 && ground.rng.chance(1, 4) {
             return LaneAction::Ask(Request::Var(VarRequest::Glance { path }));
@@ -80,7 +85,9 @@ impl Keeper {
                 let other = (path + 1 + ground.rng.below(PATHS.len() as u64 - 1) as usize) % PATHS.len();
                 VarRequest::Txn(vec![self.write(ground, path), self.write(ground, other)])
             }
-            70..86 => VarRequest::Read { path, min: 0, wait_nanos: 0 },
+            roll @ 70..86 => {
+                VarRequest::Read { path, min: 0, wait_nanos: 0, consistent: roll < 80 && ground.options.servers > 1 }
+            }
             _ => VarRequest::List { prefix: pick(ground, &PREFIXES, ""), min: 0, wait_nanos: 0 },
         };
         LaneAction::Ask(Request::Var(asked))
@@ -100,8 +107,12 @@ impl Keeper {
     /// Handles an outcome. Returns the delay before the next action.
     pub fn learn(&mut self, ground: &mut SimContext, asked: &VarRequest, outcome: &Outcome) -> Duration {
         match (asked, outcome) {
-            (VarRequest::Read { path, .. }, Outcome::Done(Reply::Var(VarReply::Read(_, seen)))) => {
+            (VarRequest::Read { path, consistent, .. }, Outcome::Done(Reply::Var(VarReply::Read(_, seen)))) => {
                 self.seen.insert(*path, seen.map_or(0, |seen| seen.modify_index));
+                if *consistent {
+                    self.reads_again = Some(*path);
+                    return Duration::ZERO;
+                }
             }
             (asked, Outcome::Done(Reply::Var(VarReply::Written { index, ok: true, .. }))) => {
                 for write in asked.all_writes() {
@@ -120,7 +131,7 @@ impl Follower {
         let wait_nanos = pick(ground, &[2, 9, 20], 2) * 1_000_000_000;
         let min = if ground.rng.chance(1, 20) { 0 } else { self.seen };
         LaneAction::Ask(Request::Var(match self.path {
-            Some(path) => VarRequest::Read { path, min, wait_nanos },
+            Some(path) => VarRequest::Read { path, min, wait_nanos, consistent: false },
             None => VarRequest::List { prefix: self.prefix, min, wait_nanos },
         }))
     }

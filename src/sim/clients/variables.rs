@@ -13,6 +13,7 @@ use crate::wire::body::var::{
 };
 use crate::wire::entry::var::{EncryptedItems, VarOpKind};
 use crate::wire::msgpack::Msg;
+use crate::wire::patch::{Patch, patched};
 
 use crate::sim::options::REGION;
 
@@ -75,6 +76,8 @@ pub enum VarRequest {
         min: u64,
         /// MaxQueryTime, nanoseconds.
         wait_nanos: u64,
+        /// Whether the server that is asked answers, after a read index. Otherwise the leader does, under its lease.
+        consistent: bool,
     },
     /// A stale Variables.Read, which any server answers from its own state.
     Glance {
@@ -227,9 +230,10 @@ pub fn request(asked: &VarRequest) -> (&'static str, Vec<u8>) {
             let request = VariablesRenewLockRequest { path: path_of(path), lock_id: lock_id.clone(), write: write() };
             ("Variables.RenewLock", request.to_bytes())
         }
-        VarRequest::Read { path, min, wait_nanos } => {
-            let request = VariablesReadRequest { path: path_of(path), query: query(*min, *wait_nanos, "") };
-            ("Variables.Read", request.to_bytes())
+        VarRequest::Read { path, min, wait_nanos, consistent } => {
+            let body = VariablesReadRequest { path: path_of(path), query: query(*min, *wait_nanos, "") }.to_bytes();
+            let marked = consistent.then(|| patched(&body, &Patch { consistent: true, ..Patch::default() }));
+            ("Variables.Read", marked.flatten().unwrap_or(body))
         }
         VarRequest::Glance { path } => {
             let query = QueryOptions { allow_stale: true, ..query(0, 0, "") };

@@ -307,7 +307,8 @@ impl Process {
         let sync_time = site.sync_time;
         ground.witness_written(self.site);
         self.on_disk_written(ground);
-        let wait = sync_time + ground.a_while((sync_time * 20).min(Duration::from_secs(1)));
+        let delay = ground.options.sync_delays.get(self.site).copied().unwrap_or_default();
+        let wait = delay + sync_time + ground.a_while((sync_time * 20).min(Duration::from_secs(1)));
         ground.after(wait, Event::Process(self.life, ProcessEvent::Synced));
         let early = ground.fault(Mutant::AckBeforeSync, 50);
         self.writer.syncing = Some((persist.ticket, early));

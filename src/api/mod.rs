@@ -338,6 +338,8 @@ pub struct Ctx {
     pub passes: Arc<BTreeMap<String, SessionKey>>,
     /// Signs node identities, once there is a key.
     pub signer: Option<Arc<auth::identity::Signer>>,
+    /// Whether a member may run a build that reads the registration index of a node identity only from a claim of its own.
+    pub has_older_members: bool,
     /// The previous signing key.
     pub older_signer: Option<Arc<auth::identity::Signer>>,
     /// Encrypts and decrypts the items of variables, once there is a key.
@@ -378,6 +380,7 @@ impl Ctx {
             cluster_id: "".into(),
             passes: Arc::default(),
             signer: None,
+            has_older_members: false,
             older_signer: None,
             sealer: None,
             acl_bootstrap_reset: None,

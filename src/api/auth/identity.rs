@@ -17,6 +17,7 @@ use crate::state::State;
 use crate::state::node::Node;
 
 use super::cache::{self, PublicKey, TokenDigest};
+use super::token_id::{registration_in, token_id};
 use crate::api::Ctx;
 
 /// Lifetime of an identity in seconds (24 h, the default of a node pool).
@@ -83,16 +84,9 @@ impl Signer {
     }
 
     /// Like [`Signer::sign_for`], and caches the token as verified, since the node will present it to this server.
-    pub(in crate::api) fn sign_and_remember(
-        &self,
-        node: &Node,
-        region: &str,
-        now: WallTime,
-        lasts: i64,
-        seed: u64,
-        state: &State,
-    ) -> String {
-        let claims = Signer::claims(node, region, now, lasts, seed);
+    pub(in crate::api) fn sign_and_remember(&self, node: &Node, lasts: i64, state: &State, ctx: &Ctx) -> String {
+        let mut claims = Signer::claims(node, &ctx.server.region, ctx.wall, lasts, ctx.seed);
+        claims.registered = ctx.has_older_members.then_some(node.create_index);
         let token = self.token(&claims);
         if let Ok(key) = self.public_key().try_into() {
             let said = Arc::new(IdentityClaims::new(Some(self.key_id().into()), claims));
@@ -107,14 +101,14 @@ impl Signer {
             aud: AUDIENCE.to_owned(),
             exp: seconds.saturating_add(lasts),
             iat: seconds,
-            jti: Rng::from_seed(seed).uuid(),
+            jti: token_id(node.create_index, seed),
             nbf: seconds,
             node_class: node.node_class.to_string(),
             node_datacenter: node.datacenter.to_string(),
             node_id: node.id.to_string(),
             node_pool: node.node_pool.to_string(),
             sub: ["node", region, &node.node_pool, &node.id, "default"].join(":"),
-            registered: node.create_index,
+            registered: None,
         }
     }
 
@@ -208,10 +202,10 @@ struct Claims {
     #[serde(rename = "nomad_node_pool", default)]
     node_pool: String,
     sub: String,
-    /// Index at which the node was registered, or 0 if absent. A node that registers the same ID after a purge is a
-    /// different node.
-    #[serde(rename = "holdfast_registered", default)]
-    registered: u64,
+    /// The registration index, where earlier builds write and read it. This build has it in `jti`, and adds this claim
+    /// only while a member may run such a build.
+    #[serde(rename = "holdfast_registered", default, skip_serializing_if = "Option::is_none")]
+    registered: Option<u64>,
 }
 
 /// A node that is not registered.
@@ -328,6 +322,8 @@ pub(in crate::api) struct IdentityClaims {
     exp: i64,
     iat: i64,
     nbf: i64,
+    /// Index at which the node was registered, or 0 if unknown. A node that registers the same ID after a purge is a
+    /// different node.
     registered: u64,
     node_id: Box<str>,
     node_pool: Box<str>,
@@ -347,7 +343,7 @@ impl IdentityClaims {
             exp: claims.exp,
             iat: claims.iat,
             nbf: claims.nbf,
-            registered: claims.registered,
+            registered: claims.registered.or_else(|| registration_in(&claims.jti)).unwrap_or(0),
             node_id: claims.node_id.into(),
             node_pool: claims.node_pool.into(),
             node_class: claims.node_class.into(),

@@ -6,6 +6,7 @@ pub(crate) mod certificates;
 pub(crate) mod identity;
 pub(crate) mod node;
 pub(crate) mod secrets;
+mod token_id;
 
 #[doc(hidden)]
 pub use crate::api::compat::auth::*;

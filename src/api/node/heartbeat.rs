@@ -174,5 +174,5 @@ pub(super) fn identity_for(node: &Node, wanted: bool, state: &State, ctx: &Ctx) 
     let signer = wanted.then(|| active_signer(state, ctx)).flatten()?;
     let seconds = pool::identity_seconds(&node.node_pool, state);
     // Cache the identity, since the node will present it.
-    Some(signer.sign_and_remember(node, &ctx.server.region, ctx.wall, seconds, ctx.seed, state))
+    Some(signer.sign_and_remember(node, seconds, state, ctx))
 }

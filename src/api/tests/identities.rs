@@ -64,7 +64,7 @@ fn an_identity_says_who_the_node_is() {
     let mut expected = serde_json::json!({
         "aud": "nomadproject.io", "exp": seconds + IDENTITY_TTL_SECONDS, "iat": seconds, "nbf": seconds,
         "nomad_node_datacenter": "dc1", "nomad_node_id": NODE, "nomad_node_pool": "default",
-        "sub": format!("node:global:default:{NODE}:default"), "holdfast_registered": 2,
+        "sub": format!("node:global:default:{NODE}:default"),
     });
     expected["jti"] = claims["jti"].clone();
     assert_eq!(claims, expected);
@@ -72,6 +72,38 @@ fn an_identity_says_who_the_node_is() {
     assert_eq!(&*world.state.node(NODE).unwrap().identity_signing_key_id, KEY);
     assert!(Signer::new(KEY, b"rubbish").is_err());
     assert_eq!(format!("{:?}", world.ctx.signer.unwrap()), "Signer");
+}
+
+fn claims_of(token: &str) -> serde_json::Map<String, serde_json::Value> {
+    serde_json::from_slice(&auth::identity::from_base64url(token.split('.').nth(1).unwrap()).unwrap()).unwrap()
+}
+
+#[test]
+fn the_claim_that_older_servers_read_is_added_while_one_is_a_member() {
+    let (mut world, _) = signing("2.0.5");
+    world.ctx.has_older_members = true;
+    let reply: NodeUpdateResponse = world.call("Node.Register", &[("Node", node_map(NODE, SECRET, "2.0.5"))]).body();
+    assert_eq!(claims_of(&reply.signed_identity.unwrap())["holdfast_registered"], 2);
+}
+
+#[test]
+fn identities_of_either_form_are_valid_for_their_registration_only() {
+    let (mut world, reply) = signing("2.0.5");
+    let current = reply.signed_identity.unwrap();
+    let mut claims = claims_of(&current);
+    claims.insert("jti".to_owned(), "5f0c2f0e-7d0b-4c58-9a55-0d6f3b1c9e11".into());
+    claims.insert("holdfast_registered".to_owned(), 2.into());
+    let encode = auth::identity::base64url;
+    let signed = format!("{}.{}", current.split('.').next().unwrap(), encode(&serde_json::to_vec(&claims).unwrap()));
+    let signature = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap().sign(signed.as_bytes());
+    let tokens = [format!("{signed}.{}", encode(signature.as_ref())), current];
+    let checked = |world: &World| {
+        tokens.each_ref().map(|token| Identity::parse(token).unwrap().check(&world.state, None, world.ctx.wall))
+    };
+    assert_eq!(checked(&world), [Verification::Valid; 2]);
+    world.call("Node.Deregister", &[("NodeID", text(NODE))]);
+    world.register(NODE, OTHER_SECRET);
+    assert_eq!(checked(&world), [Verification::Expired; 2]);
 }
 
 /// Only agents from 1.11 on get one, and only where there is a key.

@@ -110,8 +110,8 @@ impl Connections {
 
     /// Returns whether a connection accepts a reply of this size.
     ///
-    /// A connection that is not being read accepts everything, until its client exceeds the limit and loses its
-    /// longest-unread connection. Deferring instead would hold up all of its further requests.
+    /// A connection that is not being read accepts replies until its client exceeds the limit, by one reply at most,
+    /// and loses its longest-unread connection. Deferring them all would hold up all of its further requests.
     fn can_buffer(&mut self, now: Instant, id: ConnId, stream: StreamId, bytes: usize) -> bool {
         let Some((conn, facts)) = self.table.get(id) else { return true };
         // Many calls may come at once: what the first ones got counts for the next.
@@ -126,7 +126,8 @@ impl Connections {
         let patience = if own.saturating_add(bytes) <= UNREAD_BYTES_MAX { READING } else { READING * 2 };
         let at = self.unread.unread_since(&place, id).unwrap_or(now) + patience;
         if at <= now {
-            return true;
+            // A connection is closed only after the whole batch of calls, which may be thousands.
+            return !self.unread.is_over(&place, id, own);
         }
         // Check the connection again at that time, even if nothing else happens on it.
         self.table.look_at(at, id);
@@ -142,7 +143,7 @@ impl Connections {
         }
     }
 
-    /// Records a connection's unread bytes, and closes one of its client's connections if the client is over the limit.
+    /// Records a connection's unread bytes, and closes its client's connections while the client is over the limit.
     pub(super) fn count_unread(&mut self, now: Instant, outputs: &mut Outputs, id: ConnId) {
         let Some((conn, facts)) = self.table.get(id) else { return };
         let (bytes, (_, taken)) = (facts.unread_bytes(conn), conn.unread());
@@ -152,20 +153,21 @@ impl Connections {
         facts.has_unread = bytes >= COUNTED_BYTES_MIN;
         let Some(place) = facts.client_key.clone() else { return };
         self.unread.note(now, &place, id, bytes, taken);
-        match self.unread.judge(now, &place) {
-            UnreadVerdict::Fine => {}
-            UnreadVerdict::LookAgain(other, at) => self.table.look_at(at, other),
-            UnreadVerdict::Close(other, all) => {
-                self.unread.forget(&place, other);
-                let Some(peer) = self.info_mut(other).map(|facts| facts.peer) else { return };
-                let (cause, key) = (Cause::Unread, place.to_string());
-                let text = format!(
-                    "{}: remote_addr={peer} unread_bytes={all} limit_bytes={UNREAD_BYTES_MAX} key={key:?}",
-                    cause.text()
-                );
-                outputs.log_limited(now, cause, cause.level(), text);
-                self.with(now, other, |now, c| c.close(now));
-            }
+        loop {
+            let (other, all) = match self.unread.judge(now, &place) {
+                UnreadVerdict::Fine => return,
+                UnreadVerdict::LookAgain(other, at) => return self.table.look_at(at, other),
+                UnreadVerdict::Close(other, all) => (other, all),
+            };
+            self.unread.forget(&place, other);
+            let Some(peer) = self.info_mut(other).map(|facts| facts.peer) else { continue };
+            let (cause, key) = (Cause::Unread, place.to_string());
+            let text = format!(
+                "{}: remote_addr={peer} unread_bytes={all} limit_bytes={UNREAD_BYTES_MAX} key={key:?}",
+                cause.text()
+            );
+            outputs.log_limited(now, cause, cause.level(), text);
+            self.with(now, other, |now, c| c.close(now));
         }
     }
 }
@@ -281,5 +283,25 @@ mod tests {
             }
             assert_eq!(rig.server.calls.len(), 0);
         }
+    }
+
+    // R6.9
+    #[test]
+    fn the_cap_holds_within_a_batch_of_calls_after_a_pause() {
+        let mut rig = Rig::new();
+        rig.call("Node.Register", &registration(1, &"n".repeat(LARGE)));
+        let conn = rig.dial(3);
+        let calls = |range: std::ops::Range<u32>| range.flat_map(|nth| call(2 * nth + 1, "Node.GetNode")).collect();
+        let (first, rest): (Vec<u8>, Vec<u8>) = (calls(0..5), calls(5..1_000));
+        rig.say(conn, &first);
+        rig.wait(Duration::from_millis(2_500));
+        rig.say(conn, &rest);
+        let mut most = rig.server.conns.table.conn(conn).map_or(0, |conn| conn.unread().0);
+        rig.wait(Duration::from_secs(5));
+        let line = rig.lines.iter().find(|line| line.contains("too many unread replies")).unwrap();
+        let logged = line.split_once("unread_bytes=").unwrap().1.split(' ').next().unwrap();
+        most = most.max(logged.parse().unwrap());
+        assert!(most <= UNREAD_BYTES_MAX + LARGE + 1_000, "{most}");
+        assert!(rig.server.conns.table.conn(conn).is_none() && rig.server.calls.len() == 0);
     }
 }

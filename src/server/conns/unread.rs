@@ -87,6 +87,11 @@ impl Unread {
         UNREAD_BYTES_MAX.saturating_sub(others.saturating_add(bytes))
     }
 
+    /// Returns whether a client is over its limit, given that `conn` currently has `bytes`.
+    pub(in crate::server) fn is_over(&self, place: &ClientKey, conn: ConnId, bytes: usize) -> bool {
+        self.spare_bytes(place, conn, bytes.saturating_sub(1)) == 0
+    }
+
     fn bytes(&self, place: &ClientKey) -> usize {
         self.by_client.get(place).into_iter().flat_map(BTreeMap::values).map(|waiting| waiting.bytes).sum()
     }

@@ -14,6 +14,7 @@ pub mod host;
 pub mod id;
 pub mod metric;
 pub mod network;
+pub(crate) mod progress;
 pub mod rng;
 pub mod secret;
 pub mod slab;

@@ -116,7 +116,8 @@ pub struct Settings {
     /// The TLS settings, if the server requires TLS.
     pub tls: Option<TlsSettings>,
     /// The time limit of one call, including connecting and all retries. It does not cover name resolution, for which
-    /// the system's resolver has its own limits.
+    /// the system's resolver has its own limits. A call that transfers more than 64 KiB may take longer, as long as it
+    /// averages 8 kB/s and never stalls for this time.
     pub timeout: Duration,
     /// The protocol that connections use.
     pub speech: Speech,

@@ -8,6 +8,7 @@ mod request;
 
 use std::time::Duration;
 
+use crate::base::progress::extended;
 use crate::base::time::Instant;
 use crate::wire::http::ChunkedBody;
 use crate::wire::http::HttpRequest;
@@ -109,6 +110,9 @@ impl Http {
 
     pub(super) fn bytes(&mut self, layer_cx: &mut LayerContext<'_>, bytes: &[u8]) {
         if !matches!(self.stage, Stage::Over) && !self.peer_finished && !self.discards_input {
+            if let (Stage::Body(_), Some(deadline)) = (&self.stage, &mut self.deadline) {
+                *deadline = extended(*deadline, layer_cx.now, bytes.len(), layer_cx.limits.http_body_timeout);
+            }
             self.input.extend_from_slice(bytes);
             self.advance(layer_cx);
         }

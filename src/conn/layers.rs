@@ -369,7 +369,7 @@ impl Conn {
             tls.encrypt(self.outbox.tail());
         }
         if over {
-            self.end();
+            self.end_after_flush(now);
         }
         if drops_unsent {
             self.outbox.clear();
@@ -414,10 +414,15 @@ impl Conn {
         if matches!(self.layer, Layer::Over) {
             return;
         }
+        self.stop();
+        self.events.push_back(Event::Closed);
+    }
+
+    /// Ends TLS and the current layer, so that nothing more is read or added to the outbox.
+    pub(super) fn stop(&mut self) {
         if let Some(tls) = &mut self.tls {
             tls.close(self.outbox.tail());
         }
         self.layer = Layer::Over;
-        self.events.push_back(Event::Closed);
     }
 }

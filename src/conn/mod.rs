@@ -8,6 +8,7 @@
 //!
 //! This file exceeds 500 lines because it holds the whole interface: limits, events and one method per operation.
 
+mod closing;
 pub mod dial;
 pub mod http;
 mod layers;
@@ -87,7 +88,7 @@ pub struct Limits {
     pub http_max_body_bytes: usize,
     /// HTTP: from the first byte of a head to its end.
     pub http_head_timeout: Duration,
-    /// HTTP: from the end of a head to the end of its body; of an upload, between two pieces of its body.
+    /// HTTP: time for which a body may make no progress.
     pub http_body_timeout: Duration,
     /// HTTP: between two requests.
     pub http_idle_timeout: Duration,
@@ -299,6 +300,8 @@ pub struct Conn {
     peer_finished: bool,
     /// Whether to drain the connection as soon as its protocol is known.
     drain_requested: bool,
+    /// Deadline for the peer to read more of a large last reply. [`Event::Closed`] is withheld while it is set.
+    flush_until: Option<Instant>,
     /// Time at which bytes last arrived.
     pub(crate) received_at: Instant,
 }
@@ -338,6 +341,7 @@ impl Conn {
             takes_http: false,
             peer_finished: false,
             drain_requested: false,
+            flush_until: None,
             received_at: Instant::ZERO,
         }
     }
@@ -359,10 +363,14 @@ impl Conn {
     pub fn handle_failure(&mut self, now: Instant, error: &str) {
         self.failure(now, error);
         self.settle(now);
+        if self.flush_until.is_some() {
+            self.close(now);
+        }
     }
 
     /// Handles any deadlines that have passed.
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.continue_flush(now, 0);
         self.timeout(now);
         self.settle(now);
     }
@@ -384,7 +392,8 @@ impl Conn {
     pub fn poll_timeout(&self) -> Option<Instant> {
         match &self.layer {
             Layer::Sniff(deadline) | Layer::Handshake(deadline) => *deadline,
-            Layer::AwaitingAdmission(_) | Layer::Over => None,
+            Layer::AwaitingAdmission(_) => None,
+            Layer::Over => self.flush_until,
             Layer::Proxied(awaited) => Some(awaited.deadline),
             Layer::Waiting { deadline, .. } => *deadline,
             Layer::Dialling { deadline, .. } => Some(*deadline),
@@ -403,6 +412,7 @@ impl Conn {
     /// Records that the socket accepted the first `bytes` bytes of [`Conn::to_send`].
     pub fn sent(&mut self, now: Instant, bytes: usize) {
         self.outbox.sent(bytes);
+        self.continue_flush(now, bytes);
         let (mut layer_cx, layer) = self.parts(now);
         match layer {
             Layer::Single(single) => single.sent(&mut layer_cx),
@@ -648,7 +658,7 @@ impl Conn {
 
     /// Closes the connection immediately, dropping unsent bytes and all pending events except reports.
     pub fn close(&mut self, _now: Instant) {
-        if !matches!(self.layer, Layer::Over) {
+        if self.flush_until.take().is_some() || !matches!(self.layer, Layer::Over) {
             self.layer = Layer::Over;
             self.outbox.clear();
             self.events.retain(|event| matches!(event, Event::Report(_)));

@@ -3,6 +3,10 @@
 //! Source: net-rpc-msgpackrpc `codec.go`. A stream holds no buffer while it waits for the next call or for the reply to
 //! the current one.
 
+use std::time::Duration;
+
+use crate::base::progress::extended;
+use crate::base::time::Instant;
 use crate::wire::msgpack::Encoder;
 use crate::wire::rpc;
 use crate::wire::rpc::RequestHead;
@@ -23,6 +27,9 @@ use super::stream::Disposition;
 /// Largest reply body that is copied into one buffer with its head. Larger bodies are sent separately.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
 
+/// Time without progress after which a stream with an incomplete request is reset.
+pub(super) const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
+
 /// The serving side of a stream of calls.
 #[derive(Debug, Default)]
 pub(super) struct RpcServer {
@@ -41,6 +48,8 @@ struct Buffers {
     input: Input,
     scan: MessageScan<RequestHead>,
     output: Option<Output>,
+    /// Deadline for more of an incomplete request.
+    deadline: Option<Instant>,
 }
 
 impl RpcServer {
@@ -67,6 +76,7 @@ impl RpcServer {
                 if let Some(more) = &mut self.more {
                     more.input.consume_all(cx);
                     more.scan = scan;
+                    more.deadline = Some(cx.now + REQUEST_PATIENCE);
                 }
                 Disposition::Open
             }
@@ -137,6 +147,11 @@ impl RpcServer {
         !self.is_busy() && more.is_some_and(|more| !more.input.is_empty() && !more.input.is_waiting())
     }
 
+    /// Returns the time at which the stream is reset unless more of an incomplete request arrives.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.more.as_deref()?.deadline.filter(|_| self.is_partial())
+    }
+
     /// Returns the buffered bytes of requests and of replies.
     pub(super) fn held(&self) -> (usize, usize) {
         self.more.as_deref().map_or((0, 0), |more| (more.input.len(), more.output.as_ref().map_or(0, Output::len)))
@@ -172,8 +187,12 @@ impl RpcServer {
                 Ok(Some(end)) => {
                     self.emit(cx, more.scan.take(), more.input.bytes().get(..end).unwrap_or_default());
                     more.input.take(cx, end);
+                    more.deadline = None;
                 }
-                Ok(None) => more.input.consume_all(cx),
+                Ok(None) => {
+                    more.input.consume_all(cx);
+                    more.deadline.get_or_insert(cx.now + REQUEST_PATIENCE);
+                }
                 Err(wrong) => {
                     let head = more.scan.head.take().map(|(head, _)| head);
                     self.more = Some(more);
@@ -203,7 +222,9 @@ impl RpcServer {
     }
 
     fn hold(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> bool {
-        self.more.get_or_insert_default().input.hold(cx, bytes).is_ok()
+        let more = self.more.get_or_insert_default();
+        more.deadline = more.deadline.map(|deadline| extended(deadline, cx.now, bytes.len(), REQUEST_PATIENCE));
+        more.input.hold(cx, bytes).is_ok()
     }
 
     fn send(&mut self, cx: &mut Context<'_>, seq: u64, method: &str, answer: Answer<'_>) {

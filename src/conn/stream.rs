@@ -218,14 +218,19 @@ impl Stream {
         match self {
             Stream::Fresh(deadline) => *deadline,
             Stream::Streaming(streaming) => streaming.deadline,
+            Stream::Rpc(rpc) => rpc.deadline(),
             _ => None,
         }
     }
 
     /// Fails the stream because its deadline has passed.
     pub(super) fn timeout(&mut self, cx: &mut Context<'_>) -> Disposition {
-        if let Stream::Streaming(streaming) = self {
-            streaming.failed(cx, TIMEOUT);
+        match self {
+            Stream::Streaming(streaming) => {
+                streaming.failed(cx, TIMEOUT);
+            }
+            Stream::Rpc(rpc) => rpc.lost(cx, Some(TIMEOUT)),
+            Stream::Fresh(_) | Stream::Client(_) | Stream::Spent => {}
         }
         Disposition::Reset
     }

@@ -4,7 +4,7 @@
 //! (R3.5).
 
 use std::io;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::time::{Duration, Instant};
 
 use crate::base::id::StreamId;
@@ -58,8 +58,7 @@ impl MuxLink {
         };
         // Session frames that are queued before the request do not count as part of it.
         let ahead = if self.channel.is_secure() { 0 } else { self.session.output_bytes() as u64 };
-        let attempt =
-            Attempt { stream, written: self.channel.bytes_written() + ahead, bytes_read: self.bytes_read, deadline };
+        let attempt = Attempt { stream, written: self.channel.bytes_written() + ahead, bytes_read: self.bytes_read };
         let mut reply = Incoming::default();
         let outcome = self.exchange(&attempt, request, &mut reply);
         match outcome {
@@ -172,10 +171,7 @@ impl MuxLink {
         let result = self.flush().and_then(|()| {
             self.buffer.resize(READ_BYTES, 0);
             let due = self.session.poll_timeout().map(|at| Instant::now() + at.since(clock::now()));
-            self.channel.set_deadline(due.map_or(attempt.deadline, |due| due.min(attempt.deadline)));
-            let read = self.channel.read(&mut self.buffer);
-            self.channel.set_deadline(attempt.deadline);
-            read
+            self.channel.read_until(&mut self.buffer, due)
         });
         match result {
             Ok(0) => {
@@ -184,7 +180,7 @@ impl MuxLink {
             }
             Ok(count) => Ok(count),
             Err(cause) if cause.kind() == io::ErrorKind::Interrupted => Ok(0),
-            Err(cause) if is_late(&cause) && Instant::now() < attempt.deadline => {
+            Err(cause) if is_late(&cause) && Instant::now() < self.channel.deadline() => {
                 self.session.handle_timeout(clock::now());
                 while let Some(event) = self.session.poll_event() {
                     self.on_event(event);
@@ -297,7 +293,6 @@ struct Attempt {
     written: u64,
     /// Number of bytes read from the peer before the call.
     bytes_read: u64,
-    deadline: Instant,
 }
 
 fn is_late(cause: &io::Error) -> bool {

@@ -10,6 +10,7 @@ use rustix::net::RecvFlags;
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::client::tls::TlsSettings;
+use crate::client::transport::deadline::Deadline;
 use crate::mux::liveness::{ASKED_AFTER, ASKED_AGAIN, GONE_AFTER};
 use crate::wire::first_byte::{FirstByte, stranger};
 
@@ -18,6 +19,9 @@ const LOOK_BYTES: usize = 4096;
 
 /// Number of unsolicited bytes after which a liveness check stops reading.
 const LOOK_BYTES_MAX: usize = 256 * 1024;
+
+/// Maximum bytes of one write. A blocking write reports its progress only when it returns.
+const WRITE_BYTES_MAX: usize = 64 * 1024;
 
 /// The result of a non-blocking read of an idle channel.
 #[derive(Debug, Default)]
@@ -38,7 +42,9 @@ pub(crate) struct IdleRead {
 #[derive(Debug)]
 pub(crate) struct TimedSocket {
     stream: TcpStream,
-    deadline: Instant,
+    deadline: Deadline,
+    /// A time before the deadline at which a read gives up, so that its caller can serve a timer.
+    wake_at: Option<Instant>,
     written: u64,
     /// The error text to use if the peer closes the connection before its first byte. `None` once a byte has arrived.
     early_close_text: Option<&'static str>,
@@ -61,7 +67,12 @@ impl TimedSocket {
         let options = SockRef::from(&stream);
         options.set_tcp_keepalive(&TcpKeepalive::new().with_time(ASKED_AFTER).with_interval(ASKED_AGAIN))?;
         options.set_tcp_user_timeout(Some(GONE_AFTER))?;
-        Ok(TimedSocket { stream, deadline, written: 0, early_close_text: None })
+        Ok(TimedSocket::of(stream, deadline))
+    }
+
+    fn of(stream: TcpStream, deadline: Instant) -> TimedSocket {
+        let deadline = Deadline::new(Instant::now(), deadline);
+        TimedSocket { stream, deadline, wake_at: None, written: 0, early_close_text: None }
     }
 
     /// Connects to a Unix socket, which is read and written like a TCP socket.
@@ -70,7 +81,7 @@ impl TimedSocket {
     /// Fails if nothing accepts the connection before the deadline.
     pub(crate) fn unix(path: &str, deadline: Instant) -> io::Result<TimedSocket> {
         let stream = Socket::new(Domain::UNIX, Type::STREAM, None)?.into();
-        let socket = TimedSocket { stream, deadline, written: 0, early_close_text: None };
+        let socket = TimedSocket::of(stream, deadline);
         // The send timeout also limits the wait for room in the listener's backlog.
         socket.stream.set_write_timeout(Some(socket.left()?))?;
         SockRef::from(&socket.stream).connect(&SockAddr::unix(path)?)?;
@@ -97,7 +108,8 @@ impl TimedSocket {
 
     /// Returns the time until the deadline, or a `TimedOut` error if it has passed.
     fn left(&self) -> io::Result<Duration> {
-        let left = self.deadline.saturating_duration_since(Instant::now());
+        let until = self.wake_at.map_or(self.deadline.at(), |at| at.min(self.deadline.at()));
+        let left = until.saturating_duration_since(Instant::now());
         if left.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(left) }
     }
 }
@@ -105,7 +117,7 @@ impl TimedSocket {
 impl Read for TimedSocket {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.stream.set_read_timeout(Some(self.left()?))?;
-        let read = self.stream.read(into);
+        let read = self.stream.read(into).inspect(|count| self.deadline.advance(Instant::now(), *count));
         self.check_first_read(read, into)
     }
 }
@@ -113,7 +125,8 @@ impl Read for TimedSocket {
 impl Write for TimedSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.stream.set_write_timeout(Some(self.left()?))?;
-        let len = self.stream.write(bytes)?;
+        let len = self.stream.write(bytes.get(..WRITE_BYTES_MAX).unwrap_or(bytes))?;
+        self.deadline.advance(Instant::now(), len);
         self.written += len as u64;
         Ok(len)
     }
@@ -143,7 +156,7 @@ impl Channel {
     /// # Errors
     /// Fails on an I/O error, or if the handshake fails, for example because the server is not trusted.
     pub(crate) fn secure(mut socket: TimedSocket, tls: &TlsSettings, deadline: Instant) -> io::Result<Channel> {
-        (socket.deadline, socket.early_close_text) = (deadline, Some(NO_TLS));
+        (socket.deadline, socket.early_close_text) = (Deadline::new(Instant::now(), deadline), Some(NO_TLS));
         socket.write_all(&[FirstByte::Tls.byte()])?;
         let mut session = tls.connection().map_err(io::Error::other)?;
         while session.is_handshaking() {
@@ -161,9 +174,25 @@ impl Channel {
         self.flush()
     }
 
-    /// Sets the deadline for all later reads and writes.
+    /// Sets the deadline for all later reads and writes. A large transfer postpones it while it makes progress.
     pub(crate) fn set_deadline(&mut self, deadline: Instant) {
-        self.socket_mut().deadline = deadline;
+        self.socket_mut().deadline = Deadline::new(Instant::now(), deadline);
+    }
+
+    /// Returns the current deadline.
+    pub(crate) fn deadline(&self) -> Instant {
+        self.socket().deadline.at()
+    }
+
+    /// Reads once, and times out at `wake_at` if that is before the deadline.
+    ///
+    /// # Errors
+    /// Returns the socket's error.
+    pub(crate) fn read_until(&mut self, into: &mut [u8], wake_at: Option<Instant>) -> io::Result<usize> {
+        self.socket_mut().wake_at = wake_at;
+        let read = self.read(into);
+        self.socket_mut().wake_at = None;
+        read
     }
 
     /// Returns the number of bytes written to the socket since it was connected.

@@ -7,6 +7,7 @@ mod http;
 mod http_pieces;
 mod links;
 mod mux;
+mod progress;
 mod property;
 mod proxied;
 mod streaming;

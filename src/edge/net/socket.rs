@@ -9,10 +9,11 @@ use std::time::Duration;
 use mio::net::TcpStream;
 use socket2::SockRef;
 
+use crate::base::progress::extended;
 use crate::base::time::Instant;
 
-/// Time allowed after a close for writing the remaining bytes. The rest is then dropped.
-pub(super) const LINGER_WRITE_MAX: Duration = Duration::from_secs(10);
+/// Time after a close for which writing the remaining bytes may make no progress. The rest is then dropped.
+pub(super) const LINGER_WRITE_MAX: Duration = Duration::from_secs(20);
 /// Time that a closed connection waits for the peer's FIN, so that a reset does not destroy the last bytes written.
 pub(super) const LINGER_DRAIN_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of bytes read and discarded during that wait. A peer that sends more is cut off.
@@ -172,8 +173,11 @@ impl Socket {
     /// Advances a lingering close. Returns `true` when the socket should be closed.
     pub(in crate::edge) fn continue_lingering(&mut self, now: Instant, buffer: &mut [u8]) -> bool {
         let Some(mut lingering) = self.lingering.take() else { return false };
-        let over = now >= lingering.deadline
-            || self.write_tail(now, &mut lingering).is_err()
+        // The kernel reports a socket as writable only once a third of its buffer is free, so a slow reader's progress
+        // may show only in a write.
+        self.writable |= now >= lingering.deadline;
+        let over = self.write_tail(now, &mut lingering).is_err()
+            || now >= lingering.deadline
             || self.drain(&mut lingering, buffer).is_err()
             || (lingering.ended && self.eof);
         self.lingering = Some(lingering);
@@ -194,7 +198,10 @@ impl Socket {
                 return Ok(());
             }
             match self.write(rest) {
-                WriteStep::Took(count) => lingering.written += count,
+                WriteStep::Took(count) => {
+                    lingering.written += count;
+                    lingering.deadline = extended(lingering.deadline, now, count, LINGER_WRITE_MAX);
+                }
                 WriteStep::Blocked => return Ok(()),
                 WriteStep::Failed(error) => return Err(error),
             }
@@ -214,5 +221,41 @@ impl Socket {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    const TAIL_BYTES: usize = 64 * 1024 * 1024;
+
+    /// Returns a socket in a lingering close with more bytes than the kernel buffers, and its peer.
+    fn lingering() -> (Socket, std::net::TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        peer.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        let (stream, _) = listener.accept().unwrap();
+        stream.set_nonblocking(true).unwrap();
+        let mut socket = Socket::new(TcpStream::from_std(stream));
+        socket.start_lingering(Instant::ZERO, vec![0; TAIL_BYTES]);
+        assert!(!socket.continue_lingering(Instant::ZERO, &mut [0; 64]));
+        (socket, peer)
+    }
+
+    #[test]
+    fn a_lingering_close_lasts_while_the_peer_reads_and_ends_when_it_stops() {
+        let (mut socket, mut peer) = lingering();
+        let mut read = 0;
+        for _ in 0..4 {
+            let written = socket.lingering.as_ref().unwrap().written;
+            peer.read_exact(&mut vec![0; written - read]).unwrap();
+            read = written;
+            assert!(!socket.continue_lingering(socket.linger_deadline().unwrap(), &mut [0; 64]));
+        }
+        assert!((0..100).any(|_| socket.continue_lingering(socket.linger_deadline().unwrap(), &mut [0; 64])));
+        assert!(socket.has_tail());
     }
 }

@@ -21,6 +21,8 @@ pub(crate) struct SequenceTracker {
     /// Sequence numbers whose results the client may still ask for.
     unanswered: BTreeSet<u64>,
     unknown: VecDeque<u64>,
+    /// The write in progress that has the session to itself, because it would hold back later acknowledgements.
+    reserved_for: Option<u64>,
     past: VecDeque<(u64, SessionKey)>,
 }
 
@@ -40,6 +42,7 @@ impl SequenceTracker {
         (self.id, self.key, self.is_over, self.next) = (id, key, false, 1);
         self.unanswered.clear();
         self.unknown.clear();
+        self.reserved_for = None;
     }
 
     /// Returns the ID of the open session, if there is one.
@@ -60,10 +63,29 @@ impl SequenceTracker {
         self.is_over |= id == self.id;
     }
 
-    /// Assigns the next sequence number and returns it after the session ID. Returns `None` if no session is open.
-    pub(crate) fn begin(&mut self) -> Option<(u64, u64)> {
-        let id = self.current()?;
+    /// Returns whether the open session takes no new writes, because it is reserved for one in progress.
+    pub(crate) fn is_reserved(&self) -> bool {
+        !self.is_over && self.reserved_for.is_some()
+    }
+
+    /// Returns whether no write is in progress, and none has an unknown outcome.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.unanswered.is_empty()
+    }
+
+    /// Reserves session `id`, which is full, for its oldest write in progress.
+    pub(crate) fn reserve_for_oldest(&mut self, id: u64) {
+        if id == self.id && self.reserved_for.is_none() {
+            self.reserved_for = self.unanswered.iter().copied().find(|sequence| !self.unknown.contains(sequence));
+        }
+    }
+
+    /// Assigns the next sequence number and returns it after the session ID. A write that `may_wait` reserves the
+    /// session. Returns `None` if no session is open, or if it is reserved.
+    pub(crate) fn begin(&mut self, may_wait: bool) -> Option<(u64, u64)> {
+        let id = self.current().filter(|_| !self.is_reserved())?;
         let sequence = self.next;
+        self.reserved_for = may_wait.then_some(sequence);
         self.next += 1;
         self.unanswered.insert(sequence);
         Some((id, sequence))
@@ -82,6 +104,7 @@ impl SequenceTracker {
     pub(crate) fn settle(&mut self, id: u64, sequence: u64) {
         if id == self.id {
             self.unanswered.remove(&sequence);
+            self.reserved_for.take_if(|reserved| *reserved == sequence);
             self.unknown.retain(|unknown| *unknown != sequence);
         }
     }
@@ -101,6 +124,7 @@ impl SequenceTracker {
         if id != self.id {
             return;
         }
+        self.reserved_for.take_if(|reserved| *reserved == sequence);
         self.unknown.push_back(sequence);
         if self.unknown.len() > MAX_UNKNOWN
             && let Some(oldest) = self.unknown.pop_front()
@@ -118,9 +142,9 @@ mod tests {
     #[test]
     fn what_is_answered_is_acknowledged_in_order() {
         let mut book = SequenceTracker::new();
-        assert_eq!((book.begin(), book.current()), (None, None));
+        assert_eq!((book.begin(false), book.current()), (None, None));
         book.open(9, SessionKey(vec![1]));
-        let numbers: Vec<u64> = (0..4).map(|_| book.begin().unwrap().1).collect();
+        let numbers: Vec<u64> = (0..4).map(|_| book.begin(false).unwrap().1).collect();
         assert_eq!(numbers, [1, 2, 3, 4]);
         let below = |book: &SequenceTracker| book.stamp(9, 4).unwrap().acknowledged_below;
         book.settle(9, 2);
@@ -137,12 +161,12 @@ mod tests {
     fn a_session_that_is_over_is_left_behind() {
         let mut book = SequenceTracker::new();
         book.open(9, SessionKey(vec![1]));
-        let (id, sequence) = book.begin().unwrap();
+        let (id, sequence) = book.begin(false).unwrap();
         book.end(9);
-        assert_eq!((book.stamp(id, sequence), book.begin()), (None, None));
+        assert_eq!((book.stamp(id, sequence), book.begin(false)), (None, None));
         book.open(20, SessionKey(vec![2]));
         book.end(9);
-        assert_eq!(book.begin(), Some((20, 1)));
+        assert_eq!(book.begin(false), Some((20, 1)));
         assert_eq!(book.stamp(id, sequence), None);
         book.settle(id, sequence);
         assert_eq!(book.stamp(20, 1).unwrap().acknowledged_below, 1, "the number of another session");
@@ -155,7 +179,7 @@ mod tests {
         let mut book = SequenceTracker::new();
         book.open(9, SessionKey(vec![1]));
         for _ in 0..=MAX_UNKNOWN {
-            let (id, sequence) = book.begin().unwrap();
+            let (id, sequence) = book.begin(false).unwrap();
             book.mark_unknown(id, sequence);
         }
         assert_eq!(book.stamp(9, 1).unwrap().acknowledged_below, 2);

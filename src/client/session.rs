@@ -4,6 +4,8 @@
 //! until its deadline. The servers carry it out once and repeat the same answer. Many threads can write at once through
 //! clones of the handle. A background thread of the client keeps the session alive. Rules: R2.22 to R2.30.
 
+mod writes;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -11,13 +13,12 @@ use std::time::{Duration, Instant};
 use crate::client::error::{Class, Error, Place};
 use crate::client::retry::{CallKind, Failed};
 use crate::client::sequence::SequenceTracker;
-use crate::client::stamp::{stamped, with_min_index};
+use crate::client::stamp::with_min_index;
 use crate::client::{Client, is_read, takes_stamp};
-use crate::wire::body::query::{QueryOptions, WriteMeta, WriteRequest};
+use crate::wire::body::query::{QueryOptions, WriteRequest};
 use crate::wire::body::session::{
     SessionKey, SessionOpenRequest, SessionOutcomeReply, SessionOutcomeRequest, SessionReply, SessionRequest,
 };
-use crate::wire::class::SESSION_FULL;
 use crate::wire::msgpack::Msg;
 
 /// Time limit for closing the session when its last handle is dropped.
@@ -84,6 +85,9 @@ pub enum Outcome {
 
 /// A handle to a session. Clones share the session, which is closed when the last clone is dropped.
 ///
+/// While a write waits for a lock, other writes go through a further session of the handle, so that neither delays the
+/// other. Such a session is closed soon after its last write.
+///
 /// ```no_run
 /// use holdfast::client::{Class, Client, SessionOptions, Settings};
 /// use holdfast::wire::body::var::{Variable, VariablesApplyRequest, VariablesApplyResponse};
@@ -106,6 +110,8 @@ pub enum Outcome {
 #[derive(Clone, Debug)]
 pub struct Session {
     core: Arc<SessionCore>,
+    /// The sessions that take the writes while `core` is reserved for a slow one.
+    spares: Arc<Mutex<Vec<Arc<SessionCore>>>>,
 }
 
 /// The state that all handles of a session share.
@@ -117,8 +123,10 @@ pub(crate) struct SessionCore {
     times: Mutex<Times>,
     /// Held while a session is opened, so that concurrent writers open only one.
     opening: Mutex<()>,
-    /// Index of the last write that was answered (R2.30).
-    seen: AtomicU64,
+    /// Index of the last write that was answered in any session of the handle (R2.30).
+    seen: Arc<AtomicU64>,
+    /// Whether the session is closed rather than renewed when it is idle.
+    is_spare: bool,
 }
 
 #[derive(Debug)]
@@ -134,23 +142,15 @@ impl Client {
     /// # Errors
     /// Returns the same errors as [`Client::call`]. Servers that do not support sessions refuse the call.
     pub fn session(&self, options: SessionOptions) -> Result<Session, Error> {
-        let core = Arc::new(SessionCore {
-            client: self.clone(),
-            options,
-            book: Mutex::new(SequenceTracker::new()),
-            times: Mutex::new(Times { ttl: FALLBACK_TTL, renewed: Instant::now() }),
-            opening: Mutex::new(()),
-            seen: AtomicU64::new(0),
-        });
+        let core = Arc::new(SessionCore::new(self.clone(), options, Arc::default(), false));
         core.ensure_open(Instant::now() + self.core.settings.timeout)?;
         self.core.keeper.keep(&core)?;
-        Ok(Session { core })
+        Ok(Session { core, spares: Arc::default() })
     }
 }
 
 impl Session {
-    /// Returns the ID of the session that writes currently use. It changes when the session expires and a new one
-    /// replaces it.
+    /// Returns the ID of the handle's main session. It changes when the session expires and a new one replaces it.
     pub fn id(&self) -> Option<u64> {
         self.core.book().current()
     }
@@ -192,7 +192,7 @@ impl Session {
             // The method gets no sequence number, because its effect is not a single log entry. It runs at most once.
             self.core.client.call_bytes(method, body, limit)?
         } else {
-            self.core.write(method, &body, deadline)?
+            self.write(method, &body, deadline)?
         };
         R::from_bytes(&reply).map_err(|error| Error::Malformed(format!("{method}: {error}")))
     }
@@ -206,8 +206,9 @@ impl Session {
     /// # Errors
     /// Returns the same errors as [`Client::call`], and an error if the session never belonged to this handle.
     pub fn outcome(&self, place: Place) -> Result<Outcome, Error> {
-        let key = self.core.book().key(place.session);
-        let key = key.ok_or_else(|| Error::System(format!("session {} is none of this handle", place.session)))?;
+        let found = self.find(place.session);
+        let (core, key) =
+            found.ok_or_else(|| Error::System(format!("session {} is none of this handle", place.session)))?;
         let options = &self.core.options;
         let request = SessionOutcomeRequest {
             id: place.session,
@@ -232,7 +233,7 @@ impl Session {
         };
         let outcome = read_outcome(reply)?;
         if matches!(outcome, Outcome::Applied { .. } | Outcome::Refused { .. }) {
-            self.core.book().settle(place.session, place.sequence);
+            core.book().settle(place.session, place.sequence);
         }
         Ok(outcome)
     }
@@ -240,7 +241,13 @@ impl Session {
     /// Returns the secret key of one of this handle's sessions in hexadecimal digits. `holdfast session outcome` needs
     /// the key to ask for the outcome of a write later.
     pub fn key_text(&self, session: u64) -> Option<String> {
-        self.core.book().key(session).map(|key| key.to_hex())
+        self.find(session).map(|(_, key)| key.to_hex())
+    }
+
+    /// Returns the state and the key of one of this handle's sessions.
+    fn find(&self, session: u64) -> Option<(Arc<SessionCore>, SessionKey)> {
+        let with_key = |core: &Arc<SessionCore>| core.book().key(session).map(|key| (Arc::clone(core), key));
+        with_key(&self.core).or_else(|| self.spares().iter().find_map(with_key))
     }
 
     /// Closes the session, even if other handles to it exist. A later write opens a new session.
@@ -248,7 +255,12 @@ impl Session {
     /// # Errors
     /// Returns the same errors as [`Client::call`].
     pub fn close(&self) -> Result<(), Error> {
-        self.core.close(self.core.client.core.settings.timeout)
+        let (limit, spares) = (self.core.client.core.settings.timeout, self.spares().clone());
+        let mut result = self.core.close(limit);
+        for spare in spares {
+            result = result.and(spare.close(limit));
+        }
+        result
     }
 }
 
@@ -264,6 +276,12 @@ fn read_outcome(reply: SessionOutcomeReply) -> Result<Outcome, Error> {
 }
 
 impl SessionCore {
+    fn new(client: Client, options: SessionOptions, seen: Arc<AtomicU64>, is_spare: bool) -> SessionCore {
+        let times = Mutex::new(Times { ttl: FALLBACK_TTL, renewed: Instant::now() });
+        let book = Mutex::new(SequenceTracker::new());
+        SessionCore { client, options, book, times, opening: Mutex::new(()), seen, is_spare }
+    }
+
     fn book(&self) -> MutexGuard<'_, SequenceTracker> {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -331,95 +349,23 @@ impl SessionCore {
         answer.map_err(|failed| failed.error)
     }
 
-    /// Makes a write in the current session, opening one if necessary.
-    fn write(&self, method: &str, body: &[u8], deadline: Instant) -> Result<Vec<u8>, Error> {
-        loop {
-            self.ensure_open(deadline)?;
-            // If the session ends before any byte of the write was sent, the write moves to the next session.
-            let begun = self.book().begin();
-            if let Some((session, sequence)) = begun
-                && let Some(answer) = self.write_as(Place { session, sequence }, method, body, deadline)
-            {
-                return answer;
-            }
-            if Instant::now() >= deadline {
-                return Err(Error::Deadline { sent: false });
-            }
-        }
-    }
-
-    /// Sends a write, and retries it with the same sequence number until it is answered. Returns `None` if nothing was
-    /// sent.
-    fn write_as(&self, place: Place, method: &str, body: &[u8], deadline: Instant) -> Option<Result<Vec<u8>, Error>> {
-        let Place { session, sequence } = place;
-        let mut sent = None;
-        let mut is_nameless = false;
-        let (mut lowest, mut may_be_done) = (sequence, false);
-        let answer = loop {
-            let answer = self.client.core.perform(method, CallKind::Repeatable, deadline, &mut || {
-                let stamp = self.book().stamp(session, sequence)?;
-                lowest = stamp.acknowledged_below;
-                let stamped = stamped(body, &stamp);
-                is_nameless = stamped.is_none();
-                sent = stamped.is_some().then(Instant::now).or(sent);
-                stamped
-            });
-            let Err(failed) = answer else { break answer };
-            may_be_done |= failed.may_be_done;
-            // An unknown outcome that is never queried would keep the session full for ever.
-            let is_full = matches!(&failed.error, Error::Answered { text, .. } if text.contains(SESSION_FULL));
-            if !(is_full && self.book().free_slot(session, lowest)) {
-                break Err(Failed { may_be_done, ..failed });
-            }
-        };
-        match (answer, sent) {
-            (Ok(reply), sent) => {
-                self.renewed(sent.unwrap_or_else(Instant::now));
-                if let Ok(meta) = WriteMeta::from_bytes(&reply) {
-                    self.seen.fetch_max(meta.index, Ordering::Relaxed);
-                }
-                self.book().settle(session, sequence);
-                Some(Ok(reply))
-            }
-            (Err(_), None) => {
-                self.book().settle(session, sequence);
-                is_nameless.then(|| Err(nameless()))
-            }
-            (Err(failed), Some(_)) => Some(Err(self.record_failure(place, failed))),
-        }
-    }
-
-    /// Records the failure of a write, and returns the error for its caller.
-    fn record_failure(&self, place: Place, failed: Failed) -> Error {
-        let mut book = self.book();
-        let is_over = failed.error.class() == Class::SessionExpired;
-        if is_over {
-            book.end(place.session);
-        }
-        // An earlier attempt may have been applied before the session ended (R2.28).
-        if is_over || failed.may_be_done {
-            book.mark_unknown(place.session, place.sequence);
-            drop(book);
-            let cause = Box::new(failed.error);
-            return self.client.count_unknown(Error::OutcomeUnknown { place: Some(place), cause });
-        }
-        book.settle(place.session, place.sequence);
-        failed.error
-    }
-
-    /// Renews the session. The keep-alive thread calls this.
+    /// Renews the session, or closes a spare one that is idle. The keep-alive thread calls this.
     pub(crate) fn keep_alive(&self) {
         let (sent, limit) = (Instant::now(), self.times().ttl / RENEWALS_A_TTL);
-        let (id, key) = {
-            let book = self.book();
+        let (id, key, method) = {
+            let mut book = self.book();
             let Some(id) = book.current() else {
                 drop(book);
                 return self.renewed(sent);
             };
-            (id, book.key(id).unwrap_or_default())
+            let closes = self.is_spare && book.is_idle();
+            if closes {
+                book.end(id);
+            }
+            (id, book.key(id).unwrap_or_default(), if closes { "Session.Close" } else { "Session.KeepAlive" })
         };
         let limit = limit.min(self.client.core.settings.timeout);
-        match self.request("Session.KeepAlive", id, key, sent + limit) {
+        match self.request(method, id, key, sent + limit) {
             Ok(_) => self.renewed(sent),
             Err(error) if error.class() == Class::SessionExpired => {
                 log::warn!("session {id} has ended: it was not renewed in time");

@@ -35,6 +35,12 @@ pub const SESSION_EXPIRED: &str = "session expired";
 /// Part of the error text for a write in a session that cannot store another reply.
 pub(crate) const SESSION_FULL: &str = "unacknowledged answers";
 
+/// Returns whether an error says that a write was not applied because its session cannot store another result.
+pub(crate) fn says_session_is_full(text: &str) -> bool {
+    let rest = without_prefixes(text).strip_prefix("session ").and_then(|rest| rest.split_once(" has "));
+    rest.is_some_and(|(id, rest)| id.parse::<u64>().is_ok() && rest.contains(SESSION_FULL))
+}
+
 /// Error text for state that outlived the leadership it was bound to.
 pub const STALE_BINDING: &str = "stale binding";
 

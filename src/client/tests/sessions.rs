@@ -1,7 +1,7 @@
 //! Tests of sessions against a fake server that stores results, loses replies and expires sessions.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Mutex, mpsc};
 use std::time::Instant;
 
 use super::*;
@@ -11,6 +11,7 @@ use crate::wire::body::session::{
     SEEN, STAMP, SessionKey, SessionOpenRequest, SessionOutcomeReply, SessionOutcomeRequest, SessionReply,
     SessionRequest, WriteStamp,
 };
+use crate::wire::body::var::VariablesApplyRequest;
 use crate::wire::msgpack::Decoder;
 
 const WRITE: &str = "Variables.Apply";
@@ -271,4 +272,54 @@ fn an_unknown_outcome_that_nobody_asks_for_does_not_fill_the_session() {
         write(60).unwrap();
     }
     assert_eq!(world.lock().unwrap().applied, 22);
+}
+
+/// Runs `work` in a session while one of its writes, with this wait time, is kept waiting by the server. Returns the
+/// server's state after that write has been answered.
+fn beside_a_slow_write(wait_time: i64, room: usize, work: impl FnOnce(&Session)) -> (Session, Arc<Mutex<World>>) {
+    let world = Arc::new(Mutex::new(World { room: Some(room), ..World::default() }));
+    let ((arrived, has_arrived), (release, is_released)) = (mpsc::channel(), mpsc::channel::<()>());
+    let (shared, is_released) = (Arc::clone(&world), Mutex::new(is_released));
+    let address = serve(None, move |method, body| {
+        if field(body, "Op").is_some() {
+            let _ = arrived.send(());
+            let _ = is_released.lock().unwrap().recv();
+        }
+        shared.lock().unwrap().call(method, body).map_or_else(FakeAction::Refuse, FakeAction::Reply)
+    });
+    let session = muxed(&address).session(options(Duration::from_secs(600))).unwrap();
+    let (other, request) = (session.clone(), VariablesApplyRequest { wait_time, ..VariablesApplyRequest::default() });
+    let slow = std::thread::spawn(move || other.call_within::<_, Raw>(WRITE, &request, 10 * LONG));
+    has_arrived.recv_timeout(LONG).unwrap();
+    work(&session);
+    drop(release);
+    slow.join().unwrap().unwrap();
+    (session, world)
+}
+
+// R2.25
+#[test]
+fn a_lock_wait_does_not_stop_the_other_writes_of_a_shared_session() {
+    let (session, world) = beside_a_slow_write(200_000_000_000, 4_096, |session| {
+        for _ in 0..4_200 {
+            assert_eq!(write(session).unwrap().meta.index, session.seen());
+        }
+    });
+    let ids: Vec<u64> = {
+        let world = world.lock().unwrap();
+        assert_eq!((world.applied, world.opened), (4_201, 2));
+        assert!(world.sessions.values().all(|(replies, _)| replies.len() == 1));
+        world.sessions.keys().copied().collect()
+    };
+    let place = Place { session: ids[1], sequence: 4_200 };
+    assert!(matches!(session.outcome(place), Ok(Outcome::Applied { .. })) && session.key_text(ids[1]).is_some());
+    session.spares().iter().for_each(|spare| spare.keep_alive());
+    assert_eq!(world.lock().unwrap().closed, ids[1..], "an idle spare session is closed, not renewed");
+}
+
+// R2.25
+#[test]
+fn a_slow_write_that_fills_its_session_fails_neither_itself_nor_others() {
+    let (_session, world) = beside_a_slow_write(0, 5, |session| (0..20).for_each(|_| drop(write(session).unwrap())));
+    assert_eq!(world.lock().unwrap().applied, 21);
 }

@@ -4,7 +4,7 @@
 
 use crate::state::State;
 use crate::state::events::{TOPIC_NODE, TOPIC_VARIABLE};
-use crate::wire::body::event::EventStreamRequest;
+use crate::wire::body::event::{EventStreamRequest, means_from_now};
 
 use super::answer::{PERMISSION_DENIED, arguments};
 use super::auth::access::{AuthError, Authorization, identify};
@@ -35,7 +35,7 @@ pub(super) fn stream(request: &Request<'_>, state: &State, ctx: &Ctx) -> StreamO
     let mut filter = EventFilter {
         topics: if args.topics.is_empty() { everything() } else { args.topics.into_iter().collect() },
         namespace: if args.query.namespace.is_empty() { "default".to_owned() } else { args.query.namespace },
-        index: args.index,
+        index: if means_from_now(args.index) { -1 } else { args.index },
         auth_token: args.query.auth_token,
         variables: None,
     };

@@ -9,7 +9,7 @@ use crate::client::error::{Class, Error};
 use crate::client::retry::Backoff;
 use crate::client::scope::Scope;
 use crate::client::{Client, Stream};
-use crate::wire::body::event::EventStreamRequest;
+use crate::wire::body::event::{EventStreamRequest, means_from_now};
 use crate::wire::msgpack::Msg;
 use crate::wire::streaming::EventStreamWrapper;
 
@@ -68,7 +68,8 @@ pub struct Events {
 
 impl Events {
     /// Creates a stream of the events that match `topics`, a list of topics and keys in which `*` matches any. The
-    /// stream starts at `index`; 0 starts with the oldest event that the server still holds.
+    /// stream starts at `index`; 0 starts with the oldest event that the server still holds, and `u64::MAX` with the
+    /// next event.
     pub fn new(client: &Client, scope: Scope, topics: &[(&str, &str)], index: u64) -> Events {
         let mut by_name: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (topic, key) in topics {
@@ -137,7 +138,7 @@ impl Events {
             None => return Ok(None),
         };
         // Skip events that were already delivered before the stream was reopened.
-        if end < self.next {
+        if end < self.next && !means_from_now(i64::try_from(self.next).unwrap_or(i64::MAX)) {
             return Ok(None);
         }
         self.next = end.saturating_add(1);

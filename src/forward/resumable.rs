@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use crate::api::event::RESUBSCRIBE;
-use crate::wire::body::event::EventStreamRequest;
+use crate::wire::body::event::{EventStreamRequest, means_from_now};
 use crate::wire::body::query::{RouteFields, route_fields};
 use crate::wire::class::Class;
 use crate::wire::msgpack::{Bytes, DecodeError, Messages, Msg};
@@ -27,6 +27,9 @@ pub struct ResumableStream {
     messages: Messages,
     /// Index of the last entry that the client has received in full or does not need.
     seen: Option<u64>,
+    /// The index that the client asked for, until it has received events or a gap. It is 0 afterwards, and for a client
+    /// that asked for the next event.
+    wanted: i64,
     /// Whether the client forwards the stream in turn, and so needs to be told its starting index.
     is_passed_on: bool,
     /// Whether the client has been told that the stream has begun.
@@ -48,7 +51,9 @@ impl ResumableStream {
     /// Creates the state for a stream with this request, before any message has arrived.
     pub fn new(argument: Arc<[u8]>) -> ResumableStream {
         let is_passed_on = route_fields(&argument, 0).is_ok_and(|fields| resumes(&fields));
-        ResumableStream { argument, is_passed_on, is_fresh: true, ..ResumableStream::default() }
+        let asked = EventStreamRequest::from_bytes(&argument).map_or(0, |asked| asked.index);
+        let wanted = if means_from_now(asked) { 0 } else { asked };
+        ResumableStream { argument, wanted, is_passed_on, is_fresh: true, ..ResumableStream::default() }
     }
 
     /// Returns whether another server can resume the stream.
@@ -89,8 +94,7 @@ impl ResumableStream {
         let Some(seen) = self.seen else { return Arc::clone(&self.argument) };
         let Ok(asked) = EventStreamRequest::from_bytes(&self.argument) else { return Arc::clone(&self.argument) };
         let next = i64::try_from(seen.saturating_add(u64::from(self.parts_passed == 0))).unwrap_or(i64::MAX);
-        let index = if asked.index > next { asked.index } else { next };
-        EventStreamRequest { index, ..asked }.to_bytes().into()
+        EventStreamRequest { index: next.max(self.wanted), ..asked }.to_bytes().into()
     }
 
     /// Consumes bytes from the server and returns the whole messages to pass to the client.
@@ -98,10 +102,10 @@ impl ResumableStream {
     /// # Errors
     /// Fails if a message is malformed or larger than `max_bytes`.
     pub fn take(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Vec<Arc<[u8]>>, DecodeError> {
-        let before = (self.seen, self.has_begun, self.parts_passed, self.parts_read);
+        let before = (self.seen, self.wanted, self.has_begun, self.parts_passed, self.parts_read);
         // After an error, the client gets none of the messages before it either.
         self.take_messages(bytes, max_bytes)
-            .inspect_err(|_| (self.seen, self.has_begun, self.parts_passed, self.parts_read) = before)
+            .inspect_err(|_| (self.seen, self.wanted, self.has_begun, self.parts_passed, self.parts_read) = before)
     }
 
     fn take_messages(&mut self, bytes: &[u8], max_bytes: usize) -> Result<Vec<Arc<[u8]>>, DecodeError> {
@@ -137,10 +141,13 @@ impl ResumableStream {
             self.seen = self.seen.max(Some(index));
             return Ok((!had_begun).then(|| if self.is_passed_on { message.into() } else { heartbeat_message() }));
         }
+        let wanted = std::mem::take(&mut self.wanted);
         if rest.is_empty() && self.seen <= Some(index) {
             return Ok(self.is_new_part(index).then(|| message.into()));
         }
-        if self.seen.is_some_and(|seen| index <= seen) {
+        // A client that asked for an index in the future has received nothing yet, so it can start after the gap.
+        let starts_anew = gap_start(rest) == Some(0) && u64::try_from(wanted).is_ok_and(|wanted| wanted > index);
+        if self.seen.is_some_and(|seen| index <= seen) && !starts_anew {
             // A leader announces a gap from 0 to a subscriber whose index its cluster never reached. All of its events
             // would be dropped here as duplicates.
             if gap_start(rest) == Some(0) {
@@ -330,5 +337,21 @@ mod tests {
             let expected = std::iter::once(heartbeat_message()).chain((1..=20).map(|index| entry(index).into()));
             prop_assert_eq!(got, expected.collect::<Vec<Arc<[u8]>>>());
         }
+    }
+
+    #[test]
+    fn a_stream_from_now_is_resumed_where_it_began() {
+        let mut carriage = carriage(i64::MAX);
+        carriage.take(&beginning(12), 1000).unwrap();
+        assert_eq!(index_asked(&carriage.go_on()), 13);
+    }
+
+    #[test]
+    fn a_client_with_an_index_in_the_future_gets_the_gap_and_is_resumed_after_its_events() {
+        let gap = wrap(br#"{"Index":12,"Events":[],"Gap":{"From":0,"To":12}}"#.to_vec());
+        let mut carriage = carriage(99_999);
+        let got = carriage.take(&[&beginning(12), &gap, &entry(13)[..]].concat(), 1000).unwrap();
+        assert_eq!(got, [heartbeat_message(), gap, entry(13).into()]);
+        assert_eq!(index_asked(&carriage.go_on()), 14);
     }
 }

@@ -271,3 +271,46 @@ fn files_that_cannot_be_used_are_named() {
         assert!(error.0.contains(named), "{error}");
     }
 }
+
+#[test]
+fn a_large_reply_that_keeps_arriving_may_take_longer_than_the_time_limit() {
+    use std::io::{Read, Write};
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let limit = Duration::from_secs(2);
+    let server = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        let mut e = crate::wire::msgpack::Encoder::new();
+        crate::wire::rpc::encode_reply_head(&mut e, "", 1, PING);
+        e.str(&"x".repeat(3_000_000));
+        stream.read_exact(&mut [0; 2]).unwrap();
+        for piece in e.out.chunks(100_000) {
+            stream.write_all(piece).unwrap();
+            std::thread::sleep(limit / 20);
+        }
+        stream
+    });
+    let reply: String = client(address).call_within(PING, &GenericRequest::default(), limit).unwrap();
+    assert_eq!(reply.len(), 3_000_000);
+    server.join().unwrap();
+}
+
+#[test]
+fn an_event_stream_from_the_largest_index_delivers_the_next_event() {
+    use std::io::{Read, Write};
+
+    use crate::wire::msgpack::Bytes;
+    use crate::wire::streaming::{EventData, EventStreamWrapper, StreamingAck};
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut events = Events::new(&client(listener.local_addr().unwrap().to_string()), Scope::default(), &[], u64::MAX);
+    let server = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        stream.read_exact(&mut [0; 2]).unwrap();
+        let event = Some(EventData { data: Bytes(br#"{"Index":7,"Events":[{"Topic":"Node"}]}"#.to_vec()) });
+        let message = EventStreamWrapper { error: None, event };
+        stream.write_all(&[StreamingAck::default().to_bytes(), message.to_bytes()].concat()).unwrap();
+        stream
+    });
+    assert!(matches!(events.next_within(LONG), Ok(Some(Heard::Events { index: 7, .. }))));
+    server.join().unwrap();
+}

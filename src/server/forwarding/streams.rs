@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::Access;
 use crate::api::outcome::ToNode;
 use crate::base::metric::Id;
 use crate::base::slab::Key;
@@ -17,10 +18,12 @@ use crate::forward::route::{Decision, RouteStatus, route};
 use crate::forward::servers::Servers;
 use crate::server::context::ServerContext;
 use crate::server::moves::attempt_limit;
-use crate::server::streams::ServedStreams;
+use crate::server::streams::{ServedStreams, lead};
 use crate::server::waiting::holding::JITTER_FRACTION;
+use crate::wire::body::event::{EventStreamRequest, means_from_now};
 use crate::wire::body::query::{RouteFields, route_fields};
 use crate::wire::class::NO_LEADER;
+use crate::wire::msgpack::Msg;
 
 use super::Forwarding;
 use super::Purpose;
@@ -75,6 +78,13 @@ impl PendingStreams {
     }
 }
 
+/// Returns whether an event subscriber starts further beyond the entry at `applied` than a follower normally lags.
+fn is_far_ahead(body: &[u8], applied: u64) -> bool {
+    const USUAL_LAG_ENTRIES: u64 = 256;
+    let asked = EventStreamRequest::from_bytes(body);
+    asked.is_ok_and(|asked| !means_from_now(asked.index) && lead(asked.index, applied) > USUAL_LAG_ENTRIES)
+}
+
 /// The next step for a streaming call.
 #[must_use]
 pub(in crate::server) enum StreamNext {
@@ -121,7 +131,13 @@ impl Forwarding {
         // A server that is barred for not requiring ACL tokens still streams its own log, but nothing else.
         let known = self.known_leader(cx);
         let known = RouteStatus { is_barred: known.is_barred && !is_monitor, ..known };
-        match route(method.access, &fields, &own, known) {
+        // Only the leader can tell whether this replica lags or the subscriber's index is in the future.
+        let needs_leader = method.name == "Event.Stream"
+            && known.elsewhere
+            && !(known.is_relay || fields.hop)
+            && is_far_ahead(&body, known.applied);
+        let access = if needs_leader { Access::Write } else { method.access };
+        match route(access, &fields, &own, known) {
             Decision::Here | Decision::HereOnceCaughtUp => match named_server(&self.servers, &body) {
                 Some(to) if is_monitor && !fields.hop => {
                     self.open_stream(cx, sources, key, to, StreamDestination::Server(true))
@@ -210,7 +226,9 @@ impl Forwarding {
         let Some(caller) = caller_of_stream(cx, conn, &body) else { return StreamNext::Wait };
         let in_region = !matches!(toward, StreamDestination::Region(..) | StreamDestination::Any(_));
         let server_id = matches!(toward, StreamDestination::Server(true)).then_some("");
-        let resumes = method.name == "Event.Stream" && cx.settings.migrates();
+        // A stream that this server may serve itself later is not moved: its client resubscribes.
+        let may_serve = in_region && !cx.settings.is_relay() && !cx.leader.is_barred;
+        let resumes = method.name == "Event.Stream" && cx.settings.migrates() && !may_serve;
         let mut note = note_of(cx.settings, &caller, None);
         note.info.resumes = resumes;
         let patch = Patch { forwarded: true, hop: in_region, server_id, ..Patch::default() };

@@ -7,8 +7,10 @@ use std::time::Duration;
 use crate::api::outcome::ToNode;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::slab::Key;
+use crate::forward::resumable::resumes;
 use crate::forward::retry::{LOST_AFTER_SENT, no_connection, told};
 use crate::wire::body::operator::RelayStream;
+use crate::wire::body::query::route_fields;
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError};
 
@@ -189,7 +191,7 @@ impl ServedStreams {
     ) {
         let mut bridge = Bridge::new(to, argument, true);
         let Some(source) = self.by_key.get_mut(key).filter(|source| !source.ending) else { return cx.release(to) };
-        if source.method.name == "Event.Stream" && cx.settings.migrates() {
+        if source.method.name == "Event.Stream" && route_fields(&bridge.argument, 0).is_ok_and(|it| resumes(&it)) {
             return self.try_candidate(cx, key, bridge, is_nomad);
         }
         let StreamKind::Starting { early, finished, .. } = &mut source.kind else { return cx.release(to) };

@@ -127,9 +127,8 @@ impl ServedStreams {
         }
     }
 
-    /// Returns whether an HTTP client has read nothing for so long that it must be disconnected.
+    /// Returns whether a client has read too little for so long that its stream must be ended.
     pub(super) fn gave_up_reading(&self, now: Instant, key: Key) -> bool {
-        let http = self.by_key.get(key).and_then(|source| source.http.as_ref());
-        http.and_then(|http| http.blocked_until).is_some_and(|until| until <= now)
+        self.by_key.get(key).and_then(ServedStream::reader_deadline).is_some_and(|until| until <= now)
     }
 }

@@ -5,6 +5,7 @@
 mod bridge;
 mod close;
 pub(super) mod context;
+mod download;
 pub(crate) mod events;
 pub(super) mod http;
 pub(super) mod http_stream;
@@ -26,6 +27,7 @@ use crate::api::{self, StreamingMethod};
 use crate::base::bounded::Queue;
 use crate::base::id::{ConnId, StreamId};
 use crate::base::metric::Id;
+use crate::base::progress::extended;
 use crate::base::slab::{Key, Slab};
 use crate::base::time::Instant;
 use crate::base::timers::Timers;
@@ -36,6 +38,7 @@ use crate::wire::body::query::route_fields;
 use crate::wire::msgpack::Msg;
 
 use self::context::StreamContext;
+use self::download::Download;
 use self::events::{EventBuffer, Next};
 use self::http_stream::HttpStream;
 use super::conns::StreamUse;
@@ -51,6 +54,8 @@ use self::subscribers::NotifyRound;
 const EVENT_HEARTBEAT: Duration = Duration::from_secs(30);
 /// Time allowed for this server to catch up with a subscriber that has seen a later index on another server.
 const AHEAD_MAX: Duration = Duration::from_secs(5);
+/// Number of entries by which a leader's state is never behind another server's.
+const FAR_AHEAD: u64 = 65_536;
 /// Interval between the heartbeats of a monitor.
 const MONITOR_HEARTBEAT: Duration = Duration::from_secs(1);
 /// Time for which log lines are collected into one batch.
@@ -67,7 +72,7 @@ pub(super) struct ServedStream {
     method: &'static StreamingMethod,
     /// Deadline of the stream's own next task: a heartbeat, a batch of log lines, a timeout or a step of a move.
     due: Option<Instant>,
-    /// Time for which the stream's timer is set: the earlier of `due` and the timeout of a blocked HTTP reader.
+    /// Time for which the stream's timer is set: the earlier of `due` and the timeout of a blocked reader.
     timer: Option<Instant>,
     /// Set when its messages are the body of an HTTP reply.
     http: Option<Box<HttpStream>>,
@@ -75,6 +80,8 @@ pub(super) struct ServedStream {
     unsent: VecDeque<(Arc<[u8]>, usize)>,
     /// Number of queued bytes last counted towards the client's unread bytes.
     counted_bytes: usize,
+    /// Set while a snapshot is being sent.
+    download: Option<Box<Download>>,
     /// Whether the stream closes once its queued messages are sent.
     ending: bool,
     /// For an event stream from another server, the state needed to resume it elsewhere.
@@ -98,6 +105,7 @@ impl ServedStream {
             http: None,
             unsent,
             counted_bytes: 0,
+            download: None,
             ending: false,
             resumable: None,
             moving: None,
@@ -134,9 +142,9 @@ enum StreamKind {
     Bridge(Box<Bridge>),
 }
 
-/// Returns whether a subscriber asks to resume after an entry that the state, at `index`, does not have yet.
-fn is_ahead(filter: &EventFilter, index: u64) -> bool {
-    u64::try_from(filter.index).is_ok_and(|wanted| wanted > index + 1)
+/// Returns the number of entries that the state, at `index`, lacks before the one at which a subscriber wants to start.
+pub(super) fn lead(wanted: i64, index: u64) -> u64 {
+    u64::try_from(wanted).map_or(0, |wanted| wanted.saturating_sub(index + 1))
 }
 
 /// An action that a served stream asks the server to perform.
@@ -264,7 +272,11 @@ impl ServedStreams {
                     source.unsent.push_back((events::gap_message(from, to), 0));
                 }
                 debug_assert!(position <= end);
-                let heartbeat_at = cx.now + if is_ahead(&filter, since) { AHEAD_MAX } else { EVENT_HEARTBEAT };
+                let heartbeat_at = match lead(filter.index, since) {
+                    0 => cx.now + EVENT_HEARTBEAT,
+                    FAR_AHEAD.. if cx.is_leader => cx.now,
+                    _ => cx.now + AHEAD_MAX,
+                };
                 source.kind = StreamKind::Events { filter, position, seen, since, heartbeat_at };
                 self.set_source_timer(key, Some(heartbeat_at));
                 self.pump(cx, key);
@@ -285,6 +297,9 @@ impl ServedStreams {
             StreamOutcome::ToNode(to_node) => self.bridge(cx, key, &to_node, early),
             StreamOutcome::Send(messages) => {
                 cx.outputs.metrics.count(Id::SnapshotSaved);
+                let download = self.new_download(cx.now);
+                let Some(source) = self.by_key.get_mut(key) else { return };
+                source.download = Some(Box::new(download));
                 source.unsent.extend(messages.into_iter().map(|message| (message, 0)));
                 self.end_after_sending(cx, key);
             }
@@ -320,7 +335,8 @@ impl ServedStreams {
         let Some(source) = self.by_key.get(key) else { return };
         let (conn, stream) = (source.conn, source.stream);
         let idle = !source.ending && !cx.restores.is_running(key);
-        self.set_source_timer(key, idle.then(|| cx.now + UPLOAD_IDLE));
+        let due = source.due.map_or(cx.now + UPLOAD_IDLE, |due| extended(due, cx.now, bytes.len(), UPLOAD_IDLE));
+        self.set_source_timer(key, idle.then_some(due));
         cx.with_conn(conn, |now, c| c.consumed(now, stream, bytes.len()));
     }
 
@@ -378,9 +394,10 @@ impl ServedStreams {
             let blocked = !unsent.is_empty() || http.as_ref().is_some_and(|http| !http.out.is_empty());
             let queues = unsent.iter().chain(http.iter().flat_map(|http| &http.out));
             let unsent_bytes = queues.map(|(bytes, sent)| bytes.len() - sent).sum();
-            let before = std::mem::replace(&mut source.counted_bytes, unsent_bytes);
+            let counted = source.download.as_mut().map_or(unsent_bytes, |it| it.advance(cx.now, unsent_bytes));
+            let before = std::mem::replace(&mut source.counted_bytes, counted);
             (source.unsent, source.http) = (unsent, http);
-            cx.conns.count_source_bytes(to.0, before, unsent_bytes);
+            cx.conns.count_source_bytes(to.0, before, counted);
             if over {
                 return self.drop_source(cx, key);
             }

@@ -8,10 +8,19 @@ use crate::base::time::Instant;
 
 use super::context::StreamContext;
 use super::{
-    EVENT_HEARTBEAT, MONITOR_BATCH, MONITOR_HEARTBEAT, SUBSCRIPTION_CLOSED, ServedStreams, StreamKind, is_ahead,
+    EVENT_HEARTBEAT, MONITOR_BATCH, MONITOR_HEARTBEAT, SUBSCRIPTION_CLOSED, ServedStream, ServedStreams, StreamKind,
+    lead,
 };
 use super::{events, monitor};
 use crate::server::io::{LogLine, Output};
+
+impl ServedStream {
+    /// Returns the time at which the stream is ended unless its client reads more.
+    pub(super) fn reader_deadline(&self) -> Option<Instant> {
+        let blocked_until = self.http.as_ref().and_then(|http| http.blocked_until);
+        blocked_until.into_iter().chain(self.download.as_ref().map(|download| download.deadline)).min()
+    }
+}
 
 impl ServedStreams {
     pub(super) fn set_source_timer(&mut self, key: Key, at: Option<Instant>) {
@@ -24,8 +33,7 @@ impl ServedStreams {
     /// Sets a stream's timer to the earlier of its own deadline and the timeout of its blocked reader.
     pub(super) fn set_timer(&mut self, key: Key) {
         let Some(source) = self.by_key.get_mut(key) else { return };
-        let blocked_until = source.http.as_ref().and_then(|http| http.blocked_until);
-        let at = source.due.into_iter().chain(blocked_until).min();
+        let at = source.due.into_iter().chain(source.reader_deadline()).min();
         if at == source.timer {
             return;
         }
@@ -60,18 +68,20 @@ impl ServedStreams {
         }
         let is_behind = !source.unsent.is_empty() || source.http.as_ref().is_some_and(|http| !http.out.is_empty());
         let next = match &mut source.kind {
-            StreamKind::Events { heartbeat_at, filter, position, seen, .. } => {
+            StreamKind::Events { heartbeat_at, filter, position, seen, since } => {
                 if *heartbeat_at <= cx.now {
                     *heartbeat_at = cx.now + EVENT_HEARTBEAT;
-                    if is_ahead(filter, cx.index.0) {
+                    if lead(filter.index, cx.index.0) > 0 {
                         if !cx.is_leader {
                             // Another server may know more.
                             return self.close_subscription(cx, key, SUBSCRIPTION_CLOSED);
                         }
-                        // The subscriber's index is from another cluster, or from one that has lost its state.
+                        // The subscriber's index is from another cluster, or from one that has lost its state. It
+                        // gets all events since it subscribed, including those that were passed over until now.
                         cx.outputs.metrics.count(Id::EventsGap);
-                        (filter.index, *position, *seen) = (0, self.events.end(), cx.index.0);
-                        source.unsent.push_back((events::gap_message(0, cx.index.0), 0));
+                        let (start, gone) = self.events.begin(i64::try_from(*since + 1).unwrap_or(i64::MAX));
+                        (filter.index, *position, *seen) = (0, start, gone.map_or(*since, |(_, to)| to));
+                        source.unsent.push_back((events::gap_message(0, *seen), 0));
                     } else if !is_behind {
                         // A reader that is behind needs no heartbeat.
                         source.unsent.push_back((events::heartbeat_message(), 0));

@@ -1,5 +1,6 @@
 //! Tests of a whole server whose I/O is simulated in memory.
 
+mod downloads;
 mod events;
 mod health;
 mod http;

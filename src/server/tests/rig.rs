@@ -81,6 +81,8 @@ pub(in crate::server) struct Rig {
     pub(in crate::server) lines: Vec<String>,
     pub(in crate::server) heard: BTreeMap<ConnId, Vec<u8>>,
     pub(in crate::server) conns: u64,
+    /// Tickets of the dials that the server has requested.
+    pub(in crate::server) dials: Vec<u64>,
     /// Jobs are run at once.
     pub(in crate::server) runs: bool,
     /// A peer that takes no bytes.
@@ -130,6 +132,7 @@ impl Rig {
             lines: Vec::new(),
             heard: BTreeMap::new(),
             conns: 0,
+            dials: Vec::new(),
             runs: true,
             deaf: None,
             log_lag: Duration::ZERO,
@@ -182,6 +185,10 @@ impl Rig {
             Output::Cluster(ClusterOutput::ReadKeys(key_ids)) => {
                 let file = |id: String| self.keys.get(&id).map(|seed| (id, KeyFile(pkcs8(seed))));
                 vec![Input::KeyFiles(key_ids.into_iter().filter_map(file).collect())]
+            }
+            Output::Cluster(ClusterOutput::Dial { ticket, .. }) => {
+                self.dials.push(ticket);
+                Vec::new()
             }
             Output::ForgetKey { key_id } => {
                 self.keys.remove(&key_id);
@@ -310,7 +317,7 @@ impl Rig {
     }
 
     /// A connection to the HTTP port.
-    pub(super) fn dial_http(&mut self) -> ConnId {
+    pub(in crate::server) fn dial_http(&mut self) -> ConnId {
         self.conns += 1;
         let conn = ConnId(self.conns);
         let peer = "192.0.2.7:4000".parse().unwrap();

@@ -20,7 +20,7 @@ use crate::server::tables::calls::{ActiveCall, Destination, Forwarded, Step};
 use crate::server::waiting::holding::JITTER_FRACTION;
 use crate::server::waiting::lock_queue::wait_deadline;
 use crate::state::State;
-use crate::wire::class::{Class, NO_LEADER};
+use crate::wire::class::{Class, NO_LEADER, says_session_is_full};
 
 use super::Forwarding;
 use super::Purpose;
@@ -240,7 +240,9 @@ impl Forwarding {
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let kind = kind_of(active, cx.settings, &self.servers);
         active.maybe_applied |= kind == Idempotency::Stamped && ended.leaves_unsure();
-        if let ForwardFailure::Error(text, Class::SessionExpired) = ended {
+        if let ForwardFailure::Error(text, class) = ended
+            && (class == Class::SessionExpired || (active.fields.stamp.is_none() && says_session_is_full(text)))
+        {
             return self.stamps.on_refused(cx, id, text);
         }
         let stay = FailedAttempt {
@@ -424,12 +426,6 @@ impl ActiveCall {
     fn lock_wait_deadline(&self, most: Duration) -> Option<Instant> {
         let wait = u64::try_from(self.fields.wait_time).ok().filter(|wait| *wait > 0)?;
         Some(wait_deadline(self.since, Duration::from_nanos(wait), most))
-    }
-
-    /// Returns whether this server may add its own session ID and sequence number to the call: the method accepts them,
-    /// the call has none, and no other server of this region forwarded it.
-    pub(super) fn can_be_stamped(&self) -> bool {
-        self.stamp.is_none() && !self.fields.hop && self.query.method.takes_stamp()
     }
 }
 

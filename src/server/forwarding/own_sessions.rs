@@ -4,6 +4,12 @@
 //! leader dies between appending and answering. A session is opened through the leader when the first write needs it,
 //! and is kept until writes stop. A write keeps its stamp for as long as its caller waits. A restarted server has none
 //! of its old sessions.
+//!
+//! A session acknowledges results only below its oldest write in flight, and stores a limited amount of them. Writes
+//! that may wait for a lock therefore have a session apart from all others, and a session that one slow write is
+//! filling is replaced for new writes. A waiting write keeps its stamp, and with it its position in the lock's queue.
+
+mod requests;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,19 +21,12 @@ use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::consensus::Resolution;
-use crate::forward::outbound::OutboundRequest;
-use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, ServerContext};
-use crate::server::tables::calls::{Call, Phase};
-use crate::wire::body::query::WriteRequest;
-use crate::wire::body::session::{SessionKey, SessionOpenRequest, SessionReply, SessionRequest, WriteStamp};
-use crate::wire::class::{Class, without_prefixes};
-use crate::wire::entry::Command;
-use crate::wire::entry::session::SessionOpen;
+use crate::server::tables::calls::{ActiveCall, Call, Phase};
+use crate::state::session::MAX_ANSWER_BYTES;
+use crate::wire::body::session::{SessionKey, SessionReply, WriteStamp};
+use crate::wire::class::{Class, says_session_is_full, without_prefixes};
 use crate::wire::msgpack::Msg;
-
-use super::Forwarding;
-use super::Purpose;
 
 /// TTL of a server's own session. Longer than most outages of a whole cluster.
 pub const OWN_TTL: Duration = Duration::from_secs(300);
@@ -40,6 +39,11 @@ const UNUSED: Duration = Duration::from_secs(1_800);
 const SPAN: u64 = 2_048;
 /// Span of sequence numbers at which a session accepts no more writes.
 const MAX_SPAN: u64 = 4_000;
+/// Number of lock acquisitions answered behind the oldest one in flight at which a relay opens a new session. A relay
+/// cannot see the size of the stored results, but that of an acquisition is below 2 KiB.
+const RELAY_ANSWERED_MAX: u64 = 256;
+/// Number of times that a write's hold timeout starts again because the write must change its session.
+const RENUMBERINGS_MAX: u8 = 8;
 /// Time for which writes go without a session, and none is requested, after the leader has refused to open one.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// Number of consecutive refusals that start that pause, `REFUSED_PAUSE`. A single one may be transient: the leader may
@@ -105,7 +109,10 @@ pub(in crate::server) struct OwnSessions {
     /// Whether the servers have denied this relay a session because of its token, and have not opened one since.
     pub(in crate::server) is_denied: bool,
     actions: VecDeque<SessionAction>,
-    current: Option<OwnSession>,
+    /// The session for [`WriteKind::Ordinary`].
+    ordinary: SessionSlot,
+    /// The session for [`WriteKind::Waiting`].
+    waiting: SessionSlot,
     /// Sessions that take no new writes but still have some in flight.
     retiring: Vec<OwnSession>,
     /// Time until which no further session is requested, because a request is pending or was just refused.
@@ -114,6 +121,23 @@ pub(in crate::server) struct OwnSessions {
     refusals: u8,
     refused_until: Option<Instant>,
     keep_alive_at: Option<Instant>,
+}
+
+/// The kinds of writes that never share a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WriteKind {
+    /// A write that is answered as soon as its entry is applied.
+    Ordinary,
+    /// A write that may wait for a lock.
+    Waiting,
+}
+
+/// The session that takes the new writes of one kind.
+#[derive(Debug, Default)]
+struct SessionSlot {
+    current: Option<OwnSession>,
+    /// Whether a write has asked for a new session.
+    wants_new: bool,
 }
 
 /// One of this server's sessions.
@@ -147,6 +171,11 @@ impl OwnSession {
         self.next - self.lowest()
     }
 
+    /// Returns the number of writes that have ended but cannot be acknowledged yet.
+    fn answered(&self) -> u64 {
+        self.span() - self.in_flight.len() as u64
+    }
+
     fn stamp(&mut self, now: Instant) -> Arc<WriteStamp> {
         let sequence = self.next;
         self.next += 1;
@@ -169,16 +198,29 @@ impl OwnSessions {
         self.refused_until = Some(Instant::from_nanos(u64::MAX));
     }
 
-    /// Allocates a sequence number, and requests a session if one is needed. With `may_wait`, the write goes without
-    /// one only if the leader has refused to open sessions.
-    fn stamp(&mut self, now: Instant, may_wait: bool) -> SequenceGrant {
-        let span = self.current.as_ref().map(OwnSession::span);
+    /// Removes and returns the sessions for new writes that match `is_meant`.
+    fn take_current(&mut self, is_meant: impl Fn(&OwnSession) -> bool) -> Vec<OwnSession> {
+        let slots = [&mut self.ordinary, &mut self.waiting];
+        slots.into_iter().filter_map(|slot| slot.current.take_if(|own| is_meant(own))).collect()
+    }
+
+    /// Allocates a sequence number, and requests a session if there is none or the present one `is_filling`. With
+    /// `may_wait`, the write goes without one only if the leader has refused to open sessions.
+    fn stamp(
+        &mut self,
+        now: Instant,
+        kind: WriteKind,
+        may_wait: bool,
+        is_filling: impl Fn(&OwnSession) -> bool,
+    ) -> SequenceGrant {
+        let slot = if kind == WriteKind::Waiting { &mut self.waiting } else { &mut self.ordinary };
+        slot.wants_new = slot.current.as_ref().is_none_or(|own| own.span() >= SPAN || is_filling(own));
         let is_refused = self.refused_until.is_some_and(|until| now < until);
-        if span.is_none_or(|span| span >= SPAN) && self.opening.is_none_or(|until| until <= now) && !is_refused {
+        if slot.wants_new && self.opening.is_none_or(|until| until <= now) && !is_refused {
             self.opening = Some(now + OPEN_WAIT);
             self.actions.push_back(SessionAction::Open);
         }
-        match &mut self.current {
+        match &mut slot.current {
             Some(own) if own.span() < MAX_SPAN => SequenceGrant::Given(own.stamp(now)),
             _ if may_wait && !is_refused => SequenceGrant::Waits,
             _ => SequenceGrant::Without,
@@ -190,9 +232,12 @@ impl OwnSessions {
         match opening {
             SessionOpenResult::Opened(id, key) => {
                 (self.opening, self.refusals, self.is_denied) = (None, 0, false);
-                self.keep_alive_at = Some(now + KEEP_ALIVE);
+                self.keep_alive_at.get_or_insert(now + KEEP_ALIVE);
                 let fresh = OwnSession { id, key, next: 1, in_flight: BTreeSet::new(), used: now };
-                if let Some(before) = self.current.replace(fresh) {
+                let is_for_waiting = self.waiting.wants_new && !self.ordinary.wants_new;
+                let slot = if is_for_waiting { &mut self.waiting } else { &mut self.ordinary };
+                slot.wants_new = false;
+                if let Some(before) = slot.current.replace(fresh) {
                     self.retire(before);
                 }
                 true
@@ -222,10 +267,15 @@ impl OwnSessions {
         is_denial && !std::mem::replace(&mut self.is_denied, true)
     }
 
-    /// Gives up the session and the refusals of this relay's previous token.
+    /// Gives up the sessions and the refusals of this relay's previous token.
     pub(in crate::server) fn token_changed(&mut self) {
         (self.opening, self.refusals, self.refused_until, self.is_denied) = (None, 0, None, false);
-        if let Some(own) = self.current.take() {
+        self.retire_current(|_| true);
+    }
+
+    /// Retires the sessions for new writes that match `is_meant`.
+    fn retire_current(&mut self, is_meant: impl Fn(&OwnSession) -> bool) {
+        for own in self.take_current(is_meant) {
             self.retire(own);
         }
     }
@@ -246,7 +296,8 @@ impl OwnSessions {
 
     /// Releases the sequence number of a write whose caller no longer waits.
     pub(in crate::server) fn release(&mut self, stamp: &WriteStamp) {
-        if let Some(own) = self.current.as_mut().filter(|own| own.id == stamp.id) {
+        let current = self.ordinary.current.iter_mut().chain(&mut self.waiting.current).find(|own| own.id == stamp.id);
+        if let Some(own) = current {
             own.in_flight.remove(&stamp.sequence);
         } else if let Some(at) = self.retiring.iter().position(|own| own.id == stamp.id) {
             let mut own = self.retiring.swap_remove(at);
@@ -257,7 +308,7 @@ impl OwnSessions {
 
     /// Drops a session that the leader no longer knows, so that it stamps no more writes.
     pub(in crate::server) fn forget(&mut self, id: u64) {
-        self.current.take_if(|own| own.id == id);
+        self.take_current(|own| own.id == id);
         self.retiring.retain(|own| own.id != id);
     }
 
@@ -268,19 +319,29 @@ impl OwnSessions {
         }
     }
 
-    /// Sends keepalives for idle sessions, and closes the current one once it has long been unused.
+    /// Sends keepalives for idle sessions, and closes those that have long been unused.
     pub(in crate::server) fn on_due(&mut self, now: Instant) {
         if self.keep_alive_at.is_none_or(|at| at > now) {
             return;
         }
-        self.keep_alive_at = Some(now + KEEP_ALIVE);
-        let is_unused = |own: &mut OwnSession| own.in_flight.is_empty() && now.since(own.used) >= UNUSED;
-        if let Some(own) = self.current.take_if(is_unused) {
-            self.keep_alive_at = None;
-            return self.retire(own);
-        }
-        let silent = self.current.iter().chain(&self.retiring).filter(|own| now.since(own.used) >= KEEP_ALIVE);
+        self.retire_current(|own| own.in_flight.is_empty() && now.since(own.used) >= UNUSED);
+        let all = || self.ordinary.current.iter().chain(&self.waiting.current).chain(&self.retiring);
+        self.keep_alive_at = all().next().map(|_| now + KEEP_ALIVE);
+        let silent = all().filter(|own| now.since(own.used) >= KEEP_ALIVE);
         self.actions.extend(silent.map(|own| SessionAction::KeepAlive(own.id, own.key.clone())));
+    }
+}
+
+impl ActiveCall {
+    /// Returns whether this server may add its own session ID and sequence number to the call: the method accepts them,
+    /// the call has none, and no other server of this region forwarded it.
+    fn can_be_stamped(&self) -> bool {
+        self.stamp.is_none() && !self.fields.hop && self.query.method.takes_stamp()
+    }
+
+    /// Returns whether the call is a write that may wait for a lock.
+    fn may_wait_for_lock(&self) -> bool {
+        self.fields.wait_time > 0 && self.query.method.name == "Variables.Apply"
     }
 }
 
@@ -294,10 +355,16 @@ impl OwnSessions {
         id: CallId,
         may_wait: bool,
     ) -> SequenceGrant {
-        if self.unsupported || !cx.calls.active(id).is_some_and(|active| active.can_be_stamped()) {
+        let Some(active) = cx.calls.active(id).filter(|active| !self.unsupported && active.can_be_stamped()) else {
             return SequenceGrant::Without;
-        }
-        let stamping = self.stamp(cx.now, may_wait);
+        };
+        let kind = if active.may_wait_for_lock() { WriteKind::Waiting } else { WriteKind::Ordinary };
+        let is_filling = |own: &OwnSession| match own.answered() {
+            0 => false,
+            answered if cx.settings.is_relay() => kind == WriteKind::Waiting && answered >= RELAY_ANSWERED_MAX,
+            _ => cx.current_state.load().session(own.id).is_some_and(|kept| kept.kept().1 >= MAX_ANSWER_BYTES / 2),
+        };
+        let stamping = self.stamp(cx.now, kind, may_wait, is_filling);
         if let SequenceGrant::Given(stamp) = &stamping {
             cx.outputs.metrics.count(Id::Stamped);
             if let Some(active) = cx.calls.active(id) {
@@ -307,10 +374,10 @@ impl OwnSessions {
         stamping
     }
 
-    /// Handles a write that was refused because its session has expired or is not the caller's.
+    /// Handles a write that was refused because its session has expired, is full or is not the caller's.
     ///
-    /// If the session is this server's, drops it when expired, and retries the write unless an earlier attempt may have
-    /// been applied.
+    /// If the session is this server's, drops it when expired or retires it when full, and retries the write under a new
+    /// number unless an earlier attempt may have been applied.
     pub(in crate::server) fn on_refused(&mut self, cx: &mut ServerContext<'_>, id: CallId, text: &str) -> Next {
         let Some(active) = cx.calls.active(id) else { return Next::Wait };
         let ours = active.stamp.take_if(|_| active.fields.stamp.is_none());
@@ -321,13 +388,21 @@ impl OwnSessions {
         }
         if Class::of_text(text) == Class::SessionExpired {
             self.forget(stamp.id);
+        } else if says_session_is_full(text) {
+            self.retire_current(|own| own.id == stamp.id);
         }
         if unsure {
             return Next::fail(text);
         }
         // That sequence number will not be used again.
         self.release(&stamp);
-        Next::Hold
+        if active.renumberings == RENUMBERINGS_MAX {
+            return Next::Hold;
+        }
+        // A leader has answered, possibly after a long wait for a lock, so the time until now was not spent without one.
+        active.renumberings += 1;
+        active.retries.start_anew();
+        Next::Route
     }
 
     /// Releases the sequence number that this server gave to a call that has ended, if any.
@@ -350,80 +425,6 @@ impl OwnSessions {
     }
 }
 
-impl Forwarding {
-    /// Whether this is a relay whose servers are Nomad's.
-    pub(in crate::server) fn fronts_nomad(&self) -> bool {
-        self.servers.are_nomad
-    }
-
-    /// Sends the next session request to the leader, without waiting for the result. `cluster_id` and `pass` prove to
-    /// the leader that the request comes from a server.
-    pub(in crate::server) fn send_session_action(
-        &mut self,
-        cx: &mut ServerContext<'_>,
-        cluster_id: &str,
-        pass: SessionKey,
-    ) {
-        let Some(action) = self.stamps.actions.pop_front() else { return };
-        if self.known_leader(cx).here {
-            let (command, internal) = match action {
-                SessionAction::Open => {
-                    let (key, settings) = (api::session_key(cx.ctx), cx.settings);
-                    let open = SessionOpen {
-                        key: key.clone(),
-                        ttl: go_duration(OWN_TTL),
-                        name: settings.name.clone(),
-                        server_id: settings.server_id.clone(),
-                        accessor_id: String::new(),
-                    };
-                    (Command::SessionOpen(open), OwnProposal::OwnSession(key))
-                }
-                SessionAction::Close(id, _) => (Command::SessionClose { id }, OwnProposal::Other),
-                SessionAction::KeepAlive(id, _) => (Command::SessionKeepAlive { id }, OwnProposal::Other),
-            };
-            cx.writes.propose_own(command, internal);
-            return;
-        }
-        let relay = cx.settings.relay.as_ref();
-        let auth_token = relay.map(|relay| relay.token.0.clone()).unwrap_or_default();
-        let region = cx.settings.region.clone();
-        let write = WriteRequest { region, forwarded: true, auth_token, ..WriteRequest::default() };
-        let (purpose, method, body) = match action {
-            SessionAction::Open => {
-                let request = SessionOpenRequest {
-                    ttl: go_duration(OWN_TTL),
-                    name: cx.settings.name.clone(),
-                    // A relay is a client like others.
-                    server_id: if relay.is_some() { String::new() } else { cx.settings.server_id.clone() },
-                    cluster_id: cluster_id.to_owned(),
-                    pass,
-                    write,
-                };
-                (Purpose::Session, "Session.Open", request.to_bytes())
-            }
-            SessionAction::Close(id, key) => {
-                (Purpose::SessionUpkeep(id), "Session.Close", SessionRequest { id, key, write }.to_bytes())
-            }
-            SessionAction::KeepAlive(id, key) => {
-                (Purpose::SessionUpkeep(id), "Session.KeepAlive", SessionRequest { id, key, write }.to_bytes())
-            }
-        };
-        let leader = self.servers.leader().filter(|_| relay.is_none() || !self.servers.leader_has_failed()).cloned();
-        match leader.or_else(|| relay.and_then(|_| self.servers.alive_drawn(cx.rng).pop())) {
-            Some(to) => {
-                let outgoing = OutboundRequest::call(method, body.into());
-                self.call(cx, &to, purpose, outgoing);
-            }
-            None => self.stamps.opening = None,
-        }
-    }
-}
-
-/// Converts a duration to nanoseconds, as Go encodes it.
-fn go_duration(duration: Duration) -> i64 {
-    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -437,13 +438,13 @@ mod tests {
     fn numbers_rise_and_what_is_answered_is_acknowledged() {
         let mut stamps = OwnSessions::default();
         open(&mut stamps, 7);
-        let mut stamp = || stamps.current.as_mut().map(|own| own.stamp(Instant::ZERO)).unwrap_or_default();
+        let mut stamp = || stamps.ordinary.current.as_mut().map(|own| own.stamp(Instant::ZERO)).unwrap_or_default();
         let (one, two, three) = (stamp(), stamp(), stamp());
         assert_eq!((one.sequence, two.sequence, three.acknowledged_below), (1, 2, 1));
         stamps.release(&two);
         stamps.release(&one);
         assert!(stamps.actions.is_empty());
-        let mut stamp = || stamps.current.as_mut().map(|own| own.stamp(Instant::ZERO)).unwrap_or_default();
+        let mut stamp = || stamps.ordinary.current.as_mut().map(|own| own.stamp(Instant::ZERO)).unwrap_or_default();
         assert_eq!((stamp().acknowledged_below, stamp().sequence), (3, 5));
     }
 
@@ -452,20 +453,32 @@ mod tests {
     fn a_session_with_a_wide_span_is_replaced_and_ends_with_its_last_write() {
         let mut stamps = OwnSessions::default();
         open(&mut stamps, 7);
-        let slow = stamps.current.as_mut().map(|own| own.stamp(Instant::ZERO)).unwrap_or_default();
+        let slow = stamps.ordinary.current.as_mut().map(|own| own.stamp(Instant::ZERO)).unwrap_or_default();
         for _ in 0..SPAN {
-            let quick = stamps.current.as_mut().map(|own| own.stamp(Instant::ZERO)).unwrap_or_default();
+            let quick = stamps.ordinary.current.as_mut().map(|own| own.stamp(Instant::ZERO)).unwrap_or_default();
             stamps.release(&quick);
         }
-        assert!(stamps.current.as_ref().is_some_and(|own| own.span() > SPAN));
+        assert!(stamps.ordinary.current.as_ref().is_some_and(|own| own.span() > SPAN));
         open(&mut stamps, 9);
         assert_eq!(stamps.retiring.len(), 1);
         open(&mut stamps, 9);
         stamps.release(&slow);
         let actions: Vec<SessionAction> = stamps.actions.drain(..).collect();
         assert!(matches!(actions.as_slice(), [SessionAction::Close(9, _), SessionAction::Close(7, _)]), "{actions:?}");
-        assert!(stamps.retiring.is_empty() && stamps.current.as_ref().is_some_and(|own| own.id == 9));
+        assert!(stamps.retiring.is_empty() && stamps.ordinary.current.as_ref().is_some_and(|own| own.id == 9));
         stamps.forget(9);
-        assert!(stamps.current.is_none());
+        assert!(stamps.ordinary.current.is_none());
+    }
+
+    #[test]
+    fn new_sessions_do_not_postpone_the_keepalive_of_one_in_which_a_write_waits() {
+        let mut stamps = OwnSessions::default();
+        assert_eq!(stamps.stamp(Instant::ZERO, WriteKind::Waiting, true, |_| false), SequenceGrant::Waits);
+        open(&mut stamps, 7);
+        assert!(matches!(stamps.stamp(Instant::ZERO, WriteKind::Waiting, true, |_| false), SequenceGrant::Given(_)));
+        stamps.on_open_result(Instant::ZERO + KEEP_ALIVE / 2, SessionOpenResult::Opened(9, SessionKey(vec![1])));
+        stamps.actions.clear();
+        stamps.on_due(Instant::ZERO + KEEP_ALIVE);
+        assert!(matches!(stamps.actions.make_contiguous(), [SessionAction::KeepAlive(7, _)]), "{:?}", stamps.actions);
     }
 }

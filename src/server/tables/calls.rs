@@ -67,6 +67,8 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) stamp: Option<Arc<WriteStamp>>,
     /// Whether an earlier attempt may have been applied.
     pub(in crate::server) maybe_applied: bool,
+    /// Number of times that the write has given up its sequence number in this server's session for another.
+    pub(in crate::server) renumberings: u8,
     /// Whether the call is answered from the result that its session has stored.
     pub(in crate::server) is_replayed: bool,
     /// The command to a relay that waits while `query` asks the servers about its token.
@@ -132,6 +134,7 @@ impl ActiveCall {
             keyless_since: None,
             stamp,
             maybe_applied: false,
+            renumberings: 0,
             is_replayed: false,
             command: None,
             is_audited: false,

@@ -1,10 +1,13 @@
 //! Tests of forwarding from the sender's side. The other server is a yamux session whose replies the test supplies.
 
+mod future_events;
 mod keys;
 mod loss;
 mod own_sessions;
+mod pair;
 mod silence;
 mod trust;
+mod waiters;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,13 +8,14 @@ use crate::base::id::{ConnId, ReplicaId};
 use crate::base::metric::Id;
 use crate::consensus::{Membership, Notice};
 use crate::server::forwarding::{Forwarding, Purpose};
-use crate::server::io::Input;
+use crate::server::io::{Input, Settings};
 use crate::server::tables::calls::Phase;
 use crate::server::tests::rig::{Log, Rig, registration, settings};
 use crate::wire::body::node_call::NodeUpdateResponse;
 use crate::wire::body::operator::SchedulerConfiguration;
 use crate::wire::body::query::WriteMeta;
 use crate::wire::body::session::{SessionKey, SessionReply, WriteStamp};
+use crate::wire::body::var::VariablesApplyRequest;
 use crate::wire::class::HEARTBEAT_NOT_RESET;
 use crate::wire::entry::Command;
 use crate::wire::entry::server::ServerRecord;
@@ -217,7 +218,11 @@ fn a_leader_gives_its_own_writes_places_from_the_first_on() {
 
 /// Returns the leader of a cluster with this many voters.
 fn leader_of(voters: u64) -> Rig {
-    let mut rig = rig_with(settings());
+    leader_with(settings(), voters)
+}
+
+pub(super) fn leader_with(settings: Settings, voters: u64) -> Rig {
+    let mut rig = rig_with(settings);
     for (replica, address) in [(2, SECOND), (3, THIRD)] {
         let id = format!("00000000-0000-4000-8000-00000000000{replica}");
         let rpc_addr = address.to_owned();
@@ -257,6 +262,16 @@ fn a_registration_that_outlived_its_leadership_is_not_written_twice() {
     assert!(rig.answer::<NodeUpdateResponse>(conn).is_ok());
 }
 
+#[test]
+fn identities_keep_their_older_form_only_while_a_member_may_be_older() {
+    let has_older = |voters| {
+        let mut rig = leader_of(voters);
+        rig.wait(Duration::from_secs(1));
+        rig.server.ctx.has_older_members
+    };
+    assert_eq!((has_older(1), has_older(3)), (false, true));
+}
+
 // A leader that gives no session serves the write all the same.
 #[test]
 fn a_leader_without_sessions_is_sent_plain_writes() {
@@ -268,4 +283,38 @@ fn a_leader_without_sessions_is_sent_plain_writes() {
     assert!(places(&rig).is_empty() && !is_opening(&rig.server.forwarding));
     answer(&mut rig, Ok(b"\x80".to_vec()));
     assert!(rig.answer::<SchedulerConfiguration>(conn).is_ok());
+}
+
+// R2.25: a slow write has filled the session.
+#[test]
+fn a_write_that_meets_a_full_session_gets_a_place_in_a_new_one() {
+    let mut rig = with_session(70);
+    let conn = write(&mut rig);
+    // The refusal comes later than the hold timeout.
+    rig.wait(Duration::from_secs(7));
+    answer(&mut rig, Err("session 70 has unacknowledged answers of 1048600 bytes"));
+    let calls = rig.server.forwarding.outbound.under_way();
+    let (at, stream) = calls.filter(|call| *call.0 == Purpose::Session).find_map(|call| call.2).unwrap();
+    let now = rig.now;
+    rig.server.with_outbound(now, |calls, _| calls.on_answer(now, at, stream, Ok(session(90).into())));
+    rig.feed(Input::Timeout);
+    assert_eq!(places(&rig).iter().map(|one| (one.id, one.sequence)).collect::<Vec<_>>(), [(90, 1)]);
+    assert!(rig.heard(conn).is_empty());
+}
+
+// R2.31
+#[test]
+fn a_lock_waiter_keeps_its_place_in_a_session_of_its_own_over_a_change_of_leader() {
+    let mut rig = with_session(70);
+    let mut request = VariablesApplyRequest { wait_time: 200_000_000_000, ..VariablesApplyRequest::default() };
+    request.write.region = "global".to_owned();
+    rig.call("Variables.Apply", &request);
+    assert!(is_opening(&rig.server.forwarding));
+    answer(&mut rig, Ok(session(90)));
+    let place = places(&rig);
+    assert_eq!((place[0].id, place[0].sequence), (90, 1));
+    follow(&mut rig, Some(3));
+    assert_eq!((in_flight(&rig.server.forwarding)[0].0.as_str(), places(&rig)), (THIRD, place));
+    write(&mut rig);
+    assert!(places(&rig).iter().any(|one| (one.id, one.sequence, one.acknowledged_below) == (70, 2, 2)));
 }

@@ -1,0 +1,90 @@
+//! Sends the requests that open, renew and close this server's own sessions.
+
+use std::time::Duration;
+
+use crate::api;
+use crate::forward::outbound::OutboundRequest;
+use crate::server::context::ServerContext;
+use crate::server::context::consensus_queue::OwnProposal;
+use crate::server::forwarding::{Forwarding, Purpose};
+use crate::wire::body::query::WriteRequest;
+use crate::wire::body::session::{SessionKey, SessionOpenRequest, SessionRequest};
+use crate::wire::entry::Command;
+use crate::wire::entry::session::SessionOpen;
+use crate::wire::msgpack::Msg;
+
+use super::{OWN_TTL, SessionAction};
+
+impl Forwarding {
+    /// Whether this is a relay whose servers are Nomad's.
+    pub(in crate::server) fn fronts_nomad(&self) -> bool {
+        self.servers.are_nomad
+    }
+
+    /// Sends the next session request to the leader, without waiting for the result. `cluster_id` and `pass` prove to
+    /// the leader that the request comes from a server.
+    pub(in crate::server) fn send_session_action(
+        &mut self,
+        cx: &mut ServerContext<'_>,
+        cluster_id: &str,
+        pass: SessionKey,
+    ) {
+        let Some(action) = self.stamps.actions.pop_front() else { return };
+        if self.known_leader(cx).here {
+            let (command, internal) = match action {
+                SessionAction::Open => {
+                    let (key, settings) = (api::session_key(cx.ctx), cx.settings);
+                    let open = SessionOpen {
+                        key: key.clone(),
+                        ttl: go_duration(OWN_TTL),
+                        name: settings.name.clone(),
+                        server_id: settings.server_id.clone(),
+                        accessor_id: String::new(),
+                    };
+                    (Command::SessionOpen(open), OwnProposal::OwnSession(key))
+                }
+                SessionAction::Close(id, _) => (Command::SessionClose { id }, OwnProposal::Other),
+                SessionAction::KeepAlive(id, _) => (Command::SessionKeepAlive { id }, OwnProposal::Other),
+            };
+            cx.writes.propose_own(command, internal);
+            return;
+        }
+        let relay = cx.settings.relay.as_ref();
+        let auth_token = relay.map(|relay| relay.token.0.clone()).unwrap_or_default();
+        let region = cx.settings.region.clone();
+        let write = WriteRequest { region, forwarded: true, auth_token, ..WriteRequest::default() };
+        let (purpose, method, body) = match action {
+            SessionAction::Open => {
+                let request = SessionOpenRequest {
+                    ttl: go_duration(OWN_TTL),
+                    name: cx.settings.name.clone(),
+                    // A relay is a client like others.
+                    server_id: if relay.is_some() { String::new() } else { cx.settings.server_id.clone() },
+                    cluster_id: cluster_id.to_owned(),
+                    pass,
+                    write,
+                };
+                (Purpose::Session, "Session.Open", request.to_bytes())
+            }
+            SessionAction::Close(id, key) => {
+                (Purpose::SessionUpkeep(id), "Session.Close", SessionRequest { id, key, write }.to_bytes())
+            }
+            SessionAction::KeepAlive(id, key) => {
+                (Purpose::SessionUpkeep(id), "Session.KeepAlive", SessionRequest { id, key, write }.to_bytes())
+            }
+        };
+        let leader = self.servers.leader().filter(|_| relay.is_none() || !self.servers.leader_has_failed()).cloned();
+        match leader.or_else(|| relay.and_then(|_| self.servers.alive_drawn(cx.rng).pop())) {
+            Some(to) => {
+                let outgoing = OutboundRequest::call(method, body.into());
+                self.call(cx, &to, purpose, outgoing);
+            }
+            None => self.stamps.opening = None,
+        }
+    }
+}
+
+/// Converts a duration to nanoseconds, as Go encodes it.
+fn go_duration(duration: Duration) -> i64 {
+    i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX)
+}

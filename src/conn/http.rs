@@ -69,6 +69,10 @@ pub(super) struct Http {
     input: Vec<u8>,
     /// Number of bytes of `input` already searched for the end of the head.
     searched: usize,
+    /// Bytes of the empty lines before the current request, which count as part of its head.
+    blank_bytes: usize,
+    /// Whether the request line of the current head is complete and valid.
+    has_request_line: bool,
     /// Whether the current request's method is `HEAD`.
     is_head: bool,
     keeps_alive: bool,
@@ -94,6 +98,8 @@ impl Http {
             deadline: Some(layer_cx.now + SILENT_MAX),
             input: Vec::new(),
             searched: 0,
+            blank_bytes: 0,
+            has_request_line: false,
             is_head: false,
             keeps_alive: true,
             minor_version: 1,

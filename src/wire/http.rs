@@ -3,9 +3,13 @@
 //! Source: RFC 9112 (messages) and RFC 9110 (fields). A request is refused wherever lenient parsing would allow request
 //! smuggling (section 11.2 of RFC 9112).
 
+mod grammar;
+
 use std::fmt;
 
 use httparse::Status;
+
+use self::grammar::{WHITESPACE, is_chunk_extension, is_field_line};
 
 /// Maximum number of header fields in a request.
 pub const MAX_HEADERS: usize = 100;
@@ -56,6 +60,8 @@ pub enum LengthError {
     Ambiguous,
     /// A transfer coding other than `chunked`.
     UnknownCoding,
+    /// A Transfer-Encoding that is empty or not ASCII.
+    BadCoding,
 }
 
 impl RequestHead {
@@ -66,7 +72,8 @@ impl RequestHead {
 
     /// Whether a comma-separated field lists `token`, without regard to case.
     pub fn lists(&self, name: &str, token: &str) -> bool {
-        self.values(name).flat_map(|value| value.split(',')).any(|item| item.trim().eq_ignore_ascii_case(token))
+        let mut items = self.values(name).flat_map(|value| value.split(','));
+        items.any(|item| item.trim_matches(WHITESPACE).eq_ignore_ascii_case(token))
     }
 
     /// Whether the peer keeps the connection after this request (RFC 9112 section 9.3).
@@ -84,6 +91,9 @@ impl RequestHead {
         if codings.peek().is_some() {
             if lengths.peek().is_some() || self.minor_version == 0 {
                 return Err(LengthError::Ambiguous);
+            }
+            if self.values("transfer-encoding").any(|coding| coding.is_empty() || !coding.is_ascii()) {
+                return Err(LengthError::BadCoding);
             }
             let only = codings.next().is_some_and(|coding| coding.eq_ignore_ascii_case("chunked"));
             return if only && codings.next().is_none() {
@@ -121,7 +131,7 @@ pub fn parse_request_head(bytes: &[u8]) -> Result<Option<(RequestHead, usize)>, 
         headers: request
             .headers
             .iter()
-            .map(|h| (h.name.to_ascii_lowercase(), String::from_utf8_lossy(h.value).trim().to_owned()))
+            .map(|h| (h.name.to_ascii_lowercase(), String::from_utf8_lossy(h.value).trim_matches(WHITESPACE).to_owned()))
             .collect(),
     };
     Ok(Some((head, len)))
@@ -130,17 +140,26 @@ pub fn parse_request_head(bytes: &[u8]) -> Result<Option<(RequestHead, usize)>, 
 /// Splits a request target into path and query, dropping the authority of the absolute form (RFC 9112 section 3.2.2).
 /// Returns `None` unless the target is a path, an absolute URL or `*`.
 pub fn split_target(target: &str) -> Option<(&str, &str)> {
-    let whole = |scheme: &str| {
-        let (head, rest) = target.split_at_checked(scheme.len())?;
-        head.eq_ignore_ascii_case(scheme).then(|| rest.find(['/', '?']).and_then(|at| rest.get(at..)).unwrap_or("/"))
-    };
-    let target = whole("http://").or_else(|| whole("https://")).unwrap_or(target);
+    let target = split_authority(target).map_or(target, |(_, rest)| rest);
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     match path {
         "" => Some(("/", query)),
         "*" => Some((path, query)),
         _ => path.starts_with('/').then_some((path, query)),
     }
+}
+
+/// Splits a target in absolute form into its authority and the rest. Returns `None` for any other form.
+pub(crate) fn split_authority(target: &str) -> Option<(&str, &str)> {
+    let (scheme, rest) = target.split_once("://")?;
+    let is_http = scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https");
+    is_http.then(|| rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len())))
+}
+
+/// Whether a request line consists of three parts and ends in a well-formed version, supported or not.
+pub(crate) fn names_a_version(line: &[u8]) -> bool {
+    let version = line.trim_ascii_end().splitn(3, |byte| *byte == b' ').nth(2);
+    matches!(version.and_then(|version| version.strip_prefix(b"HTTP/")), Some([b'0'..=b'9', b'.', b'0'..=b'9']))
 }
 
 /// Returns the offset just past the empty line that ends the head in `bytes`. The search resumes at `from`.
@@ -189,6 +208,8 @@ pub struct ChunkedBody {
     /// Number of digits read of the chunk size.
     digits: usize,
     overhead_bytes: usize,
+    /// The extensions of the current chunk or the current trailer field, which are validated at the end of the line.
+    line: Vec<u8>,
 }
 
 impl ChunkedBody {
@@ -240,22 +261,19 @@ impl ChunkedBody {
                 }
                 ChunkState::Digits
             }
-            (ChunkState::Digits | ChunkState::Extension, b'\r') => ChunkState::SizeLf,
-            (ChunkState::Digits, b';' | b' ' | b'\t') => ChunkState::Extension,
+            (ChunkState::Digits, b'\r') => ChunkState::SizeLf,
+            (ChunkState::Extension, b'\r') => self.end_line(is_chunk_extension, ChunkState::SizeLf)?,
+            (ChunkState::Digits, b';' | b' ' | b'\t') => self.extend_line(byte, ChunkState::Extension)?,
             (ChunkState::Extension | ChunkState::Trailer, b) if b != b'\n' && b != b'\r' => {
-                self.count_overhead()?;
-                self.state
+                self.extend_line(byte, self.state)?
             }
             (ChunkState::SizeLf, b'\n') if self.left == 0 => ChunkState::TrailerStart,
             (ChunkState::SizeLf, b'\n') => ChunkState::Data,
             (ChunkState::DataCr, b'\r') => ChunkState::DataLf,
             (ChunkState::DataLf, b'\n') => ChunkState::FirstDigit,
             (ChunkState::TrailerStart, b'\r') => ChunkState::LastLf,
-            (ChunkState::TrailerStart, b) if b != b'\n' => {
-                self.count_overhead()?;
-                ChunkState::Trailer
-            }
-            (ChunkState::Trailer, b'\r') => ChunkState::TrailerLf,
+            (ChunkState::TrailerStart, b) if b != b'\n' => self.extend_line(byte, ChunkState::Trailer)?,
+            (ChunkState::Trailer, b'\r') => self.end_line(is_field_line, ChunkState::TrailerLf)?,
             (ChunkState::TrailerLf, b'\n') => ChunkState::TrailerStart,
             (ChunkState::LastLf, b'\n') => ChunkState::Done,
             _ => return Err(ChunkError::Syntax),
@@ -263,9 +281,14 @@ impl ChunkedBody {
         Ok(())
     }
 
-    fn count_overhead(&mut self) -> Result<(), ChunkError> {
+    fn extend_line(&mut self, byte: u8, next: ChunkState) -> Result<ChunkState, ChunkError> {
+        self.line.push(byte);
         self.overhead_bytes += 1;
-        if self.overhead_bytes > MAX_CHUNK_OVERHEAD_BYTES { Err(ChunkError::TooLarge) } else { Ok(()) }
+        if self.overhead_bytes > MAX_CHUNK_OVERHEAD_BYTES { Err(ChunkError::TooLarge) } else { Ok(next) }
+    }
+
+    fn end_line(&mut self, is_valid: fn(&[u8]) -> bool, next: ChunkState) -> Result<ChunkState, ChunkError> {
+        if is_valid(&std::mem::take(&mut self.line)) { Ok(next) } else { Err(ChunkError::Syntax) }
     }
 }
 

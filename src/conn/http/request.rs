@@ -24,12 +24,26 @@ use super::after;
 /// First byte of a TLS handshake record.
 const TLS_HANDSHAKE: u8 = 0x16;
 
+const HEAD_TOO_LARGE: &str = "request head is too large";
+const MALFORMED: &str = "malformed request";
+
 impl Http {
     /// Passes over empty lines before a request (RFC 9112 section 2.2), then looks at its first byte.
     pub(super) fn begin(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
-        let blank = self.input.iter().take_while(|b| matches!(b, b'\r' | b'\n')).count();
+        self.is_head = false;
+        let mut rest = self.input.as_slice();
+        while let [b'\n', after @ ..] | [b'\r', b'\n', after @ ..] = rest {
+            rest = after;
+        }
+        let blank = self.input.len() - rest.len();
         self.input.drain(..blank);
-        let Some(first) = self.input.first() else { return Progress::Waits };
+        self.blank_bytes += blank;
+        if self.blank_bytes > layer_cx.limits.http_max_head_bytes {
+            self.refuse(layer_cx, 431, HEAD_TOO_LARGE);
+            return Progress::Waits;
+        }
+        // A final CR may be the start of another empty line.
+        let Some(first) = self.input.first().filter(|_| self.input != b"\r") else { return Progress::Waits };
         // Serve no further pipelined requests while the client is not reading its replies.
         if !layer_cx.takes_calls() {
             return Progress::Waits;
@@ -40,51 +54,56 @@ impl Http {
             return Progress::Waits;
         }
         if !first.is_ascii_graphic() {
-            self.refuse(layer_cx, 400, "malformed request");
+            self.refuse(layer_cx, 400, MALFORMED);
             return Progress::Waits;
         }
         self.stage = Stage::Head;
         self.searched = 0;
+        self.has_request_line = false;
         self.deadline = after(layer_cx.now, layer_cx.limits.http_head_timeout);
         Progress::Made
     }
 
     pub(super) fn read_head(&mut self, layer_cx: &mut LayerContext<'_>) -> Progress {
-        let end = http::head_end(&self.input, self.searched);
-        // Parsed at most twice, so that a head that drips in is not read again for each byte: once the request
-        // line is there, and once all is.
-        let first_line = self.input.iter().take(self.searched).all(|b| *b != b'\n')
-            && self.input.iter().skip(self.searched).any(|b| *b == b'\n');
-        self.searched = self.input.len();
-        let too_large = end.unwrap_or(self.input.len()) > layer_cx.limits.http_max_head_bytes;
-        if too_large {
-            self.refuse(layer_cx, 431, "request head is too large");
-            return Progress::Waits;
-        }
-        if end.is_none() && !first_line {
-            return Progress::Waits;
-        }
-        match http::parse_request_head(&self.input) {
+        match self.parse_head(layer_cx.limits.http_max_head_bytes.saturating_sub(self.blank_bytes)) {
+            Ok(None) => Progress::Waits,
             Ok(Some((head, len))) => {
                 self.input.drain(..len);
+                self.blank_bytes = 0;
                 self.begin_body(layer_cx, head);
                 Progress::Made
             }
-            Ok(None) => {
-                if end.is_some() {
-                    self.refuse(layer_cx, 400, "malformed request");
-                }
-                Progress::Waits
-            }
-            Err(error) => {
-                let (status, text) = match error {
-                    HeadError::Syntax => (400, "malformed request"),
-                    HeadError::Version => (505, "only HTTP/1.0 and HTTP/1.1 are spoken here"),
-                    HeadError::TooManyHeaders => (431, "too many header fields"),
-                };
+            Err((status, text)) => {
                 self.refuse(layer_cx, status, text);
                 Progress::Waits
             }
+        }
+    }
+
+    /// Returns the head and its length once it is complete, or the status and text that refuse it.
+    ///
+    /// The request line is parsed once it is complete, and so is the whole head. The result therefore does not depend
+    /// on how the input was split, and a head that arrives slowly is not parsed again for each byte.
+    fn parse_head(&mut self, max_bytes: usize) -> Result<Option<(RequestHead, usize)>, (u16, &'static str)> {
+        let input = self.input.get(..max_bytes).unwrap_or(&self.input);
+        let searched = std::mem::replace(&mut self.searched, input.len());
+        let parse = |bytes: &[u8]| {
+            http::parse_request_head(bytes).map_err(|error| match error {
+                HeadError::Version if http::names_a_version(bytes) => (505, "only HTTP/1.0 and HTTP/1.1 are spoken here"),
+                HeadError::Syntax | HeadError::Version => (400, MALFORMED),
+                HeadError::TooManyHeaders => (431, "too many header fields"),
+            })
+        };
+        if !self.has_request_line
+            && let Some(at) = input.iter().skip(searched).position(|byte| *byte == b'\n')
+        {
+            parse(input.get(..=searched + at).unwrap_or_default())?;
+            self.has_request_line = true;
+        }
+        match http::head_end(input, searched) {
+            Some(_) => parse(input)?.ok_or((400, MALFORMED)).map(Some),
+            None if self.input.len() > max_bytes => Err((431, HEAD_TOO_LARGE)),
+            None => Ok(None),
         }
     }
 
@@ -106,6 +125,7 @@ impl Http {
             Err(LengthError::Ambiguous) => {
                 return self.refuse(layer_cx, 400, "Transfer-Encoding beside Content-Length, or in HTTP/1.0");
             }
+            Err(LengthError::BadCoding) => return self.refuse(layer_cx, 400, "bad Transfer-Encoding"),
             Err(LengthError::UnknownCoding) => return self.refuse(layer_cx, 501, "unsupported transfer coding"),
         };
         let expects = head.values("expect").next().is_some() && head.minor_version > 0;
@@ -139,9 +159,9 @@ impl Http {
         let (taken, done) = match remaining {
             Remaining::Bytes(left) => {
                 let taken = self.input.len().min(usize::try_from(*left).unwrap_or(usize::MAX));
-                request.body.extend(self.input.drain(..taken));
+                request.body.extend_from_slice(self.input.get(..taken).unwrap_or_default());
                 *left -= taken as u64;
-                (Ok(0), *left == 0)
+                (Ok(taken), *left == 0)
             }
             Remaining::Chunks(chunks) => (chunks.take(&self.input, &mut request.body, max_bytes), chunks.is_done()),
         };
@@ -211,9 +231,18 @@ fn is_upload(layer_cx: &LayerContext<'_>, request: &HttpRequest) -> bool {
     layer_cx.limits.http_uploads.contains(&(&*request.method, &*request.path))
 }
 
-/// Builds a request from its head. Returns `None` if the target is not a path, an absolute URL or `*`.
-fn request(head: RequestHead) -> Option<HttpRequest> {
+/// Builds a request from its head. Returns `None` if the target has none of the forms of RFC 9112 section 3.2.
+fn request(mut head: RequestHead) -> Option<HttpRequest> {
     let (path, query) = http::split_target(&head.target)?;
+    if head.target.contains('#') || (path == "*" && head.method != "OPTIONS") {
+        return None;
+    }
+    // The authority of an absolute URL overrides the Host header (section 3.2.2).
+    if let Some((authority, _)) = http::split_authority(&head.target) {
+        Host::parse_with_port(authority).filter(|_| !authority.is_empty())?;
+        head.headers.retain(|(name, _)| name != "host");
+        head.headers.push(("host".to_owned(), authority.to_owned()));
+    }
     Some(HttpRequest {
         path: path.to_owned(),
         query: query.to_owned(),

@@ -60,6 +60,24 @@ fn a_connection_serves_one_request_after_another_however_they_are_cut() {
     }
 }
 
+// RFC 9112 section 3.2.2.
+#[test]
+fn an_absolute_target_overrides_the_host_header() {
+    let mut rig = http();
+    rig.bytes(b"GET http://b:1/ HTTP/1.1\r\nHost: a\r\n\r\n");
+    assert_eq!(requests(&rig)[0].header("host"), Some("b:1"));
+}
+
+#[test]
+fn empty_lines_count_against_their_own_request_only() {
+    let mut rig = http();
+    for served in 1..=3 {
+        rig.bytes(&[&[b'\n'; 3000][..], GET].concat());
+        assert_eq!(requests(&rig).len(), served);
+        ok(&mut rig, "hi");
+    }
+}
+
 // Statuses by malformed request; each is told and ends the connection, and the text has no newline (http.md 1.2).
 #[test]
 fn what_cannot_be_served_is_refused_with_a_status() {
@@ -73,7 +91,18 @@ fn what_cannot_be_served_is_refused_with_a_status() {
         ("GET / HTTP/1.1\r\nHost : a\r\n\r\n", 400, "malformed request"),
         ("GET / HTTP/1.1\r\nHost: a\0b\r\n\r\n", 400, "malformed request"),
         ("GET /\0 HTTP/1.1\r\nHost: a\r\n\r\n", 400, "malformed request"),
-        ("GET /a b HTTP/1.1\r\nHost: a\r\n\r\n", 505, "only HTTP/1.0 and HTTP/1.1 are spoken here"),
+        ("GET /a b HTTP/1.1\r\nHost: a\r\n\r\n", 400, "malformed request"),
+        ("\rGET / HTTP/1.1\r\nHost: a\r\n\r\n", 400, "malformed request"),
+        (&format!("GET\r\n{long}"), 400, "malformed request"),
+        ("GET * HTTP/1.1\r\nHost: a\r\n\r\n", 400, "malformed request target"),
+        ("GET /a#b HTTP/1.1\r\nHost: a\r\n\r\n", 400, "malformed request target"),
+        ("GET http:///a HTTP/1.1\r\nHost: a\r\n\r\n", 400, "malformed request target"),
+        ("GET http://u@a/ HTTP/1.1\r\nHost: a\r\n\r\n", 400, "malformed request target"),
+        ("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\u{a0}\r\n\r\nx", 400, "bad Content-Length"),
+        ("PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: \u{a0}chunked\r\n\r\n", 400, "bad Transfer-Encoding"),
+        ("PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n13 junk\r\n", 400, "malformed chunk"),
+        (&"\r\n".repeat(2049), 431, "request head is too large"),
+        (&format!("{}GET / HTTP/1.1\r\nHost: a\r\n\r\n", "\n".repeat(4090)), 431, "request head is too large"),
         ("GET\t/ HTTP/1.1\r\nHost: a\r\n\r\n", 400, "malformed request"),
         ("G(T / HTTP/1.1\r\nHost: a\r\n\r\n", 400, "malformed request"),
         ("GET / HTTP/1.1\rHost: a\r\n\r\n", 400, "malformed request"),
@@ -344,7 +373,7 @@ fn endless_requests_hold_no_more_than_their_caps() {
     let mut rig = http();
     for _ in 0..60 {
         rig.pass(Duration::from_secs(1));
-        rig.bytes(&[b'\n'; 1000]);
+        rig.bytes(&[b'\n'; 10]);
         assert_eq!(rig.conn.held_bytes(), 0);
     }
     assert!(rig.is_closed());

@@ -58,6 +58,12 @@ fn the_length_of_a_body_is_never_guessed() {
         ("Transfer-Encoding: chunked\r\nContent-Length: 5\r\n", 1, Err(LengthError::Ambiguous)),
         ("Transfer-Encoding: gzip, chunked\r\n", 1, Err(LengthError::UnknownCoding)),
         ("Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n", 1, Err(LengthError::UnknownCoding)),
+        ("Content-Length: \t5\t \r\n", 1, Ok(Bytes(5))),
+        ("Content-Length: \u{a0}5\r\n", 1, Err(LengthError::BadContentLength)),
+        ("Content-Length: 5\u{2003}\r\n", 1, Err(LengthError::BadContentLength)),
+        ("Transfer-Encoding: chunked\u{a0}\r\n", 1, Err(LengthError::BadCoding)),
+        ("Transfer-Encoding: \u{85}chunked\r\n", 1, Err(LengthError::BadCoding)),
+        ("Transfer-Encoding:\r\n", 1, Err(LengthError::BadCoding)),
         ("Transfer-Encoding: identity\r\n", 1, Err(LengthError::UnknownCoding)),
     ] {
         let (read, _) = head(&format!("PUT / HTTP/1.{version}\r\n{headers}\r\n")).unwrap().unwrap();
@@ -98,6 +104,26 @@ fn chunks_are_joined_however_they_are_cut() {
     assert_eq!(chunks(b"00000000000000000\r\n\r\n", 0, 20), Err(ChunkError::TooLarge));
     let long = [b"0;".to_vec(), vec![b'x'; MAX_CHUNK_OVERHEAD_BYTES + 1]].concat();
     assert_eq!(chunks(&long, 0, 20), Err(ChunkError::TooLarge));
+}
+
+// RFC 9112 sections 7.1.1 and 7.1.2.
+#[test]
+fn extensions_and_trailers_follow_their_grammar() {
+    let is_read = |text: String| chunks(text.as_bytes(), 2, 20).is_ok_and(|(body, _)| body == b"a");
+    let extended = |text: &str| is_read(format!("1{text}\r\na\r\n0\r\n\r\n"));
+    for text in [";a", ";a=b;c", " \t; a = b ;c", r#";a="b; \"c\\";d="""#] {
+        assert!(extended(text), "{text:?}");
+    }
+    for text in [" junk", " 1", " ", ";", ";a ", ";a b", ";=b", ";a=", ";a=\"b", ";a=\"b\"c", ";a\0", ";a=\"\\\0\"", ";é"] {
+        assert!(!extended(text), "{text:?}");
+    }
+    let trailed = |text: &str| is_read(format!("1\r\na\r\n0\r\n{text}\r\n\r\n"));
+    for text in ["A:", "A: b\t\"é\r\nC:d"] {
+        assert!(trailed(text), "{text:?}");
+    }
+    for text in ["A", ": b", "A : b", "A: b\r\n folded", "A: \0", "GET http://a/ HTTP/1.1"] {
+        assert!(!trailed(text), "{text:?}");
+    }
 }
 
 #[test]

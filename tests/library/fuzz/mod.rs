@@ -4,6 +4,7 @@
 //! A second each as part of the suite; `HOLDFAST_FUZZ_SECONDS` for longer, `HOLDFAST_SEED` to see a run again. The
 //! rooms have properties of their own beside their code; these are the bodies for long runs, over public functions.
 
+mod http;
 mod links;
 mod server;
 
@@ -24,7 +25,6 @@ use holdfast::state::snapshot;
 use holdfast::wire::body::node_call::{NodeListRequest, NodeUpdateStatusRequest};
 use holdfast::wire::body::query::{QueryOptions, WriteRequest, route_fields};
 use holdfast::wire::entry::{Command, Entry};
-use holdfast::wire::http::{ChunkedBody, head_end, parse_request_head};
 use holdfast::wire::json;
 use holdfast::wire::msgpack::{Decoder, Encoder, Msg, Raw, Scan, Scanner};
 use holdfast::wire::proxy::{HEADER_BYTES_MAX, ProxyReader, SIGNATURE};
@@ -231,34 +231,6 @@ fn streaming_messages() {
     assert_small();
 }
 
-#[test]
-fn http_heads_and_chunks() {
-    let mut samples = http_requests();
-    samples.push(b"4\r\nabcd\r\n1;x=\"y\"\r\ne\r\n0\r\nTrailer: a\r\n\r\nGET / HTTP/1.1\r\n\r\n".to_vec());
-    samples.push(b"ffffffffffffffff\r\n".to_vec());
-    fuzz("http", &samples, |input| {
-        if let Ok(Some((head, length))) = parse_request_head(input) {
-            assert!(length <= input.len());
-            let _ = (head.body_length(), head.keeps_alive(), head.lists("connection", "close"));
-        }
-        let _ = head_end(input, input.len() / 2);
-        let (mut whole, mut body) = (ChunkedBody::default(), Vec::new());
-        let taken = whole.take(input, &mut body, 100);
-        assert!(body.len() <= 100);
-        let (mut pieces, mut joined, mut at) = (ChunkedBody::default(), Vec::new(), 0);
-        let by_pieces = input.chunks(1).try_for_each(|piece| {
-            at += pieces.take(piece, &mut joined, 100)?;
-            Ok::<(), holdfast::wire::http::ChunkError>(())
-        });
-        assert_eq!(by_pieces.err(), taken.err());
-        if let Ok(taken) = taken {
-            assert_eq!((taken, body), (at, joined));
-        }
-    });
-    assert_small();
-}
-
-/// Entries of all kinds, as the log has them.
 /// Headers of balancers: with IPv4, IPv6 and further fields, and of the balancer itself.
 fn proxy_headers() -> Vec<Vec<u8>> {
     let with = |version: u8, family: u8, block: &[u8]| {

@@ -2,6 +2,7 @@
 
 mod acl_world;
 mod agents;
+mod callers;
 mod cluster;
 mod filters;
 mod identities;

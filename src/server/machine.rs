@@ -1,7 +1,9 @@
 //! The interface through which the event loop and the simulation drive a process, whatever its role.
 
+use std::time::Duration;
+
 use crate::base::id::ConnId;
-use crate::base::metric::Metrics;
+use crate::base::metric::{Id, Metrics};
 use crate::base::time::{Instant, WallTime};
 
 use super::Server;
@@ -36,6 +38,8 @@ pub trait Machine {
     fn metrics(&mut self) -> Option<&Metrics> {
         None
     }
+    /// Records the processor time of a turn of the event loop.
+    fn note_turn(&mut self, _took: Duration) {}
     /// Moves a relay's traffic off the server at this address, as `holdfast operator relay move` does.
     fn leave_server(&mut self, _now: Instant, _address: &str) {}
 }
@@ -68,6 +72,11 @@ impl Machine for Server {
 
     fn metrics(&mut self) -> Option<&Metrics> {
         Some(Server::metrics(self))
+    }
+
+    fn note_turn(&mut self, took: Duration) {
+        let metrics = &mut self.outputs.metrics;
+        metrics.set(Id::LongestTurn, metrics.gauge(Id::LongestTurn).max(took.as_secs_f64()));
     }
 
     fn leave_server(&mut self, now: Instant, address: &str) {

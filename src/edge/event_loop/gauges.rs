@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::base::time::{Clock, Instant};
 use crate::edge::storage::data_dir::part_ids;
@@ -38,6 +39,9 @@ const SPACE_AGE: Duration = Duration::from_secs(1);
 const SPACE_AGE_MIN: Duration = Duration::from_millis(10);
 /// The rate at which the disk is assumed to fill, which decides how soon it is read again.
 const FILL_BYTES_PER_MILLI: u64 = 1024 * 1024;
+
+/// Elapsed time of turns after which the thread's processor time is read again.
+const TURN_RESOLUTION: Duration = Duration::from_micros(200);
 
 /// Monitor of the free space on the data directory's disk.
 pub struct DiskSpace {
@@ -104,6 +108,35 @@ impl DiskSpace {
         };
         Some(judge(self.read.and_then(|(_, disk)| disk).is_some_and(|disk| disk.is_short), reading))
     }
+}
+
+/// Measures the processor time of turns. Reading the thread's clock is a system call, so short turns share one reading.
+pub(super) struct TurnTimer {
+    /// The thread's processor time at the last reading.
+    used: Duration,
+    /// Elapsed time of the turns since then.
+    unmeasured: Duration,
+}
+
+impl TurnTimer {
+    /// Starts measuring the calling thread.
+    pub(super) fn start() -> TurnTimer {
+        TurnTimer { used: thread_time(), unmeasured: Duration::ZERO }
+    }
+
+    /// Returns the processor time of a turn that lasted `elapsed`. It may include that of the short turns before it.
+    pub(super) fn end_turn(&mut self, elapsed: Duration) -> Duration {
+        self.unmeasured += elapsed;
+        if self.unmeasured < TURN_RESOLUTION {
+            return elapsed;
+        }
+        let before = std::mem::replace(self, TurnTimer::start());
+        elapsed.min(self.used.saturating_sub(before.used))
+    }
+}
+
+fn thread_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
 impl<M: Machine> EventLoop<M> {

@@ -35,7 +35,7 @@ use crate::server::machine::Machine;
 use crate::wire::raft::SecretFile;
 
 use self::dialer::Dials;
-use self::gauges::DiskSpace;
+use self::gauges::{DiskSpace, TurnTimer};
 use self::read_progress::ReadProgress;
 use self::upgrade::Succession;
 use super::consensus::channel::ConsensusChannel;
@@ -287,9 +287,12 @@ impl<M: Machine> EventLoop<M> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         self.leave_clients_to_predecessor();
         self.drain_outputs();
+        let mut timer = TurnTimer::start();
         while self.exit.is_none() {
             self.wait(&mut events)?;
+            let began = self.clock.now();
             self.turn(&events);
+            self.machine.note_turn(timer.end_turn(self.clock.now().since(began)));
         }
         self.write_last_bytes(&mut events)?;
         Ok((self.exit.unwrap_or(3), self.services))

@@ -1,0 +1,261 @@
+//! The values of the metrics, and their JSON and Prometheus forms.
+//!
+//! Values are plain numbers owned by the event loop's thread; nothing here is shared between threads.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{ALL, Id, Kind, Metric};
+use crate::base::histogram::{BUCKETS_BYTES, BUCKETS_SECONDS, Histogram};
+
+/// The values of all metrics.
+#[derive(Clone, Debug)]
+pub struct Metrics {
+    plain: Vec<f64>,
+    counters: Vec<u64>,
+    labelled: BTreeMap<(Id, String), f64>,
+    histograms: BTreeMap<(Id, &'static str), Histogram>,
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Metrics {
+            plain: vec![0.0; ALL.len()],
+            counters: vec![0; ALL.len()],
+            labelled: BTreeMap::new(),
+            histograms: BTreeMap::new(),
+        }
+    }
+}
+
+/// One value for display.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Value<'a> {
+    /// A counter.
+    Count(u64),
+    /// A gauge.
+    Number(f64),
+    /// A histogram.
+    Distribution(&'a Histogram),
+}
+
+impl Metrics {
+    /// Increments a counter.
+    pub fn count(&mut self, id: Id) {
+        self.counters[id as usize] += 1;
+    }
+
+    /// Adds `by` to a counter.
+    pub fn add(&mut self, id: Id, by: u64) {
+        self.counters[id as usize] += by;
+    }
+
+    /// A counter's value.
+    pub fn counter(&self, id: Id) -> u64 {
+        self.counters[id as usize]
+    }
+
+    /// Increments a labelled counter.
+    pub fn count_labelled(&mut self, id: Id, label: &str) {
+        *self.labelled.entry((id, label.to_owned())).or_default() += 1.0;
+    }
+
+    /// Makes a label known, so that it is shown before anything was counted under it.
+    pub fn declare(&mut self, id: Id, label: &str) {
+        self.labelled.entry((id, label.to_owned())).or_default();
+    }
+
+    /// Sets a gauge.
+    pub fn set(&mut self, id: Id, value: f64) {
+        self.plain[id as usize] = value;
+    }
+
+    /// Returns the value of a gauge without labels.
+    pub fn gauge(&self, id: Id) -> f64 {
+        self.plain[id as usize]
+    }
+
+    /// Sets a gauge under a label.
+    pub fn set_labelled(&mut self, id: Id, label: &str, value: f64) {
+        self.labelled.insert((id, label.to_owned()), value);
+    }
+
+    /// Takes all labels of a metric away.
+    pub fn clear_labelled(&mut self, id: Id) {
+        self.labelled.retain(|(held, _), _| *held != id);
+    }
+
+    /// Adds to a distribution.
+    pub fn observe(&mut self, id: Id, label: &'static str, duration: Duration) {
+        self.histograms.entry((id, label)).or_default().observe(&BUCKETS_SECONDS, duration.as_secs_f64());
+    }
+
+    /// Adds to a distribution of sizes.
+    #[cfg(feature = "server")]
+    pub(crate) fn observe_bytes(&mut self, id: Id, label: &'static str, bytes: usize) {
+        debug_assert!(id.metric().is_in_bytes());
+        self.histograms.entry((id, label)).or_default().observe(&BUCKETS_BYTES, bytes as f64);
+    }
+
+    /// Every metric with its label and value, in the order of the table. Unlabelled ones are there from the start.
+    pub fn values(&self) -> Vec<(&'static Metric, Option<&str>, Value<'_>)> {
+        let mut values = Vec::new();
+        for (id, metric) in ALL {
+            match (metric.kind, metric.label) {
+                (Kind::Counter, None) => values.push((metric, None, Value::Count(self.counters[*id as usize]))),
+                (Kind::Gauge, None) => values.push((metric, None, Value::Number(self.plain[*id as usize]))),
+                (Kind::Histogram, _) => {
+                    for ((_, label), histogram) in self.histograms.range((*id, "")..).take_while(|(k, _)| k.0 == *id) {
+                        values.push((metric, Some(*label), Value::Distribution(histogram)));
+                    }
+                }
+                (kind, Some(_)) => {
+                    for ((_, label), value) in
+                        self.labelled.range((*id, String::new())..).take_while(|(k, _)| k.0 == *id)
+                    {
+                        let value =
+                            if kind == Kind::Counter { Value::Count(*value as u64) } else { Value::Number(*value) };
+                        values.push((metric, Some(label.as_str()), value));
+                    }
+                }
+            }
+        }
+        values
+    }
+
+    /// Text exposition format 0.0.4, as Prometheus scrapes it.
+    pub fn prometheus(&self) -> String {
+        use std::fmt::Write;
+        let mut out = String::new();
+        let mut last = "";
+        for (metric, label, value) in self.values() {
+            if last != metric.prometheus {
+                last = metric.prometheus;
+                let kind = match metric.kind {
+                    Kind::Counter => "counter",
+                    Kind::Gauge => "gauge",
+                    Kind::Histogram => "histogram",
+                };
+                let _ = writeln!(out, "# HELP {last} {}\n# TYPE {last} {kind}", metric.help);
+            }
+            let pair = match (metric.label, label) {
+                (Some(name), Some(text)) => {
+                    let text = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+                    format!("{name}=\"{text}\"")
+                }
+                _ => String::new(),
+            };
+            let braces = if pair.is_empty() { String::new() } else { format!("{{{pair}}}") };
+            match value {
+                Value::Count(n) => {
+                    let _ = writeln!(out, "{last}{braces} {n}");
+                }
+                Value::Number(n) => {
+                    let _ = writeln!(out, "{last}{braces} {n}");
+                }
+                Value::Distribution(h) => {
+                    let mut total = 0;
+                    let bounds = if metric.is_in_bytes() { BUCKETS_BYTES } else { BUCKETS_SECONDS };
+                    for (bound, n) in bounds.iter().zip(h.buckets) {
+                        total += n;
+                        let _ = writeln!(out, "{last}_bucket{{{pair},le=\"{bound}\"}} {total}");
+                    }
+                    let _ = writeln!(out, "{last}_bucket{{{pair},le=\"+Inf\"}} {}", h.count);
+                    let _ = writeln!(out, "{last}_sum{braces} {}\n{last}_count{braces} {}", h.sum, h.count);
+                }
+            }
+        }
+        out
+    }
+
+    /// The JSON form of Nomad's `/v1/metrics`, values since the start.
+    ///
+    /// `timestamp` is the calendar as Go prints it (`2026-11-21 11:51:50 +0000 UTC`).
+    pub fn json(&self, timestamp: &str) -> serde_json::Value {
+        let labels = |metric: &Metric, label: Option<&str>| match (metric.label, label) {
+            (Some(name), Some(text)) => serde_json::json!({ name: text }),
+            _ => serde_json::json!({}),
+        };
+        let (mut counters, mut gauges, mut samples) = (Vec::new(), Vec::new(), Vec::new());
+        for (metric, label, value) in self.values() {
+            let (name, labels) = (metric.name, labels(metric, label));
+            match value {
+                Value::Count(n) => counters.push(serde_json::json!({
+                    "Count": n, "Labels": labels, "Max": 1, "Mean": 1, "Min": 1, "Name": name, "Rate": 0,
+                    "Stddev": 0, "Sum": n,
+                })),
+                Value::Number(n) => {
+                    gauges.push(serde_json::json!({ "Labels": labels, "Name": name, "Value": n }));
+                }
+                Value::Distribution(h) => {
+                    let count = h.count.max(1) as f64;
+                    let mean = h.sum / count;
+                    let variance = (h.sum_of_squares / count - mean * mean).max(0.0);
+                    // Nomad's samples of time are milliseconds.
+                    let scale = if metric.is_in_bytes() { 1.0 } else { 1e3 };
+                    samples.push(serde_json::json!({
+                        "Count": h.count, "Labels": labels, "Max": h.max * scale, "Mean": mean * scale,
+                        "Min": h.min * scale, "Name": name, "Rate": 0, "Stddev": variance.sqrt() * scale,
+                        "Sum": h.sum * scale,
+                    }));
+                }
+            }
+        }
+        serde_json::json!({
+            "Counters": counters, "Gauges": gauges, "Points": [], "PrecisionGauges": [], "Samples": samples,
+            "Timestamp": timestamp,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_is_in_order_and_its_names_are_clean() {
+        // R8.27: what promtool's linter looks for.
+        for (at, (id, metric)) in ALL.iter().enumerate() {
+            assert_eq!(at, *id as usize);
+            assert!(metric.name.starts_with("holdfast.") && metric.prometheus.starts_with("holdfast_"));
+            assert_eq!(metric.kind == Kind::Counter, metric.prometheus.ends_with("_total"), "{}", metric.prometheus);
+            assert!(metric.help.ends_with('.'), "{}", metric.help);
+            for bad in ["milliseconds", "_ms", "microseconds", "_count", "_sum", "_bucket", "__"] {
+                assert!(!metric.prometheus.contains(bad), "{}", metric.prometheus);
+            }
+            assert!(metric.prometheus.chars().all(|c| c.is_ascii_lowercase() || c == '_'));
+        }
+    }
+
+    #[test]
+    fn both_forms_show_every_plain_metric_at_zero() {
+        // R1.100
+        let metrics = Metrics::default();
+        let (text, json) = (metrics.prometheus(), metrics.json("now").to_string());
+        for (_, metric) in ALL.iter().filter(|(_, m)| m.label.is_none()) {
+            assert!(text.contains(&format!("\n{} 0\n", metric.prometheus)), "{}", metric.prometheus);
+            assert!(json.contains(&format!("\"{}\"", metric.name)));
+        }
+    }
+
+    #[test]
+    fn sizes_are_shown_in_bytes() {
+        let mut metrics = Metrics::default();
+        metrics.observe_bytes(Id::MigrationSize, "stream", 200);
+        let text = metrics.prometheus();
+        assert!(text.contains("_bytes_bucket{kind=\"stream\",le=\"128\"} 0\n"));
+        assert!(text.contains("_bytes_bucket{kind=\"stream\",le=\"256\"} 1\n"));
+        assert_eq!(metrics.json("now")["Samples"][0]["Sum"], 200.0);
+    }
+
+    #[test]
+    fn distributions_are_cumulative_in_prometheus() {
+        let mut metrics = Metrics::default();
+        metrics.observe(Id::CallTime, "read", Duration::from_micros(60));
+        metrics.observe(Id::CallTime, "read", Duration::from_secs(100));
+        let text = metrics.prometheus();
+        assert!(text.contains("_bucket{class=\"read\",le=\"0.00005\"} 0\n"));
+        assert!(text.contains("_bucket{class=\"read\",le=\"0.0001\"} 1\n"));
+        assert!(text.contains("_bucket{class=\"read\",le=\"+Inf\"} 2\n"));
+    }
+}

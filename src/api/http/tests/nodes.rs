@@ -177,7 +177,7 @@ fn a_node_has_no_secret_and_says_whether_it_is_drained() {
     let missing = answered("GET /v1/node/abc", "", &with("Node", b"\xc0"));
     assert_eq!(missing, text_shown(404, "node not found", &READ));
     let text = "node lookup failed: index error: UUID must be 36 characters";
-    assert_eq!(failed("GET /v1/node/abc", "", text), text_shown(500, text, &[]));
+    assert_eq!(failed("GET /v1/node/abc", "", text), text_shown(400, text, &[]));
     let none = NodeAllocsResponse { allocs: None, meta: meta() };
     assert_eq!(answered("GET /v1/node/abc/allocations", "", &none), json_shown(200, "[]", &READ));
 }
@@ -200,7 +200,7 @@ fn changes_of_a_node_answer_with_their_index() {
     for line in ["PUT /v1/node/abc/purge", "PUT /v1/node/abc/evaluate"] {
         assert_eq!(answered(line, "", &update), json_shown(200, json, &["X-Nomad-Index: 7"]), "{line}");
     }
-    assert_eq!(failed("PUT /v1/node/abc/purge", "", "node not found"), text_shown(500, "node not found", &[]));
+    assert_eq!(failed("PUT /v1/node/abc/purge", "", "node not found"), text_shown(404, "node not found", &[]));
 }
 
 #[test]

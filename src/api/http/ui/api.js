@@ -64,7 +64,7 @@ export async function call(method, path, options = {}) {
 	const text = await reply.text().catch(() => { throw new Refused(0, SILENT); });
 	let data = null;
 	if (reply.headers.get('Content-Type')?.startsWith('application/json') && text) data = JSON.parse(text);
-	// Nomad answers 500 for what is no ID of a node.
+	// A malformed node ID is a 400, and a 500 from Nomad.
 	const status = /^node lookup failed/.test(text) ? 404 : reply.status;
 	if (!reply.ok && !options.accept?.includes(status)) {
 		const leaderless = status >= 500 && /no cluster leader|not ready to serve|no leader|not the leader/i.test(text);

@@ -62,9 +62,9 @@
 //! in another region, or nobody yet.
 //!
 //! If this server must answer, it runs the method's handler. Handlers are in [`api`]. They are plain functions of the
-//! request and of the [`state`] at the time they start. Quick handlers run on the event loop, the others on the threads
-//! of `src/edge/workers/handler_pool.rs`. A handler returns an [`Outcome`](api::outcome::Outcome): either the answer,
-//! or what it needs before it can answer.
+//! request and of the [`state`] at the time they start. Small work runs on the event loop, all other work on the
+//! threads of `src/edge/workers/handler_pool.rs`; `src/api/cost.rs` decides. A handler returns an
+//! [`Outcome`](api::outcome::Outcome): either the answer, or what it needs before it can answer.
 //!
 //! A write needs a log entry. `src/server/calls/proposing.rs` proposes the entry, and
 //! `src/edge/consensus/proposals.rs` passes it to the consensus thread (`src/edge/consensus/mod.rs`). The replica on
@@ -106,7 +106,7 @@
 //!
 //! - For blocking queries, add a key in `state/watch.rs` and return it in `Applied::touched` from each command.
 //! - Name the request's identifying fields in the method's audit column; `COMMON` knows only existing names.
-//! - A JSON field that the route's shape lacks is dropped, and an error without `coded` becomes HTTP status 500.
+//! - A JSON field that the route's shape lacks is dropped, and a new error without `coded` becomes HTTP status 500.
 //! - An event topic needs a permission in `api/event.rs`, and a filtered list a row in `api/tests/permissions.rs`.
 //!
 //! A reply with more than an index needs a variant of [`Finish`](api::outcome::Finish). Methods and paths that Nomad

@@ -16,6 +16,14 @@ use super::{Ctx, Request};
 /// Error text for a caller that lacks a permission.
 pub(super) const PERMISSION_DENIED: &str = "Permission denied";
 
+/// Error text for a request that exceeds the decoder's memory budget ([`Decoder::within_own_size`]). The figures follow
+/// from that budget and the size of an entry of a map of strings; a test holds them to it.
+pub(super) const TOO_MANY_ITEMS: &str = "too many items: a request may have about 14000 items and list entries in \
+    all, plus one for every 24 bytes of their names and values; split it into smaller requests";
+
+/// Maximum length of a handler's error text, in bytes. Some texts quote an argument, which may be as long as a request.
+const ERROR_BYTES_MAX: usize = 16 * 1024;
+
 /// A handler's error.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum HandlerError {
@@ -27,7 +35,7 @@ pub(super) enum HandlerError {
 
 impl From<DecodeError> for HandlerError {
     fn from(error: DecodeError) -> HandlerError {
-        HandlerError::Arguments(error)
+        if error.is_over_budget() { coded(400, TOO_MANY_ITEMS) } else { HandlerError::Arguments(error) }
     }
 }
 
@@ -50,6 +58,10 @@ pub(super) type HandlerResult = Result<Outcome, HandlerError>;
 pub(super) fn into_outcome(answer: HandlerResult) -> Outcome {
     let result = match answer {
         Ok(outcome) => return outcome,
+        Err(HandlerError::Text(text)) if text.len() > ERROR_BYTES_MAX => {
+            let end = (0..=ERROR_BYTES_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+            ReplyResult::Error(format!("{}...", text.split_at(end).0))
+        }
         Err(HandlerError::Text(text)) => ReplyResult::Error(text),
         Err(HandlerError::Arguments(error)) => ReplyResult::BadArguments(error.to_string()),
     };

@@ -158,26 +158,47 @@ pub fn refusal(error: &str) -> Option<&'static str> {
 ///
 /// A malformed body is read as far as possible, so it has a subject too.
 pub fn subject(method: &str, body: &[u8], state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
-    let audit = Audit::of(method);
-    let mut subject = Subject::default();
-    let mut token = String::new();
-    // Fields before the malformed part are kept.
-    let _ = read_top(&mut Decoder::new(body), audit.fields, &mut subject, &mut token);
-    let (accessor, node_id) = who(method, &token, state, ctx, caller);
-    if subject.namespace.is_empty() && audit.namespaced {
-        subject.namespace = "default".to_owned();
+    Extract::of(method, body).into_subject(method, state, ctx, caller)
+}
+
+/// The part of a [`Subject`] that a request's body determines. For a large body, it is read on the handler pool.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Extract {
+    subject: Subject,
+    token: String,
+}
+
+impl Extract {
+    /// Reads a request's body.
+    pub(crate) fn of(method: &str, body: &[u8]) -> Extract {
+        let audit = Audit::of(method);
+        let mut read = Extract::default();
+        // Fields before the malformed part are kept.
+        let _ = read_top(&mut Decoder::new(body), audit.fields, &mut read.subject, &mut read.token);
+        if read.subject.namespace.is_empty() && audit.namespaced {
+            read.subject.namespace = "default".to_owned();
+        }
+        read.subject.secrets.retain(|secret| !secret.is_empty());
+        read
     }
-    subject.accessor = accessor;
-    subject.node_id = node_id;
-    if !token.is_empty() {
-        subject.secrets.push(token);
+
+    /// Identifies the caller.
+    pub(crate) fn into_subject(self, method: &str, state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
+        let Extract { mut subject, token } = self;
+        (subject.accessor, subject.node_id) = who(method, &token, state, ctx, caller);
+        if !token.is_empty() {
+            subject.secrets.push(token);
+        }
+        subject
     }
-    subject
 }
 
 impl Subject {
     /// Returns an error text for the log, truncated and with the request's secrets redacted.
     pub fn without_secrets(&self, error: &str) -> String {
+        if error.is_empty() {
+            return String::new();
+        }
         let mut text = error.to_owned();
         for secret in self.secrets.iter().filter(|secret| !secret.is_empty()) {
             text = text.replace(secret.as_str(), TAKEN_OUT);

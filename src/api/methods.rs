@@ -19,13 +19,13 @@ use crate::state::State;
 use crate::wire::methods as protocol;
 
 /// The facts about a method that the server needs beside its [`Method`] or [`StreamingMethod`].
-#[cfg_attr(not(test), allow(dead_code))] // Only tests read the permissions.
 pub(crate) struct Row {
     /// `Service.Method`.
     pub(crate) name: &'static str,
     /// The required permission, in the notation of holdfast-rights(7).
     pub(crate) permission: &'static str,
     /// The permission that Nomad requires if it differs, and empty otherwise.
+    #[cfg_attr(not(test), allow(dead_code))] // Only tests read it.
     pub(crate) nomad: &'static str,
     /// The request's fields that the audit log records.
     pub(super) audit: Audit,
@@ -82,13 +82,13 @@ methods! {
     "ACL.GetBindingRule" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.GetBindingRules" Light => acl::not_served, "not served" (nomad "management"), COMMON;
     "ACL.GetClaimPolicies" Light without_acls => acl::claim_policies, "nobody" (nomad "identity of a workload"), COMMON;
-    "ACL.GetPolicies" Light => acl::policies::get_set, "own, or management", COMMON;
-    "ACL.GetPolicy" Light => acl::policies::get, "own, or management", COMMON;
+    "ACL.GetPolicies" Heavy => acl::policies::get_set, "own, or management", COMMON;
+    "ACL.GetPolicy" Heavy => acl::policies::get, "own, or management", COMMON;
     "ACL.GetRoleByID" Light => acl::roles::get_by_id, "own, or management", COMMON;
     "ACL.GetRoleByName" Light => acl::roles::get_by_name, "own, or management", COMMON;
-    "ACL.GetRolesByID" Light => acl::roles::get_set, "own, or management", COMMON;
+    "ACL.GetRolesByID" Heavy => acl::roles::get_set, "own, or management", COMMON;
     "ACL.GetToken" Light => acl::tokens::get, "own, or management", COMMON;
-    "ACL.GetTokens" Light => acl::tokens::get_set, "management", COMMON;
+    "ACL.GetTokens" Heavy => acl::tokens::get_set, "management", COMMON;
     "ACL.ListAuthMethods" Light => acl::list_auth_methods, "filtered" (nomad "none"), COMMON;
     "ACL.ListBindingRules" Light => acl::list_binding_rules, "management", COMMON;
     "ACL.ListPolicies" Heavy => acl::policies::list, "filtered", COMMON;
@@ -141,7 +141,7 @@ methods! {
     "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), COMMON;
     "Holdfast.ServerConditions" Light => operator::health::of_servers, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Servers" Light => status::servers, "none" (nomad "no such call"), COMMON;
-    "Holdfast.VariablesTxn" Light => var::write::txn, "variables:write" (nomad "no such call"), NAMESPACED;
+    "Holdfast.VariablesTxn" Heavy => var::write::txn, "variables:write" (nomad "no such call"), NAMESPACED;
     "HostVolume.List" Light => stubs::list, "filtered" (nomad "namespace:host-volume-read"), COMMON;
     "Job.List" Light => stubs::list, "namespace:list-jobs", COMMON;
     "Keyring.Delete" Light => keyring::delete, "operator:keyring-delete", COMMON;
@@ -149,8 +149,8 @@ methods! {
     "Keyring.ListPublic" Light => keyring::list_public, "none", COMMON;
     "Keyring.Rotate" Light => keyring::rotate, "operator:keyring-rotate", COMMON;
     "Namespace.DeleteNamespaces" Light => namespace::delete, "management", COMMON;
-    "Namespace.GetNamespace" Light => namespace::get, "namespace", COMMON;
-    "Namespace.GetNamespaces" Light => namespace::get_set, "management", COMMON;
+    "Namespace.GetNamespace" Heavy => namespace::get, "namespace", COMMON;
+    "Namespace.GetNamespaces" Heavy => namespace::get_set, "management", COMMON;
     "Namespace.ListNamespaces" Heavy => namespace::list, "filtered", COMMON;
     "Namespace.UpsertNamespaces" Light => namespace::upsert, "management", COMMON;
     "Node.BatchDeregister" Heavy => node::admin::batch_deregister, "node:write", COMMON;

@@ -10,6 +10,7 @@ mod answer;
 pub mod audit;
 pub mod auth;
 mod compat;
+pub(crate) mod cost;
 pub mod event;
 pub mod http;
 mod list;
@@ -58,9 +59,9 @@ pub use self::compat::*;
 /// The cost class of a handler, which decides the thread that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weight {
-    /// Runs on the event loop; takes microseconds, regardless of the size of the state.
+    /// Takes microseconds regardless of the size of the state, and runs on the event loop unless its request is large.
     Light,
-    /// Runs on the handler pool; may read much of the state.
+    /// May read much of the state, and runs on the handler pool unless the state and its request are small.
     Heavy,
 }
 

@@ -180,6 +180,21 @@ impl Input {
         }
     }
 
+    /// Like [`Input::take`], and returns the removed bytes without the first `skipped`. If they are all that is
+    /// buffered, the buffer itself is returned, because a request may be too large to copy on the event loop.
+    pub(super) fn take_body(&mut self, cx: &mut Context<'_>, skipped: usize, count: usize) -> Box<[u8]> {
+        if count < self.len() {
+            let body = self.bytes().get(skipped..count).unwrap_or_default().into();
+            self.take(cx, count);
+            return body;
+        }
+        self.consume_all(cx);
+        cx.tally.partial_bytes = cx.tally.partial_bytes.saturating_sub(self.len());
+        let Input { mut bytes, start, .. } = std::mem::take(self);
+        bytes.drain(..bytes.len().min(start + skipped));
+        bytes.into_boxed_slice()
+    }
+
     /// Returns the number of buffered bytes.
     pub(super) fn len(&self) -> usize {
         self.bytes().len()

@@ -57,7 +57,7 @@ impl RpcServer {
             Ok(Some(end)) => {
                 let (message, rest) = bytes.split_at(end.min(bytes.len()));
                 cx.consume(message.len());
-                self.emit(cx, scan.take(), message);
+                self.emit(cx, scan.take(), |_, head_len| message.get(head_len..).unwrap_or_default().into());
                 if rest.is_empty() || self.hold(cx, rest) { Disposition::Open } else { self.overflow(cx) }
             }
             Ok(None) => {
@@ -170,8 +170,7 @@ impl RpcServer {
                     return self.advance(cx);
                 }
                 Ok(Some(end)) => {
-                    self.emit(cx, more.scan.take(), more.input.bytes().get(..end).unwrap_or_default());
-                    more.input.take(cx, end);
+                    self.emit(cx, more.scan.take(), |cx, head_len| more.input.take_body(cx, head_len, end))
                 }
                 Ok(None) => more.input.consume_all(cx),
                 Err(wrong) => {
@@ -188,18 +187,19 @@ impl RpcServer {
         if self.peer_finished && !self.is_serving { Disposition::Finish } else { Disposition::Open }
     }
 
-    fn emit(&mut self, cx: &mut Context<'_>, head: Option<(RequestHead, usize)>, message: &[u8]) {
+    /// Reports a call. `body` is given the length of the head, and returns the rest of the message.
+    fn emit(
+        &mut self,
+        cx: &mut Context<'_>,
+        head: Option<(RequestHead, usize)>,
+        body: impl FnOnce(&mut Context<'_>, usize) -> Box<[u8]>,
+    ) {
         let Some((head, head_len)) = head else { return };
+        let body = body(cx, head_len);
         let base = self.position.saturating_add(head_len as u64);
-        self.position = self.position.saturating_add(message.len() as u64);
+        self.position = base.saturating_add(body.len() as u64);
         self.is_serving = true;
-        cx.event(Event::Call(RpcCall {
-            stream: cx.stream,
-            seq: head.seq,
-            method: head.service_method,
-            body: message.get(head_len..).unwrap_or_default().into(),
-            base,
-        }));
+        cx.event(Event::Call(RpcCall { stream: cx.stream, seq: head.seq, method: head.service_method, body, base }));
     }
 
     fn hold(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> bool {

@@ -131,7 +131,9 @@ pub fn parse_request_head(bytes: &[u8]) -> Result<Option<(RequestHead, usize)>, 
         headers: request
             .headers
             .iter()
-            .map(|h| (h.name.to_ascii_lowercase(), String::from_utf8_lossy(h.value).trim_matches(WHITESPACE).to_owned()))
+            .map(|h| {
+                (h.name.to_ascii_lowercase(), String::from_utf8_lossy(h.value).trim_matches(WHITESPACE).to_owned())
+            })
             .collect(),
     };
     Ok(Some((head, len)))

@@ -35,6 +35,17 @@ pub struct DecodeError {
     got: Option<u8>,
 }
 
+/// The problem with a value that would take more memory than [`Decoder::within_own_size`] allows.
+const OVER_BUDGET: &str = "too many elements";
+
+#[cfg(feature = "server")]
+impl DecodeError {
+    /// Whether the input is well formed as far as it was read, but has too many elements for its size.
+    pub(crate) fn is_over_budget(&self) -> bool {
+        self.what == OVER_BUDGET
+    }
+}
+
 impl fmt::Display for DecodeError {
     /// Uses the Go codec's wording: `msgpack decode error [pos 43]: invalid byte descriptor ..., got: 0x81`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

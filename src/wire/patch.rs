@@ -122,7 +122,7 @@ pub(super) fn rewrite(body: &[u8], patch: &Patch<'_>, more: Option<(&str, &[u8])
             _ => return None,
         },
     };
-    let mut fields = Encoder { out: Vec::with_capacity(body.len() + 256) };
+    let mut fields = Encoder { out: Vec::with_capacity(256) };
     let mut count = patch.write(&mut fields);
     if let Some((name, value)) = more {
         fields.str(name);
@@ -130,18 +130,24 @@ pub(super) fn rewrite(body: &[u8], patch: &Patch<'_>, more: Option<(&str, &[u8])
         count += 1;
     }
     let is_replaced = |key: &[u8]| patch.names(key) || more.is_some_and(|(name, _)| name.as_bytes() == key);
+    // The runs of fields that are kept. The header needs their count, and a large body must be copied only once.
+    let (mut kept, mut from) = (Vec::new(), d.position());
     for _ in 0..len {
+        let start = d.position();
         let key = d.raw().ok()?;
-        let value = d.raw().ok()?;
-        if !Decoder::new(key).bytes().is_ok_and(is_replaced) {
-            fields.raw(key);
-            fields.raw(value);
+        d.skip().ok()?;
+        if Decoder::new(key).bytes().is_ok_and(is_replaced) {
+            kept.push(body.get(from..start)?);
+            from = d.position();
+        } else {
             count += 1;
         }
     }
-    let mut whole = Encoder { out: Vec::with_capacity(fields.out.len() + 5) };
+    kept.push(body.get(from..d.position())?);
+    let mut whole = Encoder { out: Vec::with_capacity(fields.out.len() + body.len() + 5) };
     whole.map(count);
     whole.raw(&fields.out);
+    kept.into_iter().for_each(|run| whole.raw(run));
     Some(whole.out)
 }
 

@@ -186,6 +186,22 @@ pub(in crate::api) fn identify(auth_token: &str, state: &State, ctx: &Ctx) -> Re
     Ok(Authorization { identity: Identity::Node(Arc::clone(&node.id)), acl: Acl::default() })
 }
 
+/// Whether a token could be allowed to call a method, whatever the arguments are. `false` means that the handler would
+/// deny every call, so the arguments need not be read.
+pub(crate) fn may_be_allowed(method: &str, auth_token: &str, state: &State, ctx: &Ctx) -> bool {
+    let permission = crate::api::methods::row(method).map_or("none", |row| row.permission);
+    if permission == "none" {
+        return true;
+    }
+    identify(auth_token, state, ctx).is_ok_and(|Authorization { identity, acl }| match permission {
+        "management" => acl.management,
+        rule if rule.contains(':') => {
+            acl.management || !acl.policies.is_empty() || matches!(identity, Identity::Node(_))
+        }
+        _ => true,
+    })
+}
+
 fn by_token(token: &Arc<Token>, state: &State, ctx: &Ctx) -> Result<Authorization, AuthError> {
     if token.is_expired(ctx.wall.unix_nanos()) {
         return Err(AuthError::Expired);

@@ -1,6 +1,6 @@
 //! Authentication and authorization of callers: ACL tokens, node secrets and signed node identities.
 
-pub(super) mod access;
+pub(crate) mod access;
 mod cache;
 pub(crate) mod certificates;
 pub(crate) mod identity;

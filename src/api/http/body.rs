@@ -9,6 +9,7 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
 use time::{Date, Month};
 
+use crate::api::answer::TOO_MANY_ITEMS;
 use crate::base::time::GO_EPOCH_SECONDS;
 use crate::wire::msgpack::{Decoder, Encoder, Msg};
 
@@ -65,7 +66,7 @@ pub(super) fn decode<T: Msg>(fields: Fields, body: &[u8]) -> Result<T, String> {
     let mut json = serde_json::Deserializer::from_slice(strip_bom(body));
     let seed = Seed { shape: Shape::Struct(fields), guard: None, quiet: false, depth: 0, e: &mut e };
     seed.deserialize(&mut json).map_err(|error| error.to_string())?;
-    T::decode(&mut Decoder::new(&e.out).within_own_size()).map_err(|error| error.to_string())
+    decode_transcoded(&e.out)
 }
 
 /// Decodes a text that holds exactly one value.
@@ -77,7 +78,12 @@ pub(super) fn decode_whole<T: Msg>(shape: Shape, text: &[u8]) -> Result<T, Strin
     let mut json = serde_json::Deserializer::from_slice(strip_bom(text));
     let seed = Seed { shape, guard: None, quiet: true, depth: 0, e: &mut e };
     seed.deserialize(&mut json).and_then(|()| json.end()).map_err(|error| error.to_string())?;
-    T::decode(&mut Decoder::new(&e.out).within_own_size()).map_err(|error| error.to_string())
+    decode_transcoded(&e.out)
+}
+
+fn decode_transcoded<T: Msg>(msgpack: &[u8]) -> Result<T, String> {
+    let decoded = T::decode(&mut Decoder::new(msgpack).within_own_size());
+    decoded.map_err(|error| if error.is_over_budget() { TOO_MANY_ITEMS.to_owned() } else { error.to_string() })
 }
 
 /// Strips the byte order mark that some editors write.

@@ -15,6 +15,7 @@ mod tests;
 mod txn;
 mod ui;
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use crate::wire::http::{HttpReply, HttpRequest};
@@ -119,11 +120,23 @@ pub struct HttpInfo {
 
 /// Decides how to serve a request. Never fails: a malformed request yields an error response.
 pub fn plan(request: &HttpRequest, facts: &HttpInfo) -> Plan {
+    admitted(request, facts, None)
+}
+
+/// Like [`plan`], but does not read the body. Also returns whether the route needs it. In that case the plan is a call
+/// of the right method whose arguments are only the region, namespace, token and the name in the path.
+pub(crate) fn plan_without_body(request: &HttpRequest, facts: &HttpInfo) -> (Plan, bool) {
+    let outline = OnceCell::new();
+    let plan = admitted(request, facts, Some(&outline));
+    outline.into_inner().map_or((plan, false), |outline| (outline, true))
+}
+
+fn admitted(request: &HttpRequest, facts: &HttpInfo, outline: Option<&OnceCell<Plan>>) -> Plan {
     let cors = match facts.visitors.admit(request, facts.is_loopback) {
         Ok(is_permitted) => is_permitted && permits_origins(&request.path),
         Err(reply) => return Plan::Reply(*reply),
     };
-    match planned(request, facts, cors) {
+    match planned(request, facts, cors, outline) {
         Ok(Plan::Reply(mut reply)) => {
             add_cors(cors, &mut reply);
             Plan::Reply(reply)
@@ -136,7 +149,7 @@ pub fn plan(request: &HttpRequest, facts: &HttpInfo) -> Plan {
     }
 }
 
-fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool) -> PlanResult {
+fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, outline: Option<&OnceCell<Plan>>) -> PlanResult {
     if let Some(mut location) = routes::cleaned(&request.path) {
         if !request.query.is_empty() {
             location.push('?');
@@ -181,7 +194,7 @@ fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool) -> PlanResult {
         retry_after_seconds: retry_after_seconds(request),
         kind: Rendering::Empty(MetaHeaders::None),
     };
-    with_session_fields((path.plan)(&RouteRequest { request, facts, query, parts, view })?, request)
+    with_session_fields((path.plan)(&RouteRequest { request, facts, query, parts, view, outline })?, request)
 }
 
 /// Returns all path patterns, with `:` and `*` as wildcards.

@@ -2,6 +2,7 @@
 //!
 //! Both use the same parser. It rejects unknown fields, because a misspelled precondition would let a write through.
 
+use crate::api::answer::TOO_MANY_ITEMS;
 use crate::wire::body::var::{TxnOp, TxnRequest};
 
 use super::body::decode_whole;
@@ -15,7 +16,10 @@ pub fn read_ops(text: &[u8]) -> Result<Vec<TxnOp>, String> {
     if text.trim_ascii_start().starts_with(b"{") && text.windows(5).any(|name| name == b"\"Ops\"") {
         return read_body(text);
     }
-    let ops = decode_whole(shapes::OPS, text).map_err(|what| format!("a list of writes is wanted, in JSON: {what}"))?;
+    let ops = decode_whole(shapes::OPS, text).map_err(|what| match what.as_str() {
+        TOO_MANY_ITEMS => what,
+        _ => format!("a list of writes is wanted, in JSON: {what}"),
+    })?;
     checked(ops)
 }
 

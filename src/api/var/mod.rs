@@ -4,4 +4,4 @@ pub(super) mod check;
 pub(crate) mod encryption;
 pub(super) mod lock;
 pub(super) mod read;
-pub(super) mod write;
+pub(crate) mod write;

@@ -180,7 +180,7 @@ fn fill_lock(kind: VarOpKind, var: &mut Variable, new_id: impl FnOnce() -> Strin
 
 /// Returns the queue to wait in if another caller holds the lock. A caller whose fence is too low would wait in vain,
 /// and is not queued.
-fn queue_if_held(finish: &VarFinish, state: &State) -> Option<Queue> {
+pub(crate) fn queue_if_held(finish: &VarFinish, state: &State) -> Option<Queue> {
     if finish.wait.is_zero() {
         return None;
     }

@@ -89,7 +89,9 @@ impl Http {
         let searched = std::mem::replace(&mut self.searched, input.len());
         let parse = |bytes: &[u8]| {
             http::parse_request_head(bytes).map_err(|error| match error {
-                HeadError::Version if http::names_a_version(bytes) => (505, "only HTTP/1.0 and HTTP/1.1 are spoken here"),
+                HeadError::Version if http::names_a_version(bytes) => {
+                    (505, "only HTTP/1.0 and HTTP/1.1 are spoken here")
+                }
                 HeadError::Syntax | HeadError::Version => (400, MALFORMED),
                 HeadError::TooManyHeaders => (431, "too many header fields"),
             })

@@ -221,7 +221,7 @@ fn time_runs_out_for_heads_and_bodies_and_idle_connections() {
     for (mut rig, seconds) in [(http(), 30), (answered(), 60)] {
         for second in 0..seconds {
             assert!(!rig.is_closed(), "{second}");
-            rig.bytes([&b"\r\n"[..], b"\n", b"\r"][second % 3]);
+            rig.bytes([&b"\n"[..], b"\r", b"\n"][second % 3]);
             rig.pass(Duration::from_secs(1));
         }
         assert!(rig.is_closed() && rig.causes().is_empty());

@@ -6,7 +6,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-use crate::server::io::Job;
+use crate::api::cost::SMALL_BODY_BYTES;
+use crate::server::io::{Job, Work};
+
+/// Maximum bytes of large requests in the queue. A job stays queued even if its caller has gone, so the limits on
+/// connections do not bound them.
+const QUEUED_BYTES_MAX: usize = 512 * 1024 * 1024;
 
 /// One queue per key, served round-robin.
 struct RoundRobin<K, L> {
@@ -49,12 +54,14 @@ impl<K: Ord + Copy, L: Default> RoundRobin<K, L> {
 struct AddressQueue {
     by_port: RoundRobin<u16, VecDeque<Job>>,
     count: usize,
+    bytes: usize,
 }
 
 impl AddressQueue {
     fn pop(&mut self) -> Option<Job> {
         let job = self.by_port.next(|_| true, |line| (line.pop_front(), !line.is_empty()))?;
         self.count -= 1;
+        self.bytes -= large_bytes(&job);
         Some(job)
     }
 }
@@ -63,6 +70,7 @@ impl AddressQueue {
 struct Waiting {
     by_address: RoundRobin<IpAddr, AddressQueue>,
     count: usize,
+    bytes: usize,
     /// Jobs that were taken and are not done, by address.
     running: BTreeMap<IpAddr, usize>,
     closed: bool,
@@ -89,19 +97,23 @@ impl FairQueue {
         FairQueue { waiting: Mutex::default(), filled: Condvar::new(), most, at_once }
     }
 
-    /// Queues a job, or returns it if there is no space. An address may hold only as many slots as remain free, so that
-    /// no address can take them all.
+    /// Queues a job, or returns it if there is no space. An address may hold only as many slots and bytes as remain
+    /// free, so that no address can take them all.
     pub(in crate::edge) fn push(&self, job: Job) -> Result<(), Job> {
         let (address, port) = (address_of(&job), job.caller.peer.port());
         let mut waiting = self.lock();
-        let own = waiting.by_address.lines.get(&address).map_or(0, |line| line.count);
-        if waiting.closed || own >= self.most.saturating_sub(waiting.count) {
+        let (own, own_bytes) = waiting.by_address.lines.get(&address).map_or((0, 0), |line| (line.count, line.bytes));
+        let bytes = large_bytes(&job);
+        let lacks_bytes = bytes > 0 && own_bytes + bytes > QUEUED_BYTES_MAX.saturating_sub(waiting.bytes);
+        if waiting.closed || own >= self.most.saturating_sub(waiting.count) || lacks_bytes {
             return Err(job);
         }
         let line = waiting.by_address.line(address);
         line.count += 1;
+        line.bytes += bytes;
         line.by_port.line(port).push_back(job);
         waiting.count += 1;
+        waiting.bytes += bytes;
         drop(waiting);
         self.filled.notify_one();
         Ok(())
@@ -119,6 +131,7 @@ impl FairQueue {
             if let Some(job) = by_address.next(may, |line| (line.pop(), line.count > 0)) {
                 *running.entry(address_of(&job)).or_default() += 1;
                 waiting.count -= 1;
+                waiting.bytes -= large_bytes(&job);
                 return Some(job);
             }
             waiting = self.filled.wait(waiting).unwrap_or_else(PoisonError::into_inner);
@@ -157,6 +170,17 @@ impl FairQueue {
     fn lock(&self) -> MutexGuard<'_, Waiting> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the size of a job's request, or 0 if it is small. The number of slots bounds the small ones.
+fn large_bytes(job: &Job) -> usize {
+    let bytes = match &job.work {
+        Work::Call { body, .. } | Work::Streaming { body, .. } => body.len(),
+        Work::Parse(request) => request.bytes(),
+        Work::Finish(write) => write.bytes(),
+        Work::Show { .. } | Work::Reseal { .. } | Work::Digest { .. } | Work::Restore { .. } => 0,
+    };
+    if bytes > SMALL_BODY_BYTES { bytes } else { 0 }
 }
 
 /// Returns the address of the client that sent a job.

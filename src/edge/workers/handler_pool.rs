@@ -188,6 +188,23 @@ mod tests {
     }
 
     #[test]
+    fn large_requests_are_limited_in_bytes_and_small_ones_pass_them() {
+        let turns = FairQueue::new(1000, 1000);
+        let body: Arc<[u8]> = vec![0; 16 << 20].into();
+        let large = |peer| {
+            let work = Work::Call { method: &WAITS, body: Arc::clone(&body), base: 0, last_run: false };
+            turns.push(Job { work, ..job_of(peer, 1, &WAITS) }).is_ok()
+        };
+        let (busy, other) = ("10.0.0.1:1", "10.0.0.2:1");
+        for _ in 0..2 {
+            assert_eq!((0..100).filter(|_| large(busy)).count(), 16);
+            assert!(turns.push(job_of(busy, 2, &WAITS)).is_ok());
+            assert_eq!((0..100).filter(|_| large(other)).count(), 8);
+            (0..turns.len()).for_each(|_| drop(turns.pop()));
+        }
+    }
+
+    #[test]
     fn no_client_has_all_threads() {
         let turns = FairQueue::new(100, 2);
         let (busy, other) = ("10.0.0.1:1", "10.0.0.2:1");

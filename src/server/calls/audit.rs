@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use log::Level;
 
-use crate::api::audit::{self, Subject};
+use crate::api::audit::{self, Extract, Subject};
 use crate::api::outcome::ReplyResult;
 use crate::api::{Access, Caller};
 use crate::base::id::CallId;
@@ -28,6 +28,8 @@ struct AuditRecord<'a> {
     method: &'a str,
     via: &'static str,
     body: &'a [u8],
+    /// The details of a large body, which is not read again.
+    extract: Option<&'a Extract>,
     caller: &'a Caller,
     result: &'static str,
     error: &'a str,
@@ -37,11 +39,11 @@ struct AuditRecord<'a> {
 impl<'a> AuditRecord<'a> {
     /// Returns the record for an answered call, or `None` if the call is not audited.
     fn of(call: &'a Call, parked: Option<&'a Query>, error: &'a str, is_refusal: bool) -> Option<AuditRecord<'a>> {
-        let (query, written) = match &call.phase {
+        let (query, extract, written) = match &call.phase {
             // The server that served the call has audited it.
             Phase::Active(active) if active.answered_remotely || active.is_audited => return None,
-            Phase::Active(active) => (&active.query, active.written),
-            Phase::Parked { .. } => (parked?, None),
+            Phase::Active(active) => (&active.query, active.audit.as_deref(), active.written),
+            Phase::Parked { .. } => (parked?, None, None),
         };
         // A keepalive does not count as a write.
         let is_sign = query.method.name == "Session.KeepAlive";
@@ -64,6 +66,7 @@ impl<'a> AuditRecord<'a> {
             method: query.method.name,
             via,
             body: &query.body,
+            extract,
             caller: &query.caller,
             result,
             error,
@@ -163,13 +166,22 @@ pub(in crate::server) fn refused_stream(cx: &mut ServerContext<'_>, sources: &Se
         "token expired" => "ACL token expired",
         _ => "ACL token not found",
     };
-    let record =
-        AuditRecord { method: method.name, via, body: &body, caller: &caller, result: "refused", error, index: 0 };
+    let record = AuditRecord {
+        method: method.name,
+        via,
+        body: &body,
+        extract: None,
+        caller: &caller,
+        result: "refused",
+        error,
+        index: 0,
+    };
     write(cx, &record);
 }
 
 fn write(cx: &mut ServerContext<'_>, record: &AuditRecord<'_>) {
-    let subject = audit::subject(record.method, record.body, &cx.current_state.load(), cx.ctx, record.caller);
+    let extract = record.extract.cloned().unwrap_or_else(|| Extract::of(record.method, record.body));
+    let subject = extract.into_subject(record.method, &cx.current_state.load(), cx.ctx, record.caller);
     let line = record.line(&cx.ctx.wall.rfc3339(), &cx.settings.region, &cx.settings.name, &subject);
     cx.outputs.metrics.count(Id::AuditLines);
     cx.outputs.output(Output::Audit(line));

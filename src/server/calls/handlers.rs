@@ -10,23 +10,21 @@ use log::Level;
 use crate::api::auth::identity::Signer;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::var::encryption::VariableCipher;
-use crate::api::{self, Access, Caller, Ctx, Method, Request, ServerEntry, ServerInfo, Weight};
+use crate::api::{self, Access, Caller, Ctx, Method, Request, ServerEntry, ServerInfo};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::WallTime;
 use crate::forward::servers::Servers;
 use crate::state::State;
-use crate::wire::body::query::{RouteFields, has_filter, route_fields};
+use crate::wire::body::query::{RouteFields, route_fields};
 
 use super::run::panic_text;
 use crate::server::context::ServerContext;
 use crate::server::forwarding::effective_caller;
 use crate::server::io::Settings;
+use crate::server::io::work::ReadFields;
 use crate::server::tables::calls::Origin;
 use crate::server::tables::parked::Query;
-
-/// Row count up to which reading the state is faster than handing the work to another thread.
-const SMALL_STATE_ROWS: usize = 64;
 
 /// Returns the handler context of a server that has just started.
 pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx {
@@ -76,11 +74,8 @@ pub(in crate::server) fn use_keys(ctx: &mut Ctx, state: &State, signer: Arc<Sign
 }
 
 /// Returns whether a query must run on the handler pool.
-///
-/// That is the case for a heavy method if the state is large, or if the query has a filter: one with regular
-/// expressions is slow even to parse.
 pub(in crate::server) fn is_heavy(root: &ArcSwap<State>, query: &Query) -> bool {
-    query.method.weight == Weight::Heavy && (root.load().row_count() > SMALL_STATE_ROWS || has_filter(&query.body))
+    !api::cost::is_small_call(query.method, &query.body, &root.load())
 }
 
 /// Runs a handler on the loop.
@@ -114,17 +109,32 @@ pub(in crate::server) fn begin(
     caller: Arc<Caller>,
 ) -> CallId {
     cx.outputs.metrics.count(Id::RpcRequest);
-    // An undecodable body is routed as a local one, so that its handler refuses it with the decoder's error.
-    let decoded = (method.access != Access::Local).then(|| route_fields(&body, base));
+    let (caller, fields) = routing(cx, caller, read_fields(method, &body, base), &body);
+    cx.calls.begin(cx.now, origin, Query { method, body, base, caller }, fields)
+}
+
+/// Reads the routing fields of a request.
+pub(super) fn read_fields(method: &Method, body: &[u8], base: u64) -> ReadFields {
+    (method.access != Access::Local).then(|| route_fields(body, base))
+}
+
+/// Returns the original caller and the routing fields of a request. `noted` holds its forwarder's note, if any.
+pub(super) fn routing(
+    cx: &ServerContext<'_>,
+    caller: Arc<Caller>,
+    decoded: ReadFields,
+    noted: &[u8],
+) -> (Arc<Caller>, RouteFields) {
     // A caller must not be able to hide a forwarder's note behind a routing field that cannot be decoded.
     let has_no_note = matches!(&decoded, Some(Ok(fields)) if fields.caller.is_none());
-    let caller = if has_no_note { caller } else { effective_caller(cx, caller, &body) };
+    let caller = if has_no_note { caller } else { effective_caller(cx, caller, noted) };
     let fields = match decoded {
         None => RouteFields::default(),
         Some(Ok(fields)) => fields,
+        // An undecodable body is routed as a local one, so that its handler refuses it with the decoder's error.
         Some(Err(_)) => RouteFields { region: cx.settings.region.clone(), ..RouteFields::default() },
     };
-    cx.calls.begin(cx.now, origin, Query { method, body, base, caller }, fields)
+    (caller, fields)
 }
 
 /// Returns the caller identity for work that the server starts itself.

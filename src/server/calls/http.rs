@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use log::Level;
 
+use crate::api::cost::SMALL_BODY_BYTES;
 use crate::api::http::{HttpInfo, Plan, RenderOptions, SessionFields};
 use crate::api::outcome::ReplyResult;
 use crate::api::{Method, http as paths};
@@ -47,7 +48,13 @@ pub(in crate::server) enum HttpWork {
     /// The metrics.
     Metrics { prometheus: bool, pretty: bool, gzip: bool },
     /// A call.
-    Call { method: &'static Method, body: Vec<u8>, view: RenderOptions },
+    Call {
+        method: &'static Method,
+        body: Vec<u8>,
+        view: RenderOptions,
+        /// The request, if it is too large to parse here. `body` then holds only the outline of the arguments.
+        unparsed: Option<Box<HttpRequest>>,
+    },
     /// A streaming call.
     Stream(HttpCall),
 }
@@ -63,7 +70,11 @@ impl StreamContext<'_> {
             self.conns.note_request(self.now, conn, &request);
         }
         let facts = HttpInfo { is_loopback: self.conns.is_plain_loopback(conn), ..self.http.facts.clone() };
-        match self.guarded(conn, || paths::plan(&request, &facts))? {
+        let (plan, needs_body) = self.guarded(conn, || match request.body.len() {
+            ..=SMALL_BODY_BYTES => (paths::plan(&request, &facts), false),
+            _ => paths::plan_without_body(&request, &facts),
+        })?;
+        match plan {
             Plan::Reply(reply) => {
                 self.http_send(conn, reply, paths::accepts_gzip(&request));
                 None
@@ -72,11 +83,11 @@ impl StreamContext<'_> {
                 Some(HttpWork::Metrics { prometheus, pretty, gzip: paths::accepts_gzip(&request) })
             }
             Plan::Call { method, body, marks, view } => {
-                let Some(body) = patch_request(body, asks_consistent(&request), &marks) else {
+                let Some(body) = patch_request(body, &request, &marks) else {
                     self.http_fail(conn, "internal error");
                     return None;
                 };
-                Some(HttpWork::Call { method, body, view })
+                Some(HttpWork::Call { method, body, view, unparsed: needs_body.then(|| Box::new(request)) })
             }
             Plan::Stream { method, argument, body } => Some(HttpWork::Stream(HttpCall {
                 method,
@@ -216,7 +227,8 @@ fn asks_consistent(request: &HttpRequest) -> bool {
 /// Patches the consistency flag, session sequence number and last seen index into a request body.
 ///
 /// Returns `None` if the body cannot be patched, since a write must not proceed without its sequence number.
-fn patch_request(body: Vec<u8>, consistent: bool, marks: &SessionFields) -> Option<Vec<u8>> {
+pub(super) fn patch_request(body: Vec<u8>, request: &HttpRequest, marks: &SessionFields) -> Option<Vec<u8>> {
+    let consistent = asks_consistent(request);
     if !consistent && *marks == SessionFields::default() {
         return Some(body);
     }

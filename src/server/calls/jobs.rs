@@ -2,18 +2,25 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::api::{Caller, Ctx};
 use crate::base::id::CallId;
 use crate::base::slab::Key;
 
 use super::http::RenderJob;
+use crate::server::io::work::{AppliedWrite, LargeRequest};
 use crate::server::io::{Job, Work};
 
 /// The purpose of a job, which determines where its result goes.
 pub(in crate::server) enum JobPurpose {
     /// A call.
     Call(CallId),
+    /// Parsing a call's request. Holds the request of an RPC, which is parsed on the event loop if the pool is full: a
+    /// refusal must say whether an earlier attempt may have been applied, and only the body tells.
+    Parse(CallId, Option<LargeRequest>),
+    /// Building the reply to a call's write.
+    Finish(CallId, Arc<AppliedWrite>),
     /// A group of identical parked queries, and the index up to which they have seen every change.
     Group(Key, u64),
     /// A streaming call.
@@ -31,7 +38,7 @@ pub(in crate::server) enum JobPurpose {
 /// The jobs that are on the handler pool.
 #[derive(Default)]
 pub(in crate::server) struct Jobs {
-    wanted: BTreeMap<CallId, JobPurpose>,
+    wanted: BTreeMap<CallId, (JobPurpose, Duration)>,
     last: u64,
 }
 
@@ -40,12 +47,12 @@ impl Jobs {
     pub(in crate::server) fn begin(&mut self, work: Work, caller: Arc<Caller>, ctx: &Ctx, wanted: JobPurpose) -> Job {
         self.last += 1;
         let id = CallId(self.last);
-        self.wanted.insert(id, wanted);
+        self.wanted.insert(id, (wanted, ctx.heartbeat_ttl));
         Job { id, work, caller, ctx: Arc::new(ctx.clone()) }
     }
 
-    /// Removes a finished job and returns its purpose.
-    pub(in crate::server) fn end(&mut self, job: CallId) -> Option<JobPurpose> {
+    /// Removes a finished job and returns its purpose, and the heartbeat TTL that its handler was given.
+    pub(in crate::server) fn end(&mut self, job: CallId) -> Option<(JobPurpose, Duration)> {
         self.wanted.remove(&job)
     }
 }

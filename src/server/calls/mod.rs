@@ -1,9 +1,10 @@
-//! The steps of a call on this server: running its handler, proposing its write, replying and auditing.
+//! The steps of a call on this server: parsing it, running its handler, proposing its write, replying and auditing.
 
 pub(super) mod audit;
 pub(super) mod handlers;
 pub(super) mod http;
 pub(super) mod jobs;
+pub(super) mod parsing;
 pub(super) mod proposing;
 pub(super) mod quotas;
 pub(super) mod reply;

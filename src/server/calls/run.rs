@@ -6,13 +6,29 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use crate::api::Request;
+use crate::api::outcome::Outcome;
+use crate::api::{self, Ctx, Request, replay};
 use crate::state::State;
 
 use crate::server::conns::http_cache::render_response;
+use crate::server::io::work::{AppliedWrite, Attempt};
 use crate::server::io::{Job, JobOutcome, Work};
+use crate::server::tables::parked::Query;
 use crate::server::tasks::reencrypt::reseal;
 use crate::server::tasks::restore::unpack;
+
+impl AppliedWrite {
+    /// Builds the reply.
+    pub(in crate::server) fn reply(&self, state: &State, ctx: &Ctx) -> Outcome {
+        match &self.0 {
+            Attempt::First(finish, resolved) => api::finish(finish, resolved, state, ctx),
+            Attempt::Repeated(Query { method, body, base, caller }, answered) => {
+                let request = Request { method: method.name, body, base: *base, caller, last_run: true };
+                replay::repeat(method, &request, answered, state, ctx)
+            }
+        }
+    }
+}
 
 /// Runs a job against a snapshot of the state.
 ///
@@ -36,6 +52,8 @@ fn run_work(job: &Job, state: &State) -> JobOutcome {
             let request = Request { method: method.name, body, base: *base, caller: &job.caller, last_run: true };
             JobOutcome::Streaming((method.run)(&request, state, &job.ctx))
         }
+        Work::Parse(request) => request.parse(),
+        Work::Finish(write) => JobOutcome::Call(write.reply(state, &job.ctx)),
         Work::Show { view, result } => JobOutcome::Shown(render_response(view, result)),
         Work::Reseal { most } => JobOutcome::Resealed(reseal(*most, state, &job.ctx)),
         Work::Digest { index, state } => JobOutcome::Digested { index: *index, digest: state.table_digests() },

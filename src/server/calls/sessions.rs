@@ -1,11 +1,12 @@
 //! Deduplicates writes in client sessions on the leader: checks a write's sequence number before it runs, and repeats
 //! the reply to one that was already applied.
 
-use crate::api::Request;
-use crate::api::outcome::{Finish, Outcome, Reply, ReplyResult};
+use std::sync::Arc;
+
+use crate::api::outcome::{Finish, Reply, ReplyResult};
 use crate::api::replay::{self, kept};
 use crate::base::id::CallId;
-use crate::base::metric::Id;
+use crate::state::State;
 use crate::state::session::SequenceStatus;
 use crate::state::session::results::StoredResult;
 use crate::wire::body::session::WriteStamp;
@@ -15,7 +16,6 @@ use crate::wire::entry::session::SessionStamp;
 use crate::server::context::{Next, ServerContext};
 use crate::server::forwarding::{OwnSessions, SequenceGrant};
 use crate::server::tables::calls::ActiveCall;
-use crate::server::tables::parked::Query;
 
 pub use crate::server::forwarding::OWN_TTL;
 
@@ -66,12 +66,12 @@ pub(super) fn on_out_of_place(cx: &mut ServerContext<'_>, stamps: &mut OwnSessio
     }
 }
 
-/// Rebuilds the reply to a write that has already been applied.
-pub(in crate::server) fn answer_again(cx: &mut ServerContext<'_>, query: &Query, answered: &StoredResult) -> Outcome {
-    cx.outputs.metrics.count(Id::SessionRepeats);
-    let Query { method, body, base, caller } = query;
-    let request = Request { method: method.name, body, base: *base, caller, last_run: true };
-    replay::repeat(method, &request, answered, &cx.current_state.load(), cx.ctx)
+/// Returns the stored result of a write if another attempt was applied while its handler ran on the pool.
+pub(in crate::server) fn applied_meanwhile(active: &ActiveCall, state: &State) -> Option<Arc<StoredResult>> {
+    match replay::place(active.stamp.as_deref()?, state) {
+        Ok(SequenceStatus::Answered(answered)) => Some(answered),
+        _ => None,
+    }
 }
 
 /// Converts a write's session ID and sequence number to the form stored in its log entry.

@@ -1,14 +1,15 @@
 //! Drives a call from its arrival to its reply.
 //!
-//! A call enters at `on_call` or `on_http`. `route_call` decides which server serves it, `run_call` runs its handler,
-//! and `on_outcome` acts on the handler's result. A write continues in `on_resolved` and `finish` once its entry is
-//! applied. `answer` sends the reply. Between these steps, the state machines return a [`Next`], which `advance_call` carries
-//! out.
+//! A call enters at `on_call` or `on_http`, and a large one is parsed first (`parsing.rs`). `route_call` decides which
+//! server serves it, `run_call` runs its handler, and `on_outcome` acts on the handler's result. A write continues in
+//! `on_resolved` once its entry is applied. `answer` sends the reply. Between these steps, the state machines return a
+//! [`Next`], which `advance_call` carries out.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use crate::api::outcome::{Effect, Finish, Outcome, Reply, ReplyResult, Resolved};
-use crate::api::{self, Access};
+use crate::api::{self, Access, cost};
 use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
@@ -18,6 +19,7 @@ use crate::server::Server;
 use crate::server::calls::handlers::{self, is_heavy};
 use crate::server::calls::http::HttpWork;
 use crate::server::calls::jobs::JobPurpose;
+use crate::server::calls::parsing::SCANNED_BYTES_MAX;
 use crate::server::calls::proposing;
 use crate::server::calls::reply;
 use crate::server::calls::sessions;
@@ -25,6 +27,7 @@ use crate::server::conns::StreamUse;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::{Next, context, space};
 use crate::server::forwarding::{SessionOpenResult, count_node_session};
+use crate::server::io::work::AppliedWrite;
 use crate::server::io::{Output, Work};
 use crate::server::tables::calls::{ExpiredWait, Origin, Phase, Step};
 use crate::server::tables::parked::Query;
@@ -52,9 +55,21 @@ impl Server {
             };
         let Some(caller) = self.conns.caller_of(conn) else { return };
         let origin = Origin::Rpc { conn, stream: call.stream, seq: call.seq };
-        let id = handlers::begin(context!(self, now), origin, method, call.body.into(), call.base, caller);
+        let (body, large) = match call.body.len() {
+            ..=SCANNED_BYTES_MAX => (call.body.into(), None),
+            _ => (Arc::default(), Some(call.body)),
+        };
+        let id = handlers::begin(context!(self, now), origin, method, body, call.base, caller);
         self.conns.set_busy(conn, call.stream, Some(StreamUse::Call(id)));
-        if method.name == "Node.Register"
+        match large {
+            Some(body) => self.parse_rpc(id, body.into()),
+            None => self.admit_call(now, id),
+        }
+    }
+
+    /// Routes a new call, unless it exceeds its address's quota.
+    pub(super) fn admit_call(&mut self, now: Instant, id: CallId) {
+        if self.calls.active(id).is_some_and(|active| active.query.method.name == "Node.Register")
             && let Some(why) = self.quotas.refuse_new_node(context!(self, now), id)
         {
             return self.answer_error(now, id, &why);
@@ -71,12 +86,16 @@ impl Server {
                 self.refresh_gauges();
                 let mut stream_cx = self.stream_context(now).1;
                 stream_cx.http_send(conn, stream_cx.http_metrics(prometheus, pretty), gzip);
+                self.outputs.metrics.set(Id::LongestTurn, 0.0);
             }
-            Some(HttpWork::Call { method, body, view }) => {
+            Some(HttpWork::Call { method, body, view, unparsed }) => {
                 let Some(caller) = self.conns.caller_of(conn) else { return };
                 let id =
                     handlers::begin(context!(self, now), Origin::Http { conn, view }, method, body.into(), 0, caller);
                 self.conns.set_busy(conn, StreamId(0), Some(StreamUse::Call(id)));
+                if let Some(active) = self.calls.active(id) {
+                    active.unparsed = unparsed;
+                }
                 self.route_call(now, id);
             }
             Some(HttpWork::Stream(call)) => self.with_streams(now, |sources, cx| sources.begin_http(cx, conn, call)),
@@ -102,7 +121,7 @@ impl Server {
                 self.effects_for(now, id, effects);
                 self.answer(now, id, None, &result, reply::class_of(&result));
             }
-            Next::Repeat(answered) => self.answer_again(now, id, &answered),
+            Next::Repeat(answered) => self.answer_again(now, id, answered),
             Next::Fail(text) => self.answer_error(now, id, &text),
             Next::FailAs(text, class) => self.answer(now, id, None, &ReplyResult::Error(text), class),
         }
@@ -110,7 +129,7 @@ impl Server {
 
     /// Decides which server serves a call, then runs, forwards, holds or refuses it.
     pub(super) fn route_call(&mut self, now: Instant, id: CallId) {
-        if self.settings.is_relay() && self.intercept_relay_call(now, id) {
+        if self.intercept_unparsed(now, id) || (self.settings.is_relay() && self.intercept_relay_call(now, id)) {
             return;
         }
         if let Some(active) = self.calls.active(id) {
@@ -128,8 +147,11 @@ impl Server {
         }
     }
 
-    /// Runs a call's handler: light ones now, heavy ones on the pool.
+    /// Runs a call's handler: now if its work is small, and otherwise on the pool.
     pub(super) fn run_call(&mut self, now: Instant, id: CallId) {
+        if self.intercept_unparsed(now, id) {
+            return;
+        }
         let (seen, decided_at) = (self.notified_index, self.current_state.load().api_index().0);
         self.calls.enter(id, Step::Running { seen });
         let Some(active) = self.calls.active(id) else { return };
@@ -141,7 +163,10 @@ impl Server {
             return self.advance_call(now, id, next);
         }
         let heavy = is_heavy(&self.current_state, &query);
-        if heavy && let Some(park) = self.calls.active(id).and_then(|active| self.parking.park_like_twin(active)) {
+        if heavy
+            && query.method.access != Access::Write
+            && let Some(park) = self.calls.active(id).and_then(|active| self.parking.park_like_twin(active))
+        {
             return self.park(now, id, park);
         }
         if matches!(query.method.access, Access::Read | Access::AnyServer) && !last_run {
@@ -149,7 +174,7 @@ impl Server {
         }
         self.ctx.stamp = self.calls.active(id).and_then(|active| active.stamp.clone());
         if heavy {
-            self.run_heavy(query, last_run, JobPurpose::Call(id));
+            self.run_heavy(now, query, last_run, JobPurpose::Call(id));
             self.ctx.stamp = None;
         } else {
             let outcome = self.run_light(now, &query, last_run);
@@ -159,15 +184,15 @@ impl Server {
     }
 
     /// Answers a write that has already been applied with its original result.
-    fn answer_again(&mut self, now: Instant, id: CallId, answered: &StoredResult) {
+    fn answer_again(&mut self, now: Instant, id: CallId, answered: Arc<StoredResult>) {
         let Some(active) = self.calls.active(id) else { return };
         active.is_replayed = true;
-        let (query, stamp) = (active.query.clone(), active.stamp.clone());
-        self.refresh_ctx(query.method.heartbeat);
-        self.ctx.stamp = stamp;
-        let outcome = sessions::answer_again(context!(self, now), &query, answered);
-        self.ctx.stamp = None;
-        self.on_outcome(now, id, outcome);
+        let query = active.query.clone();
+        self.outputs.metrics.count(Id::SessionRepeats);
+        // The handler may have to run again. A heartbeat's reply is small, whatever its request is.
+        let is_small = query.method.heartbeat
+            || (!is_heavy(&self.current_state, &query) && cost::is_small_result(&answered.result));
+        self.reply_to_write(now, id, AppliedWrite::repeated(query, answered), is_small);
     }
 
     /// Acts on a handler's outcome: replies, or starts the wait or write that the handler asked for.
@@ -216,7 +241,10 @@ impl Server {
         }
         match self.writes.settle(id) {
             None => match proposing::settle(context!(self, now), &mut self.forwarding.stamps, id, resolution) {
-                ControlFlow::Continue((finish, resolved)) => self.finish(now, id, &finish, &resolved),
+                ControlFlow::Continue((finish, resolved)) => {
+                    let is_small = cost::is_small_finish(&finish, &resolved);
+                    self.reply_to_write(now, id, AppliedWrite::first(finish, resolved), is_small);
+                }
                 ControlFlow::Break(next) => self.advance_call(now, id, next),
             },
             Some(OwnProposal::Task(purpose)) => self.drive_tasks(now, tasks::Input::Settled(purpose, &resolution)),

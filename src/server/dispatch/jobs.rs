@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use log::Level;
 
-use crate::api::outcome::{Outcome, ReplyResult, StreamOutcome};
+use crate::api::outcome::{Finish, Outcome, ReplyResult, StreamOutcome};
+use crate::api::var::write::queue_if_held;
 use crate::api::{Caller, RaftStatus};
 use crate::base::id::CallId;
 use crate::base::metric::Id;
@@ -14,12 +15,16 @@ use crate::server::Server;
 use crate::server::calls::audit;
 use crate::server::calls::handlers::{self, own_caller};
 use crate::server::calls::jobs::JobPurpose;
-use crate::server::context::context;
+use crate::server::calls::sessions;
+use crate::server::context::{Next, context};
+use crate::server::io::work::AppliedWrite;
 use crate::server::io::{JobOutcome, Output, Work};
 use crate::server::report::stats;
+use crate::server::tables::calls::Step;
 use crate::server::tables::parked::Query;
 use crate::server::tasks;
 use crate::wire::body::node_call::NodeSpecificRequest;
+use crate::wire::class::OUTCOME_UNKNOWN;
 use crate::wire::msgpack::Msg;
 
 impl Server {
@@ -89,10 +94,55 @@ impl Server {
         handlers::run_light(context!(self, now), query, last_run)
     }
 
-    pub(super) fn run_heavy(&mut self, query: Query, last_run: bool, wanted: JobPurpose) {
+    pub(super) fn run_heavy(&mut self, now: Instant, query: Query, last_run: bool, wanted: JobPurpose) {
         self.refresh_ctx(query.method.heartbeat);
+        self.add_loop_info(now, &query);
         let work = Work::Call { method: query.method, body: query.body, base: query.base, last_run };
         self.submit_job(work, query.caller, wanted);
+    }
+
+    /// Builds the reply to a write that has been applied: now if that `is_small`, and otherwise on the pool.
+    pub(super) fn reply_to_write(&mut self, now: Instant, id: CallId, write: AppliedWrite, is_small: bool) {
+        if is_small {
+            return self.reply_to_write_here(now, id, &write);
+        }
+        let Some(caller) = self.prepare_reply(id) else { return };
+        self.calls.enter(id, Step::Running { seen: 0 });
+        let write = Arc::new(write);
+        self.submit_job(Work::Finish(Arc::clone(&write)), caller, JobPurpose::Finish(id, write));
+        self.ctx.stamp = None;
+    }
+
+    fn reply_to_write_here(&mut self, now: Instant, id: CallId, write: &AppliedWrite) {
+        if self.prepare_reply(id).is_some() {
+            let outcome = write.reply(&self.current_state.load(), &self.ctx);
+            self.ctx.stamp = None;
+            self.on_outcome(now, id, outcome);
+        }
+    }
+
+    /// Sets the handler context for the reply to a call's write. Returns the caller, or `None` if the call is gone.
+    fn prepare_reply(&mut self, id: CallId) -> Option<Arc<Caller>> {
+        let active = self.calls.active(id)?;
+        let (heartbeat, caller) = (active.query.method.heartbeat, Arc::clone(&active.query.caller));
+        self.ctx.stamp = active.stamp.clone().filter(|_| active.is_replayed);
+        self.refresh_ctx(heartbeat);
+        Some(caller)
+    }
+
+    /// Acts on the outcome of a handler that ran on the pool, against a state that may have changed since.
+    fn on_late_outcome(&mut self, now: Instant, id: CallId, outcome: Outcome) {
+        let Some(active) = self.calls.active(id) else { return };
+        let state = self.current_state.load_full();
+        if let Some(answered) = sessions::applied_meanwhile(active, &state) {
+            return self.advance_call(now, id, Next::Repeat(answered));
+        }
+        // A caller whose lock was taken meanwhile must queue, or it could overtake those that wait.
+        let queue = match &outcome {
+            Outcome::Propose { finish: Finish::VarApply(write), .. } => queue_if_held(write, &state),
+            _ => None,
+        };
+        self.on_outcome(now, id, queue.map_or(outcome, Outcome::Queue));
     }
 
     /// Submits the server's own work, which has no caller, to the handler pool.
@@ -109,9 +159,20 @@ impl Server {
 
     /// Dispatches the outcome of a finished job according to its purpose.
     pub(super) fn on_job_done(&mut self, now: Instant, job: CallId, outcome: JobOutcome) {
-        let Some(wanted) = self.jobs.end(job) else { return };
+        let Some((wanted, heartbeat_ttl)) = self.jobs.end(job) else { return };
+        // A node's timer must be set to the TTL that its reply names.
+        self.ctx.heartbeat_ttl = heartbeat_ttl;
+        let outcome = match (&wanted, outcome) {
+            (JobPurpose::Parse(_, Some(request)), JobOutcome::Overloaded) => request.parse(),
+            (_, outcome) => outcome,
+        };
         match (wanted, outcome) {
-            (JobPurpose::Call(id), JobOutcome::Call(outcome)) => self.on_outcome(now, id, outcome),
+            (JobPurpose::Call(id), JobOutcome::Call(outcome)) => self.on_late_outcome(now, id, outcome),
+            (JobPurpose::Parse(id, _), JobOutcome::Parsed(parsed)) => self.on_parsed(now, id, *parsed),
+            (JobPurpose::Parse(id, _), JobOutcome::Shown(reply)) => self.on_malformed(now, id, reply),
+            (JobPurpose::Finish(id, _), JobOutcome::Call(outcome)) => self.on_outcome(now, id, outcome),
+            // The write has taken effect, so it must not fail as overloaded.
+            (JobPurpose::Finish(id, write), JobOutcome::Overloaded) => self.reply_to_write_here(now, id, &write),
             (JobPurpose::Group(group, seen), JobOutcome::Call(outcome)) => {
                 self.on_group_outcome(now, group, seen, outcome)
             }
@@ -148,7 +209,8 @@ impl Server {
 
     fn fail_job(&mut self, now: Instant, wanted: JobPurpose, text: &str) {
         match wanted {
-            JobPurpose::Call(id) => self.answer_error(now, id, text),
+            JobPurpose::Call(id) | JobPurpose::Parse(id, _) => self.answer_error(now, id, text),
+            JobPurpose::Finish(id, _) => self.answer_error(now, id, &format!("{OUTCOME_UNKNOWN}: {text}")),
             JobPurpose::Group(group, _) => {
                 self.parking.resolve(&mut self.outputs, group, ReplyResult::Error(text.to_owned()))
             }

@@ -14,6 +14,7 @@ mod health;
 mod jobs;
 mod outbound;
 mod parked;
+mod parsing;
 mod relay;
 mod relay_commands;
 mod restore;

@@ -58,7 +58,7 @@ impl Server {
         self.outputs.metrics.count(Id::RpcQuery);
         let seen = self.notified_index;
         if is_heavy(&self.current_state, &query) {
-            self.run_heavy(query, false, JobPurpose::Group(group, seen));
+            self.run_heavy(now, query, false, JobPurpose::Group(group, seen));
         } else {
             let outcome = self.run_light(now, &query, false);
             self.on_group_outcome(now, group, seen, outcome);

@@ -6,6 +6,7 @@ use crate::base::time::Instant;
 use crate::conn::Refusal;
 use crate::server::Server;
 use crate::server::calls::audit;
+use crate::server::calls::parsing::SCANNED_BYTES_MAX;
 use crate::server::context::{Next, context};
 use crate::server::io::Relay;
 use crate::server::relay::authorization::{self, Verdict};
@@ -21,7 +22,11 @@ impl Server {
     pub(super) fn intercept_relay_call(&mut self, now: Instant, id: CallId) -> bool {
         let active = self.calls.active(id).filter(|active| active.command.is_none());
         let Some(request) = active.and_then(|active| RelayRequest::of(active.query.method.name)) else { return false };
-        if let Some(verdict) = authorization::begin(context!(self, now), id, request) {
+        // These calls are decoded on the event loop. None needs a large body, but a ping may be padded to test a link.
+        if self.calls.active(id).is_some_and(|active| active.query.body.len() > SCANNED_BYTES_MAX) {
+            let text = format!("RPC Error:: 400,a command to a relay is limited to {SCANNED_BYTES_MAX} bytes");
+            self.advance_call(now, id, if request == RelayRequest::Ping { Next::Run } else { Next::Fail(text) });
+        } else if let Some(verdict) = authorization::begin(context!(self, now), id, request) {
             self.on_verdict(now, id, verdict);
         }
         true

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod settings;
+pub(super) mod work;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use crate::wire::raft::KeyFile;
 pub use self::cluster::ClusterOutput;
 pub use self::settings::{ClusterSecrets, Relay, Settings, Token};
 
+use self::work::{AppliedWrite, LargeRequest, ParsedRequest};
 use super::tasks::backups::{BackupReport, BackupRequest};
 use super::tasks::reencrypt::ReencryptedBatch;
 use super::tasks::restore::Unpacked;
@@ -293,6 +295,10 @@ pub enum Work {
         /// Offset of the argument in its stream.
         base: u64,
     },
+    /// Parses a large request, so that it can be routed.
+    Parse(LargeRequest),
+    /// Builds the large reply to a write that has been applied.
+    Finish(Arc<AppliedWrite>),
     /// Renders the large reply of a call as an HTTP response, and compresses it.
     Show {
         /// The view that renders the reply.
@@ -322,8 +328,10 @@ pub enum Work {
 /// The result of a job.
 #[derive(Clone, Debug, PartialEq)]
 pub enum JobOutcome {
-    /// Result of [`Work::Show`].
+    /// Result of [`Work::Show`], and of [`Work::Parse`] for a malformed HTTP request.
     Shown(HttpReply),
+    /// Result of [`Work::Parse`].
+    Parsed(Box<ParsedRequest>),
     /// Result of a call, or of the second half of a write.
     Call(Outcome),
     /// Result of a streaming call.

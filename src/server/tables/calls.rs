@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::api::audit::Extract;
 use crate::api::http::RenderOptions;
 use crate::api::outcome::Finish;
 use crate::base::id::{CallId, ConnId, Index, StreamId};
@@ -18,6 +19,7 @@ use crate::state::ApplyResult;
 use crate::state::var::VarOutcome;
 use crate::wire::body::query::{RouteFields, route_fields};
 use crate::wire::body::session::WriteStamp;
+use crate::wire::http::HttpRequest;
 
 use super::parked::{GroupPosition, Query};
 
@@ -46,6 +48,10 @@ pub(in crate::server) struct ActiveCall {
     pub(in crate::server) fields: RouteFields,
     pub(in crate::server) since: Instant,
     pub(in crate::server) last_run: bool,
+    /// A large HTTP request whose token has yet to be checked. Until it is parsed, `query` is only its outline.
+    pub(in crate::server) unparsed: Option<Box<HttpRequest>>,
+    /// The details of a large request for the audit log.
+    pub(in crate::server) audit: Option<Box<Extract>>,
     step: Step,
     /// The lock that the call is queued for, if any.
     pub(in crate::server) lock_wait: Option<Box<LockWait>>,
@@ -113,7 +119,7 @@ impl ActiveCall {
         }
     }
 
-    fn new(since: Instant, query: Query, fields: RouteFields) -> ActiveCall {
+    pub(in crate::server) fn new(since: Instant, query: Query, fields: RouteFields) -> ActiveCall {
         let step = Step::Running { seen: 0 };
         let stamp = fields.stamp.clone().filter(|_| query.method.takes_stamp());
         ActiveCall {
@@ -121,6 +127,8 @@ impl ActiveCall {
             fields,
             since,
             last_run: false,
+            unparsed: None,
+            audit: None,
             step,
             lock_wait: None,
             decided_at: 0,
@@ -334,6 +342,13 @@ impl Calls {
                 elsewhere.deadline = deadline;
             }
         });
+    }
+
+    /// Sets the rendering of the reply to an HTTP call.
+    pub(in crate::server) fn set_view(&mut self, id: CallId, new: RenderOptions) {
+        if let Some(Call { origin: Origin::Http { view, .. }, .. }) = self.table.get_mut(id.0) {
+            *view = new;
+        }
     }
 
     /// Marks a call as parked at the given position in its group.

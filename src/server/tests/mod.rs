@@ -3,6 +3,8 @@
 mod events;
 mod health;
 mod http;
+mod large_bodies;
+mod large_calls;
 mod locks;
 mod machines;
 mod moves;
@@ -12,4 +14,5 @@ mod relay;
 mod relay_commands;
 mod restores;
 pub(super) mod rig;
+mod routes;
 mod sessions;

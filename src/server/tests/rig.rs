@@ -10,7 +10,7 @@ use crate::consensus::{LEASE_FOR_EVER, Leadership, Notice, Proposal, Resolution}
 use crate::server::Server;
 use crate::server::calls::run::run_job;
 use crate::server::io::ClusterOutput;
-use crate::server::io::{Input, JobOutcome, Listener, Output, Settings};
+use crate::server::io::{Input, Job, JobOutcome, Listener, Output, Settings};
 use crate::state::State;
 use crate::wire::body::node_call::{NodeArgument, NodeRegisterRequest};
 use crate::wire::body::query::WriteRequest;
@@ -83,6 +83,8 @@ pub(in crate::server) struct Rig {
     pub(in crate::server) conns: u64,
     /// Jobs are run at once.
     pub(in crate::server) runs: bool,
+    /// Jobs that wait for [`Rig::run_jobs`], if they are not run at once.
+    pub(super) held_jobs: Option<Vec<Job>>,
     /// A peer that takes no bytes.
     pub(super) deaf: Option<ConnId>,
     /// Time by which the timestamps of new entries are behind the server's clock.
@@ -131,6 +133,7 @@ impl Rig {
             heard: BTreeMap::new(),
             conns: 0,
             runs: true,
+            held_jobs: None,
             deaf: None,
             log_lag: Duration::ZERO,
         };
@@ -168,6 +171,10 @@ impl Rig {
     fn perform(&mut self, output: Output) -> Vec<Input<'static>> {
         match output {
             Output::Propose(proposals) => vec![Input::Notices(self.propose(proposals))],
+            Output::Run(job) if self.held_jobs.is_some() => {
+                self.held_jobs.get_or_insert_default().push(job);
+                Vec::new()
+            }
             Output::Run(job) if self.runs => {
                 vec![Input::Ran { job: job.id, outcome: run_job(&job, &self.root.load()) }]
             }
@@ -205,6 +212,16 @@ impl Rig {
             }
             _ => Vec::new(),
         }
+    }
+
+    /// Runs the held jobs, and returns them. The jobs that follow from them are held.
+    pub(super) fn run_jobs(&mut self) -> Vec<Job> {
+        let jobs = self.held_jobs.replace(Vec::new()).unwrap_or_default();
+        for job in &jobs {
+            let outcome = run_job(job, &self.root.load());
+            self.feed(Input::Ran { job: job.id, outcome });
+        }
+        jobs
     }
 
     /// Commits and applies the waiting proposals.

@@ -114,7 +114,9 @@ fn extensions_and_trailers_follow_their_grammar() {
     for text in [";a", ";a=b;c", " \t; a = b ;c", r#";a="b; \"c\\";d="""#] {
         assert!(extended(text), "{text:?}");
     }
-    for text in [" junk", " 1", " ", ";", ";a ", ";a b", ";=b", ";a=", ";a=\"b", ";a=\"b\"c", ";a\0", ";a=\"\\\0\"", ";é"] {
+    for text in
+        [" junk", " 1", " ", ";", ";a ", ";a b", ";=b", ";a=", ";a=\"b", ";a=\"b\"c", ";a\0", ";a=\"\\\0\"", ";é"]
+    {
         assert!(!extended(text), "{text:?}");
     }
     let trailed = |text: &str| is_read(format!("1\r\na\r\n0\r\n{text}\r\n\r\n"));

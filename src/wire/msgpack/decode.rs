@@ -8,7 +8,7 @@ use rmp::decode::bytes::BytesReadError;
 use rmp::decode::{self, Bytes, NumValueReadError};
 
 use super::scan::{leaves, shape};
-use super::{DecodeError, Result};
+use super::{DecodeError, OVER_BUDGET, Result};
 
 /// The type of a msgpack value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ impl<'a> Decoder<'a> {
     /// # Errors
     /// The budget set by [`Decoder::within_own_size`] is exceeded.
     pub fn charge(&mut self, bytes: usize) -> Result<()> {
-        self.memory = self.memory.checked_sub(bytes).ok_or_else(|| self.error("too many elements"))?;
+        self.memory = self.memory.checked_sub(bytes).ok_or_else(|| self.error(OVER_BUDGET))?;
         Ok(())
     }
 
@@ -377,9 +377,10 @@ impl<'a> Decoder<'a> {
         if count == 1 { Ok(()) } else { self.raw().map(|_| ()) }
     }
 
-    fn pass(&mut self) -> Result<()> {
+    /// Skips the next value, and returns the number of values that it consists of, keys and containers included.
+    pub(crate) fn pass(&mut self) -> Result<u64> {
         // Only the number of outstanding values matters, not the container that each belongs to.
-        let mut owed: u64 = 1;
+        let (mut owed, mut values): (u64, u64) = (1, 1);
         while owed > 0 {
             let shape = shape(self.rest()).map_err(|what| self.error(what))?;
             let shape = shape.ok_or_else(|| self.error("unexpected EOF"))?;
@@ -388,12 +389,13 @@ impl<'a> Decoder<'a> {
             if owed > self.rest().len() as u64 {
                 return Err(self.error("unexpected EOF"));
             }
+            values += shape.children;
             // Leave a byte for each outstanding value, so that the check above reports truncation at the right offset.
             let safe = self.bytes.len().saturating_sub(usize::try_from(owed).unwrap_or(usize::MAX));
             let (end, count) = leaves(&self.bytes[..safe], self.pos, owed);
             (self.pos, owed) = (end, owed - count);
         }
-        Ok(())
+        Ok(values)
     }
 }
 

@@ -81,7 +81,9 @@ fn http_requests_do_not_depend_on_their_split() {
     let samples = [
         format!("\r\n\n{get}HEAD http://a:1/ HTTP/1.0\nConnection: keep-alive\n\n{get}"),
         format!("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\nExpect: 100-continue\r\n\r\nabc{get}"),
-        format!("PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n2 ;x=\"y\"\r\nab\r\n0\r\nT: v\r\n\r\n{get}"),
+        format!(
+            "PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n2 ;x=\"y\"\r\nab\r\n0\r\nT: v\r\n\r\n{get}"
+        ),
         format!("{}{get}", "\r\n".repeat(44)),
         format!("{get}GET / HTTP/1.1\r\nHost: a\r\nA: {}\r\n\r\n", "b".repeat(88)),
     ];

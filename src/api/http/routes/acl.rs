@@ -50,7 +50,7 @@ fn bootstrap(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
     let mut arguments = AclBootstrapRequest::default();
     if !ask.request.body.is_empty() {
-        arguments = ask.body_or("failed to decode request body: ", shapes::BOOTSTRAP)?;
+        arguments = ask.body_or("ACL.Bootstrap", "failed to decode request body: ", shapes::BOOTSTRAP)?;
     }
     arguments.write = ask.write();
     ask.call("ACL.Bootstrap", &arguments, Rendering::TokenWritten)
@@ -77,7 +77,7 @@ fn policy(ask: &RouteRequest<'_>) -> PlanResult {
             ask.call("ACL.GetPolicy", &AclPolicySpecificRequest { name, query: ask.read()? }, shown)
         }
         "PUT" | "POST" => {
-            let policy: AclPolicy = ask.body(shapes::POLICY)?;
+            let policy: AclPolicy = ask.body("ACL.UpsertPolicies", shapes::POLICY)?;
             if policy.name != name {
                 return Err(refusal(400, "ACL policy name does not match request path"));
             }
@@ -104,7 +104,7 @@ fn new_token(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 fn put_token(ask: &RouteRequest<'_>, accessor: &str) -> PlanResult {
-    let mut token: AclToken = ask.body(shapes::TOKEN)?;
+    let mut token: AclToken = ask.body("ACL.UpsertTokens", shapes::TOKEN)?;
     if !accessor.is_empty() && token.accessor_id != accessor {
         return Err(refusal(400, "ACL token accessor does not match request path"));
     }
@@ -149,7 +149,7 @@ fn one_time_token(ask: &RouteRequest<'_>) -> PlanResult {
 
 fn exchange(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let mut arguments: OneTimeTokenExchangeRequest = ask.body(shapes::EXCHANGE)?;
+    let mut arguments: OneTimeTokenExchangeRequest = ask.body("ACL.ExchangeOneTimeToken", shapes::EXCHANGE)?;
     arguments.write = ask.write();
     ask.call("ACL.ExchangeOneTimeToken", &arguments, Rendering::Exchanged)
 }
@@ -165,7 +165,7 @@ fn new_role(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 fn put_role(ask: &RouteRequest<'_>, id: &str) -> PlanResult {
-    let role: AclRole = ask.body(shapes::ROLE)?;
+    let role: AclRole = ask.body("ACL.UpsertRoles", shapes::ROLE)?;
     if !id.is_empty() && role.id != id {
         return Err(refusal(400, "ACL role ID does not match request path"));
     }
@@ -201,7 +201,8 @@ fn role(ask: &RouteRequest<'_>) -> PlanResult {
 
 fn introduction(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let mut arguments: IntroductionTokenRequest = ask.body(shapes::INTRODUCTION)?;
+    let mut arguments: IntroductionTokenRequest =
+        ask.body("ACL.CreateClientIntroductionToken", shapes::INTRODUCTION)?;
     arguments.write = ask.write();
     ask.call("ACL.CreateClientIntroductionToken", &arguments, Rendering::Only(&["JWT"]))
 }
@@ -217,7 +218,7 @@ fn new_namespace(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 fn put_namespace(ask: &RouteRequest<'_>, name: &str) -> PlanResult {
-    let namespace: Namespace = ask.body(shapes::NAMESPACE)?;
+    let namespace: Namespace = ask.body("Namespace.UpsertNamespaces", shapes::NAMESPACE)?;
     if !name.is_empty() && namespace.name != name {
         return Err(refusal(400, "Namespace name does not match request path"));
     }

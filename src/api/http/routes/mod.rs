@@ -14,9 +14,11 @@ mod sessions;
 mod vars;
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 
 use crate::api::{self, UnknownMethod};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
+use crate::wire::body::var::LockBreakRequest;
 use crate::wire::http::HttpRequest;
 use crate::wire::msgpack::Msg;
 
@@ -213,6 +215,8 @@ pub(super) struct RouteRequest<'a> {
     pub(super) parts: Vec<Cow<'a, str>>,
     /// Rendering options; the route sets `kind`.
     pub(super) view: RenderOptions,
+    /// Set if the body must not be read. Receives the outline of the call if the route asks for the body.
+    pub(super) outline: Option<&'a OnceCell<Plan>>,
 }
 
 impl RouteRequest<'_> {
@@ -278,14 +282,24 @@ impl RouteRequest<'_> {
         self.query.write_request(self.request, &self.facts.region)
     }
 
-    /// Decodes the JSON body.
-    pub(super) fn body<T: Msg>(&self, fields: Fields) -> Result<T, Refusal> {
-        self.body_or("", fields)
+    /// Returns the body, which holds arguments for the method `name`. Ends the route if the body must not be read.
+    pub(super) fn raw_body(&self, name: &str) -> Result<&[u8], Refusal> {
+        let Some(outline) = self.outline else { return Ok(&self.request.body) };
+        // The audit log reads `Path` as the name of the object, whatever the method is.
+        let arguments = LockBreakRequest { path: self.part(0).to_owned(), write: self.write() };
+        let call = self.call(name, &arguments, self.view.kind)?;
+        outline.get_or_init(|| call);
+        Err(Refusal::default())
     }
 
-    /// Decodes the JSON body, and prefixes any error text with `what`.
-    pub(super) fn body_or<T: Msg>(&self, what: &str, fields: Fields) -> Result<T, Refusal> {
-        body::decode(fields, &self.request.body).map_err(|error| refusal(400, &format!("{what}{error}")))
+    /// Decodes the JSON body, which holds arguments for the method `name`.
+    pub(super) fn body<T: Msg>(&self, name: &str, fields: Fields) -> Result<T, Refusal> {
+        self.body_or(name, "", fields)
+    }
+
+    /// Like [`RouteRequest::body`], and prefixes any error text with `what`.
+    pub(super) fn body_or<T: Msg>(&self, name: &str, what: &str, fields: Fields) -> Result<T, Refusal> {
+        body::decode(fields, self.raw_body(name)?).map_err(|error| refusal(400, &format!("{what}{error}")))
     }
 
     /// Plans a call of the named method.

@@ -86,7 +86,7 @@ fn allocations(ask: &RouteRequest<'_>) -> PlanResult {
 
 fn drain(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let body: DrainBody = ask.body(shapes::DRAIN)?;
+    let body: DrainBody = ask.body("Node.UpdateDrain", shapes::DRAIN)?;
     let drain_strategy = body.drain_spec.map(|spec| DrainStrategy {
         deadline: spec.deadline,
         ignore_system_jobs: spec.ignore_system_jobs,
@@ -106,7 +106,7 @@ fn drain(ask: &RouteRequest<'_>) -> PlanResult {
 
 fn eligibility(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let mut arguments: NodeUpdateEligibilityRequest = ask.body(shapes::ELIGIBILITY)?;
+    let mut arguments: NodeUpdateEligibilityRequest = ask.body("Node.UpdateEligibility", shapes::ELIGIBILITY)?;
     if arguments.node_id.is_empty() {
         arguments.node_id = ask.part(0).to_owned();
     }
@@ -145,7 +145,7 @@ fn metadata(ask: &RouteRequest<'_>) -> PlanResult {
     match ask.method() {
         "GET" => ask.call("NodeMeta.Read", &of_node(ask, &wanted_node(ask, "")?)?, METADATA),
         "PUT" | "POST" => {
-            let mut arguments: NodeMetaApplyRequest = ask.body(shapes::NODE_META)?;
+            let mut arguments: NodeMetaApplyRequest = ask.body("NodeMeta.Apply", shapes::NODE_META)?;
             arguments.node_id = wanted_node(ask, &arguments.node_id)?;
             arguments.query = ask.read()?;
             ask.call("NodeMeta.Apply", &arguments, METADATA)
@@ -164,7 +164,7 @@ fn renew_identity(ask: &RouteRequest<'_>) -> PlanResult {
     let in_body = if ask.request.body.is_empty() {
         String::new()
     } else {
-        ask.body::<NodeSpecificRequest>(shapes::NODE_ONLY)?.node_id
+        ask.body::<NodeSpecificRequest>("NodeIdentity.Renew", shapes::NODE_ONLY)?.node_id
     };
     ask.call("NodeIdentity.Renew", &of_node(ask, &wanted_node(ask, &in_body)?)?, Rendering::OfNode(&[]))
 }
@@ -210,7 +210,7 @@ fn pool(ask: &RouteRequest<'_>) -> PlanResult {
 }
 
 fn put_pool(ask: &RouteRequest<'_>, name: &str) -> PlanResult {
-    let pool: NodePool = ask.body(shapes::NODE_POOL)?;
+    let pool: NodePool = ask.body("NodePool.UpsertNodePools", shapes::NODE_POOL)?;
     if !name.is_empty() && pool.name != name {
         return Err(refusal(400, "Node pool name does not match request path"));
     }

@@ -115,7 +115,11 @@ fn autopilot(ask: &RouteRequest<'_>) -> PlanResult {
             ask.call("Operator.AutopilotGetConfiguration", &arguments, Rendering::Autopilot)
         }
         "PUT" => {
-            let mut config: AutopilotConfig = ask.body_or("Error parsing autopilot config: ", shapes::AUTOPILOT)?;
+            let mut config: AutopilotConfig = ask.body_or(
+                "Operator.AutopilotSetConfiguration",
+                "Error parsing autopilot config: ",
+                shapes::AUTOPILOT,
+            )?;
             let cas = ask.query.guard("cas", "Error parsing cas value")?;
             if let Some(index) = cas {
                 config.modify_index = index;
@@ -145,8 +149,11 @@ fn scheduler(ask: &RouteRequest<'_>) -> PlanResult {
             ask.call("Operator.SchedulerGetConfiguration", &arguments, Rendering::Whole(MetaHeaders::Read))
         }
         "PUT" | "POST" => {
-            let mut config: SchedulerConfiguration =
-                ask.body_or("Error parsing scheduler config: ", shapes::SCHEDULER)?;
+            let mut config: SchedulerConfiguration = ask.body_or(
+                "Operator.SchedulerSetConfiguration",
+                "Error parsing scheduler config: ",
+                shapes::SCHEDULER,
+            )?;
             let cas = ask.query.guard("cas", "Error parsing cas value")?;
             if let Some(index) = cas {
                 config.modify_index = index;

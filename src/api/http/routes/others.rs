@@ -48,7 +48,7 @@ pub(super) static PAGE: Route = Route { pattern: "", plan: page };
 
 fn search(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let body: SearchBody = ask.body(shapes::SEARCH)?;
+    let body: SearchBody = ask.body("Search.PrefixSearch", shapes::SEARCH)?;
     let mut query = ask.read()?;
     // Query parameters override the body.
     for (name, given, field) in [

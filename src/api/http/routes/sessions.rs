@@ -16,7 +16,11 @@ use crate::api::http::shapes;
 /// PUT `/v1/holdfast/session`. The body and all its fields are optional.
 pub(super) fn open(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let body = if ask.request.body.is_empty() { SessionOpenRequest::default() } else { ask.body(shapes::SESSION)? };
+    let body = if ask.request.body.is_empty() {
+        SessionOpenRequest::default()
+    } else {
+        ask.body("Session.Open", shapes::SESSION)?
+    };
     ask.call("Session.Open", &SessionOpenRequest { write: ask.write(), ..body }, Rendering::Session)
 }
 

@@ -51,7 +51,7 @@ fn put(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
     if operation == Some("lock-renew") && operations.next().is_none() {
         return renew(ask, path);
     }
-    let mut var: Variable = ask.body(shapes::VARIABLE)?;
+    let mut var: Variable = ask.body("Variables.Apply", shapes::VARIABLE)?;
     if operations.next().is_some() || (operation == Some("lock-renew")) {
         return Err(refusal(400, "multiple lock operations"));
     }
@@ -84,7 +84,7 @@ fn put(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
 }
 
 fn renew(ask: &RouteRequest<'_>, path: &str) -> PlanResult {
-    let body: RenewBody = ask.body(shapes::VARIABLE)?;
+    let body: RenewBody = ask.body("Variables.RenewLock", shapes::VARIABLE)?;
     if check_index(ask)?.is_some() {
         return Err(refusal(400, "CAS can't be used with lock operations"));
     }
@@ -128,7 +128,7 @@ fn fence(ask: &RouteRequest<'_>) -> Result<u64, Refusal> {
 /// PUT `/v1/holdfast/txn` (R8.29).
 pub(in crate::api::http) fn txn(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    let ops = read_body(&ask.request.body).map_err(|text| refusal(400, &text))?;
+    let ops = read_body(ask.raw_body("Holdfast.VariablesTxn")?).map_err(|text| refusal(400, &text))?;
     ask.call("Holdfast.VariablesTxn", &TxnRequest { ops, write: ask.write() }, Rendering::Txn)
 }
 

@@ -200,7 +200,7 @@ fn errors_get_the_status_that_clients_expect() {
             400,
             "Filter expression cannot be used with other filter parameters",
         ),
-        ("rpc error: variable doesn't exist", 500, "rpc error: variable doesn't exist"),
+        ("rpc error: variable doesn't exist", 404, "rpc error: variable doesn't exist"),
         ("No path to region", 500, "No path to region"),
         ("Permission denied to all", 500, "Permission denied to all"),
         ("RPC Error:: 99999,x", 500, "RPC Error:: 99999,x"),
@@ -387,7 +387,7 @@ fn what_has_no_shape_is_kept_as_it_is() {
 fn lists_of_very_many_tiny_values_are_refused() {
     let many = format!("{{\"Policies\":[{}\"\"]}}", "\"\",".repeat(1_000_000));
     let error = decode::<crate::wire::body::acl::AclToken>(shapes::TOKEN, many.as_bytes()).unwrap_err();
-    assert!(error.contains("too many elements"), "{error}");
+    assert!(error.starts_with("too many items: "), "{error}");
 }
 
 #[test]

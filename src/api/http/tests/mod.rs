@@ -240,6 +240,20 @@ fn every_method_that_http_has_a_path_for_is_called_by_some_request() {
     assert!(odd.is_empty(), "{odd:?}");
 }
 
+#[test]
+fn a_route_names_its_method_without_reading_its_body() {
+    let visitors = Arc::new(OriginPolicy { acl_enabled: true, ..OriginPolicy::default() });
+    let facts = HttpInfo { region: Arc::from("west"), visitors, is_loopback: true, ui: true, fronts_nomad: false };
+    let mut deferred = 0;
+    for (line, body, method, _) in ALL_CALLS.iter().copied().flatten() {
+        let (plan, needs_body) = plan_without_body(&request(line, if body.is_empty() { "" } else { "[" }), &facts);
+        let (name, arguments) = called(&plan);
+        assert_eq!((name, &arguments["AuthToken"]), (*method, &Value::from("secret")), "{line}");
+        deferred += usize::from(needs_body);
+    }
+    assert!(deferred >= 19, "{deferred}");
+}
+
 /// Any reply is either rendered or refused, without a panic: it may come from another server.
 fn every_view() -> Vec<RenderOptions> {
     let rows = ALL_CALLS.iter().copied().flatten();

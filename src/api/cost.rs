@@ -1,0 +1,100 @@
+//! Decides whether work is small enough for the event loop. All other work runs on the handler pool.
+//!
+//! The limits keep one call below about a millisecond. `tests/bench/turns` measures the result.
+
+use std::collections::BTreeMap;
+
+use crate::state::node::Node;
+use crate::state::var::VarOutcome;
+use crate::state::{ApplyResult, State};
+use crate::wire::body::query::has_filter;
+use crate::wire::patch::text_at;
+
+use super::outcome::{Finish, Resolved};
+use super::{Method, Weight};
+
+/// Largest request body that is decoded on the event loop, in bytes of JSON or msgpack.
+pub(crate) const SMALL_BODY_BYTES: usize = 16 * 1024;
+
+/// Row count up to which reading the state is faster than handing the work to another thread.
+const SMALL_STATE_ROWS: usize = 64;
+
+/// Most stored data that a handler copies or decrypts on the event loop, in bytes.
+const SMALL_READ_BYTES: usize = 1024 * 1024;
+/// Cost of an entry of a stored map, and of a byte of a policy's rules, in copied bytes.
+const ENTRY_COST: usize = 256;
+const RULES_COST: usize = 16;
+
+/// Most tokens or roles that the reply to a write lists if it is built on the event loop.
+const SMALL_WRITTEN_ROWS: usize = 8;
+
+/// Whether a handler may run on the event loop: its request is small, and so is the data that it reads.
+///
+/// A filter is never small, because regular expressions are slow even to parse.
+pub(crate) fn is_small_call(method: &Method, body: &[u8], state: &State) -> bool {
+    if body.len() > SMALL_BODY_BYTES {
+        return false;
+    }
+    match method.weight {
+        // Agents read their own node often, so the size of that node decides rather than the size of the state.
+        Weight::Light if method.name == "Node.GetNode" => {
+            let node = text_at(body, &["NodeID"]).and_then(|id| state.node(id));
+            node.is_none_or(|node| node_cost(node) <= SMALL_READ_BYTES)
+        }
+        Weight::Light => true,
+        Weight::Heavy => {
+            state.row_count() <= SMALL_STATE_ROWS && rows_cost(state) <= SMALL_READ_BYTES && !has_filter(body)
+        }
+    }
+}
+
+/// Whether the reply to an applied write may be built on the event loop.
+pub(crate) fn is_small_finish(finish: &Finish, resolved: &Resolved) -> bool {
+    match finish {
+        Finish::AclTokens(ids) | Finish::AclRoles(ids) => ids.len() <= SMALL_WRITTEN_ROWS,
+        _ => is_small_result(&resolved.result),
+    }
+}
+
+/// Whether the conflicting variables of a write, which its reply shows, may be decrypted on the event loop.
+pub(crate) fn is_small_result(result: &ApplyResult) -> bool {
+    let ApplyResult::Vars(outcomes) = result else { return true };
+    let shown = outcomes.iter().filter_map(|outcome| match outcome {
+        VarOutcome::Conflict(Some(var)) => var.sealed.as_ref(),
+        _ => None,
+    });
+    shown.map(|items| items.bytes.0.len()).sum::<usize>() <= SMALL_READ_BYTES
+}
+
+/// Returns the cost of reading all rows whose size only the size of a request limits.
+fn rows_cost(state: &State) -> usize {
+    let nodes = state.nodes_from("").map(|node| node_cost(node));
+    let policies =
+        state.policies_from("").map(|policy| policy.body.rules.len() * RULES_COST + policy.body.job_acl.0.len());
+    let pools = state.node_pools().map(|pool| map_cost(pool.meta.as_ref()) + pool.scheduler_configuration.0.len());
+    let namespaces = state.namespaces_from("").map(|namespace| {
+        let opaque = [
+            &namespace.capabilities,
+            &namespace.node_pool_configuration,
+            &namespace.vault_configuration,
+            &namespace.consul_configuration,
+            &namespace.required_extra_claims,
+            &namespace.optional_extra_claims,
+        ];
+        map_cost(namespace.meta.as_ref()) + namespace.quota.len() + opaque.iter().map(|raw| raw.0.len()).sum::<usize>()
+    });
+    nodes.chain(policies).chain(pools).chain(namespaces).sum()
+}
+
+fn node_cost(node: &Node) -> usize {
+    let texts = [&node.name, &node.datacenter, &node.node_class, &node.http_addr, &node.status_description];
+    let events = node.events.iter().map(|event| event.message.len() + map_cost(event.details.as_ref()));
+    let drain = node.last_drain.as_ref().map_or(0, |drain| map_cost(drain.meta.as_ref()));
+    node.rest.len() + drain + texts.iter().map(|text| text.len()).chain(events).sum::<usize>()
+}
+
+/// Returns the cost of a map, without looking at more entries than it takes to exceed the limit.
+fn map_cost(map: Option<&BTreeMap<String, String>>) -> usize {
+    let entries = map.into_iter().flatten().take(SMALL_READ_BYTES / ENTRY_COST + 1);
+    entries.map(|(name, value)| ENTRY_COST + name.len() + value.len()).sum()
+}

@@ -1,0 +1,63 @@
+//! Drives a large request from its arrival until it can be routed: checks its token, and has the handler pool parse it.
+
+use crate::api::http::HttpInfo;
+use crate::base::id::{CallId, StreamId};
+use crate::base::time::Instant;
+use crate::server::Server;
+use crate::server::calls::jobs::JobPurpose;
+use crate::server::calls::parsing;
+use crate::server::context::context;
+use crate::server::io::Work;
+use crate::server::io::work::{LargeRequest, ParsedRequest};
+use crate::server::tables::calls::{Call, Origin, Step};
+use crate::wire::http::HttpReply;
+
+impl Server {
+    /// Submits the body of an RPC to the handler pool.
+    pub(super) fn parse_rpc(&mut self, id: CallId, body: Vec<u8>) {
+        let Some(query) = self.calls.active(id).map(|active| active.query.clone()) else { return };
+        let request = LargeRequest::rpc(query.method, body, query.base, self.settings.audit);
+        self.submit_job(Work::Parse(request.clone()), query.caller, JobPurpose::Parse(id, Some(request)));
+    }
+
+    /// Takes over a call whose HTTP body has not been parsed. Returns `false` for any other call.
+    pub(super) fn intercept_unparsed(&mut self, now: Instant, id: CallId) -> bool {
+        if self.calls.active(id).is_none_or(|active| active.unparsed.is_none()) {
+            return false;
+        }
+        let known = self.forwarding.known_leader(context!(self, now));
+        match parsing::check_token(context!(self, now), id, known) {
+            Some(next) => self.advance_call(now, id, next),
+            None => self.parse_http(id),
+        }
+        true
+    }
+
+    fn parse_http(&mut self, id: CallId) {
+        self.calls.enter(id, Step::Running { seen: 0 });
+        let Some(&Call { origin: Origin::Http { conn, .. }, .. }) = self.calls.get(id) else { return };
+        let Some(active) = self.calls.active(id) else { return };
+        let (Some(request), caller) = (active.unparsed.take(), active.query.caller.clone()) else { return };
+        let facts = HttpInfo { is_loopback: self.conns.is_plain_loopback(conn), ..self.http.facts.clone() };
+        let work = Work::Parse(LargeRequest::http(*request, facts, self.settings.audit));
+        self.submit_job(work, caller, JobPurpose::Parse(id, None));
+    }
+
+    /// Continues a call whose request has been parsed, unless its caller is gone.
+    pub(super) fn on_parsed(&mut self, now: Instant, id: CallId, parsed: ParsedRequest) {
+        if self.calls.active(id).is_none() {
+            return;
+        }
+        match parsing::adopt(context!(self, now), id, parsed) {
+            Ok(()) => self.admit_call(now, id),
+            Err(text) => self.answer_error(now, id, &text),
+        }
+    }
+
+    /// Ends a call whose HTTP request is malformed, with the response that says so.
+    pub(super) fn on_malformed(&mut self, now: Instant, id: CallId, reply: HttpReply) {
+        let Some(Call { origin: Origin::Http { conn, .. }, .. }) = self.calls.remove(id) else { return };
+        self.conns.set_busy(conn, StreamId(0), None);
+        self.stream_context(now).1.http_send_encoded(conn, reply);
+    }
+}

@@ -76,7 +76,7 @@ fn one_connection_serves_one_request_after_another() {
     assert_eq!((head.status, head.header("content-length")), (405, Some("14")));
     assert_eq!(web.answer().json(), json!(["global"]));
     // Pipelined, they are answered in order; the target may name the authority.
-    let all = ["/v1/regions", "http://test/v1/status/leader?pretty", "/v1/status/peers", "/nothing"];
+    let all = ["/v1/regions", "http://localhost/v1/status/leader?pretty", "/v1/status/peers", "/nothing"];
     web.peer.write(&all.map(|target| request("GET", target, &[], b"")).concat());
     assert_eq!(web.answer().json(), json!(["global"]));
     assert_eq!(web.answer().text(), format!("{:?}\n", daemon.rpc.to_string()));

@@ -486,7 +486,7 @@ fn a_saved_snapshot_comes_back_and_stays() {
         (&bent, "failed to restore from snapshot: "),
     ] {
         let reply = restore(&daemon, bytes);
-        assert_eq!(reply["ErrorCode"], 400, "{reply}");
+        assert_eq!(reply["ErrorCode"], 500, "{reply}");
         assert!(reply["ErrorMsg"].as_str().unwrap().contains(words), "{reply}");
         assert_eq!((algorithm(&daemon), node_ids(&daemon)), (json!("binpack"), 0));
     }

@@ -547,7 +547,7 @@ func nodes(c *called, d *daemon, client *api.Client) {
 			return fmt.Errorf("%+v %w", purged, err)
 		}
 		_, _, err = nodes.Purge(missing, nil)
-		return refused(err, 404, "node not found")
+		return refused(err, 500, "node not found")
 	})
 }
 
@@ -643,7 +643,7 @@ func namespaces(c *called, client *api.Client) {
 		}
 		_, err = all.Register(&api.Namespace{Name: "de v"}, nil)
 		_, _, none := all.Info("none", nil)
-		return errors.Join(refused(err, 400, "invalid name"), refused(none, 404, "amespace not found"))
+		return errors.Join(refused(err, 500, "invalid name"), refused(none, 404, "amespace not found"))
 	})
 	c.ok("Namespaces.Delete", func() error {
 		items := api.VariableItems{"k": "v"}
@@ -652,7 +652,7 @@ func namespaces(c *called, client *api.Client) {
 			return err
 		}
 		_, err := all.Delete("team", nil)
-		if err := refused(err, 400, "has variables"); err != nil {
+		if err := refused(err, 500, "has variables"); err != nil {
 			return err
 		}
 		everywhere, _, err := client.Variables().List(&api.QueryOptions{Namespace: "*", Prefix: "x"})
@@ -667,7 +667,7 @@ func namespaces(c *called, client *api.Client) {
 		}
 		_, err = all.Delete("default", nil)
 		_, gone := all.Delete("team", nil)
-		return errors.Join(refused(err, 400, "can not delete default namespace"), refused(gone, 404, "namespace not found"))
+		return errors.Join(refused(err, 500, "can not delete default namespace"), refused(gone, 500, "namespace not found"))
 	})
 }
 
@@ -684,7 +684,7 @@ func operator(c *called, d *daemon, client *api.Client) {
 	})
 	c.ok("Operator.RaftRemovePeerByID Operator.RaftRemovePeerByAddress Operator.RaftTransferLeadershipByID Operator.RaftTransferLeadershipByAddress", func() error {
 		return errors.Join(
-			refused(op.RaftRemovePeerByID("zz", nil), 400, "was not found in the Raft configuration"),
+			refused(op.RaftRemovePeerByID("zz", nil), 500, "was not found in the Raft configuration"),
 			refused(op.RaftRemovePeerByAddress("127.0.0.1:1", nil), 400, "not supported"),
 			refused(op.RaftRemovePeerByID(id, nil), 400, "it is the only one"),
 			refused(op.RaftTransferLeadershipByID(missing, nil), 400, "was not found in the Raft configuration"),
@@ -763,7 +763,7 @@ func operator(c *called, d *daemon, client *api.Client) {
 		if _, err := op.SnapshotRestore(bytes.NewReader(broken), nil); err == nil {
 			return errors.New("a damaged archive was taken")
 		}
-		if _, err := op.SnapshotRestore(strings.NewReader("garbage"), nil); refused(err, 400, "failed to") != nil {
+		if _, err := op.SnapshotRestore(strings.NewReader("garbage"), nil); refused(err, 500, "failed to") != nil {
 			return fmt.Errorf("garbage: %v", err)
 		}
 		if v, _, err := vars.Read("saved", nil); err != nil || v.Items["k"] != "after" {

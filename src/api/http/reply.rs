@@ -77,41 +77,24 @@ const SUFFIXES: &[(&str, u16)] = &[
     ("Filter expression cannot be used with other filter parameters", 400),
 ];
 
-/// The errors that the request causes but that carry no status, each with its beginning and a later part. Their texts
-/// must stay those of Nomad, which answers them with 500.
-const CALLER_FAULTS: &[(&str, &str, u16)] = &[
-    ("node lookup failed: index error: ", "", 400),
-    ("acl token lookup failed: index error: ", "", 400),
-    ("Invalid namespace ", "", 400),
-    ("invalid scheduling eligibility ", "", 400),
-    ("invalid scheduler algorithm: ", "", 400),
-    ("can not delete default namespace", "", 400),
-    ("deleting node pool ", " is not allowed", 400),
-    ("namespace ", " has variables associated with it in regions: ", 400),
-    ("node pool ", " has nodes in regions: ", 400),
-    ("svPreApply: unexpected VarOp received: ", "", 400),
-    ("can not set node's scheduling eligibility ", "", 400),
-    ("role with name ", " already exists", 400),
-    ("id ", " was not found in the Raft configuration", 400),
-    ("address ", " was not found in the Raft configuration", 400),
-    ("missing lock ID", "", 400),
-    ("fence is too high", "", 400),
-    ("a namespace and a path have no NUL", "", 400),
-    ("variable doesn't hold a lock", "", 400),
-    ("variable doesn't exist", "", 404),
-    ("node not found", "", 404),
-    ("namespace not found", "", 404),
-    ("node pool ", " not found", 404),
+/// The beginnings of the errors for malformed input that carry no status, because their texts must stay Nomad's.
+const MALFORMED: &[&str] = &[
+    "node lookup failed: index error: ",
+    "acl token lookup failed: index error: ",
+    "invalid scheduling eligibility ",
+    "invalid scheduler algorithm: ",
+    "svPreApply: unexpected VarOp received: ",
+    "fence is too high",
+    "a namespace and a path have no NUL",
 ];
 
-/// Returns the status for an error without a code: 4xx if the request is at fault, and otherwise 500.
+/// Returns the status for an error without a code: 400 for malformed input, and otherwise 500, as in Nomad.
 fn status_of_refusal(text: &str) -> u16 {
     // Skip the head of a list of errors, and the number of a transaction's write.
     let text = text.strip_prefix("1 error occurred:\n\t* ").unwrap_or(text);
     let text =
         text.strip_prefix("write ").and_then(|numbered| numbered.split_once(": ")).map_or(text, |(_, rest)| rest);
-    let fault = CALLER_FAULTS.iter().find(|(start, part, _)| text.starts_with(start) && text.contains(part));
-    fault.map_or(500, |(.., status)| *status)
+    if MALFORMED.iter().any(|start| text.starts_with(start)) { 400 } else { 500 }
 }
 
 /// Splits a coded error (`RPC Error:: 404,...`) into its status and text.

@@ -240,9 +240,7 @@ impl Restores {
     ) {
         let is_its = |restore: &&mut Restore| matches!(restore.phase, Phase::Unpacking(its) if its == run);
         let Some(restore) = self.current.as_mut().filter(is_its) else { return };
-        // Only the errors of `unpack`, which are faults of the archive, have this prefix.
-        let with_status = |text: String| (if text.starts_with(RESTORE_FAILED) { 400 } else { 500 }, text);
-        let planned = result.map_err(with_status).and_then(|unpacked| {
+        let planned = result.map_err(|text| (500, text)).and_then(|unpacked| {
             let plan = Plan::new(&unpacked, target, restore.force).map_err(refusal)?;
             Ok(Writing { id, unpacked, plan, begun: false, offset: 0, in_flight: 0, ending: false })
         });

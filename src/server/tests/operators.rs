@@ -295,7 +295,7 @@ fn what_is_damaged_is_refused_and_changes_nothing() {
         (b"", "failed to decompress snapshot: EOF"),
     ] {
         let reply = rig.restore(bytes, 100);
-        assert_eq!(reply.error_code, 400);
+        assert_eq!(reply.error_code, 500);
         assert!(reply.error_msg.contains(words), "{}", reply.error_msg);
         assert_eq!(rig.root.load().index(), index, "nothing is written");
     }

@@ -1,4 +1,5 @@
-//! Sends bad input to every HTTP route of a whole server. The status must blame the request, never the server.
+//! Sends bad input to every HTTP route of a whole server. The status must blame the request, except for the
+//! refusals that keep Nomad's status.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +8,21 @@ use super::large_calls::{ROOT, with_acls};
 use super::rig::{Rig, node_id, registration};
 use crate::api::http::patterns;
 use crate::server::io::Input;
+
+/// Parts of the refusals that Nomad answers with 500. Its clients and their tests expect that status.
+const NOMADS_REFUSALS: &[&str] = &[
+    "not found",
+    "doesn't exist",
+    "doesn't hold a lock",
+    "missing lock ID",
+    "already exists",
+    "Invalid namespace ",
+    "can not delete default namespace",
+    "deleting node pool ",
+    " in regions: ",
+    "can not set node's scheduling eligibility ",
+    "failed to restore from snapshot",
+];
 
 /// Values for a wildcard of a path, and for every field or parameter that names something.
 fn names() -> [String; 8] {
@@ -49,7 +65,8 @@ fn server_fault(rig: &mut Rig, line: &str, body: &str) -> Option<String> {
     let (status, text) = response(rig, conn);
     rig.feed(Input::Failed { conn, error: "reset".to_owned() });
     // 501 is the answer for the parts of Nomad that are not served.
-    (status >= 500 && status != 501).then(|| format!("{status} {}", text.chars().take(90).collect::<String>()))
+    let is_nomads = status == 500 && NOMADS_REFUSALS.iter().any(|part| text.contains(part));
+    (status >= 500 && status != 501 && !is_nomads).then(|| format!("{status} {}", text.chars().take(90).collect::<String>()))
 }
 
 #[test]

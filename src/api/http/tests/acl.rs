@@ -281,7 +281,7 @@ fn namespaces_look_as_the_peers_do() {
         assert_eq!(answered(line, body, &done), empty_shown(200, &["X-Nomad-Index: 9"]), "{line}");
     }
     let bad = "Invalid namespace \"de v\": 1 error occurred:\n\t* invalid name \"de v\". Must match regex ^[a-zA-Z0-9-]{1,128}$\n\n";
-    for (text, status) in [(bad, 400), ("can not delete default namespace", 400), ("namespace not found", 404)] {
-        assert_eq!(failed("DELETE /v1/namespace/x", "", text), text_shown(status, text, &[]));
+    for text in [bad, "can not delete default namespace", "namespace not found"] {
+        assert_eq!(failed("DELETE /v1/namespace/x", "", text), text_shown(500, text, &[]));
     }
 }

@@ -200,7 +200,7 @@ fn errors_get_the_status_that_clients_expect() {
             400,
             "Filter expression cannot be used with other filter parameters",
         ),
-        ("rpc error: variable doesn't exist", 404, "rpc error: variable doesn't exist"),
+        ("rpc error: variable doesn't exist", 500, "rpc error: variable doesn't exist"),
         ("No path to region", 500, "No path to region"),
         ("Permission denied to all", 500, "Permission denied to all"),
         ("RPC Error:: 99999,x", 500, "RPC Error:: 99999,x"),

@@ -200,7 +200,7 @@ fn changes_of_a_node_answer_with_their_index() {
     for line in ["PUT /v1/node/abc/purge", "PUT /v1/node/abc/evaluate"] {
         assert_eq!(answered(line, "", &update), json_shown(200, json, &["X-Nomad-Index: 7"]), "{line}");
     }
-    assert_eq!(failed("PUT /v1/node/abc/purge", "", "node not found"), text_shown(404, "node not found", &[]));
+    assert_eq!(failed("PUT /v1/node/abc/purge", "", "node not found"), text_shown(500, "node not found", &[]));
 }
 
 #[test]

@@ -285,7 +285,7 @@ fn renewals_have_no_index() {
         ("RPC Error:: 404,variable doesn't exist", 404, "variable doesn't exist"),
         ("RPC Error:: 409,variable doesn't hold a lock", 409, "variable doesn't hold a lock"),
         ("RPC Error:: 409,attempting to modify locked variable", 409, "attempting to modify locked variable"),
-        ("1 error occurred:\n\t* missing lock ID\n\n", 400, "1 error occurred:\n\t* missing lock ID\n\n"),
+        ("1 error occurred:\n\t* missing lock ID\n\n", 500, "1 error occurred:\n\t* missing lock ID\n\n"),
     ] {
         assert_eq!(failed(renew.0, renew.1, error), text_shown(status, text, &[]), "{error}");
     }

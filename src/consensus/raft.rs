@@ -25,6 +25,7 @@ mod members;
 mod messages;
 mod reads;
 mod space;
+mod window;
 mod wire;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -51,6 +52,7 @@ use lost::Loss;
 use members::PendingChange;
 use reads::Reads;
 use space::Space;
+use window::Window;
 
 pub use io::{Disks, HardState, Input, Log, MemberChange, Notice, Output, Persist, Progress};
 
@@ -99,6 +101,8 @@ pub struct RaftReplica {
     reads: Reads,
     /// On a leader: when each member was heard last.
     heard: BTreeMap<u64, Instant>,
+    /// On a leader: the unacknowledged appends to each member.
+    windows: BTreeMap<u64, Window>,
     /// Members that counted as active in the last progress report.
     active: BTreeSet<u64>,
     progress_at: Option<Instant>,
@@ -163,6 +167,7 @@ impl RaftReplica {
             commit_news: CommitBroadcast::default(),
             reads: Reads::default(),
             heard: BTreeMap::new(),
+            windows: BTreeMap::new(),
             active: BTreeSet::new(),
             progress_at: None,
             votes_from: Instant::ZERO,

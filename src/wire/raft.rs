@@ -114,6 +114,29 @@ pub enum RaftFrame {
         /// [`SecretFile::number`].
         number: u64,
     },
+    /// A piece of the sender's stream of bulk frames. Sent only to a server whose hello has [`Hello::takes_fragments`].
+    Fragment {
+        /// The next bytes of the stream, in which frames are encoded as they are on the link itself.
+        bytes: Vec<u8>,
+        /// Whether to answer with [`RaftFrame::FragmentAck`].
+        wants_ack: bool,
+    },
+    /// Confirms that the oldest unconfirmed fragment with `wants_ack` has arrived.
+    FragmentAck,
+}
+
+/// The [`RaftMessage::kind`] of an append.
+pub(crate) const APPEND: u8 = 3;
+
+impl RaftFrame {
+    /// Whether the frame is an append or part of a snapshot. These keep their order, and all others may overtake them.
+    pub(crate) fn is_bulk(&self) -> bool {
+        match self {
+            RaftFrame::Message(message) => message.kind == APPEND,
+            RaftFrame::SnapshotBegin { .. } | RaftFrame::SnapshotChunk { .. } => true,
+            _ => false,
+        }
+    }
 }
 
 /// The contents of a key file. `Debug` does not print them.
@@ -179,6 +202,8 @@ pub struct Hello {
     pub acknowledged: Vec<Acknowledged>,
     /// The servers that the sender has been linked to at its present address. Empty from a build that does not send it.
     pub met: Vec<MetServer>,
+    /// Whether the sender understands [`RaftFrame::Fragment`]. False from a build that does not send it.
+    pub takes_fragments: bool,
 }
 
 /// A server that another has been linked to.

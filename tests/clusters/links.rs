@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::cluster_rig::load::Work;
 use crate::cluster_rig::{Caller, Cluster, Load, Rule, Shape};
-use crate::rig::{Talk, eventually, json, quiet_for};
+use crate::rig::{PATIENCE, Talk, eventually, json, quiet_for};
 
 const GAP_MAX: Duration = Duration::from_secs(10);
 
@@ -126,6 +126,29 @@ fn slow_links_make_calls_slow_and_nothing_else() {
     eprintln!("{}", report.line("slow links"));
     report.assert_sound(GAP_MAX);
     assert_eq!(cluster.until_leader(), leader);
+}
+
+// The largest transaction takes seconds to reach the followers, which is many election timeouts.
+#[test]
+fn a_large_transaction_on_slow_links_is_answered_without_an_election() {
+    let cluster = Cluster::three();
+    let leader = cluster.until_leader();
+    let paced = Rule::Paced { bits_per_second: 20_000_000, latency: Duration::from_millis(25) };
+    for from in 0..3 {
+        cluster.running_but(from).into_iter().for_each(|to| cluster.net.rule(from, to, paced));
+    }
+    let term = || cluster.daemon(leader).metric("holdfast.raft.term");
+    let before = term();
+    let items = json!({ "value": "x".repeat(60_000) });
+    let set = |number| json!({ "Op": "set", "Var": { "Path": format!("large/{number}"), "Items": items } });
+    let body = json!({ "Ops": (0..64).map(set).collect::<Vec<_>>() }).to_string();
+    for at in [leader, cluster.running_but(leader)[0]] {
+        let answer = Caller::default().ask(cluster.http(at), "PUT", "/v1/holdfast/txn", body.as_bytes(), PATIENCE);
+        let answer = answer.unwrap();
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        assert_eq!(answer.json()["Result"], "ok");
+        assert_eq!((term(), cluster.until_leader()), (before, leader), "an election");
+    }
 }
 
 // A pair that cannot talk, both with the third: whoever leads, all goes on.

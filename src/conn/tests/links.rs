@@ -7,11 +7,13 @@ use crate::conn::CannotOpen;
 use crate::conn::Protocol;
 use crate::conn::tls::TlsClient;
 use crate::wire::first_byte::FirstByte;
+use crate::wire::raft::APPEND;
 use crate::wire::raft::Beat;
 use crate::wire::raft::Hello;
 use crate::wire::raft::RaftEntry;
 use crate::wire::raft::RaftFrame;
 use crate::wire::raft::RaftMessage;
+use crate::wire::raft::encode;
 
 impl Rig {
     fn frames_of_link(&self) -> Vec<RaftFrame> {
@@ -97,6 +99,77 @@ fn a_link_has_limits() {
         rig.settle();
         assert!(rig.fields()[0].starts_with("error=\"raft frame, byte 0: frame "), "{:?}", rig.fields());
         assert!(rig.is_closed() && rig.sent.is_empty());
+    }
+}
+
+/// An established link between members, whose acceptor may or may not understand fragments.
+fn trusted_link(takes_fragments: bool) -> Pair {
+    let mut pair = link(10_000);
+    let hello = RaftFrame::Hello(Box::new(Hello { takes_fragments, ..Hello::default() }));
+    assert!(pair.server.conn.send_raft(Instant::ZERO, &hello));
+    pair.server.settle();
+    pair.carry();
+    pair.dialler.conn.trust_link();
+    pair.server.conn.trust_link();
+    pair.server.events.clear();
+    pair
+}
+
+fn append(index: u64, bytes: usize) -> RaftFrame {
+    let entries = vec![RaftEntry { data: vec![7; bytes], ..RaftEntry::default() }];
+    RaftFrame::Message(Box::new(RaftMessage { kind: APPEND, index, entries, ..RaftMessage::default() }))
+}
+
+#[test]
+fn a_heartbeat_overtakes_appends_unless_the_peer_lacks_fragments() {
+    for takes_fragments in [true, false] {
+        let mut pair = trusted_link(takes_fragments);
+        let heartbeat = RaftFrame::Message(Box::new(RaftMessage { kind: 8, ..RaftMessage::default() }));
+        let mut frames = vec![append(1, 900_000), append(2, 10), heartbeat];
+        assert!(frames.iter().all(|frame| pair.dialler.conn.send_raft(Instant::ZERO, frame)));
+        assert_eq!(pair.dialler.conn.to_send().len() < 40_000, takes_fragments, "bytes ahead of the heartbeat");
+        pair.dialler.settle();
+        pair.carry();
+        frames.rotate_right(usize::from(takes_fragments));
+        assert!(pair.server.frames_of_link() == frames, "takes_fragments={takes_fragments}");
+    }
+}
+
+#[test]
+fn a_link_that_is_full_of_appends_takes_heartbeats() {
+    for takes_fragments in [true, false] {
+        let conn = &mut trusted_link(takes_fragments).dialler.conn;
+        assert_eq!((0..20).filter(|_| conn.send_raft(Instant::ZERO, &append(1, 1 << 20))).count(), 8);
+        assert!(conn.send_raft(Instant::ZERO, &RaftFrame::Beat(Beat::default())));
+    }
+}
+
+#[test]
+fn part_of_a_frame_keeps_a_link_open() {
+    let mut pair = link(1000);
+    for byte in [0, 0, 1, 0, 0x92] {
+        pair.server.pass(Duration::from_secs(29));
+        pair.server.bytes(&[byte]);
+        assert!(!pair.server.is_closed() && pair.server.conn.is_within_raft_frame());
+    }
+}
+
+#[test]
+fn misplaced_fragments_end_a_link() {
+    let encoded = |frame: &RaftFrame| {
+        let mut bytes = Vec::new();
+        assert!(encode(frame, &mut bytes));
+        bytes
+    };
+    let fragment = |bytes| RaftFrame::Fragment { bytes, wants_ack: false };
+    for (mut pair, frame, error) in [
+        (link(1000), fragment(encoded(&append(1, 1))), "a fragment before the handshake"),
+        (trusted_link(true), fragment(encoded(&hello("inner"))), "no append or snapshot"),
+        (trusted_link(true), fragment(vec![0xff; 4]), "within fragments: raft frame, byte 0: frame is too large"),
+        (trusted_link(true), RaftFrame::FragmentAck, "an acknowledgement of no fragment"),
+    ] {
+        pair.server.bytes(&encoded(&frame));
+        assert!(pair.server.is_closed() && pair.server.fields()[0].contains(error), "{:?}", pair.server.fields());
     }
 }
 

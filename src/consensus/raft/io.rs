@@ -147,8 +147,8 @@ pub struct HardState {
 /// A notice specific to the raft engine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Notice {
-    /// A message to send to another replica, preserving the order per recipient. One that cannot be sent is dropped and
-    /// reported with [`Input::Unreachable`].
+    /// A message to send to another replica. Appends to one recipient keep their order, and other messages may overtake
+    /// them. One that cannot be sent is dropped and reported with [`Input::Unreachable`].
     Send(Box<RaftMessage>),
     /// A snapshot to send in chunks to a replica that is too far behind, one at a time per recipient.
     SendSnapshot {

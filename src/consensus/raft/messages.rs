@@ -66,6 +66,7 @@ impl RaftReplica {
         if seen.leads && seen.knows_sender {
             self.heard.insert(message.from, now);
         }
+        self.note_probe_answer(&message);
         // An error is a message that came too late to say anything.
         let _ = self.node.step(message);
     }
@@ -88,7 +89,8 @@ impl RaftReplica {
     }
 
     /// Queues messages for sending.
-    pub(super) fn send(&mut self, messages: Vec<Message>) {
+    pub(super) fn send(&mut self, mut messages: Vec<Message>) {
+        self.fit_windows(&mut messages);
         for message in messages {
             match message.get_msg_type() {
                 MessageType::MsgSnapshot => self.send_snapshot(&message),

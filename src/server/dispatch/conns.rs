@@ -68,6 +68,18 @@ impl Server {
         }
     }
 
+    /// Handles bytes from a connection.
+    pub(super) fn on_received(&mut self, now: Instant, id: ConnId, bytes: &[u8]) {
+        let mut is_within_frame = false;
+        self.drive(now, id, |now, c| {
+            c.handle_bytes(now, bytes);
+            is_within_frame = c.is_within_raft_frame();
+        });
+        if is_within_frame {
+            self.with_peers(now, |peers, cx| peers.on_raft_bytes(cx, id));
+        }
+    }
+
     /// Handles the peer closing its sending half (R1.97).
     ///
     /// A call in progress is still answered, since `nc -N` half-closes at once. A parked call or an endless reply would

@@ -59,7 +59,7 @@ impl Server {
                 self.process_conn_events(now, conn);
             }
             Input::OwnerConnected { conn, uid } => self.conns.set_owner_uid(conn, uid),
-            Input::Received { conn, bytes } => self.drive(now, conn, |now, c| c.handle_bytes(now, bytes)),
+            Input::Received { conn, bytes } => self.on_received(now, conn, bytes),
             Input::Eof { conn } => self.on_eof(now, conn),
             Input::Failed { conn, error } => self.on_failed(now, conn, &error),
             Input::Dialled { ticket, conn, peer } => self.on_dialled(now, ticket, conn, peer),

@@ -313,7 +313,8 @@ fn conn_limits(config: &Config) -> conn::Limits {
         max_partial_bytes: PARTIAL_BYTES_MAX.max(config.max_message_bytes),
         max_unsent_bytes: UNSENT_BYTES_MAX,
         idle_streams: 64,
-        max_raft_unsent_bytes: 8 * 1024 * 1024,
+        // Raft's window keeps a link below this, also with the largest entry and after a change of leader.
+        max_raft_unsent_bytes: 2 * crate::wire::raft::FRAME_BYTES_MAX,
         mux: session::Limits::default(),
         http_max_head_bytes: HTTP_HEAD_BYTES_MAX,
         http_max_body_bytes: HTTP_BODY_BYTES_MAX,

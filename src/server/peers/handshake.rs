@@ -58,6 +58,7 @@ impl PeerMachine {
             newest_command: NEWEST_COMMAND,
             acknowledged: self.peer_table.acknowledged(),
             met: self.met(),
+            takes_fragments: true,
         }
     }
 

@@ -240,7 +240,7 @@ impl Links {
         older
     }
 
-    /// Extends a link's deadline after a frame has arrived on it.
+    /// Extends a link's deadline after bytes have arrived on it.
     pub(super) fn on_heard(&mut self, now: Instant, conn: ConnId) {
         if let Some(link) = self.outgoing.get_mut(&conn) {
             link.answered = now;

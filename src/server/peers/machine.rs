@@ -414,6 +414,15 @@ impl PeerMachine {
         Some(FrameOutcome::Frame { replica, incoming: true, frame })
     }
 
+    /// Takes part of a frame as a sign of life. The time limits of the handshake are not extended.
+    pub(super) fn on_bytes(&mut self, now: Instant, conn: ConnId) {
+        if let Some(LinkKind::Outgoing(Some(id)) | LinkKind::Incoming(Some(id))) = self.links.kind(conn) {
+            self.links.on_heard(now, conn);
+            self.hear(now, &id, None);
+            self.answer(now, conn, None);
+        }
+    }
+
     /// Sends a heartbeat back on an inbound link if one is due. `asked` is the number of the heartbeat being answered,
     /// if any.
     fn answer(&mut self, now: Instant, conn: ConnId, asked: Option<u64>) {

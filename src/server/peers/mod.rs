@@ -304,10 +304,20 @@ impl Peers {
         self.perform(cx);
     }
 
+    /// Handles the arrival of part of a frame, which shows that the link is alive.
+    pub(super) fn on_raft_bytes(&mut self, cx: &mut ServerContext<'_>, id: ConnId) {
+        self.refresh_own_beat(cx);
+        self.machine.on_bytes(cx.now, id);
+        self.perform(cx);
+    }
+
     pub(super) fn on_raft_frame(&mut self, cx: &mut ServerContext<'_>, id: ConnId, frame: RaftFrame) {
         let now = cx.now;
         self.refresh_own_beat(cx);
         let passed = self.machine.on_frame(now, id, frame);
+        if matches!(passed, Some(FrameOutcome::Up(_) | FrameOutcome::Changed)) {
+            cx.with_conn(id, |_, c| c.trust_link());
+        }
         self.perform(cx);
         match passed {
             None => {}

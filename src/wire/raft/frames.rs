@@ -37,7 +37,7 @@ fn payload_bytes(frame: &RaftFrame) -> usize {
         RaftFrame::Message(message) => {
             message.entries.iter().map(|entry| entry.data.len() + 32).sum::<usize>() + message.context.len() + 128
         }
-        RaftFrame::SnapshotChunk { bytes, .. } => bytes.len() + 64,
+        RaftFrame::SnapshotChunk { bytes, .. } | RaftFrame::Fragment { bytes, .. } => bytes.len() + 64,
         _ => 128,
     }
 }
@@ -78,6 +78,11 @@ pub struct Frames {
 }
 
 impl Frames {
+    /// Creates a decoder for the frames within fragments, which do not begin with a hello.
+    pub(crate) fn after_hello() -> Frames {
+        Frames { has_hello: true, ..Frames::default() }
+    }
+
     /// Consumes `bytes` up to the end of the next frame. Returns `None` if they run out first.
     ///
     /// # Errors

@@ -16,7 +16,7 @@ macro_rules! frames {
         pub(super) fn put(frame: &RaftFrame, e: &mut Encoder) {
             match frame {$(
                 RaftFrame::$name $(($inner))? $({ $($field),* })? => {
-                    e.array(1 + const { [$(stringify!($inner))? $($(stringify!($field)),*)?].len() });
+                    e.array(const { ["tag", $(stringify!($inner))? $($(stringify!($field)),*)?].len() });
                     e.u64($tag);
                     $($inner.put(e);)?
                     $($($field.put(e);)*)?
@@ -28,7 +28,7 @@ macro_rules! frames {
         fn take_fields(tag: u64, len: usize, d: &mut Decoder<'_>) -> Result<Option<RaftFrame>> {
             let (frame, fields) = match tag {
                 $($tag => {
-                    let fields = const { [$(stringify!($inner))? $($(stringify!($field)),*)?].len() };
+                    let fields = const { ["tag", $(stringify!($inner))? $($(stringify!($field)),*)?].len() - 1 };
                     if len < fields {
                         return Err(d.error("too few fields"));
                     }
@@ -59,6 +59,8 @@ frames! {
     12 => Proof { macs };
     13 => Secret(file);
     14 => SecretKept { number };
+    15 => Fragment { bytes, wants_ack };
+    16 => FragmentAck;
 }
 
 /// Reads a frame's tag, and how many values follow it.

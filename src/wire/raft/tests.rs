@@ -116,6 +116,7 @@ fn any_hello() -> impl Strategy<Value = RaftFrame> {
                 challenge,
                 rules,
                 newest_command: version / 5,
+                takes_fragments: !removed,
                 met: vec![MetServer { id: version.to_string(), rpc_addr: String::new() }; usize::from(removed)],
             };
             RaftFrame::Hello(Box::new(hello))
@@ -172,6 +173,9 @@ fn frame() -> impl Strategy<Value = RaftFrame> {
             RaftFrame::Secret(Box::new(file))
         }),
         any::<u64>().prop_map(|number| RaftFrame::SecretKept { number }),
+        (vec(any::<u8>(), 0..500), any::<bool>())
+            .prop_map(|(bytes, wants_ack)| RaftFrame::Fragment { bytes, wants_ack }),
+        Just(RaftFrame::FragmentAck),
     ]
 }
 

@@ -8,7 +8,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,14 @@ pub enum Rule {
     Hold { there: bool, back: bool },
     /// Each piece of bytes waits so long, both ways.
     Slow(Duration),
+    /// Bytes pass at this rate and then travel for `latency`, both ways. All paced connections share their sender's
+    /// rate and its one queue, as behind a slow uplink.
+    Paced { bits_per_second: u64, latency: Duration },
 }
+
+/// Size of the pieces in which a paced connection is read, and the number that it may have queued.
+const PACED_PIECE_BYTES: usize = 16 * 1024;
+const PACED_PIECES_MAX: usize = 256;
 
 /// Of whom: the dialler and the one who is dialled.
 type Pair = (usize, usize);
@@ -45,6 +52,8 @@ struct State {
     next: u64,
     /// How many were let in, by pair.
     let_in: BTreeMap<Pair, u64>,
+    /// Time at which the uplink of each server has sent all that is queued.
+    busy_until: BTreeMap<usize, Instant>,
     ended: bool,
 }
 
@@ -179,6 +188,43 @@ impl Net {
         self.lock().open.remove(&number);
     }
 
+    /// Queues bytes on their sender's uplink and returns the time of their arrival. `None` if the pair is not paced.
+    fn arrival(&self, pair: Option<Pair>, there: bool, bytes: usize) -> Option<Instant> {
+        let (pair, mut state) = (pair?, self.lock());
+        let Rule::Paced { bits_per_second, latency } = *state.rules.get(&pair)? else { return None };
+        let now = Instant::now();
+        let busy_until = state.busy_until.entry(if there { pair.0 } else { pair.1 }).or_insert(now);
+        *busy_until = now.max(*busy_until) + Duration::from_micros(bytes as u64 * 8_000_000 / bits_per_second);
+        Some(*busy_until + latency)
+    }
+
+    /// Carries bytes, beginning with `first`, for as long as their pair is paced. Reading does not wait for delivery.
+    fn pump_paced(&self, pair: Option<Pair>, there: bool, first: &[u8], mut from: &TcpStream, mut to: &TcpStream) {
+        let (queue, queued) = mpsc::sync_channel::<(Option<Instant>, Vec<u8>)>(PACED_PIECES_MAX);
+        thread::scope(|scope| {
+            scope.spawn(move || {
+                for (arrival, piece) in queued {
+                    thread::sleep(arrival.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now())));
+                    if !self.may_pass(pair, there) || to.write_all(&piece).is_err() {
+                        let _ = from.shutdown(Shutdown::Both);
+                        return;
+                    }
+                }
+            });
+            let mut piece = first.to_vec();
+            while !piece.is_empty() {
+                let arrival = self.arrival(pair, there, piece.len());
+                if queue.send((arrival, piece)).is_err() || arrival.is_none() {
+                    break;
+                }
+                piece = vec![0; PACED_PIECE_BYTES];
+                let count = from.read(&mut piece).unwrap_or(0);
+                piece.truncate(count);
+            }
+            drop(queue);
+        });
+    }
+
     fn pump(&self, pair: Option<Pair>, there: bool, mut from: &TcpStream, mut to: &TcpStream) {
         let mut buffer = vec![0; 64 * 1024];
         loop {
@@ -190,6 +236,9 @@ impl Net {
                 Ok(0) => {
                     let _ = to.shutdown(Shutdown::Write);
                     return;
+                }
+                Ok(count) if self.arrival(pair, there, 0).is_some() => {
+                    self.pump_paced(pair, there, &buffer[..count], from, to);
                 }
                 Ok(count) if to.write_all(&buffer[..count]).is_ok() => {}
                 _ => break,

@@ -1,5 +1,7 @@
 //! Several replicas over messages handed from one to another: the rules that a group of one never needs.
 
+mod window;
+
 use std::time::Duration;
 
 use super::{Disk, Rig, applied, limits};

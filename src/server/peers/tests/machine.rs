@@ -344,6 +344,23 @@ fn all_are_linked_both_ways_within_a_second() {
     }
 }
 
+// A build without fragments sends a large entry as one frame, and closes its link if nothing comes back meanwhile.
+#[test]
+fn part_of_a_frame_keeps_a_link_open_and_is_answered() {
+    let mut net = Net::new(2, 2, 1);
+    (0..2).for_each(|n| net.start(n));
+    net.run(Duration::from_secs(1));
+    let machine = net.hosts[0].machine.as_mut().unwrap();
+    let conn = machine.links.inbound_from(&id_of(1)).unwrap();
+    for step in 1..40 {
+        let now = net.now + Duration::from_millis(600) * step;
+        machine.on_bytes(now, conn);
+        assert!(matches!(machine.poll_action(), Some(PeerAction::Send(to, RaftFrame::Beat(_))) if to == conn));
+        machine.on_due(now);
+        assert!(std::iter::from_fn(|| machine.poll_action()).all(|action| action != PeerAction::Close(conn)));
+    }
+}
+
 #[test]
 fn restarts_between_promise_and_founding_change_nothing() {
     for seed in 0..40 {

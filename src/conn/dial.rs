@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::id::StreamId;
 use crate::base::time::Instant;
 use crate::wire::first_byte::FirstByte;
 use crate::wire::raft::RaftFrame;
@@ -97,12 +98,17 @@ impl Conn {
     /// Sends a frame on a raft link, either dialled or accepted and admitted.
     ///
     /// Returns false and sends nothing if the connection is not a live raft link, or while more than
-    /// [`Limits::max_raft_unsent_bytes`] are queued. Raft retransmits to a peer that has fallen behind.
+    /// [`Limits::max_raft_unsent_bytes`] are queued. Heartbeats and votes for a member have room beyond that.
     pub fn send_raft(&mut self, now: Instant, frame: &RaftFrame) -> bool {
         let (mut layer_cx, Layer::Raft(link)) = self.parts(now) else { return false };
         let sent = link.send(&mut layer_cx, frame);
         self.settle(now);
         sent
+    }
+
+    /// Returns the bytes that have arrived of the incomplete answer to a call.
+    pub(crate) fn partial_answer_bytes(&self, stream: StreamId) -> usize {
+        if let Layer::Streams(streams) = &self.layer { streams.partial_bytes(stream) } else { 0 }
     }
 
     /// Returns the reason, if any, why a pooled connection must not be used for another call (R3.5): it is closed, the

@@ -258,6 +258,11 @@ impl Streams {
         held
     }
 
+    /// Returns the bytes of an incomplete message that have arrived on a stream.
+    pub(super) fn partial_bytes(&self, stream: StreamId) -> usize {
+        self.streams.get(stream).map_or(0, |stream| stream.held().0)
+    }
+
     /// Moves the session's outgoing frames to `out`.
     pub(super) fn take_output(&mut self, out: &mut Vec<u8>) {
         if self.mux.has_output() {

@@ -120,6 +120,8 @@ struct Call<P> {
     purpose: P,
     to: Arc<str>,
     stage: Stage,
+    /// Bytes of the answer that had arrived at the last [`Outbound::answer_has_grown`].
+    answer_bytes: usize,
 }
 
 /// The outbound calls in flight, and the connection pool that they use.
@@ -173,7 +175,12 @@ impl<P: Clone> Outbound<P> {
                 self.discard(now, conns, to, conn, "suspect");
             }
         }
-        self.send(now, conns, ticket, Call { purpose, to: Arc::clone(to), stage: Stage::Waiting(request) });
+        self.send(
+            now,
+            conns,
+            ticket,
+            Call { purpose, to: Arc::clone(to), stage: Stage::Waiting(request), answer_bytes: 0 },
+        );
         ticket
     }
 
@@ -189,7 +196,8 @@ impl<P: Clone> Outbound<P> {
         let stream = conns.work(conn, |c| c.call(now, method, body))?.ok()?;
         self.last.0 += 1;
         self.by_stream.insert((conn, stream), self.last);
-        self.calls.insert(self.last, Call { purpose, to: "".into(), stage: Stage::Sent((conn, stream)) });
+        self.calls
+            .insert(self.last, Call { purpose, to: "".into(), stage: Stage::Sent((conn, stream)), answer_bytes: 0 });
         Some(self.last)
     }
 
@@ -364,6 +372,15 @@ impl<P: Clone> Outbound<P> {
     /// Whether a call was sent, and is not over.
     pub fn is_sent(&self, ticket: Ticket) -> bool {
         self.calls.get(&ticket).is_some_and(|call| matches!(call.stage, Stage::Sent(_)))
+    }
+
+    /// Whether more of a call's answer has arrived since this was last asked.
+    pub(crate) fn answer_has_grown<T>(&mut self, conns: &Table<T>, ticket: Ticket) -> bool {
+        let Some(Call { stage: Stage::Sent((conn, stream)), answer_bytes, .. }) = self.calls.get_mut(&ticket) else {
+            return false;
+        };
+        let arrived = conns.conn(*conn).map_or(0, |c| c.partial_answer_bytes(*stream));
+        arrived > std::mem::replace(answer_bytes, arrived)
     }
 
     /// Returns the purpose, address and stream of each call in flight, oldest first.

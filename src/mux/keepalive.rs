@@ -66,6 +66,13 @@ impl Keepalive {
         KeepaliveAction::Ping(value)
     }
 
+    /// Restarts the wait for an answer, because stream data has moved and the ping or its answer may be behind more.
+    pub(super) fn on_progress(&mut self, now: Instant, timeout: Duration) {
+        if self.waiting {
+            self.deadline = deadline(now, timeout);
+        }
+    }
+
     /// The peer answered a ping. An answer to anything but the ping under way is ignored.
     pub fn answered(&mut self, now: Instant, value: u32, interval: Duration) {
         if self.waiting && value == self.next_value.wrapping_sub(1) {

@@ -22,7 +22,7 @@ pub struct Limits {
     pub max_streams: usize,
     /// Ping when this long passed since the start or since the last answer. Zero: never.
     pub keepalive_interval: Duration,
-    /// A ping that was not answered in this time ends the session. Zero: never.
+    /// The session ends if a ping is unanswered and no stream data has moved for this long. Zero: never.
     pub ping_timeout: Duration,
     /// Time for the peer to acknowledge a stream that we opened, after which the session ends. Zero: never.
     pub stream_open_timeout: Duration,

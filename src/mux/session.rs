@@ -125,7 +125,10 @@ impl MuxSession {
             match self.deframer.next_piece(bytes, &mut at) {
                 Ok(None) => break,
                 Ok(Some(Piece::Header(header))) => self.handle_header(now, header),
-                Ok(Some(Piece::Payload { stream, range, last })) => self.handle_payload(stream, range, last),
+                Ok(Some(Piece::Payload { stream, range, last })) => {
+                    self.keepalive.on_progress(now, self.limits.ping_timeout);
+                    self.handle_payload(stream, range, last);
+                }
                 Err(HeaderError::Version(_)) => self.violation(VERSION),
                 Err(HeaderError::Type(_)) => self.violation(MSG_TYPE),
             }
@@ -369,6 +372,7 @@ impl MuxSession {
         }
         if !is_data && length > 0 {
             stream.send.grant(length).map_err(|_| SEND_WINDOW)?;
+            self.keepalive.on_progress(now, self.limits.ping_timeout);
             if std::mem::take(&mut stream.starved) {
                 self.events.push_back(Event::Writable(StreamId(id)));
             }

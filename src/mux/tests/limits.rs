@@ -176,7 +176,7 @@ fn a_silent_peer_is_pinged_and_dropped() {
     assert_eq!(session.poll_timeout(), Some(at(61)));
     session.handle_timeout(at(61));
     assert_eq!(said(&mut session, &[]), ">ping+SYN 0 1");
-    // Other traffic is no answer.
+    // Frames that move no data are no answer.
     session.handle_bytes(at(65), &[update(SYN, 1, 0), ping(ACK, 0), ping(ACK, 2)].concat());
     said(&mut session, &[]);
     assert_eq!(session.poll_timeout(), Some(at(71)));
@@ -184,6 +184,22 @@ fn a_silent_peer_is_pinged_and_dropped() {
     assert_eq!(session.poll_event(), Some(Event::Ended(EndReason::KeepaliveTimeout)));
     assert_eq!(said(&mut session, &[]), "", "Go sends no GoAway then");
     assert_eq!((session.poll_timeout(), session.streams()), (None, 0));
+}
+
+#[test]
+fn a_ping_waits_while_data_moves_in_either_direction() {
+    let mut session = MuxSession::new(Side::Server, Limits::default(), at(0));
+    session.handle_bytes(at(1), &update(SYN, 1, 0));
+    session.handle_timeout(at(30));
+    assert_eq!(session.poll_timeout(), Some(at(40)));
+    session.handle_bytes(at(39), &update(0, 1, 1000));
+    assert_eq!(session.poll_timeout(), Some(at(49)));
+    let frame = data(0, 1, b"slow");
+    session.handle_bytes(at(48), &frame[..frame.len() - 1]);
+    while session.poll_event().is_some() {}
+    assert_eq!(session.poll_timeout(), Some(at(58)));
+    session.handle_timeout(at(58));
+    assert_eq!(session.poll_event(), Some(Event::Ended(EndReason::KeepaliveTimeout)));
 }
 
 #[test]

@@ -31,7 +31,7 @@ use super::trust::NOT_A_MAP;
 
 /// Time allowed for a forwarded non-blocking read, on top of the hold timeout.
 const READ_LIMIT: Duration = Duration::from_secs(30);
-/// Margin added to the time for which another server may block a query.
+/// Margin added to the time for which another server may block a query, and the longest pause within a late answer.
 const SLACK: Duration = Duration::from_secs(5);
 /// Time allowed for connecting to a server other than the leader, after which it is skipped.
 const CONNECT_LIMIT: Duration = Duration::from_secs(11);
@@ -184,10 +184,14 @@ impl Forwarding {
         }
     }
 
-    /// Handles the timeout of a forwarded call.
+    /// Handles the timeout of a forwarded call. An answer that is still arriving gets more time.
     pub(in crate::server) fn on_forward_timeout(&mut self, cx: &mut ServerContext<'_>, id: CallId) -> Next {
-        cx.outputs.metrics.count_labelled(Id::Forwarded, "timeout");
         let ticket = cx.calls.active(id).and_then(ActiveCall::forwarded_mut).map(|elsewhere| elsewhere.ticket);
+        if ticket.is_some_and(|ticket| self.outbound.answer_has_grown(&cx.conns.table, ticket)) {
+            cx.calls.set_forward_deadline(id, cx.now + SLACK);
+            return Next::Wait;
+        }
+        cx.outputs.metrics.count_labelled(Id::Forwarded, "timeout");
         match ticket.map(|ticket| self.outbound.is_sent(ticket)) {
             Some(true) => self.on_forward_failed(cx, id, ForwardFailure::TimedOut),
             Some(false) => self.on_forward_unsent(cx, id, "i/o timeout"),

@@ -23,9 +23,12 @@ use crate::server::io::ClusterOutput;
 const SENDING_MAX: usize = 2;
 /// Time without progress after which a transfer fails.
 const STALLED: Duration = Duration::from_secs(30);
+/// Interval at which a receiver repeats its last acknowledgement while it stores and decodes a complete snapshot. That
+/// takes time in proportion to the state, and the sender must not take it for a stall.
+const REPEAT_ACK: Duration = Duration::from_secs(10);
 /// Chunks of a transfer that stopped are kept so long.
 const KEPT: Duration = Duration::from_secs(300);
-/// Maximum chunks in flight. Data in the kernel's buffers also delays raft's messages, especially on a slow network.
+/// Maximum chunks in flight. On a link without fragments, they delay raft's messages even from the kernel's buffers.
 const WINDOW: u32 = 2;
 /// Bytes queued on a link above which the next chunk waits.
 const LINK_BYTES: usize = 128 * 1024;
@@ -95,6 +98,8 @@ struct Receiving {
     next: u32,
     ended: bool,
     progress: Instant,
+    /// Time at which to repeat the acknowledgement of the last chunk.
+    ack_at: Option<Instant>,
 }
 
 /// Returns the ID of a transfer, which is the same for the same snapshot, sender and receiver.
@@ -115,7 +120,8 @@ impl Transfers {
             .sending
             .values()
             .map(|one| (one.progress + STALLED).min(one.look_at.unwrap_or(one.progress + STALLED)));
-        sending.chain(self.receiving.as_ref().map(|one| one.progress + KEPT)).min()
+        let receiving = self.receiving.iter().flat_map(|one| one.ack_at.into_iter().chain([one.progress + KEPT]));
+        sending.chain(receiving).min()
     }
 
     /// Whether no snapshot is being sent.
@@ -301,7 +307,15 @@ impl Transfers {
             self.forget();
             let index = message.snapshot.as_ref().map_or(0, |place| place.index);
             self.log(Level::Info, format!("receiving a snapshot: replica={} index={index}", message.from));
-            let one = Receiving { transfer, message: message.clone(), conn, next: 0, ended: false, progress: now };
+            let one = Receiving {
+                transfer,
+                message: message.clone(),
+                conn,
+                next: 0,
+                ended: false,
+                progress: now,
+                ack_at: None,
+            };
             self.receiving = Some(one);
         }
         let Some(one) = &mut self.receiving else { return };
@@ -321,7 +335,7 @@ impl Transfers {
             return;
         }
         one.next += 1;
-        (one.progress, one.ended) = (now, last);
+        (one.progress, one.ended, one.ack_at) = (now, last, last.then(|| now + REPEAT_ACK));
         lines.send(conn, &RaftFrame::SnapshotAck { transfer, next: one.next, window: WINDOW });
         self.want(ClusterOutput::KeepChunk { ticket: transfer, number, bytes, last });
     }
@@ -398,8 +412,59 @@ impl Transfers {
             self.tell_sent(to, false);
         }
         looks.into_iter().for_each(|to| self.send_chunks(now, lines, to));
+        if let Some(one) = self.receiving.as_mut().filter(|one| one.ack_at.is_some_and(|at| at <= now)) {
+            one.ack_at = Some(now + REPEAT_ACK);
+            lines.send(one.conn, &RaftFrame::SnapshotAck { transfer: one.transfer, next: one.next, window: WINDOW });
+        }
         if self.receiving.as_ref().is_some_and(|one| one.progress + KEPT <= now) {
             self.forget();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A link that records its frames.
+    #[derive(Default)]
+    struct Recorder(Vec<RaftFrame>);
+
+    impl LinkSender for Recorder {
+        fn to_replica(&self, _: u64) -> Option<ConnId> {
+            Some(ConnId(1))
+        }
+        fn usable(&self) -> Vec<ConnId> {
+            vec![ConnId(1)]
+        }
+        fn waiting(&self, _: ConnId) -> usize {
+            0
+        }
+        fn send(&mut self, _: ConnId, frame: &RaftFrame) -> bool {
+            self.0.push(frame.clone());
+            true
+        }
+        fn has_room(&self) -> bool {
+            true
+        }
+    }
+
+    #[test]
+    fn a_sender_waits_while_the_receiver_decodes_a_large_snapshot() {
+        let (mut sender, mut receiver) = (Transfers::default(), Transfers::default());
+        let (mut there, mut back, mut now) = (Recorder::default(), Recorder::default(), Instant::ZERO);
+        sender.send(now, &mut there, RaftMessage { from: 1, to: 2, ..RaftMessage::default() }, Arc::default());
+        for second in 0..400 {
+            there.0.drain(..).for_each(|frame| receiver.on_frame(now, &mut back, ConnId(1), 1, frame));
+            back.0.drain(..).for_each(|frame| sender.on_frame(now, &mut there, ConnId(1), 2, frame));
+            if second == 0 {
+                sender.on_chunk(now, &mut there, 1, (0, vec![7], true));
+            }
+            now += Duration::from_secs(1);
+            receiver.on_due(now, &mut back);
+            sender.on_due(now, &mut there);
+            assert!(!sender.is_idle() || second > KEPT.as_secs(), "gave up after {second} s");
+        }
+        assert!(sender.is_idle(), "the wait has a limit");
     }
 }

@@ -16,8 +16,8 @@ use crate::forward::servers::Neighbour;
 pub(super) const LATE: Duration = Duration::from_millis(500);
 /// Time without a byte from a probed server after which it counts as silent.
 const SILENCE: Duration = Duration::from_secs(2);
-/// Time limit of a probe whose reply may be queued behind other data.
-const PROBE_LIMIT: Duration = Duration::from_secs(10);
+/// Time limit of a probe while other data keeps arriving. A server's largest backlog of replies takes 40 s at 10 Mbit/s.
+const PROBE_LIMIT: Duration = Duration::from_secs(60);
 /// Bounds of the exponential backoff between probes that fail.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
@@ -200,5 +200,22 @@ impl Probes {
             Neighbour { leads, is_alive, ..server.clone() }
         };
         listed.iter().map(row).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_waits_behind_a_backlog_for_as_long_as_bytes_arrive() {
+        let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
+        for (last_byte, expected) in [(0, 2), (40, 42), (100, 60)] {
+            let mut probes = Probes::default();
+            probes.targets.insert("a:1".into(), Target::default());
+            probes.on_sent(at(0), "a:1", Ticket::default());
+            let overdue = (0..100).find(|now| probes.overdue(at(*now), |_| at(last_byte.min(*now))).is_some());
+            assert_eq!(overdue, Some(expected));
+        }
     }
 }

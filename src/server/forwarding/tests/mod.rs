@@ -4,6 +4,7 @@ mod keys;
 mod loss;
 mod own_sessions;
 mod silence;
+mod slow;
 mod trust;
 
 use std::sync::Arc;

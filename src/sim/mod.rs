@@ -39,6 +39,7 @@ mod report;
 pub(crate) mod scenarios;
 mod space_checks;
 pub mod trace;
+pub mod uplinks;
 pub mod world;
 
 pub use mutants::fault::Mutant;

@@ -172,6 +172,8 @@ pub struct Network {
     /// The cut paths: from and to.
     pub(super) cuts: BTreeSet<(Party, Party)>,
     pub(super) slow: BTreeMap<(Party, Party), Slow>,
+    /// Time at which the uplink of each host has sent all that is queued.
+    pub(super) busy_until: BTreeMap<HostNumber, Instant>,
     /// The paths on which a proxy accepts connections and closes them at once: from and to.
     pub(super) closing: BTreeSet<(Party, Party)>,
 }
@@ -202,7 +204,7 @@ impl SimContext {
         // Sending a long list through a small buffer is slow and tests nothing more.
         let least =
             if matches!(from, Party::Site(_)) { MIN_SERVER_BUFFER_BYTES } else { self.options.silent_nodes * 128 };
-        let room = (256 << self.rng.below(9)).max(least);
+        let room = (256 << self.rng.below(9)).max(least).max(self.options.least_buffer_bytes(from));
         let ends = [End::new(self.now), End::new(self.now)];
         let held = [VecDeque::new(), VecDeque::new()];
         let link = Link {
@@ -251,7 +253,6 @@ impl SimContext {
     /// Schedules the delivery of bytes, up to the link's planned failure.
     fn transmit(&mut self, id: LinkId, from: Side, bytes: &[u8]) {
         let delay = self.a_while(self.options.latency * 8);
-        let now = self.now;
         let Some(link) = self.network.links.get_mut(&id) else { return };
         let left = |after: Option<u64>| after.map(|after| after.saturating_sub(link.bytes)).unwrap_or(u64::MAX);
         let (to_reset, to_silence) = (left(link.fate.reset_after), left(link.fate.silent_after));
@@ -266,8 +267,9 @@ impl SimContext {
             );
         }
         let slow = self.network.slow.get(&(near, far)).copied().unwrap_or_default();
+        let crossed = self.cross_uplinks(near, far, passed);
         let Some(link) = self.network.links.get_mut(&id) else { return };
-        let mut arrival = (now + link.latency + slow.latency + delay).max(link.end(from.other()).last_arrival);
+        let mut arrival = (crossed + link.latency + slow.latency + delay).max(link.end(from.other()).last_arrival);
         if let Some(pace) = slow.bytes_per_second {
             arrival += Duration::from_micros(passed * 1_000_000 / pace.max(1));
         }

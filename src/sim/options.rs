@@ -17,6 +17,7 @@ use super::host::site::{HostNumber, address, replica_id, server_id};
 use super::host::space::SmallDisk;
 use super::mutants::fault::Mutant;
 use super::scenarios::Scenario;
+use super::uplinks::Uplink;
 
 /// The parameters of a simulation.
 #[derive(Clone, Debug)]
@@ -59,6 +60,8 @@ pub struct Options {
     pub sessions: usize,
     /// Approximate one-way latency of a link.
     pub latency: Duration,
+    /// The uplink of each host, by number. Hosts beyond the end of the list have no limit.
+    pub uplinks: Vec<Uplink>,
     /// Approximate duration of a sync.
     pub sync_time: Duration,
     /// Maximum delay of a message between the threads of a server.
@@ -113,6 +116,7 @@ impl Options {
             lockers: pick(&mut rng, &[0, 2, 3, 4]) as usize,
             keepers: pick(&mut rng, &[0, 1, 1]) as usize,
             sessions: pick(&mut rng, &[0, 0, 1]) as usize,
+            uplinks: Vec::new(),
             drill: None,
             operations: false,
             restores: false,
@@ -310,7 +314,7 @@ impl Options {
     pub fn replica(&self) -> consensus::Limits {
         let alone = self.servers == 1;
         consensus::Limits {
-            max_entry_bytes: 1024 * 1024,
+            max_entry_bytes: self.max_message_bytes(),
             warn_entry_bytes: 1024 * 1024,
             snapshot_entries: self.snapshot_entries,
             snapshot_bytes: 64 * 1024 * 1024,
@@ -359,8 +363,15 @@ impl Options {
             election_timeout: ELECTION_TIMEOUT,
             shares_log: self.has_database(),
             digest_entries: if self.servers == 1 { 0 } else { 16 },
-            conn: conn::Limits { max_unsent_bytes: 1024 * 1024, mux: self.mux(), ..base.conn },
+            conn: conn::Limits {
+                max_message_bytes: self.max_message_bytes(),
+                max_partial_bytes: self.max_message_bytes(),
+                max_unsent_bytes: 1024 * 1024,
+                mux: self.mux(),
+                ..base.conn
+            },
             min_free_bytes: self.floor_bytes(),
+            variables_max_bytes: if self.has_large_values() { 1024 * 1024 } else { base.variables_max_bytes },
             hold_timeout: HOLD_TIMEOUT,
             heartbeat_min_ttl: MIN_TTL,
             heartbeat_grace: GRACE,

@@ -19,6 +19,8 @@ const FIRST: Duration = Duration::from_secs(6);
 const DEAF: Duration = Duration::from_secs(1);
 /// Minimum interval between repetitions of [`Scenario::FlipFlop`].
 const FLIP_EVERY: Duration = Duration::from_millis(400);
+/// Minimum interval between repetitions of [`Scenario::LargeTransactions`].
+const LARGE_EVERY: Duration = Duration::from_secs(20);
 /// Time for which a leader stays partitioned.
 const ALONE: Duration = Duration::from_secs(3);
 /// Duration of [`Scenario::Outage`].
@@ -50,6 +52,8 @@ pub enum Scenario {
     Outage,
     /// A relay is told to leave a server while the others accept and close, stall, or lag behind.
     FailingTargets,
+    /// A transaction of the largest legal size is sent to the leader and to a follower in turn.
+    LargeTransactions,
 }
 
 /// Schedules the repetitions of the simulation's scenario.
@@ -62,7 +66,11 @@ pub(super) fn plan(ground: &mut SimContext) {
         if matches!(drill, Scenario::ChangeAlone | Scenario::Outage) {
             return;
         }
-        let every = if drill == Scenario::FlipFlop { FLIP_EVERY } else { EVERY };
+        let every = match drill {
+            Scenario::FlipFlop => FLIP_EVERY,
+            Scenario::LargeTransactions => LARGE_EVERY,
+            _ => EVERY,
+        };
         at += every + ground.rng.jitter(every / 2);
     }
 }
@@ -92,6 +100,7 @@ impl World {
             Scenario::ChangeAlone => self.cluster_nemesis(ClusterNemesis::Retire(other)),
             Scenario::Outage => self.outage(leader, other),
             Scenario::FailingTargets => self.fail_targets(leader, other),
+            Scenario::LargeTransactions => self.send_large_transaction(leader, other),
             Scenario::FlipFlop => self.transfer(other),
             Scenario::Calendars => {
                 for site in 0..servers {

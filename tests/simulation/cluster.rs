@@ -7,8 +7,11 @@ use holdfast::sim::{Mutant, Options, World};
 
 use crate::rig::Worlds;
 
-const CLUSTER: Worlds =
-    Worlds { seeds: 200, of: |seed| Options::cluster(seed).sometimes_on_small_disks(), planted: Options::planted };
+const CLUSTER: Worlds = Worlds {
+    seeds: 200,
+    of: |seed| Options::cluster(seed).sometimes_on_small_disks().sometimes_on_slow_links(),
+    planted: Options::planted,
+};
 
 // R8.3, R8.4, R8.5
 #[test]
@@ -25,7 +28,7 @@ fn all_is_well_in_odd_seeds() {
 #[test]
 fn a_new_server_does_not_fill_its_disk_with_the_log() {
     for seed in [1_798_290_000_006, 1_798_290_000_036] {
-        let report = World::new((CLUSTER.of)(seed)).run();
+        let report = World::new(Options::cluster(seed).sometimes_on_small_disks()).run();
         assert!(report.wrongs.is_empty(), "seed {seed}: {}", report.wrongs.join("\n"));
     }
 }

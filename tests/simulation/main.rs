@@ -17,4 +17,5 @@ mod planted_faults;
 mod relay;
 mod restores;
 mod second_engine;
+mod slow_links;
 mod small_disks;

@@ -220,6 +220,7 @@ mod tests {
             delay: Duration::from_secs(2),
             fence,
             wait: Duration::from_secs(wait),
+            padding_bytes: 0,
         }
     }
 

@@ -64,6 +64,7 @@ pub(in crate::sim) fn write(ground: &mut SimContext, kind: VarOpKind, path: Path
         delay: Duration::ZERO,
         fence: 0,
         wait: Duration::ZERO,
+        padding_bytes: 0,
     }
 }
 

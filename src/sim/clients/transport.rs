@@ -15,7 +15,7 @@ use crate::wire::rpc::{
 use crate::wire::streaming::StreamingHeader;
 
 /// Maximum message size in bytes; the simulated server sends nothing longer.
-const MAX_MESSAGE_BYTES: usize = 1024 * 1024;
+const MAX_MESSAGE_BYTES: usize = 16 * 1024 * 1024;
 
 /// An event on a client's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]

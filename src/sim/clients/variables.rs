@@ -21,7 +21,7 @@ pub const PATHS: [&str; 6] = ["app/a", "app/b", "app", "web", "lock/x", "lock/y"
 /// Prefixes that are listed.
 pub(super) const PREFIXES: [&str; 4] = ["", "app", "app/", "lock/"];
 /// Index in [`PATHS`] of the first lock path.
-pub(super) const FIRST_LOCK: usize = 4;
+pub(in crate::sim) const FIRST_LOCK: usize = 4;
 /// The namespace of all variables.
 pub const NAMESPACE: &str = "default";
 /// The item whose value is the nonce.
@@ -51,6 +51,8 @@ pub struct VarWrite {
     pub fence: u64,
     /// Time for which a lock acquisition may wait in the queue.
     pub wait: Duration,
+    /// Size of an additional item that only makes the variable larger; 0 for none.
+    pub padding_bytes: usize,
 }
 
 /// A request about variables.
@@ -181,12 +183,14 @@ fn nanos(duration: Duration) -> i64 {
 
 fn variable(write: &VarWrite) -> Variable {
     let lock = VariableLock { id: write.lock_id.clone(), ttl: nanos(write.ttl), lock_delay: nanos(write.delay) };
+    let padding = (write.padding_bytes > 0).then(|| ("padding".to_owned(), "x".repeat(write.padding_bytes)));
     Variable {
         namespace: NAMESPACE.to_owned(),
         path: PATHS.get(write.path).copied().unwrap_or_default().to_owned(),
         lock: (!write.lock_id.is_empty()).then_some(lock),
         modify_index: write.check,
-        items: (write.nonce > 0).then(|| BTreeMap::from([(ITEM.to_owned(), write.nonce.to_string())])),
+        items: (write.nonce > 0)
+            .then(|| padding.into_iter().chain([(ITEM.to_owned(), write.nonce.to_string())]).collect()),
         ..Variable::default()
     }
 }

@@ -1,7 +1,7 @@
 //! Sends a raft link's bulk data (appends and snapshots) in fragments, so that other frames can pass between them.
 //!
 //! A frame cannot overtake bytes that the kernel or a router has queued. The sender therefore keeps only as many bytes
-//! unacknowledged as the path has recently delivered in a little more than a round trip. The rest waits here.
+//! unacknowledged as the path delivers in a little more than a round trip. The rest waits here.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,14 +16,18 @@ const FRAGMENT_BYTES: usize = 16 * 1024;
 const WINDOW_BYTES_MIN: u64 = 32 * 1024;
 /// Maximum window.
 const WINDOW_BYTES_MAX: u64 = 8 * 1024 * 1024;
-/// Time for which the window may keep bytes queued on the path, in addition to half a round trip.
+/// Time for which the window may keep bytes queued on the path, in addition to a quarter of a round trip.
 const QUEUE_DELAY: Duration = Duration::from_millis(50);
+/// Interval at which even a small append requests an acknowledgement, to measure the round trip while the path is empty.
+const MEASURE_EVERY: Duration = Duration::from_secs(1);
 
 /// A request for an acknowledgement.
 #[derive(Clone, Copy, Debug)]
 struct Request {
     /// Bytes sent up to the end of the fragment that carried the request.
     offset: u64,
+    /// Bytes that were unacknowledged then.
+    in_flight_bytes: u64,
     sent_at: Instant,
     /// Whether no other request was outstanding, so that the link's own data did not delay this one.
     was_alone: bool,
@@ -39,8 +43,10 @@ pub(super) struct BulkSender {
     /// Offset of the last acknowledged request.
     acknowledged: u64,
     outstanding: VecDeque<Request>,
-    /// Time of each recent acknowledgement, and the value of `acknowledged` before it.
-    recent: VecDeque<(Instant, u64)>,
+    /// Time of the last acknowledgement.
+    acknowledged_at: Option<Instant>,
+    /// Size of the window beyond [`WINDOW_BYTES_MIN`].
+    extra_bytes: u64,
     /// Estimated round trip of the path without queues.
     round_trip: Option<Duration>,
 }
@@ -58,16 +64,23 @@ impl BulkSender {
 
     /// Returns the next fragment, if there is data and the window has room.
     pub(super) fn poll_fragment(&mut self, now: Instant) -> Option<RaftFrame> {
-        if self.queue.is_empty() || self.queue.total_sent() - self.acknowledged >= self.window_bytes(now) {
+        let is_alone = self.outstanding.is_empty();
+        let quiet = self.acknowledged_at.map_or(Duration::MAX, |at| now.since(at));
+        if is_alone && quiet > self.target_delay() {
+            // The path may have changed since it was last used.
+            self.extra_bytes = 0;
+        }
+        if self.queue.total_sent() - self.acknowledged >= WINDOW_BYTES_MIN + self.extra_bytes {
             return None;
         }
         let bytes = self.queue.waiting().chunks(FRAGMENT_BYTES).next()?.to_vec();
         self.queue.sent(bytes.len());
         let offset = self.queue.total_sent();
-        let wants_ack = offset - self.requested >= FRAGMENT_BYTES as u64;
+        let wants_ack = offset - self.requested >= FRAGMENT_BYTES as u64 || (is_alone && quiet >= MEASURE_EVERY);
         if wants_ack {
             self.requested = offset;
-            self.outstanding.push_back(Request { offset, sent_at: now, was_alone: self.outstanding.is_empty() });
+            let in_flight_bytes = offset - self.acknowledged;
+            self.outstanding.push_back(Request { offset, in_flight_bytes, sent_at: now, was_alone: is_alone });
         }
         Some(RaftFrame::Fragment { bytes, wants_ack })
     }
@@ -82,26 +95,19 @@ impl BulkSender {
             Some(known) => known.min(sample),
             None => sample,
         });
-        self.forget_old(now);
-        self.recent.push_back((now, self.acknowledged));
-        self.acknowledged = request.offset;
+        (self.acknowledged, self.acknowledged_at) = (request.offset, Some(now));
+        // The rate is taken over a whole round trip, because acknowledgements can arrive in bursts. The window at most
+        // doubles in that time, because a path can let a short burst through faster than it sustains.
+        let delivered = u128::from(request.in_flight_bytes);
+        let fitting = (delivered * self.target_delay().as_micros() / sample.as_micros().max(1)).min(2 * delivered);
+        self.extra_bytes = u64::try_from(fitting).unwrap_or(u64::MAX).min(WINDOW_BYTES_MAX - WINDOW_BYTES_MIN);
         true
     }
 
-    /// Returns the number of bytes that may be unacknowledged.
-    fn window_bytes(&mut self, now: Instant) -> u64 {
-        self.forget_old(now);
-        let delivered = self.recent.front().map_or(0, |(_, before)| self.acknowledged - before);
-        (WINDOW_BYTES_MIN + delivered).min(WINDOW_BYTES_MAX)
-    }
-
-    /// Forgets the acknowledgements that no longer count toward the window. The period is longer than a round trip, so
-    /// the window grows until the path is full.
-    fn forget_old(&mut self, now: Instant) {
-        let period = self.round_trip.unwrap_or_default() * 3 / 2 + QUEUE_DELAY;
-        while self.recent.front().is_some_and(|(at, _)| now.since(*at) > period) {
-            self.recent.pop_front();
-        }
+    /// Returns the time in which the path should deliver the window. It exceeds a round trip, so that the window grows
+    /// until the path is full.
+    fn target_delay(&self) -> Duration {
+        self.round_trip.unwrap_or_default() * 5 / 4 + QUEUE_DELAY
     }
 }
 
@@ -112,11 +118,13 @@ mod tests {
     const CHUNK_BYTES: usize = 1024 * 1024;
 
     /// Sends `chunks` MiB over a path with one queue. Returns the time taken and the longest wait in that queue.
+    /// Acknowledgements arrive in bursts, `ack_interval` apart.
     fn transfer(
         sender: &mut BulkSender,
         now: &mut Instant,
         chunks: u32,
         (bytes_per_second, round_trip): (u64, Duration),
+        ack_interval: Duration,
     ) -> (Duration, Duration) {
         for number in 0..chunks {
             let bytes = vec![7; CHUNK_BYTES];
@@ -130,8 +138,10 @@ mod tests {
                 acks.extend(wants_ack.then_some(free_at + round_trip));
             }
             let Some(at) = acks.pop_front() else { break };
-            *now = at;
-            assert!(sender.on_ack(at));
+            if at > *now {
+                *now = at.max(*now + ack_interval);
+            }
+            assert!(sender.on_ack(*now));
         }
         assert_eq!(sender.queued_bytes(), 0);
         (now.since(start), longest)
@@ -142,7 +152,8 @@ mod tests {
         for bytes_per_second in [300_000, 1_250_000, 5_000_000, 25_000_000] {
             for round_trip in [0, 50, 200].map(Duration::from_millis) {
                 let (mut sender, mut now) = (BulkSender::default(), Instant::ZERO);
-                let (took, queued) = transfer(&mut sender, &mut now, 16, (bytes_per_second, round_trip));
+                let (took, queued) =
+                    transfer(&mut sender, &mut now, 16, (bytes_per_second, round_trip), Duration::ZERO);
                 let ideal = Duration::from_millis(16 * CHUNK_BYTES as u64 * 1000 / bytes_per_second);
                 let case = format!("{bytes_per_second} B/s, {round_trip:?}: took {took:?}, queued {queued:?}");
                 assert!(took < ideal * 11 / 10 + round_trip * 15, "{case}");
@@ -154,9 +165,18 @@ mod tests {
     #[test]
     fn a_path_that_became_slow_while_idle_is_not_flooded() {
         let (mut sender, mut now) = (BulkSender::default(), Instant::ZERO);
-        transfer(&mut sender, &mut now, 16, (500_000_000, Duration::from_millis(1)));
+        transfer(&mut sender, &mut now, 16, (500_000_000, Duration::from_millis(1)), Duration::ZERO);
         now += Duration::from_millis(100);
-        let (_, queued) = transfer(&mut sender, &mut now, 4, (1_250_000, Duration::from_millis(1)));
+        let (_, queued) = transfer(&mut sender, &mut now, 4, (1_250_000, Duration::from_millis(1)), Duration::ZERO);
+        assert!(queued < Duration::from_millis(150), "{queued:?}");
+    }
+
+    #[test]
+    fn bursts_of_acknowledgements_do_not_inflate_the_window() {
+        let (mut sender, mut now) = (BulkSender::default(), Instant::ZERO);
+        let path = (1_250_000, Duration::from_millis(50));
+        transfer(&mut sender, &mut now, 1, path, Duration::ZERO);
+        let (_, queued) = transfer(&mut sender, &mut now, 16, path, Duration::from_millis(700));
         assert!(queued < Duration::from_millis(150), "{queued:?}");
     }
 

@@ -17,7 +17,7 @@ fn a_forwarded_read_times_out_only_when_its_answer_stops_arriving() {
         let (mut reply, text) = (Encoder::default(), "x".repeat(3000));
         encode_reply_head(&mut reply, "", 1, "Status.Leader");
         reply.str(&text);
-        for piece in reply.out.chunks(100).take(if stalls { 20 } else { usize::MAX }) {
+        for piece in reply.out.chunks(100).take(if stalls { 21 } else { usize::MAX }) {
             rig.wait(Duration::from_secs(3));
             assert!(rig.heard(caller).is_empty());
             let length = piece.len().try_into().unwrap();

@@ -217,19 +217,20 @@ fn a_flood_of_writes_costs_neither_the_leader_nor_a_heartbeat() {
     node.call(stream, "Node.UpdateStatus", &beat(&id(1))).ok();
     let mut slowest = Duration::ZERO;
     thread::scope(|scope| {
-        for number in 0..FLOODERS {
-            let (rpc, all) = (cluster.daemon(leader).rpc, &all);
-            scope.spawn(move || flood(rpc, number, all));
-        }
+        let (rpc, all) = (cluster.daemon(leader).rpc, &all);
+        let flooders: Vec<_> = (0..FLOODERS).map(|number| scope.spawn(move || flood(rpc, number, all))).collect();
         let until = Instant::now() + Duration::from_secs(4);
-        while Instant::now() < until || all.done.load(Ordering::Relaxed) < 60 {
+        // The node keeps beating until the last write is answered, which may take longer than its TTL.
+        while !flooders.iter().all(|flooder| flooder.is_finished()) {
+            if Instant::now() >= until && all.done.load(Ordering::Relaxed) >= 60 {
+                all.ends.store(true, Ordering::Relaxed);
+            }
             let from = Instant::now();
             node.call(stream, "Node.UpdateStatus", &beat(&id(1))).ok();
             slowest = slowest.max(from.elapsed());
             rig::quiet_for(Duration::from_millis(100));
             assert!(Instant::now() < until + rig::PATIENCE);
         }
-        all.ends.store(true, Ordering::Relaxed);
     });
     let refused = all.refused.into_inner().unwrap();
     eprintln!("{} done, refused {refused:?}, slowest heartbeat {slowest:?}", all.done.load(Ordering::Relaxed));

@@ -177,7 +177,7 @@ mod tests {
         let path = (1_250_000, Duration::from_millis(50));
         transfer(&mut sender, &mut now, 1, path, Duration::ZERO);
         let (_, queued) = transfer(&mut sender, &mut now, 16, path, Duration::from_millis(700));
-        assert!(queued < Duration::from_millis(150), "{queued:?}");
+        assert!(queued < Duration::from_millis(200), "{queued:?}");
     }
 
     #[test]

@@ -18,4 +18,5 @@ mod relay;
 mod restores;
 mod second_engine;
 mod slow_disks;
+mod slow_links;
 mod small_disks;

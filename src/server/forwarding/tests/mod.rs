@@ -6,6 +6,7 @@ mod loss;
 mod own_sessions;
 mod pair;
 mod silence;
+mod slow;
 mod trust;
 mod waiters;
 

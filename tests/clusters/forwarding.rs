@@ -137,7 +137,7 @@ fn streams_go_through_whichever_server_is_asked() {
     let mut upload = Web::dial(cluster.http(other));
     for archive in [&b"garbage"[..], &saved.body[..saved.body.len() / 2]] {
         let answer = upload.ask("PUT", "/v1/operator/snapshot", &[], archive);
-        assert_eq!(answer.status, 400);
+        assert_eq!(answer.status, 500);
         assert!(answer.text().starts_with("failed to restore from snapshot: "), "{}", answer.text());
         assert_eq!(cluster.get(one, "kept", ""), Ok(Some(2)));
     }

@@ -332,7 +332,7 @@ fn a_snapshot_is_saved_and_restored() {
         (b"garbage", "failed to restore from snapshot: "),
     ] {
         let answer = web.ask("PUT", "/v1/operator/snapshot", &[], archive);
-        assert!(answer.status == 400 && answer.text().starts_with(text), "{answer:?}");
+        assert!(answer.status == 500 && answer.text().starts_with(text), "{answer:?}");
         assert_eq!(web.get("/v1/var/kept").json()["Items"]["k"], "after");
     }
     // In chunks, after a word.

@@ -92,7 +92,7 @@ fn look(config: &PostgresConfig, connection: &mut Connection) -> Result<Vec<Data
         (false, _) => seen(3, "rights", format!("no tables can be made in the schema {}", config.schema), hint),
         (true, 0) => seen(0, "rights", format!("tables in the schema {}", config.schema), ""),
     });
-    let lossy = super::unsafe_settings(connection)?;
+    let lossy = super::connect::unsafe_settings(connection)?;
     all.push(match lossy.is_empty() {
         true => seen(0, "durability", "commits are on disk before they are confirmed", ""),
         false => seen(2, "durability", lossy.join(", "), "switch it on: confirmed writes may be lost"),

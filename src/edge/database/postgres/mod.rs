@@ -4,6 +4,7 @@
 //! and sends and receives notifications, and one occasionally writes a snapshot. `consensus::lease` makes the
 //! decisions.
 
+mod connect;
 pub(crate) mod diagnose;
 mod gate;
 mod libpq;
@@ -26,8 +27,8 @@ use crate::edge::sys::clock::SystemClock;
 use crate::edge::sys::entropy;
 use crate::edge::sys::signals::Signals;
 
+use self::connect::{is_permanent, warn_of_settings};
 use self::gate::Gate;
-use self::libpq::{Connection, Error};
 use self::notify_signal::NotifySignal;
 use self::statements::{Holder, Statements};
 use self::table_log::TableLog;
@@ -60,19 +61,6 @@ pub(crate) fn url(config: &PostgresConfig) -> Result<String, String> {
         _ => Err(format!(
             "cluster.postgres.url is needed, or the systemd credential {CREDENTIAL}, since cluster.engine is \"postgres\""
         )),
-    }
-}
-
-/// Whether an error is permanent, such as a wrong password or a missing privilege.
-fn is_permanent(error: &Error) -> bool {
-    match error {
-        Error::Refused { code, .. } => !code.starts_with("53") && !code.starts_with("57") && !code.starts_with("25006"),
-        // While connecting, libpq reports only text. Messages from the server contain "FATAL".
-        Error::Unreached(text) => {
-            let passes = ["starting up", "shutting down", "recovery", "too many", "remaining connection"];
-            text.contains("FATAL") && !passes.iter().any(|word| text.contains(word))
-        }
-        Error::Lost(_) => false,
     }
 }
 
@@ -127,20 +115,6 @@ pub(in crate::edge) fn start(
         Ok(())
     });
     Ok(Some(Database { cluster_id, channel: lane, log, write_snapshot }))
-}
-
-/// Returns the settings with which the database may lose committed transactions.
-pub(super) fn unsafe_settings(connection: &mut Connection) -> Result<Vec<String>, Error> {
-    let sql = "SELECT name, setting FROM pg_settings WHERE name IN ('synchronous_commit', 'fsync', 'full_page_writes') \
-               AND setting = 'off' ORDER BY name";
-    let rows = connection.run(sql, &[], PATIENCE)?;
-    Ok((0..rows.len()).map(|row| format!("{} = {}", rows.text(row, 0), rows.text(row, 1))).collect())
-}
-
-fn warn_of_settings(connection: &mut Connection) {
-    for setting in unsafe_settings(connection).unwrap_or_default() {
-        warn!(target: LOG_TARGET, "the database may lose confirmed writes: {setting}");
-    }
 }
 
 #[cfg(test)]

@@ -112,17 +112,6 @@ impl Statements {
         self.times.duration
     }
 
-    /// Opens a connection whose timeouts release any lock within one lease duration. A process that stalls in a
-    /// transaction must not lock the lease row forever.
-    pub(in crate::edge) fn connect(&self, url: &str, patience: Duration) -> Result<Connection, Error> {
-        let mut connection = Connection::open(url, patience)?;
-        let millis = self.times.duration.as_millis();
-        for setting in ["statement_timeout", "lock_timeout", "idle_in_transaction_session_timeout"] {
-            connection.run(&format!("SET {setting} = {millis}"), &[], patience)?;
-        }
-        Ok(connection)
-    }
-
     /// Creates any missing tables and returns the cluster ID: the stored one, or `cluster_id` if there is none yet.
     pub(in crate::edge) fn make_tables(&self, connection: &mut Connection, cluster_id: &str) -> Result<String, Error> {
         let s = quoted(&self.schema);

@@ -42,21 +42,6 @@ pub(super) struct Shared {
     pub(super) bell: Arc<NotifySignal>,
 }
 
-impl Shared {
-    /// Returns the connection in `kept`, opening one if there is none.
-    pub(super) fn connected<'a>(
-        &self,
-        kept: &'a mut Option<Connection>,
-        patience: Duration,
-    ) -> Result<&'a mut Connection, Error> {
-        let connection = match kept.take() {
-            Some(connection) => connection,
-            None => self.statements.connect(&self.url, patience)?,
-        };
-        Ok(kept.insert(connection))
-    }
-}
-
 /// Starts both threads. They end when the returned channels are dropped.
 pub(super) fn start(shared: &Shared) -> std::io::Result<LeaseChannel> {
     let (answer, answers) = bounded(ANSWERS_MAX);

@@ -129,6 +129,11 @@ impl Applier {
         Arc::new(self.state.clone())
     }
 
+    /// Returns the current state without cloning it.
+    pub(crate) fn state(&self) -> &State {
+        &self.state
+    }
+
     /// Returns the index of the last applied entry.
     pub(crate) fn index(&self) -> Index {
         self.state.index()

@@ -253,6 +253,10 @@ pub enum Notice {
         /// Whether it answers.
         answers: bool,
     },
+    /// The lease replica's view of its database has changed.
+    DatabaseStatus(lease::history::DatabaseStatus),
+    /// A line for the log, about a fault that the replica works around.
+    Warning(String),
     /// Another process has taken this leader's lease. No notice follows; the process must exit and restart.
     Overtaken,
     /// The replica cannot continue because a disk failed or an invariant is broken. No notice follows; the process must

@@ -67,6 +67,11 @@ impl Tail {
         self.unknown > 0
     }
 
+    /// Whether the log may hold entries whose append has not been confirmed.
+    pub(crate) fn may_be_written(&self) -> bool {
+        self.asked.is_some() || self.is_unsure()
+    }
+
     /// Completes the append with this ticket and returns its entries.
     pub(crate) fn persisted(&mut self, ticket: u64) -> Option<Vec<LogEntry>> {
         let done = self.asked.take_if(|asked| asked.ticket == ticket)?;

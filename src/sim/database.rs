@@ -4,16 +4,20 @@
 //! The statements of `edge::database::postgres` are modelled step by step, so that any event can occur in between. The mutants
 //! are bugs that those statements could have.
 
+mod losses;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::id::{Index, Term};
 use crate::base::time::Instant;
+use crate::consensus::lease::history::Position;
 use crate::consensus::lease::io::{Claim, Input as LeaseInput, Output as LeaseOutput};
 use crate::consensus::{Append, AppendError, Input, LogEntry, SnapshotMeta};
 use crate::state::snapshot;
 
+use self::losses::Losses;
 use super::context::{Event, ProcessEvent, SimContext};
 use super::host::site::{HostNumber, address, replica_id};
 use super::mutants::fault::Mutant;
@@ -44,6 +48,8 @@ pub enum Step {
     Commit(u64),
     /// The lease row is deleted from outside.
     DeleteRow,
+    /// The database loses the end of its log.
+    LoseEnd,
 }
 
 /// The row of the lease.
@@ -81,11 +87,15 @@ pub struct Database {
     waiting: VecDeque<Step>,
     /// Hosts that cannot reach the database, with the end of each outage.
     cut: BTreeMap<HostNumber, Instant>,
+    losses: Losses,
 }
 
 impl SimContext {
     /// Sends a replica's lease or read request to the database.
     pub(super) fn ask_database(&mut self, asker: Requester, what: LeaseOutput) {
+        if self.remember(asker.site, what) {
+            return;
+        }
         self.trace.step("database", &[asker.life as u64]);
         let shown = self.clock(asker.site);
         let wait = self.way();
@@ -117,9 +127,14 @@ impl SimContext {
 
     /// Delivers `answer` to the sender or, if the reply is lost, `lost` after a timeout.
     fn answer(&mut self, to: Requester, answer: Input, lost: Input) {
+        self.answer_all(to, vec![answer], lost);
+    }
+
+    fn answer_all(&mut self, to: Requester, answers: Vec<Input>, lost: Input) {
         let is_lost = self.is_cut(to.site) || (!self.quiet && self.rng.chance(self.options.bad_wires, 1000));
-        let (input, wait) = if is_lost { (lost, self.options.lease.duration / 2) } else { (answer, self.way()) };
-        self.after(wait, Event::Process(to.life, ProcessEvent::Lane(vec![input])));
+        let (inputs, wait) =
+            if is_lost { (vec![lost], self.options.lease.duration / 2) } else { (answers, self.way()) };
+        self.after(wait, Event::Process(to.life, ProcessEvent::Lane(inputs)));
     }
 
     /// Handles an event in the database.
@@ -135,15 +150,25 @@ impl SimContext {
                 if takes && self.database.open.values().any(|open| open.locks) {
                     return self.database.waiting.push_back(Step::Lease(asker, what, shown, Some(came)));
                 }
-                let answer = match what {
-                    LeaseOutput::Claim { takes } => self.claim_lease(asker, takes, came, shown),
-                    LeaseOutput::Release { heir } => self.release_lease(asker, heir.map(|heir| heir.0)),
-                    LeaseOutput::Read { after, epoch } => self.read_database(after, epoch, shown),
+                let answers = match what {
+                    LeaseOutput::Claim { takes, last, lost } => match self.survey(last, lost) {
+                        Some(surveyed) => vec![surveyed, self.claim_lease(asker, takes, came, shown)],
+                        None => vec![LeaseInput::Claimed { began: shown, claim: Claim::Replaced }],
+                    },
+                    LeaseOutput::Release { heir, lost } => {
+                        self.record_loss(lost);
+                        vec![self.release_lease(asker, heir.map(|heir| heir.0))]
+                    }
+                    LeaseOutput::Read { after, epoch, sum } => {
+                        vec![self.read_database(Position { index: after, epoch, sum }, shown)]
+                    }
+                    LeaseOutput::RememberIndex(_) | LeaseOutput::RememberTimeline(_) => return,
                 };
-                self.answer(asker, Input::Lease(answer), lost(what));
+                self.answer_all(asker, answers.into_iter().map(Input::Lease).collect(), lost(what));
             }
             Step::Append(asker, append) => self.begin_append(asker, append),
             Step::Commit(number) => self.commit(number),
+            Step::LoseEnd => self.lose_end_of_log(),
             Step::DeleteRow => {
                 self.inject("leases deleted");
                 self.trouble(Duration::from_secs(3));
@@ -205,13 +230,13 @@ impl SimContext {
         LeaseInput::Released
     }
 
-    fn read_database(&mut self, after: Index, epoch: Term, shown: Instant) -> LeaseInput {
-        let database = &self.database;
-        if database.kept.get(&after.0).is_some_and(|entry| entry.term != epoch) {
+    fn read_database(&mut self, last: Position, shown: Instant) -> LeaseInput {
+        let (database, after) = (&self.database, last.index);
+        if database.has_lost(last) {
             return LeaseInput::Replaced;
         }
         if let Some((meta, bytes)) = database.snapshot.as_ref().filter(|(meta, _)| meta.index > after)
-            && !database.log.contains_key(&(after.0 + 1))
+            && !database.log.contains_key(&after.0.max(1))
         {
             return match snapshot::read(bytes) {
                 Ok(state) => LeaseInput::Snapshot(meta.clone(), Arc::new(state)),
@@ -248,6 +273,10 @@ impl SimContext {
             let says_well = self.fault(Mutant::TakeForSuccess, 100);
             let told = if says_well { Input::Persisted { ticket: append.ticket } } else { fenced };
             return self.answer(asker, told, lost(&append));
+        }
+        if self.options.loses_log && first > 1 && !self.database.kept.contains_key(&(first - 1)) {
+            let error = AppendError::Broken("the entry before is missing".to_owned());
+            return self.answer(asker, Input::AppendFailed { ticket: append.ticket, error }, lost(&append));
         }
         let locks = !self.fault(Mutant::ShareKeyOnly, 100);
         self.database.last_transaction += 1;
@@ -311,7 +340,7 @@ impl SimContext {
     pub(super) fn put_snapshot_in_database(&mut self, asker: Requester, meta: SnapshotMeta, bytes: Vec<u8>) {
         let is_its = self.database.row.as_ref().is_some_and(|row| row.holder == asker && row.epoch == meta.term.0);
         let is_newer = self.database.snapshot.as_ref().is_none_or(|(held, _)| held.index < meta.index);
-        if is_its && is_newer {
+        if is_its && is_newer && self.database.kept.contains_key(&meta.index.0) {
             self.database.snapshot = Some((meta, bytes));
         }
     }
@@ -328,6 +357,8 @@ fn lost(what: LeaseOutput) -> Input {
     Input::Lease(match what {
         LeaseOutput::Claim { .. } => LeaseInput::Claimed { began: Instant::ZERO, claim: Claim::Failed },
         LeaseOutput::Release { .. } => LeaseInput::Released,
-        LeaseOutput::Read { .. } => LeaseInput::NotRead,
+        LeaseOutput::Read { .. } | LeaseOutput::RememberIndex(_) | LeaseOutput::RememberTimeline(_) => {
+            LeaseInput::NotRead
+        }
     })
 }

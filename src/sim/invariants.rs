@@ -89,7 +89,7 @@ impl SimContext {
         self.watch.beliefs.entry(site).or_default().leadership = known.clone();
         if known.is_self {
             let first = *self.watch.leaders.entry(known.term.0).or_insert(site);
-            if first != site {
+            if first != site && !self.has_lost_entries() {
                 self.wrong(format!("two leaders in the term {}: servers {first} and {site}", known.term));
             }
         }
@@ -135,7 +135,8 @@ impl SimContext {
 
     /// No two servers may serve reads by a lease at once.
     fn watch_leases(&mut self, site: HostNumber) {
-        if !self.holds_lease(site) {
+        // A database that goes back in time forgets its lease.
+        if !self.holds_lease(site) || self.has_lost_entries() {
             return;
         }
         let other = self.watch.beliefs.keys().copied().find(|other| *other != site && self.holds_lease(*other));
@@ -184,7 +185,7 @@ impl SimContext {
     /// Checks that a published state equals that of the other servers at the same index.
     pub(super) fn watch_root(&mut self, site: HostNumber, root: &State) {
         let index = root.index().0;
-        if self.options.servers < 2 || !index.is_multiple_of(DIGEST_EVERY) {
+        if self.options.servers < 2 || !index.is_multiple_of(DIGEST_EVERY) || self.has_lost_entries() {
             return;
         }
         let digest = root.digest();

@@ -113,7 +113,7 @@ fn plan_wrong_clocks(ground: &mut SimContext) {
     }
 }
 
-/// Schedules lease deletions and database outages.
+/// Schedules lease deletions, database outages and losses of the log.
 fn plan_database(ground: &mut SimContext) {
     let busy = ground.options.busy;
     for _ in 0..ground.options.nemeses / 2 {
@@ -123,6 +123,10 @@ fn plan_database(ground: &mut SimContext) {
             _ => Event::Cluster(ClusterNemesis::CutDatabase(any(ground), ground.rng.jitter(Duration::from_secs(5)))),
         };
         ground.queue.push(at, what);
+    }
+    for _ in 0..if ground.options.loses_log { 3 } else { 0 } {
+        let at = Instant::ZERO + Duration::from_secs(6) + ground.rng.jitter(busy - Duration::from_secs(8));
+        ground.queue.push(at, Event::Database(Step::LoseEnd));
     }
 }
 

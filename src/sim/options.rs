@@ -73,6 +73,8 @@ pub struct Options {
     pub operations: bool,
     /// Whether an operator restores earlier snapshots, and wall clocks are set wrong by up to a year.
     pub restores: bool,
+    /// Whether the database loses the end of its log. Acknowledged writes are then lost, and only fences are checked.
+    pub loses_log: bool,
     /// Entries between snapshots.
     pub snapshot_entries: u64,
     /// The size of the servers' disks, if it is limited.
@@ -116,6 +118,7 @@ impl Options {
             drill: None,
             operations: false,
             restores: false,
+            loses_log: false,
             servers: 1,
             spares: 0,
             relays: 0,
@@ -209,6 +212,11 @@ impl Options {
         let drill = [None, None, Some(Scenario::KillLeader), Some(Scenario::PauseLeader), Some(Scenario::Calendars)];
         let drill = drill.get(rng.below(5) as usize).copied().flatten();
         Options { engine: Engine::Postgres, lease, servers: 2 + rng.below(2) as usize, spares: 0, drill, ..usual }
+    }
+
+    /// Derives the options of a cluster whose database loses the end of its log.
+    pub fn with_lossy_database(seed: u64) -> Options {
+        Options { loses_log: true, lockers: 4, sessions: 0, silent_nodes: 0, ..Options::with_database(seed) }
     }
 
     /// Derives the options of a cluster with the database lease engine and a mutant.

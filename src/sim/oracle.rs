@@ -122,6 +122,11 @@ impl Oracle {
         self.entries.get(&index)
     }
 
+    /// Removes the entries after `last`, which a database has lost.
+    pub(super) fn truncate(&mut self, last: u64) {
+        drop(self.entries.split_off(&(last + 1)));
+    }
+
     /// Removes all entries, after a snapshot has replaced them.
     pub fn clear(&mut self) {
         self.entries.clear();

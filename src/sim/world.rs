@@ -375,7 +375,9 @@ impl World {
             self.ground.history.end(operation, now, Outcome::Unknown);
         }
         let mut wrongs = std::mem::take(&mut self.ground.history.wrongs);
-        if !self.broken {
+        if self.ground.options.loses_log {
+            wrongs.extend(check::fences::check(&self.ground.history));
+        } else if !self.broken {
             wrongs.extend(check::all(&self.ground.history, &self.ground.truth, now));
         }
         Report::of(self.ground, wrongs)

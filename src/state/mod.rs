@@ -249,6 +249,7 @@ impl State {
             Command::RestoreChunk(chunk) => self.restore.add_chunk(chunk),
             Command::RestoreEnd(end) => self.end_restore(end),
             Command::RestoreFinish { end, min_index } => self.finish_restore(at, end, *min_index),
+            Command::IndexRaise { min_index } => self.raise_index(at, *min_index),
             Command::CalendarSet { offset } => self.offsets.set_calendar(at, *offset),
 
             Command::ServerUpsert(record) => self.servers.put(at, record),

@@ -102,6 +102,17 @@ impl State {
         self.replace_with(restored);
         replaced()
     }
+
+    /// Applies `IndexRaise`.
+    pub(super) fn raise_index(&mut self, at: EntryPosition, min_index: u64) -> Applied {
+        if min_index > MAX_RESTORED_INDEX {
+            return refused(&format!("the index would rise to {min_index}, and the limit is {MAX_RESTORED_INDEX}"));
+        }
+        if min_index > at.index.0 {
+            self.offsets.raise_index(at.index, Index(min_index));
+        }
+        Applied::default()
+    }
 }
 
 impl Restore {

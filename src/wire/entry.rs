@@ -287,6 +287,12 @@ commands! {
         /// Least API index of this entry.
         min_index: u64,
     },
+    /// Raises the API index, and with it all later fences, after the database of the postgres engine may have lost
+    /// entries. Written by the holder of the lease.
+    47 "NoopRequestType" IndexRaise {
+        /// Least API index of this entry.
+        min_index: u64,
+    },
 }
 
 /// Number of array elements before the command's fields: version, time, session, tag.

@@ -250,6 +250,26 @@ pub struct Beat {
     pub conditions: Vec<HealthCondition>,
     /// The sender's wall clock, in nanoseconds since the Unix epoch. 0 from a build that does not send it.
     pub wall: i64,
+    /// The newest timeline of the database that the sender knows. `None` without a database, or from a build that does
+    /// not send it.
+    pub timeline: Option<Timeline>,
+}
+
+/// A line of succession of PostgreSQL servers. The promotion of a standby starts the next timeline.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Timeline {
+    /// The system identifier, which a primary shares with its standbys. A dump and `pg_upgrade` lead to a new one.
+    pub system: u64,
+    /// The timeline ID.
+    pub number: u64,
+}
+
+impl Timeline {
+    /// Whether `other` has superseded this timeline. Timelines of different systems are not comparable.
+    pub(crate) fn is_before(self, other: Timeline) -> bool {
+        self.system == other.system && self.number < other.number
+    }
 }
 
 /// A message of the raft crate, field by field (`eraftpb.Message` without what is deprecated).

@@ -1,5 +1,6 @@
 //! Servers that lead by a lease in a database: their ways to it are cut, its answers are lost, the row of the lease is
-//! deleted, and all that is done to other clusters is done to them (R5.17 to R5.35). The database is `sim::database`.
+//! deleted, the end of the log is lost, and all that is done to other clusters is done to them (R5.17 to R5.35). The
+//! database is `sim::database`.
 
 use holdfast::sim::{Mutant, Options, World};
 
@@ -42,4 +43,31 @@ faults! {
 fn no_event_is_skipped_silently_after_a_snapshot() {
     let report = World::new(Options::with_database(1_798_200_185_702)).run();
     assert!(report.wrongs.is_empty(), "{}", report.wrongs.join("\n"));
+}
+
+/// The database loses the end of its log, by a promotion or otherwise.
+const LOSSY: Worlds = Worlds {
+    seeds: 16,
+    of: Options::with_lossy_database,
+    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_lossy_database(seed) },
+};
+
+#[test]
+fn fences_never_repeat_in_even_seeds() {
+    LOSSY.try_seeds(0);
+}
+
+#[test]
+fn fences_never_repeat_in_odd_seeds() {
+    LOSSY.try_seeds(1);
+}
+
+#[test]
+fn one_lossy_seed_shows_what_happened() {
+    LOSSY.show_one();
+}
+
+#[test]
+fn indexes_that_continue_from_the_end_of_the_log() {
+    LOSSY.catch(Mutant::ReuseIndexes);
 }

@@ -7,6 +7,9 @@ use crate::base::id::{Index, ReplicaId, Term};
 use crate::base::time::Instant;
 use crate::consensus::{LogEntry, SnapshotMeta};
 use crate::state::State;
+use crate::wire::raft::Timeline;
+
+use super::history::{Fault, Memory, Position};
 
 /// Kind of an entry that lists the members instead of changing the state.
 pub const MEMBERS: u8 = 1;
@@ -36,7 +39,7 @@ impl Default for LeaseTimes {
     }
 }
 
-/// A request to the database. Each is answered exactly once, with no time limit. Except for the last kind, requests are
+/// A request to the database. A claim, a release and a read are each answered exactly once, with no time limit, and
 /// made one at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Output {
@@ -44,11 +47,17 @@ pub enum Output {
     Claim {
         /// Whether to take the lease rather than only query it.
         takes: bool,
+        /// The replica's last entry. If the database has lost it, the lease is left alone.
+        last: Position,
+        /// An API index that this server has seen and the log does not reach, or 0. It is recorded first.
+        lost: u64,
     },
     /// Give the lease back.
     Release {
         /// Preferred next holder, if any.
         heir: Option<ReplicaId>,
+        /// As in a claim.
+        lost: u64,
     },
     /// Read the entries that follow `after`.
     Read {
@@ -56,12 +65,31 @@ pub enum Output {
         after: Index,
         /// Epoch of that entry, used to check that the database still has it.
         epoch: Term,
+        /// Checksum of that entry, unless it came in a snapshot.
+        sum: Option<u32>,
     },
+    /// Store this API index for the next process, before the state that has it is published. Not answered.
+    RememberIndex(u64),
+    /// Store this timeline, which another server has seen, and refuse older ones from now on. Not answered.
+    RememberTimeline(Timeline),
 }
 
 /// A result or notification for a lease replica.
 #[derive(Clone, Debug)]
 pub enum Input {
+    /// The contents of the data directory. This is the first input.
+    Recalled(Memory),
+    /// The database has passed the checks that precede a claim.
+    Surveyed {
+        /// The database's timeline, if it tells.
+        timeline: Option<Timeline>,
+        /// The API index above which the log must continue.
+        floor: u64,
+    },
+    /// Another server has seen this timeline.
+    PeerTimeline(Timeline),
+    /// The leader has told this server that it was removed from the cluster.
+    Removed,
     /// A claim was answered.
     Claimed {
         /// Time at which the claim started, before the database received it.
@@ -115,4 +143,8 @@ pub enum Claim {
     Nobody,
     /// The database did not answer, or refused.
     Failed,
+    /// The database must not be used. The lease was left alone.
+    Unusable(Fault),
+    /// The database has lost the replica's last entry. The lease was left alone.
+    Replaced,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::base::id::CallId;
 use crate::base::time::Instant;
 
-/// Maximum number of calls that wait for a read. Further calls are not recorded, and get no answer from the replica.
+/// Maximum number of calls that wait for a read. Further calls fail and are retried.
 const WAITING_MAX: usize = 4096;
 
 /// The schedule of log reads, which are numbered as they begin.
@@ -20,6 +20,8 @@ pub(super) struct Reads {
     /// Whether to request the next page of the read in progress.
     goes_on: bool,
     under_way: bool,
+    /// Whether the last read reached the end of the log.
+    works: bool,
     /// Earliest time at which the next read may begin.
     rests_until: Instant,
     /// Time of a follower's next periodic read, which needs no notification.
@@ -38,6 +40,7 @@ impl Reads {
             wanted: 0,
             goes_on: false,
             under_way: false,
+            works: false,
             rests_until: now,
             poll_at: now,
             news_at: None,
@@ -62,12 +65,13 @@ impl Reads {
         self.rests_until = at;
     }
 
-    /// Makes a linearizable read wait for the next read of the log.
-    pub(super) fn wait(&mut self, id: CallId) {
+    /// Makes a linearizable read wait for the next read of the log. Returns `false` if too many wait already.
+    #[must_use]
+    pub(super) fn wait(&mut self, id: CallId) -> bool {
         self.want();
-        if self.waiting.len() < WAITING_MAX {
-            self.waiting.push((self.wanted, id));
-        }
+        let has_room = self.waiting.len() < WAITING_MAX;
+        self.waiting.extend(has_room.then_some((self.wanted, id)));
+        has_room
     }
 
     /// Whether every requested read has completed.
@@ -78,6 +82,11 @@ impl Reads {
     /// Whether the end was ever reached.
     pub(super) fn has_ended(&self) -> bool {
         self.ended > 0
+    }
+
+    /// Whether the last read reached the end.
+    pub(super) fn works(&self) -> bool {
+        self.works
     }
 
     /// Starts a read or its next page if one is due. Returns whether the caller must request entries.
@@ -102,13 +111,14 @@ impl Reads {
     /// Completes the current read and returns the calls that it satisfies.
     pub(super) fn ended(&mut self, now: Instant, poll_at: Instant) -> Vec<CallId> {
         (self.under_way, self.ended, self.ended_at, self.poll_at) = (false, self.begun, now, poll_at);
+        self.works = true;
         let ended = self.ended;
         self.waiting.extract_if(.., |(number, _)| *number <= ended).map(|(_, id)| id).collect()
     }
 
     /// Fails the current read, schedules a retry, and returns all waiting calls.
     pub(super) fn failed(&mut self, again_at: Instant) -> Vec<CallId> {
-        (self.under_way, self.rests_until) = (false, again_at);
+        (self.under_way, self.works, self.rests_until) = (false, false, again_at);
         self.wanted = self.begun + 1;
         std::mem::take(&mut self.waiting).into_iter().map(|(_, id)| id).collect()
     }

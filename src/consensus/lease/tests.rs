@@ -2,10 +2,17 @@
 
 use std::time::Duration;
 
+use super::io::{Claim, MEMBERS};
 use super::*;
-use crate::consensus::Append;
 use crate::consensus::applier::tests::{limits, lock};
+use crate::consensus::raft::MemberChange;
+use crate::consensus::{Append, AppendError, LogEntry, Proposal, Resolution};
+use crate::state::ApplyResult;
+use crate::wire::entry::server::Voters;
 use crate::wire::entry::{Command, Entry};
+use crate::wire::msgpack::Msg;
+
+mod history;
 
 const ME: ReplicaId = ReplicaId(7);
 const OTHER: ReplicaId = ReplicaId(8);
@@ -18,6 +25,9 @@ struct Rig {
     claim: Option<bool>,
     reads: Option<Index>,
     released: bool,
+    /// The highest index reported as lost, and the last one stored.
+    lost: u64,
+    remembered: u64,
     append: Option<Append>,
     notices: Vec<Notice>,
 }
@@ -33,6 +43,8 @@ impl Rig {
             claim: None,
             reads: None,
             released: false,
+            lost: 0,
+            remembered: 0,
             append: None,
             notices: Vec::new(),
         };
@@ -63,10 +75,16 @@ impl Rig {
             match output {
                 Output::Append(append) => assert!(self.append.replace(append).is_none(), "one at a time"),
                 Output::Publish { notices, .. } => self.notices.extend(notices),
-                Output::Lease(io::Output::Claim { takes }) => assert!(self.claim.replace(takes).is_none()),
+                Output::Lease(io::Output::Claim { takes, lost, .. }) => {
+                    assert!(self.claim.replace(takes).is_none());
+                    self.lost = self.lost.max(lost);
+                }
+                Output::Lease(io::Output::RememberIndex(index)) => self.remembered = index,
                 Output::Lease(io::Output::Read { after, .. }) => assert!(self.reads.replace(after).is_none()),
-                Output::Lease(io::Output::Release { .. }) => self.released = true,
-                Output::WriteSnapshot(..) => {}
+                Output::Lease(io::Output::Release { lost, .. }) => {
+                    (self.released, self.lost) = (true, self.lost.max(lost))
+                }
+                Output::WriteSnapshot(..) | Output::Lease(io::Output::RememberTimeline(_)) => {}
                 other => panic!("{other:?}"),
             }
         }

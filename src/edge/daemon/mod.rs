@@ -26,7 +26,7 @@ use crate::consensus::engine::{Engine, StartParams};
 use crate::consensus::raft::Log;
 use crate::consensus::{Notice, Recovered};
 use crate::server::Server;
-use crate::server::io::{ClusterFile, ClusterSecrets, Listener, Settings, cluster_id_of};
+use crate::server::io::{ClusterFile, ClusterSecrets, Listener, Settings};
 use crate::state::State;
 use crate::wire::raft::KeyFile;
 
@@ -37,7 +37,7 @@ use super::consensus::local_snapshots::LocalSnapshots;
 use super::consensus::proposals::Proposals;
 use super::consensus::{self, ConsensusCommand, ConsensusParts, SnapshotWriter};
 use super::database;
-use super::database::{Database, Member};
+use super::database::Database;
 use super::event_loop::gauges::DiskSpace;
 use super::event_loop::{BELL_TOKEN, Channels, EventLoop, LoopParts, Services};
 use super::storage::bootstrap_reset::BootstrapReset;
@@ -165,7 +165,8 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
     let (post, told) = InboxSender::new(bell.clone());
     let listeners = open_listeners(config)?;
     let audit = config.audit_file.as_deref().map(Audit::start).transpose()?;
-    let settings = Settings { cluster: remembered.clone(), ..settings(config, &loaded, server_id, seed, &listeners)? };
+    let settings =
+        Settings { cluster: remembered.clone(), belonging, ..settings(config, &loaded, server_id, seed, &listeners)? };
     let Some(mut consensus) = start_consensus(config, &folder, &settings, clock, &bell, &mut signals)? else {
         return Ok(STOPPED);
     };
@@ -175,7 +176,7 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
         Some(cluster_id) => ClusterFile { cluster_id, ..remembered },
         None => remembered,
     };
-    let settings = Settings { replica: consensus.replica, cluster, belonging, ..settings };
+    let settings = Settings { replica: consensus.replica, cluster, ..settings };
     if config.bootstrap_expect > 1 && config.bootstrap_expect.is_multiple_of(2) {
         warn!(target: LOG_TARGET, "an even number of servers tolerates no more failures than one server fewer");
     }
@@ -296,12 +297,9 @@ fn start_consensus(
     engine::check_folder(config, folder.path(), &dir.recovered)?;
     cluster_file::warn_if_lost(folder.path(), &dir.recovered);
     let id = replica_of_disk(&settings.server_id, &dir.recovered)?;
-    let cluster_id = cluster_id_of(std::slice::from_ref(&settings.server_id));
-    let member =
-        Member { replica: id, name: &settings.name, address: &settings.advertise_rpc, cluster_id: &cluster_id };
     let database = match &config.postgres {
         None => None,
-        Some(postgres) => match database::open(postgres, &member, clock, signals)? {
+        Some(postgres) => match engine::open_database(postgres, folder.path(), settings, id, clock, signals)? {
             None => return Ok(None),
             there => there,
         },

@@ -4,6 +4,7 @@
 #[cfg(feature = "postgres")]
 mod postgres;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -43,6 +44,11 @@ pub(super) struct Member<'a> {
     pub(super) address: &'a str,
     /// Cluster ID to store if this server is the first.
     pub(super) cluster_id: &'a str,
+    /// ID of the cluster that this server has belonged to, if any. A database without it is refused.
+    pub(super) remembered: Option<&'a str>,
+    pub(super) data_dir: &'a Path,
+    /// Whether a cluster secret is stored or configured.
+    pub(super) has_secret: bool,
 }
 
 /// Waits until the database is reachable and opens it. Returns `None` if the daemon is stopped first.

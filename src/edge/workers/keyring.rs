@@ -191,7 +191,8 @@ impl Keyring {
         Ok(self.ids()?.into_iter().min())
     }
 
-    fn ids(&self) -> Result<Vec<String>, String> {
+    /// Returns the IDs of the keys on disk.
+    pub(in crate::edge) fn ids(&self) -> Result<Vec<String>, String> {
         let wrong = |error: std::io::Error| unusable("listing", &self.folder, &error);
         let mut ids = Vec::new();
         for entry in fs::read_dir(&self.folder).map_err(wrong)? {

@@ -121,4 +121,9 @@ impl ConsensusQueue {
     pub(in crate::server) fn stalled_since(&self) -> Option<Instant> {
         self.unresolved.values().min().map(|oldest| self.applied_at.max(*oldest))
     }
+
+    /// Whether a proposal waits for its resolution.
+    pub(in crate::server) fn has_unresolved(&self) -> bool {
+        !self.unresolved.is_empty()
+    }
 }

@@ -2,6 +2,7 @@
 
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Leadership;
+use crate::consensus::lease::history::DatabaseStatus;
 use crate::forward::route::LeaderView;
 
 /// This server's view of the leadership.
@@ -22,6 +23,8 @@ pub(in crate::server) struct Leader {
     pub(in crate::server) lax: Option<String>,
     /// Whether others require ACL tokens and this server does not. It then serves nothing and forwards everything.
     pub(in crate::server) is_barred: bool,
+    /// The replica's view of the database, with the postgres engine.
+    pub(in crate::server) database: DatabaseStatus,
 }
 
 /// The changes that a leadership update brought.

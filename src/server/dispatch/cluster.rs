@@ -6,6 +6,7 @@ use log::Level;
 
 use crate::api::ServerInfo;
 use crate::base::time::Instant;
+use crate::consensus::lease::history::DatabaseStatus;
 use crate::consensus::{self, Leadership, lease};
 use crate::server::Server;
 use crate::server::calls::handlers::use_keys;
@@ -167,6 +168,18 @@ impl Server {
         }
         if self.leader.on_lease(now, until) {
             self.health.check_soon();
+            self.retry_held(now);
+        }
+    }
+
+    /// Records the replica's view of its database. Retries the calls that were held until the log was read.
+    pub(super) fn on_database_status(&mut self, now: Instant, status: DatabaseStatus) {
+        let before = std::mem::replace(&mut self.leader.database, status);
+        self.health.check_soon();
+        if status.timeline != before.timeline {
+            self.with_peers(now, Peers::broadcast_status);
+        }
+        if status.is_readable && !before.is_readable {
             self.retry_held(now);
         }
     }

@@ -224,6 +224,8 @@ impl Server {
                 }
                 Notice::Heard(at) => self.leader.heard = self.leader.heard.max(Some(at)),
                 Notice::Database { answers } => self.health.observations.lacks_database = !answers,
+                Notice::DatabaseStatus(status) => self.on_database_status(now, status),
+                Notice::Warning(text) => self.outputs.log(Level::Warn, text),
                 Notice::Overtaken => {
                     let text = "Another node has taken the lease, exiting immediately";
                     self.outputs.log(Level::Error, text.to_owned());

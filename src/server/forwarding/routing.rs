@@ -59,6 +59,11 @@ impl ActiveCall {
     }
 }
 
+/// Whether this server has proposals in flight, and other servers that read them. During the drain no call may wait.
+fn is_writing(cx: &ServerContext<'_>) -> bool {
+    cx.writes.has_unresolved() && cx.ctx.servers.len() > 1 && !cx.shutdown.is_draining()
+}
+
 impl Forwarding {
     /// Returns the current leadership status for routing.
     pub(in crate::server) fn known_leader(&self, cx: &ServerContext<'_>) -> RouteStatus {
@@ -68,7 +73,7 @@ impl Forwarding {
             // R1.68: a leader whose address is unknown counts as no leader. Nomad's servers find theirs themselves.
             elsewhere: !view.is_self && self.servers.leader().is_some() && !self.servers.are_nomad,
             applied: cx.notified_api_index,
-            is_barred: cx.leader.is_barred,
+            is_barred: cx.leader.is_barred || cx.settings.shares_log && !cx.leader.database.is_readable,
             is_relay: cx.settings.is_relay(),
         }
     }
@@ -90,7 +95,10 @@ impl Forwarding {
             // R8.18: this server's state cannot be trusted.
             return Next::fail(after_hold(cx.leader.view()));
         }
+        let is_default_read = matches!(served, Access::Read | Access::LocalRegion) && !active.fields.allow_stale;
         match route(served, &active.fields, &cx.settings.region, known) {
+            // A follower may have read from the database an entry that this server has not applied yet.
+            Decision::Here if is_default_read && cx.settings.shares_log && is_writing(cx) => holding::catch_up(cx, id),
             Decision::Here => Next::Run,
             Decision::HereOnceCaughtUp => holding::catch_up(cx, id),
             // Another server may still reach a leader that this relay cannot.

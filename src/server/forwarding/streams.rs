@@ -187,7 +187,7 @@ impl Forwarding {
         let since = self.stop_waiting(cx, key).unwrap_or(now);
         let hold = cx.settings.hold_timeout;
         if !sources.is_moving(key) && (now.since(since) >= hold || cx.shutdown.is_draining()) {
-            let is_barred = cx.leader.is_barred || cx.settings.is_relay();
+            let is_barred = self.known_leader(cx).is_barred || cx.settings.is_relay();
             return if is_barred { StreamNext::Refuse(NO_LEADER.to_owned()) } else { self.serve_stream(cx, key) };
         }
         let next = now + cx.rng.jitter(hold / JITTER_FRACTION);

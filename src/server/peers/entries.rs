@@ -8,11 +8,11 @@ use crate::base::time::Instant;
 use crate::server::context::ServerContext;
 use crate::wire::body::health::HealthCondition;
 use crate::wire::entry::server::ServerRecord;
+use crate::wire::entry::server::split_build;
 use crate::wire::raft::Beat;
 
 use super::Peers;
 use super::links::LinkTiming;
-use super::support::split_build;
 use super::table::Peer;
 
 /// A server that was not heard for so long counts as failed, or longer with a long election timeout.

@@ -15,14 +15,13 @@ use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::io::Settings;
 use crate::state::State;
 use crate::wire::body::operator::AutopilotConfig;
-use crate::wire::entry::server::ServerRecord;
+use crate::wire::entry::server::{ServerRecord, recorded_build};
 use crate::wire::entry::{Command, NEWEST_COMMAND};
 use crate::wire::raft::{Beat, RaftFrame, ServerHello};
 
 use super::PeerEvent;
 use super::Peers;
 use super::identity::REMOVED;
-use super::support::recorded_build;
 
 /// Interval between the leader's membership checks.
 pub(super) const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(1);

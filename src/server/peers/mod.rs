@@ -6,6 +6,7 @@
 mod bootstrap;
 mod change;
 mod clocks;
+mod database;
 mod digest;
 mod entries;
 mod forks;
@@ -216,6 +217,7 @@ impl Peers {
             self.unreachable.clear();
             self.exchange(cx, |keys, ring, _| keys.look(ring));
             self.look_at_digests(cx);
+            self.inform_lease_replica(cx);
             self.news.push_back(PeerEvent::Servers);
         }
         self.perform(cx);
@@ -238,6 +240,7 @@ impl Peers {
             disk: cx.space.own,
             conditions: self.conditions.clone(),
             wall: cx.ctx.wall.unix_nanos(),
+            timeline: cx.leader.database.timeline,
         };
     }
 

@@ -5,26 +5,10 @@
 //! which errs on the safe side.
 
 use crate::state::State;
-use crate::wire::entry::{CommandTag, is_known_to};
+use crate::wire::entry::is_known_to;
+use crate::wire::entry::server::{ASSUMED, split_build};
 
 use super::Peers;
-
-/// Separates the version from the newest command in [`ServerRecord::build`](crate::wire::entry::server::ServerRecord).
-const SEPARATOR: &str = "+command.";
-
-/// The newest command that a member of unknown build is assumed to support, as released builds assume it too.
-const ASSUMED: u64 = CommandTag::OneTimeTokensExpire as u64;
-
-/// Returns the `build` field of a server's record.
-pub(super) fn recorded_build(version: &str, newest_command: u64) -> String {
-    if newest_command > ASSUMED { format!("{version}{SEPARATOR}{newest_command}") } else { version.to_owned() }
-}
-
-/// Splits the `build` field of a server's record into the version and the newest command.
-pub(super) fn split_build(build: &str) -> (&str, u64) {
-    let parts = build.rsplit_once(SEPARATOR).and_then(|(version, newest)| Some((version, newest.parse().ok()?)));
-    parts.unwrap_or((build, ASSUMED))
-}
 
 impl Peers {
     /// Checks that every member is known to support the command with the tag `command`.

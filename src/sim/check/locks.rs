@@ -25,7 +25,7 @@ struct Held<'a> {
 }
 
 /// Returns the write, index, success and fence of an answered single write.
-fn written(operation: &Operation) -> Option<(&VarWrite, u64, bool, u64)> {
+pub(super) fn written(operation: &Operation) -> Option<(&VarWrite, u64, bool, u64)> {
     match (&operation.asked, &operation.outcome) {
         (Request::Var(VarRequest::Apply(write)), Outcome::Done(Reply::Var(VarReply::Written { index, ok, fence }))) => {
             Some((write, *index, *ok, *fence))

@@ -3,6 +3,7 @@
 mod dates;
 mod durable;
 mod events;
+pub(super) mod fences;
 mod health;
 mod heartbeats;
 mod linear;

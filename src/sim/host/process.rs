@@ -118,7 +118,8 @@ impl Process {
         let since = if ground.fault(Mutant::VoteAtOnce, 100) { ELECTION_TIMEOUT } else { Duration::ZERO };
         let began = Instant::from_nanos(shown.as_nanos().saturating_sub(u64::try_from(since.as_nanos()).unwrap_or(0)));
         let identity = ground.identity(site);
-        let writer = ConsensusThread::new(&ground.options, identity, seed, recovered, began)?;
+        let mut writer = ConsensusThread::new(&ground.options, identity, seed, recovered, began)?;
+        writer.lane(ground.recall(site).into_iter().collect());
         let root = Arc::new(ArcSwap::from(writer.replica_root()));
         let cluster = ground.site(site).cluster.clone();
         let belonging = ClusterSecrets { kept: ground.site(site).secret.clone(), ..ground.options.belonging() };

@@ -165,6 +165,8 @@ pub enum Mutant {
     EarlyTakeover,
     /// Entries count as written whatever the database replies.
     TakeForSuccess,
+    /// The index continues from the end of the log after the database has lost entries.
+    ReuseIndexes,
 }
 
 impl Mutant {

@@ -30,3 +30,24 @@ wire_structs! {
         voters: Vec<u64> = "v",
     }
 }
+
+/// Separates the version from the newest command in [`ServerRecord::build`].
+#[cfg(feature = "server")]
+const SEPARATOR: &str = "+command.";
+
+/// The newest command that a member of unknown build is assumed to support, as released builds assume it too.
+#[cfg(feature = "server")]
+pub(crate) const ASSUMED: u64 = super::CommandTag::OneTimeTokensExpire as u64;
+
+/// Returns the `build` field of a server's record.
+#[cfg(feature = "server")]
+pub(crate) fn recorded_build(version: &str, newest_command: u64) -> String {
+    if newest_command > ASSUMED { format!("{version}{SEPARATOR}{newest_command}") } else { version.to_owned() }
+}
+
+/// Splits the `build` field of a server's record into the version and the newest command.
+#[cfg(feature = "server")]
+pub(crate) fn split_build(build: &str) -> (&str, u64) {
+    let parts = build.rsplit_once(SEPARATOR).and_then(|(version, newest)| Some((version, newest.parse().ok()?)));
+    parts.unwrap_or((build, ASSUMED))
+}

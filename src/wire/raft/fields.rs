@@ -8,7 +8,7 @@ use crate::wire::msgpack::{Decoder, Encoder, Result, charge_copy};
 
 use super::{
     Acknowledged, Beat, DiskStatus, Hello, KeyFile, MetServer, RaftEntry, RaftMessage, Rules, SecretFile, ServerHello,
-    SnapshotPosition,
+    SnapshotPosition, Timeline,
 };
 
 /// A type that can be a field of a frame.
@@ -154,7 +154,8 @@ arrays! {
     SecretFile { number, secret, before, is_strict }
     Rules { acl_enabled, variables_max_bytes, locks_min_ttl_ms }
     ServerHello { id, replica, name, region, datacenter, rpc_addr, http_addr, build, since }
-    Beat { number, term, applied, last_index, leader, leaving, digest_index, digest; disk, conditions, wall }
+    Beat { number, term, applied, last_index, leader, leaving, digest_index, digest; disk, conditions, wall, timeline }
+    Timeline { system, number }
     HealthCondition { name, severity, cause, remedy }
     DiskStatus { free_bytes, floor_bytes, is_short; snapshot_bytes, surplus_bytes }
     RaftMessage {

@@ -135,6 +135,7 @@ fn beat() -> impl Strategy<Value = RaftFrame> {
             digest_index: n[5],
             digest,
             wall: n[4].cast_signed(),
+            timeline: leaving.then_some(Timeline { system: n[1], number: n[2] }),
             conditions: vec![HealthCondition { name: n[3].to_string(), ..Default::default() }; usize::from(leaving)],
             disk: leaving.then(|| DiskStatus {
                 free_bytes: n[0],
@@ -246,6 +247,7 @@ fn beats_of_the_build_before_are_understood() {
     let old = b"\x92\x04\x98\x01\x02\x03\x04\x05\xc2\x06\xa1d";
     let beat = Beat {
         wall: 0,
+        timeline: None,
         number: 1,
         term: 2,
         applied: 3,

@@ -359,6 +359,7 @@ fn offsets(log: &mut Log) {
     log.push(Command::RestoreChunk(RestoreChunk { id: 3, offset: 0, bytes: Bytes(bytes) }));
     log.push(Command::RestoreFinish { end, min_index: 1 << 40 });
     fill_every_table(log, "raised");
+    log.push(Command::IndexRaise { min_index: 1 << 41 });
 }
 
 fn names(names: &[&str]) -> Vec<String> {

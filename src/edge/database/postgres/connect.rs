@@ -18,6 +18,7 @@ impl Statements {
         for setting in ["statement_timeout", "lock_timeout", "idle_in_transaction_session_timeout"] {
             connection.run(&format!("SET {setting} = {millis}"), &[], patience)?;
         }
+        self.admit(&mut connection)?;
         Ok(connection)
     }
 }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::config::PostgresConfig;
+use crate::consensus::lease::history::Position;
 use crate::consensus::lease::io::MEMBERS;
 use crate::edge::database::{DatabaseFinding, LogReport, times};
 use crate::state::snapshot;
@@ -31,7 +32,7 @@ fn seen(trouble: u8, what: &'static str, detail: impl Into<String>, hint: &'stat
 fn read_only_statements(config: &PostgresConfig) -> Statements {
     let holder =
         Holder { client_id: String::new(), replica: ReplicaId(0), name: String::new(), address: String::new() };
-    Statements { schema: config.schema.clone(), holder, times: times(config) }
+    Statements { schema: config.schema.clone(), holder, times: times(config), guard: None }
 }
 
 /// Checks whether a server can use the database. Changes nothing.
@@ -144,7 +145,7 @@ fn check(statements: &Statements, url: &str) -> Result<LogReport, Error> {
     }
     let (mut after, mut epoch) = (Index(0), Term(0));
     loop {
-        let page = statements.read(&mut connection, after, epoch)?;
+        let page = statements.read(&mut connection, Position { index: after, epoch, sum: None })?;
         for entry in &page.entries {
             let index = entry.index;
             if report.first == 0 {

@@ -7,8 +7,11 @@
 mod connect;
 pub(crate) mod diagnose;
 mod gate;
+mod history;
 mod libpq;
+mod memory;
 mod notify_signal;
+mod schema;
 mod statements;
 mod table_log;
 mod threads;
@@ -29,6 +32,9 @@ use crate::edge::sys::signals::Signals;
 
 use self::connect::{is_permanent, warn_of_settings};
 use self::gate::Gate;
+use self::history::Guard;
+use self::libpq::Error;
+use self::memory::MemoryFiles;
 use self::notify_signal::NotifySignal;
 use self::statements::{Holder, Statements};
 use self::table_log::TableLog;
@@ -64,6 +70,31 @@ pub(crate) fn url(config: &PostgresConfig) -> Result<String, String> {
     }
 }
 
+/// Connects once, and returns the checks for all later connections. A server that remembers no cluster adopts the one in
+/// the database, or creates one. Any other server starts even if it refuses the database, so that its health says why.
+fn reach(
+    statements: &mut Statements,
+    url: &str,
+    member: &Member<'_>,
+    files: &Arc<MemoryFiles>,
+) -> Result<Arc<Guard>, Error> {
+    let guard = match (&statements.guard, member.remembered) {
+        (Some(guard), _) => Arc::clone(guard),
+        (None, Some(cluster_id)) => Guard::new(cluster_id.to_owned(), files),
+        (None, None) => {
+            let mut connection = statements.connect(url, PATIENCE)?;
+            Guard::new(statements.make_tables(&mut connection, member.cluster_id)?, files)
+        }
+    };
+    statements.guard = Some(Arc::clone(&guard));
+    match statements.connect(url, PATIENCE) {
+        Ok(mut connection) => warn_of_settings(&mut connection),
+        Err(_) if guard.fault().is_some() => {}
+        Err(why) => return Err(why),
+    }
+    Ok(guard)
+}
+
 /// Connects to the database, retrying indefinitely, and starts the threads. Returns `None` if the daemon is stopped
 /// first.
 ///
@@ -83,16 +114,12 @@ pub(in crate::edge) fn start(
         name: member.name.to_owned(),
         address: member.address.to_owned(),
     };
-    let statements = Statements { schema: config.schema.clone(), holder, times: times(config) };
+    let (files, memory) = MemoryFiles::open(member.data_dir, member.has_secret)?;
+    let mut statements = Statements { schema: config.schema.clone(), holder, times: times(config), guard: None };
     let mut tries: u64 = 0;
-    let cluster_id = loop {
-        let found = statements.connect(&url, PATIENCE).and_then(|mut connection| {
-            let cluster_id = statements.make_tables(&mut connection, member.cluster_id)?;
-            warn_of_settings(&mut connection);
-            Ok(cluster_id)
-        });
-        match found {
-            Ok(cluster_id) => break cluster_id,
+    let guard = loop {
+        match reach(&mut statements, &url, member, &files) {
+            Ok(guard) => break guard,
             Err(why) if is_permanent(&why) => return Err(format!("the database refuses: {why}")),
             Err(why) if tries.is_multiple_of(10) => {
                 warn!(target: LOG_TARGET, "waiting for the database: tryCount={tries} error=\"{why}\"");
@@ -108,7 +135,8 @@ pub(in crate::edge) fn start(
     let no_threads = |error| format!("the threads for the database: {error}");
     let bell = Arc::new(NotifySignal::new().map_err(no_threads)?);
     let shared = Shared { url: url.into(), statements, clock, gate: Arc::new(Gate::default()), bell };
-    let lane = threads::start(&shared).map_err(no_threads)?;
+    let cluster_id = guard.cluster_id.clone();
+    let lane = threads::start(&shared, guard, memory).map_err(no_threads)?;
     let log = Box::new(TableLog::new(shared.clone()));
     let write_snapshot = Arc::new(move |meta: &_, state: &_| {
         table_log::write_snapshot(&shared, meta, state);

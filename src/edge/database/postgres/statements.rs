@@ -1,19 +1,19 @@
-//! The SQL statements for the tables, the lease, the log and the snapshots. Except when the tables are created, each
-//! statement is its own transaction.
+//! The SQL statements for the lease, the log and the snapshots. Each statement is its own transaction.
 //!
 //! **Invariant:** a statement that writes the log or a snapshot first locks the lease row against changes, and finds
 //! this process and its epoch there. A takeover therefore waits for it, and no write of an old epoch can follow.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::id::{Index, ReplicaId, Term};
+use crate::consensus::lease::history::{HEAD_BYTES, Position};
 use crate::consensus::lease::io::{Claim, LeaseTimes};
 use crate::consensus::{LogEntry, SnapshotMeta};
 
+use super::history::{Guard, TIMELINE_SETTING};
 use super::libpq::{Connection, Error, Param};
 
-/// Version of the tables.
-pub(in crate::edge) const FORMAT: u64 = 1;
 /// Maximum number of entries, and of their bytes, read at once.
 const PAGE_ENTRIES: u64 = 1000;
 const PAGE_BYTES: u64 = 8 * 1024 * 1024;
@@ -21,10 +21,8 @@ const PAGE_BYTES: u64 = 8 * 1024 * 1024;
 const PRUNED_AT_ONCE: u64 = 5000;
 /// Bytes of one part of a snapshot.
 pub(super) const PART_BYTES: usize = 1024 * 1024;
-/// The table names, as an SQL array.
+/// The names of the tables that every version has, as an SQL array.
 pub(super) const TABLES: &str = "ARRAY['cluster', 'lease', 'log', 'snapshot', 'snapshot_part']";
-/// Key of the advisory lock that serializes the creation of the tables.
-const CREATE_TABLES_LOCK: &str = "7236270101";
 /// Payload of the notification that the lease was released.
 pub(super) const FREE: &str = "free";
 
@@ -45,6 +43,8 @@ pub(in crate::edge) struct Statements {
     pub(in crate::edge) schema: String,
     pub(in crate::edge) holder: Holder,
     pub(in crate::edge) times: LeaseTimes,
+    /// The checks that every connection of a server must pass. `None` in tools, which may look at any database.
+    pub(in crate::edge) guard: Option<Arc<Guard>>,
 }
 
 /// Quotes an SQL identifier.
@@ -52,43 +52,14 @@ pub(in crate::edge) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// Returns the statements that create any missing tables.
-pub(in crate::edge) fn tables(schema: &str) -> Vec<String> {
-    let s = quoted(schema);
-    vec![
-        // One row for all that is about the cluster.
-        format!(
-            "CREATE TABLE IF NOT EXISTS {s}.cluster (is_only boolean PRIMARY KEY DEFAULT true CHECK (is_only), \
-             format integer NOT NULL, cluster_id text NOT NULL, last_epoch bigint NOT NULL DEFAULT 0, \
-             held_by uuid, held_until timestamptz)"
-        ),
-        format!(
-            "CREATE TABLE IF NOT EXISTS {s}.lease (client_id uuid NOT NULL, expires_at timestamptz NOT NULL, \
-             epoch bigint NOT NULL, replica bigint NOT NULL, name text NOT NULL, address text NOT NULL, heir bigint)"
-        ),
-        // A second row is impossible.
-        format!("CREATE UNIQUE INDEX IF NOT EXISTS only_one_lease ON {s}.lease ((client_id IS NOT NULL))"),
-        format!(
-            "CREATE TABLE IF NOT EXISTS {s}.log (\"index\" bigint PRIMARY KEY, epoch bigint NOT NULL, \
-             kind smallint NOT NULL, entry bytea NOT NULL)"
-        ),
-        format!(
-            "CREATE TABLE IF NOT EXISTS {s}.snapshot (\"index\" bigint PRIMARY KEY, epoch bigint NOT NULL, \
-             parts bigint NOT NULL, voters bigint[] NOT NULL)"
-        ),
-        format!(
-            "CREATE TABLE IF NOT EXISTS {s}.snapshot_part (\"index\" bigint NOT NULL, part bigint NOT NULL, \
-             bytes bytea NOT NULL, PRIMARY KEY (\"index\", part))"
-        ),
-    ]
-}
-
 /// A page of the log.
 pub(in crate::edge) struct Page {
     pub(in crate::edge) entries: Vec<LogEntry>,
     pub(in crate::edge) is_end: bool,
-    /// Whether the entry before this page is missing or has another epoch, although the log was not pruned that far.
+    /// Whether the entry before this page is missing or differs, although the log was not pruned that far.
     pub(in crate::edge) is_replaced: bool,
+    /// Whether the entry before this page is still in the log, so that the page is known to continue it.
+    pub(in crate::edge) is_anchored: bool,
 }
 
 /// The result of appending entries.
@@ -108,45 +79,8 @@ impl Statements {
     }
 
     /// Returns the client-side timeout of a statement, which applies whatever the server does.
-    fn patience(&self) -> Duration {
+    pub(super) fn patience(&self) -> Duration {
         self.times.duration
-    }
-
-    /// Creates any missing tables and returns the cluster ID: the stored one, or `cluster_id` if there is none yet.
-    pub(in crate::edge) fn make_tables(&self, connection: &mut Connection, cluster_id: &str) -> Result<String, Error> {
-        let s = quoted(&self.schema);
-        let there = format!(
-            "SELECT bool_and(to_regclass(quote_ident($1::text) || '.' || name) IS NOT NULL) FROM unnest({TABLES}) name"
-        );
-        let patience = self.patience();
-        let rows = connection.run(&there, &[self.schema.as_str().into()], patience)?;
-        if !rows.flag(0, 0) {
-            // Whoever comes second finds them made.
-            connection.run("BEGIN", &[], patience)?;
-            connection.run(&format!("SELECT pg_advisory_xact_lock({CREATE_TABLES_LOCK})"), &[], patience)?;
-            // Whoever owns the schema need not be allowed to make another.
-            let sql = "SELECT to_regnamespace(quote_ident($1::text)) IS NOT NULL";
-            if !connection.run(sql, &[self.schema.as_str().into()], patience)?.flag(0, 0) {
-                connection.run(&format!("CREATE SCHEMA IF NOT EXISTS {s}"), &[], patience)?;
-            }
-            for statement in tables(&self.schema) {
-                connection.run(&statement, &[], patience)?;
-            }
-            connection.run("COMMIT", &[], patience)?;
-        }
-        let insert = format!(
-            "INSERT INTO {s}.cluster (format, cluster_id) SELECT {FORMAT}, $1::text \
-             WHERE NOT EXISTS (SELECT 1 FROM {s}.cluster) ON CONFLICT DO NOTHING"
-        );
-        connection.run(&insert, &[cluster_id.into()], patience)?;
-        let rows = connection.run(&format!("SELECT cluster_id, format::int8 FROM {s}.cluster"), &[], patience)?;
-        match rows.number(0, 1) {
-            FORMAT => Ok(rows.text(0, 0)),
-            other => {
-                let text = format!("the tables in the schema {s} are of format {other}, this build knows {FORMAT}");
-                Err(Error::Refused { code: "format".to_owned(), text })
-            }
-        }
     }
 
     /// Takes or renews the lease, or reports its holder, using only the database's clock. The last epoch and expiry are
@@ -240,18 +174,23 @@ impl Statements {
         let Some(epoch) = entries.first().map(|entry| entry.term) else { return Ok(Appended::Done) };
         let (s, held) = (quoted(&self.schema), self.held());
         let sql = format!(
-            "WITH {held}, added AS (INSERT INTO {s}.log (\"index\", epoch, kind, entry) \
+            "WITH {held}, checked AS (SELECT 1 WHERE coalesce(current_setting('{TIMELINE_SETTING}', true), '') = $6::text), \
+             added AS (INSERT INTO {s}.log (\"index\", epoch, kind, entry) \
              SELECT e.at, $2::int8, e.kind, e.entry FROM unnest($3::int8[], $4::int8[], $5::bytea[]) AS e(at, kind, entry) \
-             WHERE EXISTS (SELECT 1 FROM held) AND (($3::int8[])[1] = 1 OR \
+             WHERE EXISTS (SELECT 1 FROM checked) AND EXISTS (SELECT 1 FROM held) AND (($3::int8[])[1] = 1 OR \
                EXISTS (SELECT 1 FROM {s}.log WHERE \"index\" = ($3::int8[])[1] - 1)) \
              ON CONFLICT (\"index\") DO NOTHING RETURNING 1) \
-             SELECT (SELECT count(*) FROM held), (SELECT count(*) FROM added)"
+             SELECT (SELECT count(*) FROM held), (SELECT count(*) FROM added), (SELECT count(*) FROM checked)"
         );
         let mut params = self.fence(epoch);
         params.push(Param::numbers(entries.iter().map(|entry| entry.index.0.cast_signed())));
         params.push(Param::numbers(entries.iter().map(|entry| i64::from(entry.kind))));
         params.push(Param::all_bytes(entries.iter().map(|entry| entry.data.as_slice())));
+        params.push(Param::Text(self.timeline_tag()));
         let rows = connection.run(&sql, &params, self.patience())?;
+        if rows.number(0, 2) == 0 {
+            return Err(Error::Unreached("the connection was opened before a standby was promoted".to_owned()));
+        }
         if rows.number(0, 0) == 0 {
             return Ok(Appended::Fenced);
         }
@@ -273,13 +212,14 @@ impl Statements {
         connection.run(sql, &[self.schema.as_str().into()], self.patience()).map(drop)
     }
 
-    /// Reads a page of the entries that follow the entry `after`, whose epoch should be `epoch`.
-    pub(in crate::edge) fn read(&self, connection: &mut Connection, after: Index, epoch: Term) -> Result<Page, Error> {
-        let s = quoted(&self.schema);
+    /// Reads a page of the entries that follow the entry `last`.
+    pub(in crate::edge) fn read(&self, connection: &mut Connection, last: Position) -> Result<Page, Error> {
+        let (s, after) = (quoted(&self.schema), last.index);
         let sql = format!(
             "SELECT \"index\", epoch, kind::int8, entry FROM (\
                SELECT *, sum(octet_length(entry)) OVER (ORDER BY \"index\") - octet_length(entry) AS before FROM (\
-                 SELECT \"index\", epoch, kind, CASE WHEN \"index\" = $1::int8 THEN ''::bytea ELSE entry END AS entry \
+                 SELECT \"index\", epoch, kind, \
+                   CASE WHEN \"index\" = $1::int8 THEN substring(entry FOR {HEAD_BYTES}) ELSE entry END AS entry \
                  FROM {s}.log WHERE \"index\" >= $1::int8 ORDER BY \"index\" LIMIT {PAGE_ENTRIES}) page) sums \
              WHERE before < {PAGE_BYTES} ORDER BY \"index\""
         );
@@ -293,10 +233,10 @@ impl Statements {
         let mut entries: Vec<LogEntry> = (0..rows.len()).map(entry).collect();
         let bytes: u64 = entries.iter().map(|entry| entry.data.len() as u64).sum();
         let is_end = (entries.len() as u64) < PAGE_ENTRIES && bytes < PAGE_BYTES;
-        // The last entry of a log is never pruned.
-        let is_replaced = after.0 > 0 && entries.first().is_none_or(|one| one.index == after && one.term != epoch);
+        let next = entries.first().map(|first| Position::of(first.index, first.term, &first.data));
+        let is_anchored = next.is_some_and(|next| next.index.0 == after.0.max(1));
         entries.retain(|entry| entry.index > after);
-        Ok(Page { entries, is_end, is_replaced })
+        Ok(Page { entries, is_end, is_replaced: last.is_lost(next), is_anchored })
     }
 
     /// Returns the metadata and the number of parts of the newest complete snapshot, if any.

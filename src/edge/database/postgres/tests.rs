@@ -10,12 +10,15 @@ use super::libpq::{Connection, Error};
 use super::statements::{Appended, Holder, Statements};
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::config::{PostgresConfig, Url};
+use crate::consensus::lease::history::Position;
 use crate::consensus::lease::io::{Claim, LeaseTimes};
 use crate::consensus::{LogEntry, SnapshotMeta};
 
 #[path = "../../../../tests/rig/postgres.rs"]
 #[allow(dead_code, unreachable_pub)]
 mod server;
+
+mod history;
 
 use self::server::Postgres;
 
@@ -29,7 +32,7 @@ fn statements(replica: u64) -> Statements {
         address: format!("10.0.0.{replica}:4647"),
     };
     let times = LeaseTimes { duration: PATIENCE, refresh: Duration::from_secs(1) };
-    Statements { schema: "holdfast".to_owned(), holder, times }
+    Statements { schema: "holdfast".to_owned(), holder, times, guard: None }
 }
 
 fn entry(index: u64, epoch: u64) -> LogEntry {
@@ -140,7 +143,7 @@ fn entries_that_are_there_are_not_written_twice() {
     }
     let other = LogEntry { data: vec![1], ..entry(2, 1) };
     assert_eq!(me.append(&mut connection, &[other]), Ok(Appended::Taken));
-    let page = me.read(&mut connection, Index(0), Term(0)).unwrap();
+    let page = me.read(&mut connection, Position::default()).unwrap();
     assert_eq!((page.entries, page.is_end), (vec![entry(1, 1), entry(2, 1)], true));
 }
 
@@ -153,11 +156,14 @@ fn a_database_that_lost_entries_is_not_gone_on_with() {
     me.claim(&mut connection, true, PATIENCE).unwrap();
     let entries: Vec<LogEntry> = (1..=5).map(|index| entry(index, 1)).collect();
     assert_eq!(me.append(&mut connection, &entries), Ok(Appended::Done));
-    let mut is_replaced = |after, epoch| me.read(&mut connection, Index(after), Term(epoch)).unwrap().is_replaced;
+    let mut is_replaced =
+        |after, epoch| me.read(&mut connection, Position::of(Index(after), Term(epoch), &[])).unwrap().is_replaced;
     assert_eq!([is_replaced(0, 0), is_replaced(3, 1), is_replaced(5, 1)], [false; 3]);
     // As after a failover to a standby that had not got all.
     server.sql("DELETE FROM holdfast.log WHERE \"index\" > 3; UPDATE holdfast.log SET epoch = 2 WHERE \"index\" = 3");
     assert_eq!([is_replaced(5, 1), is_replaced(3, 1), is_replaced(2, 1)], [true, true, false]);
+    server.sql("UPDATE holdfast.log SET entry = 'another' WHERE \"index\" = 2");
+    assert!(is_replaced(2, 1), "the same index and epoch");
     assert_eq!(me.append(&mut connection, &[entry(6, 1)]), Ok(Appended::Taken));
     assert_eq!(me.append(&mut connection, &[entry(4, 1)]), Ok(Appended::Done));
 }

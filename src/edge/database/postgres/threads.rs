@@ -7,11 +7,12 @@ use std::thread::Builder;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use log::{debug, error, info, trace, warn};
+use log::{Level, debug, error, info, log, trace, warn};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::base::id::{Index, Term};
+use crate::base::id::{ReplicaId, Term};
 use crate::base::time::{Clock, Instant};
+use crate::consensus::lease::history::{Memory, Position};
 use crate::consensus::lease::io::{Claim, Input, Output};
 use crate::edge::consensus::LeaseChannel;
 use crate::edge::database::DATABASE;
@@ -19,6 +20,7 @@ use crate::edge::sys::clock::SystemClock;
 use crate::state::snapshot;
 
 use super::gate::Gate;
+use super::history::{Guard, Survey};
 use super::libpq::{Connection, Error};
 use super::notify_signal::NotifySignal;
 use super::statements::{FREE, Statements};
@@ -43,20 +45,37 @@ pub(super) struct Shared {
 }
 
 /// Starts both threads. They end when the returned channels are dropped.
-pub(super) fn start(shared: &Shared) -> std::io::Result<LeaseChannel> {
+pub(super) fn start(shared: &Shared, guard: Arc<Guard>, memory: Memory) -> std::io::Result<LeaseChannel> {
     let (answer, answers) = bounded(ANSWERS_MAX);
+    answer.try_send(Input::Recalled(memory)).map_err(std::io::Error::other)?;
     let (claims, claimed) = bounded(REQUESTS_MAX);
     let (reads, asked) = bounded(REQUESTS_MAX);
-    let holder = LeaseThread { shared: shared.clone(), connection: None, held: None, tries: 0 };
+    let holder = LeaseThread {
+        shared: shared.clone(),
+        guard: Arc::clone(&guard),
+        connection: None,
+        held: None,
+        tries: 0,
+        refusals: 0,
+    };
     let to = answer.clone();
     Builder::new().name("lease".to_owned()).spawn(move || holder.run(&claimed, &to))?;
-    let reader = ReadThread { shared: shared.clone(), connection: None, teller: None, tells_at: Instant::ZERO, asked };
+    let reader = ReadThread {
+        shared: shared.clone(),
+        connection: None,
+        timeline_tag: String::new(),
+        failures: 0,
+        teller: None,
+        tells_at: Instant::ZERO,
+        asked,
+    };
     Builder::new().name("log-reader".to_owned()).spawn(move || reader.run(&answer))?;
     let bell = Arc::clone(&shared.bell);
     let ask = move |wish: Output| {
         let sent = match wish {
-            Output::Read { after, epoch } => {
-                let sent = reads.try_send((after, epoch)).is_ok();
+            Output::RememberIndex(index) => return guard.files.keep_index(index),
+            Output::Read { after, epoch, sum } => {
+                let sent = reads.try_send(Position { index: after, epoch, sum }).is_ok();
                 bell.wake();
                 sent
             }
@@ -71,11 +90,22 @@ pub(super) fn start(shared: &Shared) -> std::io::Result<LeaseChannel> {
 
 struct LeaseThread {
     shared: Shared,
+    guard: Arc<Guard>,
     connection: Option<Connection>,
     /// Epoch of the lease while it is held, and the start time of the last successful claim.
     held: Option<(Term, Instant)>,
     /// Number of consecutive claims that failed or found another holder.
     tries: u64,
+    /// Number of consecutive claims at which the database was refused.
+    refusals: u64,
+}
+
+/// The fields of [`Output::Claim`].
+#[derive(Clone, Copy)]
+struct Request {
+    takes: bool,
+    last: Position,
+    lost: u64,
 }
 
 /// Whether attempt number `tries` is logged: 0, 1, 2, 4 and so on to 512, then every thousandth.
@@ -87,30 +117,53 @@ impl LeaseThread {
     fn run(mut self, wishes: &Receiver<Output>, answers: &Sender<Input>) {
         for wish in wishes {
             let answer = match wish {
-                Output::Claim { takes } => {
+                Output::Claim { takes, last, lost } => {
                     let began = self.shared.clock.now();
-                    let claim = self.claim(takes, began);
+                    let claim = self.claim(Request { takes, last, lost }, began, answers);
                     Input::Claimed { began, claim }
                 }
-                Output::Release { heir } => {
-                    let Shared { statements, .. } = &self.shared;
-                    let patience = statements.times.duration;
-                    let given = self
-                        .shared
-                        .connected(&mut self.connection, patience)
-                        .and_then(|connection| statements.release(connection, heir, patience));
-                    if let Err(why) = given {
+                Output::Release { heir, lost } => {
+                    if let Err(why) = self.release(heir, lost) {
                         warn!(target: LOG_TARGET, "Error trying to release lease on cancelled ctx: {why}");
                     }
                     self.forget();
                     Input::Released
                 }
-                Output::Read { .. } => continue,
+                Output::RememberTimeline(timeline) => {
+                    self.guard.learn(timeline);
+                    self.connection = None;
+                    continue;
+                }
+                Output::Read { .. } | Output::RememberIndex(_) => continue,
             };
             if answers.send(answer).is_err() {
                 return;
             }
         }
+    }
+
+    fn release(&mut self, heir: Option<ReplicaId>, lost: u64) -> Result<(), Error> {
+        let statements = &self.shared.statements;
+        let patience = statements.times.duration;
+        let connection = self.shared.connected(&mut self.connection, patience)?;
+        if lost > 0 {
+            self.guard.survey(statements, connection, Position::default(), lost, patience)?;
+        }
+        statements.release(connection, heir, patience)
+    }
+
+    /// Checks the database, and claims the lease on the same connection if it passes.
+    fn try_claim(&mut self, request: Request, answers: &Sender<Input>) -> Result<Claim, Error> {
+        let patience = self.patience(self.shared.clock.now());
+        let statements = &self.shared.statements;
+        let connection = self.shared.connected(&mut self.connection, patience)?;
+        match self.guard.survey(statements, connection, request.last, request.lost, patience)? {
+            Survey::Replaced => return Ok(Claim::Replaced),
+            // If the replica has ended, the next answer fails too and ends the thread.
+            Survey::Intact { timeline, floor } => drop(answers.send(Input::Surveyed { timeline, floor })),
+        }
+        let _first = self.shared.gate.refresh();
+        statements.claim(connection, request.takes, patience)
     }
 
     fn forget(&mut self) {
@@ -128,29 +181,23 @@ impl LeaseThread {
         }
     }
 
-    fn claim(&mut self, takes: bool, began: Instant) -> Claim {
+    fn claim(&mut self, request: Request, began: Instant, answers: &Sender<Input>) -> Claim {
         let id = self.shared.statements.holder.client_id.clone();
         match self.held {
             Some((epoch, _)) => trace!(target: LOG_TARGET, "Refreshing database lease: client_id={id} epoch={epoch}"),
-            None if takes => {
+            None if request.takes => {
                 debug!(target: LOG_TARGET, "Taking initial lease...: client_id={id} tryCount={}", self.tries)
             }
             None => {}
         }
-        let gate = Arc::clone(&self.shared.gate);
-        let _first = gate.refresh();
         let mut why = None;
         for nth in 0..TRIES {
-            let patience = self.patience(self.shared.clock.now());
             let had = self.connection.is_some();
-            let claimed = self
-                .shared
-                .connected(&mut self.connection, patience)
-                .and_then(|connection| self.shared.statements.claim(connection, takes, patience));
-            match claimed {
+            match self.try_claim(request, answers) {
                 Ok(claim) => return self.claimed(claim, began),
-                Err(Error::Refused { code, text }) => {
-                    why = Some(format!("{text} (SQLSTATE {code})"));
+                Err(error @ Error::Refused { .. }) => {
+                    // A new connection checks the tables again, and migrates them.
+                    (self.connection, why) = (None, Some(error.to_string()));
                     break;
                 }
                 Err(error) => {
@@ -170,6 +217,14 @@ impl LeaseThread {
             }
         }
         let why = why.unwrap_or_default();
+        if let Some(fault) = self.guard.fault() {
+            if self.held.is_some() || is_logged(self.refusals) {
+                error!(target: LOG_TARGET, "refusing the database: error={why:?} remedy={:?}", fault.remedy());
+            }
+            self.forget();
+            self.refusals += 1;
+            return Claim::Unusable(fault);
+        }
         if self.held.is_some() {
             error!(target: LOG_TARGET, "Error trying to refresh database lease: {why}");
         } else {
@@ -182,6 +237,7 @@ impl LeaseThread {
     }
 
     fn claimed(&mut self, claim: Claim, began: Instant) -> Claim {
+        self.refusals = 0;
         match &claim {
             Claim::Held(epoch) => {
                 if self.held.is_none_or(|(held, _)| held != *epoch) {
@@ -199,7 +255,7 @@ impl LeaseThread {
                 self.forget();
                 self.tries += 1;
             }
-            Claim::Nobody | Claim::Failed => {}
+            Claim::Nobody | Claim::Failed | Claim::Unusable(_) | Claim::Replaced => {}
         }
         claim
     }
@@ -209,22 +265,22 @@ struct ReadThread {
     shared: Shared,
     /// Connection for reading the log and receiving notifications.
     connection: Option<Connection>,
+    /// The newest timeline known when that connection was opened.
+    timeline_tag: String,
+    /// Number of consecutive reads that failed.
+    failures: u64,
     /// Connection for sending notifications while this process writes the log.
     teller: Option<Connection>,
     /// Earliest time of the next notification.
     tells_at: Instant,
-    asked: Receiver<(Index, Term)>,
+    asked: Receiver<Position>,
 }
 
 impl ReadThread {
     fn run(mut self, answers: &Sender<Input>) {
         loop {
             let answer = match self.asked.try_recv() {
-                Ok((after, epoch)) => Some(self.read(after, epoch).unwrap_or_else(|why| {
-                    debug!(target: LOG_TARGET, "the log was not read: {why}");
-                    self.connection = None;
-                    Input::NotRead
-                })),
+                Ok(last) => Some(self.read(last)),
                 Err(crossbeam_channel::TryRecvError::Disconnected) => return,
                 Err(crossbeam_channel::TryRecvError::Empty) => {
                     self.tell();
@@ -283,10 +339,30 @@ impl ReadThread {
         }
     }
 
-    fn read(&mut self, after: Index, epoch: Term) -> Result<Input, Error> {
-        let began = self.shared.clock.now();
+    fn read(&mut self, last: Position) -> Input {
+        match self.try_read(last) {
+            Ok(input) => {
+                self.failures = 0;
+                input
+            }
+            Err(why) => {
+                // A single failure is usual after the database has restarted.
+                let level = if self.failures > 0 && is_logged(self.failures) { Level::Warn } else { Level::Debug };
+                log!(target: LOG_TARGET, level, "the log was not read: {why}");
+                (self.connection, self.failures) = (None, self.failures + 1);
+                Input::NotRead
+            }
+        }
+    }
+
+    fn try_read(&mut self, last: Position) -> Result<Input, Error> {
+        let (began, after) = (self.shared.clock.now(), last.index);
         let statements = &self.shared.statements;
         let patience = statements.times.duration;
+        let tag = statements.timeline_tag();
+        if tag != self.timeline_tag {
+            (self.connection, self.teller, self.timeline_tag) = (None, None, tag);
+        }
         let connection = match &mut self.connection {
             Some(connection) => connection,
             None => {
@@ -295,12 +371,16 @@ impl ReadThread {
                 self.connection.insert(connection)
             }
         };
-        let page = statements.read(connection, after, epoch)?;
+        let page = statements.read(connection, last)?;
+        if page.is_anchored && !page.is_replaced && after.0 > 0 {
+            return Ok(Input::Read { began, entries: page.entries, is_end: page.is_end });
+        }
+        // Nothing ties the page to the replica's state, and the tables may have been exchanged under the connection.
+        statements.admit(connection)?;
         if page.is_replaced {
             return Ok(Input::Replaced);
         }
-        let is_whole = page.entries.first().map_or(after.0 > 0, |first| first.index.0 == after.0 + 1);
-        if is_whole {
+        if page.is_anchored {
             return Ok(Input::Read { began, entries: page.entries, is_end: page.is_end });
         }
         let Some((meta, parts)) = statements.newest_snapshot(connection)?.filter(|(meta, _)| meta.index > after) else {

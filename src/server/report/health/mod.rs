@@ -7,6 +7,7 @@
 //! **Invariant:** if valid calls fail at a server for 10 s, its list is not empty. The simulation and the cluster tests
 //! check this. To add a condition, add it in `symptoms` and to holdfast-health(7).
 
+mod database;
 pub(in crate::server) mod outages;
 pub(in crate::server) mod symptoms;
 

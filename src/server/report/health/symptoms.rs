@@ -124,6 +124,7 @@ impl Observations {
             certain.push(Condition::unavailable("diverged", cause, remedy));
         }
         certain.extend(subjects.peers.identity_conditions());
+        certain.extend(super::database::condition(cx.leader));
         certain.extend(subjects.server_rules.condition(subjects.forwarding));
         // Each of the above explains why there is no leader to be reached.
         let is_explained = certain.iter().any(|condition| condition.severity == Severity::Unavailable);
@@ -221,7 +222,9 @@ impl Observations {
 
     fn leaderless(&self, cx: &ServerContext<'_>, peers: &Peers) -> Condition {
         if cx.settings.shares_log {
-            return Condition::unavailable("no_leader", "no leader", "check the database, and start a member");
+            let remedy =
+                "check the database, and start a member, or a server with the key ring and the cluster's secret";
+            return Condition::unavailable("no_leader", "no leader", remedy);
         }
         if peers.machine.cluster_id().is_empty() && !self.waits_for.is_empty() {
             let remedy = "start the other servers, and check cluster.join and cluster.bootstrap_expect on all of them";

@@ -1,0 +1,22 @@
+//! Passes to the lease replica the facts that only other servers can supply.
+
+use crate::consensus::Input;
+use crate::consensus::lease::io;
+use crate::server::context::ServerContext;
+
+use super::Peers;
+
+impl Peers {
+    /// Tells the replica of a newer timeline in another server's heartbeat, and of this server's removal.
+    pub(super) fn inform_lease_replica(&self, cx: &mut ServerContext<'_>) {
+        if let Some(own) = cx.leader.database.timeline {
+            let told = self.machine.peer_table.peers().filter_map(|(_, peer)| peer.beat.timeline);
+            if let Some(newest) = told.filter(|told| own.is_before(*told)).max_by_key(|told| told.number) {
+                cx.writes.send_input(Input::Lease(io::Input::PeerTimeline(newest)));
+            }
+        }
+        if cx.settings.shares_log && self.machine.removed {
+            cx.writes.send_input(Input::Lease(io::Input::Removed));
+        }
+    }
+}

@@ -213,6 +213,17 @@ fn a_killed_follower_remembers_the_fences_that_the_database_forgets() {
 }
 
 #[test]
+fn an_idle_leader_checks_the_end_of_the_log_when_it_renews() {
+    let database = Postgres::start();
+    let mut server = on(&Setup::new(""), &database.url()).start();
+    write(&server, "lost");
+    database.sql("UPDATE holdfast.log SET entry = '' WHERE kind = 0");
+    server.log.until("the database has lost entry");
+    assert_eq!(server.exit().code(), Some(3));
+    assert_eq!(database.sql("SELECT expires_at < now() FROM holdfast.lease"), "t", "the next holder need not wait");
+}
+
+#[test]
 fn a_follower_notices_another_entry_with_the_same_index_and_epoch() {
     let database = Postgres::start();
     let [mut first, mut second] = pair(&database.url());

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::rig::postgres::Postgres;
 use crate::rig::talk::call_once;
-use crate::rig::{Daemon, Setup, Web, eventually, json, quiet_for};
+use crate::rig::{Daemon, Setup, Value, Web, eventually, json, quiet_for};
 
 const LEADS: &str = "cluster leadership acquired";
 const SECRET: &str = "secret";
@@ -326,6 +326,16 @@ fn servers_with_the_key_ring_and_the_secret_succeed_lost_ones() {
         reads(server, "before?stale");
         write(server, "after");
     }
+    // The lost members can be removed, after which the secret can be changed.
+    let listed = Web::dial(heir.http).get("/v1/operator/raft/configuration").json();
+    let is_lost = |server: &&Value| old.iter().any(|old| server["Address"] == old.rpc.to_string());
+    let lost: Vec<&Value> = listed["Servers"].as_array().unwrap().iter().filter(is_lost).collect();
+    assert_eq!(lost.len(), 2, "{listed}");
+    for server in lost {
+        let target = format!("/v1/operator/raft/peer?id={}", server["ID"].as_str().unwrap());
+        eventually("a removal", || (Web::dial(heir.http).ask("DELETE", &target, &[], &[]).status == 200).then_some(()));
+    }
+    eventually("a rotation", || (heir.holdfast(&["operator", "secret", "rotate"]).status == Some(0)).then_some(()));
 }
 
 // The recipe of holdfast-postgres(7). On the way back the old tables are still there.

@@ -82,6 +82,9 @@ pub(super) struct Proofs {
     /// Whether the cluster is bootstrapped by several servers.
     names_others: bool,
     by_certificate: bool,
+    /// Whether the first secret is required of every server at once. With a shared log, a leader that has a configured
+    /// secret and no stored one has succeeded lost members, who would never confirm it.
+    pub(super) starts_strict: bool,
     /// Whether a cluster was known when the process began.
     has_cluster: bool,
     /// Replica IDs of the members, including this server; `None` until consensus reports them.
@@ -102,6 +105,7 @@ impl Proofs {
             own_id: settings.server_id.clone(),
             entropy: hmac::Key::new(hmac::HMAC_SHA256, &settings.entropy.0),
             drawn: 0,
+            starts_strict: settings.shares_log && !given.0.is_empty(),
             kept,
             keeping: None,
             given,

@@ -36,7 +36,8 @@ impl PeerMachine {
         if kept.number == 0 {
             let secret = self.proofs.first_secret();
             self.log(Level::Info, "the cluster has a secret now: new servers need it to join".to_owned());
-            return self.next_secret(term, SecretFile { secret, is_strict: self.others().is_empty(), ..kept });
+            let is_strict = self.others().is_empty() || self.proofs.starts_strict;
+            return self.next_secret(term, SecretFile { secret, is_strict, ..kept });
         }
         let others = self.others();
         let lacking = others.iter().filter(|replica| self.secret_versions.get(replica) != Some(&kept.number));

@@ -51,7 +51,7 @@ fn the_first_schema_is_migrated_under_a_publication_and_stays_usable_for_its_rel
     for sql in ["BEGIN", "LOCK holdfast.lease IN ACCESS SHARE MODE"] {
         dump.run(sql, &[], PATIENCE).unwrap();
     }
-    let refused = member.statements.claim(&mut member.connect(&server.url()).unwrap(), true, PATIENCE);
+    let refused = member.statements.release(&mut member.connect(&server.url()).unwrap(), None, PATIENCE);
     assert!(matches!(&refused, Err(Error::Refused { text, .. }) if text.contains("replica identity")), "{refused:?}");
     dump.run("COMMIT", &[], PATIENCE).unwrap();
     let mut connection = member.connect(&server.url()).unwrap();

@@ -136,6 +136,7 @@ fn beat() -> impl Strategy<Value = RaftFrame> {
             digest_index: n[5],
             digest,
             wall: n[4].cast_signed(),
+            timeline: leaving.then_some(Timeline { system: n[1], number: n[2] }),
             conditions: vec![HealthCondition { name: n[3].to_string(), ..Default::default() }; usize::from(leaving)],
             disk: leaving.then(|| DiskStatus {
                 free_bytes: n[0],
@@ -250,6 +251,7 @@ fn beats_of_the_build_before_are_understood() {
     let old = b"\x92\x04\x98\x01\x02\x03\x04\x05\xc2\x06\xa1d";
     let beat = Beat {
         wall: 0,
+        timeline: None,
         number: 1,
         term: 2,
         applied: 3,
@@ -268,7 +270,7 @@ fn beats_of_the_build_before_are_understood() {
     assert_eq!(after_hello(without_snapshot).unwrap()[1], beat);
     assert_eq!(
         bytes_of(&[beat])[4..],
-        *b"\x92\x04\x9b\x01\x02\x03\x04\x05\xc2\x06\xa1d\x95\x07\x08\xc3\x00\x00\x90\x00"
+        *b"\x92\x04\x9c\x01\x02\x03\x04\x05\xc2\x06\xa1d\x95\x07\x08\xc3\x00\x00\x90\x00\xc0"
     );
 }
 

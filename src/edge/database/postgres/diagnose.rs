@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::config::PostgresConfig;
+use crate::consensus::lease::history::Position;
 use crate::consensus::lease::io::MEMBERS;
 use crate::edge::database::{DatabaseFinding, LogReport, times};
 use crate::state::snapshot;
@@ -31,7 +32,7 @@ fn seen(trouble: u8, what: &'static str, detail: impl Into<String>, hint: &'stat
 fn read_only_statements(config: &PostgresConfig) -> Statements {
     let holder =
         Holder { client_id: String::new(), replica: ReplicaId(0), name: String::new(), address: String::new() };
-    Statements { schema: config.schema.clone(), holder, times: times(config) }
+    Statements { schema: config.schema.clone(), holder, times: times(config), guard: None }
 }
 
 /// Checks whether a server can use the database. Changes nothing.
@@ -92,7 +93,7 @@ fn look(config: &PostgresConfig, connection: &mut Connection) -> Result<Vec<Data
         (false, _) => seen(3, "rights", format!("no tables can be made in the schema {}", config.schema), hint),
         (true, 0) => seen(0, "rights", format!("tables in the schema {}", config.schema), ""),
     });
-    let lossy = super::unsafe_settings(connection)?;
+    let lossy = super::connect::unsafe_settings(connection)?;
     all.push(match lossy.is_empty() {
         true => seen(0, "durability", "commits are on disk before they are confirmed", ""),
         false => seen(2, "durability", lossy.join(", "), "switch it on: confirmed writes may be lost"),
@@ -144,7 +145,7 @@ fn check(statements: &Statements, url: &str) -> Result<LogReport, Error> {
     }
     let (mut after, mut epoch) = (Index(0), Term(0));
     loop {
-        let page = statements.read(&mut connection, after, epoch)?;
+        let page = statements.read(&mut connection, Position { index: after, epoch, sum: None })?;
         for entry in &page.entries {
             let index = entry.index;
             if report.first == 0 {

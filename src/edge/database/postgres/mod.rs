@@ -4,10 +4,14 @@
 //! and sends and receives notifications, and one occasionally writes a snapshot. `consensus::lease` makes the
 //! decisions.
 
+mod connect;
 pub(crate) mod diagnose;
 mod gate;
+mod history;
 mod libpq;
+mod memory;
 mod notify_signal;
+mod schema;
 mod statements;
 mod table_log;
 mod threads;
@@ -26,8 +30,11 @@ use crate::edge::sys::clock::SystemClock;
 use crate::edge::sys::entropy;
 use crate::edge::sys::signals::Signals;
 
+use self::connect::{is_permanent, warn_of_settings};
 use self::gate::Gate;
-use self::libpq::{Connection, Error};
+use self::history::Guard;
+use self::libpq::Error;
+use self::memory::MemoryFiles;
 use self::notify_signal::NotifySignal;
 use self::statements::{Holder, Statements};
 use self::table_log::TableLog;
@@ -63,17 +70,29 @@ pub(crate) fn url(config: &PostgresConfig) -> Result<String, String> {
     }
 }
 
-/// Whether an error is permanent, such as a wrong password or a missing privilege.
-fn is_permanent(error: &Error) -> bool {
-    match error {
-        Error::Refused { code, .. } => !code.starts_with("53") && !code.starts_with("57") && !code.starts_with("25006"),
-        // While connecting, libpq reports only text. Messages from the server contain "FATAL".
-        Error::Unreached(text) => {
-            let passes = ["starting up", "shutting down", "recovery", "too many", "remaining connection"];
-            text.contains("FATAL") && !passes.iter().any(|word| text.contains(word))
+/// Connects once, and returns the checks for all later connections. A server that remembers no cluster adopts the one in
+/// the database, or creates one. Any other server starts even if it refuses the database, so that its health says why.
+fn reach(
+    statements: &mut Statements,
+    url: &str,
+    member: &Member<'_>,
+    files: &Arc<MemoryFiles>,
+) -> Result<Arc<Guard>, Error> {
+    let guard = match (&statements.guard, member.remembered) {
+        (Some(guard), _) => Arc::clone(guard),
+        (None, Some(cluster_id)) => Guard::new(cluster_id.to_owned(), files),
+        (None, None) => {
+            let mut connection = statements.connect(url, PATIENCE)?;
+            Guard::new(statements.make_tables(&mut connection, member.cluster_id)?, files)
         }
-        Error::Lost(_) => false,
+    };
+    statements.guard = Some(Arc::clone(&guard));
+    match statements.connect(url, PATIENCE) {
+        Ok(mut connection) => warn_of_settings(&mut connection),
+        Err(_) if guard.fault().is_some() => {}
+        Err(why) => return Err(why),
     }
+    Ok(guard)
 }
 
 /// Connects to the database, retrying indefinitely, and starts the threads. Returns `None` if the daemon is stopped
@@ -95,16 +114,12 @@ pub(in crate::edge) fn start(
         name: member.name.to_owned(),
         address: member.address.to_owned(),
     };
-    let statements = Statements { schema: config.schema.clone(), holder, times: times(config) };
+    let (files, memory) = MemoryFiles::open(member.data_dir, member.has_secret)?;
+    let mut statements = Statements { schema: config.schema.clone(), holder, times: times(config), guard: None };
     let mut tries: u64 = 0;
-    let cluster_id = loop {
-        let found = statements.connect(&url, PATIENCE).and_then(|mut connection| {
-            let cluster_id = statements.make_tables(&mut connection, member.cluster_id)?;
-            warn_of_settings(&mut connection);
-            Ok(cluster_id)
-        });
-        match found {
-            Ok(cluster_id) => break cluster_id,
+    let guard = loop {
+        match reach(&mut statements, &url, member, &files) {
+            Ok(guard) => break guard,
             Err(why) if is_permanent(&why) => return Err(format!("the database refuses: {why}")),
             Err(why) if tries.is_multiple_of(10) => {
                 warn!(target: LOG_TARGET, "waiting for the database: tryCount={tries} error=\"{why}\"");
@@ -120,27 +135,14 @@ pub(in crate::edge) fn start(
     let no_threads = |error| format!("the threads for the database: {error}");
     let bell = Arc::new(NotifySignal::new().map_err(no_threads)?);
     let shared = Shared { url: url.into(), statements, clock, gate: Arc::new(Gate::default()), bell };
-    let lane = threads::start(&shared).map_err(no_threads)?;
+    let cluster_id = guard.cluster_id.clone();
+    let lane = threads::start(&shared, guard, memory).map_err(no_threads)?;
     let log = Box::new(TableLog::new(shared.clone()));
     let write_snapshot = Arc::new(move |meta: &_, state: &_| {
         table_log::write_snapshot(&shared, meta, state);
         Ok(())
     });
     Ok(Some(Database { cluster_id, channel: lane, log, write_snapshot }))
-}
-
-/// Returns the settings with which the database may lose committed transactions.
-pub(super) fn unsafe_settings(connection: &mut Connection) -> Result<Vec<String>, Error> {
-    let sql = "SELECT name, setting FROM pg_settings WHERE name IN ('synchronous_commit', 'fsync', 'full_page_writes') \
-               AND setting = 'off' ORDER BY name";
-    let rows = connection.run(sql, &[], PATIENCE)?;
-    Ok((0..rows.len()).map(|row| format!("{} = {}", rows.text(row, 0), rows.text(row, 1))).collect())
-}
-
-fn warn_of_settings(connection: &mut Connection) {
-    for setting in unsafe_settings(connection).unwrap_or_default() {
-        warn!(target: LOG_TARGET, "the database may lose confirmed writes: {setting}");
-    }
 }
 
 #[cfg(test)]

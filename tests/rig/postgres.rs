@@ -4,11 +4,14 @@ use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
 /// Who runs the server when the tests are root, who may not.
 const ORDINARY: &str = "nobody";
+/// Time limit of [`Postgres::await_sql`].
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A server.
 pub struct Postgres {
@@ -25,28 +28,79 @@ fn programs() -> PathBuf {
 }
 
 impl Postgres {
-    /// A new one.
+    /// Starts a new primary with the empty database `hf`.
     pub fn start() -> Postgres {
-        let folder = tempfile::tempdir().unwrap();
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let server = Postgres { folder, programs: programs(), port };
-        if rustix::process::geteuid().is_root() {
-            let owner = Command::new("chown").arg(ORDINARY).arg(server.folder.path()).status().unwrap();
-            assert!(owner.success());
-        }
+        let server = Postgres::without_data();
         let data = server.data();
-        let made =
-            server.run("initdb", &["-D", &data, "-U", "holdfast", "--auth=trust", "-E", "UTF8", "--no-locale", "-N"]);
-        assert!(made.status.success(), "initdb: {}", String::from_utf8_lossy(&made.stderr));
-        let settings = format!(
-            "port = {port}\nlisten_addresses = '127.0.0.1'\nunix_socket_directories = '{}'\nmax_connections = 200\n",
-            server.folder.path().display()
-        );
-        let file = Path::new(&data).join("postgresql.conf");
-        fs::write(&file, fs::read_to_string(&file).unwrap() + &settings).unwrap();
+        server.must("initdb", &["-D", &data, "-U", "holdfast", "--auth=trust", "-E", "UTF8", "--no-locale", "-N"]);
+        server.configure();
         server.resume();
         server.sql("CREATE DATABASE hf");
         server
+    }
+
+    /// Starts a standby of this server. Replication is streaming and asynchronous, and runs when this returns.
+    pub fn standby(&self) -> Postgres {
+        let standby = Postgres::without_data();
+        let source = format!("host=127.0.0.1 port={} user=holdfast", self.port);
+        standby.must("pg_basebackup", &["-d", &source, "-D", &standby.data(), "-R", "-N", "--checkpoint=fast"]);
+        standby.configure();
+        standby.resume();
+        standby.await_sql("SELECT status FROM pg_stat_wal_receiver", "streaming");
+        standby
+    }
+
+    /// Promotes this standby. It accepts writes when this returns.
+    pub fn promote(&self) {
+        self.must("pg_ctl", &["-D", &self.data(), "-w", "promote"]);
+        self.await_sql("SELECT pg_is_in_recovery()", "f");
+    }
+
+    /// Returns a URL that lists `servers` in order and selects the first that accepts writes.
+    pub fn url_of(servers: &[&Postgres]) -> String {
+        let hosts: Vec<String> = servers.iter().map(|server| format!("127.0.0.1:{}", server.port)).collect();
+        format!("postgres://holdfast@{}/hf?target_session_attrs=read-write", hosts.join(","))
+    }
+
+    /// Waits until `sql` returns `expected`.
+    pub fn await_sql(&self, sql: &str, expected: &str) {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let found = self.sql(sql);
+            if found == expected {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{sql}: {found:?}, expected {expected:?}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    /// Chooses a port and creates the temporary folder.
+    fn without_data() -> Postgres {
+        let folder = tempfile::tempdir().unwrap();
+        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        if rustix::process::geteuid().is_root() {
+            let owner = Command::new("chown").arg(ORDINARY).arg(folder.path()).status().unwrap();
+            assert!(owner.success());
+        }
+        Postgres { folder, programs: programs(), port }
+    }
+
+    /// Appends this server's addresses to `postgresql.conf`, where the last value of a setting applies.
+    fn configure(&self) {
+        let settings = format!(
+            "port = {}\nlisten_addresses = '127.0.0.1'\nunix_socket_directories = '{}'\nmax_connections = 200\n",
+            self.port,
+            self.folder.path().display()
+        );
+        let file = Path::new(&self.data()).join("postgresql.conf");
+        fs::write(&file, fs::read_to_string(&file).unwrap() + &settings).unwrap();
+    }
+
+    /// Runs one of PostgreSQL's programs, which must succeed.
+    fn must(&self, program: &str, args: &[&str]) {
+        let said = self.run(program, args);
+        assert!(said.status.success(), "{program}: {}", String::from_utf8_lossy(&said.stderr));
     }
 
     fn data(&self) -> String {

@@ -20,6 +20,7 @@ pub fn may_be_secret(text: &str) -> bool {
         || text.contains("PRIVATE KEY")
         || text.contains('\n')
         || text.contains("://") && text.contains('@')
+        || text.contains("password=")
         // An access token is a UUID.
         || is_uuid(text)
         || text.split(|c| !in_run(c)).any(|run| run.len() > RUN_MAX)
@@ -104,6 +105,8 @@ mod tests {
             "MIGHAgEAMBMGByqGSM49AgE/GCCqGSM49AwEHBG0wawIBAQQgQx/abcdefghijk+MN",
             "5ee8a9de-51fb-4d38-a8e0-3d2ab3d8b6a9\n",
             "postgres://holdfast:word@db/holdfast",
+            "postgres://db/holdfast?password=word",
+            "host=db password=word",
         ] {
             assert!(may_be_secret(secret) && !quoted(secret).contains(secret.trim()), "{secret}");
             assert!(is_content(Path::new(secret)));

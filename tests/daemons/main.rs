@@ -35,6 +35,8 @@ mod locks;
 mod operator;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(feature = "postgres")]
+mod postgres_connections;
 mod proxy;
 mod relay_operators;
 mod small_log;

@@ -166,3 +166,54 @@ impl Drop for Postgres {
         self.halt();
     }
 }
+
+/// Operations of an administrator, and faults.
+impl Postgres {
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Changes a setting of the whole server, and waits until new sessions have it.
+    pub fn set(&self, name: &str, value: &str) {
+        self.sql(&format!("ALTER SYSTEM SET {name} = '{value}'"));
+        self.sql("SELECT pg_reload_conf()");
+        self.await_sql(&format!("SHOW {name}"), value);
+    }
+
+    /// Runs `script` with psql as `user`, with `variables` of the form `NAME=VALUE`.
+    pub fn script(&self, user: &str, database: &str, script: &str, variables: &[&str]) {
+        let (file, port) = (self.folder.path().join("script.sql").display().to_string(), self.port.to_string());
+        fs::write(&file, script).unwrap();
+        let mut args = vec!["-h", "127.0.0.1", "-p", &port, "-U", user, "-d", database, "-Xqf", &file];
+        args.extend(["ON_ERROR_STOP=1"].iter().chain(variables).flat_map(|variable| ["-v", variable]));
+        self.must("psql", &args);
+    }
+
+    /// Stops all of the server's processes, so that its sockets stay open and silent, until the result is dropped.
+    pub fn freeze(&self) -> Frozen {
+        let file = fs::read_to_string(Path::new(&self.data()).join("postmaster.pid")).unwrap();
+        let postmaster = file.lines().next().unwrap();
+        let pid = |text: &str| rustix::process::Pid::from_raw(text.parse().ok()?);
+        let stop =
+            |pid: &rustix::process::Pid| rustix::process::kill_process(*pid, rustix::process::Signal::STOP).is_ok();
+        let mut stopped: Vec<_> = pid(postmaster).filter(stop).into_iter().collect();
+        for process in fs::read_dir("/proc").unwrap().flatten() {
+            let status = fs::read_to_string(process.path().join("status")).unwrap_or_default();
+            if status.contains(&format!("\nPPid:\t{postmaster}\n")) {
+                stopped.extend(pid(&process.file_name().to_string_lossy()).filter(stop));
+            }
+        }
+        Frozen(stopped)
+    }
+}
+
+/// The stopped processes of a server. They continue when this is dropped.
+pub struct Frozen(Vec<rustix::process::Pid>);
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        for pid in &self.0 {
+            let _ = rustix::process::kill_process(*pid, rustix::process::Signal::CONT);
+        }
+    }
+}

@@ -69,15 +69,16 @@ pub(super) fn redact_text(text: &str, known: &[String]) -> String {
 fn redact_word(word: &str) -> String {
     let body = word.trim_end_matches([' ', '\n', '\t', ',', '"']);
     let end = word.get(body.len()..).unwrap_or_default();
-    if let Some((name, value)) = body.split_once('=') {
-        let name_alone = name.rsplit(['{', '(', '[', '?', '&']).next().unwrap_or(name);
-        if !value.is_empty() && is_secret(name_alone) {
-            return format!("{name}={REDACTED}{end}");
-        }
-    }
-    match body.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.split_once('@')?))) {
+    // The value of the first secret name reaches to the end of the word, since it may contain any separator.
+    let is_secret_name = |name: &str| is_secret(name.rsplit(['{', '(', '[', '?', '&', '=']).next().unwrap_or(name));
+    let mut pairs = body.match_indices('=').filter_map(|(at, _)| Some((body.get(..at)?, body.get(at + 1..)?)));
+    let body = match pairs.find(|(name, value)| !value.is_empty() && is_secret_name(name)) {
+        Some((name, _)) => format!("{name}={REDACTED}"),
+        None => body.to_owned(),
+    };
+    match body.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?))) {
         Some((scheme, (_, host))) => format!("{scheme}://{REDACTED}@{host}{end}"),
-        None => word.to_owned(),
+        None => format!("{body}{end}"),
     }
 }
 
@@ -133,6 +134,11 @@ mod tests {
             (json!({ "Items": { "k": "v" } }), json!({ "Items": REDACTED })),
             (json!("with 4711-abc in it"), json!(format!("with {REDACTED} in it"))),
             (json!("postgres://u:p@db/x"), json!(format!("postgres://{REDACTED}@db/x"))),
+            (json!("postgres://u:p@q/r@db/x"), json!(format!("postgres://{REDACTED}@db/x"))),
+            (
+                json!("postgres://u:p@db/x?a=b&password=c@d"),
+                json!(format!("postgres://{REDACTED}@db/x?a=b&password={REDACTED}")),
+            ),
             (json!("https://db/x"), json!("https://db/x")),
         ] {
             let mut value = before.clone();

@@ -176,13 +176,18 @@ pub(super) fn check_cluster(site: &InspectedServer) -> Vec<Finding> {
         return vec![Finding::note("cluster", format!("no server answers: {last}"), "")];
     };
     let mut found = match client.call::<_, ServerMembersResponse>("Status.Members", &request) {
-        // A relay does not know how many servers to expect.
-        Ok(members) if is_relay => judge_members(&members.members, members.members.len() as u64),
+        // A relay does not know how many servers to expect, and the postgres engine expects no number.
+        Ok(members) if is_relay || site.config.postgres.is_some() => {
+            judge_members(&members.members, members.members.len() as u64)
+        }
         Ok(members) => judge_members(&members.members, site.config.bootstrap_expect),
         Err(client::Error::Answered { text, .. }) => vec![Finding::note("servers", text, TOKEN_HINT)],
         Err(error) => vec![Finding::note("servers", format!("cannot be checked: {error}"), "")],
     };
     found.push(match leader.as_str() {
+        "" if site.config.postgres.is_some() => {
+            Finding::fail("leader", "none is known", "one member must be up and able to write to the database")
+        }
         "" => Finding::fail("leader", "none is known", "a majority of the servers must be up and reach each other"),
         leader => Finding::ok("leader", leader),
     });

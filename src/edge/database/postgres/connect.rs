@@ -1,35 +1,60 @@
-//! Opens connections to the database, sets them up and checks the server's settings.
+//! Opens connections to the primary, and sets them up.
+
+mod hosts;
+mod session;
+mod url;
 
 use std::time::Duration;
 
 use log::warn;
 
+pub(super) use self::hosts::count as host_count;
+pub(super) use self::session::{Access, backend};
+use super::diagnose::durability;
 use super::libpq::{Connection, Error};
-use super::statements::Statements;
+use super::statements::{Statements, quoted};
 use super::threads::Shared;
 use super::{LOG_TARGET, PATIENCE};
 
 impl Statements {
-    /// Opens a connection whose timeouts release any lock within one lease duration. A process that stalls in a
-    /// transaction must not lock the lease row forever.
+    /// Opens a connection to the host of `url` that takes writes. Its timeouts release any lock within one lease
+    /// duration.
+    ///
+    /// `patience` limits the attempt if the URL has one address and no `connect_timeout`. See [`hosts::search`].
     pub(in crate::edge) fn connect(&self, url: &str, patience: Duration) -> Result<Connection, Error> {
-        let mut connection = Connection::open(url, patience)?;
-        let millis = self.times.duration.as_millis();
-        for setting in ["statement_timeout", "lock_timeout", "idle_in_transaction_session_timeout"] {
-            connection.run(&format!("SET {setting} = {millis}"), &[], patience)?;
-        }
-        Ok(connection)
+        let limit = self.times.duration;
+        hosts::search(url, patience, limit, |target| {
+            let (connection, access) = session::open(target, limit)?;
+            if let Some(why) = access.obstacle() {
+                return Err(Error::Unreached(why.to_owned()));
+            }
+            // A check that fails here passes over the host, and leaves the other connections as they are.
+            Ok(connection)
+        })
+    }
+
+    /// Waits until the synchronous standbys, if any, have every commit that the connection has seen.
+    ///
+    /// A commit becomes visible without them if its wait is cancelled or the primary restarts, and a failover may then
+    /// lose it. Standbys receive commits in order, so a later one that ends without a warning covers it. Locking a row
+    /// is such a commit, and this lock delays no other statement.
+    pub(super) fn await_replication(&self, connection: &mut Connection) -> Result<(), Error> {
+        let sql = format!(
+            "SELECT 1 FROM {}.cluster WHERE current_setting('synchronous_standby_names') <> '' FOR KEY SHARE",
+            quoted(&self.schema)
+        );
+        connection.run(&sql, &[], self.times.duration).map(drop)
     }
 }
 
 impl Shared {
-    /// Returns the connection in `kept`, opening one if there is none.
+    /// Returns the connection in `kept`, opening one if there is none or if it leads to a former primary.
     pub(super) fn connected<'a>(
         &self,
         kept: &'a mut Option<Connection>,
         patience: Duration,
     ) -> Result<&'a mut Connection, Error> {
-        let connection = match kept.take() {
+        let connection = match kept.take().filter(|connection| !connection.is_replaced()) {
             Some(connection) => connection,
             None => self.statements.connect(&self.url, patience)?,
         };
@@ -37,29 +62,39 @@ impl Shared {
     }
 }
 
+/// Opens a connection for diagnostics: to the primary, or else to a host that only reads.
+pub(super) fn inspect(url: &str, patience: Duration) -> Result<(Connection, Access), Error> {
+    let mut fallback = None;
+    let primary = hosts::search(url, patience, patience, |target| {
+        // The client gives up first, so that a statement that waits is reported alike whatever it waits for.
+        let (connection, access) = session::open(target, patience * 2)?;
+        let Some(why) = access.obstacle() else { return Ok(connection) };
+        fallback = Some((connection, access));
+        Err(Error::Unreached(why.to_owned()))
+    });
+    primary.map(|connection| (connection, Access::Writable)).or_else(|why| fallback.ok_or(why))
+}
+
+#[cfg(test)]
+impl Connection {
+    /// Opens a connection without a lease holder's identity.
+    pub(super) fn open(url: &str, patience: Duration) -> Result<Connection, Error> {
+        inspect(url, patience).map(|(connection, _)| connection)
+    }
+}
+
 /// Whether an error is permanent, such as a wrong password or a missing privilege.
 pub(super) fn is_permanent(error: &Error) -> bool {
-    match error {
-        Error::Refused { code, .. } => !code.starts_with("53") && !code.starts_with("57") && !code.starts_with("25006"),
-        // While connecting, libpq reports only text. Messages from the server contain "FATAL".
-        Error::Unreached(text) => {
-            let passes = ["starting up", "shutting down", "recovery", "too many", "remaining connection"];
-            text.contains("FATAL") && !passes.iter().any(|word| text.contains(word))
-        }
-        Error::Lost(_) => false,
-    }
+    error.is_permanent()
 }
 
-/// Returns the settings with which the database may lose committed transactions.
-pub(super) fn unsafe_settings(connection: &mut Connection) -> Result<Vec<String>, Error> {
-    let sql = "SELECT name, setting FROM pg_settings WHERE name IN ('synchronous_commit', 'fsync', 'full_page_writes') \
-               AND setting = 'off' ORDER BY name";
-    let rows = connection.run(sql, &[], PATIENCE)?;
-    Ok((0..rows.len()).map(|row| format!("{} = {}", rows.text(row, 0), rows.text(row, 1))).collect())
-}
-
+/// Logs the ways in which the database may lose confirmed writes.
 pub(super) fn warn_of_settings(connection: &mut Connection) {
-    for setting in unsafe_settings(connection).unwrap_or_default() {
-        warn!(target: LOG_TARGET, "the database may lose confirmed writes: {setting}");
+    let findings = durability::examine(connection, 1, PATIENCE).unwrap_or_default();
+    for finding in findings.iter().filter(|finding| finding.severity > 1) {
+        warn!(target: LOG_TARGET, "the database may lose confirmed writes: {}", finding.detail);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,5 +1,7 @@
 //! Diagnostics for operators: checks whether a server can use a database, and whether the log in it is intact.
 
+pub(super) mod durability;
+
 use std::time::{Duration, Instant};
 
 use crate::base::id::{Index, ReplicaId, Term};
@@ -11,6 +13,7 @@ use crate::wire::entry::Entry;
 use crate::wire::entry::server::Voters;
 use crate::wire::msgpack::Msg;
 
+use super::connect::{self, Access};
 use super::libpq::{Connection, Error};
 use super::statements::{Holder, Statements, TABLES};
 
@@ -36,43 +39,55 @@ fn read_only_statements(config: &PostgresConfig) -> Statements {
 
 /// Checks whether a server can use the database. Changes nothing.
 pub(crate) fn examine(config: &PostgresConfig) -> Vec<DatabaseFinding> {
-    let connected = super::url(config).and_then(|url| Connection::open(&url, PATIENCE).map_err(|why| why.to_string()));
-    let mut connection = match connected {
-        Ok(connection) => connection,
+    let url = match super::url(config) {
+        Ok(url) => url,
+        Err(why) => return vec![seen(3, "database", why, "")],
+    };
+    let (mut connection, access) = match connect::inspect(&url, PATIENCE) {
+        Ok(opened) => opened,
+        // These messages include their remedy.
+        Err(Error::Refused { code, text }) if code == "pooler" => return vec![seen(3, "pooler", text, "")],
+        Err(Error::Refused { code, text }) if code == "url" || code == "version" => {
+            return vec![seen(3, "database", text, "")];
+        }
         Err(why) => {
             let hint =
                 "see that the database runs, and that pg_hba.conf, the user and the password let this machine in";
-            return vec![seen(3, "database", why, hint)];
+            return vec![seen(3, "database", why.to_string(), hint)];
         }
     };
-    match look(config, &mut connection) {
-        Ok(all) => all,
-        Err(why) => vec![seen(3, "database", why.to_string(), "ask whoever runs the database")],
+    let mut all = Vec::new();
+    if let Err(why) = look(config, &url, &mut connection, access, &mut all) {
+        all.push(seen(3, "database", why.to_string(), "ask whoever runs the database"));
     }
+    all
 }
 
-fn look(config: &PostgresConfig, connection: &mut Connection) -> Result<Vec<DatabaseFinding>, Error> {
-    let mut all = Vec::new();
-    let about = connection.run(
-        "SELECT current_setting('server_version'), pg_is_in_recovery(), pg_backend_pid()::int8, \
-         current_setting('server_version_num')::int8",
-        &[],
-        PATIENCE,
-    )?;
-    let version = about.text(0, 0);
-    all.push(match about.number(0, 3) {
-        number if number < 110_000 => seen(3, "database", format!("PostgreSQL {version}"), "11 or newer is needed"),
-        _ => seen(0, "database", format!("PostgreSQL {version}"), ""),
-    });
-    if about.flag(0, 1) {
-        let hint = "name the primary, or several hosts and target_session_attrs=read-write in the URL";
-        all.push(seen(3, "role of the database", "a standby, which takes no writes", hint));
+/// Adds findings to `all` until a statement fails.
+fn look(
+    config: &PostgresConfig,
+    url: &str,
+    connection: &mut Connection,
+    access: Access,
+    all: &mut Vec<DatabaseFinding>,
+) -> Result<(), Error> {
+    let version = connection.run("SELECT current_setting('server_version')", &[], PATIENCE)?.text(0, 0);
+    all.push(seen(0, "database", format!("PostgreSQL {version}"), ""));
+    if connect::backend(connection, PATIENCE)? != connection.backend() {
+        let hint = "keep it in session mode, with room for four connections of each server";
+        all.push(seen(1, "pooler", "one in session mode is between this machine and the database", hint));
     }
-    if about.number(0, 2) != connection.backend() {
-        let hint = "connect to the database itself: a pooler may give each statement another session, and loses \
-                    notifications and time limits";
-        all.push(seen(2, "pooler", "there is one between this machine and the database", hint));
+    all.push(judge_rights(config, connection)?);
+    if let Some(why) = access.obstacle() {
+        all.push(seen(3, "role of the database", why, "list the primary among the hosts of the URL"));
+        return Ok(());
     }
+    all.extend(durability::examine(connection, connect::host_count(url), PATIENCE)?);
+    all.push(time_commits(connection));
+    Ok(())
+}
+
+fn judge_rights(config: &PostgresConfig, connection: &mut Connection) -> Result<DatabaseFinding, Error> {
     let rights = format!(
         "SELECT to_regnamespace(quote_ident($1::text)) IS NOT NULL, \
          CASE WHEN to_regnamespace(quote_ident($1::text)) IS NULL \
@@ -87,31 +102,31 @@ fn look(config: &PostgresConfig, connection: &mut Connection) -> Result<Vec<Data
     );
     let rights = connection.run(&rights, &[config.schema.as_str().into()], PATIENCE)?;
     let hint = "have the owner of the database run postgres.sql from the documentation's examples";
-    all.push(match (rights.flag(0, 1), rights.number(0, 2)) {
+    Ok(match (rights.flag(0, 1), rights.number(0, 2)) {
         (_, 1..) => seen(3, "rights", format!("tables in the schema {} are closed to this user", config.schema), hint),
         (false, _) => seen(3, "rights", format!("no tables can be made in the schema {}", config.schema), hint),
         (true, 0) => seen(0, "rights", format!("tables in the schema {}", config.schema), ""),
-    });
-    let lossy = super::connect::unsafe_settings(connection)?;
-    all.push(match lossy.is_empty() {
-        true => seen(0, "durability", "commits are on disk before they are confirmed", ""),
-        false => seen(2, "durability", lossy.join(", "), "switch it on: confirmed writes may be lost"),
-    });
+    })
+}
+
+fn time_commits(connection: &mut Connection) -> DatabaseFinding {
     let mut times = Vec::new();
     for _ in 0..COMMITS {
         let began = Instant::now();
         // Writes to the log of the database, and nothing else.
-        connection.run("SELECT pg_logical_emit_message(true, 'holdfast', 'doctor')::text", &[], PATIENCE)?;
-        times.push(began.elapsed());
+        match connection.run("SELECT pg_logical_emit_message(true, 'holdfast', 'doctor')::text", &[], PATIENCE) {
+            Ok(_) => times.push(began.elapsed()),
+            Err(why @ Error::Refused { .. }) => return seen(1, "commit", format!("cannot be timed: {why}"), ""),
+            Err(why) => return seen(3, "commit", why.to_string(), "look at the disk and at the synchronous standbys"),
+        }
     }
     times.sort_unstable();
     let middle = times[times.len() / 2];
     let detail = format!("{:.1} ms, half of {COMMITS}", middle.as_secs_f64() * 1e3);
-    all.push(match middle > SLOW_COMMIT {
+    match middle > SLOW_COMMIT {
         true => seen(2, "commit", detail, "each write waits for one: look at the disk and the way there"),
         false => seen(0, "commit", detail, ""),
-    });
-    Ok(all)
+    }
 }
 
 impl LogReport {
@@ -132,7 +147,7 @@ pub(crate) fn check_log(config: &PostgresConfig, url: &str) -> Result<LogReport,
 }
 
 fn check(statements: &Statements, url: &str) -> Result<LogReport, Error> {
-    let mut connection = statements.connect(url, PATIENCE)?;
+    let (mut connection, _) = connect::inspect(url, PATIENCE)?;
     let mut report = LogReport::default();
     if let Some((meta, parts)) = statements.newest_snapshot(&mut connection)? {
         report.snapshot = meta.index.0;

@@ -1,100 +1,42 @@
 //! A safe wrapper around a libpq connection, and the only unsafe code of the postgres engine.
 //!
-//! Every call has a timeout: a statement is sent, and its result is awaited until a deadline. A connection that misses
-//! a deadline is unusable and is closed. Error messages never repeat the URL, even in part.
+//! Every call has a timeout: a statement is sent, and its result is awaited until a deadline. A statement that misses
+//! its deadline is cancelled, and its connection is unusable.
 
 #![allow(unsafe_code)]
 
+mod error;
+mod instance;
+mod param;
+
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
-use std::fmt;
 use std::os::fd::BorrowedFd;
 use std::ptr::{self, NonNull};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pq_sys::{ConnStatusType, ExecStatusType, PostgresPollingStatusType};
+use log::warn;
+use pq_sys::{ConnStatusType, ExecStatusType, PGVerbosity, PostgresPollingStatusType};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-/// `PG_DIAG_SQLSTATE` and `PG_DIAG_MESSAGE_PRIMARY`.
+pub(in crate::edge) use self::error::Error;
+pub(in crate::edge) use self::instance::Instance;
+pub(in crate::edge) use self::param::Param;
+use super::LOG_TARGET;
+
+/// `PG_DIAG_SQLSTATE`, `PG_DIAG_MESSAGE_PRIMARY`, `PG_DIAG_SEVERITY_NONLOCALIZED` and `PG_DIAG_SOURCE_FUNCTION`.
 const SQLSTATE: c_int = b'C' as c_int;
 const PRIMARY: c_int = b'M' as c_int;
+const SEVERITY: c_int = b'V' as c_int;
+const FUNCTION: c_int = b'R' as c_int;
+/// Interval at which a waiting statement checks whether its server has been replaced.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const REPLACED: &str = "the database has restarted or failed over";
 
-/// A failed database request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::edge) enum Error {
-    /// The database could not be reached, and nothing was sent.
-    Unreached(String),
-    /// The database rejected the statement, which had no effect.
-    Refused {
-        /// `SQLSTATE`, five characters.
-        code: String,
-        /// The server's error message.
-        text: String,
-    },
-    /// The connection was lost or timed out, so the statement's outcome is unknown.
-    Lost(String),
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::Unreached(text) | Error::Lost(text) => f.write_str(text),
-            Error::Refused { code, text } => write!(f, "{text} (SQLSTATE {code})"),
-        }
-    }
-}
-
-/// A statement parameter. A cast in the statement determines its type.
-#[derive(Clone, Debug)]
-pub(in crate::edge) enum Param {
-    /// A value in text format.
-    Text(String),
-    /// A value in binary format.
-    Bytes(Vec<u8>),
-    /// SQL `NULL`.
-    Null,
-}
-
-impl Param {
-    /// A list of numbers of eight bytes, for `int8[]`.
-    pub(in crate::edge) fn numbers(all: impl ExactSizeIterator<Item = i64>) -> Param {
-        Param::Bytes(array(20, all.map(|number| number.to_be_bytes())))
-    }
-
-    /// A list of byte strings, for `bytea[]`.
-    pub(in crate::edge) fn all_bytes<'a>(all: impl ExactSizeIterator<Item = &'a [u8]>) -> Param {
-        Param::Bytes(array(17, all))
-    }
-}
-
-impl From<u64> for Param {
-    fn from(number: u64) -> Param {
-        // Values above `i64::MAX` are stored as negative numbers and read back unchanged.
-        Param::Text(number.cast_signed().to_string())
-    }
-}
-
-impl From<&str> for Param {
-    fn from(text: &str) -> Param {
-        Param::Text(text.to_owned())
-    }
-}
-
-/// Encodes an array in PostgreSQL's binary format: dimensions, null flag, element type, length and lower bound, then
-/// each element with its length.
-fn array<T: AsRef<[u8]>>(oid: i32, all: impl ExactSizeIterator<Item = T>) -> Vec<u8> {
-    let count = i32::try_from(all.len()).unwrap_or(i32::MAX);
-    let mut bytes = Vec::new();
-    for number in [1, 0, oid, count, 1] {
-        bytes.extend(number.to_be_bytes());
-    }
-    for one in all {
-        let one = one.as_ref();
-        bytes.extend(i32::try_from(one.len()).unwrap_or(i32::MAX).to_be_bytes());
-        bytes.extend(one);
-    }
-    bytes
-}
+/// Connection options by libpq's keywords. They may contain a password.
+pub(super) type Options = BTreeMap<String, String>;
 
 /// Rows of an answer, in binary form.
 pub(in crate::edge) struct Rows(NonNull<pq_sys::PGresult>);
@@ -150,6 +92,10 @@ pub(in crate::edge) struct Connection {
     raw: NonNull<pq_sys::PGconn>,
     /// Names of statements that the database has read and planned: that takes longer than to run them.
     prepared: BTreeMap<String, CString>,
+    /// The server, once it has been accepted as the primary.
+    instance: Option<Arc<Instance>>,
+    /// Whether a warning has been logged. The server repeats some with every statement.
+    has_warned: bool,
 }
 
 // SAFETY: libpq lets a connection be used by any thread, one at a time, and it is never shared.
@@ -162,81 +108,149 @@ impl Drop for Connection {
     }
 }
 
-/// Whether libpq can parse `url`. Its error message is discarded, because it may contain a password.
-pub(in crate::edge) fn is_url(url: &str) -> bool {
-    let Ok(url) = CString::new(url) else { return false };
-    let mut message: *mut c_char = ptr::null_mut();
-    // SAFETY: both are valid for the call, and what it allocates is freed by its own functions.
-    unsafe {
-        let options = pq_sys::PQconninfoParse(url.as_ptr(), &raw mut message);
-        if !message.is_null() {
-            pq_sys::PQfreemem(message.cast());
-        }
-        if options.is_null() {
-            return false;
-        }
-        pq_sys::PQconninfoFree(options);
-    }
-    true
+/// Returns the options that `url` itself sets, or `None` if libpq cannot parse it. libpq's error message is not
+/// requested, because it may contain a password.
+pub(super) fn parse(url: &str) -> Option<Options> {
+    let url = CString::new(url).ok()?;
+    // SAFETY: the text is valid for the call, and the list is new.
+    unsafe { take_options(pq_sys::PQconninfoParse(url.as_ptr(), ptr::null_mut())) }
 }
 
-/// Discards the server's notices, which libpq would print.
-unsafe extern "C" fn say_nothing(_: *mut c_void, _: *const c_char) {}
+/// Returns the options in effect for `conninfo`, including those of a service file and the environment.
+pub(super) fn effective_options(conninfo: &str) -> Options {
+    // libpq reads all sources and then rejects this mode, before it uses the network.
+    let Ok(unconnected) = Connection::start(&format!("{conninfo} sslmode=none")) else { return Options::new() };
+    // SAFETY: the connection lives, and the list is new.
+    unsafe { take_options(pq_sys::PQconninfo(unconnected.raw.as_ptr())) }.unwrap_or_default()
+}
+
+/// Copies and frees a list of options.
+///
+/// # Safety
+/// `list` must be null, or a list from libpq that nothing else uses.
+unsafe fn take_options(list: *mut pq_sys::PQconninfoOption) -> Option<Options> {
+    let (mut options, mut next) = (Options::new(), NonNull::new(list)?);
+    // SAFETY: the list ends with an item without a keyword.
+    unsafe {
+        while !next.as_ref().keyword.is_null() {
+            if !next.as_ref().val.is_null() {
+                options.insert(c_text(next.as_ref().keyword), c_text(next.as_ref().val));
+            }
+            next = next.add(1);
+        }
+        pq_sys::PQconninfoFree(list);
+    }
+    Some(options)
+}
+
+thread_local! {
+    /// Whether the server has warned that the commit of this thread's current request may not be replicated.
+    static IS_UNREPLICATED: Cell<bool> = const { Cell::new(false) };
+    /// Any other warning about that request.
+    static WARNING: Cell<Option<String>> = const { Cell::new(None) };
+}
+
+/// Records the server's warnings. libpq calls this on the thread that reads the answer.
+unsafe extern "C" fn receive_notice(_: *mut c_void, notice: *const pq_sys::PGresult) {
+    // SAFETY: the notice lives during the call, and each text is copied at once.
+    let field = |code| unsafe { c_text(pq_sys::PQresultErrorField(notice, code)) };
+    if field(SEVERITY) != "WARNING" {
+        return;
+    }
+    // This warning has no `SQLSTATE` of its own and its text is translated, so its origin identifies it.
+    let function = field(FUNCTION);
+    if function.is_empty() || function.contains("SyncRep") {
+        IS_UNREPLICATED.set(true);
+    } else {
+        WARNING.set(Some(field(PRIMARY)));
+    }
+}
+
+/// A request to cancel the current statement of a connection, which it may outlive.
+struct Cancel(NonNull<pq_sys::PGcancel>);
+
+// SAFETY: the object is a copy of the connection's address and key, which libpq provides for use by other threads.
+unsafe impl Send for Cancel {}
+
+impl Cancel {
+    /// Sends the request, and blocks until the server has taken it.
+    fn send(self) {
+        let mut message: [c_char; 256] = [0; 256];
+        // SAFETY: the object lives, and the buffer is as long as stated.
+        unsafe { pq_sys::PQcancel(self.0.as_ptr(), message.as_mut_ptr(), 256) };
+    }
+}
+
+impl Drop for Cancel {
+    fn drop(&mut self) {
+        // SAFETY: nobody else has the object.
+        unsafe { pq_sys::PQfreeCancel(self.0.as_ptr()) };
+    }
+}
 
 impl Connection {
-    /// Connects within `patience`, which also limits how long sent data may stay unacknowledged.
+    fn start(conninfo: &str) -> Result<Connection, Error> {
+        let conninfo = c_string(conninfo)?;
+        // SAFETY: the text lives as long as the call.
+        let raw = unsafe { pq_sys::PQconnectStart(conninfo.as_ptr()) };
+        let raw = NonNull::new(raw).ok_or_else(|| Error::Unreached("libpq has no memory".to_owned()))?;
+        // SAFETY: the connection is this one's own; the function keeps nothing that it is given.
+        unsafe {
+            pq_sys::PQsetNoticeReceiver(raw.as_ptr(), Some(receive_notice), ptr::null_mut());
+            pq_sys::PQsetErrorVerbosity(raw.as_ptr(), PGVerbosity::PQERRORS_VERBOSE);
+        }
+        Ok(Connection { raw, prepared: BTreeMap::new(), instance: None, has_warned: false })
+    }
+
+    /// Connects to the one address that `conninfo` names. Returns `None` if it does not answer within `patience`.
     ///
     /// # Errors
-    /// The connection failed. The message contains nothing of the URL but the host and the user.
-    pub(in crate::edge) fn open(url: &str, patience: Duration) -> Result<Connection, Error> {
+    /// The connection failed.
+    pub(super) fn dial(conninfo: &str, patience: Duration) -> Result<Option<Connection>, Error> {
         let deadline = Instant::now() + patience;
-        if !is_url(url) {
-            let text = "the URL of the database cannot be read: postgres://USER@HOST:PORT/DATABASE".to_owned();
-            return Err(Error::Refused { code: "url".to_owned(), text });
-        }
-        let seconds = patience.as_secs().max(2).to_string();
-        let settings = [
-            ("dbname", url),
-            ("fallback_application_name", "holdfastd"),
-            ("connect_timeout", &seconds),
-            ("keepalives_idle", &seconds),
-            ("keepalives_interval", "2"),
-            ("keepalives_count", "3"),
-            ("tcp_user_timeout", &patience.as_millis().to_string()),
-        ];
-        let texts = |part: fn(&(&str, &str)) -> String| -> Vec<CString> {
-            settings.iter().filter_map(|pair| CString::new(part(pair)).ok()).collect()
-        };
-        let (names, values) = (texts(|pair| pair.0.to_owned()), texts(|pair| pair.1.to_owned()));
-        let pointers = |all: &[CString]| -> Vec<*const c_char> {
-            all.iter().map(|text| text.as_ptr()).chain([ptr::null()]).collect()
-        };
-        let (name_pointers, value_pointers) = (pointers(&names), pointers(&values));
-        // SAFETY: both lists end in null, and live as long as the call.
-        let raw = unsafe { pq_sys::PQconnectStartParams(name_pointers.as_ptr(), value_pointers.as_ptr(), 1) };
-        let raw = NonNull::new(raw).ok_or_else(|| Error::Unreached("libpq has no memory".to_owned()))?;
-        let connection = Connection { raw, prepared: BTreeMap::new() };
-        // SAFETY: the connection is this one's own; the function takes nothing and keeps nothing.
-        unsafe { pq_sys::PQsetNoticeProcessor(raw.as_ptr(), Some(say_nothing), ptr::null_mut()) };
+        let connection = Connection::start(conninfo)?;
+        let raw = connection.raw;
         let mut wanted = PollFlags::OUT;
         loop {
             if connection.status() == ConnStatusType::CONNECTION_BAD {
-                return Err(Error::Unreached(connection.message()));
+                return Err(Error::of_connecting(&connection.full_message()));
+            }
+            if Instant::now() >= deadline {
+                return Ok(None);
             }
             if !connection.wait(wanted, deadline) {
-                return Err(Error::Unreached("the database does not answer".to_owned()));
+                continue;
             }
             // SAFETY: the connection is this one's own.
             match unsafe { pq_sys::PQconnectPoll(raw.as_ptr()) } {
                 PostgresPollingStatusType::PGRES_POLLING_OK => break,
                 PostgresPollingStatusType::PGRES_POLLING_READING => wanted = PollFlags::IN,
                 PostgresPollingStatusType::PGRES_POLLING_WRITING => wanted = PollFlags::OUT,
-                _ => return Err(Error::Unreached(connection.message())),
+                _ => return Err(Error::of_connecting(&connection.full_message())),
             }
         }
         // SAFETY: as before.
-        unsafe { pq_sys::PQsetnonblocking(raw.as_ptr(), 1) };
-        Ok(connection)
+        unsafe {
+            pq_sys::PQsetnonblocking(raw.as_ptr(), 1);
+            pq_sys::PQsetErrorVerbosity(raw.as_ptr(), PGVerbosity::PQERRORS_TERSE);
+        }
+        Ok(Some(connection))
+    }
+
+    /// Ties the connection to `instance`: it ends when that is replaced.
+    pub(super) fn attach(&mut self, instance: Arc<Instance>) {
+        self.instance = Some(instance);
+    }
+
+    /// Whether this process has since connected to another primary, or to this one after a restart.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.instance.as_ref().is_some_and(|instance| instance.is_replaced())
+    }
+
+    /// Returns the server's version as in `server_version_num`, such as 150004.
+    pub(super) fn version(&self) -> c_int {
+        // SAFETY: the connection lives.
+        unsafe { pq_sys::PQserverVersion(self.raw.as_ptr()) }
     }
 
     fn status(&self) -> ConnStatusType {
@@ -246,9 +260,12 @@ impl Connection {
 
     /// The last error, as one line.
     fn message(&self) -> String {
+        error::one_line(&self.full_message())
+    }
+
+    fn full_message(&self) -> String {
         // SAFETY: the text belongs to the connection, and is copied at once.
-        let text = unsafe { c_text(pq_sys::PQerrorMessage(self.raw.as_ptr())) };
-        text.split_whitespace().collect::<Vec<_>>().join(" ")
+        unsafe { c_text(pq_sys::PQerrorMessage(self.raw.as_ptr())) }
     }
 
     /// Returns the PID of the backend process, as reported when the connection was established.
@@ -265,24 +282,36 @@ impl Connection {
         (socket >= 0).then(|| unsafe { BorrowedFd::borrow_raw(socket) })
     }
 
+    /// Whether the socket became ready. Returns at the deadline or earlier.
     fn wait(&self, wanted: PollFlags, deadline: Instant) -> bool {
-        let left = deadline.saturating_duration_since(Instant::now());
+        let left = deadline.saturating_duration_since(Instant::now()).min(CHECK_INTERVAL);
         let Ok(left) = Timespec::try_from(left) else { return false };
         // Without a socket, libpq's next call reports the error.
         let Some(socket) = self.socket() else { return true };
         let mut polled = [PollFd::new(&socket, wanted)];
-        match poll(&mut polled, Some(&left)) {
-            Ok(count) => count > 0,
-            // The caller looks at its deadline again.
-            Err(error) => error == rustix::io::Errno::INTR,
-        }
+        poll(&mut polled, Some(&left)).is_ok_and(|count| count > 0)
+    }
+
+    /// Runs statements without preparing them, as one transaction. Returns the rows of the last, in text format.
+    ///
+    /// # Errors
+    /// As for [`Connection::run`].
+    pub(super) fn run_script(&mut self, sql: &str, patience: Duration) -> Result<Rows, Error> {
+        let sql = c_string(sql)?;
+        // SAFETY: the text lives as long as the call, and libpq copies it.
+        let sent = unsafe { pq_sys::PQsendQuery(self.raw.as_ptr(), sql.as_ptr()) };
+        self.answer(sent, Instant::now() + patience)
     }
 
     /// Runs one statement and returns its rows.
     ///
     /// # Errors
-    /// The statement was refused, or its outcome is unknown. In the second case the connection is unusable.
+    /// The statement had no effect, or its outcome is unknown. The connection stays usable only after
+    /// [`Error::Refused`].
     pub(in crate::edge) fn run(&mut self, sql: &str, params: &[Param], patience: Duration) -> Result<Rows, Error> {
+        if self.is_replaced() {
+            return Err(Error::Lost(REPLACED.to_owned()));
+        }
         let deadline = Instant::now() + patience;
         let texts: Vec<Option<CString>> = params
             .iter()
@@ -320,8 +349,7 @@ impl Connection {
         if let Some(name) = self.prepared.get(sql) {
             return Ok(name.clone());
         }
-        let text = |text: &str| CString::new(text).map_err(|_| Error::Unreached("a zero in a statement".to_owned()));
-        let (name, query) = (text(&format!("hf{}", self.prepared.len()))?, text(sql)?);
+        let (name, query) = (c_string(&format!("hf{}", self.prepared.len()))?, c_string(sql)?);
         // SAFETY: both texts live as long as the call, and libpq copies them.
         let sent = unsafe { pq_sys::PQsendPrepare(self.raw.as_ptr(), name.as_ptr(), query.as_ptr(), 0, ptr::null()) };
         self.answer(sent, deadline)?;
@@ -336,6 +364,8 @@ impl Connection {
         }
         let raw = self.raw.as_ptr();
         let mut answer = None;
+        IS_UNREPLICATED.set(false);
+        WARNING.set(None);
         loop {
             self.receive(deadline)?;
             // SAFETY: an answer is there; it is this one's own.
@@ -343,6 +373,14 @@ impl Connection {
                 None => break,
                 Some(result) => answer = Some(Rows(result)),
             }
+        }
+        if IS_UNREPLICATED.get() {
+            let text = "the wait for the synchronous standby was cancelled, so the commit may not be replicated";
+            return Err(Error::Lost(text.to_owned()));
+        }
+        if let Some(text) = WARNING.take().filter(|_| !self.has_warned) {
+            warn!(target: LOG_TARGET, "the database warns: {}", error::one_line(&text));
+            self.has_warned = true;
         }
         let rows = answer.ok_or_else(|| Error::Lost(self.message()))?;
         // SAFETY: the result lives.
@@ -366,8 +404,11 @@ impl Connection {
             if unsent == 0 && unsafe { pq_sys::PQisBusy(raw) } == 0 {
                 return Ok(());
             }
+            if self.is_replaced() {
+                return Err(self.give_up(REPLACED));
+            }
             if Instant::now() >= deadline {
-                return Err(Error::Lost("the database did not answer in time".to_owned()));
+                return Err(self.give_up("the database did not answer in time"));
             }
             let wanted = if unsent > 0 { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
             // SAFETY: as before.
@@ -377,17 +418,25 @@ impl Connection {
         }
     }
 
+    /// Cancels the current statement. A backend that waits for a lock or a standby does not notice a closed socket.
+    fn give_up(&self, why: &str) -> Error {
+        if let Some(instance) = &self.instance {
+            instance.set_suspect(true);
+            // SAFETY: the connection lives, and the object is new.
+            if let Some(cancel) = NonNull::new(unsafe { pq_sys::PQgetCancel(self.raw.as_ptr()) }).map(Cancel) {
+                instance.cancel(move || cancel.send());
+            }
+        }
+        Error::Lost(why.to_owned())
+    }
+
     fn error_of(&self, rows: &Rows) -> Error {
         let field = |code| {
             // SAFETY: the result lives, and the text is copied at once.
             unsafe { c_text(pq_sys::PQresultErrorField(rows.0.as_ptr(), code)) }
         };
-        let (code, text) = (field(SQLSTATE), field(PRIMARY));
-        // The server ends connections with these (class 08, and 57P01 to 57P05), and libpq makes one without a code.
-        if code.is_empty() || code.starts_with("08") || code.starts_with("57P") {
-            return Error::Lost(if text.is_empty() { self.message() } else { text });
-        }
-        Error::Refused { code, text }
+        let text = field(PRIMARY);
+        Error::of_statement(field(SQLSTATE), if text.is_empty() { self.message() } else { text })
     }
 
     /// Returns the payloads of the notifications received.
@@ -410,6 +459,10 @@ impl Connection {
         }
         Ok(all)
     }
+}
+
+fn c_string(text: &str) -> Result<CString, Error> {
+    CString::new(text).map_err(|_| Error::Unreached("a zero in a statement".to_owned()))
 }
 
 /// Copies a C string from libpq. Returns an empty string for a null pointer.

@@ -23,11 +23,13 @@ pub(super) struct TableLog {
     connection: Option<Connection>,
     /// Epoch of the entries written last.
     epoch: Term,
+    /// Whether an append may have committed on the primary alone, and no write has been confirmed since.
+    is_in_doubt: bool,
 }
 
 impl TableLog {
     pub(super) fn new(shared: Shared) -> TableLog {
-        TableLog { shared, connection: None, epoch: Term(0) }
+        TableLog { shared, connection: None, epoch: Term(0), is_in_doubt: false }
     }
 
     fn append(&mut self, what: &Persist) -> Result<Appended, Error> {
@@ -35,6 +37,11 @@ impl TableLog {
         let connection = self.shared.connected(&mut self.connection, statements.times.duration / 2)?;
         self.shared.gate.pass();
         let appended = statements.append(connection, &what.entries)?;
+        if self.is_in_doubt && appended == Appended::Done {
+            // The entries are in the table, so a failure leaves their outcome unknown.
+            statements.await_replication(connection).map_err(|why| Error::Lost(why.to_string()))?;
+            self.is_in_doubt = false;
+        }
         self.shared.bell.ring();
         Ok(appended)
     }
@@ -42,8 +49,8 @@ impl TableLog {
 
 /// Whether the SQLSTATE `code` is transient: the statement was rolled back and may be retried.
 fn is_transient(code: &str) -> bool {
-    // Deadlocks and conflicts; time-outs; not enough of something; a standby that is about to be the primary.
-    ["40", "57014", "55P03", "53200", "53300", "53400", "25006"].iter().any(|kind| code.starts_with(kind))
+    // Deadlocks and conflicts; time-outs; not enough of something.
+    ["40", "57014", "55P03", "53200", "53300", "53400"].iter().any(|kind| code.starts_with(kind))
 }
 
 impl Log for TableLog {
@@ -73,7 +80,8 @@ impl Log for TableLog {
                 Err(AppendError::Unsent(text))
             }
             Err(Error::Lost(text)) => {
-                self.connection = None;
+                warn!(target: LOG_TARGET, "the outcome of a write is unknown, so it will be repeated: {text}");
+                (self.connection, self.is_in_doubt) = (None, true);
                 Err(AppendError::Unknown(text))
             }
         }

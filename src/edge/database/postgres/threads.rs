@@ -299,6 +299,9 @@ impl ReadThread {
         if page.is_replaced {
             return Ok(Input::Replaced);
         }
+        if !page.entries.is_empty() {
+            statements.await_replication(connection)?;
+        }
         let is_whole = page.entries.first().map_or(after.0 > 0, |first| first.index.0 == after.0 + 1);
         if is_whole {
             return Ok(Input::Read { began, entries: page.entries, is_end: page.is_end });

@@ -140,7 +140,7 @@ fn a_server_works_in_a_database_with_another_owner_and_unusual_defaults() {
         "default_transaction_isolation = serializable",
         "default_transaction_deferrable = on",
         "synchronous_commit = off",
-        "client_encoding = 'WIN1252'",
+        "client_encoding = 'SQL_ASCII'",
         "DateStyle = 'German'",
         "IntervalStyle = sql_standard",
         "idle_session_timeout = '500ms'",

@@ -296,11 +296,12 @@ impl ReadThread {
             }
         };
         let page = statements.read(connection, after, epoch)?;
-        if page.is_replaced {
-            return Ok(Input::Replaced);
-        }
+        // Entries that a failover could still lose must not be applied.
         if !page.entries.is_empty() {
             statements.await_replication(connection)?;
+        }
+        if page.is_replaced {
+            return Ok(Input::Replaced);
         }
         let is_whole = page.entries.first().map_or(after.0 > 0, |first| first.index.0 == after.0 + 1);
         if is_whole {

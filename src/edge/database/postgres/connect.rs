@@ -28,7 +28,6 @@ impl Statements {
             if let Some(why) = access.obstacle() {
                 return Err(Error::Unreached(why.to_owned()));
             }
-            // A check that fails here passes over the host, and leaves the other connections as they are.
             Ok(connection)
         })
     }

@@ -80,7 +80,9 @@ impl Log for TableLog {
                 Err(AppendError::Unsent(text))
             }
             Err(Error::Lost(text)) => {
-                warn!(target: LOG_TARGET, "the outcome of a write is unknown, so it will be repeated: {text}");
+                if !self.is_in_doubt {
+                    warn!(target: LOG_TARGET, "the outcome of a write is unknown, so it will be repeated: {text}");
+                }
                 (self.connection, self.is_in_doubt) = (None, true);
                 Err(AppendError::Unknown(text))
             }

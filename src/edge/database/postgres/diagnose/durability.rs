@@ -42,10 +42,11 @@ fn judge_standbys(names: &str, standbys: u64, hosts: usize) -> DatabaseFinding {
     match awaited {
         0 if standbys == 0 && hosts < 2 => seen(0, "failover", "no standby is connected", ""),
         0 => {
-            let detail = "replication is asynchronous, so promoting a standby may lose confirmed writes";
+            let detail = "replication is asynchronous, so a promoted standby may lack commits";
             seen(2, "failover", detail, "name the standby in synchronous_standby_names")
         }
-        _ if standbys < awaited => seen(2, "failover", detail, "start the standbys in synchronous_standby_names"),
+        // The timed commits show whether these are missing, or are of a kind that is not counted.
+        _ if standbys < awaited => seen(1, "failover", detail, "start the standbys in synchronous_standby_names"),
         _ if standbys > awaited => seen(1, "failover", detail, "promote only a standby that has every commit"),
         _ => seen(0, "failover", detail, ""),
     }
@@ -68,10 +69,10 @@ mod tests {
             ("", 1, 1, 2),
             ("", 0, 2, 2),
             ("*", 1, 2, 0),
-            ("*", 0, 1, 2),
+            ("*", 0, 1, 1),
             ("a, b", 2, 3, 1),
             ("ANY 2 (a, b)", 2, 3, 0),
-            ("2(a, b)", 1, 3, 2),
+            ("2(a, b)", 1, 3, 1),
         ] {
             assert_eq!(judge_standbys(names, standbys, hosts).severity, severity, "{names:?} {standbys} {hosts}");
         }

@@ -28,7 +28,8 @@ const SETTINGS: [(&str, &str, i32); 20] = [
     ("exit_on_error", "off", 12),
     ("DateStyle", "'ISO, YMD'", 12),
     ("IntervalStyle", "postgres", 12),
-    ("TimeZone", "'UTC'", 12),
+    // Unlike UTC, this name needs no time zone files on the server.
+    ("TimeZone", "'GMT'", 12),
     ("default_table_access_method", "heap", 12),
     // The statements are short, and find their rows by the primary keys.
     ("jit", "off", 12),

@@ -36,6 +36,8 @@ mod operator;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "postgres")]
+mod postgres_connections;
+#[cfg(feature = "postgres")]
 mod postgres_history;
 mod proxy;
 mod relay_operators;

@@ -66,7 +66,8 @@ fn server_fault(rig: &mut Rig, line: &str, body: &str) -> Option<String> {
     rig.feed(Input::Failed { conn, error: "reset".to_owned() });
     // 501 is the answer for the parts of Nomad that are not served.
     let is_nomads = status == 500 && NOMADS_REFUSALS.iter().any(|part| text.contains(part));
-    (status >= 500 && status != 501 && !is_nomads).then(|| format!("{status} {}", text.chars().take(90).collect::<String>()))
+    (status >= 500 && status != 501 && !is_nomads)
+        .then(|| format!("{status} {}", text.chars().take(90).collect::<String>()))
 }
 
 #[test]

@@ -372,6 +372,10 @@ impl ReadThread {
             }
         };
         let page = statements.read(connection, last)?;
+        // Entries that a failover could still lose must not be applied.
+        if !page.entries.is_empty() {
+            statements.await_replication(connection)?;
+        }
         if page.is_anchored && !page.is_replaced && after.0 > 0 {
             return Ok(Input::Read { began, entries: page.entries, is_end: page.is_end });
         }

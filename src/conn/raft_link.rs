@@ -192,6 +192,11 @@ impl Conn {
         }
     }
 
+    /// Whether this is a raft link with bulk data that waits for room in its window.
+    pub(crate) fn has_queued_bulk(&self) -> bool {
+        matches!(&self.layer, Layer::Raft(link) if link.bulk.queued_bytes() > 0)
+    }
+
     /// Whether this is a raft link on which part of a frame has arrived, and the rest has not.
     pub(crate) fn is_within_raft_frame(&self) -> bool {
         matches!(&self.layer, Layer::Raft(link) if link.is_within_frame())

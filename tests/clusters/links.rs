@@ -133,22 +133,23 @@ fn slow_links_make_calls_slow_and_nothing_else() {
 fn a_large_transaction_on_slow_links_is_answered_without_an_election() {
     let cluster = Cluster::three();
     let leader = cluster.until_leader();
-    let paced = Rule::Paced { bits_per_second: 20_000_000, latency: Duration::from_millis(25) };
-    for from in 0..3 {
-        cluster.running_but(from).into_iter().for_each(|to| cluster.net.rule(from, to, paced));
-    }
+    let pace = |rule| (0..3).for_each(|from| (1..3).for_each(|n| cluster.net.rule(from, (from + n) % 3, rule)));
     let term = || cluster.daemon(leader).metric("holdfast.raft.term");
     let before = term();
     let items = json!({ "value": "x".repeat(60_000) });
     let set = |number| json!({ "Op": "set", "Var": { "Path": format!("large/{number}"), "Items": items } });
     let body = json!({ "Ops": (0..64).map(set).collect::<Vec<_>>() }).to_string();
-    for at in [leader, cluster.running_but(leader)[0]] {
+    for (at, bits_per_second) in [(cluster.running_but(leader)[0], 20_000_000), (leader, 4_000_000)] {
+        pace(Rule::Paced { bits_per_second, latency: Duration::from_millis(25) });
         let answer = Caller::default().ask(cluster.http(at), "PUT", "/v1/holdfast/txn", body.as_bytes(), PATIENCE);
         let answer = answer.unwrap();
         assert_eq!(answer.status, 200, "{}", answer.text());
         assert_eq!(answer.json()["Result"], "ok");
         assert_eq!((term(), cluster.until_leader()), (before, leader), "an election");
     }
+    let log = &cluster.daemon(leader).log;
+    log.until("health condition began: name=slow_replication severity=degraded");
+    assert_eq!(log.count("name=writes_stalled"), 0);
 }
 
 // A pair that cannot talk, both with the third: whoever leads, all goes on.

@@ -412,7 +412,7 @@ fn a_default_read_is_not_behind_a_consistent_read_at_a_follower() {
 #[test]
 #[ignore = "needs the released program: HOLDFASTD_PREVIOUS=$(tests/released/build)"]
 fn released_and_current_servers_share_the_tables() {
-    let released = std::env::var_os("HOLDFASTD_PREVIOUS").expect("HOLDFASTD_PREVIOUS");
+    let released = std::env::var_os("HOLDFASTD_PREVIOUS").expect("SKIP: HOLDFASTD_PREVIOUS names no program");
     let database = Postgres::start();
     let [mut first, mut second] = pair_of(Some(Path::new(&released)), [&database.url(), &database.url()]);
     write(&first, "released");

@@ -320,6 +320,6 @@ fn a_lock_wait_does_not_stop_the_other_writes_of_a_shared_session() {
 // R2.25
 #[test]
 fn a_slow_write_that_fills_its_session_fails_neither_itself_nor_others() {
-    let (_session, world) = beside_a_slow_write(0, 5, |session| (0..20).for_each(|_| drop(write(session).unwrap())));
+    let (_session, world) = beside_a_slow_write(0, 5, |session| (0..20).for_each(|_| _ = write(session).unwrap()));
     assert_eq!(world.lock().unwrap().applied, 21);
 }

@@ -307,6 +307,12 @@ impl Peers {
         self.perform(cx);
     }
 
+    /// Whether entries or snapshots are queued on every link. A link that does not move them is closed within seconds.
+    pub(super) fn is_sending_bulk(&self, cx: &ServerContext<'_>) -> bool {
+        let links = self.machine.links.usable();
+        !links.is_empty() && links.iter().all(|id| cx.conns.table.conn(*id).is_some_and(|c| c.has_queued_bulk()))
+    }
+
     /// Handles the arrival of part of a frame, which shows that the link is alive.
     pub(super) fn on_raft_bytes(&mut self, cx: &mut ServerContext<'_>, id: ConnId) {
         self.refresh_own_beat(cx);

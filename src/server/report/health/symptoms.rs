@@ -66,6 +66,8 @@ pub(in crate::server) struct Observations {
     pub(in crate::server) waits_for: String,
     /// The applied index at which a sync of the log was reported as stalled. The stall ends with the next entry.
     pub(in crate::server) disk_stalled_at: Option<u64>,
+    /// Time at which writes were last seen waiting while all links were busy with entries.
+    transfer_seen_at: Instant,
     /// Whether the database has stopped answering.
     pub(in crate::server) lacks_database: bool,
     /// An index that the leader has applied and this server has not, and the time at which that was first seen.
@@ -88,6 +90,7 @@ impl Observations {
             obstacle_changed_at: None,
             waits_for: String::new(),
             disk_stalled_at: None,
+            transfer_seen_at: Instant::ZERO,
             lacks_database: false,
             lag: None,
             certificates: Vec::new(),
@@ -138,7 +141,7 @@ impl Observations {
             let remedy = "move it back; if it was deleted, save a snapshot if this is the only server, then restart";
             certain.push(Condition::unavailable("data_dir_gone", cause, remedy));
         }
-        certain.extend(self.log(cx));
+        certain.extend(self.log(cx, subjects.peers));
         certain.extend(leader_unavailable(cx, subjects.peers));
         certain.extend(cx.space.conditions());
         certain.extend(self.behind(cx, subjects.peers));
@@ -236,7 +239,7 @@ impl Observations {
 
     /// Reports a log that makes no progress. The proposals are timed here, on the event loop, because a hung disk may
     /// block the consensus thread.
-    fn log(&mut self, cx: &ServerContext<'_>) -> Option<Condition> {
+    fn log(&mut self, cx: &ServerContext<'_>, peers: &Peers) -> Option<Condition> {
         self.disk_stalled_at.take_if(|index| cx.notified_index > *index);
         if self.disk_stalled_at.is_some() {
             let cause = "a write to the disk of the log does not finish";
@@ -246,8 +249,16 @@ impl Observations {
             true => "check the database",
             false => "check the disk of this server, and those of a majority of the voters",
         };
-        let is_stalled = cx.writes.stalled_since().is_some_and(|since| cx.now.since(since) >= GRACE);
-        is_stalled.then(|| Condition::unavailable(WRITES_STALLED, "writes wait and none is committed", remedy))
+        let since = cx.writes.stalled_since()?;
+        if peers.is_sending_bulk(cx) {
+            self.transfer_seen_at = cx.now;
+        }
+        if cx.now.since(since.max(self.transfer_seen_at)) >= GRACE {
+            return Some(Condition::unavailable(WRITES_STALLED, "writes wait and none is committed", remedy));
+        }
+        let cause = "writes wait for a large transfer to the other servers";
+        let remedy = "write less at once, or give the servers faster links";
+        (cx.now.since(since) >= GRACE).then(|| Condition::degraded("slow_replication", cause, remedy))
     }
 
     /// Reports a follower that has not applied what the leader had applied [`GRACE`] ago.

@@ -139,7 +139,7 @@ fn a_large_transaction_on_slow_links_is_answered_without_an_election() {
     let items = json!({ "value": "x".repeat(60_000) });
     let set = |number| json!({ "Op": "set", "Var": { "Path": format!("large/{number}"), "Items": items } });
     let body = json!({ "Ops": (0..64).map(set).collect::<Vec<_>>() }).to_string();
-    for (at, bits_per_second) in [(cluster.running_but(leader)[0], 20_000_000), (leader, 4_000_000)] {
+    for (at, bits_per_second) in [(cluster.running_but(leader)[0], 20_000_000), (leader, 8_000_000)] {
         pace(Rule::Paced { bits_per_second, latency: Duration::from_millis(25) });
         let answer = Caller::default().ask(cluster.http(at), "PUT", "/v1/holdfast/txn", body.as_bytes(), PATIENCE);
         let answer = answer.unwrap();

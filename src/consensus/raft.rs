@@ -24,6 +24,7 @@ mod log_capture;
 mod lost;
 mod members;
 mod messages;
+mod proposing;
 mod reads;
 mod space;
 mod stalls;
@@ -34,14 +35,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft::eraftpb::{Entry as RaftEntry, Message, MessageType};
 use raft::{Config, RawNode, StateRole};
 
 use crate::base::id::{Index, ReplicaId, Term};
 use crate::base::time::{Instant, WallTime};
-use crate::consensus::applier::{Applier, Stamped};
-use crate::consensus::proposals::PendingProposal;
-use crate::consensus::{self, Leadership, Limits, Membership, Proposal, Recovered, Replica};
+use crate::consensus::applier::Applier;
+use crate::consensus::{self, Leadership, Limits, Membership, Recovered, Replica};
 use crate::state::State;
 use crate::wire::entry::Entry;
 
@@ -220,44 +219,6 @@ impl RaftReplica {
         self.disk.pending = Persist { ticket: 0, entries, hard_state: Some(hard_state) };
         self.disk.pending_must_sync = true;
         Ok(())
-    }
-
-    fn propose(&mut self, now: Instant, wall: WallTime, batches: Vec<(Instant, Vec<Proposal>)>) {
-        if self.stopping || self.handing_over.is_some() || self.node.raft.state != StateRole::Leader {
-            return self.applier.reject_not_leader(&batches);
-        }
-        let stamped = self.applier.stamp(now, wall, batches);
-        self.append(now, stamped);
-    }
-
-    /// Hands entries to the crate as one message: their indexes follow one another.
-    fn append(&mut self, now: Instant, stamped: Vec<Stamped>) {
-        if stamped.is_empty() {
-            return;
-        }
-        let mut taken = Vec::with_capacity(stamped.len());
-        let mut entries = Vec::with_capacity(stamped.len());
-        for Stamped { id, data, entry } in stamped {
-            taken.push(PendingProposal { id, bytes: data.len(), entry });
-            entries.push(RaftEntry { data: data.into(), ..RaftEntry::default() });
-        }
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.id.0;
-        message.set_entries(entries.into());
-        let first = self.node.raft.raft_log.last_index() + 1;
-        // The crate drops proposals whole, while leadership is handed over: nothing was appended then.
-        if self.node.raft.step(message).is_err() {
-            taken.into_iter().for_each(|one| self.applier.drop_stamped(one.id));
-            return;
-        }
-        if !self.is_alone() {
-            self.commit_news.on_append(now, self.applier.index().0);
-        }
-        let term = Term(self.node.raft.term);
-        for (index, waiting) in (first..).zip(taken) {
-            self.applier.wait(Index(index), term, waiting);
-        }
     }
 
     /// Processes the crate's `Ready` batches, and campaigns if this replica is the only member.

@@ -30,7 +30,7 @@ impl Defect {
     }
 }
 
-/// What a server has sent so far on a stream that has not been passed to the client.
+/// The data that a server has sent so far on a stream that has not been passed to the client.
 #[derive(Debug, Default)]
 pub(crate) struct Preview {
     /// Index of the last entry that the client had when the stream was requested.

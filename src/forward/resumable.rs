@@ -14,7 +14,7 @@ use crate::wire::streaming::{EventData, EventStreamWrapper, StreamError};
 
 /// Prefix of the JSON document that carries an entry's events.
 const INDEX: &[u8] = b"{\"Index\":";
-/// What follows the index in a document that announces a gap.
+/// The text that follows the index in a document that announces a gap.
 const GAP: &[u8] = b",\"Events\":[],\"Gap\":{\"From\":";
 /// The JSON document that serves as the stream's heartbeat.
 const HEARTBEAT: &[u8] = b"{}";

@@ -1,4 +1,4 @@
-//! What a caller's certificate permits, and what a relay may forward for it.
+//! The permissions of a caller's certificate, and the calls that a relay may forward for it.
 //!
 //! Servers see the relay's certificate, not its caller's. Nomad servers, and holdfast servers that do not trust the
 //! relay, would give every caller what that certificate permits. The relay therefore refuses a call that its own
@@ -96,7 +96,7 @@ const NOMAD_USER_METHODS: &[(&str, &[&str])] = &[
     ("TaskGroupHostVolumeClaim", &["Delete", "List"]),
 ];
 
-/// What is known of a caller beside its address and names.
+/// The facts about a caller beside its address and names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Provenance {
     /// The certificates that the caller presented, to this process or to a forwarder.

@@ -44,7 +44,7 @@ struct Probe {
     deadline: Instant,
 }
 
-/// What the probes have shown of one server.
+/// The results of the probes of one server.
 #[derive(Debug, Default)]
 struct Target {
     probe: Option<Probe>,

@@ -1,4 +1,4 @@
-//! What a relay knows about the rules of its servers: whether they have ACLs, which web pages they trust, and whether
+//! A relay's knowledge of the rules of its servers: whether they have ACLs, which web pages they trust, and whether
 //! they accept the relay's region and token.
 //!
 //! The relay asks when it finds a server, after a change and once a minute, so that a mistake is reported before a

@@ -48,7 +48,7 @@ pub(super) enum Action {
     Arrived { moving: Move, to: Arc<str> },
 }
 
-/// What a session needs to handle one event.
+/// The context in which a session handles one event.
 pub(super) struct Step<'a> {
     pub(super) now: Instant,
     pub(super) rng: &'a mut Rng,

@@ -11,7 +11,8 @@ use raft::StateRole;
 use super::{RaftReplica, io};
 use crate::base::time::Instant;
 
-/// Time for which a leader's sync may lag behind those of a majority, in addition to twice its usual duration.
+/// Time for which a leader's sync may lag behind those of a majority, in addition to twice the time that a commit takes.
+/// If all disks are slow, commits are slow too, and the leader stays.
 const OVERTAKEN_MAX: Duration = Duration::from_millis(1500);
 
 /// A sync that lasts this many times `stalled_sync` ends the process.
@@ -26,6 +27,10 @@ const PROCESS_STALL: Duration = Duration::from_secs(1);
 pub(super) struct SyncTimer {
     in_flight: Option<Sync>,
     usual: Duration,
+    /// On a leader: the time from append to commit of the entry that was measured last.
+    commit_time: Duration,
+    /// Index of the entry that is being measured, and the time of its append.
+    measured: Option<(u64, Instant)>,
     /// Time of the last call to [`RaftReplica::watch_disk`].
     checked_at: Option<Instant>,
 }
@@ -46,6 +51,11 @@ impl SyncTimer {
         if let Some(sync) = self.in_flight.take() {
             self.usual = now.since(sync.since).max(self.usual / 2);
         }
+    }
+
+    /// Starts measuring the commit of the entry at `index`, unless another one is being measured.
+    pub(super) fn on_append(&mut self, now: Instant, index: u64) {
+        self.measured.get_or_insert((index, now));
     }
 
     /// Returns the duration of the slowest recent sync. Each later sync halves its weight.
@@ -73,16 +83,19 @@ impl RaftReplica {
             return;
         }
         let (raft, timer, limit) = (&self.node.raft, &mut self.disk.timer, self.limits.stalled_sync);
+        let leads = raft.state == StateRole::Leader && !raft.prs().is_singleton();
+        if let Some((_, since)) = timer.measured.take_if(|(index, _)| !leads || *index <= raft.raft_log.committed) {
+            timer.commit_time = now.since(since);
+        }
         let Some(sync) = timer.in_flight.as_mut() else { return };
         if since_last >= PROCESS_STALL.max(self.limits.tick * 2) {
             // The process stalled, not the disk.
             sync.since = now.min(sync.since + since_last);
             sync.overtaken_since = None;
         }
-        let leads = raft.state == StateRole::Leader && !raft.prs().is_singleton();
         let is_overtaken = leads && raft.raft_log.committed > raft.raft_log.persisted;
         sync.overtaken_since = is_overtaken.then(|| sync.overtaken_since.unwrap_or(now));
-        let lags = sync.overtaken_since.is_some_and(|since| now.since(since) >= OVERTAKEN_MAX + timer.usual * 2);
+        let lags = sync.overtaken_since.is_some_and(|since| now.since(since) >= OVERTAKEN_MAX + timer.commit_time * 2);
         let took = now.since(sync.since);
         if took >= limit.saturating_mul(STALLS_TO_END) {
             self.fail(format!("the disk has not finished a sync for {} s", took.as_secs()));

@@ -7,6 +7,7 @@ mod space;
 
 use super::*;
 use crate::base::id::CallId;
+use crate::consensus::Proposal;
 use crate::consensus::Resolution;
 use crate::consensus::{Input, LogEntry, Notice, Output, SnapshotMeta};
 use crate::state::ApplyResult;

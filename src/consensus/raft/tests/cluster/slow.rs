@@ -119,6 +119,20 @@ fn writes_resume_within_three_seconds_when_only_the_leaders_sync_hangs() {
 }
 
 #[test]
+fn a_leader_hands_over_when_only_its_disk_becomes_slow_step_by_step() {
+    let (mut world, old) = led(7, cluster_limits(), millis(10), Duration::ZERO);
+    for (call, sync_ms) in (0..).zip([400, 800, 1200, 2500]) {
+        assert_eq!(world.leader(), Some(old));
+        world.slow_disks = vec![old];
+        world.propose(old, call);
+        world.run(millis(sync_ms));
+        world.slow_disks.clear();
+        world.run(millis(20));
+    }
+    assert_ne!(world.elect(), old);
+}
+
+#[test]
 fn a_leader_stays_when_all_disks_become_slow_together() {
     let (mut world, leader) = led(5, cluster_limits(), millis(10), Duration::ZERO);
     let term = world.rig(leader).replica.leadership().term;

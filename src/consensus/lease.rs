@@ -19,6 +19,7 @@ pub(crate) mod history;
 mod holding;
 pub(crate) mod io;
 mod reads;
+mod renewals;
 mod succession;
 
 use std::collections::VecDeque;
@@ -39,6 +40,7 @@ use self::failures::{Failures, PROBE_TICKET};
 use self::history::Position;
 use self::io::LeaseTimes;
 use self::reads::Reads;
+use self::renewals::Renewals;
 use self::succession::Succession;
 
 #[doc(hidden)]
@@ -106,6 +108,7 @@ pub struct LeaseReplica {
     continuity: Continuity,
     failures: Failures,
     succession: Succession,
+    renewals: Renewals,
     outputs: VecDeque<Output>,
     stopping: bool,
     ended: bool,
@@ -136,6 +139,7 @@ impl LeaseReplica {
             continuity: Continuity::default(),
             failures: Failures::default(),
             succession: Succession::default(),
+            renewals: Renewals::default(),
             outputs: VecDeque::new(),
             stopping: false,
             ended: false,

@@ -208,7 +208,8 @@ impl SimContext {
                 } else {
                     let site = row.holder.site;
                     let (epoch, replica) = (Term(row.epoch), replica_id(site));
-                    Claim::Others { epoch, replica, address: address(site), is_valid: row.expires_at >= time }
+                    let (is_valid, expiry) = (row.expires_at >= time, row.expires_at.as_nanos());
+                    Claim::Others { epoch, replica, address: address(site), is_valid, expiry }
                 }
             }
         };

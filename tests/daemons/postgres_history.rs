@@ -322,6 +322,7 @@ fn servers_with_the_key_ring_and_the_secret_succeed_lost_ones() {
     let heir = new[1].start();
     heir.log.until(LEADS);
     assert_eq!(keyless.log.count(LEADS), 0);
+    assert!(fence(&heir) > 1 << 40, "nobody knows whether the log has lost a higher fence");
     for server in [&heir, &keyless] {
         reads(server, "before?stale");
         write(server, "after");
@@ -407,6 +408,38 @@ fn a_default_read_is_not_behind_a_consistent_read_at_a_follower() {
             assert!(later >= earlier, "{later} after {earlier}");
         }
     });
+}
+
+#[test]
+fn a_server_on_a_promoted_copy_leaves_the_original_alone() {
+    let database = Postgres::start();
+    let [first, _second] = pair(&database.url());
+    write(&first, "original");
+    let setup = with_secret_of(&first);
+    copy_keyring(&first.setup, &setup);
+    let copy = database.standby();
+    copy.promote();
+    let drill = on(&setup, &copy.url()).without_leader().start();
+    write(&drill, "drill");
+    drill.log.until(LEADS);
+    assert_eq!([status(&first, "original"), status(&first, "drill"), put(&first, "later", "x")], [200, 404, 200]);
+    let servers = Web::dial(first.http).get("/v1/operator/raft/configuration").json();
+    assert_eq!(servers["Servers"].as_array().unwrap().len(), 2, "{servers}");
+    assert_eq!(first.log.count("old_timeline"), 0);
+}
+
+#[test]
+fn a_server_waits_for_the_log_while_tables_are_restored_one_by_one() {
+    let database = Postgres::start();
+    let mut server = on(&Setup::new(""), &database.url()).start();
+    write(&server, "kept");
+    server.stop();
+    database.sql("CREATE TABLE public.saved AS SELECT * FROM holdfast.log; TRUNCATE holdfast.log");
+    let server = server.setup.clone().without_leader().start();
+    condition(&server, "wrong_database");
+    server.log.until("log=empty");
+    database.sql("INSERT INTO holdfast.log SELECT * FROM public.saved");
+    reads(&server, "kept");
 }
 
 #[test]

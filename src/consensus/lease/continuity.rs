@@ -63,7 +63,7 @@ impl Continuity {
 }
 
 impl LeaseReplica {
-    fn api_index(&self) -> u64 {
+    pub(super) fn api_index(&self) -> u64 {
         self.applier.state().api_index().0
     }
 

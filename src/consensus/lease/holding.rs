@@ -27,6 +27,10 @@ impl LeaseReplica {
             return;
         }
         let (takes, last, lost) = (self.may_claim(now), self.last, self.lost_index());
+        // No server is left that knows the highest fence, so a successor assumes that the log has lost entries.
+        let succeeds =
+            takes && self.role == Role::Standby && !self.members.is_empty() && !self.members.contains(&self.id);
+        let lost = if succeeds { lost.max(self.api_index() + 1) } else { lost };
         self.claiming = true;
         self.outputs.push_back(Output::Lease(io::Output::Claim { takes, last, lost }));
         // A holder renews on time; others do not all come at once.
@@ -51,10 +55,11 @@ impl LeaseReplica {
             // The answer comes from a database that this replica has turned away from since it asked.
             _ if self.continuity.is_faulty() => {}
             Claim::Held(epoch) => self.on_held(now, began, epoch),
-            Claim::Others { epoch, replica, address, is_valid } => match self.role {
+            Claim::Others { epoch, replica, address, is_valid, expiry } => match self.role {
                 Role::Winning | Role::Leading | Role::Lapsed => self.overtaken(now),
                 Role::Overtaken(_) => {}
                 Role::Standby | Role::Yielding(_) => {
+                    self.note_expiry(now, is_valid.then_some(expiry));
                     let leader = (is_valid && replica != self.id).then_some(replica);
                     self.until = began + self.times.duration;
                     let leadership = Leadership { term: epoch, leader, address, ..Leadership::default() };
@@ -157,7 +162,11 @@ impl LeaseReplica {
         }
     }
 
-    pub(super) fn follow(&mut self, leadership: Leadership) {
+    pub(super) fn follow(&mut self, mut leadership: Leadership) {
+        // The address goes too, because calls are forwarded even to the holder of an expired lease.
+        if !leadership.is_self && !self.trusts_holder() {
+            leadership = Leadership { term: leadership.term, ..Leadership::default() };
+        }
         if leadership != self.leadership {
             self.leadership = leadership;
             self.applier.notify(Notice::Leadership(self.leadership.clone()));

@@ -138,6 +138,8 @@ pub enum Claim {
         address: String,
         /// Whether the lease is unexpired by the database's clock.
         is_valid: bool,
+        /// End of the lease by that clock, in any unit. Each renewal changes it.
+        expiry: u64,
     },
     /// The lease has never been held, and this process did not ask to take it.
     Nobody,

@@ -100,7 +100,7 @@ impl Rig {
 
     fn overtaken(&mut self) {
         let address = "10.0.0.8:4647".to_owned();
-        self.claimed(Claim::Others { epoch: Term(2), replica: OTHER, address, is_valid: true });
+        self.claimed(Claim::Others { epoch: Term(2), replica: OTHER, address, is_valid: true, expiry: 1 });
     }
 
     fn read(&mut self) {

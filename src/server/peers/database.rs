@@ -7,10 +7,12 @@ use crate::server::context::ServerContext;
 use super::Peers;
 
 impl Peers {
-    /// Tells the replica of a newer timeline in another server's heartbeat, and of this server's removal.
+    /// Tells the replica of a newer timeline in another member's heartbeat, and of this server's removal.
     pub(super) fn inform_lease_replica(&self, cx: &mut ServerContext<'_>) {
         if let Some(own) = cx.leader.database.timeline {
-            let told = self.machine.peer_table.peers().filter_map(|(_, peer)| peer.beat.timeline);
+            // A server that is no member may be running on a promoted copy, as in a restore drill.
+            let members = self.machine.peer_table.peers().filter(|(_, peer)| self.is_member(peer.server.replica));
+            let told = members.filter_map(|(_, peer)| peer.beat.timeline);
             if let Some(newest) = told.filter(|told| own.is_before(*told)).max_by_key(|told| told.number) {
                 cx.writes.send_input(Input::Lease(io::Input::PeerTimeline(newest)));
             }

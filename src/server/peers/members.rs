@@ -184,19 +184,21 @@ impl Peers {
     /// Returns the next change to raft's configuration, if any, with a description for the log.
     fn next_change(&self, at: &MemberCheck<'_>) -> Option<(MemberChange, String)> {
         let config = at.state.autopilot_config();
-        self.joining()
+        self.joining(at.settings)
             .or_else(|| self.promotion(at, &config))
             .or_else(|| self.superseded(at))
             .or_else(|| if config.cleanup_dead_servers { self.removal(at) } else { None })
     }
 
-    fn joining(&self) -> Option<(MemberChange, String)> {
+    fn joining(&self, settings: &Settings) -> Option<(MemberChange, String)> {
         let machine = &self.machine;
         let (_, peer) = machine.peer_table.peers().find(|(id, peer)| {
             let replica = peer.server.replica;
             let joins = peer.told.as_ref().is_some_and(|told| !told.removed && told.cluster_id == machine.cluster_id());
             let is_new = peer.beat.number > 0 && peer.beat.last_index == 0 && !self.is_member(replica);
-            joins && is_new && !self.changes.removed.contains(&replica) && machine.may_join(id)
+            // A server on a copy of the database never sees this leader renew its lease, and so does not follow it.
+            let shares_database = !settings.shares_log || peer.beat.leader == settings.replica.0;
+            joins && is_new && shares_database && !self.changes.removed.contains(&replica) && machine.may_join(id)
         })?;
         let what = format!("adding a server: name={} id={}", peer.server.name, peer.server.id);
         Some((MemberChange::AddLearner(ReplicaId(peer.server.replica)), what))

@@ -9,7 +9,7 @@ use crate::wire::raft::Timeline;
 const REFRESH: Duration = Duration::from_secs(1);
 
 fn others(is_valid: bool) -> Claim {
-    Claim::Others { epoch: Term(1), replica: OTHER, address: "10.0.0.8:4647".to_owned(), is_valid }
+    Claim::Others { epoch: Term(1), replica: OTHER, address: "10.0.0.8:4647".to_owned(), is_valid, expiry: 1 }
 }
 
 impl Rig {
@@ -248,4 +248,23 @@ fn every_read_at_a_follower_is_answered() {
         rig.read();
     }
     assert_eq!(rig.answers().len(), 5_000);
+}
+
+#[test]
+fn a_new_server_follows_a_holder_only_once_it_has_seen_a_renewal() {
+    let held_until =
+        |expiry| Claim::Others { epoch: Term(1), replica: OTHER, address: "a:1".into(), is_valid: true, expiry };
+    let mut rig = Rig::with_log(Memory::default(), &[OTHER], Vec::new());
+    rig.read();
+    for _ in 0..25 {
+        rig.claimed(held_until(1));
+        assert_eq!((rig.replica.leadership().leader, &*rig.replica.leadership().address), (None, ""));
+    }
+    let is_warning = |notice: &&Notice| matches!(notice, Notice::Warning(text) if text.contains("clock was set back"));
+    assert_eq!(rig.notices.iter().filter(is_warning).count(), 1);
+    rig.claimed(others(false));
+    assert_eq!(rig.replica.leadership().address, "");
+    rig.claimed(held_until(2));
+    rig.claimed(held_until(3));
+    assert_eq!(rig.replica.leadership().leader, Some(OTHER));
 }

@@ -81,9 +81,12 @@ impl Guard {
         }
     }
 
-    /// Judges a database by its cluster ID and timeline.
-    fn judge(&self, cluster_id: &str, timeline: Option<Timeline>) -> Result<(), Error> {
-        let refusal = if cluster_id == self.cluster_id {
+    /// Judges a database by its cluster ID, its timeline, and whether its log has any entry.
+    fn judge(&self, cluster_id: &str, timeline: Option<Timeline>, has_log: bool) -> Result<(), Error> {
+        // The last entry is never pruned, so an empty log is a table that a restore has not reached yet.
+        let refusal = if cluster_id == self.cluster_id && !has_log && self.files.has_index() {
+            Some((Fault::OtherCluster, "log=empty".to_owned()))
+        } else if cluster_id == self.cluster_id {
             let pair = timeline.map(|found| (found.number, self.learn(found).number));
             let older = pair.filter(|(found, newest)| found < newest);
             older.map(|(found, newest)| (Fault::OldTimeline, format!("timeline={found} expected={newest}")))
@@ -136,13 +139,14 @@ impl Guard {
         let timeline = self.timeline_of(connection, false, patience)?;
         let sql = format!(
             "SELECT c.cluster_id, c.tableoid::int8, (extract(epoch FROM clock_timestamp()) * 1000000)::int8, \
-               h.system_id, h.timeline, h.table_oid, h.index_floor, l.\"index\", l.epoch, l.head \
+               h.system_id, h.timeline, h.table_oid, h.index_floor, l.\"index\", l.epoch, l.head, \
+               EXISTS (SELECT 1 FROM {s}.log) \
              FROM {s}.cluster c LEFT JOIN {s}.history h ON true LEFT JOIN (\
                SELECT \"index\", epoch, substring(entry FOR {HEAD_BYTES}) AS head FROM {s}.log \
                WHERE \"index\" >= $1::int8 ORDER BY \"index\" LIMIT 1) l ON true"
         );
         let rows = connection.run(&sql, &[last.index.0.into()], patience)?;
-        self.judge(&rows.text(0, 0), timeline)?;
+        self.judge(&rows.text(0, 0), timeline, rows.flag(0, 10))?;
         let [table, micros, system, number, used_table, mut floor, index, epoch] =
             [1, 2, 3, 4, 5, 6, 7, 8].map(|column| rows.number(0, column));
         let next = (index > 0).then(|| Position::of(Index(index), Term(epoch), rows.bytes(0, 9)));
@@ -177,7 +181,9 @@ impl Statements {
         let timeline = guard.timeline_of(connection, true, self.patience())?;
         let catalog = self.catalog(connection)?;
         let cluster_id = if catalog.is_complete { self.stored_cluster_id(connection)? } else { String::new() };
-        guard.judge(&cluster_id, timeline)?;
+        let sql = format!("SELECT EXISTS (SELECT 1 FROM {}.log)", quoted(&self.schema));
+        let has_log = catalog.is_complete && connection.run(&sql, &[], self.patience())?.flag(0, 0);
+        guard.judge(&cluster_id, timeline, has_log)?;
         self.migrate(connection, catalog)?;
         let tag = if timeline.is_some() { tag(timeline) } else { self.timeline_tag() };
         let sql = format!("SELECT set_config('{TIMELINE_SETTING}', $1::text, false)");

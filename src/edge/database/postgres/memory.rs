@@ -38,6 +38,8 @@ pub(super) struct MemoryFiles {
     /// Asks the thread that syncs the index for another sync.
     dirty: Sender<()>,
     is_failing: AtomicBool,
+    /// Whether this server has applied an entry, in any process.
+    has_index: AtomicBool,
     /// The timeline that was stored at the start.
     pub(super) first_timeline: Option<Timeline>,
 }
@@ -96,11 +98,19 @@ impl MemoryFiles {
         let key_ids = Keyring::new(data_dir).ids().unwrap_or_default();
         let memory = Memory { index: stored.map_or(0, |[index]| index), timeline, key_ids, has_secret };
         let (data_dir, is_failing) = (data_dir.to_owned(), AtomicBool::new(false));
-        Ok((Arc::new(MemoryFiles { data_dir, index: file, dirty, is_failing, first_timeline: timeline }), memory))
+        let has_index = AtomicBool::new(memory.index > 0);
+        let files = MemoryFiles { data_dir, index: file, dirty, is_failing, has_index, first_timeline: timeline };
+        Ok((Arc::new(files), memory))
+    }
+
+    /// Whether this server has ever applied an entry.
+    pub(super) fn has_index(&self) -> bool {
+        self.has_index.load(Ordering::Relaxed)
     }
 
     /// Stores the index without waiting for the disk.
     pub(super) fn keep_index(&self, index: u64) {
+        self.has_index.store(true, Ordering::Relaxed);
         let failure = self.index.write_all_at(index_line(index).as_bytes(), 0).err();
         let was_failing = self.is_failing.swap(failure.is_some(), Ordering::Relaxed);
         if let Some(error) = failure.filter(|_| !was_failing) {

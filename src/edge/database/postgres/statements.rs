@@ -112,8 +112,10 @@ impl Statements {
                RETURNING epoch), \
              noted AS (UPDATE {s}.cluster SET last_epoch = greatest(last_epoch, taken.epoch), held_by = $1::uuid, \
                held_until = now() + $2::float8 * interval '1 second' FROM taken) \
-             SELECT true, epoch, 0::int8, ''::text, true FROM taken \
-             UNION ALL SELECT false, epoch, replica, address, expires_at >= now() FROM {s}.lease \
+             SELECT true, epoch, 0::int8, ''::text, true, 0::int8 FROM taken \
+             UNION ALL SELECT false, epoch, replica, address, expires_at >= now(), \
+               (extract(epoch FROM least(greatest(expires_at, 'epoch'), '9999-01-01')) * 1000)::int8 \
+             FROM {s}.lease \
              WHERE NOT EXISTS (SELECT 1 FROM taken)"
         );
         let holder = &self.holder;
@@ -135,7 +137,7 @@ impl Statements {
             return Ok(Claim::Held(epoch));
         }
         let (replica, address, is_valid) = (ReplicaId(rows.number(0, 2)), rows.text(0, 3), rows.flag(0, 4));
-        Ok(Claim::Others { epoch, replica, address, is_valid })
+        Ok(Claim::Others { epoch, replica, address, is_valid, expiry: rows.number(0, 5) })
     }
 
     /// Gives the lease back, if this process has it.

@@ -141,15 +141,24 @@ fn a_large_transaction_on_slow_links_is_answered_without_an_election() {
     let body = json!({ "Ops": (0..64).map(set).collect::<Vec<_>>() }).to_string();
     for (at, bits_per_second) in [(cluster.running_but(leader)[0], 20_000_000), (leader, 8_000_000)] {
         pace(Rule::Paced { bits_per_second, latency: Duration::from_millis(25) });
-        let answer = Caller::default().ask(cluster.http(at), "PUT", "/v1/holdfast/txn", body.as_bytes(), PATIENCE);
-        let answer = answer.unwrap();
+        let (large, small) = (cluster.http(at), cluster.http(cluster.running_but(leader)[1]));
+        let answer = std::thread::scope(|scope| {
+            let put = || Caller::default().ask(large, "PUT", "/v1/holdfast/txn", body.as_bytes(), PATIENCE).unwrap();
+            let writer = scope.spawn(put);
+            while !writer.is_finished() {
+                Caller::default().ask(small, "PUT", "/v1/var/small", br#"{"Items":{"k":"v"}}"#, PATIENCE).unwrap();
+            }
+            writer.join().unwrap()
+        });
         assert_eq!(answer.status, 200, "{}", answer.text());
         assert_eq!(answer.json()["Result"], "ok");
         assert_eq!((term(), cluster.until_leader()), (before, leader), "an election");
     }
-    let log = &cluster.daemon(leader).log;
-    log.until("health condition began: name=slow_replication severity=degraded");
-    assert_eq!(log.count("name=writes_stalled"), 0);
+    for at in 0..3 {
+        let log = &cluster.daemon(at).log;
+        log.until("health condition began: name=slow_replication severity=degraded");
+        assert_eq!(["name=writes_stalled", "name=calls_failing"].map(|name| log.count(name)), [0, 0]);
+    }
 }
 
 // A pair that cannot talk, both with the third: whoever leads, all goes on.

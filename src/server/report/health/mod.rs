@@ -129,7 +129,8 @@ impl HealthMonitor {
         }
         // Failing calls need no condition of their own if another one explains them.
         let worst = conditions.iter().map(|condition| condition.severity).max();
-        conditions.extend(self.outages.condition().filter(|outage| Some(outage.severity) > worst));
+        let are_slow = conditions.iter().any(|condition| condition.name == symptoms::SLOW_REPLICATION);
+        conditions.extend(self.outages.condition().filter(|outage| Some(outage.severity) > worst && !are_slow));
         conditions.sort_by_key(|condition| std::cmp::Reverse(condition.severity));
         if conditions == self.conditions {
             return false;

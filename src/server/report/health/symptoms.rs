@@ -18,6 +18,7 @@ use super::GRACE;
 
 pub(super) const SHUTTING_DOWN: &str = "shutting_down";
 const WRITES_STALLED: &str = "writes_stalled";
+pub(super) const SLOW_REPLICATION: &str = "slow_replication";
 const MISSING_KEYS: &str = "missing_keys";
 const LEADER_NOT_READY: &str = "leader_not_ready";
 
@@ -143,6 +144,8 @@ impl Observations {
         }
         certain.extend(self.log(cx, subjects.peers));
         certain.extend(leader_unavailable(cx, subjects.peers));
+        let mut of_leader = subjects.peers.leader_beat(cx).into_iter().flat_map(|beat| &beat.conditions);
+        certain.extend(of_leader.any(|condition| condition.name == SLOW_REPLICATION).then(slow_replication));
         certain.extend(cx.space.conditions());
         certain.extend(self.behind(cx, subjects.peers));
         certain.extend(cx.leader.lax.iter().map(|cause| {
@@ -218,12 +221,30 @@ impl Observations {
             return Some(Condition::unavailable("leader_unreachable", "the leader cannot be reached", remedy));
         }
         (!peers.is_member(cx.settings.replica.0)).then(|| {
-            let remedy = "see the leader's log for the reason why it does not add this server";
-            Condition::unavailable("not_member", "this server is not a member of the cluster", remedy)
+            // A raft leader sends its heartbeats only to servers that it has added.
+            let (cause, remedy) = match cx.settings.shares_log {
+                true => (
+                    "this server is not a member of the cluster",
+                    "see the leader's log for the reason why it does not add this server",
+                ),
+                false => (
+                    "this server is joining, and is still receiving the leader's snapshot or log",
+                    "wait; if it takes long, check its disk and its connection to the leader",
+                ),
+            };
+            Condition::unavailable("not_member", cause, remedy)
         })
     }
 
     fn leaderless(&self, cx: &ServerContext<'_>, peers: &Peers) -> Condition {
+        if cx.settings.shares_log && !cx.leader.database.is_readable {
+            let cause = "this server has not read the log from the database yet, and so knows no leader";
+            return Condition::unavailable(
+                "no_leader",
+                cause,
+                "wait if the log is large; otherwise check the database",
+            );
+        }
         if cx.settings.shares_log {
             let remedy =
                 "check the database, and start a member, or a server with the key ring and the cluster's secret";
@@ -256,9 +277,8 @@ impl Observations {
         if cx.now.since(since.max(self.transfer_seen_at)) >= GRACE {
             return Some(Condition::unavailable(WRITES_STALLED, "writes wait and none is committed", remedy));
         }
-        let cause = "writes wait for a large transfer to the other servers";
-        let remedy = "write less at once, or give the servers faster links";
-        (cx.now.since(since) >= GRACE).then(|| Condition::degraded("slow_replication", cause, remedy))
+        // It begins early, so that followers know of it before the calls that they have forwarded count as hanging.
+        (self.transfer_seen_at >= since + GRACE / 2).then(slow_replication)
     }
 
     /// Reports a follower that has not applied what the leader had applied [`GRACE`] ago.
@@ -312,6 +332,11 @@ fn relay_obstacle(subjects: &Subjects<'_>) -> Option<Condition> {
         return Some(Condition::unavailable("no_servers", "no server can be reached", remedy));
     }
     subjects.discovery.lacks_leader().then(|| Condition::unavailable("no_leader", "no leader", SEE_SERVERS))
+}
+
+fn slow_replication() -> Condition {
+    let cause = "writes wait for a large transfer from the leader to the other servers";
+    Condition::degraded(SLOW_REPLICATION, cause, "write less at once, or give the servers faster links")
 }
 
 /// Reports a leader that says of itself that it cannot serve.

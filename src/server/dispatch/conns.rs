@@ -4,10 +4,11 @@
 //! request to `on_call` or `on_http` in `calls.rs`.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use log::Level;
 
-use crate::base::id::{ConnId, StreamId};
+use crate::base::id::{CallId, ConnId, StreamId};
 use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::conn::report::Cause;
@@ -18,7 +19,11 @@ use crate::server::conns::{ConnOrigin, StreamUse};
 use crate::server::context::context;
 use crate::server::io::{Listener, Output};
 use crate::server::streams::MoveReason;
+use crate::server::tables::calls::Step;
 use crate::wire::first_byte::FirstByte;
+
+/// Time after its request within which a client that half-closes at once, as `nc -N` does, has done so.
+const HALF_CLOSE_DELAY: Duration = Duration::from_millis(100);
 
 impl Server {
     pub(super) fn on_dialled(&mut self, now: Instant, ticket: u64, id: ConnId, peer: SocketAddr) {
@@ -87,13 +92,21 @@ impl Server {
     pub(super) fn on_eof(&mut self, now: Instant, id: ConnId) {
         self.drive(now, id, |now, c| c.handle_eof(now));
         let endless = match self.conns.busy(id, StreamId(0)) {
-            Some(StreamUse::Call(call)) => self.calls.is_parked(call),
+            Some(StreamUse::Call(call)) => self.calls.is_parked(call) || self.waits_elsewhere(now, call),
             Some(StreamUse::Source(key)) => self.sources.is_endless_reply(key),
             _ => false,
         };
         if endless {
             self.drive(now, id, |now, c| c.close(now));
         }
+    }
+
+    /// Returns whether a call may be parked or queued at another server, and did not arrive together with its EOF.
+    fn waits_elsewhere(&mut self, now: Instant, id: CallId) -> bool {
+        self.calls.active(id).is_some_and(|active| {
+            let may_wait = active.fields.wait_time > 0 || active.fields.min_query_index > 0;
+            may_wait && matches!(active.step(), Step::Forwarded(_)) && now.since(active.since) >= HALF_CLOSE_DELAY
+        })
     }
 
     pub(super) fn on_failed(&mut self, now: Instant, conn: ConnId, error: &str) {

@@ -26,7 +26,10 @@ impl Server {
             return false;
         }
         let known = self.forwarding.known_leader(context!(self, now));
-        match parsing::check_token(context!(self, now), id, known) {
+        // A follower that lags cannot catch up in time, so it leaves the token to the leader, as a relay does.
+        let leader_index = self.peers.leader_beat(context!(self, now)).map_or(0, |beat| beat.applied);
+        let lags = leader_index > self.notified_index;
+        match (!lags).then(|| parsing::check_token(context!(self, now), id, known)).flatten() {
             Some(next) => self.advance_call(now, id, next),
             None => self.parse_http(id),
         }

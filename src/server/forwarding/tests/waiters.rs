@@ -95,3 +95,18 @@ fn a_lock_waiter_does_not_stop_the_acquisitions_of_another_lock() {
         }
     });
 }
+
+#[test]
+fn a_waiter_that_has_disconnected_leaves_the_queue() {
+    for via in ALL {
+        let mut pair = Pair::new(via);
+        let [holder, waiter] = [(); 2].map(|()| pair.entry().dial(1));
+        assert_eq!(apply(&mut pair, holder, &lock("lock-acquire", "lock", 1, 0)), "ok", "{via:?}");
+        pair.send(waiter, "Variables.Apply", &lock("lock-acquire", "lock", 2, 200));
+        pair.wait(std::time::Duration::from_secs(1));
+        assert_eq!(pair.leader.server.lock_queue.len(), 1, "{via:?}");
+        pair.entry().feed(crate::server::io::Input::Eof { conn: waiter });
+        pair.exchange();
+        assert_eq!(pair.leader.server.lock_queue.len(), 0, "{via:?}");
+    }
+}

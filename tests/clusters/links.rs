@@ -142,7 +142,7 @@ fn a_large_transaction_on_slow_links_is_answered_without_an_election() {
     for (at, bits_per_second) in [(cluster.running_but(leader)[0], 20_000_000), (leader, 8_000_000)] {
         pace(Rule::Paced { bits_per_second, latency: Duration::from_millis(25) });
         let (large, small) = (cluster.http(at), cluster.http(cluster.running_but(leader)[1]));
-        let answer = std::thread::scope(|scope| {
+        let answer = thread::scope(|scope| {
             let put = || Caller::default().ask(large, "PUT", "/v1/holdfast/txn", body.as_bytes(), PATIENCE).unwrap();
             let writer = scope.spawn(put);
             while !writer.is_finished() {

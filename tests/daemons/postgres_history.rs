@@ -429,6 +429,19 @@ fn a_server_on_a_promoted_copy_leaves_the_original_alone() {
 }
 
 #[test]
+fn a_member_that_starts_without_its_database_says_so_and_carries_on() {
+    let database = Postgres::start();
+    let mut server = on(&Setup::new(""), &database.url()).start();
+    write(&server, "kept");
+    server.stop();
+    database.halt();
+    let server = server.setup.clone().without_leader().start();
+    condition(&server, "database_unreachable");
+    database.resume();
+    reads(&server, "kept");
+}
+
+#[test]
 fn a_server_waits_for_the_log_while_tables_are_restored_one_by_one() {
     let database = Postgres::start();
     let mut server = on(&Setup::new(""), &database.url()).start();

@@ -177,12 +177,21 @@ impl Statements {
 
     /// Checks a server's new connection. The tables are migrated only if they pass.
     pub(super) fn admit(&self, connection: &mut Connection) -> Result<(), Error> {
+        self.check(connection, false)
+    }
+
+    /// Checks a connection again, and the log too. This waits while another session has locked the log.
+    pub(super) fn admit_with_log(&self, connection: &mut Connection) -> Result<(), Error> {
+        self.check(connection, true)
+    }
+
+    fn check(&self, connection: &mut Connection, checks_log: bool) -> Result<(), Error> {
         let Some(guard) = &self.guard else { return Ok(()) };
         let timeline = guard.timeline_of(connection, true, self.patience())?;
         let catalog = self.catalog(connection)?;
         let cluster_id = if catalog.is_complete { self.stored_cluster_id(connection)? } else { String::new() };
         let sql = format!("SELECT EXISTS (SELECT 1 FROM {}.log)", quoted(&self.schema));
-        let has_log = catalog.is_complete && connection.run(&sql, &[], self.patience())?.flag(0, 0);
+        let has_log = !checks_log || !catalog.is_complete || connection.run(&sql, &[], self.patience())?.flag(0, 0);
         guard.judge(&cluster_id, timeline, has_log)?;
         self.migrate(connection, catalog)?;
         let tag = if timeline.is_some() { tag(timeline) } else { self.timeline_tag() };

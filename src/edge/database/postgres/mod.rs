@@ -71,7 +71,8 @@ pub(crate) fn url(config: &PostgresConfig) -> Result<String, String> {
 }
 
 /// Connects once, and returns the checks for all later connections. A server that remembers no cluster adopts the one in
-/// the database, or creates one. Any other server starts even if it refuses the database, so that its health says why.
+/// the database, or creates one. Any other server starts even if it refuses or cannot reach the database, so that its
+/// health says why.
 fn reach(
     statements: &mut Statements,
     url: &str,
@@ -89,14 +90,14 @@ fn reach(
     statements.guard = Some(Arc::clone(&guard));
     match statements.connect(url, PATIENCE) {
         Ok(mut connection) => warn_of_settings(&mut connection),
-        Err(_) if guard.fault().is_some() => {}
+        Err(why) if guard.fault().is_some() || (member.remembered.is_some() && !is_permanent(&why)) => {}
         Err(why) => return Err(why),
     }
     Ok(guard)
 }
 
-/// Connects to the database, retrying indefinitely, and starts the threads. Returns `None` if the daemon is stopped
-/// first.
+/// Connects to the database and starts the threads. A new server retries indefinitely, and returns `None` if the daemon
+/// is stopped first.
 ///
 /// # Errors
 /// The database refuses permanently.

@@ -380,7 +380,7 @@ impl ReadThread {
             return Ok(Input::Read { began, entries: page.entries, is_end: page.is_end });
         }
         // Nothing ties the page to the replica's state, and the tables may have been exchanged under the connection.
-        statements.admit(connection)?;
+        statements.admit_with_log(connection)?;
         if page.is_replaced {
             return Ok(Input::Replaced);
         }

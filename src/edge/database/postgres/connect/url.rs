@@ -116,7 +116,9 @@ fn may_expose_password(text: &str, given: &Options) -> bool {
         "port" => value.split(',').any(|port| !port.trim().is_empty() && port.trim().parse::<u16>().is_err()),
         // A wrong separator or an empty value before the password.
         _ if value.to_ascii_lowercase().replace(' ', "").contains("password=") => true,
-        "host" | "hostaddr" | "user" | "dbname" => value.contains("://"),
+        // The `:` before the password was percent-encoded along with it.
+        "user" => value.contains(':'),
+        "host" | "hostaddr" | "dbname" => value.contains("://"),
         _ => false,
     };
     let rest = ["postgres://", "postgresql://"].iter().find_map(|scheme| text.strip_prefix(scheme));
@@ -144,6 +146,7 @@ mod tests {
             "postgres://u:hun@ter@db/x",
             "postgres://u:h@un/ter@db/x",
             "postgres://u:hunter/x",
+            "postgres://u%3Ahunter@db/x",
             "postgres://u:hun%zzter@db/x",
             "postgres://db:1?password=hun@ter",
             "postgres://db/x&password=hunter",

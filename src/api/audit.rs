@@ -135,7 +135,7 @@ pub struct Subject {
     pub node_id: Option<String>,
     /// The namespace, where the method has one.
     pub namespace: String,
-    /// The operation on a variable (`Op`); empty for other methods.
+    /// The operation on a variable (`Op`) or on Consul's keys (`Verb`); empty for other methods.
     pub operation: String,
     /// Paths, ids and names.
     pub objects: Vec<String>,
@@ -186,6 +186,9 @@ impl Extract {
     pub(crate) fn into_subject(self, method: &str, state: &State, ctx: &Ctx, caller: &Caller) -> Subject {
         let Extract { mut subject, token } = self;
         (subject.accessor, subject.node_id) = who(method, &token, state, ctx, caller);
+        if method.starts_with("Holdfast.KV") {
+            subject.namespace.clone_from(&ctx.server.consul_namespace);
+        }
         if !token.is_empty() {
             subject.secrets.push(token);
         }
@@ -284,6 +287,12 @@ fn read_op(d: &mut Decoder<'_>, subject: &mut Subject) -> Result<()> {
     for _ in 0..d.map()?.unwrap_or(0) {
         match d.bytes()? {
             b"Var" => read_variable(d, subject)?,
+            b"Key" => subject.add(text(d)?.unwrap_or_default()),
+            b"Verb" => {
+                let verb = cut(text(d)?.unwrap_or_default(), MAX_NAME_BYTES);
+                let is_only_verb = subject.operation.is_empty() || subject.operation == verb;
+                subject.operation = if is_only_verb { verb } else { "several".to_owned() };
+            }
             _ => d.skip()?,
         }
     }

@@ -27,6 +27,8 @@ const RULES_COST: usize = 16;
 
 /// Most tokens or roles that the reply to a write lists if it is built on the event loop.
 const SMALL_WRITTEN_ROWS: usize = 8;
+/// The verb that deletes a prefix of Consul's keys.
+const DELETE_TREE: &[u8] = b"delete-tree";
 
 /// Whether a handler may run on the event loop: its request is small, and so is the data that it reads.
 ///
@@ -40,6 +42,16 @@ pub(crate) fn is_small_call(method: &Method, body: &[u8], state: &State) -> bool
         Weight::Light if method.name == "Node.GetNode" => {
             let node = text_at(body, &["NodeID"]).and_then(|id| state.node(id));
             node.is_none_or(|node| node_cost(node) <= SMALL_READ_BYTES)
+        }
+        // Checking the permissions to delete a prefix visits its keys. A value that has this word only costs a handover.
+        Weight::Light if matches!(method.name, "Holdfast.KVApply" | "Holdfast.KVTxn") => {
+            !body.windows(DELETE_TREE.len()).any(|window| window == DELETE_TREE)
+        }
+        // Patroni lists its few keys all the time, however many others there are.
+        Weight::Heavy if method.name == "Holdfast.KVList" => {
+            let mut rows = state.kv_under(text_at(body, &["Prefix"]).unwrap_or_default(), "");
+            let bytes: u64 = rows.by_ref().take(SMALL_STATE_ROWS).map(|row| row.usage().bytes).sum();
+            rows.next().is_none() && bytes <= SMALL_READ_BYTES as u64
         }
         Weight::Light => true,
         Weight::Heavy => {

@@ -13,7 +13,7 @@ use super::audit::{Audit, COMMON, NAMESPACED, SESSION};
 use super::node::{self, heartbeat, registration, to_node};
 use super::operator::{self, autopilot, keyring, snapshot, status};
 use super::{
-    Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, event, namespace, search, session, stubs, var,
+    Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, event, kv, namespace, search, session, stubs, var,
 };
 use crate::state::State;
 use crate::wire::methods as protocol;
@@ -131,6 +131,15 @@ methods! {
     "Holdfast.ForceLeave" Light => agent::force_leave, "agent:write", COMMON;
     "Holdfast.Health" Light => operator::health::own, "none" (nomad "no such call"), COMMON;
     "Holdfast.Join" Light => agent::join, "agent:write" (nomad "none"), COMMON;
+    "Holdfast.KVApply" Light => kv::write::apply, "variables:write" (nomad "no such call"), COMMON;
+    "Holdfast.KVList" Heavy => kv::read::list, "filtered" (nomad "no such call"), Audit::with(&[Name("Prefix")]);
+    "Holdfast.KVRead" Light => kv::read::read, "variables:read" (nomad "no such call"), Audit::with(&[Name("Key")]);
+    "Holdfast.KVSessionCreate" Light => kv::session::create, "variables:write" (nomad "no such call"), COMMON;
+    "Holdfast.KVSessionDestroy" Light => kv::session::destroy, "own session" (nomad "no such call"), COMMON;
+    "Holdfast.KVSessionList" Heavy => kv::session::list, "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.KVSessionRead" Light => kv::session::read, "filtered" (nomad "no such call"), COMMON;
+    "Holdfast.KVSessionRenew" Light => kv::session::renew, "own session" (nomad "no such call"), COMMON;
+    "Holdfast.KVTxn" Light => kv::write::txn, "variables:write" (nomad "no such call"), COMMON;
     "Holdfast.LockBreak" Light => var::lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockList" Heavy => var::lock::lock_list, "filtered" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockRead" Light => var::lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;

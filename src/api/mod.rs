@@ -13,6 +13,7 @@ mod compat;
 pub(crate) mod cost;
 pub mod event;
 pub mod http;
+mod kv;
 mod list;
 pub(crate) mod methods;
 mod namespace;
@@ -197,6 +198,9 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::SchedulerSet => operator::autopilot::finish_set_scheduler(index, &resolved.result),
         Finish::SessionOpen { key, ttl } => session::finish_open(key, *ttl, index),
         Finish::SessionKept { id, ttl } => session::finish_keep_alive(*id, *ttl, index),
+        Finish::KvWrite => kv::write::finish(resolved),
+        Finish::KvSessionCreated(id) => kv::session::finish_create(id, index),
+        Finish::KvSessionRenewed(id) => kv::session::finish_renew(id, index, state, ctx),
         Finish::Decided(result) => Ok(Outcome::Reply(Reply { result: result.clone(), effects: Vec::new() })),
     })
 }
@@ -441,6 +445,8 @@ pub struct ServerInfo {
     pub variables_max_bytes: usize,
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
+    /// The namespace whose policies and quotas apply to Consul's keys.
+    pub consul_namespace: String,
     /// Quotas per namespace and per client address.
     pub shares: quotas::Quotas,
     /// Key material for the secrets that this server generates.

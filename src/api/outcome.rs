@@ -229,6 +229,12 @@ pub enum Finish {
         /// The session's TTL in nanoseconds.
         ttl: i64,
     },
+    /// Holdfast.KVApply and Holdfast.KVTxn.
+    KvWrite,
+    /// Holdfast.KVSessionCreate: the session's ID.
+    KvSessionCreated(Arc<str>),
+    /// Holdfast.KVSessionRenew: the session's ID.
+    KvSessionRenewed(Arc<str>),
     /// A resent write that its handler answered without a change. The entry only takes the write's sequence number.
     Decided(ReplyResult),
 }

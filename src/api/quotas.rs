@@ -6,6 +6,7 @@ use crate::state::State;
 use crate::state::var::usage::VarUsage;
 use crate::wire::entry::var::{VarOp, VarOpKind};
 
+use super::ServerInfo;
 use super::answer::{HandlerError, coded};
 
 /// The quotas; 0 means unlimited.
@@ -30,10 +31,10 @@ impl Quotas {
     ///
     /// # Errors
     /// A message that names the namespace and the limit.
-    pub(super) fn check(&self, ops: &[VarOp], state: &State) -> Result<(), HandlerError> {
+    pub(super) fn check(&self, ops: &[VarOp], state: &State, server: &ServerInfo) -> Result<(), HandlerError> {
         // A write that fits on top of the current usage need not look up the variable that it replaces.
         if let [op] = ops {
-            let mut at_most = state.used_by(&op.namespace);
+            let mut at_most = used_in(server, state, &op.namespace);
             at_most += written_by(op);
             if self.taken(at_most) < 1.0 {
                 return Ok(());
@@ -57,27 +58,50 @@ impl Quotas {
                 VarOpKind::Set | VarOpKind::Cas | VarOpKind::LockAcquire => written_by(op),
             };
         }
-        for (namespace, less, more) in namespaces {
-            let before = state.used_by(namespace);
-            let after = |before: u64, less: u64, more: u64| before.saturating_add(more).saturating_sub(less);
-            let variables = after(before.variables, less.variables, more.variables);
-            let bytes = after(before.bytes, less.bytes, more.bytes);
-            for (before, after, most, what, key) in [
-                (before.variables, variables, self.variables, "variables", "limits.variables_per_namespace"),
-                (before.bytes, bytes, self.variable_bytes, "bytes of variables", "limits.variable_bytes_per_namespace"),
-            ] {
-                if most > 0 && after > most && after > before {
-                    let text = format_args!("namespace {namespace} may have {most} {what} ({key})");
-                    return Err(coded(400, text));
-                }
+        namespaces
+            .into_iter()
+            .try_for_each(|(name, less, more)| self.check_change(name, used_in(server, state, name), less, more))
+    }
+
+    /// Succeeds if a namespace that uses `before` stays within its quotas, or does not grow, when `more` replaces `less`.
+    pub(super) fn check_change(
+        &self,
+        namespace: &str,
+        before: VarUsage,
+        less: VarUsage,
+        more: VarUsage,
+    ) -> Result<(), HandlerError> {
+        let mut after = before;
+        after += more;
+        after -= less;
+        for (before, after, most, what, key) in [
+            (before.variables, after.variables, self.variables, "variables", "limits.variables_per_namespace"),
+            (
+                before.bytes,
+                after.bytes,
+                self.variable_bytes,
+                "bytes of variables",
+                "limits.variable_bytes_per_namespace",
+            ),
+        ] {
+            if most > 0 && after > most && after > before {
+                return Err(coded(400, format_args!("namespace {namespace} may have {most} {what} ({key})")));
             }
         }
         Ok(())
     }
 }
 
+/// Returns the storage that counts towards a namespace's quotas: its variables and, for `consul.namespace`, Consul's keys.
+pub(crate) fn used_in(server: &ServerInfo, state: &State, namespace: &str) -> VarUsage {
+    let mut used = state.used_by(namespace);
+    if namespace == server.consul_namespace {
+        used += state.kv_usage();
+    }
+    used
+}
+
 /// Returns the usage of the variable that a write stores.
 fn written_by(op: &VarOp) -> VarUsage {
-    let items = op.sealed.as_ref().map_or(0, |sealed| sealed.bytes.0.len());
-    VarUsage { variables: 1, bytes: (op.path.len() + items) as u64 }
+    VarUsage::of_stored(&op.path, op.sealed.as_ref())
 }

@@ -57,6 +57,8 @@ kinds! {
     Exchanged = 16,
     Refused = 17,
     Unchanged = 18,
+    KvWrite = 19,
+    KvSessionCreated = 20,
 }
 
 /// Encodes a write's continuation for storage. The result is empty if the request suffices to rebuild it.
@@ -67,7 +69,11 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
         e.u64(kind as u64);
     };
     match finish {
-        Finish::VarApply(_) | Finish::VarTxn(_) | Finish::SessionOpen { .. } | Finish::SessionKept { .. } => {}
+        Finish::VarApply(_)
+        | Finish::VarTxn(_)
+        | Finish::SessionOpen { .. }
+        | Finish::SessionKept { .. }
+        | Finish::KvSessionRenewed(_) => {}
         Finish::Nothing => head(Kind::Nothing, 0),
         Finish::NodeRegister { node_id, direct, sign } | Finish::NodeUpdateStatus { node_id, direct, sign } => {
             let is_register = matches!(finish, Finish::NodeRegister { .. });
@@ -116,6 +122,11 @@ pub fn kept(finish: &Finish) -> Arc<[u8]> {
         }
         Finish::AutopilotSet => head(Kind::AutopilotSet, 0),
         Finish::SchedulerSet => head(Kind::SchedulerSet, 0),
+        Finish::KvWrite => head(Kind::KvWrite, 0),
+        Finish::KvSessionCreated(id) => {
+            head(Kind::KvSessionCreated, 1);
+            e.str(id);
+        }
         Finish::Decided(ReplyResult::Error(text) | ReplyResult::BadArguments(text)) => {
             head(Kind::Refused, 1);
             e.str(text);
@@ -162,6 +173,8 @@ fn read(bytes: &[u8]) -> Decoded<Option<Finish>> {
         Kind::KeyringDelete => Finish::KeyringDelete { key_id: Msg::decode(d)? },
         Kind::AutopilotSet => Finish::AutopilotSet,
         Kind::SchedulerSet => Finish::SchedulerSet,
+        Kind::KvWrite => Finish::KvWrite,
+        Kind::KvSessionCreated => Finish::KvSessionCreated(Msg::decode(d)?),
         Kind::Refused => Finish::Decided(ReplyResult::Error(Msg::decode(d)?)),
         Kind::Unchanged => Finish::Decided(ReplyResult::Body(Vec::new().into())),
     }))

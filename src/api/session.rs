@@ -71,7 +71,7 @@ pub(super) fn open(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRe
 }
 
 /// Returns the owner name for a session opened without ACLs: the caller's IP address.
-fn address_of(request: &Request<'_>) -> String {
+pub(super) fn address_of(request: &Request<'_>) -> String {
     format!("address {}", request.caller.peer.ip().to_canonical())
 }
 

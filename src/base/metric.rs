@@ -152,6 +152,8 @@ metrics! {
         "Times that this server began to lead and gave all held locks their grace.";
     LocksExpired: Counter "holdfast.locks.expired" "holdfast_locks_expired_total" None,
         "Locks that this server ended because they were not renewed in time.";
+    KvSessionsExpired: Counter "holdfast.kv.sessions.expired" "holdfast_kv_sessions_expired_total" None,
+        "Consul sessions that this server ended because they were not renewed in time.";
     Refused: Counter "holdfast.rpc.refused" "holdfast_rpc_refusals_total" Some("reason"),
         "Calls and streams that their caller was not allowed.";
     LogSuppressed: Counter "holdfast.log.suppressed" "holdfast_log_lines_suppressed_total" None,
@@ -212,6 +214,14 @@ metrics! {
         "Calls that wait at this server for their turn at a lock.";
     Variables: Gauge "holdfast.variables" "holdfast_variables" None,
         "Variables.";
+    KvKeys: Gauge "holdfast.kv.keys" "holdfast_kv_keys" None,
+        "Consul keys.";
+    KvBytes: Gauge "holdfast.kv.bytes" "holdfast_kv_bytes" None,
+        "Bytes of the names and the encrypted values of Consul keys.";
+    KvHeld: Gauge "holdfast.kv.held" "holdfast_kv_keys_held" None,
+        "Consul keys that a session holds.";
+    KvSessions: Gauge "holdfast.kv.sessions" "holdfast_kv_sessions" None,
+        "Consul sessions.";
     HandlerQueue: Gauge "holdfast.handler.queue" "holdfast_handler_queue_jobs" None,
         "Jobs that wait for a handler thread.";
     LongestTurn: Gauge "holdfast.loop.longest_turn" "holdfast_loop_longest_turn_seconds" None,

@@ -176,6 +176,7 @@ pub const KEYS: &[Key] = &[
     key("role", Kind::Choice(&["server", "relay"]), "\"server\"", "Whether the daemon keeps state or only relays"),
     key("listen.rpc", Kind::Listen, "\"127.0.0.1:4647\"", "Where the RPC port listens"),
     key("listen.http", Kind::Listen, "\"127.0.0.1:4646\"", "Where the HTTP port listens"),
+    unset("listen.consul", Kind::Listen, "none", "Where the port for Consul's keys and sessions listens"),
     key(
         "listen.proxy_protocol_from",
         Kind::Networks,
@@ -309,6 +310,12 @@ pub const KEYS: &[Key] = &[
     key("variables.max_size", Kind::Size(KIB, VARIABLE_BYTES_MAX as u64), "\"64KiB\"", "The size of one variable"),
     key("locks.min_ttl", Kind::Span(secs(2), DAY), "\"10s\"", "The shortest TTL of a lock"),
     key(
+        "consul.namespace",
+        Kind::Name,
+        "\"default\"",
+        "The namespace whose policies and quotas apply to Consul's keys",
+    ),
+    key(
         "events.buffer",
         Kind::Size(MIB, 4 * GIB),
         "\"32MiB\"",
@@ -325,6 +332,12 @@ pub const KEYS: &[Key] = &[
         Kind::Conns,
         "100",
         "HTTP connections of one client address, or of one certificate there; 0 for no limit",
+    ),
+    key(
+        "limits.consul_max_conns_per_client",
+        Kind::Conns,
+        "1000",
+        "Connections to the Consul port of one client address, or of one certificate there; 0 for no limit",
     ),
     key(
         "limits.variables_per_namespace",

@@ -57,6 +57,8 @@ pub struct Config {
     pub listen_rpc: SocketAddr,
     /// `listen.http`
     pub listen_http: SocketAddr,
+    /// `listen.consul`; `None`: there is no such listener.
+    pub listen_consul: Option<SocketAddr>,
     /// `listen.unix`
     pub listen_unix: Option<PathBuf>,
     /// `listen.proxy_protocol_from`
@@ -109,12 +111,16 @@ pub struct Config {
     pub variables_max_size_bytes: usize,
     /// `locks.min_ttl`
     pub locks_min_ttl: Duration,
+    /// `consul.namespace`
+    pub consul_namespace: String,
     /// `events.buffer`, bytes.
     pub events_buffer_bytes: usize,
     /// `limits.rpc_max_conns_per_client`; 0: no limit.
     pub rpc_max_conns_per_client: usize,
     /// `limits.http_max_conns_per_client`; 0: no limit.
     pub http_max_conns_per_client: usize,
+    /// `limits.consul_max_conns_per_client`; 0: no limit.
+    pub consul_max_conns_per_client: usize,
     /// `limits.variables_per_namespace`; 0: no limit.
     pub variables_per_namespace: u64,
     /// `limits.variable_bytes_per_namespace`; 0: no limit.
@@ -301,7 +307,11 @@ impl Config {
             ("listen.rpc", self.listen_rpc, "tls.rpc", self.tls.rpc && !self.tls.rpc_upgrade_mode),
             ("listen.http", self.listen_http, "tls.http", self.tls.http),
         ];
-        let open = listeners.iter().filter(|(_, address, _, has_tls)| !has_tls && !address.ip().is_loopback());
+        let consul = self.listen_consul.map(|address| ("listen.consul", address, "tls.http", self.tls.http));
+        let open = listeners
+            .into_iter()
+            .chain(consul)
+            .filter(|(_, address, _, has_tls)| !has_tls && !address.ip().is_loopback());
         open.map(|(key, address, switch, _)| {
             format!(
                 "{key} = \"{address}\" is reached by other machines, and without {switch} whoever is between them reads \
@@ -328,6 +338,7 @@ impl Config {
             "DrainTimeout": format_duration(self.drain_timeout),
             "VariablesMaxBytes": self.variables_max_size_bytes,
             "LocksMinTTL": format_duration(self.locks_min_ttl),
+            "ConsulNamespace": self.consul_namespace,
             "VariablesPerNamespace": self.variables_per_namespace,
             "VariableBytesPerNamespace": self.variable_bytes_per_namespace,
             "NewNodesPerClient": self.new_nodes_per_client,
@@ -379,6 +390,7 @@ fn assemble(values: &Values, overrides: &Overrides, host_name: &str) -> Config {
         }),
         listen_rpc: values.listen("listen.rpc"),
         listen_http: values.listen("listen.http"),
+        listen_consul: values.set_listen("listen.consul"),
         listen_unix: values.path("listen.unix"),
         proxy_protocol_from: values.networks("listen.proxy_protocol_from"),
         http_origins: values.origins("listen.http_origins"),
@@ -411,9 +423,11 @@ fn assemble(values: &Values, overrides: &Overrides, host_name: &str) -> Config {
         pool_idle_timeout: values.span("rpc.pool_idle_timeout"),
         variables_max_size_bytes: values.size("variables.max_size"),
         locks_min_ttl: values.span("locks.min_ttl"),
+        consul_namespace: values.text("consul.namespace").unwrap_or_default(),
         events_buffer_bytes: values.size("events.buffer"),
         rpc_max_conns_per_client: values.size("limits.rpc_max_conns_per_client"),
         http_max_conns_per_client: values.size("limits.http_max_conns_per_client"),
+        consul_max_conns_per_client: values.size("limits.consul_max_conns_per_client"),
         variables_per_namespace: values.number("limits.variables_per_namespace"),
         variable_bytes_per_namespace: values.number("limits.variable_bytes_per_namespace"),
         new_nodes_per_client: values.number("limits.new_nodes_per_client"),

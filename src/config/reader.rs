@@ -203,6 +203,12 @@ impl Reader {
         if rpc == http && rpc.port() != 0 && !self.is_refused(&names) {
             self.error(self.values.last_line(&names), "listen.http", format!("is the same as listen.rpc, {rpc}"));
         }
+        let consul = self.values.set_listen("listen.consul").filter(|consul| consul.port() != 0);
+        if let Some((name, address)) = names.into_iter().zip([rpc, http]).find(|(_, address)| Some(*address) == consul)
+        {
+            let line = self.values.last_line(&[name, "listen.consul"]);
+            self.error(line, "listen.consul", format!("is the same as {name}, {address}"));
+        }
     }
 
     fn check_relay_servers(&mut self) {
@@ -348,9 +354,13 @@ impl Values {
     }
 
     pub(super) fn listen(&self, name: &str) -> SocketAddr {
+        self.set_listen(name).unwrap_or(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0))
+    }
+
+    pub(super) fn set_listen(&self, name: &str) -> Option<SocketAddr> {
         match self.value(name) {
-            Some(Checked::Listen(address)) => address,
-            _ => SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0),
+            Some(Checked::Listen(address)) => Some(address),
+            _ => None,
         }
     }
 

@@ -28,6 +28,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     let ignored = [
         ("acl.enabled", config.acl_enabled, "the servers decide whether callers need a token"),
         ("cluster.join", !config.join.is_empty(), "list the servers in relay.servers"),
+        ("consul.namespace", config.consul_namespace != "default", "the servers apply their own"),
         ("[regions]", !config.regions.is_empty(), "the servers forward calls to other regions"),
         ("backup.every", !config.backup_every.is_zero(), "the leader of the servers takes the backups"),
     ];

@@ -164,8 +164,9 @@ impl Applier {
     ) -> Vec<Stamped> {
         let mut taken = Vec::with_capacity(batches.iter().map(|(_, proposals)| proposals.len()).sum());
         let mut taken_bytes = 0;
-        // While a lock is held, a change of the wall clock must not move its expiry.
+        // While a lock is held, a change of the wall clock must not move its expiry, nor that of a Consul session.
         let follows = self.state.lock_count() == 0
+            && self.state.next_kv_due().is_none()
             && self.index() >= self.log_end
             && self.calendar.lets_log_time_jump(&self.state, wall, self.clock.read(now, wall, false));
         let time_now = self.clock.read(now, wall, follows);

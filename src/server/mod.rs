@@ -48,7 +48,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use crate::api::Ctx;
-use crate::api::http::OriginPolicy;
+use crate::api::http::{ConsulAgent, OriginPolicy};
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::state::State;
@@ -145,6 +145,7 @@ impl Server {
             max_per_second: settings.heartbeat_max_per_second,
             failover_ttl: settings.heartbeat_failover_ttl,
         };
+        let agent = ConsulAgent { name: settings.name.clone(), datacenter: settings.datacenter.clone() };
         let visitors = OriginPolicy {
             // A relay learns from its servers whether they have ACLs.
             acl_enabled: settings.acl_enabled && !settings.is_relay(),
@@ -163,7 +164,7 @@ impl Server {
             jobs: Jobs::default(),
             lock_queue: LockQueue::default(),
             writes: ConsensusQueue::default(),
-            http: HttpState::new(&settings.region, visitors, settings.ui),
+            http: HttpState::new(&settings.region, visitors, settings.ui, agent),
             notified_index: index,
             index_offset,
             sources: ServedStreams::new(EventBuffer::new(settings.events_buffer_bytes, events_index)),

@@ -11,6 +11,7 @@ pub mod acl;
 mod compat;
 pub mod events;
 pub mod keyring;
+pub(crate) mod kv;
 mod namespaces;
 pub mod node;
 pub(crate) mod offsets;
@@ -31,11 +32,13 @@ use ring::digest;
 use smallvec::SmallVec;
 
 use crate::base::id::{Index, Term};
+use crate::wire::body::kv::KvTxnOutcome;
 use crate::wire::entry::{Command, Entry};
 
 use self::acl::tokens::AclTables;
 use self::events::Events;
 use self::keyring::{SigningKey, SigningKeys};
+use self::kv::Kv;
 use self::namespaces::Namespaces;
 use self::node::Node;
 use self::node::pools::NodePools;
@@ -71,6 +74,7 @@ pub struct State {
     sessions: Sessions,
     restore: Restore,
     offsets: Offsets,
+    kv: Kv,
 }
 
 /// The effects of applying an entry.
@@ -102,6 +106,8 @@ pub enum ApplyResult {
     Repeated(Arc<StoredResult>),
     /// The session rejected the write, for the given reason. Nothing was applied.
     OutOfPlace(String),
+    /// The outcome of a [`Command::KvTxn`].
+    KvTxn(Arc<KvTxnOutcome>),
 }
 
 impl ApplyResult {
@@ -111,6 +117,7 @@ impl ApplyResult {
             ApplyResult::Done | ApplyResult::DrainStarted => false,
             ApplyResult::Refused(_) | ApplyResult::NoMatch | ApplyResult::OutOfPlace(_) => true,
             ApplyResult::Vars(outcomes) => !outcomes.iter().all(|outcome| matches!(outcome, VarOutcome::Ok(_))),
+            ApplyResult::KvTxn(outcome) => outcome.error.is_some(),
             ApplyResult::Repeated(answered) => answered.result.is_refusal(),
         }
     }
@@ -259,6 +266,17 @@ impl State {
             Command::SessionKeepAlive { id } => self.sessions.keep_alive(at, *id),
             Command::SessionClose { id } => self.sessions.close(at, *id),
             Command::SessionsExpire { ids } => self.sessions.expire(at, ids),
+            Command::KvApply(op) => self.kv.apply_one(at, op),
+            Command::KvTxn { ops } => self.kv.apply_all(at, ops),
+            Command::KvSessionCreate(spec) => self.kv.create_session(at, spec),
+            Command::KvSessionRenew { id } => self.kv.renew_session(at, id),
+            Command::KvSessionDestroy { id } => self.kv.destroy_session(at, id),
+            Command::KvSessionsExpire { ids } => self.kv.expire(at, ids),
+            Command::KvGrace { grace } => {
+                self.kv.grace(at, *grace);
+                self.vars.grace(at, *grace)
+            }
+            Command::KvReseal { items } => self.kv.reencrypt(items),
         }
     }
 
@@ -298,7 +316,7 @@ impl State {
         /// Estimated overhead of a row, and size of a node with its attributes.
         const ROW_BYTES: u64 = 128;
         const NODE_BYTES: u64 = 4096;
-        let variables: u64 = self.used().map(|(_, used)| used.bytes).sum();
+        let variables: u64 = self.used().map(|(_, used)| used.bytes).sum::<u64>() + self.kv_usage().bytes;
         let unlisted = self.session_answer_bytes() as u64 + self.restore.staged_bytes();
         variables + unlisted + self.row_count() as u64 * ROW_BYTES + self.node_count() as u64 * NODE_BYTES
     }

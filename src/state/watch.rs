@@ -10,6 +10,11 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+/// The namespace under which Consul's keys are watched like variables. No variable can be in it.
+pub(crate) const KV_NAMESPACE: &str = "\u{1}kv";
+/// Length of the longest prefix that a key can describe, in bytes.
+const PREFIX_BYTES_MAX: usize = 253;
+
 /// The data that an entry changed, for waking parked queries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Touched {
@@ -98,6 +103,27 @@ impl WatchKey {
     /// Returns the key of the explicitly created node pools.
     pub fn node_pools() -> WatchKey {
         WatchKey::of(11, "")
+    }
+
+    /// Returns the key of one Consul key, whether or not it exists.
+    pub(crate) fn kv(key: &str) -> WatchKey {
+        WatchKey::var(KV_NAMESPACE, key)
+    }
+
+    /// Returns the key of all Consul keys with this prefix. A long prefix is watched by its beginning.
+    pub(crate) fn kv_under(prefix: &str) -> WatchKey {
+        let start = (0..=prefix.len().min(PREFIX_BYTES_MAX)).rev().find_map(|end| prefix.get(..end));
+        WatchKey::vars_under(KV_NAMESPACE, start.unwrap_or_default())
+    }
+
+    /// Returns the key that stands for a change to more Consul keys than are worth naming.
+    pub(crate) fn all_kv() -> WatchKey {
+        WatchKey::of(20, "")
+    }
+
+    /// Returns the key of the table of Consul sessions.
+    pub(crate) fn kv_sessions() -> WatchKey {
+        WatchKey::of(21, "")
     }
 
     fn of_parts(kind: u8, first: &str, second: &str) -> WatchKey {

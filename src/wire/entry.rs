@@ -3,6 +3,7 @@
 //! Entries are versioned msgpack arrays. A reader skips fields that a later version has appended.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::wire::body::acl::{AclPolicy, AclRole, AclToken, OneTimeToken};
 use crate::wire::body::namespace::Namespace;
@@ -13,6 +14,7 @@ use crate::wire::msgpack::{DecodeError, Decoder, Encoder, Raw, Result, owned};
 
 mod codec;
 pub mod key;
+pub mod kv;
 pub mod restore;
 pub mod server;
 pub mod session;
@@ -20,6 +22,7 @@ pub mod var;
 
 use self::codec::commands;
 use self::key::RootKey;
+use self::kv::{KvOp, KvSessionSpec, ReencryptedKey};
 use self::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use self::server::ServerRecord;
 use self::session::{SessionOpen, SessionStamp};
@@ -292,6 +295,41 @@ commands! {
     47 "NoopRequestType" IndexRaise {
         /// Least API index of this entry.
         min_index: u64,
+    },
+    /// Applies one operation to Consul's keys (Holdfast.KVApply).
+    48 "KVSRequestType" KvApply(body: KvOp),
+    /// Applies operations to Consul's keys, all or none (Holdfast.KVTxn).
+    49 "KVSRequestType" KvTxn {
+        /// The operations in order. Each sees the effects of the earlier ones.
+        ops: Vec<KvOp>,
+    },
+    /// Creates a Consul session (Holdfast.KVSessionCreate).
+    50 "KVSessionRequestType" KvSessionCreate(body: KvSessionSpec),
+    /// Extends a Consul session to the entry's time plus its lifetime (Holdfast.KVSessionRenew). No index changes.
+    51 "KVSessionRequestType" KvSessionRenew {
+        /// ID of the session.
+        id: String,
+    },
+    /// Ends a Consul session, frees its keys and starts their lock delays (Holdfast.KVSessionDestroy).
+    52 "KVSessionRequestType" KvSessionDestroy {
+        /// ID of the session.
+        id: String,
+    },
+    /// Ends expired Consul sessions, except those that have since been renewed, and removes past lock delays. Proposed
+    /// by the leader.
+    53 "KVSessionRequestType" KvSessionsExpire {
+        /// IDs of the sessions.
+        ids: Vec<Arc<str>>,
+    },
+    /// Like [`Command::LocksGrace`], for Consul sessions too. Proposed in its place while there are any.
+    54 "KVSessionRequestType" KvGrace {
+        /// Grace period in nanoseconds.
+        grace: i64,
+    },
+    /// Replaces the values of Consul's keys with the same values encrypted under another key.
+    55 "KVSRequestType" KvReseal {
+        /// The re-encrypted values.
+        items: Vec<ReencryptedKey>,
     },
 }
 

@@ -352,7 +352,7 @@ pub const fn reason(status: u16) -> &'static str {
 }
 
 /// Headers whose values are secrets, in lower case.
-const SECRET_HEADERS: [&str; 3] = ["authorization", "x-holdfast-session", "x-nomad-token"];
+const SECRET_HEADERS: [&str; 4] = ["authorization", "x-consul-token", "x-holdfast-session", "x-nomad-token"];
 
 /// A complete request.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -381,7 +381,7 @@ impl fmt::Debug for HttpRequest {
         f.debug_struct("HttpRequest")
             .field("method", &self.method)
             .field("path", &self.path)
-            .field("query", &self.query)
+            .field("query", &if self.query.contains("token=") { "<secret>" } else { &self.query })
             .field("headers", &self.headers.iter().map(shown).collect::<Vec<_>>())
             .field("body_bytes", &self.body.len())
             .field("upload", &self.upload)

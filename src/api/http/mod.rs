@@ -3,6 +3,7 @@
 //! To add a path, add a row in `routes`. Source: Nomad `command/agent/http.go`.
 
 mod body;
+mod consul;
 mod origin_policy;
 mod query;
 mod render;
@@ -20,6 +21,8 @@ use std::sync::Arc;
 
 use crate::wire::http::{HttpReply, HttpRequest};
 
+pub(crate) use self::consul::ConsulAgent;
+pub use self::consul::ConsulRendering;
 pub use self::origin_policy::{OriginPolicy, is_health_check};
 use self::query::{Query, percent_decode};
 pub use self::render::{MetaHeaders, Rendering};
@@ -104,7 +107,7 @@ pub struct RenderOptions {
 }
 
 /// Facts about the server and the connection that [`plan`] needs.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct HttpInfo {
     /// The server's own region.
     pub region: Arc<str>,
@@ -116,6 +119,10 @@ pub struct HttpInfo {
     pub ui: bool,
     /// Whether this process is a relay in front of Nomad servers.
     pub fronts_nomad: bool,
+    /// Whether the request came to the Consul listener, which has an API of its own.
+    pub(crate) is_consul: bool,
+    /// The names by which that API describes this process.
+    pub(crate) agent: Arc<ConsulAgent>,
 }
 
 /// Decides how to serve a request. Never fails: a malformed request yields an error response.
@@ -136,6 +143,9 @@ fn admitted(request: &HttpRequest, facts: &HttpInfo, outline: Option<&OnceCell<P
         Ok(is_permitted) => is_permitted && permits_origins(&request.path),
         Err(reply) => return Plan::Reply(*reply),
     };
+    if facts.is_consul {
+        return consul::plan(request, facts, outline).unwrap_or_else(|reply| Plan::Reply(*reply));
+    }
     match planned(request, facts, cors, outline) {
         Ok(Plan::Reply(mut reply)) => {
             add_cors(cors, &mut reply);

@@ -69,6 +69,11 @@ impl<'a> Query<'a> {
         self.0.iter().filter(move |(held, _)| held == name).map(|(_, value)| &**value)
     }
 
+    /// The names of all parameters, in order.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| &**name)
+    }
+
     /// Whether a parameter is present and not `0`, the convention for `pretty`.
     pub(super) fn flag(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| value != "0")
@@ -187,6 +192,11 @@ pub(super) fn token(request: &HttpRequest) -> &str {
     if let Some(token) = request.header("x-nomad-token").filter(|value| !value.is_empty()) {
         return token.trim();
     }
+    bearer_token(request)
+}
+
+/// Returns the bearer token of `Authorization`, or an empty string.
+pub(super) fn bearer_token(request: &HttpRequest) -> &str {
     match request.header("authorization").and_then(|value| value.split_once(' ')) {
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("bearer") => {
             rest.split_ascii_whitespace().next().unwrap_or_default()

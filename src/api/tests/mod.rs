@@ -103,6 +103,7 @@ impl World {
             acl_enabled: false,
             variables_max_bytes: 65_536,
             locks_min_ttl: Duration::from_secs(10),
+            consul_namespace: "default".to_owned(),
             shares: crate::api::quotas::Quotas::default(),
             entropy: auth::secrets::Entropy([7; 32]),
             config_json: "{}".into(),

@@ -13,6 +13,7 @@ use ring::hkdf::{HKDF_SHA256, KeyType, Salt};
 use ring::hmac;
 use smallvec::SmallVec;
 
+use crate::state::watch::KV_NAMESPACE;
 use crate::wire::entry::var::EncryptedItems;
 use crate::wire::msgpack::SharedBytes;
 
@@ -136,6 +137,17 @@ impl VariableCipher {
             key.key.seal_in_place_separate_tag(nonce, Aad::from(&place), body).map_err(|_| DecryptError::Damaged)?;
         bytes.extend(tag.as_ref());
         Ok(EncryptedItems { key_id: Arc::clone(&self.active), bytes: SharedBytes(bytes.into()) })
+    }
+
+    /// Encrypts the value of a Consul key. With a fixed seed the nonce is a keyed digest of the key and the value, so
+    /// the state can tell from equal bytes that a write changes nothing.
+    pub(crate) fn seal_value(&self, key: &str, plain: &[u8]) -> Result<EncryptedItems, DecryptError> {
+        self.seal(KV_NAMESPACE, key, 0, plain)
+    }
+
+    /// Decrypts the value of a Consul key.
+    pub(crate) fn open_value(&self, key: &str, sealed: &EncryptedItems) -> Result<Vec<u8>, DecryptError> {
+        self.open(KV_NAMESPACE, key, sealed)
     }
 
     /// Decrypts the items of the variable at this namespace and path.

@@ -24,7 +24,7 @@ use crate::api::outcome::{Outcome, Reply, ReplyResult};
 use crate::api::{Ctx, Request};
 
 /// Error text while this server has none of the key ring's keys.
-pub(super) const NO_KEY_RING: &str = "key ring is not ready";
+pub(in crate::api) const NO_KEY_RING: &str = "key ring is not ready";
 
 /// All namespaces.
 pub(super) const ALL_NAMESPACES: &str = "*";

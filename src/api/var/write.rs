@@ -73,7 +73,7 @@ pub(in crate::api) fn apply(request: &Request<'_>, state: &State, ctx: &Ctx) -> 
         nth: 0,
     };
     let (op, finish) = prepare(asked, &args.write.namespace, &access, ctx)?;
-    ctx.server.shares.check(std::slice::from_ref(&op), state)?;
+    ctx.server.shares.check(std::slice::from_ref(&op), state, &ctx.server)?;
     if let Some(queue) = queue_if_held(&finish, state) {
         return Ok(Outcome::Queue(queue));
     }
@@ -324,7 +324,7 @@ pub(in crate::api) fn txn(request: &Request<'_>, state: &State, ctx: &Ctx) -> Ha
         ops.push(op);
         finishes.push(finish);
     }
-    ctx.server.shares.check(&ops, state)?;
+    ctx.server.shares.check(&ops, state, &ctx.server)?;
     Ok(Outcome::Propose {
         command: Command::VarApply(VarApply { ops }),
         finish: Finish::VarTxn(finishes.into_boxed_slice()),

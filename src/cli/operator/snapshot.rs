@@ -101,7 +101,7 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
     let bytes = read_bytes(file)?;
     let (meta, state) = archive::read(&bytes).map_err(|error| wrong(file, &error))?;
     let held = state::snapshot::read(&state).map_err(|error| wrong(file, &error))?;
-    let figures = [
+    let mut figures = vec![
         ("Nodes", held.node_count()),
         ("Variables", held.var_count()),
         ("Locks", held.lock_count()),
@@ -109,10 +109,14 @@ fn inspect(context: &Context, out: &mut dyn Write, file: &Path) -> Result<Exit, 
         ("Policies", held.policies_from("").count()),
         ("Namespaces", held.namespaces_from("").count()),
     ];
+    if held.kv_index().max(held.kv_sessions_index()).0 > 0 {
+        let keys = usize::try_from(held.kv_usage().variables).unwrap_or(usize::MAX);
+        figures.extend([("Consul keys", keys), ("Consul sessions", held.kv_session_count())]);
+    }
     let keys: Vec<String> = held.signing_keys().iter().map(|key| key.key_id.clone()).collect();
     if context.json {
         let counts: serde_json::Map<String, serde_json::Value> =
-            figures.iter().map(|(name, count)| (name.to_lowercase(), json!(count))).collect();
+            figures.iter().map(|(name, count)| (name.to_lowercase().replace(' ', "_"), json!(count))).collect();
         let value = json!({
             "id": meta.id, "index": meta.index, "term": meta.term, "state_bytes": state.len(),
             "archive_bytes": bytes.len(), "holds": counts, "keys": keys,

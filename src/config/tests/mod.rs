@@ -96,9 +96,12 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         pool_idle_timeout: secs(120),
         variables_max_size_bytes: 64 << 10,
         locks_min_ttl: secs(10),
+        consul_namespace: "default".to_owned(),
         events_buffer_bytes: 32 << 20,
         rpc_max_conns_per_client: 100,
         http_max_conns_per_client: 100,
+        consul_max_conns_per_client: 1000,
+        listen_consul: None,
         variables_per_namespace: 1_000_000,
         variable_bytes_per_namespace: 1 << 30,
         new_nodes_per_client: 10_000,
@@ -140,6 +143,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         [listen]
         rpc = "[::1]:14647"
         http = "0.0.0.0:0"
+        consul = "127.0.0.1:4650"
         proxy_protocol_from = ["10.0.0.10", "::ffff:10.1.0.0/112", "fd00:1::/64"]
         http_origins = ["https://Tools.example.org:443", "hf.example.org"]
         ui = false
@@ -172,6 +176,8 @@ fn every_key_of_this_build_reaches_its_setting() {
         max_size = "512KiB"
         [locks]
         min_ttl = "2s"
+        [consul]
+        namespace = "db"
         [events]
         buffer = "1GiB"
         [limits]
@@ -180,6 +186,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         new_nodes_per_client = 0
         rpc_max_conns_per_client = 0
         http_max_conns_per_client = 26
+        consul_max_conns_per_client = 30
         [tls]
         rpc = true
         http = true
@@ -247,9 +254,12 @@ fn every_key_of_this_build_reaches_its_setting() {
         pool_idle_timeout: secs(30),
         variables_max_size_bytes: 512 << 10,
         locks_min_ttl: secs(2),
+        consul_namespace: "db".to_owned(),
         events_buffer_bytes: 1 << 30,
         rpc_max_conns_per_client: 0,
         http_max_conns_per_client: 26,
+        consul_max_conns_per_client: 30,
+        listen_consul: Some("127.0.0.1:4650".parse().unwrap()),
         variables_per_namespace: 7,
         variable_bytes_per_namespace: 2 << 20,
         new_nodes_per_client: 0,

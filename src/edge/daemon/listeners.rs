@@ -22,9 +22,10 @@ pub(super) fn open_listeners(config: &Config) -> Result<Vec<(Listener, ListenSoc
         }
         None => systemd::inherited_listeners()?,
     };
-    for (listener, address, key) in
-        [(Listener::Rpc, config.listen_rpc, "listen.rpc"), (Listener::Http, config.listen_http, "listen.http")]
-    {
+    let always =
+        [(Listener::Rpc, config.listen_rpc, "listen.rpc"), (Listener::Http, config.listen_http, "listen.http")];
+    let consul = config.listen_consul.map(|address| (Listener::Consul, address, "listen.consul"));
+    for (listener, address, key) in always.into_iter().chain(consul) {
         if listeners.iter().all(|(held, _)| *held != listener) {
             let socket = listener::listen(address).map_err(|error| format!("{key} = \"{address}\": {error}"))?;
             listeners.push((listener, socket.into()));
@@ -50,12 +51,20 @@ fn warn_of_kept_addresses(config: &Config, listeners: &[(Listener, ListenSocket)
                 ("listen.unix", socket.local_addr().is_ok_and(is_configured))
             }
             (Listener::Http, _) => ("listen.http", is_at(config.listen_http)),
+            (Listener::Consul, _) => ("listen.consul", config.listen_consul.is_some_and(is_at)),
             _ => ("listen.rpc", is_at(config.listen_rpc)),
         };
         if !is_current {
             log::warn!(target: LOG_TARGET, "{key} differs from the socket that was handed over, which stays until a restart");
         }
     }
+}
+
+/// Returns the addresses of the TCP listeners, for the log.
+pub(super) fn addresses(listeners: &[(Listener, ListenSocket)]) -> Result<String, String> {
+    let (rpc, http) = (address_of(listeners, Listener::Rpc)?, address_of(listeners, Listener::Http)?);
+    let consul = address_of(listeners, Listener::Consul).map(|address| format!(" consul={address}"));
+    Ok(format!("rpc={rpc} http={http}{}", consul.unwrap_or_default()))
 }
 
 pub(in crate::edge) fn address_of(

@@ -26,11 +26,11 @@ use crate::consensus::engine::{Engine, StartParams};
 use crate::consensus::raft::Log;
 use crate::consensus::{Notice, Recovered};
 use crate::server::Server;
-use crate::server::io::{ClusterFile, ClusterSecrets, Listener, Settings};
+use crate::server::io::{ClusterFile, ClusterSecrets, Settings};
 use crate::state::State;
 use crate::wire::raft::KeyFile;
 
-use self::listeners::{address_of, open_listeners};
+use self::listeners::{addresses, open_listeners};
 use self::settings::settings;
 use super::consensus::channel::ConsensusChannel;
 use super::consensus::local_snapshots::LocalSnapshots;
@@ -180,7 +180,7 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
     if config.bootstrap_expect > 1 && config.bootstrap_expect.is_multiple_of(2) {
         warn!(target: LOG_TARGET, "an even number of servers tolerates no more failures than one server fewer");
     }
-    let (rpc, http) = (address_of(&listeners, Listener::Rpc)?, address_of(&listeners, Listener::Http)?);
+    let addresses = addresses(&listeners)?;
     info!(
         target: LOG_TARGET,
         "starting: name={} region={} datacenter={} id={} engine={} bootstrap_expect={} version={}",
@@ -192,7 +192,7 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
         settings.bootstrap_expect,
         settings.version
     );
-    info!(target: LOG_TARGET, "listening: rpc={rpc} http={http}");
+    info!(target: LOG_TARGET, "listening: {addresses}");
     for warning in config.warnings() {
         warn!(target: LOG_TARGET, "{warning}");
     }

@@ -10,10 +10,10 @@ use crate::api::quotas::Quotas;
 use crate::base::rng::Rng;
 use crate::base::time::Clock;
 use crate::server::Server;
-use crate::server::io::{Listener, Settings};
+use crate::server::io::Settings;
 use crate::state::State;
 
-use super::listeners::{address_of, open_listeners};
+use super::listeners::{addresses, open_listeners};
 use super::run_loop;
 use super::settings::settings as common_settings;
 use crate::edge::consensus::channel::ConsensusChannel;
@@ -54,14 +54,14 @@ pub(super) fn serve(source: &ConfigSource, loaded: LoadedConfig, signals: Signal
     // The servers enforce quotas.
     let shares = Quotas::default();
     let settings = Settings { shares, ..common_settings(config, &loaded, id, seed, &listeners)? };
-    let (rpc, http) = (address_of(&listeners, Listener::Rpc)?, address_of(&listeners, Listener::Http)?);
+    let addresses = addresses(&listeners)?;
     let (name, region, version) = (&settings.name, &settings.region, &settings.version);
     info!(
         target: LOG_TARGET,
         "starting: role=relay name={name} region={region} version={version} servers={:?}",
         settings.relay_servers()
     );
-    info!(target: LOG_TARGET, "listening: rpc={rpc} http={http}");
+    info!(target: LOG_TARGET, "listening: {addresses}");
     config.warnings().iter().chain(&loaded.tls.warnings).for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
     for fault in &loaded.tls.faults {
         error!(target: LOG_TARGET, "others will refuse this relay's certificate, replace it and reload: {fault}");

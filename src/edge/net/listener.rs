@@ -235,6 +235,7 @@ impl Acceptor {
             Listener::Rpc => "RPC",
             Listener::Http => "HTTP",
             Listener::Local => "local",
+            Listener::Consul => "Consul",
         }
     }
 }

@@ -167,7 +167,8 @@ impl Notifier {
 }
 
 /// The names of listeners, for sockets that others have opened (`FileDescriptorName=`).
-const NAMES: [(&str, Listener); 3] = [("rpc", Listener::Rpc), ("http", Listener::Http), ("unix", Listener::Local)];
+const NAMES: [(&str, Listener); 4] =
+    [("rpc", Listener::Rpc), ("http", Listener::Http), ("unix", Listener::Local), ("consul", Listener::Consul)];
 
 /// The name of a listener.
 pub(in crate::edge) fn name_of(listener: Listener) -> &'static str {
@@ -177,17 +178,19 @@ pub(in crate::edge) fn name_of(listener: Listener) -> &'static str {
 /// Takes over the inherited `descriptor` as the listener called `name`.
 pub(in crate::edge) fn socket_named(name: &str, descriptor: i32) -> Result<(Listener, ListenSocket), String> {
     let Some((_, listener)) = NAMES.iter().find(|(known, _)| *known == name) else {
-        return Err(format!("descriptor {descriptor} is named {name:?}, not \"rpc\", \"http\" or \"unix\""));
+        return Err(format!(
+            "descriptor {descriptor} is named {name:?}, not \"rpc\", \"http\", \"consul\" or \"unix\""
+        ));
     };
     let socket = match listener {
         Listener::Local => os::inherited_unix_listener(descriptor).map(ListenSocket::Unix),
-        Listener::Rpc | Listener::Http => os::inherited_listener(descriptor).map(ListenSocket::Tcp),
+        Listener::Rpc | Listener::Http | Listener::Consul => os::inherited_listener(descriptor).map(ListenSocket::Tcp),
     };
     let socket = socket.map_err(|error| format!("descriptor {descriptor} ({name}): {error}"))?;
     Ok((*listener, socket))
 }
 
-/// Returns the sockets that the service manager opened, identified by the names `rpc`, `http` and `unix`
+/// Returns the sockets that the service manager opened, identified by the names `rpc`, `http`, `consul` and `unix`
 /// (`FileDescriptorName=`).
 ///
 /// # Errors

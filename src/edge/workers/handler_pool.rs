@@ -126,6 +126,7 @@ mod tests {
             acl_enabled: false,
             variables_max_bytes: 65_536,
             locks_min_ttl: Duration::from_secs(10),
+            consul_namespace: "default".to_owned(),
             shares: crate::api::quotas::Quotas::default(),
             entropy: crate::api::auth::secrets::Entropy([7; 32]),
             config_json: "{}".into(),

@@ -205,6 +205,7 @@ impl Reloader {
             tls_changed: new.tls.fingerprint != self.in_force.tls.fingerprint,
             rpc_max_conns_per_client: new.config.rpc_max_conns_per_client,
             http_max_conns_per_client: new.config.http_max_conns_per_client,
+            consul_max_conns_per_client: new.config.consul_max_conns_per_client,
             proxy_protocol_from: new.config.proxy_protocol_from.clone(),
             dial_tls: new.tls.dial.clone(),
             backup_every: new.config.backup_every,
@@ -218,6 +219,7 @@ impl Reloader {
         rest.log_filter.clone_from(&new.config.log_filter);
         rest.rpc_max_conns_per_client = new.config.rpc_max_conns_per_client;
         rest.http_max_conns_per_client = new.config.http_max_conns_per_client;
+        rest.consul_max_conns_per_client = new.config.consul_max_conns_per_client;
         rest.proxy_protocol_from.clone_from(&new.config.proxy_protocol_from);
         rest.backup_every = new.config.backup_every;
         rest.backup_keep = new.config.backup_keep;

@@ -46,7 +46,7 @@ impl<'a> AuditRecord<'a> {
             Phase::Parked { .. } => (parked?, None, None),
         };
         // A keepalive does not count as a write.
-        let is_sign = query.method.name == "Session.KeepAlive";
+        let is_sign = matches!(query.method.name, "Session.KeepAlive" | "Holdfast.KVSessionRenew");
         let is_write = query.method.access == Access::Write && !is_sign && (written.is_some() || !error.is_empty());
         if !is_write && !is_refusal {
             return None;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use log::Level;
 
 use crate::api::cost::SMALL_BODY_BYTES;
-use crate::api::http::{HttpInfo, Plan, RenderOptions, SessionFields};
+use crate::api::http::{Plan, RenderOptions, SessionFields};
 use crate::api::outcome::ReplyResult;
 use crate::api::{Method, http as paths};
 use crate::base::id::ConnId;
@@ -69,7 +69,7 @@ impl StreamContext<'_> {
         if self.outputs.log_enabled(Level::Debug) {
             self.conns.note_request(self.now, conn, &request);
         }
-        let facts = HttpInfo { is_loopback: self.conns.is_plain_loopback(conn), ..self.http.facts.clone() };
+        let facts = self.conns.http_info(conn, &self.http.facts);
         let (plan, needs_body) = self.guarded(conn, || match request.body.len() {
             ..=SMALL_BODY_BYTES => (paths::plan(&request, &facts), false),
             _ => paths::plan_without_body(&request, &facts),
@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn the_date_is_made_once_a_second() {
-        let mut desk = HttpState::new("global", OriginPolicy::default(), true);
+        let mut desk = HttpState::new("global", OriginPolicy::default(), true, Default::default());
         let at = |nanos: i64| WallTime::from_unix_nanos(1_795_261_910_000_000_000 + nanos);
         assert_eq!(desk.date(at(0)), "Sat, 21 Nov 2026 11:51:50 GMT");
         assert_eq!(desk.date(at(999_999_999)), "Sat, 21 Nov 2026 11:51:50 GMT");

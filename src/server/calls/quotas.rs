@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use log::Level;
 
+use crate::api::quotas::used_in;
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::Instant;
@@ -73,7 +74,9 @@ impl QuotaMonitor {
     pub(in crate::server) fn check_namespaces(&mut self, cx: &mut ServerContext<'_>) {
         let shares = cx.ctx.server.shares;
         let state = cx.current_state.load_full();
-        let taken = state.used().map(|(namespace, used)| (namespace, shares.taken(used)));
+        let of_keys: Arc<str> = cx.ctx.server.consul_namespace.as_str().into();
+        let namespaces = state.used().map(|(namespace, _)| namespace).chain([&of_keys]);
+        let taken = namespaces.map(|namespace| (namespace, shares.taken(used_in(&cx.ctx.server, &state, namespace))));
         let mut fullest: f64 = 0.0;
         let mut nearly = Vec::new();
         for (namespace, taken) in taken {

@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::api::http::is_health_check;
+use crate::api::http::{HttpInfo, is_health_check};
 use crate::api::{Caller, Provenance};
 use crate::base::id::ConnId;
 use crate::base::metric::Id;
@@ -33,6 +33,17 @@ const fn option_of(listener: Listener) -> &'static str {
     match listener {
         Listener::Rpc | Listener::Local => "limits.rpc_max_conns_per_client",
         Listener::Http => "limits.http_max_conns_per_client",
+        Listener::Consul => "limits.consul_max_conns_per_client",
+    }
+}
+
+/// Returns the response to a connection over a limit, if its listener sends one.
+fn too_many(listener: Listener) -> Option<Vec<u8>> {
+    match listener {
+        Listener::Rpc | Listener::Local => None,
+        Listener::Http => Some(bare_reply(429, TOO_MANY_TEXT)),
+        // Patroni retries a 500, and demotes its primary after a 429.
+        Listener::Consul => Some(bare_reply(500, TOO_MANY_TEXT)),
     }
 }
 
@@ -41,13 +52,14 @@ impl Connections {
         match listener {
             Listener::Rpc | Listener::Local => &mut self.rpc_counts,
             Listener::Http => &mut self.http_counts,
+            Listener::Consul => &mut self.consul_counts,
         }
     }
 
     fn count_accepted(outputs: &mut Outputs, listener: Listener) {
         outputs.metrics.count(match listener {
             Listener::Rpc | Listener::Local => Id::RpcAcceptConn,
-            Listener::Http => Id::HttpAcceptConn,
+            Listener::Http | Listener::Consul => Id::HttpAcceptConn,
         });
     }
 
@@ -72,15 +84,16 @@ impl Connections {
         let mut place = if proxied { ClientKey::Unnamed(peer.ip()) } else { ClientKey::Address(peer.ip()) };
         if !self.counts(listener).enter(&place) && !self.admit_over_limit(now, outputs, id, listener, &mut place) {
             self.report_rejected(now, outputs, listener, peer, &place);
-            let answer = (listener == Listener::Http).then(|| bare_reply(429, TOO_MANY_TEXT));
-            return self.table.refuse(id, answer);
+            return self.table.refuse(id, too_many(listener));
         }
         let limits = self.limits();
         let mut conn = match (listener, proxied) {
             (Listener::Rpc | Listener::Local, false) => Conn::accept_rpc(now, limits, &settings.rpc_security),
             (Listener::Rpc | Listener::Local, true) => Conn::accept_proxied(now, limits, &settings.rpc_security, false),
-            (Listener::Http, false) => Conn::accept_http(now, limits, &settings.http_security),
-            (Listener::Http, true) => Conn::accept_proxied(now, limits, &settings.http_security, true),
+            (Listener::Http | Listener::Consul, false) => Conn::accept_http(now, limits, &settings.http_security),
+            (Listener::Http | Listener::Consul, true) => {
+                Conn::accept_proxied(now, limits, &settings.http_security, true)
+            }
         };
         if !proxied {
             Connections::count_accepted(outputs, listener);
@@ -171,9 +184,9 @@ impl Connections {
     fn turn_away(&mut self, now: Instant, outputs: &mut Outputs, id: ConnId, listener: Listener, place: &ClientKey) {
         let Some(peer) = self.info_mut(id).map(|facts| facts.peer) else { return };
         self.report_rejected(now, outputs, listener, peer, place);
-        self.with(now, id, |now, c| match listener {
-            Listener::Rpc | Listener::Local => c.close(now),
-            Listener::Http => c.turn_away(now, &bare_reply(429, TOO_MANY_TEXT)),
+        self.with(now, id, |now, c| match too_many(listener) {
+            None => c.close(now),
+            Some(reply) => c.turn_away(now, &reply),
         });
     }
 
@@ -244,11 +257,15 @@ impl Connections {
         false
     }
 
-    /// Returns whether a connection is from a loopback address and without TLS. With TLS, the certificate already tells
-    /// a browser which server it has reached.
-    pub(in crate::server) fn is_plain_loopback(&mut self, id: ConnId) -> bool {
-        let facts = self.table.get(id);
-        facts.is_some_and(|(conn, facts)| facts.peer.ip().to_canonical().is_loopback() && !conn.is_tls())
+    /// Adds the facts about a connection to those about the server.
+    pub(in crate::server) fn http_info(&mut self, id: ConnId, server: &HttpInfo) -> HttpInfo {
+        let Some((conn, facts)) = self.table.get(id) else { return server.clone() };
+        HttpInfo {
+            // With TLS, the certificate already tells a browser which server it has reached.
+            is_loopback: facts.peer.ip().to_canonical().is_loopback() && !conn.is_tls(),
+            is_consul: facts.via == ConnOrigin::Accepted(Listener::Consul),
+            ..server.clone()
+        }
     }
 
     fn release_count(&mut self, id: ConnId, listener: Listener, place: &ClientKey, streaming: bool) {
@@ -301,7 +318,7 @@ impl Connections {
     ) {
         let (cause, rejected) = match listener {
             Listener::Rpc | Listener::Local => (Cause::RpcCrowded, Id::RpcRejectConn),
-            Listener::Http => (Cause::HttpCrowded, Id::HttpRejectConn),
+            Listener::Http | Listener::Consul => (Cause::HttpCrowded, Id::HttpRejectConn),
         };
         outputs.metrics.count(rejected);
         let (limit, key) = (self.counts(listener).limit_of(place), place.to_string());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::api::http as paths;
-use crate::api::http::{HttpInfo, OriginPolicy, RenderOptions};
+use crate::api::http::{ConsulAgent, HttpInfo, OriginPolicy, RenderOptions};
 use crate::api::outcome::ReplyResult;
 use crate::base::time::WallTime;
 use crate::wire::gzip::Compressor;
@@ -30,7 +30,7 @@ pub(in crate::server) struct CachedResponse {
 }
 
 impl HttpState {
-    pub(in crate::server) fn new(region: &str, visitors: OriginPolicy, ui: bool) -> HttpState {
+    pub(in crate::server) fn new(region: &str, visitors: OriginPolicy, ui: bool, agent: ConsulAgent) -> HttpState {
         HttpState {
             facts: HttpInfo {
                 region: region.into(),
@@ -38,6 +38,8 @@ impl HttpState {
                 is_loopback: false,
                 ui,
                 fronts_nomad: false,
+                is_consul: false,
+                agent: Arc::new(agent),
             },
             packer: Compressor::default(),
             date_second: i64::MIN,

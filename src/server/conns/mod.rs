@@ -146,6 +146,7 @@ pub(super) struct Connections {
     limits: Arc<Limits>,
     rpc_counts: ConnCounts,
     http_counts: ConnCounts,
+    consul_counts: ConnCounts,
     over_limit: OverLimitConns,
     unread: Unread,
 }
@@ -159,6 +160,7 @@ impl Connections {
             limits: Arc::new(settings.conn.clone()),
             rpc_counts: ConnCounts::for_role(settings.rpc_max_conns_per_client, settings.is_relay()),
             http_counts: ConnCounts::for_role(settings.http_max_conns_per_client, settings.is_relay()),
+            consul_counts: ConnCounts::for_role(settings.consul_max_conns_per_client, settings.is_relay()),
             over_limit: OverLimitConns::default(),
             unread: Unread::default(),
         }
@@ -170,9 +172,10 @@ impl Connections {
     }
 
     /// Sets the number of connections that a client may have to each listener; 0 for no limit.
-    pub(super) fn set_limits(&mut self, rpc: usize, http: usize) {
+    pub(super) fn set_limits(&mut self, rpc: usize, http: usize, consul: usize) {
         self.rpc_counts.set_limit(rpc);
         self.http_counts.set_limit(http);
+        self.consul_counts.set_limit(consul);
     }
 
     /// Adds a connection that this server dialled.
@@ -372,7 +375,7 @@ impl Connections {
             let certificate = conn.certificate().cloned();
             let (peer, via) = (facts.peer, facts.via.clone());
             let security = match via {
-                ConnOrigin::Accepted(Listener::Http) => &settings.http_security,
+                ConnOrigin::Accepted(Listener::Http | Listener::Consul) => &settings.http_security,
                 _ => &settings.rpc_security,
             };
             let revoked = match (&certificate, &security.tls) {

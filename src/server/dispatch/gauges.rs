@@ -37,6 +37,8 @@ impl Server {
             (Id::Nodes, state.node_count()),
             (Id::Variables, state.var_count()),
             (Id::Locks, state.lock_count()),
+            (Id::KvHeld, state.kv_held_count(None)),
+            (Id::KvSessions, state.kv_session_count()),
             (Id::Sessions, state.session_count()),
             (Id::SessionAnswerBytes, state.session_answer_bytes()),
             (Id::LockWaiters, self.lock_queue.len()),
@@ -46,6 +48,8 @@ impl Server {
         ] {
             self.outputs.metrics.set(id, value as f64);
         }
+        self.outputs.metrics.set(Id::KvKeys, state.kv_usage().variables as f64);
+        self.outputs.metrics.set(Id::KvBytes, state.kv_usage().bytes as f64);
         self.outputs.metrics.set(Id::RaftApplied, state.index().0 as f64);
         for (id, value) in self.tasks.backups.gauges(self.stalls.last_input) {
             self.outputs.metrics.set(id, value);

@@ -276,7 +276,11 @@ impl Server {
         self.settings.dial_tls = reload.dial_tls;
         self.settings.certificates = reload.certificates;
         self.with_streams(now, ServedStreams::end_revoked);
-        self.conns.set_limits(reload.rpc_max_conns_per_client, reload.http_max_conns_per_client);
+        self.conns.set_limits(
+            reload.rpc_max_conns_per_client,
+            reload.http_max_conns_per_client,
+            reload.consul_max_conns_per_client,
+        );
         self.settings.proxy_protocol_from = reload.proxy_protocol_from;
         if let Some(relay) = reload.relay {
             self.reload_relay(relay);

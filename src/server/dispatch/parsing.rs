@@ -1,6 +1,5 @@
 //! Drives a large request from its arrival until it can be routed: checks its token, and has the handler pool parse it.
 
-use crate::api::http::HttpInfo;
 use crate::base::id::{CallId, StreamId};
 use crate::base::time::Instant;
 use crate::server::Server;
@@ -41,7 +40,7 @@ impl Server {
         let Some(&Call { origin: Origin::Http { conn, .. }, .. }) = self.calls.get(id) else { return };
         let Some(active) = self.calls.active(id) else { return };
         let (Some(request), caller) = (active.unparsed.take(), active.query.caller.clone()) else { return };
-        let facts = HttpInfo { is_loopback: self.conns.is_plain_loopback(conn), ..self.http.facts.clone() };
+        let facts = self.conns.http_info(conn, &self.http.facts);
         let work = Work::Parse(LargeRequest::http(*request, facts, self.settings.audit));
         self.submit_job(work, caller, JobPurpose::Parse(id, None));
     }

@@ -42,6 +42,8 @@ pub enum Listener {
     Http,
     /// The Unix domain socket for local programs, where the first byte selects RPC or HTTP.
     Local,
+    /// The port for Consul's HTTP API of keys and sessions.
+    Consul,
 }
 
 /// An event that the I/O layer passes to the server.
@@ -220,6 +222,8 @@ pub struct Reload {
     pub rpc_max_conns_per_client: usize,
     /// Maximum number of HTTP connections per client address; 0 for no limit.
     pub http_max_conns_per_client: usize,
+    /// Maximum number of connections to the Consul listener per client address; 0 for no limit.
+    pub consul_max_conns_per_client: usize,
     /// Sources whose connections begin with a PROXY header.
     pub proxy_protocol_from: Vec<Network>,
     /// TLS configuration for dialling servers; `None` for plaintext.

@@ -123,6 +123,8 @@ pub struct Settings {
     pub rpc_max_conns_per_client: usize,
     /// Maximum number of HTTP connections per client address; 0 for no limit.
     pub http_max_conns_per_client: usize,
+    /// Maximum number of connections to the Consul listener per client address; 0 for no limit.
+    pub consul_max_conns_per_client: usize,
     /// Sources whose connections, to both listeners, begin with a PROXY header (R8.12).
     pub proxy_protocol_from: Vec<Network>,
     /// Names and addresses of the server, as a Host header may have them.
@@ -161,6 +163,8 @@ pub struct Settings {
     pub variables_max_bytes: usize,
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
+    /// The namespace whose policies and quotas apply to Consul's keys.
+    pub consul_namespace: String,
     /// Quotas per namespace and per client.
     pub shares: Quotas,
     /// Whether the server emits [`Output::Audit`](super::Output::Audit).
@@ -199,6 +203,7 @@ impl Settings {
             verify_tls_names: config.tls.checks_names(),
             rpc_max_conns_per_client: config.rpc_max_conns_per_client,
             http_max_conns_per_client: config.http_max_conns_per_client,
+            consul_max_conns_per_client: config.consul_max_conns_per_client,
             proxy_protocol_from: config.proxy_protocol_from.clone(),
             http_origins: config.http_origins.clone(),
             ui: config.ui,
@@ -217,6 +222,7 @@ impl Settings {
             acl_enabled: config.acl_enabled,
             variables_max_bytes: config.variables_max_size_bytes,
             locks_min_ttl: config.locks_min_ttl,
+            consul_namespace: config.consul_namespace.clone(),
             shares: Quotas {
                 variables: config.variables_per_namespace,
                 variable_bytes: config.variable_bytes_per_namespace,

@@ -11,7 +11,7 @@ use crate::api::auth::node::is_of_nodes;
 use crate::api::{Caller, Method};
 use crate::base::id::CallId;
 use crate::base::slab::{Key, Slab};
-use crate::state::watch::{Touched, WatchKey};
+use crate::state::watch::{KV_NAMESPACE, Touched, WatchKey};
 use crate::wire::body::query::without_zeros;
 
 /// A request in the form in which its handler can be run repeatedly.
@@ -244,7 +244,9 @@ impl Parked {
             let lengths: Vec<usize> = self.lengths.range(..=path.len()).map(|(length, _)| *length).collect();
             for prefix in lengths.into_iter().filter_map(|length| path.get(..length)) {
                 self.wake_watchers(WatchKey::vars_under(namespace, prefix), &mut to_run);
-                self.wake_watchers(WatchKey::vars_under(EVERY_NAMESPACE, prefix), &mut to_run);
+                if **namespace != *KV_NAMESPACE {
+                    self.wake_watchers(WatchKey::vars_under(EVERY_NAMESPACE, prefix), &mut to_run);
+                }
             }
         }
         to_run.into_iter().collect()

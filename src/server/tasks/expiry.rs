@@ -1,9 +1,10 @@
-//! The leader task that expires locks, and grants every lock a grace period when leadership begins.
+//! The leader task that expires locks and Consul sessions, and grants them a grace period when leadership begins.
 //!
 //! Deadlines come from the state: only the time of the next check is kept here. Expiry is an ordinary log entry that
 //! names the lock's ID, so a lock that was renewed, released or acquired by someone else in the meantime is unaffected
 //! (R8.3). All deadlines are in log time, which setting the wall clock does not disturb.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use log::Level;
@@ -12,7 +13,9 @@ use crate::base::metric::Id;
 use crate::base::time::{Instant, SteadyTime, WallTime};
 use crate::consensus::Resolution;
 use crate::state::State;
+use crate::state::kv::KvSession;
 use crate::wire::entry::Command;
+use crate::wire::entry::kv::KvSessionSpec;
 use crate::wire::entry::var::LockName;
 
 use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
@@ -37,9 +40,11 @@ pub(in crate::server) struct LockExpiry {
     /// Time of the next check; `None` while nothing can be due.
     next: Option<Instant>,
     locks_in_flight: usize,
+    /// Whether an entry that expires Consul sessions is in flight.
+    sessions_in_flight: bool,
     locks_not_before: Instant,
     grace: Grace,
-    /// Whether any lock is held, so that a renewal may be expected.
+    /// Whether any lock is held or any Consul session exists, so that a renewal may be expected.
     has_holders: bool,
 }
 
@@ -63,7 +68,7 @@ impl LockExpiry {
         self.locks_in_flight > 0
     }
 
-    /// Returns whether any lock is held.
+    /// Returns whether a renewal may be expected.
     pub(super) fn awaits_holders(&self) -> bool {
         self.has_holders
     }
@@ -92,13 +97,13 @@ impl LockExpiry {
             return;
         }
         let (now, state) = (at.now, at.state);
-        self.has_holders = state.lock_count() > 0;
+        self.has_holders = state.lock_count() + state.kv_session_count() > 0;
         if self.grace == Grace::Wanted {
             self.give_grace(now, state, actions);
         }
-        let Some(due) = state.next_lock_due() else { return };
+        let Some(due) = state.next_lock_due().into_iter().chain(state.next_kv_due()).min() else { return };
         let time = self.time.read(now, WallTime::default(), state.time_unix_nanos(), false);
-        if self.locks_in_flight > 0 || self.grace != Grace::Given {
+        if self.is_in_flight() || self.grace != Grace::Given {
             return;
         }
         let when = now + Duration::from_nanos(u64::try_from(due.saturating_sub(time)).unwrap_or(0));
@@ -107,17 +112,25 @@ impl LockExpiry {
         let heard = time.saturating_sub(unheard);
         if self.locks_not_before <= now && due <= heard {
             self.end_locks(now, heard, state, actions);
+            self.end_kv_sessions(heard, state, actions);
         }
-        self.next = (self.locks_in_flight == 0).then(|| when.max(self.locks_not_before));
+        self.next = (!self.is_in_flight()).then(|| when.max(self.locks_not_before));
+    }
+
+    fn is_in_flight(&self) -> bool {
+        self.locks_in_flight > 0 || self.sessions_in_flight
     }
 
     fn give_grace(&mut self, now: Instant, state: &State, actions: &mut TaskActions) {
-        if state.lock_count() == 0 {
+        if !self.has_holders {
             self.grace = Grace::Given;
         } else if now >= self.locks_not_before {
             self.grace = Grace::InFlight;
             let grace = i64::try_from(LOCK_LEADER_GRACE.as_nanos()).unwrap_or(i64::MAX);
-            actions.push_back(TaskAction::Propose(Command::LocksGrace { grace }, WritePurpose::Grace));
+            // Every member supports the newer command if the state has a Consul session.
+            let command =
+                if state.kv_session_count() > 0 { Command::KvGrace { grace } } else { Command::LocksGrace { grace } };
+            actions.push_back(TaskAction::Propose(command, WritePurpose::Grace));
         } else {
             self.next = Some(self.locks_not_before);
         }
@@ -131,6 +144,40 @@ impl LockExpiry {
             let command = Command::LocksExpire { locks: locks.to_vec() };
             actions.push_back(TaskAction::Propose(command, WritePurpose::LocksExpired(locks.to_vec())));
         }
+    }
+
+    fn end_kv_sessions(&mut self, time: i64, state: &State, actions: &mut TaskActions) {
+        if state.next_kv_due().is_none_or(|due| due > time) {
+            return;
+        }
+        let ids = state.kv_sessions_due(time, NAMES_AN_ENTRY);
+        let with_keys = |id: &Arc<str>| Some((Arc::clone(state.kv_session(id)?), state.kv_held_count(Some(id))));
+        let purpose = WritePurpose::KvSessionsExpired(ids.iter().filter_map(with_keys).collect());
+        self.sessions_in_flight = true;
+        actions.push_back(TaskAction::Propose(Command::KvSessionsExpire { ids }, purpose));
+    }
+
+    pub(super) fn on_kv_sessions(
+        &mut self,
+        at: &TaskContext<'_>,
+        due: &[(Arc<KvSession>, usize)],
+        resolution: &Resolution,
+        actions: &mut TaskActions,
+    ) {
+        self.sessions_in_flight = false;
+        if matches!(resolution, Resolution::Applied { .. }) {
+            self.time = SteadyTime::default();
+            for (session, keys) in due.iter().filter(|(session, _)| at.state.kv_session(&session.spec.id).is_none()) {
+                // Programs routinely leave a session without keys to expire.
+                let level = if *keys > 0 { Level::Info } else { Level::Debug };
+                let KvSessionSpec { id, name, node, .. } = &session.spec;
+                let text = format!("Consul session expired: id={id} name={name:?} node={node:?} held_keys={keys}");
+                actions.extend([TaskAction::Count(Id::KvSessionsExpired, 1), TaskAction::Log(level, text)]);
+            }
+        } else {
+            self.locks_not_before = at.now + LONG_PAUSE;
+        }
+        self.check(at, actions);
     }
 
     pub(super) fn on_grace(&mut self, at: &TaskContext<'_>, resolution: &Resolution, actions: &mut TaskActions) {

@@ -24,6 +24,7 @@ use crate::base::metric::Id;
 use crate::base::time::{Instant, WallTime};
 use crate::consensus::Resolution;
 use crate::state::State;
+use crate::state::kv::KvSession;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::LockName;
 
@@ -109,6 +110,8 @@ pub(super) enum WritePurpose {
     Grace,
     /// Expires these locks.
     LocksExpired(Vec<LockName>),
+    /// Expires these Consul sessions, each with the number of keys that it holds, and removes past lock delays.
+    KvSessionsExpired(Vec<(Arc<KvSession>, usize)>),
     /// Expires tokens.
     TokensExpired,
     /// Expires these sessions.
@@ -177,6 +180,7 @@ impl LeaderTasks {
                 WritePurpose::NodeDown(node_id) => self.heartbeat_expiry.on_settled(at, &node_id, resolution),
                 WritePurpose::Grace => self.expiry.on_grace(at, resolution, actions),
                 WritePurpose::LocksExpired(locks) => self.expiry.on_locks(at, &locks, resolution, actions),
+                WritePurpose::KvSessionsExpired(due) => self.expiry.on_kv_sessions(at, &due, resolution, actions),
                 WritePurpose::TokensExpired => self.tokens.on_settled(at, actions),
                 WritePurpose::SessionsExpired(ids) => self.sessions.on_settled(at, &ids, resolution, actions),
                 WritePurpose::SessionClosed => self.owners.on_closed(at, actions),

@@ -12,7 +12,7 @@ use crate::state::var::rows::{VAR_FIELDS, decode_var, encode_var};
 use crate::state::var::{Var, VarOutcome};
 use crate::wire::entry::Command;
 use crate::wire::entry::var::EncryptedItems;
-use crate::wire::msgpack::{Decoder, Encoder, Result as Decoded};
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Result as Decoded};
 
 /// Maximum size of encrypted items that are stored with a result.
 const KEPT_ITEMS_BYTES: usize = 1024;
@@ -37,6 +37,7 @@ mod kind {
     pub(super) const REFUSED: u64 = 2;
     pub(super) const VARS: u64 = 3;
     pub(super) const NO_MATCH: u64 = 4;
+    pub(super) const KV_TXN: u64 = 5;
 }
 
 /// Tags of the outcomes of variable writes. Never reuse one.
@@ -93,6 +94,10 @@ fn encode_result(e: &mut Encoder, command: &Command, result: &ApplyResult) {
             kind(kind::VARS);
             return encode_outcomes(e, command, outcomes);
         }
+        ApplyResult::KvTxn(outcome) => {
+            kind(kind::KV_TXN);
+            return outcome.encode(e);
+        }
         // Only the first result of a write is stored, and that is never `Repeated`.
         ApplyResult::Repeated(answered) => return encode_result(e, command, &answered.result),
     }
@@ -119,6 +124,7 @@ fn decode_result(d: &mut Decoder<'_>) -> Decoded<ApplyResult> {
             kind::DRAIN_STARTED => ApplyResult::DrainStarted,
             kind::NO_MATCH => ApplyResult::NoMatch,
             kind::REFUSED => return Ok(ApplyResult::Refused(d.str()?.to_owned())),
+            kind::KV_TXN => return Ok(ApplyResult::KvTxn(Arc::new(Msg::decode(d)?))),
             kind::VARS => {
                 let len = d.array()?.unwrap_or(0);
                 return Ok(ApplyResult::Vars((0..len).map(|_| decode_outcome(d)).collect::<Decoded<_>>()?));

@@ -18,7 +18,8 @@ pub(super) const NO_VARIABLE: &str = "variable doesn't exist";
 /// Error text for releasing the lock of a variable that is not locked.
 pub(super) const NO_LOCK: &str = "variable doesn't hold a lock";
 
-/// The held locks and the time at which each is due: its deadline plus its delay.
+/// The held locks and the time at which each is due: its deadline plus its delay. Consul's sessions and lock delays
+/// are indexed in the same way.
 #[derive(Clone, Debug, Default)]
 pub(in crate::state) struct Locks {
     by_key: OrdMap<Arc<str>, i64>,
@@ -49,13 +50,23 @@ impl Locks {
         self.by_key.keys()
     }
 
+    /// Returns the keys with the times at which they are due, in key order.
+    pub(in crate::state) fn all(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &i64)> {
+        self.by_key.iter()
+    }
+
+    /// Returns the time at which a key is due, if it is in the index.
+    pub(in crate::state) fn due_of(&self, key: &str) -> Option<i64> {
+        self.by_key.get(key).copied()
+    }
+
     /// Returns the number of held locks.
     pub(in crate::state) fn len(&self) -> usize {
         self.by_key.len()
     }
 
     /// Returns the earliest time at which a lock is due.
-    pub(super) fn next_due(&self) -> Option<i64> {
+    pub(in crate::state) fn next_due(&self) -> Option<i64> {
         self.by_due.get_min().map(|(due, _)| *due)
     }
 

@@ -7,7 +7,7 @@
 //! variable is deleted and created again.
 
 pub(super) mod fences;
-mod locks;
+pub(super) mod locks;
 mod restore;
 pub(super) mod rows;
 pub(super) mod table;

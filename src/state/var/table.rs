@@ -32,7 +32,7 @@ pub(in crate::state) struct Vars {
 }
 
 /// Number of variables encrypted under each keyring key.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::state) struct KeyUseCounts {
     counts: OrdMap<Arc<str>, u64>,
 }
@@ -46,6 +46,25 @@ impl KeyUseCounts {
         }
         self.counts.insert(Arc::clone(id), 1);
         Arc::clone(id)
+    }
+
+    /// Returns the bytes to store when `new` replaces `old`, and updates the counts.
+    pub(in crate::state) fn replace(
+        &mut self,
+        old: Option<&EncryptedItems>,
+        new: Option<&EncryptedItems>,
+    ) -> Option<EncryptedItems> {
+        let key_id = match (old, new) {
+            (Some(old), Some(new)) if old.key_id == new.key_id => Some(Arc::clone(&old.key_id)),
+            _ => {
+                if let Some(old) = old {
+                    self.remove(&old.key_id);
+                }
+                new.map(|new| self.add(&new.key_id))
+            }
+        };
+        let (key_id, new) = key_id.zip(new)?;
+        Some(EncryptedItems { key_id, bytes: new.bytes.clone() })
     }
 
     /// Counts one variable fewer under a key.
@@ -112,17 +131,7 @@ impl Vars {
         old: Option<&EncryptedItems>,
         new: Option<&EncryptedItems>,
     ) -> Option<EncryptedItems> {
-        let key_id = match (old, new) {
-            (Some(old), Some(new)) if old.key_id == new.key_id => Some(Arc::clone(&old.key_id)),
-            _ => {
-                if let Some(old) = old {
-                    self.key_uses.remove(&old.key_id);
-                }
-                new.map(|new| self.key_uses.add(&new.key_id))
-            }
-        };
-        let (key_id, new) = key_id.zip(new)?;
-        Some(EncryptedItems { key_id, bytes: new.bytes.clone() })
+        self.key_uses.replace(old, new)
     }
 
     /// Replaces an existing row without recording a change to the table.
@@ -278,9 +287,9 @@ impl State {
         due.filter_map(|key| self.vars.table.row(key)?.lock_name()).collect()
     }
 
-    /// Returns whether any variable is encrypted under this key.
+    /// Returns whether any variable or Consul key is encrypted under this key.
     pub fn is_key_used(&self, key_id: &str) -> bool {
-        self.vars.key_uses.of(key_id) > 0
+        self.vars.key_uses.of(key_id) + self.kv.key_uses.of(key_id) > 0
     }
 
     /// Returns up to `most` variables that are encrypted under another key, ordered by namespace and path.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::state::var::Var;
+use crate::wire::entry::var::EncryptedItems;
 
 /// Number and size of variables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,8 +20,12 @@ pub struct VarUsage {
 impl VarUsage {
     /// Returns the usage of one variable.
     pub fn of(var: &Var) -> VarUsage {
-        let items = var.sealed.as_ref().map_or(0, |sealed| sealed.bytes.0.len());
-        VarUsage { variables: 1, bytes: (var.path.len() + items) as u64 }
+        VarUsage::of_stored(&var.path, var.sealed.as_ref())
+    }
+
+    /// Returns the usage of a variable or a Consul key with this name and these contents.
+    pub(crate) fn of_stored(name: &str, sealed: Option<&EncryptedItems>) -> VarUsage {
+        VarUsage { variables: 1, bytes: (name.len() + sealed.map_or(0, |sealed| sealed.bytes.0.len())) as u64 }
     }
 }
 

@@ -6,6 +6,8 @@ pub mod agent;
 pub mod event;
 pub mod health;
 pub mod keyring;
+#[cfg(feature = "server")]
+pub(crate) mod kv;
 pub mod namespace;
 pub mod node;
 pub mod node_call;

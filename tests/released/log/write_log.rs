@@ -23,6 +23,7 @@ use holdfast::wire::body::node_pool::NodePool;
 use holdfast::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use holdfast::wire::body::session::SessionKey;
 use holdfast::wire::entry::key::RootKey;
+use holdfast::wire::entry::kv::{KvOp, KvSessionSpec, KvVerb, ReencryptedKey};
 use holdfast::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use holdfast::wire::entry::server::ServerRecord;
 use holdfast::wire::entry::session::{SessionOpen, SessionStamp};
@@ -124,6 +125,7 @@ pub fn entries() -> Vec<Entry> {
     log.push(Command::RestoreChunk(RestoreChunk { id: 9, offset: 0, bytes: Bytes(vec![7; 10]) }));
     log.push(Command::DigestMark);
     offsets(&mut log);
+    consul(&mut log);
     log.entries
 }
 
@@ -360,6 +362,56 @@ fn offsets(log: &mut Log) {
     log.push(Command::RestoreFinish { end, min_index: 1 << 40 });
     fill_every_table(log, "raised");
     log.push(Command::IndexRaise { min_index: 1 << 41 });
+}
+
+/// Consul's keys and sessions.
+fn consul(log: &mut Log) {
+    let op = |verb, key: &str, session: &str| KvOp {
+        verb,
+        key: key.into(),
+        sealed: verb.writes().then(|| sealed("key-a")),
+        flags: u64::MAX,
+        session: session.into(),
+        ..KvOp::default()
+    };
+    for (id, seconds, deletes) in [("short", 5, true), ("long", 600, false), ("destroyed", 600, false)] {
+        log.push(Command::KvSessionCreate(KvSessionSpec {
+            id: id.into(),
+            name: "patroni".into(),
+            node: "db1".into(),
+            ttl_text: "15.0s".into(),
+            lifetime: seconds * SECOND,
+            lock_delay: 15 * SECOND,
+            deletes,
+            owner: "a".into(),
+        }));
+        log.push(Command::KvApply(op(KvVerb::Lock, &format!("held/{id}"), id)));
+    }
+    let index = log.push(Command::KvApply(op(KvVerb::Set, "plain", "")));
+    log.push(Command::KvApply(op(KvVerb::Set, "plain", "")));
+    log.push(Command::KvApply(op(KvVerb::Cas, "plain", "")));
+    log.push(Command::KvApply(op(KvVerb::Lock, "plain", "unknown")));
+    let items = vec![ReencryptedKey { key: "plain".into(), modify_index: index, sealed: sealed("key-z") }];
+    log.push(Command::KvReseal { items });
+    let ops = vec![
+        op(KvVerb::CheckSession, "held/long", "long"),
+        KvOp { index, ..op(KvVerb::CheckIndex, "plain", "") },
+        op(KvVerb::CheckNotExists, "tree/a", ""),
+        op(KvVerb::Cas, "tree/a", ""),
+        op(KvVerb::Lock, "tree/b", "long"),
+        op(KvVerb::Unlock, "tree/b", "long"),
+        op(KvVerb::DeleteCas, "missing", ""),
+        op(KvVerb::Delete, "tree/a", ""),
+        op(KvVerb::DeleteTree, "tree/", ""),
+    ];
+    log.push(Command::KvTxn { ops: ops.clone() });
+    let session = log.push(open_session(60, ""));
+    log.push_in(stamp(session, 1, 1), Command::KvTxn { ops });
+    log.push_in(stamp(session, 2, 1), Command::KvTxn { ops: vec![op(KvVerb::CheckNotExists, "plain", "")] });
+    log.push(Command::KvSessionRenew { id: "long".into() });
+    log.push(Command::KvSessionDestroy { id: "destroyed".into() });
+    log.push(Command::KvSessionsExpire { ids: vec!["long".into(), "short".into()] });
+    log.push(Command::KvGrace { grace: 900 * SECOND });
 }
 
 fn names(names: &[&str]) -> Vec<String> {

@@ -15,10 +15,10 @@ use crate::wire::http::HttpReply;
 use crate::wire::json::{JsonStyle, to_json_in_style};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
 
-use super::RenderOptions;
 use super::reply::{
     coded, empty_reply, error_reply, is_leaderless, json_reply, read_headers, text_reply, write_headers,
 };
+use super::{ConsulRendering, RenderOptions, consul};
 
 /// The metadata headers of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +102,8 @@ pub enum Rendering {
     Session,
     /// Session.Outcome.
     SessionOutcome,
+    /// A call of the Consul listener.
+    Consul(ConsulRendering),
 }
 
 /// JSON style of locks and sessions: durations are Go duration strings.
@@ -161,12 +163,14 @@ pub(super) fn body(view: &RenderOptions, body: &[u8], warning: &str) -> Result<H
         Rendering::Exchanged => acl::exchanged(body, pretty),
         Rendering::Session => session::session(body, pretty),
         Rendering::SessionOutcome => session::outcome(body, pretty),
+        Rendering::Consul(kind) => consul::body(kind, body, pretty),
     }
 }
 
 /// The answer to a call that failed.
 pub(super) fn error(view: &RenderOptions, text: &str) -> HttpReply {
     let mut reply = match view.kind {
+        Rendering::Consul(_) => return consul::error(text),
         Rendering::Health { client } => agent::health(Err(text), client, view.pretty),
         Rendering::Ready => text_reply(503, text),
         Rendering::HostStats | Rendering::OfNode(_) | Rendering::OfNodeEmpty if is_unreachable(text) => {

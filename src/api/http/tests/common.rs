@@ -124,6 +124,7 @@ fn the_web_page_is_there_unless_it_is_switched_off() {
         is_loopback: true,
         ui: false,
         fronts_nomad: false,
+        ..Default::default()
     };
     let Plan::Reply(reply) = plan(&request, &facts) else { panic!("a reply") };
     assert_eq!(reply.status, 404);

@@ -56,6 +56,7 @@ pub(super) fn planned_for(request: &HttpRequest) -> Plan {
             is_loopback: true,
             ui: true,
             fronts_nomad: false,
+            ..Default::default()
         },
     )
 }
@@ -243,7 +244,14 @@ fn every_method_that_http_has_a_path_for_is_called_by_some_request() {
 #[test]
 fn a_route_names_its_method_without_reading_its_body() {
     let visitors = Arc::new(OriginPolicy { acl_enabled: true, ..OriginPolicy::default() });
-    let facts = HttpInfo { region: Arc::from("west"), visitors, is_loopback: true, ui: true, fronts_nomad: false };
+    let facts = HttpInfo {
+        region: Arc::from("west"),
+        visitors,
+        is_loopback: true,
+        ui: true,
+        fronts_nomad: false,
+        ..Default::default()
+    };
     let mut deferred = 0;
     for (line, body, method, _) in ALL_CALLS.iter().copied().flatten() {
         let (plan, needs_body) = plan_without_body(&request(line, if body.is_empty() { "" } else { "[" }), &facts);

@@ -91,8 +91,14 @@ fn lists_pass_their_parameters_on() {
 
 #[test]
 fn what_cannot_be_answered_truly_gets_501() {
-    let facts =
-        HttpInfo { region: "west".into(), visitors: Arc::default(), is_loopback: false, ui: true, fronts_nomad: true };
+    let facts = HttpInfo {
+        region: "west".into(),
+        visitors: Arc::default(),
+        is_loopback: false,
+        ui: true,
+        fronts_nomad: true,
+        ..Default::default()
+    };
     for (line, hint) in [
         ("GET /v1/job/web", "local Nomad agent"),
         ("POST /v1/jobs", "local Nomad agent"),

@@ -4,6 +4,7 @@ use crate::api::ServerEntry;
 use crate::api::outcome::Finish;
 use crate::state::State;
 use crate::wire::entry::Command;
+use crate::wire::entry::kv::{KvOp, KvVerb};
 use crate::wire::entry::var::VarOpKind;
 use crate::wire::raft::DiskStatus;
 use crate::wire::raft::disk::Shortage;
@@ -21,7 +22,10 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
             });
             levels.min().unwrap_or(Shortage::Reserve)
         }
+        Command::KvApply(op) => kv_refused_from(op),
+        Command::KvTxn { ops } => ops.iter().map(kv_refused_from).min().unwrap_or(Shortage::Reserve),
         Command::LockRenew(_)
+        | Command::KvSessionRenew { .. }
         | Command::NodeUpdateStatus { .. }
         | Command::SessionKeepAlive { .. }
         | Command::OneTimeTokenUpsert { .. }
@@ -30,6 +34,7 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         Command::SessionOpen(_)
         | Command::SessionClose { .. }
         | Command::LockBreak { .. }
+        | Command::KvSessionDestroy { .. }
         | Command::FencesForget { .. }
         | Command::NodeDeregister { .. }
         | Command::NodePoolDelete { .. }
@@ -40,6 +45,15 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         | Command::OneTimeTokensExpire
         | Command::RootKeyDelete { .. } => Shortage::Exhausted,
         _ => Shortage::Reserve,
+    }
+}
+
+fn kv_refused_from(op: &KvOp) -> Shortage {
+    match op.verb {
+        // A release stores a value too, so only one without a value is sure not to enlarge the state.
+        KvVerb::Unlock if op.sealed.is_none() => Shortage::Critical,
+        verb if verb.writes() => Shortage::Reserve,
+        _ => Shortage::Exhausted,
     }
 }
 

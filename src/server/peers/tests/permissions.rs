@@ -219,6 +219,7 @@ fn paths() -> String {
         visitors: Arc::default(),
         ui: true,
         fronts_nomad: false,
+        ..Default::default()
     };
     let id = "id=a1b2c3d4-0001-0002-0003-00000000abcd";
     let queries = ["", id, "address=10.0.0.1:1&node=x&node_id=x", "lock-acquire", "lock-renew", "lock-release"];

@@ -1,0 +1,135 @@
+//! Reads the JSON bodies of a new session and of a transaction.
+//!
+//! Field names ignore case, and null is a missing field. An unknown field with a value is refused, because it may be a
+//! misspelt condition.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+
+use crate::api::cost::SMALL_BODY_BYTES;
+use crate::api::http::query::go_duration;
+use crate::api::http::reply::{Refusal, refusal};
+use crate::api::kv::write::too_many_operations;
+use crate::wire::body::kv::{KvOperation, KvSessionCreateRequest, MAX_TXN_OPS};
+use crate::wire::body::query::WriteRequest;
+use crate::wire::msgpack::Bytes;
+
+const SECOND: i64 = 1_000_000_000;
+/// The lock delay of a session that names none, in nanoseconds.
+const DEFAULT_LOCK_DELAY: i64 = 15 * SECOND;
+/// A numeric lock delay below this is in seconds, and any other in nanoseconds.
+const SECONDS_BELOW: f64 = 1_000.0;
+
+fn decode(body: &[u8]) -> Result<Value, Refusal> {
+    serde_json::from_slice(body).map_err(|error| refusal(400, &format!("Request decode failed: {error}")))
+}
+
+/// Returns an object's fields that are not null, with their names in lower case and as written.
+fn fields<'a>(
+    object: &'a Value,
+    what: &str,
+) -> Result<impl Iterator<Item = (String, &'a str, &'a Value)> + use<'a>, String> {
+    let object = object.as_object().ok_or_else(|| format!("{what} must be an object"))?;
+    let given = object.iter().filter(|(_, value)| !value.is_null());
+    Ok(given.map(|(name, value)| (name.to_ascii_lowercase(), name.as_str(), value)))
+}
+
+fn text(name: &str, value: &Value) -> Result<String, String> {
+    value.as_str().map(str::to_owned).ok_or_else(|| format!("{name} must be a string"))
+}
+
+fn number(name: &str, value: &Value) -> Result<u64, String> {
+    value.as_u64().ok_or_else(|| format!("{name} must be a whole number of at most 64 bits"))
+}
+
+/// Accepts an unknown field only if it has its zero value, as Go's clients send it.
+fn unknown(name: &str, value: &Value) -> Result<(), String> {
+    if *value == "" || *value == 0 || value.as_array().is_some_and(Vec::is_empty) {
+        return Ok(());
+    }
+    Err(format!("the field {:?} is not served", name.chars().take(64).collect::<String>()))
+}
+
+/// Reads the body of `session/create`. `node` is the session's node if the body names none.
+pub(super) fn session(body: &[u8], node: &str, write: WriteRequest) -> Result<KvSessionCreateRequest, Refusal> {
+    if body.len() > SMALL_BODY_BYTES {
+        return Err(refusal(413, &format!("the request body is too large: the limit is {SMALL_BODY_BYTES} bytes")));
+    }
+    let mut session = KvSessionCreateRequest { lock_delay: DEFAULT_LOCK_DELAY, write, ..Default::default() };
+    if !body.trim_ascii().is_empty() {
+        read_session(&decode(body)?, &mut session).map_err(|why| refusal(400, &why))?;
+    }
+    if session.node.is_empty() {
+        node.clone_into(&mut session.node);
+    }
+    Ok(session)
+}
+
+fn read_session(object: &Value, session: &mut KvSessionCreateRequest) -> Result<(), String> {
+    for (lower, name, value) in fields(object, "the body")? {
+        match lower.as_str() {
+            "name" => session.name = text(name, value)?,
+            "node" => session.node = text(name, value)?,
+            "ttl" => session.ttl = text(name, value)?,
+            "behavior" => session.behavior = text(name, value)?,
+            "lockdelay" => {
+                let wrong = || format!("{name} must be a duration such as \"15s\", or a number");
+                session.lock_delay = lock_delay(value).ok_or_else(wrong)?;
+            }
+            "checks" | "nodechecks" | "servicechecks" => {
+                if !value.as_array().is_some_and(|checks| checks.iter().all(|check| *check == "serfHealth")) {
+                    return Err(format!("{name} may list only serfHealth: holdfast has no health checks, use a TTL"));
+                }
+            }
+            _ => unknown(name, value)?,
+        }
+    }
+    Ok(())
+}
+
+/// Returns a lock delay in nanoseconds.
+fn lock_delay(value: &Value) -> Option<i64> {
+    match value.as_f64() {
+        Some(seconds) if seconds < SECONDS_BELOW => Some((seconds * SECOND as f64) as i64),
+        Some(nanos) => Some(value.as_i64().unwrap_or(nanos as i64)),
+        None => go_duration(value.as_str()?),
+    }
+}
+
+/// Reads the body of a transaction.
+pub(super) fn operations(body: &[u8]) -> Result<Vec<KvOperation>, Refusal> {
+    let Value::Array(items) = decode(body)? else { return Err(refusal(400, "the body must be a list of operations")) };
+    if items.len() > MAX_TXN_OPS {
+        return Err(refusal(413, &too_many_operations(items.len())));
+    }
+    let numbered = |(nth, item)| operation(item).map_err(|why| refusal(400, &format!("operation {nth}: {why}")));
+    items.iter().enumerate().map(numbered).collect()
+}
+
+fn operation(item: &Value) -> Result<KvOperation, String> {
+    let mut found = None;
+    for (lower, name, value) in fields(item, "an operation")? {
+        if lower == "kv" {
+            found = Some(value);
+        } else {
+            unknown(name, value)?;
+        }
+    }
+    let mut op = KvOperation::default();
+    for (lower, name, value) in fields(found.ok_or("KV is missing")?, "KV")? {
+        match lower.as_str() {
+            "verb" => op.verb = text(name, value)?,
+            "key" => op.key = text(name, value)?,
+            "session" => op.session = text(name, value)?,
+            "flags" => op.flags = number(name, value)?,
+            "index" => op.index = number(name, value)?,
+            "value" => {
+                let bytes = value.as_str().and_then(|text| STANDARD.decode(text).ok());
+                op.value = Bytes(bytes.ok_or_else(|| format!("{name} must be a string in base64"))?);
+            }
+            _ => unknown(name, value)?,
+        }
+    }
+    Ok(op)
+}

@@ -1,0 +1,283 @@
+//! The Consul listener's HTTP API: maps a request for keys, sessions or a transaction to one `Holdfast.KV*` call.
+//!
+//! The behaviour is that of Consul 1.7.3 as Patroni, Terraform, Vault and Traefik rely on it. Paths are not cleaned,
+//! since a key may contain `//` and `..`.
+
+mod bodies;
+mod render;
+
+use std::cell::OnceCell;
+
+use crate::api::answer::nanos;
+use crate::api::kv::session::MIN_TTL;
+use crate::api::kv::write::value_too_large;
+use crate::api::{self, UnknownMethod};
+use crate::wire::body::kv::{
+    KvListRequest, KvOperation, KvReadRequest, KvSessionReadRequest, KvSessionRequest, KvWriteRequest, MAX_VALUE_BYTES,
+};
+use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
+use crate::wire::entry::kv::KvVerb;
+use crate::wire::http::HttpRequest;
+use crate::wire::msgpack::{Bytes, Msg};
+
+pub use self::render::ConsulRendering;
+pub(super) use self::render::{body, error};
+use super::query::{Query, bearer_token, parse_uint, percent_decode};
+use super::reply::{Refusal, json_reply, refusal};
+use super::routes::PlanResult;
+use super::{HttpInfo, Plan, RenderOptions, Rendering, SessionFields};
+
+/// The process that a Consul listener belongs to.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ConsulAgent {
+    /// The name of the server or relay.
+    pub(crate) name: String,
+    /// Its datacenter.
+    pub(crate) datacenter: String,
+}
+
+/// Parameters that decide whether a write happens and what it stores.
+const WRITE_PARAMETERS: [&str; 5] = ["cas", "acquire", "release", "recurse", "flags"];
+
+/// A request to the Consul listener.
+struct Ask<'a> {
+    request: &'a HttpRequest,
+    facts: &'a HttpInfo,
+    query: Query<'a>,
+    /// Set if the body must not be read. Receives the outline of the call if the route needs the body.
+    outline: Option<&'a OnceCell<Plan>>,
+}
+
+/// Decides how to serve a request to the Consul listener.
+pub(super) fn plan(request: &HttpRequest, facts: &HttpInfo, outline: Option<&OnceCell<Plan>>) -> PlanResult {
+    let ask = Ask { request, facts, query: Query::parse(&request.query)?, outline };
+    let path = request.path.strip_prefix("/v1/").unwrap_or_default();
+    let (group, rest) = path.split_once('/').unwrap_or((path, ""));
+    let rest =
+        percent_decode(rest, false).ok_or_else(|| refusal(400, "the path has an invalid escape or is not UTF-8"))?;
+    match (group, &*rest) {
+        ("kv", key) => ask.checked()?.key(key),
+        ("session", rest) => ask.checked()?.session(rest),
+        ("txn", "") => ask.checked()?.txn(),
+        ("agent", "self") => ask.agent_self(),
+        ("status", "leader") => super::planned(request, facts, false, outline),
+        _ => Err(ask.not_served()),
+    }
+}
+
+impl<'a> Ask<'a> {
+    /// Refuses a request for data that this cluster does not have.
+    fn checked(self) -> Result<Ask<'a>, Refusal> {
+        if self.facts.fronts_nomad {
+            return Err(refusal(501, "this relay's servers are Nomad's, which store no Consul keys or sessions"));
+        }
+        let has_header = |name| self.request.header(name).is_some_and(|value| !value.is_empty());
+        if ["ns", "partition"].into_iter().any(|name| self.query.non_empty(name).is_some())
+            || ["x-consul-namespace", "x-consul-partition"].into_iter().any(has_header)
+        {
+            return Err(refusal(400, "Consul's namespaces and partitions are not served: remove ns and partition"));
+        }
+        let (own, region) = (self.facts.agent.datacenter.as_str(), &*self.facts.region);
+        if self.query.all("dc").any(|dc| !dc.is_empty() && dc != own && dc != region) {
+            return Err(refusal(500, "No path to datacenter"));
+        }
+        Ok(self)
+    }
+
+    fn not_served(&self) -> Refusal {
+        let HttpRequest { method, path, .. } = self.request;
+        let served = "this port has Consul's keys, sessions and transactions, but no catalog, health checks or ACL API";
+        refusal(501, &format!("not served by holdfast: {method} {path}; {served}"))
+    }
+
+    fn only(&self, method: &str) -> Result<(), Refusal> {
+        if self.request.method == method { Ok(()) } else { Err(self.wrong_method(method)) }
+    }
+
+    fn wrong_method(&self, allowed: &str) -> Refusal {
+        let mut reply = refusal(405, &format!("method {} not allowed", self.request.method));
+        reply.headers.push(("Allow", allowed.to_owned()));
+        reply
+    }
+
+    fn token(&self) -> String {
+        let header = || self.request.header("x-consul-token").filter(|token| !token.is_empty());
+        self.query.non_empty("token").or_else(header).unwrap_or_else(|| bearer_token(self.request)).to_owned()
+    }
+
+    fn read(&self) -> Result<QueryOptions, Refusal> {
+        let allow_stale = self.query.has("stale");
+        if allow_stale && self.query.has("consistent") {
+            return Err(refusal(400, "Cannot specify ?stale with ?consistent, conflicting semantics."));
+        }
+        let index = self.query.non_empty("index").map_or(Ok(0), parse_uint);
+        Ok(QueryOptions {
+            region: self.facts.region.to_string(),
+            auth_token: self.token(),
+            allow_stale,
+            min_query_index: index.map_err(|_| refusal(400, "Invalid index: write the number in X-Consul-Index"))?,
+            max_query_time: self.query.wait()?,
+            ..QueryOptions::default()
+        })
+    }
+
+    fn write(&self) -> WriteRequest {
+        WriteRequest { region: self.facts.region.to_string(), auth_token: self.token(), ..WriteRequest::default() }
+    }
+
+    /// Plans a call. Responses are not compressed: Go's client always offers gzip, which would cost more than the call.
+    fn call(&self, name: &str, arguments: &impl Msg, kind: ConsulRendering) -> PlanResult {
+        let method = api::method(name).map_err(|UnknownMethod(text)| refusal(500, &text))?;
+        let (pretty, kind) = (self.query.has("pretty"), Rendering::Consul(kind));
+        let view = RenderOptions { pretty, gzip: false, cors: false, retry_after_seconds: 1, kind };
+        Ok(Plan::Call { method, body: arguments.to_bytes(), marks: SessionFields::default(), view })
+    }
+
+    /// Returns the body. If it must not be read yet, ends the route with `outline` as its plan.
+    fn body(&self, outline: impl FnOnce() -> PlanResult) -> Result<&[u8], Refusal> {
+        let Some(cell) = self.outline else { return Ok(&self.request.body) };
+        let call = outline()?;
+        cell.get_or_init(|| call);
+        Err(Refusal::default())
+    }
+
+    /// Refuses a write with a parameter that would be ignored: one that is not among `taken`, is repeated, or is in the
+    /// wrong letter case.
+    fn check_write(&self, taken: &[&str]) -> Result<(), Refusal> {
+        for name in self.query.names() {
+            let Some(meant) = WRITE_PARAMETERS.iter().find(|meant| meant.eq_ignore_ascii_case(name)) else { continue };
+            let why = match self.query.all(meant).count() {
+                _ if !taken.contains(meant) => "is not taken here",
+                _ if *meant != name => "must be in lower case",
+                1 => continue,
+                _ => "is there twice",
+            };
+            return Err(refusal(400, &format!("{name} {why}: nothing was written")));
+        }
+        match WRITE_PARAMETERS.iter().filter(|name| **name != "flags" && self.query.has(name)).count() {
+            0 | 1 => Ok(()),
+            _ => Err(refusal(400, "Conflicting flags: only one of cas, acquire, release and recurse may be given")),
+        }
+    }
+
+    fn key(&self, key: &str) -> PlanResult {
+        match self.request.method.as_str() {
+            "GET" => self.get(key),
+            "PUT" => self.put(key),
+            "DELETE" => self.delete(key),
+            _ => Err(self.wrong_method("GET, PUT, DELETE")),
+        }
+    }
+
+    fn get(&self, key: &str) -> PlanResult {
+        let (keys_only, query) = (self.query.has("keys"), self.read()?);
+        if keys_only || self.query.has("recurse") {
+            let query = QueryOptions { prefix: key.to_owned(), ..query };
+            let arguments = KvListRequest { keys_only, separator: self.query.text("separator"), query };
+            let names = ConsulRendering::Names { may_be_empty: key.is_empty() };
+            return self.call("Holdfast.KVList", &arguments, if keys_only { names } else { ConsulRendering::Entries });
+        }
+        let kind = if self.query.has("raw") { ConsulRendering::Raw } else { ConsulRendering::Entries };
+        self.call("Holdfast.KVRead", &KvReadRequest { key: named(key)?, query }, kind)
+    }
+
+    fn put(&self, key: &str) -> PlanResult {
+        self.check_write(&["cas", "acquire", "release", "flags"])?;
+        let cas = self.query.guard("cas", "Invalid cas")?;
+        let (verb, session) = match (self.query.get("acquire"), self.query.get("release")) {
+            (Some(session), _) => (KvVerb::Lock, session),
+            (None, Some(session)) => (KvVerb::Unlock, session),
+            (None, None) => (if cas.is_some() { KvVerb::Cas } else { KvVerb::Set }, ""),
+        };
+        let op = KvOperation {
+            verb: verb.as_word().to_owned(),
+            key: named(key)?,
+            value: Bytes::default(),
+            flags: self.query.guard("flags", "Invalid flags")?.unwrap_or(0),
+            index: cas.unwrap_or(0),
+            session: session.to_owned(),
+        };
+        if self.request.body.len() > MAX_VALUE_BYTES {
+            return Err(refusal(413, &value_too_large(self.request.body.len())));
+        }
+        let value = Bytes(self.body(|| self.apply(op.clone()))?.to_vec());
+        self.apply(KvOperation { value, ..op })
+    }
+
+    fn delete(&self, key: &str) -> PlanResult {
+        self.check_write(&["cas", "recurse"])?;
+        let cas = self.query.guard("cas", "Invalid cas")?;
+        let (verb, key) = match cas {
+            Some(_) => (KvVerb::DeleteCas, named(key)?),
+            None if self.query.has("recurse") => (KvVerb::DeleteTree, key.to_owned()),
+            None => (KvVerb::Delete, named(key)?),
+        };
+        let verb = verb.as_word().to_owned();
+        self.apply(KvOperation { verb, key, index: cas.unwrap_or(0), ..KvOperation::default() })
+    }
+
+    fn apply(&self, op: KvOperation) -> PlanResult {
+        self.call("Holdfast.KVApply", &KvWriteRequest { ops: vec![op], write: self.write() }, ConsulRendering::Applied)
+    }
+
+    fn txn(&self) -> PlanResult {
+        self.only("PUT")?;
+        self.check_write(&[])?;
+        let bytes = self.request.body.len();
+        if bytes > MAX_VALUE_BYTES {
+            // Terraform looks for "too large", and Vault for "is too large".
+            return Err(refusal(
+                413,
+                &format!("the request body is too large: {bytes} bytes, the limit is {MAX_VALUE_BYTES}"),
+            ));
+        }
+        let call =
+            |ops| self.call("Holdfast.KVTxn", &KvWriteRequest { ops, write: self.write() }, ConsulRendering::Txn);
+        call(bodies::operations(self.body(|| call(Vec::new()))?)?)
+    }
+
+    fn session(&self, rest: &str) -> PlanResult {
+        let (action, id) = rest.split_once('/').unwrap_or((rest, ""));
+        let of_session = || KvSessionRequest { id: id.to_owned(), write: self.write() };
+        match (action, id) {
+            ("renew" | "destroy" | "info", "") => Err(refusal(400, "Missing session")),
+            ("create", "") => {
+                self.only("PUT")?;
+                let arguments = bodies::session(&self.request.body, &self.facts.agent.name, self.write())?;
+                self.call("Holdfast.KVSessionCreate", &arguments, ConsulRendering::SessionId)
+            }
+            ("renew", _) => {
+                self.only("PUT")?;
+                self.call("Holdfast.KVSessionRenew", &of_session(), ConsulRendering::Sessions)
+            }
+            ("destroy", _) => {
+                self.only("PUT")?;
+                self.call("Holdfast.KVSessionDestroy", &of_session(), ConsulRendering::True)
+            }
+            ("info", _) => {
+                self.only("GET")?;
+                let arguments = KvSessionReadRequest { id: id.to_owned(), query: self.read()? };
+                self.call("Holdfast.KVSessionRead", &arguments, ConsulRendering::Sessions)
+            }
+            ("list", "") => {
+                self.only("GET")?;
+                self.call("Holdfast.KVSessionList", &GenericRequest { query: self.read()? }, ConsulRendering::Sessions)
+            }
+            _ => Err(self.not_served()),
+        }
+    }
+
+    /// Answers `agent/self`, which needs no token. `consul lock` reads the name, and Patroni the least TTL.
+    fn agent_self(&self) -> PlanResult {
+        self.only("GET")?;
+        let ConsulAgent { name, datacenter } = &*self.facts.agent;
+        let config = serde_json::json!({ "NodeName": name, "Datacenter": datacenter, "SessionTTLMin": nanos(MIN_TTL) });
+        let json = serde_json::json!({ "Config": config }).to_string();
+        Ok(Plan::Reply(json_reply(200, json, self.query.has("pretty"))))
+    }
+}
+
+/// Returns a key that is not a prefix, and so must not be empty.
+fn named(key: &str) -> Result<String, Refusal> {
+    if key.is_empty() { Err(refusal(400, "Missing key name")) } else { Ok(key.to_owned()) }
+}

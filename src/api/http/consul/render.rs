@@ -1,0 +1,169 @@
+//! Renders the replies and errors of the `Holdfast.KV*` methods as Consul's responses.
+
+use std::fmt::Write as _;
+
+use crate::api::audit;
+use crate::api::http::reply::{coded, empty_reply, json_reply, text_reply};
+use crate::wire::body::kv::{
+    KvEntry, KvReadResponse, KvSessionCreateResponse, KvSessionStub, KvSessionsResponse, KvWriteResponse,
+};
+use crate::wire::body::query::QueryMeta;
+use crate::wire::class::{Class, OUTCOME_UNKNOWN, without_prefixes};
+use crate::wire::http::HttpReply;
+use crate::wire::json::{push_base64, push_json_string};
+use crate::wire::msgpack::{Msg, Result};
+
+/// The way a reply is rendered on the Consul listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConsulRendering {
+    /// The entries of a read; 404 if there are none.
+    Entries,
+    /// The value of one entry, as it is.
+    Raw,
+    /// The names of a list.
+    Names {
+        /// Whether no names are an empty list instead of a 404.
+        may_be_empty: bool,
+    },
+    /// Whether a write was applied.
+    Applied,
+    /// The results or the error of a transaction.
+    Txn,
+    /// The ID of a new session.
+    SessionId,
+    /// A list of sessions.
+    Sessions,
+    /// The constant `true`.
+    True,
+}
+
+/// Renders the reply of a successful call.
+pub(in crate::api::http) fn body(kind: ConsulRendering, body: &[u8], pretty: bool) -> Result<HttpReply> {
+    let json = |status, json| json_reply(status, json, pretty);
+    Ok(match kind {
+        ConsulRendering::Entries | ConsulRendering::Raw | ConsulRendering::Names { .. } => {
+            let KvReadResponse { mut entries, keys, meta } = Msg::from_bytes(body)?;
+            let reply = match kind {
+                ConsulRendering::Names { may_be_empty } if may_be_empty || !keys.is_empty() => {
+                    json(200, list(&keys, body.len(), |key, out| push_json_string(key, out)))
+                }
+                ConsulRendering::Raw => entries.pop().map_or_else(|| empty_reply(404), raw),
+                _ if entries.is_empty() => empty_reply(404),
+                _ => json(200, list(&entries, body.len(), push_entry)),
+            };
+            with_meta(reply, &meta)
+        }
+        ConsulRendering::Applied => json(200, KvWriteResponse::from_bytes(body)?.applied.to_string()),
+        ConsulRendering::Txn => {
+            let outcome = KvWriteResponse::from_bytes(body)?.outcome;
+            if let Some(error) = outcome.error {
+                let mut out = format!("{{\"Results\":null,\"Errors\":[{{\"OpIndex\":{},\"What\":", error.op_index);
+                push_json_string(&error.what, &mut out);
+                return Ok(json(409, out + "}]}"));
+            }
+            let results = list(&outcome.results, body.len(), |entry, out| {
+                out.push_str("{\"KV\":");
+                push_entry(entry, out);
+                out.push('}');
+            });
+            json(200, format!("{{\"Results\":{results},\"Errors\":null}}"))
+        }
+        ConsulRendering::SessionId => {
+            let mut out = "{\"ID\":".to_owned();
+            push_json_string(&KvSessionCreateResponse::from_bytes(body)?.id, &mut out);
+            json(200, out + "}")
+        }
+        ConsulRendering::Sessions => {
+            let KvSessionsResponse { sessions, meta } = Msg::from_bytes(body)?;
+            with_meta(json(200, list(&sessions, body.len(), push_session)), &meta)
+        }
+        ConsulRendering::True => json(200, "true".to_owned()),
+    })
+}
+
+/// Renders an error, without the prefixes of forwarding: Patroni matches the start of the text.
+///
+/// Every temporary failure has status 500. Patroni retries that, and demotes its primary after one 429, 503 or 504.
+pub(in crate::api::http) fn error(text: &str) -> HttpReply {
+    let bare = without_prefixes(text);
+    match (Class::of_text(text), coded(text.trim_start_matches("rpc error: "))) {
+        (Class::OutcomeUnknown, _) => text_reply(500, bare),
+        (_, Some((status @ (400 | 403 | 404 | 413), _))) => text_reply(status, bare),
+        (Class::LeadershipLost | Class::Broken, _) => text_reply(500, &format!("{OUTCOME_UNKNOWN}: {bare}")),
+        _ if bare.starts_with("rpc: can't find method Holdfast.KV") => {
+            text_reply(500, "all servers must run this version first, and the one that was asked runs an earlier one")
+        }
+        (Class::Refused, None) if audit::refusal(bare).is_some() && !bare.contains('"') => text_reply(403, bare),
+        _ => text_reply(500, bare),
+    }
+}
+
+/// Adds the headers of a read. Go's client fails without any of them, also on a 404.
+fn with_meta(mut reply: HttpReply, meta: &QueryMeta) -> HttpReply {
+    reply.headers.extend([
+        ("X-Consul-Index", meta.index.to_string()),
+        ("X-Consul-LastContact", (meta.last_contact.max(0) / 1_000_000).to_string()),
+        ("X-Consul-KnownLeader", meta.known_leader.to_string()),
+    ]);
+    reply
+}
+
+/// Returns a value in a form that no browser runs.
+fn raw(entry: KvEntry) -> HttpReply {
+    let headers = vec![
+        ("Content-Type", "text/plain".to_owned()),
+        ("X-Content-Type-Options", "nosniff".to_owned()),
+        ("Content-Security-Policy", "sandbox".to_owned()),
+    ];
+    HttpReply { status: 200, headers, body: entry.value.0 }
+}
+
+/// Returns a JSON array of items that took `encoded_bytes` in msgpack.
+fn list<T>(items: &[T], encoded_bytes: usize, push: impl Fn(&T, &mut String)) -> String {
+    let mut out = String::with_capacity(encoded_bytes + encoded_bytes / 2);
+    out.push('[');
+    for (nth, item) in items.iter().enumerate() {
+        if nth > 0 {
+            out.push(',');
+        }
+        push(item, &mut out);
+    }
+    out + "]"
+}
+
+fn push_entry(entry: &KvEntry, out: &mut String) {
+    // Writing to a text cannot fail.
+    let _ = write!(out, "{{\"LockIndex\":{},\"Key\":", entry.lock_index);
+    push_json_string(&entry.key, out);
+    let _ = write!(out, ",\"Flags\":{},\"Value\":", entry.flags);
+    if entry.value.0.is_empty() {
+        out.push_str("null");
+    } else {
+        push_base64(&entry.value.0, out);
+    }
+    if let Some(session) = &entry.session {
+        out.push_str(",\"Session\":");
+        push_json_string(session, out);
+    }
+    let _ = write!(out, ",\"CreateIndex\":{},\"ModifyIndex\":{}}}", entry.create_index, entry.modify_index);
+}
+
+fn push_session(session: &KvSessionStub, out: &mut String) {
+    out.push('{');
+    let texts = [
+        ("ID", &*session.id),
+        ("Name", &session.name),
+        ("Node", &session.node),
+        ("Behavior", &session.behavior),
+        ("TTL", &session.ttl),
+    ];
+    for (name, value) in texts {
+        let _ = write!(out, "\"{name}\":");
+        push_json_string(value, out);
+        out.push(',');
+    }
+    let (delay, index) = (session.lock_delay, session.create_index);
+    let _ = write!(out, "\"LockDelay\":{delay},\"NodeChecks\":[],\"ServiceChecks\":null,");
+    let _ = write!(out, "\"CreateIndex\":{index},\"ModifyIndex\":{index}}}");
+}

@@ -1,0 +1,65 @@
+//! Handlers for Consul's keys and sessions, the `Holdfast.KV*` methods.
+//!
+//! Permissions are the variable rules of the namespace `consul.namespace`, with the key as the path. Values are
+//! encrypted like the items of variables, and count towards that namespace's quotas.
+
+pub(super) mod read;
+pub(super) mod session;
+pub(super) mod write;
+
+use crate::state::State;
+use crate::state::acl::rules::VarCapability;
+use crate::state::kv::{KvRow, KvSession};
+use crate::wire::body::kv::MAX_KEY_BYTES;
+
+use super::answer::HandlerError;
+use super::auth::access::{Authorization, access};
+use super::var::read::NO_KEY_RING;
+use super::{Ctx, Request};
+
+/// A caller's permissions on keys and sessions.
+struct Rights<'a> {
+    access: Authorization,
+    namespace: &'a str,
+}
+
+impl<'a> Rights<'a> {
+    /// Resolves a token.
+    fn of(token: &str, request: &Request<'_>, state: &State, ctx: &'a Ctx) -> Result<Rights<'a>, HandlerError> {
+        Ok(Rights { access: access(token, request, state, ctx)?, namespace: &ctx.server.consul_namespace })
+    }
+
+    fn allow(&self, key: &str, capability: VarCapability) -> bool {
+        self.access.acl.allows_variable(self.namespace, key, capability)
+    }
+
+    /// Whether the caller may use, renew and destroy a session. Its ID is no secret, since readers of its keys see it.
+    fn may_use(&self, session: &KvSession, state: &State) -> bool {
+        if self.access.acl.management || self.access.accessor() == *session.spec.owner {
+            return true;
+        }
+        let mut held = state.kv_held_by(&session.spec.id).peekable();
+        held.peek().is_some() && held.all(|key| self.allow(key, VarCapability::Write))
+    }
+}
+
+/// Validates a key, or with `is_prefix` a prefix, which may be empty. The error has no status code.
+fn check_key(key: &str, is_prefix: bool) -> Result<(), String> {
+    if key.is_empty() && !is_prefix {
+        return Err("Missing key name".to_owned());
+    }
+    if key.len() > MAX_KEY_BYTES {
+        return Err(format!("the key has {} bytes, and the limit is {MAX_KEY_BYTES}", key.len()));
+    }
+    match key.char_indices().find(|(_, character)| character.is_control()) {
+        Some((at, character)) => Err(format!("the key has the control character {character:?} at byte {at}")),
+        None => Ok(()),
+    }
+}
+
+/// Decrypts a key's value.
+fn open(row: &KvRow, ctx: &Ctx) -> Result<Vec<u8>, HandlerError> {
+    let Some(sealed) = &row.sealed else { return Ok(Vec::new()) };
+    let cipher = ctx.sealer.as_deref().ok_or(NO_KEY_RING)?;
+    cipher.open_value(&row.key, sealed).map_err(|error| format!("key {:?}: {error}", row.key).into())
+}

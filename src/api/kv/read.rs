@@ -1,0 +1,128 @@
+//! Holdfast.KVRead and Holdfast.KVList. The work of a list is in proportion to its reply, plus the keys that the
+//! caller may not see.
+
+use std::sync::Arc;
+
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded};
+use crate::api::{Ctx, Request};
+use crate::base::id::Index;
+use crate::state::State;
+use crate::state::acl::rules::VarCapability;
+use crate::state::watch::WatchKey;
+use crate::wire::body::kv::{KvListRequest, KvReadRequest, KvReadResponse};
+
+use super::{Rights, check_key, open};
+
+/// Most keys that are visited to find the index of a list that does not return them all. Beyond that, the list has the
+/// index of the whole table, with which a blocking query may return once too often.
+const INDEXED_KEYS_MAX: usize = 4_096;
+/// Size of a page's keys and values at which it ends, in bytes.
+const PAGE_BYTES: usize = 4 * 1024 * 1024;
+/// Maximum size of a list without pages, in bytes, counting [`ENTRY_BYTES`] for each entry.
+const LIST_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Approximate size of an entry in a reply, without its key and value.
+const ENTRY_BYTES: usize = 80;
+
+/// Holdfast.KVRead. An existing key's index is its own ModifyIndex: Patroni takes any other for a change of leader.
+pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: KvReadRequest = arguments(request)?;
+    let rights = Rights::of(&args.query.auth_token, request, state, ctx)?;
+    rights.access.require(rights.allow(&args.key, VarCapability::Read))?;
+    check_key(&args.key, false).map_err(|text| coded(400, text))?;
+    let row = state.kv(&args.key);
+    let index = row.map_or(state.kv_index(), |row| Index(row.modify_index));
+    let keys = || vec![WatchKey::kv(&args.key), WatchKey::all_kv()];
+    blocking(request, ctx, &args.query, index, keys, |meta| {
+        let entries = match row {
+            Some(row) => vec![row.entry(open(row, ctx)?)],
+            None => Vec::new(),
+        };
+        Ok(body(&KvReadResponse { entries, keys: Vec::new(), meta }))
+    })
+}
+
+/// Holdfast.KVList.
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: KvListRequest = arguments(request)?;
+    let query = &args.query;
+    let rights = Rights::of(&query.auth_token, request, state, ctx)?;
+    check_key(&query.prefix, true).map_err(|text| coded(400, text))?;
+    let sees_any = rights.access.acl.has_variable_rules(rights.namespace);
+    let returns_all = sees_any && query.per_page <= 0 && (!args.keys_only || args.separator.is_empty());
+    let index = prefix_index(state, &query.prefix, if returns_all { usize::MAX } else { INDEXED_KEYS_MAX });
+    let keys = || vec![WatchKey::kv_under(&query.prefix), WatchKey::all_kv()];
+    blocking(request, ctx, query, index, keys, |meta| {
+        let mut reply = KvReadResponse { meta, ..KvReadResponse::default() };
+        if sees_any {
+            fill(&mut reply, &args, &rights, state, ctx)?;
+        }
+        Ok(body(&reply))
+    })
+}
+
+/// Returns the index of a prefix: that of its newest key or of the table's last deletion. If it has more than `most`
+/// keys, returns the index of the table.
+fn prefix_index(state: &State, prefix: &str, most: usize) -> Index {
+    if prefix.is_empty() {
+        return state.kv_index();
+    }
+    let mut rows = state.kv_under(prefix, "");
+    let newest = rows.by_ref().take(most).map(|row| Index(row.modify_index)).max().unwrap_or_default();
+    if rows.next().is_some() { state.kv_index() } else { newest.max(state.kv_deleted_index()) }
+}
+
+/// Adds the entries or names that the caller may see to the reply, up to the end of the page.
+fn fill(
+    reply: &mut KvReadResponse,
+    args: &KvListRequest,
+    rights: &Rights<'_>,
+    state: &State,
+    ctx: &Ctx,
+) -> Result<(), HandlerError> {
+    let prefix = args.query.prefix.as_str();
+    let capability = if args.keys_only { VarCapability::List } else { VarCapability::Read };
+    let per_page = usize::try_from(args.query.per_page).unwrap_or(0);
+    let (mut rows, mut bytes) = (state.kv_under(prefix, &args.query.next_token), 0);
+    while let Some(row) = rows.find(|row| rights.allow(&row.key, capability)) {
+        if per_page > 0 && (reply.entries.len() + reply.keys.len() >= per_page || bytes >= PAGE_BYTES) {
+            reply.meta.next_token = row.key.to_string();
+            break;
+        }
+        bytes += row.key.len();
+        if !args.keys_only {
+            let value = open(row, ctx)?;
+            bytes += ENTRY_BYTES + value.len();
+            reply.entries.push(row.entry(value));
+        } else if let Some(folder) = folder_of(&row.key, prefix, &args.separator) {
+            reply.keys.push(folder.into());
+            let Some(next) = first_after_all_under(folder) else { break };
+            rows = state.kv_under(prefix, &next);
+        } else {
+            reply.keys.push(Arc::clone(&row.key));
+        }
+        if bytes > LIST_BYTES_MAX {
+            let text = format_args!("the list is too large, the limit is {LIST_BYTES_MAX} bytes: use a longer prefix");
+            return Err(coded(400, text));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a key up to and including the first separator behind the prefix, if it has one.
+fn folder_of<'a>(key: &'a str, prefix: &str, separator: &str) -> Option<&'a str> {
+    let at = key.get(prefix.len()..).filter(|_| !separator.is_empty())?.find(separator)?;
+    key.get(..prefix.len() + at + separator.len())
+}
+
+/// Returns the least text that sorts after all texts with this prefix, or `None` if there is none.
+fn first_after_all_under(prefix: &str) -> Option<String> {
+    let mut text = prefix.to_owned();
+    // UTF-8 sorts like the code points, and a range of characters skips the surrogates.
+    while let Some(last) = text.pop() {
+        if let Some(next) = (last..=char::MAX).nth(1) {
+            text.push(next);
+            return Some(text);
+        }
+    }
+    None
+}

@@ -1,0 +1,167 @@
+//! Handlers that create, renew, destroy and show Consul sessions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::api::answer::{HandlerResult, arguments, blocking, body, coded, nanos, query_meta};
+use crate::api::auth::secrets::secret_uuid;
+use crate::api::outcome::{Finish, Outcome};
+use crate::api::session::address_of;
+use crate::api::{Ctx, Request};
+use crate::base::id::Index;
+use crate::base::time::parse_duration;
+use crate::state::State;
+use crate::state::acl::rules::VarCapability;
+use crate::state::kv::{KvSession, session_not_found};
+use crate::state::watch::WatchKey;
+use crate::wire::body::kv::{
+    KvSessionCreateRequest, KvSessionCreateResponse, KvSessionReadRequest, KvSessionRequest, KvSessionStub,
+    KvSessionsResponse,
+};
+use crate::wire::body::query::{GenericRequest, GenericResponse, QueryOptions, WriteMeta};
+use crate::wire::entry::Command;
+use crate::wire::entry::kv::KvSessionSpec;
+use crate::wire::json::go_duration_text;
+
+use super::Rights;
+
+/// The shortest TTL, unless `locks.min_ttl` is shorter.
+pub(in crate::api) const MIN_TTL: Duration = Duration::from_secs(10);
+/// The longest TTL.
+const MAX_TTL: Duration = Duration::from_secs(24 * 60 * 60);
+/// A session lasts this many TTLs after its last renewal, as in Consul 1.7.3. Patroni relies on it and sends half of
+/// its own `ttl`: with a shorter life, a primary that is cut off and its successor would both take writes.
+const TTLS_PER_LIFETIME: u32 = 2;
+/// Maximum length of a session's name and of its node's, in bytes.
+const MAX_NAME_BYTES: usize = 512;
+/// Maximum length of a session ID and of the text of a TTL, in bytes.
+const MAX_WORD_BYTES: usize = 64;
+
+/// Validates a session ID from a request. Any short text passes, as the name of a session that does not exist.
+pub(super) fn check_id(id: &str) -> Result<(), String> {
+    match id.len() {
+        0 => Err("Missing session".to_owned()),
+        1..=MAX_WORD_BYTES => Ok(()),
+        bytes => Err(format!("the session ID has {bytes} bytes, and is no UUID")),
+    }
+}
+
+/// Holdfast.KVSessionCreate. Requires the permission to write some key.
+pub(in crate::api) fn create(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: KvSessionCreateRequest = arguments(request)?;
+    let Rights { access, namespace } = Rights::of(&args.write.auth_token, request, state, ctx)?;
+    access.require(access.acl.allows_some_variable(namespace, VarCapability::Write))?;
+    if args.name.len().max(args.node.len()) > MAX_NAME_BYTES {
+        return Err(coded(400, format_args!("Name and Node are limited to {MAX_NAME_BYTES} bytes")));
+    }
+    let deletes = match args.behavior.as_str() {
+        "" | "release" => false,
+        "delete" => true,
+        _ => return Err(coded(400, "Behavior must be \"release\" or \"delete\"")),
+    };
+    if args.lock_delay < 0 {
+        return Err(coded(400, "LockDelay must not be negative"));
+    }
+    if args.ttl.is_empty() {
+        return Err(coded(400, "a session needs a TTL, because holdfast has no health checks that could end it"));
+    }
+    let ttl = parse_duration(&args.ttl).ok().filter(|_| args.ttl.len() <= MAX_WORD_BYTES);
+    let ttl = ttl.ok_or_else(|| coded(400, "TTL is not a duration: write a number and its unit, as in 15s"))?;
+    let least = MIN_TTL.min(ctx.server.locks_min_ttl);
+    if !(least..=MAX_TTL).contains(&ttl) {
+        // Patroni recognizes the start of this text, with status 500.
+        let [least, most] = [least, MAX_TTL].map(|bound| go_duration_text(nanos(bound)));
+        return Err(format!("Invalid Session TTL '{}', must be between [{least}={most}]", nanos(ttl)).into());
+    }
+    let id: Arc<str> = secret_uuid(ctx, 0).into();
+    let spec = KvSessionSpec {
+        id: Arc::clone(&id),
+        name: args.name,
+        node: args.node,
+        ttl_text: args.ttl,
+        lifetime: nanos(ttl * TTLS_PER_LIFETIME),
+        lock_delay: args.lock_delay,
+        deletes,
+        owner: if ctx.server.acl_enabled { access.accessor() } else { address_of(request) }.into(),
+    };
+    Ok(Outcome::Propose { command: Command::KvSessionCreate(spec), finish: Finish::KvSessionCreated(id) })
+}
+
+/// The reply of Holdfast.KVSessionCreate.
+pub(in crate::api) fn finish_create(id: &Arc<str>, index: Index) -> HandlerResult {
+    Ok(body(&KvSessionCreateResponse { id: Arc::clone(id), meta: WriteMeta { index: index.0 } }))
+}
+
+/// Holdfast.KVSessionRenew.
+pub(in crate::api) fn renew(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: KvSessionRequest = arguments(request)?;
+    let rights = Rights::of(&args.write.auth_token, request, state, ctx)?;
+    check_id(&args.id).map_err(|text| coded(400, text))?;
+    let session = state.kv_session(&args.id).ok_or_else(|| session_not_found(&args.id))?;
+    rights.access.require(rights.may_use(session, state))?;
+    let finish = Finish::KvSessionRenewed(Arc::clone(&session.spec.id));
+    Ok(Outcome::Propose { command: Command::KvSessionRenew { id: args.id }, finish })
+}
+
+/// The reply of Holdfast.KVSessionRenew. A session that was destroyed since is reported as if that had happened first.
+pub(in crate::api) fn finish_renew(id: &str, index: Index, state: &State, ctx: &Ctx) -> HandlerResult {
+    let session = state.kv_session(id).ok_or_else(|| session_not_found(id))?;
+    Ok(body(&KvSessionsResponse { sessions: vec![stub(session, state)], meta: query_meta(ctx, index.0) }))
+}
+
+/// Holdfast.KVSessionDestroy. Succeeds also if the session is gone.
+pub(in crate::api) fn destroy(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: KvSessionRequest = arguments(request)?;
+    let rights = Rights::of(&args.write.auth_token, request, state, ctx)?;
+    check_id(&args.id).map_err(|text| coded(400, text))?;
+    let Some(session) = state.kv_session(&args.id) else {
+        return Ok(body(&GenericResponse { meta: WriteMeta { index: state.api_index().0 } }));
+    };
+    rights.access.require(rights.may_use(session, state))?;
+    Ok(Outcome::Propose { command: Command::KvSessionDestroy { id: args.id }, finish: Finish::WriteMeta })
+}
+
+/// Holdfast.KVSessionRead.
+pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: KvSessionReadRequest = arguments(request)?;
+    show(state.kv_session(&args.id).into_iter(), &args.query, request, state, ctx)
+}
+
+/// Holdfast.KVSessionList.
+pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
+    let args: GenericRequest = arguments(request)?;
+    show(state.kv_sessions(), &args.query, request, state, ctx)
+}
+
+/// Answers with those of the sessions that the caller may use, or with all for `operator:read`.
+fn show<'a>(
+    sessions: impl Iterator<Item = &'a Arc<KvSession>>,
+    query: &QueryOptions,
+    request: &Request<'_>,
+    state: &State,
+    ctx: &Ctx,
+) -> HandlerResult {
+    let rights = Rights::of(&query.auth_token, request, state, ctx)?;
+    let keys = || vec![WatchKey::kv_sessions()];
+    blocking(request, ctx, query, state.kv_sessions_index(), keys, |meta| {
+        let sees_all = rights.access.acl.operator_read();
+        let visible = sessions.filter(|session| sees_all || rights.may_use(session, state));
+        Ok(body(&KvSessionsResponse { sessions: visible.map(|session| stub(session, state)).collect(), meta }))
+    })
+}
+
+fn stub(session: &KvSession, state: &State) -> KvSessionStub {
+    let spec = &session.spec;
+    KvSessionStub {
+        id: Arc::clone(&spec.id),
+        name: spec.name.clone(),
+        node: spec.node.clone(),
+        ttl: spec.ttl_text.clone(),
+        lock_delay: spec.lock_delay,
+        behavior: if spec.deletes { "delete" } else { "release" }.to_owned(),
+        owner: Arc::clone(&spec.owner),
+        deadline: state.date_of(session.deadline),
+        held_keys: state.kv_held_count(Some(&spec.id)) as u64,
+        create_index: session.create_index,
+    }
+}

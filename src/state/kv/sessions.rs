@@ -1,0 +1,152 @@
+//! Creates, renews and ends Consul sessions, and keeps the lock delays that their ends start.
+//!
+//! A session exists, and can be renewed, until an entry ends it. Its deadline only says from when the leader may.
+
+use std::sync::Arc;
+
+use crate::base::id::Index;
+use crate::state::table::EntryPosition;
+use crate::state::watch::WatchKey;
+use crate::state::{Applied, ApplyResult};
+use crate::wire::entry::kv::KvSessionSpec;
+
+use super::{Kv, KvRow, KvSession, record_change};
+
+/// Maximum number of sessions.
+const MAX_SESSIONS: usize = 65_536;
+/// Maximum number of sessions per owner: a token or, without ACLs, an address.
+const MAX_SESSIONS_OF_ONE: usize = MAX_SESSIONS / 4;
+/// Longest lock delay that takes effect, in nanoseconds.
+const MAX_LOCK_DELAY: i64 = 60_000_000_000;
+/// Maximum number of past lock delays that one entry removes.
+const DELAYS_AN_ENTRY: usize = 4_096;
+
+/// Returns the error for the renewal of a session that has ended.
+pub(crate) fn session_not_found(id: &str) -> String {
+    format!("RPC Error:: 404,Session id '{id}' not found")
+}
+
+fn refused(why: String) -> Applied {
+    Applied { result: ApplyResult::Refused(why), ..Applied::default() }
+}
+
+impl Kv {
+    /// Applies `KvSessionCreate`. A known ID changes nothing.
+    pub(in crate::state) fn create_session(&mut self, at: EntryPosition, spec: &KvSessionSpec) -> Applied {
+        if self.sessions.row(&spec.id).is_some() {
+            return Applied::default();
+        }
+        if self.by_owner.get(&spec.owner).is_some_and(|count| *count >= MAX_SESSIONS_OF_ONE) {
+            let owner = &spec.owner;
+            return refused(format!("RPC Error:: 429,{owner} has {MAX_SESSIONS_OF_ONE} sessions, which is the limit"));
+        }
+        if self.sessions.len() >= MAX_SESSIONS {
+            return refused(format!("RPC Error:: 429,there are {MAX_SESSIONS} sessions, which is the limit"));
+        }
+        if self.history.is_empty() {
+            self.history = Arc::clone(&spec.id);
+        }
+        self.known.insert(Arc::clone(&self.history), at.index.0);
+        let session = KvSession {
+            spec: spec.clone(),
+            create_index: at.index.0,
+            deadline: at.time_unix_nanos.saturating_add(spec.lifetime),
+            graced: false,
+            history: Arc::clone(&self.history),
+        };
+        self.add_session(at.index, session);
+        Applied { touched: [WatchKey::kv_sessions()].into(), ..Applied::default() }
+    }
+
+    /// Adds a session that does not exist yet.
+    pub(super) fn add_session(&mut self, index: Index, session: KvSession) {
+        let id = Arc::clone(&session.spec.id);
+        *self.by_owner.entry(Arc::clone(&session.spec.owner)).or_default() += 1;
+        self.deadlines.put(Arc::clone(&id), session.deadline);
+        self.sessions.put(index, id, Arc::new(session));
+    }
+
+    /// Applies `KvSessionRenew`. No index changes, and a grace period is never cut short.
+    pub(in crate::state) fn renew_session(&mut self, at: EntryPosition, id: &str) -> Applied {
+        let Some(session) = self.sessions.row(id) else { return refused(session_not_found(id)) };
+        let deadline = at.time_unix_nanos.saturating_add(session.spec.lifetime).max(session.deadline);
+        self.set_deadline(id, deadline, false);
+        Applied::default()
+    }
+
+    pub(super) fn set_deadline(&mut self, id: &str, deadline: i64, graced: bool) {
+        if let Some(session) = self.sessions.row_mut(id).map(Arc::make_mut) {
+            (session.deadline, session.graced) = (deadline, graced);
+            self.deadlines.put(Arc::clone(&session.spec.id), deadline);
+        }
+    }
+
+    /// Gives every session at least `grace` nanoseconds to find the new leader, once between renewals like a lock.
+    pub(in crate::state) fn grace(&mut self, at: EntryPosition, grace: i64) {
+        let least = at.time_unix_nanos.saturating_add(grace);
+        for id in self.deadlines.due(least.saturating_sub(1)).cloned().collect::<Vec<_>>() {
+            if self.sessions.row(&id).is_some_and(|session| !session.graced) {
+                self.set_deadline(&id, least, true);
+            }
+        }
+    }
+
+    /// Applies `KvSessionDestroy`.
+    pub(in crate::state) fn destroy_session(&mut self, at: EntryPosition, id: &str) -> Applied {
+        let mut applied = Applied::default();
+        self.end_session(at, id, &mut applied);
+        applied
+    }
+
+    /// Applies `KvSessionsExpire`: ends those of the sessions that are due, and removes past lock delays.
+    pub(in crate::state) fn expire(&mut self, at: EntryPosition, ids: &[Arc<str>]) -> Applied {
+        let mut applied = Applied::default();
+        for id in ids {
+            if self.sessions.row(id).is_some_and(|session| session.deadline <= at.time_unix_nanos) {
+                self.end_session(at, id, &mut applied);
+            }
+        }
+        for key in self.delays.due(at.time_unix_nanos).take(DELAYS_AN_ENTRY).cloned().collect::<Vec<_>>() {
+            self.delays.remove(&key);
+        }
+        applied
+    }
+
+    fn end_session(&mut self, at: EntryPosition, id: &str, applied: &mut Applied) {
+        let Some(session) = self.remove_session(at.index, id) else { return };
+        let delay = session.spec.lock_delay.min(MAX_LOCK_DELAY);
+        for key in self.free_keys(at.index, &session.spec) {
+            record_change(&key, applied);
+            if delay > 0 {
+                self.delays.put(key, at.time_unix_nanos.saturating_add(delay));
+            }
+        }
+        if applied.touched.keys.is_empty() {
+            applied.touched.keys.push(WatchKey::kv_sessions());
+        }
+    }
+
+    /// Removes a session. The caller must free its keys.
+    pub(super) fn remove_session(&mut self, index: Index, id: &str) -> Option<Arc<KvSession>> {
+        let session = self.sessions.remove(index, id)?;
+        self.deadlines.remove(id);
+        match self.by_owner.get_mut(&session.spec.owner) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.by_owner.remove(&session.spec.owner)),
+        }
+        Some(session)
+    }
+
+    /// Releases or deletes the keys that a session holds, as its behavior says. Returns their names.
+    pub(super) fn free_keys(&mut self, index: Index, spec: &KvSessionSpec) -> Vec<Arc<str>> {
+        let keys: Vec<Arc<str>> = self.held_by(&spec.id).cloned().collect();
+        for key in &keys {
+            if spec.deletes {
+                self.remove(index, key);
+            } else if let Some(old) = self.keys.row(key).cloned() {
+                self.store(index, Some(&old), KvRow { session: None, modify_index: index.0, ..KvRow::clone(&old) });
+            }
+        }
+        keys
+    }
+}

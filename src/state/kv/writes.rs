@@ -1,0 +1,168 @@
+//! Applies operations to keys, alone or as a transaction.
+
+use std::sync::Arc;
+
+use crate::state::table::EntryPosition;
+use crate::state::watch::WatchKey;
+use crate::state::{Applied, ApplyResult};
+use crate::wire::body::kv::{KvTxnError, KvTxnOutcome};
+use crate::wire::entry::kv::{KvOp, KvVerb, ReencryptedKey};
+
+use super::{Kv, KvRow, record_change};
+
+/// Maximum number of keys that one session holds. It bounds the work at a session's end.
+pub(super) const MAX_HELD_KEYS: usize = 1_024;
+/// Number of keys from which the deletion of a prefix wakes all readers of keys instead of naming each key.
+const NAMED_DELETIONS_MAX: usize = 256;
+
+/// The reason why an operation was not applied.
+enum Failure {
+    /// The operation's condition does not hold. Outside a transaction, the answer is `false`.
+    Condition(String),
+    /// The operation is an error also outside a transaction.
+    Error(String),
+}
+
+/// Returns the failure of a condition, with a text that names the key.
+fn unmet(action: &str, key: &str, why: &str) -> Failure {
+    Failure::Condition(format!("failed to {action} key {key:?}, {why}"))
+}
+
+impl Kv {
+    /// Applies `KvApply`.
+    pub(in crate::state) fn apply_one(&mut self, at: EntryPosition, op: &KvOp) -> Applied {
+        let mut applied = Applied::default();
+        applied.result = match self.operate(at, op, &mut applied) {
+            Ok(()) => ApplyResult::Done,
+            Err(Failure::Condition(_)) => ApplyResult::NoMatch,
+            Err(Failure::Error(text)) => ApplyResult::Refused(text),
+        };
+        applied
+    }
+
+    /// Applies `KvTxn`: all operations or none.
+    pub(in crate::state) fn apply_all(&mut self, at: EntryPosition, ops: &[KvOp]) -> Applied {
+        let (mut changed, mut applied, mut results) = (self.clone(), Applied::default(), Vec::new());
+        for (op_index, op) in (0..).zip(ops) {
+            if let Err(Failure::Condition(what) | Failure::Error(what)) = changed.operate(at, op, &mut applied) {
+                let outcome = KvTxnOutcome { results: Vec::new(), error: Some(KvTxnError { op_index, what }) };
+                return Applied { result: ApplyResult::KvTxn(Arc::new(outcome)), ..Applied::default() };
+            }
+            if !op.verb.deletes() {
+                results.extend(changed.keys.row(&op.key).map(|row| row.entry(Vec::new())));
+            }
+        }
+        *self = changed;
+        Applied { result: ApplyResult::KvTxn(Arc::new(KvTxnOutcome { results, error: None })), ..applied }
+    }
+
+    /// Applies one operation. Changes nothing if it fails.
+    fn operate(&mut self, at: EntryPosition, op: &KvOp, applied: &mut Applied) -> Result<(), Failure> {
+        let old = self.keys.row(&op.key).cloned();
+        let (index, holder) = old.as_ref().map_or((0, None), |row| (row.modify_index, row.session.clone()));
+        let is_holder = holder.as_deref() == Some(op.session.as_str());
+        let holder = match op.verb {
+            KvVerb::Cas if index != op.index => return Err(unmet("set", &op.key, "index is stale")),
+            KvVerb::Set | KvVerb::Cas => holder,
+            KvVerb::Lock if is_holder => holder,
+            KvVerb::Lock => Some(self.new_holder(at, op, holder.is_some())?),
+            KvVerb::Unlock if is_holder => None,
+            KvVerb::Unlock => return Err(unmet("unlock", &op.key, "lock isn't held, or is held by another session")),
+            KvVerb::DeleteCas if old.is_some() && index != op.index => {
+                return Err(unmet("delete", &op.key, "index is stale"));
+            }
+            KvVerb::Delete | KvVerb::DeleteCas => {
+                if self.remove(at.index, &op.key).is_some() {
+                    record_change(&op.key, applied);
+                }
+                return Ok(());
+            }
+            KvVerb::DeleteTree => return self.delete_tree(at, op, applied),
+            KvVerb::CheckSession | KvVerb::CheckIndex if old.is_none() => {
+                return Err(unmet("check", &op.key, "it doesn't exist"));
+            }
+            KvVerb::CheckSession if !is_holder => return Err(unmet("check", &op.key, "the session does not hold it")),
+            KvVerb::CheckIndex if index != op.index => return Err(unmet("check", &op.key, "index is stale")),
+            KvVerb::CheckNotExists if old.is_some() => return Err(unmet("check", &op.key, "it exists")),
+            KvVerb::CheckSession | KvVerb::CheckIndex | KvVerb::CheckNotExists => return Ok(()),
+        };
+        self.write(at, op, old.as_deref(), holder, applied);
+        Ok(())
+    }
+
+    /// Returns the ID of the session that `op` names, if it may become the key's holder.
+    fn new_holder(&self, at: EntryPosition, op: &KvOp, is_held: bool) -> Result<Arc<str>, Failure> {
+        // Patroni recognizes the start of this text.
+        let id = self.sessions.key(&op.session);
+        let id = id.ok_or_else(|| Failure::Error(format!("invalid session {:?}", op.session)))?;
+        if is_held {
+            return Err(unmet("lock", &op.key, "lock is already held"));
+        }
+        if self.delays.due_of(&op.key).is_some_and(|until| at.time_unix_nanos < until) {
+            return Err(unmet("lock", &op.key, "its lock delay has not passed"));
+        }
+        if self.held_count_of(id) >= MAX_HELD_KEYS {
+            let text = format!("RPC Error:: 400,session {id} holds {MAX_HELD_KEYS} keys, which is the limit");
+            return Err(Failure::Error(text));
+        }
+        Ok(Arc::clone(id))
+    }
+
+    /// Stores the value and the flags of `op` with this holder, unless the key is like that already.
+    fn write(
+        &mut self,
+        at: EntryPosition,
+        op: &KvOp,
+        old: Option<&KvRow>,
+        session: Option<Arc<str>>,
+        applied: &mut Applied,
+    ) {
+        let has_value = |old: &KvRow| old.sealed == op.sealed || old.modify_index == op.same_at;
+        if old.is_some_and(|old| old.flags == op.flags && old.session == session && has_value(old)) {
+            return;
+        }
+        let is_new_holder = session.is_some() && old.is_none_or(|old| old.session != session);
+        let row = KvRow {
+            key: Arc::clone(old.map_or(&op.key, |old| &old.key)),
+            sealed: op.sealed.clone(),
+            flags: op.flags,
+            lock_index: old.map_or(0, |old| old.lock_index) + u64::from(is_new_holder),
+            session,
+            create_index: old.map_or(at.index.0, |old| old.create_index),
+            modify_index: at.index.0,
+        };
+        self.store(at.index, old, row);
+        record_change(&op.key, applied);
+    }
+
+    fn delete_tree(&mut self, at: EntryPosition, op: &KvOp, applied: &mut Applied) -> Result<(), Failure> {
+        let rows: Vec<Arc<KvRow>> = self.under(&op.key, "").cloned().collect();
+        // The handler has checked the keys that earlier operations of this entry create.
+        let is_unchecked = |row: &Arc<KvRow>| op.index < row.create_index && row.create_index < at.index.0;
+        if op.index > 0 && rows.iter().any(is_unchecked) {
+            let text = format!("a key under {:?} was created during the check of permissions: try again", op.key);
+            return Err(Failure::Error(text));
+        }
+        for row in &rows {
+            self.remove(at.index, &row.key);
+        }
+        if rows.len() > NAMED_DELETIONS_MAX {
+            applied.touched.keys.push(WatchKey::all_kv());
+        } else {
+            rows.iter().for_each(|row| record_change(&row.key, applied));
+        }
+        Ok(())
+    }
+
+    /// Applies `KvReseal`, skipping any key that has been written since. Clients see no change.
+    pub(in crate::state) fn reencrypt(&mut self, items: &[ReencryptedKey]) -> Applied {
+        for item in items {
+            let old = self.keys.row(&item.key).filter(|row| row.modify_index == item.modify_index).cloned();
+            if let Some(old) = old {
+                let row = KvRow { sealed: Some(item.sealed.clone()), ..KvRow::clone(&old) };
+                self.store(self.keys.index(), Some(&old), row);
+            }
+        }
+        Applied::default()
+    }
+}

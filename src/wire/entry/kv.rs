@@ -1,0 +1,138 @@
+//! Log representation of writes to Consul's keys and sessions. Field names are short because every entry carries them.
+
+use std::sync::Arc;
+
+use crate::wire::entry::var::EncryptedItems;
+use crate::wire::msgpack::{Decoder, Encoder, Msg, Result};
+use crate::wire_structs;
+
+/// Kind of an operation on a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KvVerb {
+    /// Writes the value and the flags.
+    #[default]
+    Set,
+    /// Writes if the key's ModifyIndex is [`KvOp::index`], where 0 means that the key is missing.
+    Cas,
+    /// Writes and takes the key for a session, unless another holds it or a lock delay runs.
+    Lock,
+    /// Writes and frees the key, if the session holds it.
+    Unlock,
+    /// Deletes the key.
+    Delete,
+    /// Deletes the key if its ModifyIndex is [`KvOp::index`]. Succeeds if it is missing.
+    DeleteCas,
+    /// Deletes all keys under a prefix.
+    DeleteTree,
+    /// Fails unless the session holds the key.
+    CheckSession,
+    /// Fails unless the key's ModifyIndex is [`KvOp::index`].
+    CheckIndex,
+    /// Fails if the key exists.
+    CheckNotExists,
+}
+
+impl KvVerb {
+    /// All verbs with their names in Consul's transactions. A verb's position here is its encoding in the log.
+    const ALL: [(KvVerb, &'static str); 10] = [
+        (KvVerb::Set, "set"),
+        (KvVerb::Cas, "cas"),
+        (KvVerb::Lock, "lock"),
+        (KvVerb::Unlock, "unlock"),
+        (KvVerb::Delete, "delete"),
+        (KvVerb::DeleteCas, "delete-cas"),
+        (KvVerb::DeleteTree, "delete-tree"),
+        (KvVerb::CheckSession, "check-session"),
+        (KvVerb::CheckIndex, "check-index"),
+        (KvVerb::CheckNotExists, "check-not-exists"),
+    ];
+
+    /// Returns the verb with this name.
+    pub fn from_word(word: &str) -> Option<KvVerb> {
+        KvVerb::ALL.iter().find(|(_, name)| *name == word).map(|(verb, _)| *verb)
+    }
+
+    /// Returns the verb's name.
+    pub fn as_word(self) -> &'static str {
+        KvVerb::ALL.iter().find(|(verb, _)| *verb == self).map_or("", |(_, name)| name)
+    }
+
+    /// Whether the verb stores a value.
+    pub fn writes(self) -> bool {
+        matches!(self, KvVerb::Set | KvVerb::Cas | KvVerb::Lock | KvVerb::Unlock)
+    }
+
+    /// Whether the verb removes keys.
+    pub fn deletes(self) -> bool {
+        matches!(self, KvVerb::Delete | KvVerb::DeleteCas | KvVerb::DeleteTree)
+    }
+
+    /// Whether the verb names a session.
+    pub fn takes_session(self) -> bool {
+        matches!(self, KvVerb::Lock | KvVerb::Unlock | KvVerb::CheckSession)
+    }
+}
+
+impl Msg for KvVerb {
+    fn encode(&self, e: &mut Encoder) {
+        e.u64(KvVerb::ALL.iter().position(|(verb, _)| verb == self).unwrap_or(0) as u64);
+    }
+
+    fn decode(d: &mut Decoder<'_>) -> Result<Self> {
+        let unknown = d.error("unknown kind of operation on a key");
+        let place = usize::try_from(d.u64()?).map_err(|_| unknown.clone())?;
+        KvVerb::ALL.get(place).map(|(verb, _)| *verb).ok_or(unknown)
+    }
+}
+
+wire_structs! {
+    /// One operation on one key, or on a prefix.
+    pub struct KvOp {
+        /// Kind of the operation.
+        verb: KvVerb = "o",
+        /// The key, or the prefix of [`KvVerb::DeleteTree`].
+        key: Arc<str> = "k",
+        /// The encrypted value; `None` for an empty one. Equal values under one keyring key have equal bytes.
+        sealed: Option<EncryptedItems> = "v",
+        /// The client's flags.
+        flags: u64 = "f",
+        /// The ModifyIndex that the verb demands. For [`KvVerb::DeleteTree`], if above 0: the index at which the
+        /// caller's permissions were checked. The deletion fails if a key under the prefix was created later.
+        index: u64 = "i",
+        /// ID of the session that the verb names.
+        session: String = "s",
+        /// If above 0: a ModifyIndex at which the key has this very value, perhaps under another keyring key.
+        same_at: u64 = "a",
+    }
+
+    /// The unchanging part of a session.
+    pub struct KvSessionSpec {
+        /// A UUID.
+        id: Arc<str> = "i",
+        /// The client's name for the session.
+        name: String = "n",
+        /// The node that the client named, or the server or relay that it called.
+        node: String = "o",
+        /// The TTL as the client wrote it.
+        ttl_text: String = "x",
+        /// Nanoseconds for which the session lasts after a renewal: twice its TTL.
+        lifetime: i64 = "t",
+        /// Nanoseconds after the session's end for which nobody can acquire its keys, as requested.
+        lock_delay: i64 = "d",
+        /// Whether the session's end deletes the keys that it holds, instead of freeing them.
+        deletes: bool = "b",
+        /// The accessor of the token that created the session or, without ACLs, the caller's address.
+        owner: Arc<str> = "w",
+    }
+
+    /// A key's value, re-encrypted under a new keyring key. Nothing else about the key changes.
+    pub struct ReencryptedKey {
+        /// The key.
+        key: Arc<str> = "k",
+        /// ModifyIndex at which the value was read. A key that has been written since is skipped.
+        modify_index: u64 = "m",
+        /// The value, encrypted under the new keyring key.
+        sealed: EncryptedItems = "v",
+    }
+}

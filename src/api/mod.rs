@@ -13,7 +13,7 @@ mod compat;
 pub(crate) mod cost;
 pub mod event;
 pub mod http;
-mod kv;
+pub(crate) mod kv;
 mod list;
 pub(crate) mod methods;
 mod namespace;

@@ -9,6 +9,7 @@ pub mod completion;
 mod debug;
 mod doctor;
 mod follow;
+mod kv;
 mod namespace;
 mod node;
 mod operator;
@@ -89,6 +90,7 @@ fn execute(cli: Cli, out: &mut dyn Write) -> Result<Exit, Failure> {
         Command::Ui { print } => ui::run(&context, out, print),
         Command::Node(command) => node::run(&context, out, &command),
         Command::Var(command) => var::run(&context, out, &command),
+        Command::Kv(command) => kv::run(&context, out, &command),
         Command::Acl(command) => acl::run(&context, out, &command),
         Command::Namespace(command) => namespace::run(&context, out, &command),
         Command::Events(args) => follow::events(&context, out, &args),

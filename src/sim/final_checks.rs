@@ -15,7 +15,7 @@ use super::world::World;
 const SETTLING: (u32, Duration) = (12, Duration::from_millis(500));
 
 /// Metrics that must be zero on an idle server.
-const OF_CLIENTS: [(Id, &str); 11] = [
+const OF_CLIENTS: [(Id, &str); 13] = [
     (Id::Calls, "calls"),
     (Id::Parked, "parked queries"),
     (Id::ParkedGroups, "groups of parked queries"),
@@ -27,6 +27,8 @@ const OF_CLIENTS: [(Id, &str); 11] = [
     (Id::HeartbeatActive, "timers of heartbeats"),
     (Id::LockWaiters, "calls that wait for a lock"),
     (Id::Locks, "locks that are held"),
+    (Id::KvSessions, "Consul sessions"),
+    (Id::KvHeld, "Consul keys that are held"),
 ];
 
 impl World {

@@ -8,6 +8,7 @@ use crate::base::time::Instant;
 use crate::state::node::NodeStatus;
 use crate::wire::body::session::SessionKey;
 
+use super::clients::kv::{KvReply, KvRequest};
 use super::clients::sessions::{SessionOp, Stamped};
 use super::clients::variables::{VarReply, VarRequest};
 use super::host::site::HostNumber;
@@ -117,6 +118,8 @@ pub enum Request {
     Stamped(Stamped),
     /// A request that opens, keeps alive or closes a session.
     Session(SessionOp),
+    /// A request about Consul's keys or sessions.
+    Kv(KvRequest),
     /// The server's own write after a node missed its heartbeat.
     Expire {
         /// The node to mark down.
@@ -145,7 +148,7 @@ impl Request {
             | Request::Var(_)
             | Request::Transfer { .. }
             | Request::Remove { .. } => None,
-            Request::Stamped(_) | Request::Session(_) => None,
+            Request::Stamped(_) | Request::Session(_) | Request::Kv(_) => None,
             Request::Register { node, .. }
             | Request::Status { node, .. }
             | Request::Emit { node, .. }
@@ -161,10 +164,11 @@ impl Request {
         }
     }
 
-    /// Returns whether the request may change nodes or variables.
+    /// Returns whether the request may change nodes, variables, or Consul's keys and sessions.
     pub fn writes(&self) -> bool {
         match self {
             Request::Var(asked) => asked.writes(),
+            Request::Kv(asked) => !matches!(asked, KvRequest::Read { .. }),
             Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => false,
             // They change who is a member, and nothing that anybody reads.
             Request::Transfer { .. } | Request::Remove { .. } | Request::Session(_) => false,
@@ -187,6 +191,7 @@ impl Request {
     pub fn wait(&self) -> Duration {
         match self {
             Request::Var(asked) => asked.wait(),
+            Request::Kv(asked) => asked.wait(),
             asked => asked.query().map_or(Duration::ZERO, |(_, nanos)| Duration::from_nanos(nanos / 16 * 17)),
         }
     }
@@ -229,6 +234,8 @@ pub enum Reply {
     Node(u64, Option<Seen>),
     /// A reply about variables or locks.
     Var(VarReply),
+    /// A reply about Consul's keys or sessions.
+    Kv(KvReply),
     /// An opened session: its ID and key. The key is empty if the reply has none.
     Session(u64, SessionKey),
     /// Nodes by number, and the index.

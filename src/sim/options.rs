@@ -58,6 +58,8 @@ pub struct Options {
     pub keepers: usize,
     /// Clients that write in sessions.
     pub sessions: usize,
+    /// Clients that use Consul's keys and sessions.
+    pub consul_clients: usize,
     /// Approximate one-way latency of a link.
     pub latency: Duration,
     /// The uplink of each host, by number. Hosts beyond the end of the list have no limit.
@@ -121,6 +123,7 @@ impl Options {
             keepers: pick(&mut rng, &[0, 1, 1]) as usize,
             sessions: pick(&mut rng, &[0, 0, 1]) as usize,
             uplinks: Vec::new(),
+            consul_clients: 0,
             drill: None,
             operations: false,
             restores: false,
@@ -191,6 +194,20 @@ impl Options {
             _ => Options::with_database(seed),
         };
         Options { restores: true, keepers: 2, lockers: 3, ..usual }
+    }
+
+    /// Derives the options of a world of any kind that also has clients of Consul's keys and sessions.
+    pub fn with_consul(seed: u64) -> Options {
+        let usual = match seed % 7 {
+            0 => Options::from_seed(seed),
+            1 => Options::cluster(seed).sometimes_on_slow_links(),
+            2 => Options::relayed(seed),
+            3 => Options::with_database(seed),
+            4 => Options::with_restores(seed),
+            5 => Options::with_operations(seed),
+            _ => Options::cluster(seed).on_small_disks(),
+        };
+        Options { consul_clients: 3, ..usual }
     }
 
     /// Derives the options of a cluster whose clients connect through a relay.

@@ -6,6 +6,7 @@ use crate::base::metric::Id;
 use crate::base::time::Instant;
 use crate::wire::entry::var::VarOpKind;
 
+use super::clients::kv::KvRequest;
 use super::clients::variables::VarRequest;
 use super::final_checks::sum;
 use super::history::{Operation, Outcome, Request};
@@ -51,6 +52,7 @@ impl World {
 fn is_upkeep(operation: &Operation) -> bool {
     match &operation.asked {
         Request::Var(VarRequest::Renew { .. }) | Request::Status { .. } | Request::Deregister { .. } => true,
+        Request::Kv(KvRequest::Renew(_) | KvRequest::Destroy(_)) => true,
         Request::Var(VarRequest::Apply(write)) => {
             matches!(write.kind, VarOpKind::LockRelease | VarOpKind::Delete | VarOpKind::DeleteCas)
         }

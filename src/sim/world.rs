@@ -12,6 +12,7 @@ use crate::wire::first_byte::FirstByte;
 use super::check;
 use super::clients::client::{Client, PATIENCE};
 use super::clients::keepers::{Follower, Keeper, Locker, lock_path};
+use super::clients::kv::KvRole;
 use super::clients::sessions::{ClientSession, SessionRole};
 use super::clients::workload::{Administrator, Role};
 use super::context::{Event, Nemesis, NetEvent, SimContext};
@@ -452,6 +453,9 @@ fn clients(ground: &mut SimContext) -> Vec<Client> {
         roles.extend((0..WRITERS).map(|_| Role::Once(SessionRole::Write { of, pending: None })));
         clients.push(Client::new(clients.len(), &MUX, roles));
         clients.push(Client::new(clients.len(), &ANY, vec![Role::Once(SessionRole::Echo)]));
+    }
+    for _ in 0..ground.options.consul_clients {
+        clients.push(Client::new(clients.len(), &MUX, KvRole::of_client(ground).map(Role::Kv).into()));
     }
     if ground.options.restores {
         clients.push(Client::new(clients.len(), &EVENTS, vec![Role::Restorer(false)]));

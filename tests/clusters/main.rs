@@ -11,6 +11,7 @@ mod rig;
 mod backup;
 mod certificates;
 mod clocks;
+mod consul;
 mod disk;
 mod failover;
 mod forwarding;

@@ -20,6 +20,7 @@ mod cli_holdfast;
 mod cli_lock;
 mod cli_typed;
 mod client_library;
+mod consul;
 mod data_dir_format;
 mod data_folder;
 mod first_byte;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use crate::rig::consul::{Consul, LISTEN};
 use crate::rig::postgres::Postgres;
 use crate::rig::{Daemon, Setup, Web, eventually};
 
@@ -19,7 +20,7 @@ struct Pair {
 impl Pair {
     fn start() -> Pair {
         let database = Postgres::start();
-        let first = Setup::new(&database.tables("")).start();
+        let first = Setup::new(&(database.tables("") + LISTEN)).start();
         let data = first.setup.data_dir();
         let shown = eventually("the secret is on disk", || {
             let ran = first.holdfast(&["operator", "secret", "show", data.to_str().unwrap()]);
@@ -28,7 +29,7 @@ impl Pair {
         let setup = Setup::new("");
         let secret = setup.folder().join("secret");
         std::fs::write(&secret, shown).unwrap();
-        let second = setup.config(&database.tables(&format!("secret_file = {secret:?}"))).start();
+        let second = setup.config(&(database.tables(&format!("secret_file = {secret:?}")) + LISTEN)).start();
         eventually("both are members", || {
             (database.sql("SELECT count(*) FROM holdfast.log WHERE kind = 1") == "2").then_some(())
         });
@@ -78,6 +79,24 @@ fn a_standby_takes_over_from_a_server_that_died() {
     reads(&again, "after");
     write(&again, "again");
     assert_eq!(again.log.count(LEADS), 0);
+    pair.check();
+}
+
+#[test]
+fn a_consul_session_and_its_key_outlive_the_server_that_held_the_lease() {
+    let mut pair = Pair::start();
+    let consul = Consul::of(&pair.servers[1]).ready();
+    let [id, rival] = [(); 2].map(|()| consul.session(r#"{"TTL":"60s","LockDelay":0}"#));
+    assert!(consul.put(&format!("leader?acquire={id}"), "db1"));
+    let held = consul.entry("leader");
+    pair.servers[0].child.kill().unwrap();
+    let status = eventually("a renewal", || Some(consul.renew(&id)).filter(|status| *status != 500));
+    assert_eq!((status, consul.entry("leader")), (200, held));
+    assert!(!consul.put(&format!("leader?acquire={rival}"), "db2"));
+    assert!(
+        consul.done("PUT", &format!("session/destroy/{id}"), "")
+            && consul.put(&format!("leader?acquire={rival}"), "db2")
+    );
     pair.check();
 }
 

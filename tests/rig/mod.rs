@@ -9,6 +9,7 @@
 #![allow(dead_code, unused_imports, missing_docs)]
 
 pub mod cli;
+pub mod consul;
 pub mod daemon;
 pub mod heard;
 pub mod http;

@@ -8,6 +8,7 @@
 mod rig;
 
 mod cluster;
+mod consul;
 mod failed_syncs;
 mod health;
 mod lease;

@@ -44,7 +44,7 @@ impl<'a> Rights<'a> {
 }
 
 /// Validates a key, or with `is_prefix` a prefix, which may be empty. The error has no status code.
-fn check_key(key: &str, is_prefix: bool) -> Result<(), String> {
+pub(crate) fn check_key(key: &str, is_prefix: bool) -> Result<(), String> {
     if key.is_empty() && !is_prefix {
         return Err("Missing key name".to_owned());
     }

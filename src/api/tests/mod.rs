@@ -6,6 +6,7 @@ mod callers;
 mod cluster;
 mod filters;
 mod identities;
+mod kv;
 mod locks;
 mod methods;
 mod namespaces;

@@ -12,6 +12,7 @@ use crate::base::time;
 
 mod acl;
 mod doctor;
+mod kv;
 mod operator;
 mod server;
 mod session;
@@ -24,6 +25,7 @@ pub use crate::bench::args::{
 
 pub use self::acl::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
 pub use self::doctor::DoctorArgs;
+pub use self::kv::KvCommand;
 pub use self::operator::{
     DebugArgs, KeyringCommand, OperatorCommand, RaftCommand, RelayCommand, SecretCommand, SnapshotCommand,
 };
@@ -145,6 +147,9 @@ pub enum Command {
     /// Read, write and lock variables
     #[command(subcommand)]
     Var(VarCommand),
+    /// Read, write, export and import Consul's keys
+    #[command(subcommand)]
+    Kv(KvCommand),
     /// Manage tokens, policies and roles
     #[command(subcommand)]
     Acl(AclCommand),

@@ -6,6 +6,7 @@ mod events;
 pub(super) mod fences;
 mod health;
 mod heartbeats;
+mod kv;
 mod linear;
 mod locks;
 mod model;
@@ -94,5 +95,6 @@ pub fn all(history: &History, truth: &Oracle, end: Instant) -> Vec<String> {
     locks::check(&case, &replay, &mut wrongs);
     stale::check(&case, &replay, &mut wrongs);
     sessions::check(&case, &replay, &mut wrongs);
+    kv::check(&case, &mut wrongs);
     wrongs
 }

@@ -124,7 +124,7 @@ impl Replay {
                     }
                 }
             }
-            Command::LocksGrace { grace } => {
+            Command::LocksGrace { grace } | Command::KvGrace { grace } => {
                 for lock in self.rows.iter_mut().filter_map(|row| row.lock.as_mut()) {
                     if !lock.graced && lock.deadline < time + grace {
                         (lock.deadline, lock.graced) = (time + grace, true);

@@ -2,6 +2,7 @@
 
 pub(crate) mod client;
 pub(crate) mod keepers;
+pub(crate) mod kv;
 pub(crate) mod requests;
 mod restorer;
 pub(crate) mod sessions;

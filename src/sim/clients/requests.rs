@@ -121,6 +121,7 @@ pub fn request(asked: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) 
         Request::Var(asked) => variables::request(asked),
         Request::Stamped(stamped) => sessions::stamped_request(stamped),
         Request::Session(asked) => sessions::request(asked),
+        Request::Kv(asked) => asked.encode(),
         Request::CallNode { node, nonce } => ("ClientStats.Stats", call_body(&id(node), *nonce)),
         // The server's own are not asked by anybody.
         Request::Expire { .. } | Request::DrainComplete { .. } | Request::Restore { .. } => ("", none()),
@@ -261,6 +262,7 @@ pub fn answer(asked: &Request, body: &[u8], fleet: &[FleetNode]) -> std::result:
         Request::Var(asked) => variables::answer(asked, body).map(Reply::Var),
         Request::Stamped(stamped) => variables::answer(&stamped.write, body).map(Reply::Var),
         Request::Session(asked) => sessions::answer(asked, body),
+        Request::Kv(asked) => asked.decode_reply(body).map(Reply::Kv),
         Request::CallNode { node, nonce } => {
             let (id, answered) = read_call_body(body).map_err(wrong)?;
             let right = fleet.get(*node).is_some_and(|node| node.id == id) && answered == *nonce;

@@ -7,6 +7,7 @@ use crate::base::rng::Rng;
 use crate::state::node::NodeStatus;
 
 use super::keepers::{Follower, Keeper, Locker};
+use super::kv::KvRole;
 use super::sessions::SessionRole;
 use crate::sim::context::SimContext;
 use crate::sim::history::{NodeNumber, Outcome, Reply, Request};
@@ -59,6 +60,8 @@ pub enum Role {
     Restorer(bool),
     /// Writes exactly once.
     Once(SessionRole),
+    /// Uses Consul's keys and sessions.
+    Kv(KvRole),
 }
 
 /// An operator of the cluster: asks any server, and again until a removal is done.
@@ -138,6 +141,7 @@ impl Role {
                 false => LaneAction::Sleep(ground.rng.jitter(Duration::from_secs(20))),
             },
             Role::Once(once) => once.next(ground),
+            Role::Kv(role) => role.next(ground),
             Role::Administrator(administrator) => match administrator.asks.front() {
                 Some(asked) => LaneAction::Ask(asked.clone()),
                 None => LaneAction::Sleep(ADMINISTRATOR_LOOKS),
@@ -196,6 +200,7 @@ impl Role {
                 if matches!(asked, Request::Transfer { .. }) { ADMINISTRATOR_LOOKS } else { Duration::from_secs(1) }
             }
             Role::Once(once) => once.learn(ground, asked, outcome),
+            Role::Kv(role) => role.learn(ground, asked, outcome),
             Role::Operator => ground.rng.jitter(Duration::from_millis(1500)),
             Role::Subscriber { .. } | Role::Noise | Role::Restorer(_) => ground.rng.jitter(Duration::from_secs(3)),
         }

@@ -168,7 +168,10 @@ impl Process {
     /// Checks that a server which has no space for renewals expires no lock and no session.
     pub(super) fn check_expiry(&self, ground: &mut SimContext, proposal: &Proposal) {
         let disk = DiskStatus { floor_bytes: ground.options.floor_bytes(), ..DiskStatus::default() };
-        let is_expiry = matches!(proposal.command, Command::LocksExpire { .. } | Command::SessionsExpire { .. });
+        let is_expiry = matches!(
+            proposal.command,
+            Command::LocksExpire { .. } | Command::SessionsExpire { .. } | Command::KvSessionsExpire { .. }
+        );
         if is_expiry && ground.site(self.site).space.reported_bytes < disk.critical_bytes() {
             ground.wrong(format!("server {} refuses renewals and proposes {:?}", self.site, proposal.command));
         }

@@ -167,6 +167,12 @@ pub enum Mutant {
     TakeForSuccess,
     /// The index continues from the end of the log after the database has lost entries.
     ReuseIndexes,
+    /// A write to a Consul key is acknowledged but not made.
+    KvLoseWrite,
+    /// A Consul key is given to a session although another holds it.
+    KvStealLock,
+    /// A Consul session ends after its TTL instead of twice that.
+    KvSingleTtl,
 }
 
 impl Mutant {

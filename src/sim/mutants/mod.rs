@@ -2,6 +2,7 @@
 
 pub(super) mod cluster;
 pub(crate) mod fault;
+mod kv;
 pub(super) mod relay;
 pub(super) mod sessions;
 pub(super) mod vars;

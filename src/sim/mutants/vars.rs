@@ -44,6 +44,7 @@ impl VarMutants {
                 *command = Command::RestoreEnd(end.clone());
             }
         }
+        super::kv::proposals(ground, state, proposals);
         let mut before = Vec::new();
         for proposal in proposals.iter_mut() {
             match &mut proposal.command {

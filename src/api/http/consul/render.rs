@@ -167,3 +167,29 @@ fn push_session(session: &KvSessionStub, out: &mut String) {
     let _ = write!(out, "\"LockDelay\":{delay},\"NodeChecks\":[],\"ServiceChecks\":null,");
     let _ = write!(out, "\"CreateIndex\":{index},\"ModifyIndex\":{index}}}");
 }
+
+#[cfg(test)]
+mod tests {
+    use super::error;
+
+    #[test]
+    fn every_temporary_failure_is_a_500_and_no_text_keeps_a_prefix() {
+        for (text, status, start) in [
+            ("No cluster leader", 500, "No cluster leader"),
+            ("rpc error: RPC Error:: 503,No cluster leader", 500, "No cluster leader"),
+            ("RPC Error:: 429,a has 16384 sessions", 500, "a has"),
+            ("server is overloaded", 500, "server is overloaded"),
+            ("session expired", 500, "session expired"),
+            ("rpc error: leadership lost while committing log", 500, "outcome unknown: "),
+            ("rpc error: EOF", 500, "outcome unknown: "),
+            ("outcome unknown: an earlier try may have been applied: Permission denied", 500, "outcome unknown: "),
+            ("rpc error: rpc: can't find method Holdfast.KVRead", 500, "all servers must run this version first"),
+            ("rpc error: rpc error: invalid session \"Permission denied\"", 500, "invalid session"),
+            ("rpc error: Permission denied", 403, "Permission denied"),
+            ("rpc error: RPC Error:: 404,Session id 'x' not found", 404, "Session id"),
+        ] {
+            let reply = error(text);
+            assert!(reply.status == status && reply.body.starts_with(start.as_bytes()), "{text}: {reply:?}");
+        }
+    }
+}

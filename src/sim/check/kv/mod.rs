@@ -1,0 +1,231 @@
+//! Checks Consul's keys and sessions: the calls are linearizable, a key has one holder at a time, and no session ends
+//! sooner than twice its TTL after its last renewal.
+//!
+//! The log gives the order of the writes, so linearizability needs no search. The other two checks use what a client
+//! can know: the times of its requests and replies, and the TTL that it asked for.
+
+mod model;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::base::time::Instant;
+use crate::sim::clients::kv::{KvReply, KvRequest, KvWrite, says_session_is_gone};
+use crate::sim::history::{Operation, Outcome, Reply, Request};
+use crate::sim::oracle::Step;
+use crate::wire::entry::Command;
+use crate::wire::entry::kv::{KvOp, KvVerb};
+
+use self::model::Model;
+use super::{Case, is_unsure};
+
+/// The model from one entry on.
+struct Version {
+    index: u64,
+    /// The time at which a server first had the entry applied.
+    applied: Instant,
+    model: Model,
+}
+
+/// A call of this workload.
+struct Call<'a> {
+    operation: &'a Operation,
+    asked: &'a KvRequest,
+    reply: Option<&'a KvReply>,
+}
+
+pub(super) fn check(case: &Case<'_>, wrongs: &mut Vec<String>) {
+    let of_kv = case.history.operations.iter().filter_map(|operation| {
+        let Request::Kv(asked) = &operation.asked else { return None };
+        let reply = if let Outcome::Done(Reply::Kv(reply)) = &operation.outcome { Some(reply) } else { None };
+        Some(Call { operation, asked, reply })
+    });
+    let mut calls: Vec<Call<'_>> = of_kv.collect();
+    if calls.is_empty() {
+        return;
+    }
+    calls.sort_by_key(|call| call.operation.returned);
+    let versions = replay(case, wrongs);
+    check_once(case, &calls, wrongs);
+    check_order(case, &calls, &versions, wrongs);
+    let promised = promised_lives(case, &calls);
+    check_holders(&calls, &promised, wrongs);
+    check_lives(&calls, &promised, &versions, wrongs);
+}
+
+/// Runs the log through the model, and compares the results with the state's.
+fn replay(case: &Case<'_>, wrongs: &mut Vec<String>) -> Vec<Version> {
+    let mut versions = vec![Version { index: 0, applied: Instant::ZERO, model: Model::default() }];
+    let mut model = Model::default();
+    for step in case.steps {
+        if model.apply(step).is_some_and(|applies| applies == step.result.is_refusal()) {
+            wrongs.push(format!("not linearizable: against the rules, {:?} gave {:?}", step.command, step.result));
+        }
+        if step.restored.as_ref().is_some_and(|(_, state)| !model.restore(state)) {
+            wrongs.push(format!("two holders: the restore at {} changed the sessions or their keys", step.index));
+        }
+        if versions.last().is_none_or(|last| last.model != model) {
+            let firsts = case.history.lives.iter().filter_map(|life| life.applied.range(step.index..).next());
+            let applied = firsts.map(|(_, at)| *at).min().unwrap_or(case.end);
+            versions.push(Version { index: step.index, applied, model: model.clone() });
+        }
+    }
+    versions
+}
+
+fn operations_of(step: &Step) -> &[KvOp] {
+    match &step.command {
+        Command::KvApply(op) => std::slice::from_ref(op),
+        Command::KvTxn { ops } => ops,
+        _ => &[],
+    }
+}
+
+/// Checks that no write with a nonce is applied twice, or at all if it was refused.
+fn check_once(case: &Case<'_>, calls: &[Call<'_>], wrongs: &mut Vec<String>) {
+    let mut applied = BTreeMap::new();
+    for step in case.steps.iter().filter(|step| !step.result.is_refusal()) {
+        let nonce = match &step.command {
+            Command::KvSessionCreate(spec) => spec.name.parse().ok(),
+            _ => operations_of(step).iter().map(|op| op.flags).find(|flags| *flags > 0),
+        };
+        if let Some(first) = nonce.and_then(|nonce: u64| applied.insert(nonce, step.index)) {
+            wrongs.push(format!("not linearizable: the write at {first} was applied again at {}", step.index));
+        }
+    }
+    for Call { operation, asked, .. } in calls {
+        let is_applied = match asked {
+            KvRequest::Create { nonce, .. } => applied.contains_key(nonce),
+            KvRequest::Write(ops) => ops.iter().any(|op| applied.contains_key(&op.flags)),
+            _ => false,
+        };
+        if is_applied && matches!(&operation.outcome, Outcome::Refused(text) if !is_unsure(text)) {
+            wrongs.push(format!("not linearizable: a refused write was applied: {operation:?}"));
+        }
+    }
+}
+
+/// Checks that each answered call takes effect at one index, which is not before that of any call that had returned
+/// when it began. `calls` are ordered by their return.
+fn check_order(case: &Case<'_>, calls: &[Call<'_>], versions: &[Version], wrongs: &mut Vec<String>) {
+    let steps: BTreeMap<u64, &Step> = case.steps.iter().map(|step| (step.index, step)).collect();
+    // The highest index that clients have seen, from each time on.
+    let mut floors = vec![(Instant::ZERO, 0)];
+    for call in calls {
+        let Operation { invoked, returned, outcome, .. } = call.operation;
+        let floor = floors[floors.partition_point(|(at, _)| at < invoked).saturating_sub(1)].1;
+        let first = versions.partition_point(|version| version.index <= floor).saturating_sub(1);
+        let mut possible = versions.iter().skip(first).take_while(|version| version.applied <= *returned);
+        let mut read = |fits: &dyn Fn(&Model) -> bool| possible.find(|one| fits(&one.model)).map(|one| one.index);
+        let placed = match (call.asked, call.reply, outcome) {
+            (KvRequest::Read { key, .. }, Some(KvReply::Keys { index, keys }), _) => {
+                let is_read = |name: &String| name == key || key.ends_with('/') && name.starts_with(key);
+                let seen = || keys.iter().map(|(name, row)| (name, row));
+                let has_index =
+                    seen().all(|(name, row)| row.modify_index == *index || name != key && row.modify_index < *index);
+                read(&|model| has_index && model.keys.iter().filter(|(name, _)| is_read(name)).eq(seen()))
+            }
+            (KvRequest::Destroy(id), Some(_), _) => read(&|model| !model.sessions.contains_key(id)),
+            (asked, Some(reply @ (KvReply::Created { index, .. } | KvReply::Written { index, .. })), _) => {
+                steps.get(index).filter(|step| *index > floor && is_entry_of(asked, reply, step)).map(|step| step.index)
+            }
+            (asked, _, Outcome::Refused(text)) if says_session_is_gone(text) => {
+                read(&|model| session_of(asked).is_some_and(|id| !model.sessions.contains_key(id)))
+            }
+            _ => continue,
+        };
+        match placed {
+            Some(index) if floors.last().is_some_and(|(_, highest)| index > *highest) => {
+                floors.push((*returned, index))
+            }
+            Some(_) => {}
+            None => wrongs.push(format!("not linearizable: nothing from index {floor} on fits {:?}", call.operation)),
+        }
+    }
+}
+
+/// Returns the session that a request needs.
+fn session_of(asked: &KvRequest) -> Option<&String> {
+    match asked {
+        KvRequest::Renew(id) => Some(id),
+        KvRequest::Write(ops) => ops.first().map(|op| &op.session),
+        _ => None,
+    }
+}
+
+/// Returns whether an entry is that of a write, and had the result that its reply reports.
+fn is_entry_of(asked: &KvRequest, reply: &KvReply, step: &Step) -> bool {
+    let applied = !matches!(reply, KvReply::Written { applied: false, .. });
+    let is_same = |(asked, op): (&KvWrite, &KvOp)| {
+        (asked.verb, asked.key, asked.flags, asked.index, &asked.session)
+            == (op.verb, &*op.key, op.flags, op.index, &op.session)
+    };
+    applied != step.result.is_refusal()
+        && match (asked, reply, &step.command) {
+            (KvRequest::Create { .. }, KvReply::Created { id, .. }, Command::KvSessionCreate(spec)) => **id == *spec.id,
+            (KvRequest::Renew(asked), _, Command::KvSessionRenew { id }) => asked == id,
+            (KvRequest::Write(ops), ..) => {
+                ops.len() == operations_of(step).len() && ops.iter().zip(operations_of(step)).all(is_same)
+            }
+            _ => false,
+        }
+}
+
+/// Returns for each session the time until which its owner may count on it: twice its TTL from the sending of its
+/// last renewal that succeeded.
+fn promised_lives<'a>(case: &Case<'_>, calls: &[Call<'a>]) -> BTreeMap<&'a str, Instant> {
+    let mut lives: BTreeMap<&str, (Duration, Instant)> = BTreeMap::new();
+    for call in calls {
+        match (call.asked, call.reply) {
+            (KvRequest::Create { ttl, .. }, Some(KvReply::Created { id, .. })) => {
+                lives.insert(id, ((2 * *ttl).saturating_sub(case.skew(2 * *ttl)), call.operation.invoked));
+            }
+            (KvRequest::Renew(id), Some(_)) => {
+                lives.entry(id).and_modify(|(_, renewed)| *renewed = call.operation.invoked);
+            }
+            _ => {}
+        }
+    }
+    lives.into_iter().map(|(id, (life, renewed))| (id, renewed + life)).collect()
+}
+
+/// Checks that two clients never both have reason to believe that they hold a key.
+fn check_holders(calls: &[Call<'_>], promised: &BTreeMap<&str, Instant>, wrongs: &mut Vec<String>) {
+    // For each key, the session that acquired it last, and the time until which it may act as the holder.
+    let mut holders: BTreeMap<&str, (&str, Instant)> = BTreeMap::new();
+    for call in calls {
+        let (KvRequest::Write(ops), Some(KvReply::Written { applied: true, .. })) = (call.asked, call.reply) else {
+            continue;
+        };
+        let Some(KvWrite { key, session, .. }) = ops.iter().find(|op| op.verb == KvVerb::Lock) else { continue };
+        let from = call.operation.returned;
+        let gives_it_up = |later: &&Call<'_>| {
+            let is_meant = |(id, of): (&str, Option<&str>)| id == session && of.is_none_or(|of| of == *key);
+            later.operation.invoked >= from && later.asked.gives_up().is_some_and(is_meant)
+        };
+        let ends = calls.iter().filter(gives_it_up).map(|later| later.operation.invoked);
+        let Some(until) = ends.chain(promised.get(&**session).copied()).min().filter(|until| from < *until) else {
+            continue;
+        };
+        if let Some((other, _)) =
+            holders.insert(key, (session, until)).filter(|(other, until)| other != session && from < *until)
+        {
+            wrongs.push(format!("two holders: {other} still held the key at {:?}", call.operation));
+        }
+    }
+}
+
+/// Checks that only its owner's request ends a session before its time.
+fn check_lives(calls: &[Call<'_>], promised: &BTreeMap<&str, Instant>, versions: &[Version], wrongs: &mut Vec<String>) {
+    for (before, after) in versions.iter().zip(versions.iter().skip(1)) {
+        for id in before.model.sessions.keys().filter(|id| !after.model.sessions.contains_key(*id)) {
+            let destroys =
+                |call: &Call<'_>| call.asked.gives_up() == Some((id, None)) && call.operation.invoked <= after.applied;
+            if let Some(until) = promised.get(&**id).filter(|until| after.applied < **until)
+                && !calls.iter().any(destroys)
+            {
+                wrongs.push(format!("a session ended early: {id} at {}, before {until}", after.applied));
+            }
+        }
+    }
+}

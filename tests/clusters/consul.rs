@@ -1,0 +1,95 @@
+//! Consul's keys and sessions in a cluster: behind a relay while leaders die, and without a leader.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::cluster_rig::{Cluster, Shape};
+use crate::relay::relay_to;
+use crate::rig::consul::{Consul, LISTEN, index_of};
+use crate::rig::{breathe, eventually};
+
+/// Sets a flag when it is dropped, so that a thread ends also if the test fails.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn a_holder_behind_a_relay_sees_no_error_when_the_leader_dies_or_freezes() {
+    let mut cluster = Cluster::start(Shape::of(3).direct());
+    let relay = relay_to(&cluster, LISTEN);
+    let consul = Consul::of(&relay).ready();
+    let [id, rival] = [(); 2].map(|()| consul.session(r#"{"TTL":"10s"}"#));
+    assert!(consul.put(&format!("leader?acquire={id}"), "db1"));
+    let held = consul.entry("leader");
+    let (stop, rounds) = (AtomicBool::new(false), AtomicUsize::new(0));
+    thread::scope(|scope| {
+        let _stop = Stop(&stop);
+        let primary = scope.spawn(|| {
+            while !stop.load(Ordering::Relaxed) {
+                assert_eq!((consul.renew(&id), consul.renew(&rival)), (200, 200));
+                assert_eq!(consul.entry("leader?consistent"), held);
+                assert!(!consul.put(&format!("leader?acquire={rival}"), "db2"));
+                // A write that was applied twice would fail its own condition.
+                let index = consul.entry("status")["ModifyIndex"].as_u64().unwrap_or(0);
+                assert!(consul.put(&format!("status?cas={index}"), index.to_string()));
+                rounds.fetch_add(1, Ordering::Relaxed);
+                breathe();
+            }
+        });
+        let more_rounds = || {
+            let wanted = rounds.load(Ordering::Relaxed) + 3;
+            eventually("rounds", || (rounds.load(Ordering::Relaxed) >= wanted || primary.is_finished()).then_some(()));
+        };
+        let leader = cluster.until_leader();
+        cluster.kill(leader);
+        more_rounds();
+        cluster.run(leader);
+        cluster.until_ready();
+        let leader = cluster.until_leader();
+        cluster.pause(leader);
+        more_rounds();
+        cluster.resume(leader);
+    });
+    let refused = consul.ask("PUT", "kv/leader?acquire=gone", "");
+    assert_eq!((refused.status, refused.text().as_str()), (500, "invalid session \"gone\""));
+    assert_eq!(consul.renew("gone"), 404);
+}
+
+#[test]
+fn the_listener_of_a_relay_passes_to_its_successor() {
+    let cluster = Cluster::start(Shape::of(1).direct());
+    let mut relay = relay_to(&cluster, LISTEN);
+    let consul = Consul::of(&relay).ready();
+    relay.signal(Signal::USR2);
+    let line = relay.log.until("successor=");
+    let successor = Pid::from_raw(line.rsplit("successor=").next().unwrap().trim().parse().unwrap()).unwrap();
+    let served =
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| relay.exit().success() && consul.put("k", "v")));
+    kill_process(successor, Signal::KILL).unwrap();
+    assert!(served.unwrap());
+}
+
+#[test]
+fn without_a_leader_every_failure_is_a_500_and_stale_reads_go_on() {
+    let mut cluster = Cluster::start(Shape::of(2).tables(&format!("{LISTEN}[rpc]\nhold_timeout = \"1s\"\n")));
+    let leader = cluster.until_leader();
+    let consul = Consul::of(cluster.daemon(1 - leader)).ready();
+    let id = consul.session(r#"{"TTL":"1h"}"#);
+    assert!(consul.put("k", "v"));
+    eventually("the follower has the key", || (consul.get("kv/k?stale").status == 200).then_some(()));
+    cluster.kill(leader);
+    let renew = format!("session/renew/{id}");
+    thread::scope(|scope| {
+        for (method, path) in [("PUT", "kv/k"), ("PUT", &renew), ("GET", "kv/k"), ("GET", "kv/?recurse&consistent")] {
+            let consul = &consul;
+            scope.spawn(move || assert_eq!(consul.ask(method, path, "").status, 500, "{method} {path}"));
+        }
+    });
+    assert!(index_of(&consul.get("kv/k?stale")) > 1);
+}

@@ -1,0 +1,96 @@
+//! A client of the Consul listener.
+
+use std::net::SocketAddr;
+
+use serde_json::Value;
+
+use super::http::Answer;
+use super::{Daemon, Web, eventually};
+
+/// The lines of a configuration that open the listener, with the shortest TTL that there is.
+pub const LISTEN: &str = "[listen]\nconsul = \"127.0.0.1:0\"\n";
+pub const SHORT_TTL: &str = "[locks]\nmin_ttl = \"2s\"\n";
+
+/// The address of a listener, and the token to send. Each request has a connection of its own.
+#[derive(Clone)]
+pub struct Consul {
+    pub address: SocketAddr,
+    token: String,
+}
+
+impl Consul {
+    /// The listener of a server or relay.
+    #[track_caller]
+    pub fn of(daemon: &Daemon) -> Consul {
+        let line = daemon.log.until(" consul=");
+        let address = line.split(" consul=").nth(1).unwrap().split_whitespace().next().unwrap().parse().unwrap();
+        Consul { address, token: String::new() }
+    }
+
+    pub fn with_token(&self, token: &str) -> Consul {
+        Consul { address: self.address, token: token.to_owned() }
+    }
+
+    /// Waits until values can be written, which needs a leader with a key ring.
+    #[track_caller]
+    pub fn ready(self) -> Consul {
+        eventually("a first write", || (self.ask("PUT", "kv/rig", "x").status == 200).then_some(()));
+        assert!(self.done("DELETE", "kv/rig", ""));
+        self
+    }
+
+    /// Sends a request for a path under `/v1/`.
+    #[track_caller]
+    pub fn ask(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Answer {
+        let token = format!("X-Consul-Token: {}", self.token);
+        Web::dial(self.address).ask(method, &format!("/v1/{path}"), &[&token], body.as_ref())
+    }
+
+    #[track_caller]
+    pub fn get(&self, path: &str) -> Answer {
+        self.ask("GET", path, "")
+    }
+
+    /// Sends a write that must be answered with `true` or `false`.
+    #[track_caller]
+    pub fn done(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> bool {
+        let answer = self.ask(method, path, body);
+        assert_eq!(answer.status, 200, "{method} {path}: {}", answer.text());
+        answer.json().as_bool().unwrap()
+    }
+
+    /// Writes a key, which may have parameters.
+    #[track_caller]
+    pub fn put(&self, key: &str, value: impl AsRef<[u8]>) -> bool {
+        self.done("PUT", &format!("kv/{key}"), value)
+    }
+
+    /// Returns a key's entry, or null if it is missing.
+    #[track_caller]
+    pub fn entry(&self, key: &str) -> Value {
+        let answer = self.get(&format!("kv/{key}"));
+        assert!(matches!(answer.status, 200 | 404), "{key}: {} {}", answer.status, answer.text());
+        if answer.status == 404 { Value::Null } else { answer.json()[0].clone() }
+    }
+
+    /// Creates a session and returns its ID.
+    #[track_caller]
+    pub fn session(&self, body: &str) -> String {
+        let answer = self.ask("PUT", "session/create", body);
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        answer.json()["ID"].as_str().unwrap().to_owned()
+    }
+
+    /// Renews a session and returns the status.
+    #[track_caller]
+    pub fn renew(&self, id: &str) -> u16 {
+        self.ask("PUT", &format!("session/renew/{id}"), "").status
+    }
+}
+
+/// Returns the index of a read's answer.
+#[track_caller]
+pub fn index_of(answer: &Answer) -> u64 {
+    assert!(answer.header("x-consul-lastcontact").is_some() && answer.header("x-consul-knownleader").is_some());
+    answer.header("x-consul-index").unwrap().parse().unwrap()
+}

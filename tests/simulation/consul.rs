@@ -1,0 +1,41 @@
+//! Consul's keys and sessions in worlds of all kinds, under their faults.
+
+use holdfast::sim::{Mutant, Options, World};
+
+use crate::rig::Worlds;
+
+const CONSUL: Worlds = Worlds {
+    seeds: 28,
+    of: Options::with_consul,
+    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_consul(seed) },
+};
+
+#[test]
+fn all_is_well_in_even_seeds() {
+    CONSUL.try_seeds(0);
+}
+
+#[test]
+fn all_is_well_in_odd_seeds() {
+    CONSUL.try_seeds(1);
+}
+
+#[test]
+fn one_seed_shows_what_happened() {
+    CONSUL.show_one();
+}
+
+#[test]
+fn each_checker_catches_its_mutant() {
+    for (mutant, finding) in [
+        (Mutant::KvLoseWrite, "not linearizable"),
+        (Mutant::KvStealLock, "two holders"),
+        (Mutant::KvSingleTtl, "a session ended early"),
+    ] {
+        let is_caught = |seed| {
+            let report = World::new((CONSUL.planted)(seed, mutant)).run();
+            report.faults_done > 0 && report.wrongs.iter().any(|wrong| wrong.starts_with(finding))
+        };
+        assert!((0..20).any(is_caught), "{mutant:?}");
+    }
+}

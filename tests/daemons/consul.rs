@@ -280,6 +280,25 @@ fn a_restore_keeps_the_live_holder_and_brings_no_former_one_back() {
 }
 
 #[test]
+fn a_full_rotation_reencrypts_the_values_and_frees_the_old_key() {
+    let (daemon, consul) = start("");
+    let keys: Value = (0..300).map(|nth| json!({"key": format!("k{nth}"), "flags": 0, "value": "c2VjcmV0"})).collect();
+    daemon.holdfast_reads(keys.to_string().as_bytes(), &["kv", "import", "-"]).ok();
+    let before = consul.get("kv/?recurse");
+    let old = daemon.holdfast(&["operator", "keyring", "list", "--json"]).json()[0]["id"].as_str().unwrap().to_owned();
+    daemon.holdfast(&["operator", "keyring", "rotate"]).ok();
+    assert!(daemon.holdfast(&["operator", "keyring", "remove", &old]).failed(1).contains("in use"));
+    daemon.holdfast(&["var", "put", "v", "k=v"]).ok();
+    daemon.holdfast(&["operator", "keyring", "rotate", "--full"]).ok();
+    eventually("the removal", || {
+        (daemon.holdfast(&["operator", "keyring", "remove", &old]).status == Some(0)).then_some(())
+    });
+    let daemon = daemon.killed_and_again();
+    let after = Consul::of(&daemon).get("kv/?recurse");
+    assert_eq!((after.json(), index_of(&after)), (before.json(), index_of(&before)));
+}
+
+#[test]
 fn the_command_line_reads_writes_exports_and_imports() {
     let (daemon, consul) = start("");
     daemon.holdfast(&["kv", "put", "--flags", "7", "app/a", "one"]).ok();

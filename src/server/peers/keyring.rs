@@ -213,7 +213,8 @@ impl KeyManager {
     fn resume_resealing(&mut self, facts: &KeyringContext<'_>, sealer: Option<&VariableCipher>) {
         let Some(newest) = facts.state.signing_keys().last().filter(|key| key.rekey) else { return };
         let is_used = sealer.is_some_and(|sealer| **sealer.active_id() == *newest.key_id);
-        if is_used && !facts.state.vars_not_under(&newest.key_id, 1).is_empty() {
+        let has_older_values = facts.state.kv_key_uses().any(|(key_id, _)| key_id != newest.key_id);
+        if is_used && (has_older_values || !facts.state.vars_not_under(&newest.key_id, 1).is_empty()) {
             self.actions.push_back(KeyringAction::ResumeResealing);
         }
     }

@@ -1,5 +1,7 @@
 //! The leader task that re-encrypts variables under the newest key, in batches so that the size of an entry is bounded.
 
+mod kv;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use crate::base::time::Instant;
 use crate::consensus::Resolution;
 use crate::state::State;
 use crate::wire::entry::Command;
+use crate::wire::entry::kv::ReencryptedKey;
 use crate::wire::entry::var::ReencryptedVar;
 
 use super::{TaskAction, TaskActions, WritePurpose};
@@ -47,6 +50,8 @@ enum Step {
 pub struct ReencryptedBatch {
     /// The re-encrypted variables, for [`Command::VarReseal`].
     pub items: Vec<ReencryptedVar>,
+    /// The re-encrypted values of Consul's keys, for [`Command::KvReseal`]. Empty if there are `items`.
+    pub keys: Vec<ReencryptedKey>,
     /// Number of variables that could not be decrypted.
     pub damaged: usize,
     /// The error for one of those variables.
@@ -77,6 +82,11 @@ pub(in crate::server) fn reseal(most: usize, state: &State, ctx: &Ctx) -> Reencr
                 batch.why = error.to_string();
             }
         }
+    }
+    if batch.items.is_empty() {
+        let key_ids: Vec<&str> =
+            state.kv_key_uses().map(|(id, _)| id).filter(|id| *id != &**sealer.active_id()).collect();
+        kv::reseal(most, &key_ids, state, sealer, &mut batch);
     }
     batch
 }
@@ -121,6 +131,11 @@ impl Reencryption {
             self.step = Step::Proposing;
             return actions
                 .push_back(TaskAction::Propose(Command::VarReseal { items: batch.items }, WritePurpose::Reseal));
+        }
+        if !batch.keys.is_empty() {
+            self.step = Step::Proposing;
+            return actions
+                .push_back(TaskAction::Propose(Command::KvReseal { items: batch.keys }, WritePurpose::Reseal));
         }
         let ReencryptedBatch { damaged, why, .. } = batch;
         if damaged > before && damaged < DAMAGED_MAX {

@@ -91,6 +91,9 @@ pub(super) struct Kv {
     deleted: Index,
     usage: VarUsage,
     pub(super) key_uses: KeyUseCounts,
+    /// The key that was re-encrypted last. The search for more starts there, so that a rotation visits each key once.
+    /// No command depends on it, and snapshots omit it.
+    reencrypted_to: Arc<str>,
     sessions: Table<KvSession>,
     deadlines: Locks,
     /// The held keys, by session. Sessions that hold none are absent.
@@ -181,6 +184,20 @@ impl State {
         from: &str,
     ) -> impl Iterator<Item = &'a Arc<KvRow>> + use<'a> {
         self.kv.under(prefix, from)
+    }
+
+    /// Returns each keyring key that encrypts values, with their number.
+    pub(crate) fn kv_key_uses(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.kv.key_uses.all()
+    }
+
+    /// Returns the keys whose values are encrypted under one of these keyring keys, from where re-encryption stopped.
+    pub(crate) fn kv_under_keys<'a>(&'a self, key_ids: &'a [&str]) -> impl Iterator<Item = &'a Arc<KvRow>> {
+        let counts = self.kv_key_uses().filter(|(key_id, _)| key_ids.contains(key_id)).map(|(_, count)| count);
+        let rows = self.kv.keys.rows_from(&self.kv.reencrypted_to).chain(self.kv.keys.rows());
+        let is_under = |row: &&Arc<KvRow>| row.sealed.as_ref().is_some_and(|sealed| key_ids.contains(&&*sealed.key_id));
+        // The count ends the search before it meets a key for the second time.
+        rows.filter(is_under).take(usize::try_from(counts.sum::<u64>()).unwrap_or(usize::MAX))
     }
 
     /// Returns the index of the last change to any key, or 0 if there was none.

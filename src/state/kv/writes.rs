@@ -157,6 +157,7 @@ impl Kv {
     /// Applies `KvReseal`, skipping any key that has been written since. Clients see no change.
     pub(in crate::state) fn reencrypt(&mut self, items: &[ReencryptedKey]) -> Applied {
         for item in items {
+            self.reencrypted_to = Arc::clone(&item.key);
             let old = self.keys.row(&item.key).filter(|row| row.modify_index == item.modify_index).cloned();
             if let Some(old) = old {
                 let row = KvRow { sealed: Some(item.sealed.clone()), ..KvRow::clone(&old) };

@@ -48,6 +48,11 @@ impl KeyUseCounts {
         Arc::clone(id)
     }
 
+    /// Returns each key with its count.
+    pub(in crate::state) fn all(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.counts.iter().map(|(key_id, count)| (&**key_id, *count))
+    }
+
     /// Returns the bytes to store when `new` replaces `old`, and updates the counts.
     pub(in crate::state) fn replace(
         &mut self,

@@ -1,0 +1,37 @@
+//! Re-encrypts the values of Consul's keys, once no variable is left to do.
+
+use std::sync::Arc;
+
+use crate::api::var::encryption::VariableCipher;
+use crate::state::State;
+use crate::wire::entry::kv::ReencryptedKey;
+
+use super::{BATCH_BYTES, BATCH_VARS, ReencryptedBatch};
+
+/// Adds to a batch as many of the next `most` values under these keyring keys as fit into one entry.
+pub(super) fn reseal(
+    most: usize,
+    key_ids: &[&str],
+    state: &State,
+    sealer: &VariableCipher,
+    batch: &mut ReencryptedBatch,
+) {
+    let mut bytes = 0;
+    for row in state.kv_under_keys(key_ids).take(most) {
+        let Some(old) = &row.sealed else { continue };
+        let size = row.key.len() + old.bytes.0.len();
+        if batch.keys.len() == BATCH_VARS || bytes > 0 && bytes + size > BATCH_BYTES {
+            break;
+        }
+        match sealer.open_value(&row.key, old).and_then(|plain| sealer.seal_value(&row.key, &plain)) {
+            Ok(sealed) => {
+                bytes += size;
+                batch.keys.push(ReencryptedKey { key: Arc::clone(&row.key), modify_index: row.modify_index, sealed });
+            }
+            Err(error) => {
+                batch.damaged += 1;
+                batch.why = format!("key {:?}: {error}", row.key);
+            }
+        }
+    }
+}

@@ -120,10 +120,13 @@ fn check_order(case: &Case<'_>, calls: &[Call<'_>], versions: &[Version], wrongs
         let placed = match (call.asked, call.reply, outcome) {
             (KvRequest::Read { key, .. }, Some(KvReply::Keys { index, keys }), _) => {
                 let is_read = |name: &String| name == key || key.ends_with('/') && name.starts_with(key);
-                let seen = || keys.iter().map(|(name, row)| (name, row));
-                let has_index =
-                    seen().all(|(name, row)| row.modify_index == *index || name != key && row.modify_index < *index);
-                read(&|model| has_index && model.keys.iter().filter(|(name, _)| is_read(name)).eq(seen()))
+                let has_index = keys
+                    .iter()
+                    .all(|(name, row)| row.modify_index == *index || name != key && row.modify_index < *index);
+                read(&|model| {
+                    let there = model.keys.iter().filter(|(name, _)| is_read(name));
+                    has_index && there.map(|(name, row)| (name.clone(), row.clone())).eq(keys.iter().cloned())
+                })
             }
             (KvRequest::Destroy(id), Some(_), _) => read(&|model| !model.sessions.contains_key(id)),
             (asked, Some(reply @ (KvReply::Created { index, .. } | KvReply::Written { index, .. })), _) => {

@@ -205,7 +205,7 @@ fn the_listener_has_the_tls_of_the_http_port() {
     let files = Files::write(setup.folder(), &authority, &authority.issue("server.global.nomad", 1));
     let daemon = setup.config(&format!("{LISTEN}{}", files.table("http = true"))).start();
     let mut web = Web::over(
-        Peer::dial(Consul::of(&daemon).address).secure(&authority.client(None), "server.global.nomad").unwrap(),
+        Peer::dial(Consul::of(&daemon).address).shake_hands(&authority.client(None), "server.global.nomad").unwrap(),
     );
     assert_eq!(web.get("/v1/kv/a").status, 404);
 }

@@ -2,6 +2,9 @@
 
 use std::fmt::Write as _;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
 use crate::api::audit;
 use crate::api::http::reply::{coded, empty_reply, json_reply, text_reply};
 use crate::wire::body::kv::{
@@ -10,7 +13,7 @@ use crate::wire::body::kv::{
 use crate::wire::body::query::QueryMeta;
 use crate::wire::class::{Class, OUTCOME_UNKNOWN, without_prefixes};
 use crate::wire::http::HttpReply;
-use crate::wire::json::{push_base64, push_json_string};
+use crate::wire::json::push_json_string;
 use crate::wire::msgpack::{Msg, Result};
 
 /// The way a reply is rendered on the Consul listener.
@@ -140,7 +143,9 @@ fn push_entry(entry: &KvEntry, out: &mut String) {
     if entry.value.0.is_empty() {
         out.push_str("null");
     } else {
-        push_base64(&entry.value.0, out);
+        out.push('"');
+        STANDARD.encode_string(&entry.value.0, out);
+        out.push('"');
     }
     if let Some(session) = &entry.session {
         out.push_str(",\"Session\":");

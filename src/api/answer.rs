@@ -113,8 +113,24 @@ pub(super) fn blocking(
     keys: impl FnOnce() -> Vec<WatchKey>,
     answer: impl FnOnce(QueryMeta) -> HandlerResult,
 ) -> HandlerResult {
-    let index = index.0.max(1);
-    if query.min_query_index >= index && !request.last_run {
+    blocking_on_part(request, ctx, query, (index, |_| true), keys, answer)
+}
+
+/// Like [`blocking`], for a query that reads only part of a table but replies with the `index` of the whole.
+///
+/// The query also waits while `has_changed` denies that its part has changed after the given index. Otherwise, writes
+/// elsewhere in the table would make its caller loop.
+pub(super) fn blocking_on_part(
+    request: &Request<'_>,
+    ctx: &Ctx,
+    query: &QueryOptions,
+    (index, has_changed): (Index, impl FnOnce(Index) -> bool),
+    keys: impl FnOnce() -> Vec<WatchKey>,
+    answer: impl FnOnce(QueryMeta) -> HandlerResult,
+) -> HandlerResult {
+    let (index, seen) = (index.0.max(1), query.min_query_index);
+    // Some clients start with index 1, although they have seen no reply.
+    if !request.last_run && (seen >= index || (seen > 1 && !has_changed(Index(seen)))) {
         let wait = Duration::from_nanos(u64::try_from(query.max_query_time).unwrap_or(0));
         return Ok(Outcome::Park(Park { keys: keys(), max_query_time: wait, effects: Vec::new() }));
     }

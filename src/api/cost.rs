@@ -41,6 +41,8 @@ pub(crate) fn is_small_call(method: &Method, body: &[u8], state: &State) -> bool
             let node = text_at(body, &["NodeID"]).and_then(|id| state.node(id));
             node.is_none_or(|node| node_cost(node) <= SMALL_READ_BYTES)
         }
+        // The job brings the reset file as it is at the time of the call.
+        Weight::Light if method.name == "ACL.Bootstrap" => state.acl_bootstrap_index().0 == 0,
         Weight::Light => true,
         Weight::Heavy => {
             state.row_count() <= SMALL_STATE_ROWS && rows_cost(state) <= SMALL_READ_BYTES && !has_filter(body)

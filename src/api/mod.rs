@@ -347,6 +347,8 @@ pub struct Ctx {
     pub sealer: Option<Arc<var::encryption::VariableCipher>>,
     /// The number in `acl-bootstrap-reset` of the data folder, when that file is there.
     pub acl_bootstrap_reset: Option<u64>,
+    /// The reason why that file cannot be used, if it is there.
+    pub acl_bootstrap_reset_fault: Option<String>,
     /// Number of callers waiting for the requested variable's lock. The server sets it for Holdfast.LockRead.
     pub lock_waiters: u64,
     /// Statistics as JSON. The server sets them for Holdfast.AgentSelf.
@@ -385,6 +387,7 @@ impl Ctx {
             older_signer: None,
             sealer: None,
             acl_bootstrap_reset: None,
+            acl_bootstrap_reset_fault: None,
             lock_waiters: 0,
             stats_json: None,
             node_conn_established: None,

@@ -36,7 +36,7 @@ pub(super) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerRe
         request,
         ctx,
         &args.query,
-        state.namespaces_index(),
+        state.namespaces_index().max(access.changed_at(state)),
         || vec![WatchKey::namespaces()],
         |mut meta| {
             let (prefix, token) = (args.query.prefix.as_str(), args.query.next_token.as_str());

@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 
+use crate::api::var::read::changes_under;
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::VarCapability;
 use crate::state::watch::WatchKey;
 use crate::wire::body::search::{SearchRequest, SearchResponse};
 
-use super::answer::{HandlerResult, PERMISSION_DENIED, arguments, blocking, body};
+use super::answer::{HandlerResult, PERMISSION_DENIED, arguments, blocking_on_part, body};
 use super::auth::access::{Authorization, access};
 use super::{Ctx, Request};
 
@@ -43,10 +44,17 @@ pub(super) fn prefix(request: &Request<'_>, state: &State, ctx: &Ctx) -> Handler
     if may.is_empty() && !wanted.is_empty() {
         return Err(PERMISSION_DENIED.into());
     }
-    let prefix = &args.query.prefix;
-    let index = may.iter().map(|&(_, context)| table_index(state, context)).max().unwrap_or(Index(0));
+    let (prefix, permissions) = (&args.query.prefix, access.changed_at(state));
+    let index = may.iter().map(|&(_, context)| table_index(state, context)).fold(permissions, Index::max);
+    let has_changed = |seen| {
+        may.iter().any(|&(_, context)| match context {
+            Context::Nodes => state.nodes_changed(prefix, seen),
+            Context::Vars => changes_under(state, &args.query, &access, VarCapability::List).1(seen),
+            Context::Namespaces => state.namespaces_index() > seen,
+        }) || permissions > seen
+    };
     let keys = || may.iter().map(|&(_, context)| watched(context, namespace, prefix)).collect();
-    blocking(request, ctx, &args.query, index, keys, |meta| {
+    blocking_on_part(request, ctx, &args.query, (index, has_changed), keys, |meta| {
         let (mut matches, mut truncations) = (BTreeMap::new(), BTreeMap::new());
         for &(name, context) in &may {
             let mut found = search(context, namespace, prefix, state, &access);

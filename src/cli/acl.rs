@@ -66,6 +66,9 @@ fn token(context: &Context, out: &mut dyn Write, command: &TokenCommand) -> Resu
         }
         TokenCommand::Info { accessor } => show_tokens(context, out, &[fetch_token(context, accessor)?]),
         TokenCommand::Create { name, policy, role, management, global, ttl } => {
+            if *global {
+                log_line("warning: tokens are not replicated between regions: this one is valid only in its own");
+            }
             let token = AclToken {
                 name: name.clone(),
                 kind: if *management { "management" } else { "client" }.to_owned(),
@@ -78,15 +81,15 @@ fn token(context: &Context, out: &mut dyn Write, command: &TokenCommand) -> Resu
             };
             upsert_token(context, out, token)
         }
-        TokenCommand::Update { name, policy, role, accessor } => {
+        TokenCommand::Update { name, policy, role, no_policies, no_roles, accessor } => {
             let mut token = fetch_token(context, accessor)?;
             if let Some(name) = name {
                 token.name.clone_from(name);
             }
-            if !policy.is_empty() {
+            if *no_policies || !policy.is_empty() {
                 token.policies = Some(policy.clone());
             }
-            if !role.is_empty() {
+            if *no_roles || !role.is_empty() {
                 token.roles = role_links(role);
             }
             upsert_token(context, out, token)

@@ -122,14 +122,18 @@ fn context(line: &[String]) -> Result<Context, Failure> {
         timeout: CALL_TIMEOUT,
         json: false,
     };
-    Ok(Context {
+    let mut context = Context {
         settings: settings(&global)?,
         token: token(global.token_file.as_deref())?,
-        region: global.region,
+        region: global.region.clone(),
         json: false,
         is_terminal: false,
         shows_progress: false,
-    })
+    };
+    if text("--region").is_none() {
+        super::use_servers_region(&global, &mut context)?;
+    }
+    Ok(context)
 }
 
 fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result<Vec<CompletionCandidate>, Failure> {

@@ -13,6 +13,7 @@ mod namespace;
 mod node;
 mod operator;
 mod private_file;
+mod region;
 mod server;
 mod session;
 mod status;
@@ -27,7 +28,8 @@ use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use clap::Parser;
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches};
 
 use crate::base::host::{not_an_address, socket_path, split_address};
 use crate::base::{encoding, secret};
@@ -45,10 +47,10 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
     if let Some(rest) = var::under_lock::internal_args(&line) {
         return var::under_lock::run_internal(rest, err);
     }
-    let (outcome, as_json) = match Cli::try_parse_from(&line) {
-        Ok(cli) => {
+    let (outcome, as_json) = match parse(&line) {
+        Ok((cli, names_region)) => {
             let as_json = cli.global.json;
-            (execute(cli, out), as_json)
+            (execute(cli, names_region, out), as_json)
         }
         Err(error) => return report_usage(&error, &line, out, err),
     };
@@ -68,6 +70,13 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
     }
 }
 
+/// Parses a command line. Also returns whether it has `--region`.
+fn parse(line: &[OsString]) -> Result<(Cli, bool), clap::Error> {
+    let matches = Cli::command().try_get_matches_from(line)?;
+    let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))?;
+    Ok((cli, matches.value_source("region") == Some(ValueSource::CommandLine)))
+}
+
 /// Prints the help or the version to `out`, or a usage error to `err`.
 fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err: &mut dyn Write) -> Exit {
     let text = secret::scrub(&error.render().to_string(), line.iter().filter_map(|one| one.to_str()));
@@ -75,15 +84,20 @@ fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err
     if error.use_stderr() { Exit::Usage } else { Exit::Done }
 }
 
-fn execute(cli: Cli, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let context = Context {
+fn execute(cli: Cli, names_region: bool, out: &mut dyn Write) -> Result<Exit, Failure> {
+    let mut context = Context {
         settings: settings(&cli.global)?,
         token: token(cli.global.token_file.as_deref())?,
-        region: cli.global.region,
+        region: cli.global.region.clone(),
         json: cli.global.json,
         is_terminal: io::stdout().is_terminal(),
         shows_progress: io::stderr().is_terminal(),
     };
+    if names_region {
+        region::check_named(&context, &cli.command)?;
+    } else if region::calls_server(&cli.command) {
+        use_servers_region(&cli.global, &mut context)?;
+    }
     match cli.command {
         Command::Status => status::run(&context, out),
         Command::Ui { print } => ui::run(&context, out, print),
@@ -104,6 +118,20 @@ fn execute(cli: Cli, out: &mut dyn Write) -> Result<Exit, Failure> {
         }
         Command::Bench(command) => bench::run(&context, out, &command),
     }
+}
+
+/// Sets the region to that of the server, and with it the name that its certificate must contain by default.
+fn use_servers_region(global: &Global, context: &mut Context) -> Result<(), Failure> {
+    // The name is not known yet, so the question needs only a certificate of the CA. All other calls check the name.
+    let named = global.tls_server_name.clone().or_else(|| environment(args::SERVER_NAME_VARIABLE));
+    let tls_server_name = context.settings.tls.as_ref().map(|_| named.unwrap_or_else(|| args::ANY_NAME.to_owned()));
+    let reached = region::ask(settings(&Global { tls_server_name, ..global.clone() })?)?;
+    if !reached.region.is_empty() {
+        let (region, address) = (reached.region.clone(), Some(reached.address));
+        context.settings = settings(&Global { region, address, ..global.clone() })?;
+    }
+    context.region = reached.region;
+    Ok(())
 }
 
 /// Returns the value of an environment variable, or `None` if it is unset or empty.

@@ -165,14 +165,8 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
     Ok(if reply.healthy && each_condition(&reports).next().is_none() { Exit::Done } else { Exit::Failed })
 }
 
-/// Returns the conditions of all servers. There are none from an older server, or for another region.
+/// Returns the conditions of all servers. There are none from an older server.
 fn conditions(client: &Client, request: &GenericRequest) -> Vec<HealthResponse> {
-    let region = &request.query.region;
-    let is_own = |members: ServerMembersResponse| members.server_region == *region;
-    // The method is answered by the server that receives it, whichever region it names.
-    if !region.is_empty() && !client.call("Status.Members", request).map_or(true, is_own) {
-        return Vec::new();
-    }
     let reply = client.call::<_, ServerConditionsResponse>("Holdfast.ServerConditions", request);
     reply.map(|reply| reply.servers).unwrap_or_default()
 }

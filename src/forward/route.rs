@@ -1,6 +1,6 @@
 //! Decides which server serves a request, as a pure function (Nomad's `forward`; R1.63 to R1.73).
 
-use crate::api::Access;
+use crate::api::{Access, Method};
 use crate::wire::body::query::RouteFields;
 use crate::wire::class::{NO_LEADER, NOT_READY};
 
@@ -52,6 +52,40 @@ pub enum Decision {
     NoPathToRegion,
 }
 
+/// The treatment of a call of a local method that names another region.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OtherRegion {
+    /// The call is answered here. Clients use the method to find out where they are connected.
+    Ignored,
+    /// The call goes to that region, any server of which can answer it.
+    Forwarded,
+    /// The call fails. It concerns one process, and the caller has not said which one of that region.
+    Refused,
+}
+
+impl OtherRegion {
+    /// Returns the treatment for a method of the class [`Access::Local`].
+    pub(crate) fn of(method: &str) -> OtherRegion {
+        match method {
+            "Status.Ping" | "Region.List" | "Holdfast.Servers" => OtherRegion::Ignored,
+            "Status.Members" | "Status.RaftStats" | "Holdfast.ServerConditions" => OtherRegion::Forwarded,
+            _ => OtherRegion::Refused,
+        }
+    }
+}
+
+/// Returns the error for a call that concerns the receiving process and names another region.
+pub(crate) fn region_refusal(method: &Method, region: &str, own_region: &str) -> Option<String> {
+    let is_other = method.access == Access::Local && !region.is_empty() && region != own_region;
+    (is_other && OtherRegion::of(method.name) == OtherRegion::Refused).then(|| {
+        format!(
+            "RPC Error:: 400,No path to region: {} acts only on the process that receives it, which is in region \
+             {own_region:?}; connect to a server of the other region",
+            method.name
+        )
+    })
+}
+
 /// Routes a request by its method's access class and its routing fields.
 pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: RouteStatus) -> Decision {
     if known.is_relay {
@@ -64,15 +98,15 @@ pub fn route(access: Access, fields: &RouteFields, own_region: &str, known: Rout
         let is_own = fields.region == own_region || fields.region.is_empty();
         return if known.elsewhere && is_own && is_of_leader { Decision::Leader } else { Decision::AnyServer };
     }
-    if access == Access::Local {
-        return Decision::Here;
-    }
-    if fields.region.is_empty() && access != Access::LocalRegion {
+    if fields.region.is_empty() && !matches!(access, Access::Local | Access::LocalRegion) {
         return Decision::Refuse("missing region for target RPC");
     }
     if !fields.region.is_empty() && fields.region != own_region {
         // The sender's region table differs from ours, so forwarding the request again could loop.
         return if fields.forwarded || fields.hop { Decision::NoPathToRegion } else { Decision::Region };
+    }
+    if access == Access::Local {
+        return Decision::Here;
     }
     let reads = matches!(access, Access::Read | Access::LocalRegion);
     // R2.30: a caller that has seen a later index than this server's is never shown older state.
@@ -120,7 +154,7 @@ mod tests {
             RouteStatus { here: false, elsewhere: true, applied: 0, is_barred: false, is_relay: false };
         for (access, region, stale, known, expected) in [
             (Local, "", false, NOBODY, Decision::Here),
-            (Local, "mars", false, THERE, Decision::Here),
+            (Local, "mars", false, THERE, Decision::Region),
             (Read, "", false, HERE, Decision::Refuse("missing region for target RPC")),
             (Write, "", false, HERE, Decision::Refuse("missing region for target RPC")),
             (AnyServer, "", true, HERE, Decision::Refuse("missing region for target RPC")),

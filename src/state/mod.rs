@@ -22,6 +22,7 @@ mod servers;
 pub(crate) mod session;
 pub mod snapshot;
 pub mod table;
+mod tombstones;
 pub mod var;
 pub mod watch;
 
@@ -286,6 +287,12 @@ impl State {
     /// Returns the nodes in ID order, starting at the first ID at or after `from`.
     pub fn nodes_from<'a>(&'a self, from: &str) -> impl DoubleEndedIterator<Item = &'a Arc<Node>> + use<'a> {
         self.nodes.table().rows_from(from)
+    }
+
+    /// Returns whether a node with this ID prefix may have been written or deleted after the index `seen`.
+    pub(crate) fn nodes_changed(&self, prefix: &str, seen: Index) -> bool {
+        let mut nodes = self.nodes_from(prefix).take_while(|node| node.id.starts_with(prefix));
+        self.nodes.deleted.has_prefix(prefix, seen, |_| true) || nodes.any(|node| node.modify_index > seen.0)
     }
 
     /// Returns the number of nodes.

@@ -9,7 +9,8 @@ use std::cmp::Ordering;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), allow(unreachable_pub))] // Public as `api::Access`.
 pub enum Access {
-    /// Answered by the server that receives it, regardless of region and leader (Status.Ping, Region.List).
+    /// Answered by the server that receives it, regardless of the leader (Status.Ping, Status.Members). If the call
+    /// names another region, it is forwarded or refused, except for the methods with which clients find servers.
     Local,
     /// Like a read, but defaults to the server's own region (Status.Leader, Status.Peers).
     LocalRegion,

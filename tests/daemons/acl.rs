@@ -4,7 +4,7 @@
 use std::fs;
 
 use crate::rig::talk::call_once;
-use crate::rig::{self, Daemon, Talk, Value, eventually, json};
+use crate::rig::{self, Daemon, Talk, Value, json};
 
 const NODE: &str = "a1b2c3d4-0001-0002-0003-00000000abcd";
 const SECRET: &str = "5ec7e700-0001-0002-0003-00000000abcd";
@@ -58,16 +58,49 @@ fn a_lost_first_token_is_replaced_with_the_file() {
     assert_eq!(call(&daemon, "", "ACL.Bootstrap", json!({})).err(), refused);
     let folder = daemon.setup.data_dir().join("server");
     fs::create_dir_all(&folder).unwrap();
-    fs::write(folder.join("acl-bootstrap-reset"), format!("{made}\n")).unwrap();
-    let second = eventually("a second first token", || {
-        let reply = call(&daemon, "", "ACL.Bootstrap", json!({}));
-        assert!(reply.error.is_empty() || reply.error == refused, "{}", reply.error);
-        reply.error.is_empty().then(|| secret_of(&reply.ok()["Tokens"][0]))
-    });
+    let file = folder.join("acl-bootstrap-reset");
+    // A directory cannot be read, even by root.
+    fs::create_dir(&file).unwrap();
+    let error = call(&daemon, "", "ACL.Bootstrap", json!({})).err();
+    assert!(
+        error.starts_with(&format!("{refused}; acl-bootstrap-reset is ignored: the server's user cannot")),
+        "{error}"
+    );
+    fs::remove_dir(&file).unwrap();
+    fs::write(&file, format!("reset index: {made}")).unwrap();
+    assert!(call(&daemon, "", "ACL.Bootstrap", json!({})).err().ends_with("it must contain only the reset index"));
+    fs::write(&file, format!("{made}\n")).unwrap();
+    let second = secret_of(&bootstrap(&daemon));
     call(&daemon, &second, "ACL.ListTokens", json!({})).ok();
     // The file counts once.
     let error = call(&daemon, "", "ACL.Bootstrap", json!({})).err();
     assert!(error.starts_with("RPC Error:: 400,Invalid bootstrap reset index"), "{error}");
+}
+
+#[test]
+fn roles_and_tokens_can_be_edited_after_their_links_are_deleted() {
+    let daemon = Daemon::start("[acl]\nenabled = true\n");
+    let root = secret_of(&bootstrap(&daemon));
+    let acl = |line: &[&str]| daemon.holdfast_as(&root, &[&["--json", "acl"], line].concat());
+    let policies = ["a", "b"].map(|name| json!({ "Name": name, "Rules": "node { policy = \"read\" }" }));
+    call(&daemon, &root, "ACL.UpsertPolicies", json!({ "Policies": policies })).ok();
+    acl(&["role", "create", "--name", "r", "--policy", "a", "--policy", "b"]).ok();
+    acl(&["policy", "delete", "b"]).ok();
+    assert_eq!(acl(&["role", "update", "--description", "new", "r"]).json()["description"], "new");
+    assert!(acl(&["role", "update", "--policy", "c", "r"]).failed(1).contains("cannot find policy c"));
+
+    let create = |line: &[&str]| acl(&[&["token", "create"], line].concat()).json()["accessor"].clone();
+    let (both, one) = (create(&["--policy", "a", "--role", "r"]), create(&["--role", "r"]));
+    let update = |token: &Value, line: &[&str]| acl(&[&["token", "update", token.as_str().unwrap()], line].concat());
+    let token = update(&both, &["--no-roles"]).json();
+    assert_eq!((&token["policies"], &token["roles"]), (&json!(["a"]), &json!([])));
+    assert!(update(&both, &["--no-policies"]).failed(1).contains("missing policies or roles"));
+    assert_eq!(update(&both, &["--no-policies", "--role", "r"]).json()["policies"], json!([]));
+    acl(&["role", "delete", "r"]).ok();
+    assert_eq!(update(&one, &["--name", "unused"]).json()["name"], "unused");
+
+    let global = acl(&["token", "create", "--global", "--policy", "a"]);
+    assert!(global.status == Some(0) && global.err.contains("not replicated between regions"), "{global:?}");
 }
 
 /// R1.26: an agent of the 1.1 line shows no token, only its secret where the method has a place for it.

@@ -40,6 +40,7 @@ mod postgres_connections;
 #[cfg(feature = "postgres")]
 mod postgres_history;
 mod proxy;
+mod regions;
 mod relay_operators;
 mod small_log;
 mod stopped_holders;
@@ -48,3 +49,4 @@ mod upstreams;
 mod vanished;
 mod variables;
 mod vectors;
+mod watchers;

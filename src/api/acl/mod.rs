@@ -65,7 +65,11 @@ pub(super) fn bootstrap(request: &Request<'_>, state: &State, ctx: &Ctx) -> Hand
     let made = state.acl_bootstrap_index().0;
     match ctx.acl_bootstrap_reset {
         _ if made == 0 => {}
-        None | Some(0) => return Err(coded(400, format_args!("ACL bootstrap already done (reset index: {made})"))),
+        None | Some(0) => {
+            let fault = ctx.acl_bootstrap_reset_fault.as_ref();
+            let note = fault.map_or_else(String::new, |fault| format!("; acl-bootstrap-reset is ignored: {fault}"));
+            return Err(coded(400, format_args!("ACL bootstrap already done (reset index: {made}){note}")));
+        }
         Some(index) if index == made => {}
         Some(index) => {
             let text = format_args!("Invalid bootstrap reset index (specified {index}, reset index: {made})");

@@ -131,7 +131,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         request,
         ctx,
         &args.query,
-        state.policies_index(),
+        state.policies_index().max(access.changed_at(state)),
         || vec![WatchKey::acl()],
         |mut meta| {
             let (prefix, token) = (args.query.prefix.as_str(), args.query.next_token.as_str());

@@ -81,7 +81,11 @@ fn complete(
     if state.role_by_name(&role.name).is_some_and(|other| other.id != role.id) {
         return Err(coded(400, format_args!("role with name {} already exists", role.name)));
     }
-    if let Some(missing) = policies.iter().find(|name| !missing_policies && state.policy(name).is_none()) {
+    // A role may keep a policy that was deleted. Otherwise, nothing else in the role could be changed.
+    let links = state.role(&role.id).into_iter().flat_map(|role| role.policies.iter().flatten());
+    let kept: BTreeSet<&String> = links.map(|link| &link.name).collect();
+    let is_missing = |name: &&String| !missing_policies && state.policy(name).is_none() && !kept.contains(name);
+    if let Some(missing) = policies.iter().find(is_missing) {
         return Err(coded(400, format_args!("cannot find policy {missing}")));
     }
     role.policies = Some(policies.into_iter().map(|name| AclPolicyLink { name }).collect());
@@ -122,7 +126,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         request,
         ctx,
         &args.query,
-        state.roles_index(),
+        state.roles_index().max(access.changed_at(state)),
         || vec![WatchKey::acl()],
         |mut meta| {
             let (prefix, token) = (args.query.prefix.as_str(), args.query.next_token.as_str());

@@ -67,7 +67,7 @@ fn complete(token: &mut AclToken, nth: usize, state: &State, ctx: &Ctx) -> Resul
         None => make(token, nth, ctx)?,
     }
     token.hash = Raw::default();
-    let mut faults = faults(token);
+    let mut faults = faults(token, known.is_some_and(|known| has_lost_all_links(known, state)));
     match (ends, known) {
         (Err(fault), _) => faults.push(fault),
         (Ok(ends), Some(known)) => faults.extend(changed_faults(token, ends, known)),
@@ -110,15 +110,22 @@ fn make(token: &mut AclToken, nth: usize, ctx: &Ctx) -> Result<(), HandlerError>
     Ok(())
 }
 
+/// Whether a client token has no policy, and all its roles were deleted.
+fn has_lost_all_links(token: &Token, state: &State) -> bool {
+    !token.is_management()
+        && token.body.policies.iter().flatten().next().is_none()
+        && token.body.roles.iter().flatten().all(|link| state.role(&link.id).is_none())
+}
+
 /// Returns the validation errors that apply to new and existing tokens alike.
-fn faults(token: &AclToken) -> Vec<String> {
+fn faults(token: &AclToken, may_lack_links: bool) -> Vec<String> {
     let mut faults = Vec::new();
     let links = token.policies.as_ref().map_or(0, Vec::len) + token.roles.as_ref().map_or(0, Vec::len);
     if token.name.len() > MAX_NAME_BYTES {
         faults.push("token name too long".to_owned());
     }
     match token.kind.as_str() {
-        "client" if links == 0 => faults.push("client token missing policies or roles".to_owned()),
+        "client" if links == 0 && !may_lack_links => faults.push("client token missing policies or roles".to_owned()),
         "client" if links > MAX_LINKS => faults.push(format!("more than {MAX_LINKS} policies and roles")),
         "management" if links > 0 => {
             faults.push("management token cannot be associated with policies or roles".to_owned());

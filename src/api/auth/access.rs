@@ -6,6 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::base::id::Index;
 use crate::base::uuid::is_uuid;
 use crate::state::State;
 use crate::state::acl::Token;
@@ -88,6 +89,19 @@ impl Authorization {
             Identity::Anonymous => vec![ANONYMOUS],
             Identity::Token(token) => policy_names(token, state),
         }
+    }
+
+    /// Returns the index of the last change to the caller's permissions, or 0 if they have not changed since its token
+    /// was created. A list that omits what the caller may not see changes at that index too.
+    pub(in crate::api) fn changed_at(&self, state: &State) -> Index {
+        // A policy or role that is missing was deleted at its table's last change at the latest.
+        let of_policy = |name| state.policy(name).map_or(state.policies_index().0, |policy| policy.body.modify_index);
+        let of_policies = self.policy_names(state).into_iter().map(of_policy).max().unwrap_or(0);
+        let Identity::Token(token) = &self.identity else { return Index(of_policies) };
+        let roles = token.body.roles.iter().flatten();
+        let of_roles = roles.map(|link| state.role(&link.id).map_or(state.roles_index().0, |role| role.modify_index));
+        let last = of_roles.fold(of_policies.max(token.body.modify_index), u64::max);
+        Index(if last > token.body.create_index { last } else { 0 })
     }
 
     /// Whether the caller's token holds this role.

@@ -44,7 +44,7 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let args: GenericRequest = arguments(request)?;
     let access = access(&args.query.auth_token, request, state, ctx)?;
     let filter = page::filter(&args.query)?;
-    blocking(request, ctx, &args.query, index(state), keys, |mut meta| {
+    blocking(request, ctx, &args.query, index(state).max(access.changed_at(state)), keys, |mut meta| {
         let built_in = BUILT_IN.iter().map(|(name, what)| (*name, implicit_pool(name, what)));
         let mut pools: BTreeMap<&str, NodePool> = built_in.collect();
         pools.extend(state.node_pools().map(|pool| (pool.name.as_str(), NodePool::clone(pool))));

@@ -19,7 +19,7 @@ use crate::wire::body::query::QueryOptions;
 use crate::wire::msgpack::{Decoder, Encoder, Raw, shared};
 
 use super::heartbeat::NODE_NOT_FOUND;
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded, query_meta};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, coded, query_meta};
 use crate::api::auth::access::access;
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
@@ -41,7 +41,8 @@ pub(in crate::api) fn get_node(request: &Request<'_>, state: &State, ctx: &Ctx) 
     }
     let index = node.map_or(state.nodes_index(), |node| Index(node.modify_index));
     let keys = || vec![WatchKey::node(&args.node_id)];
-    blocking(request, ctx, &args.query, index, keys, |meta| {
+    let has_changed = |seen| state.nodes_changed(&args.node_id, seen);
+    blocking_on_part(request, ctx, &args.query, (index, has_changed), keys, |meta| {
         let node = node.map_or_else(Raw::default, |node| Raw(shared(|e| node.encode(e))));
         Ok(body(&SingleNodeResponse { node, meta }))
     })
@@ -87,7 +88,8 @@ fn list_some(
     let fields = list.fields.unwrap_or_default();
     let pool = pool.filter(|pool| *pool != "all");
     let keys = || vec![WatchKey::nodes()];
-    blocking(request, ctx, query, state.nodes_index(), keys, |mut meta| {
+    let has_changed = |seen| query.prefix.is_empty() || state.nodes_changed(&query.prefix, seen);
+    blocking_on_part(request, ctx, query, (state.nodes_index(), has_changed), keys, |mut meta| {
         let (nodes, next) = page(state, query, pool, filter.as_ref())?;
         meta.next_token = next;
         Ok(body(&NodeListResponse { nodes: nodes.into_iter().map(|node| item(node, &fields)).collect(), meta }))

@@ -6,12 +6,23 @@ use crate::api::{Ctx, Request, ServerEntry, ServerStatus};
 use crate::state::State;
 use crate::wire::body::health::{HealthCondition, HealthResponse, ServerConditionsResponse};
 use crate::wire::body::query::GenericRequest;
+use crate::wire_structs;
+
+wire_structs! {
+    /// A server's reply to Holdfast.Health.
+    pub struct OwnHealth {
+        /// The server's region, which the CLI uses if its user names none.
+        region: String = "Region",
+        ..health: HealthResponse,
+    }
+}
 
 /// Holdfast.Health: this server's conditions. It needs no token, since load balancers have none, and since tokens
 /// cannot be checked reliably on a server that is unwell.
 pub(in crate::api) fn own(request: &Request<'_>, _: &State, ctx: &Ctx) -> HandlerResult {
     arguments::<GenericRequest>(request)?;
-    Ok(body(&response(&ctx.server.name, Some(&ctx.conditions))))
+    let health = response(&ctx.server.name, Some(&ctx.conditions));
+    Ok(body(&OwnHealth { region: ctx.server.region.clone(), health }))
 }
 
 /// Holdfast.ServerConditions: the conditions of all servers, from their heartbeats. It needs no leader.

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use crate::base::id::Index;
 use crate::state::State;
 use crate::state::acl::rules::{Acl, VarCapability};
 use crate::state::var::Var;
@@ -21,9 +20,10 @@ use crate::wire::msgpack::{Encoder, Msg};
 
 use super::check::errors;
 use super::read::{
-    ALL_NAMESPACES, LockView, namespace_or_default, parse_page_token, push_metadata, reply, sort_key, token_of,
+    ALL_NAMESPACES, LockView, changes_of, changes_under, namespace_or_default, parse_page_token, push_metadata, reply,
+    sort_key, token_of,
 };
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking, body, coded};
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part, body, coded};
 use crate::api::auth::access::access;
 use crate::api::auth::node::same_secret;
 use crate::api::list::filter::Filter;
@@ -98,11 +98,12 @@ pub(in crate::api) fn lock_list(request: &Request<'_>, state: &State, ctx: &Ctx)
     let args: GenericRequest = arguments(request)?;
     let query = &args.query;
     let namespace = namespace_or_default(&query.namespace);
-    let acl = access(&query.auth_token, request, state, ctx)?.acl;
+    let access = access(&query.auth_token, request, state, ctx)?;
     let filter = page::filter(query)?;
     let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
-    blocking(request, ctx, query, state.vars_index(), keys, |mut meta| {
-        let (locks, next) = page_of(state, query, namespace, &acl, filter.as_ref())?;
+    let changes = changes_under(state, query, &access, VarCapability::LockRead);
+    blocking_on_part(request, ctx, query, changes, keys, |mut meta| {
+        let (locks, next) = page_of(state, query, namespace, &access.acl, filter.as_ref())?;
         meta.next_token = next;
         Ok(body(&LockListResponse { locks, meta }))
     })
@@ -145,9 +146,9 @@ pub(in crate::api) fn lock_read(request: &Request<'_>, state: &State, ctx: &Ctx)
         return Err(coded(400, MISSING_PATH));
     }
     let var = state.var(namespace, &args.path);
-    let index = var.map_or(state.vars_index(), |var| Index(var.modify_index));
+    let changes = changes_of(state, (namespace, &args.path), var);
     let keys = || vec![WatchKey::var(namespace, &args.path)];
-    blocking(request, ctx, &args.query, index, keys, |meta| {
+    blocking_on_part(request, ctx, &args.query, changes, keys, |meta| {
         let lock = var.and_then(|var| stub(var, state)).map(|lock| LockStub { waiters: ctx.lock_waiters, ..lock });
         Ok(body(&LockReadResponse { lock, meta }))
     })

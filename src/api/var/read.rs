@@ -16,8 +16,8 @@ use crate::wire::body::var::VariablesReadRequest;
 use crate::wire::msgpack::{Encoder, Fields};
 
 use super::encryption::NOT_IN_RING;
-use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking};
-use crate::api::auth::access::access;
+use crate::api::answer::{HandlerError, HandlerResult, arguments, blocking_on_part};
+use crate::api::auth::access::{Authorization, access};
 use crate::api::list::filter::Filter;
 use crate::api::list::page;
 use crate::api::outcome::{Outcome, Reply, ReplyResult};
@@ -68,9 +68,8 @@ pub(in crate::api) fn read(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let access = access(&args.query.auth_token, request, state, ctx)?;
     access.require(access.acl.allows_variable(namespace, path, VarCapability::Read))?;
     let var = state.var(namespace, path);
-    let index = var.map_or(state.vars_index(), |var| Index(var.modify_index));
     let keys = || vec![WatchKey::var(namespace, path)];
-    blocking(request, ctx, &args.query, index, keys, |meta| {
+    blocking_on_part(request, ctx, &args.query, changes_of(state, (namespace, path), var), keys, |meta| {
         let items = var.map_or(Ok(Vec::new()), |var| open(var, ctx))?;
         let mut e = Encoder { out: Vec::with_capacity(2 * VAR_BYTES + namespace.len() + path.len() + items.len()) };
         e.raw(b"\x85\xa4Data");
@@ -88,20 +87,47 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let args: GenericRequest = arguments(request)?;
     let query = &args.query;
     let namespace = namespace_or_default(&query.namespace);
-    let acl = access(&query.auth_token, request, state, ctx)?.acl;
+    let access = access(&query.auth_token, request, state, ctx)?;
+    let acl = &access.acl;
     let filter = page::filter(query)?;
     let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
-    blocking(request, ctx, query, state.vars_index(), keys, |mut meta| {
-        let (vars, next) = page_of(state, query, namespace, &acl, filter.as_ref())?;
+    let changes = changes_under(state, query, &access, VarCapability::List);
+    blocking_on_part(request, ctx, query, changes, keys, |mut meta| {
+        let (vars, next) = page_of(state, query, namespace, acl, filter.as_ref())?;
         meta.next_token = next;
         let mut e = Encoder { out: Vec::with_capacity(VAR_BYTES * (vars.len() + 1)) };
         e.raw(b"\x85\xa4Data");
         e.array(vars.len());
-        let lock = LockView::of_reads(&acl);
+        let lock = LockView::of_reads(acl);
         vars.iter().for_each(|var| push_metadata(&mut e, var, lock));
         meta.encode_fields(&mut e);
         Ok(reply(e))
     })
+}
+
+/// Returns the index of a reply about one variable, and a test of whether the variable has changed after an index.
+pub(super) fn changes_of<'a>(
+    state: &'a State,
+    (namespace, path): (&'a str, &'a str),
+    var: Option<&Arc<Var>>,
+) -> (Index, impl FnOnce(Index) -> bool + use<'a>) {
+    let index = var.map_or(state.vars_index(), |var| Index(var.modify_index));
+    (index, move |seen| state.var_changed(namespace, path, seen))
+}
+
+/// Returns the index of a list of the variables on which the caller has `capability`, and a test of whether the list
+/// may have changed after an index.
+pub(in crate::api) fn changes_under<'a>(
+    state: &'a State,
+    query: &'a QueryOptions,
+    access: &'a Authorization,
+    capability: VarCapability,
+) -> (Index, impl FnOnce(Index) -> bool + 'a) {
+    let permissions = access.changed_at(state);
+    let is_visible = move |namespace: &str, path: &str| access.acl.allows_variable(namespace, path, capability);
+    let namespace = namespace_or_default(&query.namespace);
+    let has_changed = move |seen| permissions > seen || state.vars_changed(namespace, &query.prefix, seen, is_visible);
+    (state.vars_index().max(permissions), has_changed)
 }
 
 /// The variables of a page that the caller may list, and where the next page begins.

@@ -59,7 +59,7 @@ pub enum TokenCommand {
         /// Create a management token, which allows everything
         #[arg(long, conflicts_with_all = ["policy", "role"])]
         management: bool,
-        /// Make the token valid in every region
+        /// Set Nomad's Global flag; the token is still valid only in the region that creates it
         #[arg(long)]
         global: bool,
         /// Let the token expire after this time
@@ -81,6 +81,12 @@ Example:
         /// Role to attach, by id or name; can be given more than once [default: unchanged]
         #[arg(long, value_name = "ROLE")]
         role: Vec<String>,
+        /// Remove all policies
+        #[arg(long, conflicts_with = "policy")]
+        no_policies: bool,
+        /// Remove all roles
+        #[arg(long, conflicts_with = "role")]
+        no_roles: bool,
         /// Accessor of the token
         #[arg(value_name = "ACCESSOR")]
         accessor: String,

@@ -99,8 +99,8 @@ pub struct Global {
     /// HOLDFAST_RPC_ADDR, or 127.0.0.1:4647]
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
     pub address: Option<String>,
-    /// Region that the request is for
-    #[arg(long, global = true, value_name = "NAME", default_value = "global")]
+    /// Region that the request is for [default: that of the server; "global" for new certificates]
+    #[arg(long, global = true, value_name = "NAME", default_value = "global", hide_default_value = true)]
     pub region: String,
     /// Connect with TLS and trust the CA certificates in this PEM file [default: HOLDFAST_CA_FILE]
     #[arg(long, global = true, value_name = "FILE")]

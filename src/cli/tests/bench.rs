@@ -10,7 +10,7 @@ use crate::client::tests::fake as plain;
 fn bench(address: &str, line: &str) -> (Exit, String, String) {
     let mut words: Vec<String> = vec!["holdfast".to_owned(), "bench".to_owned()];
     words.extend(line.split_whitespace().map(str::to_owned));
-    words.extend(["--address".to_owned(), address.to_owned()]);
+    words.extend(["--region", "global", "--address", address].map(str::to_owned));
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let exit = run(words.into_iter().map(Into::into), &mut out, &mut err);
     (exit, String::from_utf8(out).unwrap(), String::from_utf8(err).unwrap())

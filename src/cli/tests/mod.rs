@@ -406,7 +406,7 @@ fn an_unknown_outcome_is_told_apart() {
             counted.fetch_add(1, Ordering::SeqCst);
             act()
         });
-        let put = ["var", "put", "--force", "a/b", "k=v", "--address", &address];
+        let put = ["var", "put", "--force", "a/b", "k=v", "--region", "global", "--address", &address];
         let (exit, out, err) = holdfast(&put);
         assert_eq!((exit, exit.status(), out.as_str()), (Exit::OutcomeUnknown, 4, ""));
         assert!(err.starts_with("holdfast: outcome unknown: "), "{err}");

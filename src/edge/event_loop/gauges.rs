@@ -24,14 +24,13 @@ use crate::wire::raft::DiskStatus;
 
 use super::{EventLoop, Services, Timer};
 use crate::edge::database::DATABASE;
-use crate::edge::storage::bootstrap_reset::BootstrapReset;
 use crate::edge::sys::procfs;
 use crate::edge::workers::audit::Audit;
 use crate::edge::workers::logging::Logs;
 
 /// Maximum age of the gauges before they are sampled again.
 const GAUGES_AGE: Duration = Duration::from_secs(10);
-/// Maximum age of the gauges while an ACL reset file is being watched for or the disk is low on space.
+/// Maximum age of the gauges while audit lines are being lost or the disk is low on space.
 const GAUGES_AGE_SHORT: Duration = Duration::from_secs(1);
 /// Maximum age of the reading of free space. It is cheap, because the file system keeps the figure in memory.
 const SPACE_AGE: Duration = Duration::from_secs(1);
@@ -142,10 +141,9 @@ fn thread_time() -> Duration {
 impl<M: Machine> EventLoop<M> {
     pub(super) fn report_gauges(&mut self) {
         let now = self.clock.now();
-        // An operator who has just written a reset file should not have to wait.
-        let is_urgent = self.services.bootstrap_reset.is_some() || self.disk_is_short;
         let audit_lines_lost = self.services.audit.as_ref().map_or(0, Audit::lost);
-        let age = if is_urgent || audit_lines_lost != self.audit_lines_lost { GAUGES_AGE_SHORT } else { GAUGES_AGE };
+        let is_urgent = self.disk_is_short || audit_lines_lost != self.audit_lines_lost;
+        let age = if is_urgent { GAUGES_AGE_SHORT } else { GAUGES_AGE };
         let is_gone = |services: &Services| services.disk.as_ref().is_some_and(|disk| disk.is_gone);
         let was_gone = is_gone(&self.services);
         let disk = self.services.disk.as_mut().and_then(|disk| disk.status(now));
@@ -180,7 +178,7 @@ impl<M: Machine> EventLoop<M> {
             disk_free_bytes: disk.map(|disk| disk.free_bytes),
             disk_surplus_bytes: disk.map_or(0, |disk| disk.surplus_bytes),
             database: DATABASE.read(now),
-            acl_bootstrap_reset: self.services.bootstrap_reset.as_ref().and_then(BootstrapReset::read),
+            acl_bootstrap_reset: None,
         };
         self.feed(Input::Process(facts));
     }

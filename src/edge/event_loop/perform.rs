@@ -18,7 +18,10 @@ impl<M: Machine> EventLoop<M> {
             Output::Close { conn, linger, abort } => self.close(conn, linger, abort),
             Output::Read { conn, on } => self.set_reading(conn, on),
             Output::Cluster(output) => self.perform_for_cluster(output),
-            Output::Run(job) => {
+            Output::Run(mut job) => {
+                if let Some(reset) = &self.services.bootstrap_reset {
+                    reset.attach(&mut job);
+                }
                 if let Some((job, outcome)) = self.services.pool.run(job) {
                     self.follow_ups.push_back(Input::Ran { job: job.id, outcome });
                 }

@@ -4,8 +4,12 @@
 //! The file is never written or removed here: once used, its index is stale. Source: Nomad `nomad/acl_endpoint.go`.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::base::encoding;
+use crate::server::io::{Job, Work};
 
 /// Maximum number of bytes read, which is more than any index needs.
 const FILE_BYTES_MAX: u64 = 64;
@@ -25,12 +29,36 @@ impl BootstrapReset {
 
     /// Returns the index from the first file that exists and holds a nonzero number.
     pub fn read(&self) -> Option<u64> {
-        self.places.iter().find_map(|path| {
-            let mut text = String::new();
-            File::open(path).ok()?.take(FILE_BYTES_MAX).read_to_string(&mut text).ok()?;
-            text.trim().parse().ok().filter(|index| *index > 0)
-        })
+        self.places.iter().find_map(|path| index_in(path).ok()?)
     }
+
+    /// Gives a job of ACL.Bootstrap the current content of the file, or the reason why it cannot be used.
+    pub(crate) fn attach(&self, job: &mut Job) {
+        if !matches!(&job.work, Work::Call { method, .. } if method.name == "ACL.Bootstrap") {
+            return;
+        }
+        let ctx = Arc::make_mut(&mut job.ctx);
+        ctx.acl_bootstrap_reset = self.read();
+        ctx.acl_bootstrap_reset_fault = self.places.iter().find_map(|path| index_in(path).err());
+    }
+}
+
+/// Returns the index in a file, or `None` if the file does not exist. The error names no path and quotes nothing,
+/// because callers without a token see it.
+fn index_in(path: &Path) -> Result<Option<u64>, String> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
+        Ok(_) => {}
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
+        Err(error) => return Err(format!("the server's user cannot read it (os error {})", os_code(&error))),
+    }
+    let index = encoding::read(bytes).ok().and_then(|text| text.trim().parse().ok()).filter(|index| *index > 0);
+    index.map(Some).ok_or_else(|| "it must contain only the reset index".to_owned())
+}
+
+/// Returns the number of a system error. Its text could be `Permission denied`, which clients take for an ACL error.
+fn os_code(error: &io::Error) -> i32 {
+    error.raw_os_error().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -48,6 +76,7 @@ mod tests {
         for (text, number) in [
             ("15", Some(15)),
             (" 15\n", Some(15)),
+            ("\u{feff}15\r\n", Some(15)),
             ("0", None),
             ("", None),
             ("-1", None),

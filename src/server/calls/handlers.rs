@@ -14,6 +14,7 @@ use crate::api::{self, Access, Caller, Ctx, Method, Request, ServerEntry, Server
 use crate::base::id::CallId;
 use crate::base::metric::Id;
 use crate::base::time::WallTime;
+use crate::forward::route::OtherRegion;
 use crate::forward::servers::Servers;
 use crate::state::State;
 use crate::wire::body::query::{RouteFields, route_fields};
@@ -115,7 +116,18 @@ pub(in crate::server) fn begin(
 
 /// Reads the routing fields of a request.
 pub(super) fn read_fields(method: &Method, body: &[u8], base: u64) -> ReadFields {
-    (method.access != Access::Local).then(|| route_fields(body, base))
+    if method.access != Access::Local {
+        return Some(route_fields(body, base));
+    }
+    // Other fields do not apply to a local method.
+    let local = |RouteFields { region, forwarded, hop, caller, .. }| RouteFields {
+        region,
+        forwarded,
+        hop,
+        caller,
+        ..RouteFields::default()
+    };
+    (OtherRegion::of(method.name) != OtherRegion::Ignored).then(|| route_fields(body, base).map(local))
 }
 
 /// Returns the original caller and the routing fields of a request. `noted` holds its forwarder's note, if any.

@@ -129,7 +129,13 @@ impl Server {
 
     /// Decides which server serves a call, then runs, forwards, holds or refuses it.
     pub(super) fn route_call(&mut self, now: Instant, id: CallId) {
-        if self.intercept_unparsed(now, id) || (self.settings.is_relay() && self.intercept_relay_call(now, id)) {
+        if self.intercept_unparsed(now, id) {
+            return;
+        }
+        if let Some(text) = self.forwarding.check_region(context!(self, now), id) {
+            return self.answer_error(now, id, &text);
+        }
+        if self.settings.is_relay() && self.intercept_relay_call(now, id) {
             return;
         }
         if let Some(active) = self.calls.active(id) {

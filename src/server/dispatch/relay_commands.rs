@@ -64,7 +64,8 @@ impl Server {
                 let reply = self.run_own_handler(now, query)?;
                 let ReplyResult::Body(body) = &reply.result else { return Ok(reply) };
                 let health = HealthResponse::from_bytes(body).map_err(|error| error.to_string())?;
-                ProcessHealth { relay: Some(calls::info(&self.settings, &self.forwarding)), health }.to_shared()
+                let relay = Some(calls::info(&self.settings, &self.forwarding));
+                ProcessHealth { relay, region: self.settings.region.clone(), health }.to_shared()
             }
             RelayRequest::AgentSelf => {
                 calls::agent_self(&self.settings, &self.forwarding, self.server_rules.has_acls()).to_shared()

@@ -8,7 +8,7 @@ use crate::api::outcome::{Reply, ReplyResult};
 use crate::api::{self, Access};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
-use crate::forward::route::{Decision, RouteStatus, after_hold, route};
+use crate::forward::route::{Decision, OtherRegion, RouteStatus, after_hold, region_refusal, route};
 use crate::server::context::{Next, ServerContext};
 use crate::server::tables::calls::{ActiveCall, Origin};
 use crate::server::waiting::holding;
@@ -76,6 +76,25 @@ impl Forwarding {
             is_barred: cx.leader.is_barred || cx.settings.shares_log && !cx.leader.database.is_readable,
             is_relay: cx.settings.is_relay(),
         }
+    }
+
+    /// Returns the error for a call that concerns this process but names another region.
+    pub(in crate::server) fn check_region(&self, cx: &mut ServerContext<'_>, id: CallId) -> Option<String> {
+        let own_region = &cx.settings.region;
+        let is_http = matches!(cx.calls.get(id)?.origin, Origin::Http { .. });
+        let ActiveCall { query, fields, .. } = cx.calls.active(id)?;
+        if query.method.served(cx.settings.acl_enabled) != Access::Local || fields.region == *own_region {
+            return None;
+        }
+        // A name that no region has means this one in two cases: released clients send `global` if their user named
+        // no region, and Nomad ignores the region of `/v1/agent/members`.
+        let may_mean_this = fields.region == "global" || (is_http && query.method.name == "Status.Members");
+        // A relay knows no other regions, so it leaves the decision to the server unless it answers the call itself.
+        let decides = !cx.settings.is_relay() || OtherRegion::of(query.method.name) == OtherRegion::Refused;
+        if may_mean_this && decides && !fields.forwarded && !self.servers.knows(&fields.region) {
+            fields.region.clear();
+        }
+        region_refusal(query.method, &fields.region, own_region)
     }
 
     /// Decides where a call is served, and sends it there if that is elsewhere.

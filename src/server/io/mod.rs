@@ -247,7 +247,7 @@ pub struct ProcessStats {
     pub log_lines_lost: u64,
     /// Audit lines lost because they could not be written.
     pub audit_lines_lost: u64,
-    /// The number in `acl-bootstrap-reset` of the data folder, when that file is there.
+    /// A reset index for ACL.Bootstrap. The event loop passes none here: it adds the index to each job of that method.
     pub acl_bootstrap_reset: Option<u64>,
     /// Bytes available to this process on the data directory's disk; `None` if unknown.
     pub disk_free_bytes: Option<u64>,

@@ -96,7 +96,7 @@ fn the_token_is_checked_before_a_large_body_is_parsed() {
     }
     assert_eq!(send(&mut rig, PUT, ROOT, &body), (vec!["parse", "call"], 200));
     // Routes that need no token.
-    assert_eq!(send(&mut rig, "PUT /v1/acl/bootstrap", "junk", &body), (vec!["parse"], 400));
+    assert_eq!(send(&mut rig, "PUT /v1/acl/bootstrap", "junk", &body), (vec!["parse", "call"], 400));
     let search = format!(r#"{{"Context":"all"{}}}"#, " ".repeat(20_000));
     assert_eq!(send(&mut rig, "PUT /v1/search", "", &search), (vec!["parse"], 200));
     // The token may be one of the other region.

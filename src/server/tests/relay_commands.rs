@@ -34,7 +34,7 @@ fn command(rig: &mut Rig, method: &str) -> ConnId {
     rig.conns += 1;
     let conn = ConnId(rig.conns);
     rig.feed(Input::Accepted { conn, listener: Listener::Local, peer: ([127, 0, 0, 1], 0).into() });
-    let query = QueryOptions { region: "west".to_owned(), auth_token: "s3cret".to_owned(), ..QueryOptions::default() };
+    let query = QueryOptions { auth_token: "s3cret".to_owned(), ..QueryOptions::default() };
     let head = RequestHead { seq: 1, service_method: method.to_owned() };
     rig.say(conn, &[vec![1], head.to_bytes(), GenericRequest { query }.to_bytes()].concat());
     conn
@@ -43,7 +43,7 @@ fn command(rig: &mut Rig, method: &str) -> ConnId {
 /// Checks that the relay has asked the server with `method`, and answers that.
 fn reply(rig: &mut Rig, upstream: ConnId, method: &str, result: Result<Vec<u8>, &str>) {
     let sent = String::from_utf8_lossy(&rig.heard(upstream)).into_owned();
-    assert!(sent.contains(method) && sent.contains("s3cret") && !sent.contains("west"), "{sent:?}");
+    assert!(sent.contains(method) && sent.contains("s3cret") && sent.contains("global"), "{sent:?}");
     let asked = rig.server.forwarding.outbound.under_way().find(|(purpose, ..)| matches!(purpose, Purpose::Call(_)));
     let ((conn, stream), now) = (asked.and_then(|(.., at)| at).unwrap(), rig.now);
     let result = result.map(Vec::into_boxed_slice).map_err(Refusal::from);

@@ -17,6 +17,7 @@ use crate::state::node::{MAX_EVENTS, Node, NodeStatus};
 use crate::state::restore::Restoring;
 use crate::state::secret::{SecretIndex, same_secret};
 use crate::state::table::{EntryPosition, Table};
+use crate::state::tombstones::Tombstones;
 use crate::state::watch::WatchKey;
 use crate::state::{Applied, ApplyResult};
 use crate::wire::body::node::{DrainStrategy, LastDrain, NodeEvent, go_time, go_zero_time};
@@ -65,6 +66,7 @@ pub(in crate::state) struct DrainUpdate<'a> {
 pub(in crate::state) struct Nodes {
     table: Table<Node>,
     secrets: SecretIndex,
+    pub(in crate::state) deleted: Tombstones,
 }
 
 impl Nodes {
@@ -87,6 +89,7 @@ impl Nodes {
     /// Sets the table's index from a snapshot.
     pub(in crate::state) fn restore_index(&mut self, index: Index) {
         self.table.touch(index);
+        self.deleted = Tombstones::after(self.table.index());
     }
 
     /// Marks the nodes that a restore changes.
@@ -96,6 +99,7 @@ impl Nodes {
 
     /// Caps every node's indexes at `most` and sets the table's index to it.
     pub(in crate::state) fn lower_indexes(&mut self, most: Index) {
+        self.deleted = Tombstones::after(most);
         let most_of = |node: &Node| {
             let own = [node.modify_index, node.last_missed_heartbeat_index, node.last_alloc_update_index];
             let events = node.events.iter().map(|event| event.create_index).max();
@@ -189,6 +193,7 @@ impl Nodes {
         for id in ids {
             if let Some(node) = self.table.remove(at.index, id) {
                 self.secrets.remove(&node.secret_id, id);
+                self.deleted.add(Arc::clone(&node.id), at.index);
                 applied.touched.keys.push(WatchKey::node(id));
                 applied.events.push(Event::of_node(events::NODE_DEREGISTRATION, &node));
             }

@@ -6,6 +6,7 @@
 //! **Invariants:** the deadline index has exactly the held locks; a variable's fence never decreases, even if the
 //! variable is deleted and created again.
 
+mod changes;
 pub(super) mod fences;
 mod locks;
 mod restore;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::base::id::Index;
 use crate::state::State;
 use crate::state::section::{NomadRows, Section, encode, fields, tag};
+use crate::state::tombstones::Tombstones;
 use crate::state::var::fences::MAX_FENCES;
 use crate::state::var::table::{Vars, key_of};
 use crate::state::var::{Var, VarLock};
@@ -28,7 +29,10 @@ pub(in crate::state) const VARS: Section = Section {
         let var = fields(d, VAR_FIELDS, decode_var)?;
         if state.vars.restore(var) { Ok(()) } else { Err(at) }
     },
-    restore_index: |state, index| state.vars.table.touch(index),
+    restore_index: |state, index| {
+        state.vars.table.touch(index);
+        state.vars.deleted = Tombstones::after(state.vars.table.index());
+    },
     reconcile: |restored, current, restore| restored.vars.reconcile(&current.vars, restore),
     on_restore: |_, _, _| {},
     lower_indexes: |state, most| state.vars.lower_indexes(most),

@@ -14,6 +14,7 @@ use imbl::OrdMap;
 use crate::base::id::Index;
 use crate::state::events::{Event, Payload, TOPIC_VARIABLE, VARIABLE_UPDATED};
 use crate::state::table::{EntryPosition, Table};
+use crate::state::tombstones::Tombstones;
 use crate::state::var::fences::Fences;
 use crate::state::var::locks::Locks;
 use crate::state::var::usage::{UsageByNamespace, VarUsage};
@@ -29,6 +30,7 @@ pub(in crate::state) struct Vars {
     pub(in crate::state) fences: Fences,
     pub(super) key_uses: KeyUseCounts,
     pub(in crate::state) usage: UsageByNamespace,
+    pub(super) deleted: Tombstones,
 }
 
 /// Number of variables encrypted under each keyring key.
@@ -156,6 +158,7 @@ impl Vars {
             self.key_uses.remove(&sealed.key_id);
         }
         self.usage.change(Some(&removed), None);
+        self.deleted.add(Arc::clone(&kept), at.index);
         self.fences.keep(kept, fence);
         record_change(&removed, true, applied);
     }
@@ -169,6 +172,7 @@ impl Vars {
     /// Caps every row's indexes at `most` and sets the table's index to it. Fences are kept: they may exceed the index
     /// of a later lock acquisition, which accounts for that.
     pub(in crate::state) fn lower_indexes(&mut self, most: Index) {
+        self.deleted = Tombstones::after(most);
         self.table.lower(most, |var| {
             let (create_index, modify_index) = (var.create_index.min(most.0), var.modify_index.min(most.0));
             let is_low = (create_index, modify_index) == (var.create_index, var.modify_index);

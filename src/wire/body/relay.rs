@@ -15,6 +15,8 @@ wire_structs! {
     pub struct ProcessHealth {
         /// The description of the relay; `None` for a server.
         relay: Option<RelayInfo> = "Relay",
+        /// The region of the process; empty from an older one.
+        region: String = "Region",
         ..health: HealthResponse,
     }
 }

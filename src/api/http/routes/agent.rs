@@ -79,13 +79,13 @@ pub(super) fn ready(ask: &RouteRequest<'_>) -> PlanResult {
 /// GET `/v1/holdfast/health`.
 pub(super) fn conditions(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Holdfast.Health", &GenericRequest { query: ask.local()? }, Rendering::Whole(MetaHeaders::None))
+    ask.call("Holdfast.Health", &GenericRequest { query: ask.read()? }, Rendering::Whole(MetaHeaders::None))
 }
 
 /// GET `/v1/holdfast/health/servers`.
 pub(super) fn server_conditions(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Holdfast.ServerConditions", &GenericRequest { query: ask.local()? }, Rendering::Whole(MetaHeaders::None))
+    ask.call("Holdfast.ServerConditions", &GenericRequest { query: ask.read()? }, Rendering::Whole(MetaHeaders::None))
 }
 
 fn health(ask: &RouteRequest<'_>) -> PlanResult {
@@ -102,7 +102,7 @@ fn health(ask: &RouteRequest<'_>) -> PlanResult {
 
 fn members(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Status.Members", &GenericRequest { query: ask.local()? }, Rendering::Members)
+    ask.call("Status.Members", &GenericRequest { query: ask.read()? }, Rendering::Members)
 }
 
 fn agent_self(ask: &RouteRequest<'_>) -> PlanResult {
@@ -125,7 +125,7 @@ fn join(ask: &RouteRequest<'_>) -> PlanResult {
     if !ask.query.has("address") {
         return Err(refusal(400, "missing address to join"));
     }
-    ask.call("Holdfast.Join", &GenericRequest { query: ask.local()? }, Rendering::Whole(MetaHeaders::None))
+    ask.call("Holdfast.Join", &GenericRequest { query: ask.read()? }, Rendering::Whole(MetaHeaders::None))
 }
 
 fn force_leave(ask: &RouteRequest<'_>) -> PlanResult {
@@ -135,12 +135,12 @@ fn force_leave(ask: &RouteRequest<'_>) -> PlanResult {
         return Err(refusal(400, "missing node to force leave"));
     }
     ask.query.bool("prune").map_err(|_| refusal(400, "invalid prune value"))?;
-    ask.call("Holdfast.ForceLeave", &GenericRequest { query: ask.local()? }, Rendering::Empty(MetaHeaders::None))
+    ask.call("Holdfast.ForceLeave", &GenericRequest { query: ask.read()? }, Rendering::Empty(MetaHeaders::None))
 }
 
 fn reload(ask: &RouteRequest<'_>) -> PlanResult {
     ask.put_only()?;
-    ask.call("Holdfast.Reload", &GenericRequest { query: ask.local()? }, Rendering::Empty(MetaHeaders::None))
+    ask.call("Holdfast.Reload", &GenericRequest { query: ask.read()? }, Rendering::Empty(MetaHeaders::None))
 }
 
 /// Requests the host information of a node or of a Nomad server.

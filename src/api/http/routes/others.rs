@@ -69,7 +69,7 @@ fn search(ask: &RouteRequest<'_>) -> PlanResult {
 
 fn connections(ask: &RouteRequest<'_>) -> PlanResult {
     ask.get_only()?;
-    ask.call("Holdfast.Connections", &GenericRequest { query: ask.local()? }, Rendering::Whole(MetaHeaders::None))
+    ask.call("Holdfast.Connections", &GenericRequest { query: ask.read()? }, Rendering::Whole(MetaHeaders::None))
 }
 
 fn jwks(ask: &RouteRequest<'_>) -> PlanResult {

@@ -153,7 +153,7 @@ fn lists_leave_out_what_may_not_be_seen() {
         assert_eq!(reply.data, [], "{filter}");
     }
     let reply = listed(&mut world, query(""));
-    assert_eq!((reply.data.len(), reply.meta.index), (0, 7), "anonymous");
+    assert_eq!((reply.data.len(), reply.meta.index), (0, 8), "anonymous; its policy may have been deleted at 8");
 
     let locks = |world: &mut World, query: QueryOptions| {
         let reply: LockListResponse = world.call_bytes("Holdfast.LockList", &query.to_bytes()).body();

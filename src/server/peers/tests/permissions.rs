@@ -174,6 +174,7 @@ fn refusal(result: Result<(), String>) -> Option<String> {
     let own = text.trim_start_matches("rpc error: ");
     let unproven = ["node not found", "missing node secret ID for client status update"];
     let refused = own == "Permission denied" || unproven.contains(&own) || own.starts_with("session expired");
+    let refused = refused || own.contains("acts only on the process that receives it");
     refused.then(|| own.to_owned())
 }
 

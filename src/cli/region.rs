@@ -1,0 +1,83 @@
+//! Chooses the region of a command: the one that `--region` names, or else that of the server.
+
+use std::time::{Duration, Instant};
+
+use crate::cli::args::{Command, OperatorCommand, SecretCommand, SnapshotCommand};
+use crate::cli::{Context, Failure};
+use crate::client::{self, Client, Settings};
+use crate::wire::body::query::GenericRequest;
+use crate::wire::body::relay::ProcessHealth;
+
+/// The region of servers that are configured with none.
+pub(super) const DEFAULT: &str = "global";
+
+/// Time within which a failure to reach a server counts as immediate.
+const IMMEDIATE: Duration = Duration::from_millis(500);
+
+/// Whether a command calls the server at `--address`.
+pub(super) fn calls_server(command: &Command) -> bool {
+    !matches!(
+        command,
+        Command::Tls(_)
+            | Command::Doctor(_)
+            | Command::Completion { .. }
+            | Command::Operator(
+                OperatorCommand::Recover { .. }
+                    | OperatorCommand::Check { .. }
+                    | OperatorCommand::Secret(SecretCommand::Show { .. })
+                    | OperatorCommand::Snapshot(SnapshotCommand::Inspect { .. })
+            )
+    )
+}
+
+/// The server or relay that answers at `--address`.
+pub(super) struct Reached {
+    /// Its region.
+    pub(super) region: String,
+    /// The addresses with its own first, so that the command does not wait for a silent server again.
+    pub(super) address: String,
+}
+
+/// Asks the first reachable server or relay for its region. Sends no token.
+///
+/// If that fails immediately, the region is empty, which no server forwards. The command then runs all the same, so
+/// that it reports a fault in its own input first.
+///
+/// # Errors
+/// Fails if no server answers after a wait, which the command would only repeat.
+pub(super) fn ask(settings: Settings) -> Result<Reached, Failure> {
+    let (client, began) = (Client::new(settings), Instant::now());
+    let request = GenericRequest::default();
+    let region = match client.call::<_, ProcessHealth>("Holdfast.Health", &request) {
+        Ok(process) if !process.region.is_empty() => process.region,
+        // Older servers and Nomad's do not say. If they know only one region, it is theirs.
+        Ok(_) | Err(client::Error::Answered { .. } | client::Error::Malformed(_)) => {
+            let known: Vec<String> = client.call("Region.List", &request).unwrap_or_default();
+            <[String; 1]>::try_from(known).map_or_else(|_| DEFAULT.to_owned(), |[only]| only)
+        }
+        Err(error) if !matches!(error, client::Error::Deadline { .. }) && began.elapsed() < IMMEDIATE => String::new(),
+        Err(error) => return Err(error.into()),
+    };
+    let mut addresses = client.settings().addresses();
+    addresses.sort_by_key(|address| *address != client.address());
+    Ok(Reached { region, address: addresses.join(",") })
+}
+
+/// Refuses `--region global` for a command that acts on a process of another region. The process cannot tell that name
+/// from the default of an older client.
+///
+/// # Errors
+/// Also fails if the process does not answer.
+pub(super) fn check_named(context: &Context, command: &Command) -> Result<(), Failure> {
+    use OperatorCommand::{Connections, Drain, Relay};
+    if context.region != DEFAULT || !matches!(command, Command::Operator(Connections | Drain | Relay { .. })) {
+        return Ok(());
+    }
+    match ask(context.settings.clone())?.region.as_str() {
+        "" | DEFAULT => Ok(()),
+        own => {
+            let text = format!("No path to region: this acts only on the process at --address, which is in {own:?}");
+            Err(client::Error::answered(text).into())
+        }
+    }
+}

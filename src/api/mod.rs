@@ -441,6 +441,8 @@ pub struct ServerInfo {
     pub variables_max_bytes: usize,
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
+    /// The longest lifetime of a new token that expires.
+    pub max_token_ttl: Duration,
     /// Quotas per namespace and per client address.
     pub shares: quotas::Quotas,
     /// Key material for the secrets that this server generates.

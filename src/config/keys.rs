@@ -238,6 +238,12 @@ pub const KEYS: &[Key] = &[
     key("tls.trusted_relays", Kind::Names, "[]", "Certificate names of the relays that may say who their callers are"),
     key("acl.enabled", Kind::Flag, "false", "Whether callers need a token"),
     key(
+        "acl.max_token_ttl",
+        Kind::Span(secs(60), secs(87_600 * 3600)),
+        "\"24h\"",
+        "The longest lifetime of a new token that expires",
+    ),
+    key(
         "heartbeat.min_ttl",
         Kind::Span(Duration::from_millis(100), DAY),
         "\"10s\"",

@@ -125,6 +125,8 @@ pub struct Config {
     pub tls: TlsConfig,
     /// `acl.enabled`
     pub acl_enabled: bool,
+    /// `acl.max_token_ttl`
+    pub max_token_ttl: Duration,
     /// `heartbeat.min_ttl`
     pub heartbeat_min_ttl: Duration,
     /// `heartbeat.grace`
@@ -328,6 +330,7 @@ impl Config {
             "DrainTimeout": format_duration(self.drain_timeout),
             "VariablesMaxBytes": self.variables_max_size_bytes,
             "LocksMinTTL": format_duration(self.locks_min_ttl),
+            "MaxTokenTTL": format_duration(self.max_token_ttl),
             "VariablesPerNamespace": self.variables_per_namespace,
             "VariableBytesPerNamespace": self.variable_bytes_per_namespace,
             "NewNodesPerClient": self.new_nodes_per_client,
@@ -433,6 +436,7 @@ fn assemble(values: &Values, overrides: &Overrides, host_name: &str) -> Config {
             relay_key_file: values.path("relay.key_file").filter(|_| dials),
         },
         acl_enabled: values.flag("acl.enabled"),
+        max_token_ttl: values.span("acl.max_token_ttl"),
         heartbeat_min_ttl: values.span("heartbeat.min_ttl"),
         heartbeat_grace: values.span("heartbeat.grace"),
         heartbeat_max_per_second: values.rate("heartbeat.max_per_second"),

@@ -26,7 +26,7 @@ impl Config {
             "limits.variables_per_namespace" variables_per_namespace,
             "limits.variable_bytes_per_namespace" variable_bytes_per_namespace,
             "limits.new_nodes_per_client" new_nodes_per_client,
-            "acl.enabled" acl_enabled,
+            "acl.enabled" acl_enabled, "acl.max_token_ttl" max_token_ttl,
             "heartbeat." heartbeat_min_ttl heartbeat_grace heartbeat_max_per_second heartbeat_failover_ttl,
             "telemetry.prometheus" prometheus, "audit.file" audit_file, "backup.dir" backup_dir,
         };

@@ -17,7 +17,7 @@ use crate::wire::msgpack::Raw;
 
 use super::begin;
 use super::tokens::NONE_GIVEN;
-use crate::api::answer::{HandlerError, HandlerResult, coded};
+use crate::api::answer::{HandlerError, HandlerResult, coded, nanos};
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::var::check::errors;
@@ -31,9 +31,6 @@ const MAX_LINKS: usize = 1024;
 
 /// Minimum lifetime of an expiring token, in nanoseconds (Nomad's default, 1 min).
 const MIN_TTL: i64 = 60 * 1_000_000_000;
-
-/// Maximum lifetime of an expiring token, in nanoseconds (Nomad's default, 24 h).
-const MAX_TTL: i64 = 24 * 60 * MIN_TTL;
 
 /// ACL.UpsertTokens.
 pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
@@ -75,7 +72,7 @@ fn complete(token: &mut AclToken, nth: usize, state: &State, ctx: &Ctx) -> Resul
             let now = ctx.wall.unix_nanos();
             let ttl = token.expiration_ttl;
             let ends = ends.or((ttl != 0).then(|| now.saturating_add(ttl)));
-            faults.extend(new_faults(token, ends, now, state));
+            faults.extend(new_faults(token, ends, now, nanos(ctx.server.max_token_ttl), state));
             token.expiration_time = ends.map(go_time);
         }
     }
@@ -130,7 +127,7 @@ fn faults(token: &AclToken) -> Vec<String> {
 }
 
 /// Returns the validation errors that apply only to a new token.
-fn new_faults(token: &AclToken, ends: Option<i64>, now: i64, state: &State) -> Vec<String> {
+fn new_faults(token: &AclToken, ends: Option<i64>, now: i64, max_ttl: i64, state: &State) -> Vec<String> {
     let mut faults = Vec::new();
     let ttl = token.expiration_ttl;
     if ttl < 0 {
@@ -145,8 +142,8 @@ fn new_faults(token: &AclToken, ends: Option<i64>, now: i64, state: &State) -> V
         if left < 0 {
             faults.push("expiration time cannot be before create time".to_owned());
         }
-        if left > MAX_TTL {
-            faults.push(was("more", MAX_TTL));
+        if left > max_ttl {
+            faults.push(was("more", max_ttl));
         }
         if left < MIN_TTL {
             faults.push(was("less", MIN_TTL));

@@ -103,6 +103,7 @@ impl World {
             acl_enabled: false,
             variables_max_bytes: 65_536,
             locks_min_ttl: Duration::from_secs(10),
+            max_token_ttl: Duration::from_secs(24 * 3600),
             shares: crate::api::quotas::Quotas::default(),
             entropy: auth::secrets::Entropy([7; 32]),
             config_json: "{}".into(),

@@ -104,6 +104,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         new_nodes_per_client: 10_000,
         tls: TlsConfig::default(),
         acl_enabled: false,
+        max_token_ttl: secs(24 * 3600),
         heartbeat_min_ttl: secs(10),
         heartbeat_grace: secs(10),
         heartbeat_max_per_second: 50.0,
@@ -193,6 +194,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         trusted_relays = ["relay.eu.nomad"]
         [acl]
         enabled = true
+        max_token_ttl = "720h"
         [heartbeat]
         min_ttl = "1s"
         grace = "2s"
@@ -268,6 +270,7 @@ fn every_key_of_this_build_reaches_its_setting() {
             ..TlsConfig::default()
         },
         acl_enabled: true,
+        max_token_ttl: secs(720 * 3600),
         heartbeat_min_ttl: secs(1),
         heartbeat_grace: secs(2),
         heartbeat_max_per_second: 7.0,

@@ -41,6 +41,7 @@ pub(in crate::server) fn initial_ctx(settings: &Settings, wall: WallTime) -> Ctx
         acl_enabled: settings.acl_enabled,
         variables_max_bytes: settings.variables_max_bytes,
         locks_min_ttl: settings.locks_min_ttl,
+        max_token_ttl: settings.max_token_ttl,
         shares: settings.shares,
         entropy: settings.entropy.clone(),
         config_json: settings.config_json.clone(),

@@ -161,6 +161,8 @@ pub struct Settings {
     pub variables_max_bytes: usize,
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
+    /// The longest lifetime of a new token that expires.
+    pub max_token_ttl: Duration,
     /// Quotas per namespace and per client.
     pub shares: Quotas,
     /// Whether the server emits [`Output::Audit`](super::Output::Audit).
@@ -217,6 +219,7 @@ impl Settings {
             acl_enabled: config.acl_enabled,
             variables_max_bytes: config.variables_max_size_bytes,
             locks_min_ttl: config.locks_min_ttl,
+            max_token_ttl: config.max_token_ttl,
             shares: Quotas {
                 variables: config.variables_per_namespace,
                 variable_bytes: config.variable_bytes_per_namespace,

@@ -111,6 +111,7 @@ pub fn ctx() -> Ctx {
         acl_enabled: false,
         variables_max_bytes: 65_536,
         locks_min_ttl: Duration::from_secs(10),
+        max_token_ttl: Duration::from_secs(24 * 3600),
         shares: Quotas::default(),
         entropy: holdfast::api::secrets::Entropy([7; 32]),
         config_json: "{}".into(),

@@ -27,6 +27,7 @@ fn a_server_without_a_majority_says_so_everywhere_and_recovers() {
     assert_eq!(cluster.daemon(0).metric("holdfast.health"), 2.0);
     let shown = cluster.daemon(0).holdfast(&["server", "health"]);
     assert!(shown.out.contains("s1 is unavailable (no_leader): no leader\n  Remedy: start"), "{}", shown.out);
+    assert!(shown.out.contains("; awaited: 127."), "{}", shown.out);
     assert_ne!(shown.status, Some(0));
 
     cluster.run(1);

@@ -273,8 +273,9 @@ impl Bootstrap {
         self.keep(ClusterFile { cluster_id, ..self.kept.clone() }, line)
     }
 
-    /// Returns a message that tells operators what bootstrap is waiting for.
-    pub(super) fn missing(&self, book: &PeerTable) -> String {
+    /// Returns a message that tells operators what bootstrap is waiting for. `unanswered` are the addresses in
+    /// `cluster.join` without a link.
+    pub(super) fn missing(&self, book: &PeerTable, unanswered: &[&str]) -> String {
         let name = |id: &str| match book.peer(id) {
             Some(peer) => peer.server.name.clone(),
             None => id.to_owned(),
@@ -290,7 +291,10 @@ impl Bootstrap {
                 .filter(|(_, peer)| peer.told.is_some())
                 .map(|(_, peer)| peer.server.name.as_str())
                 .collect();
-            return format!("waiting for {} servers, know {}: {}", self.expect, known.len() + 1, known.join(","));
+            let names = if known.is_empty() { "only this one".to_owned() } else { known.join(",") };
+            let awaited =
+                if unanswered.is_empty() { String::new() } else { format!("; awaited: {}", unanswered.join(",")) };
+            return format!("waiting for {} servers, know {}: {names}{awaited}", self.expect, known.len() + 1);
         }
         let agreed = |id: &&String| {
             **id != self.own_id

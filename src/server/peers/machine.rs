@@ -475,7 +475,7 @@ impl PeerMachine {
         self.check_links(now);
         if self.bootstrap.is_waiting() && self.waiting_at <= now {
             self.waiting_at = now + SAME_LINE;
-            let missing = self.bootstrap.missing(&self.peer_table);
+            let missing = self.bootstrap.missing(&self.peer_table, &self.links.unanswered());
             self.actions.push_back(PeerAction::Waits(missing));
         }
     }

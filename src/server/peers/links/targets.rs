@@ -61,6 +61,16 @@ impl Target {
 }
 
 impl Links {
+    /// Returns the configured addresses at which no server has been found that is linked now.
+    pub(in crate::server::peers) fn unanswered(&self) -> Vec<&str> {
+        let is_answered = |target: &Target| {
+            matches!(target.state, DialState::Itself(_)) || target.id.as_ref().is_some_and(|id| self.is_linked(id))
+        };
+        let silent =
+            self.targets.iter().filter(|(_, target)| target.source == Source::Configured && !is_answered(target));
+        silent.map(|(address, _)| &**address).collect()
+    }
+
     /// Adds an address to keep a link to. `id` is the server reported to be there; `joined` marks a configured address.
     pub(in crate::server) fn add_target(&mut self, now: Instant, address: &str, id: Option<&str>, joined: bool) {
         self.add(now, address, id, if joined { Source::Configured } else { Source::Learned });

@@ -473,8 +473,8 @@ fn operators_are_told_who_is_missing() {
     let mut net = Net::new(3, 3, 1);
     (0..2).for_each(|n| net.start(n));
     net.run(Duration::from_secs(4));
-    let said =
-        |net: &Net| net.hosts[0].lines.iter().filter(|line| *line == "waiting for 3 servers, know 2: s1").count();
+    let wanted = "waiting for 3 servers, know 2: s1; awaited: 10.0.0.2:4647";
+    let said = |net: &Net| net.hosts[0].lines.iter().filter(|line| *line == wanted).count();
     assert_eq!(said(&net), 1, "{:?}", net.hosts[0].lines);
     net.run(Duration::from_secs(21));
     assert_eq!(said(&net), 2, "{:?}", net.hosts[0].lines);

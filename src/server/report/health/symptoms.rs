@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use crate::api::ServerStatus;
 use crate::base::health::{Condition, STARTING, Severity};
 use crate::base::time::{Instant, WallTime};
 use crate::server::context::ServerContext;
@@ -254,7 +255,13 @@ impl Observations {
             let remedy = "start the other servers, and check cluster.join and cluster.bootstrap_expect on all of them";
             return Condition::unavailable("not_bootstrapped", &self.waits_for, remedy);
         }
-        let remedy = "start a majority of the voters, and check that they can connect to each other";
+        let mut remedy = "start a majority of the voters, and check that they can connect to each other".to_owned();
+        // Only addresses are named, which `Status.Peers` tells a caller without a token too.
+        let silent = cx.ctx.servers.iter().filter(|server| server.voter && server.status != ServerStatus::Alive);
+        let awaited: Vec<&str> = silent.map(|server| server.rpc_addr.as_str()).collect();
+        if !awaited.is_empty() {
+            remedy = format!("{remedy}; awaited: {}", awaited.join(","));
+        }
         Condition::unavailable("no_leader", "no leader", remedy)
     }
 

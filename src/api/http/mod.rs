@@ -23,6 +23,7 @@ use crate::wire::http::{HttpReply, HttpRequest};
 pub use self::origin_policy::{OriginPolicy, is_health_check};
 use self::query::{Query, percent_decode};
 pub use self::render::{MetaHeaders, Rendering};
+pub(crate) use self::reply::PATH_RULE;
 use self::reply::{coded, empty_reply, error_reply, refusal, text_reply};
 use self::routes::{PlanResult, RouteMatch, RouteRequest};
 use self::session_headers::SessionHeaders;
@@ -169,11 +170,11 @@ fn planned(request: &HttpRequest, facts: &HttpInfo, cors: bool, outline: Option<
     };
     let (path, parts) = match found {
         RouteMatch::Here(path, parts) => (path, parts),
-        RouteMatch::NotServed => return Err(Box::new(not_served(request, facts))),
+        RouteMatch::NotServed => return Err(with_nearest_path(not_served(request, facts), request)),
         RouteMatch::Nothing if facts.fronts_nomad && request.path.starts_with("/.well-known/") => {
             return Err(Box::new(not_served(request, facts)));
         }
-        RouteMatch::Nothing => return Err(Box::new(empty_reply(404))),
+        RouteMatch::Nothing => return Err(with_nearest_path(empty_reply(404), request)),
     };
     if let Some(reply) = preflight(request, cors) {
         return Ok(Plan::Reply(reply));
@@ -252,6 +253,13 @@ fn not_served(request: &HttpRequest, facts: &HttpInfo) -> HttpReply {
         false => "",
     };
     text_reply(501, &format!("not served by holdfast: {} {}{hint}", request.method, request.path))
+}
+
+/// Adds the nearest served path to the refusal of a path that looks mistyped.
+fn with_nearest_path(reply: HttpReply, request: &HttpRequest) -> reply::Refusal {
+    let Some(nearest) = routes::nearest(&request.path) else { return Box::new(reply) };
+    let text = if reply.body.is_empty() { "no such path".into() } else { String::from_utf8_lossy(&reply.body) };
+    refusal(reply.status, &format!("{text}; the nearest served path is {nearest}"))
 }
 
 /// Refuses a request that relies on a guarantee of holdfast servers, which a Nomad server would silently ignore.

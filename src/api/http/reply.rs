@@ -15,6 +15,9 @@ pub(super) const JSON: &str = "application/json";
 /// Error text for an unsupported HTTP method.
 pub(super) const INVALID_METHOD: &str = "Invalid method";
 
+/// The rule for the path of a variable, which Nomad's error for an invalid one does not give.
+pub(crate) const PATH_RULE: &str = "a path has up to 128 letters, digits and the signs - _ ~ /";
+
 /// An answer that ends a request early.
 pub(super) type Refusal = Box<HttpReply>;
 
@@ -48,6 +51,9 @@ pub(super) fn json_reply(status: u16, json: String, pretty: bool) -> HttpReply {
 /// Maps a call's error text to an HTTP response.
 pub(super) fn error_reply(text: &str) -> HttpReply {
     if let Some((status, rest)) = coded(text) {
+        if without_position(rest).starts_with("invalid path ") {
+            return text_reply(status, &format!("{rest}; {PATH_RULE}"));
+        }
         return text_reply(status, rest);
     }
     for (end, status) in SUFFIXES {
@@ -90,11 +96,13 @@ const MALFORMED: &[&str] = &[
 
 /// Returns the status for an error without a code: 400 for malformed input, and otherwise 500, as in Nomad.
 fn status_of_refusal(text: &str) -> u16 {
-    // Skip the head of a list of errors, and the number of a transaction's write.
+    if MALFORMED.iter().any(|start| without_position(text).starts_with(start)) { 400 } else { 500 }
+}
+
+/// Skips the head of a list of errors, and the number of a transaction's write.
+fn without_position(text: &str) -> &str {
     let text = text.strip_prefix("1 error occurred:\n\t* ").unwrap_or(text);
-    let text =
-        text.strip_prefix("write ").and_then(|numbered| numbered.split_once(": ")).map_or(text, |(_, rest)| rest);
-    if MALFORMED.iter().any(|start| text.starts_with(start)) { 400 } else { 500 }
+    text.strip_prefix("write ").and_then(|numbered| numbered.split_once(": ")).map_or(text, |(_, rest)| rest)
 }
 
 /// Splits a coded error (`RPC Error:: 404,...`) into its status and text.

@@ -7,6 +7,7 @@
 mod acl;
 mod agent;
 mod jobs;
+mod nearest;
 mod nodes;
 mod operator;
 mod others;
@@ -22,6 +23,7 @@ use crate::wire::body::var::LockBreakRequest;
 use crate::wire::http::HttpRequest;
 use crate::wire::msgpack::Msg;
 
+pub(super) use self::nearest::nearest;
 use super::body::{self, Fields};
 use super::query::Query;
 use super::render::Rendering;
@@ -93,7 +95,6 @@ const NOMAD_ONLY: &[&str] = &[
 ];
 
 /// All patterns, with the segments before them.
-#[cfg(test)]
 pub(super) fn patterns() -> Vec<String> {
     let holdfast = RouteGroup { segment: "holdfast", paths: others::HOLDFAST };
     let groups = GROUPS.iter().chain([&holdfast]).flat_map(|group| {

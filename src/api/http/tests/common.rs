@@ -148,7 +148,16 @@ fn paths_are_cleaned_by_a_redirect() {
 #[test]
 fn what_is_not_there_and_what_is_not_served_are_told_apart() {
     check_refused(&[
-        ("GET /v2/vars", "", 404, ""),
+        ("GET /v2/vars", "", 404, "no such path; the nearest served path is /v1/vars"),
+        ("GET /v1/varr/app/db", "", 404, "no such path; the nearest served path is /v1/var/app/db"),
+        ("GET /status/Leader", "", 404, "no such path; the nearest served path is /v1/status/leader"),
+        ("GET /ready", "", 404, "no such path; the nearest served path is /readyz"),
+        (
+            "GET /v1/agent/heath",
+            "",
+            501,
+            "not served by holdfast: GET /v1/agent/heath; the nearest served path is /v1/agent/health",
+        ),
         ("GET /v1", "", 404, ""),
         ("GET /v1/", "", 404, ""),
         ("GET /v1/nothing", "", 404, ""),

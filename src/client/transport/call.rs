@@ -7,6 +7,7 @@ use std::time::Instant;
 use crate::client::MAX_REPLY_BYTES;
 use crate::client::error::{Class, Error};
 use crate::client::transport::socket::Channel;
+use crate::client::transport::tls_failure::is_rejection;
 use crate::wire::msgpack::{Encoder, Scan, Scanner};
 use crate::wire::rpc;
 
@@ -89,7 +90,7 @@ pub(crate) fn classify(channel: &Channel, before: u64, cause: &io::Error) -> Err
     let sent = channel.bytes_written() > before;
     match cause.kind() {
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => Error::Deadline { sent },
-        _ if sent => Error::Broken(cause.to_string()),
+        _ if sent && !is_rejection(cause) => Error::Broken(cause.to_string()),
         _ => Error::NotSent(cause.to_string()),
     }
 }

@@ -12,6 +12,7 @@ use crate::client::clock;
 use crate::client::error::Error;
 use crate::client::transport::call::{CallResult, Incoming, READ_BYTES, read_reply};
 use crate::client::transport::socket::Channel;
+use crate::client::transport::tls_failure::is_rejection;
 use crate::mux::liveness::IdleBytes;
 use crate::mux::session::{Event, Limits, MuxSession, Side};
 use crate::wire::first_byte::FirstByte;
@@ -273,6 +274,9 @@ impl MuxLink {
     fn classify(&self, attempt: &Attempt, cause: &io::Error) -> Error {
         if is_late(cause) {
             return Error::Deadline { sent: self.channel.bytes_written() > attempt.written };
+        }
+        if is_rejection(cause) {
+            return Error::NotSent(cause.to_string());
         }
         self.classify_text(attempt, &cause.to_string())
     }

@@ -11,6 +11,7 @@ use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::client::tls::TlsSettings;
 use crate::client::transport::deadline::Deadline;
+use crate::client::transport::tls_failure::explained;
 use crate::mux::liveness::{ASKED_AFTER, ASKED_AGAIN, GONE_AFTER};
 use crate::wire::first_byte::{FirstByte, stranger};
 
@@ -160,7 +161,7 @@ impl Channel {
         socket.write_all(&[FirstByte::Tls.byte()])?;
         let mut session = tls.connection().map_err(io::Error::other)?;
         while session.is_handshaking() {
-            session.complete_io(&mut socket)?;
+            session.complete_io(&mut socket).map_err(explained)?;
         }
         Ok(Channel::Secure(Box::new(rustls::StreamOwned::new(session, socket))))
     }
@@ -266,7 +267,7 @@ impl Read for Channel {
             Channel::Secure(stream) => stream.read(into).or_else(|cause| match stream.conn.reader().read(into) {
                 // Return the plaintext that arrived intact before the invalid record.
                 Ok(count) if count > 0 && cause.kind() == io::ErrorKind::InvalidData => Ok(count),
-                _ => Err(cause),
+                _ => Err(explained(cause)),
             }),
         }
     }
@@ -276,14 +277,14 @@ impl Write for Channel {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Channel::Plain(socket) => socket.write(bytes),
-            Channel::Secure(stream) => stream.write(bytes),
+            Channel::Secure(stream) => stream.write(bytes).map_err(explained),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
             Channel::Plain(socket) => socket.flush(),
-            Channel::Secure(stream) => stream.flush(),
+            Channel::Secure(stream) => stream.flush().map_err(explained),
         }
     }
 }

@@ -258,7 +258,7 @@ fn never_open(_: &Request<'_>, _: &State, _: &Ctx) -> bool {
 }
 
 /// Finds the row of a method or a streaming method.
-pub(super) fn row(name: &str) -> Option<&'static Row> {
+pub(crate) fn row(name: &str) -> Option<&'static Row> {
     [ROWS, STREAMING_ROWS].into_iter().find_map(|rows| rows.get(rows.binary_search_by(|row| row.name.cmp(name)).ok()?))
 }
 

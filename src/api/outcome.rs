@@ -378,8 +378,11 @@ impl EventFilter {
         if event.topic == TOPIC_VARIABLE && self.variables.as_ref().is_some_and(hidden) {
             return false;
         }
-        let is_event =
-            |key: &String| key == "*" || **key == *event.key || event.filter_keys.iter().any(|other| **key == **other);
+        // A key that ends with `*` is a prefix. Nomad knows only `*` alone.
+        let is_event = |key: &String| match key.strip_suffix('*') {
+            Some(prefix) => event.key.starts_with(prefix),
+            None => **key == *event.key || event.filter_keys.iter().any(|other| **key == **other),
+        };
         self.topics.iter().any(|(topic, keys)| (topic == "*" || topic == event.topic) && keys.iter().any(is_event))
     }
 }

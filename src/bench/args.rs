@@ -132,6 +132,7 @@ pub enum BenchCommand {
         common: Common,
     },
     /// List all variables in each call, with Variables.List
+    #[command(visible_alias = "ls")]
     List {
         /// Number and size of the variables.
         #[command(flatten)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{CommandFactory, Parser};
 use holdfast::base::secret;
 use holdfast::cli::completion;
-use holdfast::config::Overrides;
+use holdfast::config::{Assignment, Overrides};
 use holdfast::edge::daemon;
 use holdfast::edge::exit;
 use holdfast::edge::reload::ConfigSource;
@@ -21,6 +21,9 @@ struct Args {
     /// Read the configuration from FILE
     #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Set a key of holdfastd.toml(5), with or without a file; separate the items of a list by commas
+    #[arg(long, value_name = "KEY=VALUE")]
+    set: Vec<Assignment>,
     /// Check the configuration and exit
     #[arg(short = 't', long = "test")]
     test: bool,
@@ -76,8 +79,8 @@ fn run(args: Args, signals: std::io::Result<Signals>) -> u8 {
         print!("{}", daemon::version_text());
         return daemon::STOPPED;
     }
-    if args.config.is_none() && !args.dev {
-        eprintln!("holdfastd: give --dev or --config FILE; holdfastd --help says more");
+    if args.config.is_none() && !args.dev && args.set.is_empty() {
+        eprintln!("holdfastd: give --dev or --config FILE, or set keys with --set; holdfastd --help says more");
         return daemon::BAD_CONFIGURATION;
     }
     let overrides = Overrides {
@@ -88,6 +91,7 @@ fn run(args: Args, signals: std::io::Result<Signals>) -> u8 {
         http: args.http,
         log: args.log,
         dev: args.dev,
+        set: args.set,
     };
     let source = ConfigSource { file: args.config, overrides, host_name: daemon::host_name() };
     if args.test {
@@ -104,7 +108,7 @@ fn run(args: Args, signals: std::io::Result<Signals>) -> u8 {
 
 #[allow(clippy::print_stdout, clippy::print_stderr)]
 fn check(source: &ConfigSource) -> u8 {
-    let name = source.file.as_ref().map_or("command line".to_owned(), |file| file.display().to_string());
+    let name = source.name();
     match source.check() {
         Ok(warnings) => {
             for warning in warnings {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::base::uuid::UUID_BYTES;
 use crate::cli::args::{AclCommand, PolicyCommand, RoleCommand, TokenCommand};
 use crate::cli::output;
-use crate::cli::{Context, Exit, Failure, read_input};
+use crate::cli::{Context, Exit, Failure, policy_file, read_input};
 use crate::console::log_line;
 use crate::state::acl::rules::Rules;
 use crate::wire::body::acl::{
@@ -21,7 +21,6 @@ use crate::wire::body::acl::{
 };
 use crate::wire::body::node::go_zero_time;
 use crate::wire::body::query::{GenericRequest, GenericResponse};
-use crate::wire::hcl::MAX_TEXT_BYTES as RULES_BYTES_MAX;
 use crate::wire::json::go_time_text;
 use crate::wire::msgpack::Bytes;
 
@@ -33,6 +32,10 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &AclCommand) 
     match command {
         AclCommand::Bootstrap { secret_file } => {
             let secret = secret_file.as_deref().map(read_input).transpose()?.unwrap_or_default();
+            // The server would generate a secret, which a script that expects its own would lose.
+            if secret_file.is_some() && secret.trim().is_empty() {
+                return Err(Failure::Usage("--secret-file: the input is empty, so nothing was changed".to_owned()));
+            }
             let request = AclBootstrapRequest { bootstrap_secret: secret.trim().to_owned(), write: context.write() };
             let reply: AclTokenUpsertResponse = context.client().call("ACL.Bootstrap", &request)?;
             show_tokens(context, out, &reply.tokens)
@@ -219,11 +222,7 @@ fn policy(context: &Context, out: &mut dyn Write, command: &PolicyCommand) -> Re
             show_policy(context, out, &policy.ok_or_else(missing)?)
         }
         PolicyCommand::Apply { description, name, file } => {
-            let rules = read_input(file)?;
-            if rules.len() > RULES_BYTES_MAX {
-                let why = format!("{}: a policy can have {RULES_BYTES_MAX} bytes", file.display());
-                return Err(Failure::Usage(why));
-            }
+            let rules = policy_file::read(file)?;
             let description = match description {
                 Some(description) => description.clone(),
                 None => fetch_policy(context, name)?.map(|policy| policy.description).unwrap_or_default(),

@@ -127,6 +127,7 @@ fn context(line: &[String]) -> Result<Context, Failure> {
         token: token(global.token_file.as_deref())?,
         region: global.region,
         json: false,
+        interactive: None,
         is_terminal: false,
         shows_progress: false,
     })

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
+use serde_json::Value;
+
 use crate::cli::args::{EventsArgs, MonitorArgs};
-use crate::cli::{Context, Exit, Failure};
+use crate::cli::{Context, Exit, Failure, namespace};
 use crate::console::log_line;
 use crate::state::events::{TOPIC_ACL_POLICY, TOPIC_ACL_TOKEN, TOPIC_NODE, TOPIC_VARIABLE};
 use crate::wire::body::agent::MonitorRequest;
@@ -24,14 +26,17 @@ const MONITOR_SILENCE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// # Errors
 /// Fails if the call fails or the server ends the stream.
 pub(crate) fn events(context: &Context, out: &mut dyn Write, args: &EventsArgs) -> Result<Exit, Failure> {
+    let selectors = args.topic.iter().map(|text| Selector::parse(text)).collect::<Result<Vec<_>, _>>()?;
     let mut topics: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for topic in &args.topic {
-        let (name, key) = topic.split_once(':').unwrap_or((topic, "*"));
-        topics.entry(known(name)?.to_owned()).or_default().push(key.to_owned());
+    for Selector { topic, key, is_prefix } in &selectors {
+        // Nomad servers and earlier holdfast servers know no prefixes, so the events are selected here.
+        topics.entry((*topic).to_owned()).or_default().push(if *is_prefix { "*" } else { *key }.to_owned());
     }
     if topics.is_empty() {
         topics.insert("*".to_owned(), vec!["*".to_owned()]);
     }
+    let selects_here = selectors.iter().any(|selector| selector.is_prefix && !selector.key.is_empty());
+    namespace::warn_if_unknown(context, &args.namespace);
     let query = QueryOptions { namespace: args.namespace.clone(), ..context.query() };
     let request = EventStreamRequest { topics, index: args.index, query };
     let mut stream = context.client().stream("Event.Stream", &request)?;
@@ -39,13 +44,57 @@ pub(crate) fn events(context: &Context, out: &mut dyn Write, args: &EventsArgs) 
         let message = read::<EventStreamWrapper>(&message)?;
         refused(message.error)?;
         let document = message.event.map(|event| event.data.0).unwrap_or_default();
-        if document != b"{}" {
+        let document = if selects_here { selected(document, &selectors) } else { Some(document) };
+        if let Some(document) = document.filter(|document| document != b"{}") {
             out.write_all(&document)?;
             out.write_all(b"\n")?;
             out.flush()?;
         }
     }
     Err(ended())
+}
+
+/// The value of one `--topic`.
+struct Selector<'a> {
+    topic: &'static str,
+    /// The key, without the `*` of a prefix.
+    key: &'a str,
+    is_prefix: bool,
+}
+
+impl Selector<'_> {
+    fn parse(text: &str) -> Result<Selector<'_>, Failure> {
+        let (name, typed) = text.split_once(':').unwrap_or((text, "*"));
+        let (topic, key) = (known(name)?, typed.strip_suffix('*').unwrap_or(typed));
+        if key.contains('*') {
+            return Err(Failure::Usage(format!("--topic {text:?}: a \"*\" can stand only at the end of a key")));
+        }
+        let is_prefix = key != typed;
+        if !is_prefix && (key.is_empty() || key.ends_with('/')) {
+            log_line(&format!("warning: --topic {text:?} selects only this exact key: add \"*\" to make it a prefix"));
+        }
+        Ok(Selector { topic, key, is_prefix })
+    }
+
+    fn selects(&self, event: &Value) -> bool {
+        let others = event.get("FilterKeys").and_then(Value::as_array).into_iter().flatten();
+        let mut keys = event.get("Key").into_iter().chain(others).filter_map(Value::as_str);
+        (self.topic == "*" || event.get("Topic").and_then(Value::as_str) == Some(self.topic))
+            && keys.any(|key| if self.is_prefix { key.starts_with(self.key) } else { key == self.key })
+    }
+}
+
+/// Removes the events that no selector selects from a document. Returns `None` if it had events and none is left.
+fn selected(document: Vec<u8>, selectors: &[Selector<'_>]) -> Option<Vec<u8>> {
+    let mut json: Value = serde_json::from_slice(&document).unwrap_or_default();
+    let Some(events) = json.get_mut("Events").and_then(Value::as_array_mut) else { return Some(document) };
+    let before = events.len();
+    events.retain(|event| selectors.iter().any(|selector| selector.selects(event)));
+    match events.len() {
+        left if left == before => Some(document),
+        0 => None,
+        _ => Some(json.to_string().into_bytes()),
+    }
 }
 
 /// Topics for which holdfast servers publish events.
@@ -118,5 +167,26 @@ fn refused(error: Option<StreamError>) -> Result<(), Failure> {
     match error {
         Some(error) => Err(Failure::Other(error.message)),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_selects_within_a_document_and_keeps_gaps() {
+        let selectors = ["variable:app/*", "Variable:one", "Node"].map(|text| Selector::parse(text).unwrap());
+        let left = |document: &str| selected(document.into(), &selectors).map(|text| String::from_utf8(text).unwrap());
+        let event = |topic: &str, key: &str| format!(r#"{{"Topic":"{topic}","Key":"{key}"}}"#);
+        let of = |events: &[String]| format!(r#"{{"Index":7,"Events":[{}]}}"#, events.join(","));
+        let wanted = of(&[event("Variable", "app/a/b"), event("Variable", "one"), event("Node", "n")]);
+        for whole in [wanted.as_str(), "{}", r#"{"Index":7,"Events":[],"Gap":{"From":3,"To":7}}"#] {
+            assert_eq!(left(whole).as_deref(), Some(whole));
+        }
+        assert_eq!(left(&of(&[event("Variable", "apple"), event("Variable", "one/x"), event("Job", "app/x")])), None);
+        let mixed = left(&of(&[event("Variable", "other"), event("Variable", "app/db")])).unwrap();
+        assert!(mixed.contains("app/db") && !mixed.contains("other"), "{mixed}");
+        assert!(matches!(Selector::parse("Variable:*/db"), Err(Failure::Usage(_))));
     }
 }

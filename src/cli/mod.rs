@@ -1,18 +1,22 @@
 //! The `holdfast` command line: its commands, their output and their exit statuses.
 //!
-//! Results go to standard output, everything else to standard error. On a terminal, long transfers show progress and
+//! Results go to standard output, everything else to standard error. On a terminal, long commands show progress and
 //! the verdicts of `doctor` are coloured; nothing else is.
 
 mod acl;
 pub mod args;
 pub mod completion;
 mod debug;
+mod diagnosis;
 mod doctor;
 mod follow;
+mod long_commands;
 mod namespace;
 mod node;
 mod operator;
+mod policy_file;
 mod private_file;
+mod progress;
 mod server;
 mod session;
 mod status;
@@ -25,6 +29,7 @@ use std::fs;
 use std::io;
 use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Parser;
@@ -34,9 +39,13 @@ use crate::base::{encoding, secret};
 use crate::bench;
 use crate::cli::args::{Cli, Command, Global};
 use crate::client;
+use crate::client::interactive::Interactive;
 use crate::client::{ServerName, Settings, Speech, TlsFiles};
+use crate::config::{Assignment, Overrides};
 pub use crate::console::Exit;
 pub(crate) use crate::console::{Context, Failure, output, web};
+use crate::edge::daemon;
+use crate::edge::workers::reload::ConfigSource;
 
 /// Runs a command line, the program's name first.
 pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &mut dyn Write) -> Exit {
@@ -45,10 +54,11 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
     if let Some(rest) = var::under_lock::internal_args(&line) {
         return var::under_lock::run_internal(rest, err);
     }
+    let mut detail = None;
     let (outcome, as_json) = match Cli::try_parse_from(&line) {
         Ok(cli) => {
             let as_json = cli.global.json;
-            (execute(cli, out), as_json)
+            (execute(cli, out, &mut detail), as_json)
         }
         Err(error) => return report_usage(&error, &line, out, err),
     };
@@ -57,15 +67,27 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
         Err(failure) => {
             if failure != Failure::OutputClosed {
                 // If this write fails too, the exit status still reports the failure.
-                let _ = match failure.hint() {
-                    _ if as_json => output::json(err, &failure.to_json()),
-                    Some(hint) => writeln!(err, "holdfast: {failure}; {hint}"),
-                    None => writeln!(err, "holdfast: {failure}"),
-                };
+                let _ = report_failure(&failure, detail, as_json, err);
             }
             failure.exit()
         }
     }
+}
+
+/// Prints a failure with its hint, and its detail on a second line.
+fn report_failure(failure: &Failure, detail: Option<String>, as_json: bool, err: &mut dyn Write) -> io::Result<()> {
+    if as_json {
+        let mut json = failure.to_json();
+        if let (Some(detail), Some(fields)) = (detail, json.as_object_mut()) {
+            fields.insert("detail".to_owned(), detail.into());
+        }
+        return output::json(err, &json);
+    }
+    match failure.hint() {
+        Some(hint) => writeln!(err, "holdfast: {failure}; {hint}")?,
+        None => writeln!(err, "holdfast: {failure}")?,
+    }
+    detail.map_or(Ok(()), |detail| writeln!(err, "holdfast: {}", output::clean(&detail)))
 }
 
 /// Prints the help or the version to `out`, or a usage error to `err`.
@@ -75,8 +97,11 @@ fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err
     if error.use_stderr() { Exit::Usage } else { Exit::Done }
 }
 
-fn execute(cli: Cli, out: &mut dyn Write) -> Result<Exit, Failure> {
+/// Runs the command. If it fails, `detail` receives what the servers can tell about the cause.
+fn execute(cli: Cli, out: &mut dyn Write, detail: &mut Option<String>) -> Result<Exit, Failure> {
+    let is_bench = matches!(cli.command, Command::Bench(_));
     let context = Context {
+        interactive: (!is_bench).then(|| Arc::new(Interactive::new(&cli.global.region))),
         settings: settings(&cli.global)?,
         token: token(cli.global.token_file.as_deref())?,
         region: cli.global.region,
@@ -84,7 +109,9 @@ fn execute(cli: Cli, out: &mut dyn Write) -> Result<Exit, Failure> {
         is_terminal: io::stdout().is_terminal(),
         shows_progress: io::stderr().is_terminal(),
     };
-    match cli.command {
+    let mut watched = long_commands::Output::new(&context, &cli.command, out);
+    let out: &mut dyn Write = &mut watched;
+    let outcome = match cli.command {
         Command::Status => status::run(&context, out),
         Command::Ui { print } => ui::run(&context, out, print),
         Command::Node(command) => node::run(&context, out, &command),
@@ -103,7 +130,12 @@ fn execute(cli: Cli, out: &mut dyn Write) -> Result<Exit, Failure> {
             Ok(Exit::Done)
         }
         Command::Bench(command) => bench::run(&context, out, &command),
-    }
+    };
+    outcome.map_err(|failure| {
+        let failure = diagnosis::unified(&context, failure);
+        *detail = diagnosis::detail(&context, &failure);
+        failure
+    })
 }
 
 /// Returns the value of an environment variable, or `None` if it is unset or empty.
@@ -151,6 +183,15 @@ fn settings(global: &Global) -> Result<Settings, Failure> {
         waits_for_leader: false,
         ..Settings::new(address)
     })
+}
+
+/// Returns the sources of a server's configuration, from `--config` and `--set`.
+fn config_source(file: &Path, set: &[Assignment]) -> ConfigSource {
+    ConfigSource {
+        file: (file != Path::new(args::NO_FILE)).then(|| file.to_owned()),
+        overrides: Overrides { set: set.to_vec(), ..Overrides::default() },
+        host_name: daemon::host_name(),
+    }
 }
 
 /// Reads the token from `file` or the environment, and trims surrounding whitespace.

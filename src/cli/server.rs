@@ -44,7 +44,7 @@ fn members(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
                 "name": member.name, "id": tag(member, "id"), "address": rpc_address(member),
                 "http_address": tag(member, "http_addr"), "status": member.status, "voter": is_voter(member),
                 "leader": leads(member, &leader), "region": tag(member, "region"), "datacenter": tag(member, "dc"),
-                "build": tag(member, "holdfast"), "asked": asked(member, &reply),
+                "build": version(member, &reply), "asked": asked(member, &reply),
             })
         });
         output::json(out, &Value::from(rows.collect::<Vec<_>>()))?;
@@ -61,7 +61,7 @@ fn members(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
             yes_no(is_voter(member)),
             yes_no(leads(member, &leader)),
             output::or_dash(tag(member, "dc")),
-            output::or_dash(tag(member, "holdfast")),
+            output::or_dash(version(member, &reply)),
         ]
     }));
     output::table(out, &rows)?;
@@ -70,6 +70,12 @@ fn members(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
 
 pub(crate) fn tag<'a>(member: &'a Member, name: &str) -> &'a str {
     member.tags.get(name).map_or("", String::as_str)
+}
+
+/// Returns a member's version. Among holdfast servers, the tag `build` is only the version of Nomad that they imitate.
+pub(crate) fn version<'a>(member: &'a Member, reply: &ServerMembersResponse) -> &'a str {
+    let is_holdfast = reply.members.iter().any(|one| one.tags.contains_key("holdfast"));
+    tag(member, if is_holdfast { "holdfast" } else { "build" })
 }
 
 /// Returns whether the member's tags describe it as a voter.

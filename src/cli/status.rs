@@ -7,13 +7,15 @@ use std::io::Write;
 use serde_json::{Value, json};
 
 use crate::cli::output;
-use crate::cli::server::{is_voter, leads, rpc_address, yes_no};
-use crate::cli::{Context, Exit, Failure};
+use crate::cli::server::{is_voter, leads, rpc_address, version, yes_no};
+use crate::cli::{Context, Exit, Failure, diagnosis};
 use crate::client;
 use crate::client::Client;
+use crate::console::log_line;
 use crate::wire::body::node_call::NodeListResponse;
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::status::{Member, RaftStatsResponse, ServerMembersResponse};
+use crate::wire::class::PERMISSION_DENIED;
 use crate::wire::msgpack::Msg;
 
 /// A part of the answer, or the server's text when it refused just that part.
@@ -40,6 +42,10 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write) -> Result<Exit, Failur
         output::json(out, &overview.to_json(&context.settings.address))?;
     } else {
         print(out, &overview)?;
+        let is_denied = overview.nodes.as_ref().is_err_and(|text| text.ends_with(PERMISSION_DENIED));
+        if let Some(why) = is_denied.then(|| diagnosis::why_denied(context)).flatten() {
+            log_line(&output::clean(&why));
+        }
     }
     Ok(if overview.is_whole() { Exit::Done } else { Exit::Failed })
 }
@@ -93,6 +99,7 @@ impl Overview {
                 json!({
                     "name": member.name, "address": rpc_address(member), "status": member.status,
                     "leader": self.leads(member), "voter": is_voter(member), "tags": member.tags,
+                    "build": version(member, members),
                 })
             };
             members.members.iter().map(each).collect::<Vec<_>>()
@@ -191,7 +198,7 @@ fn print(out: &mut dyn Write, overview: &Overview) -> Result<(), Failure> {
                     yes_no(overview.leads(member)),
                     tag("region"),
                     tag("dc"),
-                    tag("build"),
+                    output::or_dash(version(member, members)),
                 ]);
             }
             output::table(out, &rows)?;

@@ -34,6 +34,8 @@ mod counters;
 mod error;
 mod events;
 mod happened;
+#[cfg_attr(not(feature = "server"), allow(dead_code))] // Only the command line creates one.
+pub(crate) mod interactive;
 mod keepalive;
 pub(crate) mod lock;
 mod methods;
@@ -160,6 +162,8 @@ pub(crate) struct Core {
     /// Source of jitter for the backoff between retries.
     rng: Mutex<Rng>,
     keeper: KeepAliveThread,
+    /// Set for the clients of the command line.
+    interactive: Option<Arc<interactive::Interactive>>,
 }
 
 /// A client of one server, or of several servers that form a cluster. Clones share connections and counters.
@@ -181,6 +185,11 @@ pub struct Client {
 impl Client {
     /// Creates a client. It does not connect until the first call.
     pub fn new(settings: Settings) -> Client {
+        Client::of_command(settings, None)
+    }
+
+    /// Like [`Client::new`], with the state that the clients of a command share.
+    pub(crate) fn of_command(settings: Settings, interactive: Option<Arc<interactive::Interactive>>) -> Client {
         let settings = Arc::new(settings);
         let counters = Arc::new(LiveCounters::default());
         let pool = Pool::new(Arc::clone(&settings), Arc::clone(&counters));
@@ -193,6 +202,7 @@ impl Client {
                 last_seq: AtomicU64::new(0),
                 rng: Mutex::new(Rng::from_seed(RandomState::new().hash_one(0))),
                 keeper: KeepAliveThread::default(),
+                interactive,
             }),
         }
     }
@@ -279,6 +289,10 @@ impl Client {
         let deadline = Instant::now() + self.core.settings.timeout;
         let addresses = self.core.pool.addresses();
         let first = self.core.preferred.load(Ordering::Relaxed);
+        let argument = argument.to_bytes();
+        if let Some(interactive) = &self.core.interactive {
+            interactive.record(method, &argument);
+        }
         let mut causes = Vec::new();
         for nth in 0..addresses.len() {
             let at = (first + nth) % addresses.len();
@@ -286,7 +300,7 @@ impl Client {
             let left = deadline.saturating_duration_since(Instant::now());
             let others = u32::try_from(addresses.len() - nth).unwrap_or(u32::MAX);
             match self.core.pool.dial(address, FirstByte::Streaming, Instant::now() + left / others) {
-                Ok(channel) => return Stream::open(channel, method, &argument.to_bytes(), deadline),
+                Ok(channel) => return Stream::open(channel, method, &argument, deadline),
                 Err(cause) => causes.push((address.as_str(), cause)),
             }
         }

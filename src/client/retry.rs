@@ -21,6 +21,8 @@ use crate::base::rng::Rng;
 use crate::client::Core;
 use crate::client::counters::add;
 use crate::client::error::{Class, Error};
+use crate::wire::class::{NO_LEADER, PERMISSION_DENIED};
+use crate::wire::msgpack::Msg;
 
 /// Number of connections that a call is tried on (R3.11). The last is newly dialled.
 const TRIES: u32 = 3;
@@ -29,6 +31,8 @@ const TRIES: u32 = 3;
 const FIRST_PAUSE: Duration = Duration::from_millis(25);
 /// The maximum backoff.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// Time within which a server without a leader refuses a write: the default of `rpc.hold_timeout`, and a margin.
+const HELD_MAX: Duration = Duration::from_secs(6);
 
 /// The kind of a call, which determines whether a retry is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +88,8 @@ struct RetryState<'a> {
     lost: u32,
     /// Number of attempts that failed for lack of a leader.
     leaderless: usize,
+    /// Whether the request itself has been sent, and not only the question for a leader.
+    was_attempted: bool,
     pauses: Backoff<'a>,
 }
 
@@ -101,13 +107,23 @@ impl Core {
     ) -> Result<Vec<u8>, Failed> {
         let at = self.preferred.load(Ordering::Relaxed);
         let pauses = Backoff::new(&self.rng);
-        let mut retry_state = RetryState { core: self, kind, deadline, at, lost: 0, leaderless: 0, pauses };
+        let mut retry_state =
+            RetryState { core: self, kind, deadline, at, lost: 0, leaderless: 0, was_attempted: false, pauses };
         let mut failed = Failed { error: Error::Deadline { sent: false }, may_be_done: false };
         while let Some(body) = body() {
-            match retry_state.attempt(method, &body) {
+            let answer = retry_state.check_leader(method).and_then(|()| {
+                retry_state.was_attempted = true;
+                retry_state.attempt(method, &body, deadline)
+            });
+            match answer {
                 Ok(body) => return Ok(body),
                 Err((error, reached)) => {
                     self.counters.error(error.class());
+                    if let Some(interactive) = &self.interactive
+                        && error.answer().is_some_and(|text| text.ends_with(PERMISSION_DENIED))
+                    {
+                        interactive.record(method, &body);
+                    }
                     let may_be_done = failed.may_be_done || !error.class().surely_not_applied();
                     failed = Failed { error, may_be_done };
                     if !retry_state.should_retry(&failed.error, reached) {
@@ -125,17 +141,41 @@ impl Core {
 type Reached = Option<(usize, bool)>;
 
 impl RetryState<'_> {
+    /// Fails if a command's write would only wait at a server that knows no leader. If the deadline passed during that
+    /// wait, the outcome would be unknown although nothing was proposed. Asks only if time is short, or if a server has
+    /// had no leader already.
+    fn check_leader(&mut self, method: &str) -> Result<(), (Error, Reached)> {
+        let (core, now) = (self.core, Instant::now());
+        let left = self.deadline.saturating_duration_since(now);
+        // A renewal has no time to spare, and its sender repeats it whatever the outcome was.
+        let is_at_risk = self.kind == CallKind::Write && method != "Variables.RenewLock";
+        let Some(interactive) = core.interactive.as_ref().filter(|_| is_at_risk) else { return Ok(()) };
+        if left >= HELD_MAX && self.leaderless == 0 {
+            return Ok(());
+        }
+        match self.attempt("Status.Leader", &interactive.leader_query, now + left / 2) {
+            Ok(reply) => {
+                self.at = core.preferred.load(Ordering::Relaxed);
+                let is_leaderless = String::from_bytes(&reply).is_ok_and(|leader| leader.is_empty());
+                if is_leaderless { Err((Error::answered(NO_LEADER), Some((self.at, true)))) } else { Ok(()) }
+            }
+            Err((_, reached)) if self.leaderless > 0 => Err((Error::answered(NO_LEADER), reached)),
+            // The write itself finds out what is wrong.
+            Err(_) => Ok(()),
+        }
+    }
+
     /// Makes one attempt on one connection.
-    fn attempt(&mut self, method: &str, body: &[u8]) -> Result<Vec<u8>, (Error, Reached)> {
+    fn attempt(&mut self, method: &str, body: &[u8], deadline: Instant) -> Result<Vec<u8>, (Error, Reached)> {
         let fresh = self.lost >= TRIES - 1;
         if fresh {
             add(&self.core.counters.fresh);
         }
-        let (mut lease, at) = self.core.pool.take(self.at, fresh, self.deadline).map_err(|error| (error, None))?;
+        let (mut lease, at) = self.core.pool.take(self.at, fresh, deadline).map_err(|error| (error, None))?;
         let reached = Some((at, lease.is_used));
         let seq = self.core.last_seq.fetch_add(1, Ordering::Relaxed) + 1;
         let Some(link) = lease.link() else { return Err((Error::NotSent("no connection".to_owned()), reached)) };
-        let ended = link.call(method, body, seq, self.deadline);
+        let ended = link.call(method, body, seq, deadline);
         lease.give_back(ended.discard);
         if let Err(Error::Malformed(what)) = &ended.outcome {
             log::warn!("an answer to {method} cannot be read, closing the connection: {what}");
@@ -183,7 +223,8 @@ impl RetryState<'_> {
         if !self.leaderless.is_multiple_of(self.core.pool.addresses().len().max(1)) {
             return true;
         }
-        let patient = self.core.settings.waits_for_leader || self.kind == CallKind::Repeatable;
+        // A request that no server has held yet gets its wait for an election here.
+        let patient = self.core.settings.waits_for_leader || self.kind == CallKind::Repeatable || !self.was_attempted;
         patient && self.pauses.wait(self.deadline)
     }
 

@@ -271,6 +271,9 @@ fn network(text: &str) -> Result<Network, String> {
 /// An address that others dial: a host name or IP, and a port.
 fn address(text: &str) -> Result<(), String> {
     let wrong = |why: &str| not_an_address(text, why);
+    if let Some(form) = super::placeholder::bracketed(text) {
+        return Err(wrong(&format!("{form} is not expanded")));
+    }
     let (host, _) = split_address(text).map_err(|why| wrong(&why))?;
     let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let ip = match inner {

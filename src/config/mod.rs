@@ -23,9 +23,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+mod assignment;
 mod check;
 mod compat;
 pub mod keys;
+mod placeholder;
 mod reader;
 mod relay;
 mod restart;
@@ -35,6 +37,7 @@ pub(crate) mod tests;
 use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
 use crate::base::time::format_duration;
+pub use assignment::Assignment;
 use reader::{Reader, Values};
 
 /// Upper bound of `variables.max_size`, in bytes.
@@ -149,6 +152,8 @@ pub struct Config {
     pub log_filter: Option<String>,
     /// `--dev`
     pub dev: bool,
+    /// A warning for each key whose value contains a placeholder, such as `${STATE}`.
+    pub(crate) placeholders: Vec<String>,
 }
 
 /// `[cluster.postgres]`
@@ -240,6 +245,8 @@ pub struct Overrides {
     pub log: Option<String>,
     /// `--dev`
     pub dev: bool,
+    /// Each `--set`, in the order of the command line. The options above take precedence.
+    pub set: Vec<Assignment>,
 }
 
 impl TlsConfig {
@@ -280,7 +287,7 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 impl Config {
-    /// Parses a configuration. `text` is empty when there is no file (`--dev`).
+    /// Parses a configuration. `text` is empty when there is no file (`--dev`, `--set`).
     ///
     /// # Errors
     /// Every problem found, in line order; never empty.
@@ -310,6 +317,7 @@ impl Config {
                  tokens, variables and keys: see holdfast-tls(1)"
             )
         })
+        .chain(self.placeholders.iter().cloned())
         .chain(relay::warnings(self))
         .collect()
     }
@@ -448,5 +456,6 @@ fn assemble(values: &Values, overrides: &Overrides, host_name: &str) -> Config {
         backup_dir: values.path("backup.dir"),
         log_filter: overrides.log.clone(),
         dev: overrides.dev,
+        placeholders: values.iter().filter_map(|(name, value)| placeholder::warning(name, value)).collect(),
     }
 }

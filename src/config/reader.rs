@@ -8,6 +8,7 @@ use std::time::Duration;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::assignment::{self, Assignment};
 use super::check::{Checked, check, check_text, refused};
 use super::keys::{self, KEYS, Key, Kind, WhenUnset};
 use super::{ConfigError, Overrides};
@@ -17,6 +18,8 @@ use crate::base::secret;
 
 /// The name of the command line where the name of the file would stand in an error.
 const COMMAND_LINE: &str = "command line";
+/// The line number that stands for `--set`, which comes after all lines of the file.
+const SET_LINE: usize = usize::MAX;
 
 /// Minimum interval between backups.
 const BACKUP_EVERY_MIN: Duration = Duration::from_secs(1);
@@ -30,7 +33,7 @@ pub(super) struct Values {
 #[derive(Debug)]
 struct Set {
     value: Checked,
-    /// 0 for the command line.
+    /// [`SET_LINE`] for `--set`, and 0 for the other options.
     line: usize,
 }
 
@@ -52,7 +55,8 @@ impl Reader {
     fn error(&mut self, line: usize, key: &str, what: impl Into<String>) {
         // Somebody has pasted a key or a token where a name belongs.
         let key = if secret::may_be_secret(key) { secret::quoted(key) } else { key.to_owned() };
-        let error = ConfigError { file: self.file.clone(), line, key, what: what.into() };
+        let (file, line) = if line == SET_LINE { (COMMAND_LINE, 0) } else { (self.file.as_str(), line) };
+        let error = ConfigError { file: file.to_owned(), line, key, what: what.into() };
         self.errors.push(error);
     }
 
@@ -123,6 +127,7 @@ impl Reader {
 
     /// Applies the command-line options over the file.
     pub(super) fn read_overrides(&mut self, overrides: &Overrides) {
+        self.read_assignments(&overrides.set);
         let texts = [
             ("--name", "name", &overrides.name),
             ("--region", "region", &overrides.region),
@@ -138,6 +143,29 @@ impl Reader {
             let empty = path.as_os_str().is_empty();
             let value = if empty { Err("must not be empty".to_owned()) } else { Ok(Checked::Path(path.clone())) };
             self.read_option("--data-dir", "data_dir", value);
+        }
+    }
+
+    fn read_assignments(&mut self, assignments: &[Assignment]) {
+        let mut given: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (nth, assignment) in assignments.iter().enumerate() {
+            match assignment.split() {
+                Some((name, text)) => given.entry(name).or_default().push(text),
+                // The argument is not repeated: it may be a secret that has lost its key.
+                None => self.error(SET_LINE, "--set", format!("number {} is not KEY=VALUE", nth + 1)),
+            }
+        }
+        for (name, texts) in given {
+            match keys::find(name) {
+                Some(key) => self.read_key(key, name, SET_LINE, &assignment::value(key.kind, &texts)),
+                None if keys::is_table(name) => {
+                    self.error(SET_LINE, name, format!("is a table: write --set {name}.KEY=VALUE"));
+                }
+                None => {
+                    let nearest = keys::nearest(name);
+                    self.error(SET_LINE, name, format!("unknown key; the nearest known name is {nearest}"));
+                }
+            }
         }
     }
 
@@ -323,6 +351,11 @@ impl Lines {
 }
 
 impl Values {
+    /// Returns the keys that are set, with their values.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &Checked)> {
+        self.set.iter().map(|(name, set)| (name.as_str(), &set.value))
+    }
+
     /// The last line that sets one of the keys; 0 when none does.
     fn last_line(&self, names: &[&str]) -> usize {
         names.iter().filter_map(|name| self.set.get(*name)).map(|set| set.line).max().unwrap_or_default()

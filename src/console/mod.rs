@@ -6,8 +6,11 @@ pub(crate) mod web;
 use std::fmt;
 use std::io;
 use std::io::Write;
+use std::sync::Arc;
 
+use crate::api::http::PATH_RULE;
 use crate::client;
+use crate::client::interactive::Interactive;
 use crate::client::{Client, Settings};
 use crate::wire::body::query::{QueryOptions, WriteRequest};
 
@@ -87,6 +90,17 @@ impl Failure {
             {
                 None
             }
+            Failure::Call(client::Error::Connect { cause, .. }) if cause.contains("lacks the expected name") => {
+                Some("see --region and --tls-server-name")
+            }
+            Failure::Call(client::Error::Connect { cause, .. }) if cause.contains("invalid peer certificate") => {
+                Some("see --ca-file and HOLDFAST_CA_FILE")
+            }
+            Failure::Call(client::Error::Connect { cause, .. } | client::Error::NotSent(cause))
+                if cause.contains("client certificate") =>
+            {
+                Some("see --cert-file, --key-file and \"holdfast tls cert\"")
+            }
             Failure::Call(client::Error::Connect { .. }) => {
                 Some("is it up, and is --address or HOLDFAST_RPC_ADDR right?")
             }
@@ -99,12 +113,23 @@ impl Failure {
             {
                 Some("see --token-file, HOLDFAST_TOKEN and \"holdfast acl token self\"")
             }
+            Failure::Call(client::Error::Answered { class: client::Class::NotLeader, .. }) => {
+                Some("the request was not carried out: try again, or see \"holdfast server health\"")
+            }
+            Failure::Call(client::Error::Answered { text, .. }) | Failure::Other(text)
+                if text.ends_with("ACL token expired") =>
+            {
+                Some("get a new one from \"holdfast acl token create\"")
+            }
+            Failure::Call(client::Error::Answered { text, .. })
+                if text.contains("expiration time cannot be more than") =>
+            {
+                Some("see acl.max_token_ttl in holdfastd.toml(5)")
+            }
             Failure::Call(client::Error::Answered { text, .. }) if text.ends_with("ACL support disabled") => {
                 Some("see acl.enabled in holdfastd.toml(5)")
             }
-            Failure::Call(client::Error::Answered { text, .. }) if text.contains("invalid path ") => {
-                Some("a path has up to 128 letters, digits and the signs - _ ~ /")
-            }
+            Failure::Call(client::Error::Answered { text, .. }) if text.contains("invalid path ") => Some(PATH_RULE),
             Failure::Call(client::Error::Answered { text, .. }) if text.contains("UUID must be 36 characters") => Some(
                 "a token is the Secret that \"holdfast acl token create\" printed, as in 5ee8a9de-51fb-4d38-a8e0-3d2ab3d8b6a9",
             ),
@@ -173,12 +198,14 @@ pub(crate) struct Context {
     pub(crate) is_terminal: bool,
     /// Whether to show progress, which is the case if standard error is a terminal.
     pub(crate) shows_progress: bool,
+    /// State that the run's clients share. `None` if they must make no call beyond those requested, as in a benchmark.
+    pub(crate) interactive: Option<Arc<Interactive>>,
 }
 
 impl Context {
     /// Creates a client, which is not connected yet.
     pub(crate) fn client(&self) -> Client {
-        Client::new(self.settings.clone())
+        Client::of_command(self.settings.clone(), self.interactive.clone())
     }
 
     /// Returns the options for a read that any server may answer.

@@ -47,6 +47,9 @@ pub const STALE_BINDING: &str = "stale binding";
 /// Error text of a server that knows no leader, or is not the leader itself.
 pub const NO_LEADER: &str = "No cluster leader";
 
+/// Error text for a caller that lacks a permission. Nomad's clients compare it exactly.
+pub(crate) const PERMISSION_DENIED: &str = "Permission denied";
+
 /// Error text of a leader that has not caught up.
 pub const NOT_READY: &str = "Not ready to serve consistent reads";
 

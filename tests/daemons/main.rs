@@ -15,6 +15,7 @@ mod bench_check;
 mod boot;
 mod calls;
 mod cli_coordination;
+mod cli_errors;
 mod cli_first_hour;
 mod cli_holdfast;
 mod cli_lock;
@@ -33,6 +34,7 @@ mod kill_torn_log;
 mod limits;
 mod locks;
 mod operator;
+mod options;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "postgres")]

@@ -33,6 +33,7 @@ pub enum AclCommand {
 pub enum TokenCommand {
     /// List tokens without their secrets
     #[command(after_help = "Example: holdfast acl token list")]
+    #[command(visible_alias = "ls")]
     List,
     /// Show the token that this command uses
     #[command(name = "self", after_help = "Example: HOLDFAST_TOKEN=$(cat token) holdfast acl token self")]
@@ -87,6 +88,7 @@ Example:
     },
     /// Remove a token
     #[command(after_help = "Example: holdfast acl token delete a42f1bb7-e831-4c9a-a34d-1205c4615129")]
+    #[command(visible_aliases = ["rm", "purge"])]
     Delete {
         /// Accessor of the token
         #[arg(value_name = "ACCESSOR")]
@@ -99,6 +101,7 @@ Example:
 pub enum PolicyCommand {
     /// List policies
     #[command(after_help = "Example: holdfast acl policy list")]
+    #[command(visible_alias = "ls")]
     List,
     /// Show a policy
     #[command(after_help = "Example: holdfast acl policy info app-read")]
@@ -122,6 +125,7 @@ pub enum PolicyCommand {
     },
     /// Remove a policy
     #[command(after_help = "Example: holdfast acl policy delete app-read")]
+    #[command(visible_aliases = ["rm", "purge"])]
     Delete {
         /// Name of the policy
         #[arg(value_name = "NAME")]
@@ -134,6 +138,7 @@ pub enum PolicyCommand {
 pub enum RoleCommand {
     /// List roles
     #[command(after_help = "Example: holdfast acl role list")]
+    #[command(visible_alias = "ls")]
     List,
     /// Show a role
     #[command(after_help = "Example: holdfast acl role info web-team")]
@@ -173,6 +178,7 @@ pub enum RoleCommand {
     },
     /// Remove a role
     #[command(after_help = "Example: holdfast acl role delete web-team")]
+    #[command(visible_aliases = ["rm", "purge"])]
     Delete {
         /// Id or name of the role
         #[arg(value_name = "ROLE")]

@@ -48,6 +48,8 @@ pub const SERVER_NAME_VARIABLE: &str = "HOLDFAST_TLS_SERVER_NAME";
 pub const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN";
 /// The value of `--tls-server-name` that accepts any name.
 pub const ANY_NAME: &str = "none";
+/// The value of `--config` that stands for no file, and its default if `--set` is given.
+pub(super) const NO_FILE: &str = "/dev/null";
 
 /// The text that `--version` prints after the program's name. `-V` prints only the first line.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
@@ -192,6 +194,7 @@ Example: sudo holdfast doctor || echo \"look into it\"")]
 pub enum NodeCommand {
     /// List nodes
     #[command(after_help = "Example: holdfast node list --prefix 4f")]
+    #[command(visible_alias = "ls")]
     List {
         /// List only nodes whose id begins with these digits
         #[arg(long, value_name = "HEX", default_value = "")]
@@ -211,6 +214,7 @@ pub enum NodeCommand {
 pub enum NamespaceCommand {
     /// List namespaces
     #[command(after_help = "Example: holdfast namespace list --prefix web")]
+    #[command(visible_alias = "ls")]
     List {
         /// List only namespaces whose name begins with this text
         #[arg(long, value_name = "TEXT", default_value = "")]
@@ -241,6 +245,7 @@ Example:
     },
     /// Remove a namespace that contains no variables
     #[command(after_help = "Example: holdfast namespace delete web")]
+    #[command(visible_aliases = ["rm", "purge"])]
     Delete {
         /// Name of the namespace
         #[arg(value_name = "NAME")]
@@ -251,8 +256,8 @@ Example:
 /// Arguments of `holdfast events`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct EventsArgs {
-    /// Print events of this topic (Node, Variable, ACLToken, ACLPolicy), optionally only for one key ("*" for all);
-    /// can be given more than once [default: all topics]
+    /// Print events of this topic (Node, Variable, ACLToken, ACLPolicy), optionally only for one key, or for a prefix
+    /// that ends with "*"; can be given more than once [default: all topics]
     #[arg(long, value_name = "TOPIC[:KEY]")]
     pub topic: Vec<String>,
     /// Start at this index; 0 is the oldest event that the server holds, -1 the next new event
@@ -311,6 +316,29 @@ mod tests {
         ] {
             assert!(Cli::try_parse_from(line).is_err(), "{line:?}");
         }
+    }
+
+    #[test]
+    fn every_command_that_lists_or_removes_has_all_the_usual_names() {
+        fn walk(command: &clap::Command) {
+            for sub in command.get_subcommands() {
+                // In `var lock list COMMAND`, the word is the path of a variable.
+                let is_ambiguous = command.get_positionals().next().is_some();
+                for names in [&["list", "ls"][..], &["purge", "delete", "rm"]] {
+                    let is_sub =
+                        |name: &&str| command.find_subcommand(name).is_some_and(|found| std::ptr::eq(found, sub));
+                    let has_all = names.iter().all(is_sub);
+                    assert!(has_all || is_ambiguous || !names.iter().any(is_sub), "{command} {sub}");
+                }
+                walk(sub);
+            }
+        }
+        walk(&Cli::command());
+        let parse = |line: &str| Cli::try_parse_from(line.split(' ')).unwrap().command;
+        assert_eq!(parse("holdfast var rm a"), parse("holdfast var purge a"));
+        assert!(
+            matches!(parse("holdfast var lock list true"), Command::Var(VarCommand::Lock(lock)) if lock.path.is_some())
+        );
     }
 
     #[test]

@@ -3,9 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::ArgPredicate;
 use clap::{Args, Subcommand};
 
+use super::NO_FILE;
 use crate::base::time;
+use crate::config::Assignment;
 
 /// The subcommands of `holdfast operator relay`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
@@ -65,7 +68,11 @@ pub enum OperatorCommand {
     Check {
         /// Configuration file of one of the servers
         #[arg(short, long, value_name = "FILE", default_value = "/etc/holdfast/holdfastd.toml")]
+        #[arg(default_value_if("set", ArgPredicate::IsPresent, NO_FILE))]
         config: PathBuf,
+        /// A key that the server is given with --set; the default file is then not read
+        #[arg(long, value_name = "KEY=VALUE")]
+        set: Vec<Assignment>,
     },
     /// Collect diagnostic information for support in an archive, without secrets
     #[command(after_help = "Example:\n  holdfast operator debug --duration 30s --out /tmp/holdfast-debug.tar.gz")]
@@ -163,6 +170,7 @@ pub enum SecretCommand {
 pub enum KeyringCommand {
     /// List the keys, without the key material
     #[command(after_help = "Example: holdfast operator keyring list")]
+    #[command(visible_alias = "ls")]
     List,
     /// Create a new key and use it for encryption from now on
     #[command(after_help = "Example: holdfast operator keyring rotate --full")]
@@ -173,6 +181,7 @@ pub enum KeyringCommand {
     },
     /// Remove a key that no longer encrypts anything
     #[command(after_help = "Example: holdfast operator keyring remove ff8f32df-8ce2-40c2-936c-ec6e7877037c")]
+    #[command(visible_aliases = ["rm", "delete", "purge"])]
     Remove {
         /// Id of the key
         #[arg(value_name = "ID")]

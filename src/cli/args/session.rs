@@ -9,6 +9,7 @@ use clap::Subcommand;
 pub enum SessionCommand {
     /// List open sessions
     #[command(after_help = "Example: holdfast session ls --json | jq '.[].name'")]
+    #[command(visible_alias = "list")]
     Ls,
     /// End a session, whoever opened it
     #[command(after_help = "Example: holdfast session close 4711")]

@@ -38,6 +38,7 @@ Examples:
     },
     /// List variables without their items
     #[command(after_help = "Example: holdfast var list --namespace \"*\" app/")]
+    #[command(visible_alias = "ls")]
     List {
         /// Namespace of the variables, or "*" for all namespaces
         #[arg(long, value_name = "NAME", default_value = "default")]
@@ -51,6 +52,7 @@ Examples:
     },
     /// Remove a variable
     #[command(after_help = "Example: holdfast var purge --check-index 42 app/db")]
+    #[command(visible_aliases = ["rm", "delete"])]
     Purge {
         /// Namespace of the variable
         #[arg(long, value_name = "NAME", default_value = "default")]

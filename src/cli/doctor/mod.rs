@@ -108,10 +108,11 @@ impl InspectedServer {
 /// Fails if the configuration file does not exist, or if the output cannot be written.
 pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &DoctorArgs) -> Result<Exit, Failure> {
     let mut report = Report::default();
-    let (config, found) = settings::read(&args.config)?;
+    let source = super::config_source(&args.config, &args.set);
+    let (config, found) = settings::read(&source)?;
     report.add("configuration", found);
     if let Some(config) = config {
-        let user = ServiceUser::find(Some(&args.config), config.data_dir.as_deref());
+        let user = ServiceUser::find(source.file.as_deref(), config.data_dir.as_deref());
         let site = InspectedServer { config: Arc::new(config), token: context.token.clone(), user };
         look(&site, &mut report);
     }

@@ -24,9 +24,9 @@ pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
     let rpc = listener("listen.rpc", config.listen_rpc, blind(tls.rpc), |address| answers_rpc(site, address));
     let http = listener("listen.http", config.listen_http, blind(tls.http), |address| answers_http(site, address));
     let mut found = vec![rpc, http];
-    found.extend(own_address::implicit_advertised(config).into_iter().map(|(key, bound, told)| match told {
-        Some(told) => Finding::ok(key, format!("not set: other machines connect to {told}")),
-        None => Finding::warn(key, format!("not set: other machines connect to {bound}"), format!("set {key}")),
+    found.extend(own_address::implicit_advertised(config).into_iter().map(|(key, told)| match told.is_doubtful() {
+        false => Finding::ok(key, format!("not set: other machines connect to {}", told.address)),
+        true => Finding::warn(key, format!("not set: advertising {told}"), format!("set {key}")),
     }));
     found
 }

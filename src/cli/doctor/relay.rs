@@ -19,7 +19,9 @@ use super::{InspectedServer, WAIT_MAX};
 pub(super) fn check(site: &InspectedServer) -> Vec<Finding> {
     let Some(relay) = &site.config.relay else { return Vec::new() };
     let warning = |text| Finding::warn("settings", text, "see holdfast-relay(7)");
-    let mut found: Vec<Finding> = site.config.warnings().into_iter().map(warning).collect();
+    // Placeholders are reported with the configuration.
+    let warnings = site.config.warnings().into_iter().filter(|text| !site.config.placeholders.contains(text));
+    let mut found: Vec<Finding> = warnings.map(warning).collect();
     let what = "relay.token_file";
     found.extend(match relay.token_file.as_deref() {
         None => Some(Finding::note(what, "not set", "holdfast servers with ACLs need it for exactly-once writes")),

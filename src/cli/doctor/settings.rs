@@ -7,8 +7,7 @@ use std::path::Path;
 
 use crate::base::secret;
 use crate::cli::Failure;
-use crate::config::{Config, Overrides};
-use crate::edge::daemon;
+use crate::config::Config;
 use crate::edge::sys::service_user::ServiceUser;
 use crate::edge::workers::reload::ConfigSource;
 
@@ -18,26 +17,24 @@ use super::finding::Finding;
 ///
 /// # Errors
 /// Fails if the file does not exist.
-pub(super) fn read(file: &Path) -> Result<(Option<Config>, Vec<Finding>), Failure> {
-    let meta = match fs::metadata(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(Failure::Usage(format!("{}: {error}; see --config", file.display())));
+pub(super) fn read(source: &ConfigSource) -> Result<(Option<Config>, Vec<Finding>), Failure> {
+    let mut found = vec![Finding::ok("file", source.name())];
+    if let Some(file) = &source.file {
+        let meta = match fs::File::open(file).and_then(|open| open.metadata()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Err(Failure::Usage(format!("{}: {error}; see --config and --set", file.display())));
+            }
+            Err(error) => return Ok((None, vec![Finding::unseen("file", &error)])),
+            Ok(meta) => meta,
+        };
+        if meta.mode() & 0o022 != 0 {
+            let detail = format!("mode {:03o}: not only its owner can change it", meta.mode() & 0o777);
+            found.push(Finding::warn("file mode", detail, format!("chmod go-w {}", file.display())));
         }
-        Err(error) => return Ok((None, vec![Finding::unseen("file", &error)])),
-        Ok(meta) => meta,
-    };
-    if let Err(error) = fs::File::open(file) {
-        return Ok((None, vec![Finding::unseen("file", &error)]));
     }
-    let overrides = Overrides::default();
-    let source = ConfigSource { file: Some(file.to_owned()), overrides, host_name: daemon::host_name() };
     match source.read() {
         Ok(config) => {
-            let mut found = vec![Finding::ok("file", file.display().to_string())];
-            if meta.mode() & 0o022 != 0 {
-                let detail = format!("mode {:03o}: not only its owner can change it", meta.mode() & 0o777);
-                found.push(Finding::warn("file mode", detail, format!("chmod go-w {}", file.display())));
-            }
+            found.extend(config.placeholders.iter().map(|text| Finding::warn("placeholder", text, "")));
             Ok((Some(config), found))
         }
         Err(errors) => {
@@ -110,6 +107,11 @@ mod tests {
 
     use super::super::finding::Verdict;
     use super::*;
+    use crate::config::Overrides;
+
+    fn read(file: &Path) -> Result<(Option<Config>, Vec<Finding>), Failure> {
+        super::read(&crate::cli::config_source(file, &[]))
+    }
 
     #[test]
     fn a_wrong_configuration_is_told_line_by_line() {

@@ -2,7 +2,6 @@
 
 mod database;
 mod keyring;
-mod progress;
 mod recover;
 mod snapshot;
 
@@ -52,7 +51,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
         OperatorCommand::Snapshot(command) => snapshot::run(context, out, command),
         OperatorCommand::Keyring(command) => keyring::run(context, out, command),
         OperatorCommand::Secret(command) => secret(context, out, command),
-        OperatorCommand::Check { config } => database::check(context, out, config),
+        OperatorCommand::Check { config, set } => database::check(context, out, &super::config_source(config, set)),
         OperatorCommand::Debug(args) => debug::run(context, out, args),
     }
 }

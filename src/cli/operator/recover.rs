@@ -6,6 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use crate::cli::output;
+use crate::cli::progress::Progress;
 use crate::cli::{Context, Exit, Failure};
 use crate::edge::daemon::recover;
 use crate::edge::daemon::recover::{Dropped, Plan};
@@ -30,7 +31,9 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, data_dir: &Path, yes: 
         }
         return Ok(Exit::Done);
     }
+    let progress = Progress::new(context, "Writing the recovered state");
     let done = recover::perform(plan).map_err(Failure::Other)?;
+    progress.end();
     if context.json {
         if let Value::Object(fields) = &mut told {
             fields.insert("done".to_owned(), json!({ "cluster_id": done.cluster_id, "index": done.index.0 }));

@@ -169,3 +169,34 @@ fn the_next_server_is_asked_when_one_is_down() {
     let (exit, _, err) = holdfast(&["server", "members", "--address", " , "]);
     assert_eq!((exit, err.as_str()), (Exit::Usage, "holdfast: --address names no server\n"));
 }
+
+#[test]
+fn an_expired_token_is_named_and_the_refusals_of_leaderless_servers_read_alike() {
+    let expired = serve(None, |method, _| {
+        FakeAction::Refuse(if method == "ACL.WhoAmI" { "rpc error: ACL token expired" } else { "Permission denied" })
+    });
+    let token = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(token.path(), IDS[0]).unwrap();
+    let (exit, _, err) =
+        holdfast(&["node", "ls", "--address", &expired, "--token-file", token.path().to_str().unwrap()]);
+    assert!(exit == Exit::Failed && err.contains("\nholdfast: the token has expired: get a new one"), "{err}");
+    for text in ["rpc error: No cluster leader", "Not ready to serve consistent reads", "node is not the leader"] {
+        let address = serve(None, move |_, _| FakeAction::Refuse(text));
+        let (exit, _, err) = holdfast(&["namespace", "rm", "web", "--address", &address]);
+        assert!(exit == Exit::Failed && err.starts_with("holdfast: No cluster leader; the request was not"), "{err}");
+    }
+}
+
+#[test]
+fn a_write_with_little_time_is_sent_once_there_is_a_leader() {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    let questions = AtomicUsize::new(0);
+    let address = serve(None, move |method, _| match method {
+        "Status.Leader" if questions.fetch_add(1, Ordering::SeqCst) < 2 => reply(&String::new()),
+        "Status.Leader" => reply(&ADDRESSES[0].to_owned()),
+        _ if questions.load(Ordering::SeqCst) < 3 => FakeAction::Refuse("too early"),
+        _ => FakeAction::Reply(vec![0x80]),
+    });
+    let (exit, _, err) = holdfast(&["namespace", "rm", "web", "--timeout", "5s", "--address", &address]);
+    assert_eq!((exit, err.as_str()), (Exit::Done, ""));
+}

@@ -46,16 +46,21 @@ fn samples(kind: Kind) -> Vec<String> {
     }
 }
 
+/// Returns the settings that a key needs beside [`SERVER`].
+fn context_of(key: &Key) -> Lines<'static> {
+    match key {
+        _ if key.is_of_relays() => RELAY,
+        _ if key.is_of_database() => DATABASE,
+        _ => &[],
+    }
+}
+
 /// Returns, for each key that this build supports, a configuration before and after that key is changed.
 ///
 /// Panics if no sample value of a key changes the configuration.
 pub(crate) fn changes() -> Vec<(&'static Key, Config, Config)> {
     let change = |key: &'static Key| {
-        let context = match key {
-            _ if key.is_of_relays() => RELAY,
-            _ if key.is_of_database() => DATABASE,
-            _ => &[],
-        };
+        let context = context_of(key);
         let before = parse(context).expect("a valid configuration");
         let name = key.name.replace('*', "other");
         // A relay is not valid without its servers.
@@ -73,4 +78,25 @@ pub(crate) fn changes() -> Vec<(&'static Key, Config, Config)> {
 #[test]
 fn every_key_changes_the_configuration() {
     assert!(!changes().is_empty());
+}
+
+#[test]
+fn every_key_has_the_same_value_in_the_file_and_on_the_command_line() {
+    let forms: [fn(&str) -> String; 2] = [|value| value.replace(['\'', '[', ']'], ""), str::to_owned];
+    for key in KEYS.iter().filter(|key| key.later == Unsupported::No) {
+        let name = key.name.replace('*', "other");
+        let context = context_of(key);
+        let mut accepted = 0;
+        for sample in samples(key.kind) {
+            let lines = [context, &[(name.as_str(), sample.as_str())]].concat();
+            let (of_file, values) = (parse(&lines), SERVER.iter().chain(&lines).copied().collect::<BTreeMap<_, _>>());
+            for form in forms {
+                let set = values.iter().map(|(name, value)| format!("{name}={}", form(value)).into()).collect();
+                let of_options = Config::parse("", "", &Overrides { set, ..Overrides::default() }, "host1").ok();
+                assert_eq!(of_options, of_file, "{name}={}", form(&sample));
+            }
+            accepted += usize::from(of_file.is_some());
+        }
+        assert!(accepted > 0, "{name}");
+    }
 }

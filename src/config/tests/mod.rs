@@ -2,7 +2,9 @@
 //!
 //! This file is over 500 lines because it consists of tables of inputs and messages.
 
+mod assignments;
 pub(crate) mod keys;
+mod placeholders;
 
 use std::time::Duration;
 
@@ -116,6 +118,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         backup_dir: None,
         log_filter: None,
         dev: true,
+        placeholders: Vec::new(),
         ..config.clone()
     };
     assert_eq!(config, expected);
@@ -282,6 +285,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         backup_dir: Some("/backups".into()),
         log_filter: None,
         dev: false,
+        placeholders: Vec::new(),
         ..config.clone()
     };
     assert_eq!(config, expected);
@@ -599,6 +603,7 @@ fn the_command_line_wins_and_is_checked_alike() {
         http: Some("127.0.0.1:3".to_owned()),
         log: Some("debug".to_owned()),
         dev: false,
+        set: Vec::new(),
     };
     let config = Config::parse("h.toml", text, &overrides, "host1").unwrap();
     assert_eq!((config.name.as_str(), config.region.as_str()), ("option", "west"));

@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use log::{info, warn};
+use log::{Level, log};
 
 use crate::api::auth::secrets::Entropy;
 use crate::base::host::{Host, loopback_names};
@@ -13,7 +13,7 @@ use super::config_json::config_json;
 use super::host_name;
 use super::listeners::address_of;
 use crate::edge::net::listener::ListenSocket;
-use crate::edge::net::own_address::dialable;
+use crate::edge::net::own_address::Advertised;
 use crate::edge::sys::entropy;
 use crate::edge::workers::reload::LoadedConfig;
 
@@ -30,25 +30,18 @@ pub(in crate::edge) fn settings(
     seed: u64,
     listeners: &[(Listener, ListenSocket)],
 ) -> Result<Settings, String> {
-    let advertised = |given: &Option<String>, listener| {
+    let advertised = |key: &str, given: &Option<String>, listener| {
         if let Some(address) = given {
             return Ok(address.clone());
         }
         let bound = address_of(listeners, listener)?;
-        let told = dialable(bound).unwrap_or_else(|| {
-            warn!(
-                target: LOG_TARGET,
-                "no address to advertise instead of {bound}: set advertise.rpc and advertise.http"
-            );
-            bound
-        });
-        if told != bound {
-            info!(target: LOG_TARGET, "advertising the address of the default route instead of {bound}: {told}");
-        }
-        Ok::<_, String>(told.to_string())
+        let Some(told) = Advertised::instead_of(bound) else { return Ok(bound.to_string()) };
+        let level = if told.is_doubtful() { Level::Warn } else { Level::Info };
+        log!(target: LOG_TARGET, level, "{key} is not set: advertising {told}");
+        Ok::<_, String>(told.address.to_string())
     };
-    let (rpc, http) =
-        (advertised(&config.advertise_rpc, Listener::Rpc)?, advertised(&config.advertise_http, Listener::Http)?);
+    let rpc = advertised("advertise.rpc", &config.advertise_rpc, Listener::Rpc)?;
+    let http = advertised("advertise.http", &config.advertise_http, Listener::Http)?;
     Ok(Settings {
         server_id,
         relay: loaded.relay.clone()?,

@@ -27,7 +27,7 @@ const TOKEN_BYTES_MAX: u64 = 1024;
 /// The sources of the configuration.
 #[derive(Clone, Debug)]
 pub struct ConfigSource {
-    /// `-c`; none with `--dev` alone.
+    /// `-c`; none with `--dev` or `--set` alone.
     pub file: Option<PathBuf>,
     /// Command-line options that override the file.
     pub overrides: Overrides,
@@ -47,19 +47,23 @@ pub struct LoadedConfig {
 }
 
 impl ConfigSource {
+    /// Returns the name of the file, or `command line` if there is none.
+    pub fn name(&self) -> String {
+        self.file.as_ref().map_or("command line".to_owned(), |file| file.display().to_string())
+    }
+
     /// Reads and checks the file.
     ///
     /// # Errors
     /// Every problem found, one per line, with the file's name.
     pub fn read(&self) -> Result<Config, Vec<String>> {
-        let (name, text) = match &self.file {
+        let name = self.name();
+        let text = match &self.file {
             Some(path) => {
-                let name = path.display().to_string();
                 let bytes = fs::read(path).map_err(|error| vec![format!("{name}: {error}")])?;
-                let text = encoding::read(bytes).map_err(|wrong| vec![format!("{name}:{}: {wrong}", wrong.line)])?;
-                (name, text)
+                encoding::read(bytes).map_err(|wrong| vec![format!("{name}:{}: {wrong}", wrong.line)])?
             }
-            None => ("command line".to_owned(), String::new()),
+            None => String::new(),
         };
         Config::parse(&name, &text, &self.overrides, &self.host_name)
             .map_err(|errors| errors.iter().map(ToString::to_string).collect())
@@ -92,12 +96,8 @@ impl ConfigSource {
         secret_file::given(read.config.secret_file.as_deref()).map_err(|why| vec![why])?;
         let mut known = read.config.warnings();
         known.extend(read.tls.warnings);
-        known.extend(own_address::implicit_advertised(&read.config).into_iter().map(|(key, bound, told)| match told {
-            Some(told) => {
-                format!("{key} is not set: advertising {told}, the address of the default route")
-            }
-            None => format!("other machines cannot connect to the advertised address {bound}: set {key}"),
-        }));
+        let implicit = own_address::implicit_advertised(&read.config);
+        known.extend(implicit.into_iter().map(|(key, told)| format!("{key} is not set: advertising {told}")));
         Ok(known)
     }
 
@@ -216,6 +216,7 @@ impl Reloader {
         let mut rest = self.in_force.config.clone();
         rest.tls = new.config.tls.clone();
         rest.log_filter.clone_from(&new.config.log_filter);
+        rest.placeholders.clone_from(&new.config.placeholders);
         rest.rpc_max_conns_per_client = new.config.rpc_max_conns_per_client;
         rest.http_max_conns_per_client = new.config.http_max_conns_per_client;
         rest.proxy_protocol_from.clone_from(&new.config.proxy_protocol_from);

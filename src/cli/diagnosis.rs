@@ -1,0 +1,134 @@
+//! Finds the cause of a failed command, where the server's error does not say it.
+//!
+//! Nomad's clients compare texts such as `Permission denied` exactly, so servers cannot extend them. The command asks
+//! instead, with calls that the user could make too, and so shows nothing that the user may not know.
+
+use std::time::Duration;
+
+use crate::api::methods;
+use crate::cli::{Context, Failure};
+use crate::client::{Class, Error};
+use crate::wire::body::acl::{AclToken, WhoAmIResponse};
+use crate::wire::body::health::HealthResponse;
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::var::{LockBreakRequest, VariablesApplyRequest};
+use crate::wire::class::{NO_LEADER, NOT_READY, PERMISSION_DENIED, without_prefixes};
+use crate::wire::msgpack::Msg;
+
+/// Time limit for one question about a failure.
+const QUESTION_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// Replaces each of the failures that only the lack of a leader causes by the same one. A write that may have been
+/// applied keeps its unknown outcome.
+pub(super) fn unified(context: &Context, failure: Failure) -> Failure {
+    let is_leaderless = match &failure {
+        Failure::Call(Error::Answered { class, .. }) => *class == Class::NotLeader,
+        // The error of a stream.
+        Failure::Other(text) => [NO_LEADER, NOT_READY].contains(&without_prefixes(text)),
+        // A read whose time ran out while the server was waiting for a leader.
+        Failure::Call(Error::Deadline { sent: true }) => {
+            ask::<String>(context, "Status.Leader", context.query()).is_ok_and(|leader| leader.is_empty())
+        }
+        _ => false,
+    };
+    if is_leaderless { Failure::Call(Error::answered(NO_LEADER)) } else { failure }
+}
+
+/// Returns a sentence about the cause of a failure, if one can be found.
+pub(super) fn detail(context: &Context, failure: &Failure) -> Option<String> {
+    match failure {
+        Failure::Call(Error::Answered { class: Class::NotLeader, .. }) => why_leaderless(context),
+        Failure::Call(Error::Answered { text, .. }) | Failure::Other(text) if text.ends_with(PERMISSION_DENIED) => {
+            why_denied(context)
+        }
+        _ => None,
+    }
+}
+
+fn ask<R: Msg>(context: &Context, method: &str, query: QueryOptions) -> Result<R, Error> {
+    let limit = context.settings.timeout.min(QUESTION_TIME_MAX);
+    context.client().call_within(method, &GenericRequest { query }, limit)
+}
+
+fn why_leaderless(context: &Context) -> Option<String> {
+    let health: HealthResponse = ask(context, "Holdfast.Health", context.query()).ok()?;
+    let condition = health.conditions.iter().find(|condition| condition.is_unavailable())?;
+    Some(format!("{} reports: {}; {}", health.name, condition.cause, condition.remedy))
+}
+
+/// Says what is wrong with the token, or else the permission that the denied request needs.
+pub(super) fn why_denied(context: &Context) -> Option<String> {
+    // Read the record first, because the question below may be denied too.
+    let denied = context.interactive.as_ref().and_then(|shared| shared.denied());
+    let needs = denied.and_then(|(method, argument)| needed(&method, &argument));
+    let holder = match ask::<WhoAmIResponse>(context, "ACL.WhoAmI", context.fresh_query()) {
+        Ok(reply) => holder(&reply.identity?.acl_token?)?,
+        Err(Error::Answered { text, .. }) if !context.token.is_empty() => return token_fault(&text).or(needs),
+        Err(_) => return needs,
+    };
+    Some(needs.map_or_else(|| holder.clone(), |needs| format!("{needs}; {holder}")))
+}
+
+/// Interprets the error with which `ACL.WhoAmI` rejects a token.
+fn token_fault(text: &str) -> Option<String> {
+    let fault = match text {
+        _ if text.ends_with("ACL token expired") => "has expired: get a new one from \"holdfast acl token create\"",
+        _ if text.contains("parse signed token") => "is malformed: give the Secret of a token, which is a UUID",
+        _ if text.ends_with(PERMISSION_DENIED) || text.ends_with("ACL token not found") => {
+            "is unknown: it has expired, was deleted, belongs to another cluster or region, or is the Accessor instead \
+             of the Secret"
+        }
+        _ => return None,
+    };
+    Some(format!("the token {fault}"))
+}
+
+/// Describes the caller's token. Returns `None` if it has every permission, so that the denial has another cause.
+fn holder(token: &AclToken) -> Option<String> {
+    match token.accessor_id.as_str() {
+        "anonymous" => return Some("no token was given".to_owned()),
+        "acls-disabled" => return None,
+        _ if token.kind == "management" => return None,
+        _ => {}
+    }
+    let policies = token.policies.iter().flatten().map(|name| format!("the policy {name}"));
+    let roles = token.roles.iter().flatten().map(|role| format!("the role {}", role.name));
+    let links = policies.chain(roles).collect::<Vec<_>>().join(", ");
+    Some(format!("the token has {}", if links.is_empty() { "no policy" } else { &links }))
+}
+
+/// Returns the permission that a request needs, in the notation of holdfast-rights(7).
+fn needed(method: &str, argument: &[u8]) -> Option<String> {
+    let permission = methods::row(method)?.permission;
+    let on = |permission: &str, path: &str, namespace: &str| {
+        let namespace = if namespace.is_empty() { "default" } else { namespace };
+        format!("{permission} on {path:?} in the namespace {namespace:?}")
+    };
+    let needs = match (method, permission) {
+        ("Variables.Apply", _) => {
+            let request = VariablesApplyRequest::from_bytes(argument).ok()?;
+            let var = request.var?;
+            let permission = if request.op.starts_with("delete") { "variables:destroy" } else { permission };
+            on(permission, &var.path, if var.namespace.is_empty() { &request.write.namespace } else { &var.namespace })
+        }
+        ("Holdfast.VariablesTxn", _) => {
+            "variables:write on each variable that it writes, and variables:destroy on each that it removes".to_owned()
+        }
+        ("Event.Stream", _) => {
+            "node:read for --topic Node, a rule on variables of the namespace for --topic Variable, \
+                                and a management token for other topics or for all"
+                .to_owned()
+        }
+        (_, "management" | "own, or management") => "a management token".to_owned(),
+        (_, "a token") => "a valid token".to_owned(),
+        (_, "namespace") => "a capability in the namespace".to_owned(),
+        _ if permission.starts_with("variables:") => {
+            // These requests all have the fields `Path` and `Namespace`.
+            let request = LockBreakRequest::from_bytes(argument).ok()?;
+            on(permission, &request.path, &request.write.namespace)
+        }
+        _ if permission.contains(':') => permission.to_owned(),
+        _ => return None,
+    };
+    Some(format!("the request needs {needs}"))
+}

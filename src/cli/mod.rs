@@ -1,18 +1,22 @@
 //! The `holdfast` command line: its commands, their output and their exit statuses.
 //!
-//! Results go to standard output, everything else to standard error. On a terminal, long transfers show progress and
+//! Results go to standard output, everything else to standard error. On a terminal, long commands show progress and
 //! the verdicts of `doctor` are coloured; nothing else is.
 
 mod acl;
 pub mod args;
 pub mod completion;
 mod debug;
+mod diagnosis;
 mod doctor;
 mod follow;
+mod long_commands;
 mod namespace;
 mod node;
 mod operator;
+mod policy_file;
 mod private_file;
+mod progress;
 mod region;
 mod server;
 mod session;
@@ -26,6 +30,7 @@ use std::fs;
 use std::io;
 use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::parser::ValueSource;
@@ -36,9 +41,13 @@ use crate::base::{encoding, secret};
 use crate::bench;
 use crate::cli::args::{Cli, Command, Global};
 use crate::client;
+use crate::client::interactive::Interactive;
 use crate::client::{ServerName, Settings, Speech, TlsFiles};
+use crate::config::{Assignment, Overrides};
 pub use crate::console::Exit;
 pub(crate) use crate::console::{Context, Failure, output, web};
+use crate::edge::daemon;
+use crate::edge::workers::reload::ConfigSource;
 
 /// Runs a command line, the program's name first.
 pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &mut dyn Write) -> Exit {
@@ -47,10 +56,11 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
     if let Some(rest) = var::under_lock::internal_args(&line) {
         return var::under_lock::run_internal(rest, err);
     }
+    let mut detail = None;
     let (outcome, as_json) = match parse(&line) {
         Ok((cli, names_region)) => {
             let as_json = cli.global.json;
-            (execute(cli, names_region, out), as_json)
+            (execute(cli, names_region, out, &mut detail), as_json)
         }
         Err(error) => return report_usage(&error, &line, out, err),
     };
@@ -59,11 +69,7 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
         Err(failure) => {
             if failure != Failure::OutputClosed {
                 // If this write fails too, the exit status still reports the failure.
-                let _ = match failure.hint() {
-                    _ if as_json => output::json(err, &failure.to_json()),
-                    Some(hint) => writeln!(err, "holdfast: {failure}; {hint}"),
-                    None => writeln!(err, "holdfast: {failure}"),
-                };
+                let _ = report_failure(&failure, detail, as_json, err);
             }
             failure.exit()
         }
@@ -77,6 +83,22 @@ fn parse(line: &[OsString]) -> Result<(Cli, bool), clap::Error> {
     Ok((cli, matches.value_source("region") == Some(ValueSource::CommandLine)))
 }
 
+/// Prints a failure with its hint, and its detail on a second line.
+fn report_failure(failure: &Failure, detail: Option<String>, as_json: bool, err: &mut dyn Write) -> io::Result<()> {
+    if as_json {
+        let mut json = failure.to_json();
+        if let (Some(detail), Some(fields)) = (detail, json.as_object_mut()) {
+            fields.insert("detail".to_owned(), detail.into());
+        }
+        return output::json(err, &json);
+    }
+    match failure.hint() {
+        Some(hint) => writeln!(err, "holdfast: {failure}; {hint}")?,
+        None => writeln!(err, "holdfast: {failure}")?,
+    }
+    detail.map_or(Ok(()), |detail| writeln!(err, "holdfast: {}", output::clean(&detail)))
+}
+
 /// Prints the help or the version to `out`, or a usage error to `err`.
 fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err: &mut dyn Write) -> Exit {
     let text = secret::scrub(&error.render().to_string(), line.iter().filter_map(|one| one.to_str()));
@@ -84,8 +106,10 @@ fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err
     if error.use_stderr() { Exit::Usage } else { Exit::Done }
 }
 
-fn execute(cli: Cli, names_region: bool, out: &mut dyn Write) -> Result<Exit, Failure> {
+/// Runs the command. If it fails, `detail` receives what the servers can tell about the cause.
+fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Option<String>) -> Result<Exit, Failure> {
     let mut context = Context {
+        interactive: None,
         settings: settings(&cli.global)?,
         token: token(cli.global.token_file.as_deref())?,
         region: cli.global.region.clone(),
@@ -98,7 +122,11 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write) -> Result<Exit, Fa
     } else if region::calls_server(&cli.command) {
         use_servers_region(&cli.global, &mut context)?;
     }
-    match cli.command {
+    let is_bench = matches!(cli.command, Command::Bench(_));
+    context.interactive = (!is_bench).then(|| Arc::new(Interactive::new(&context.region)));
+    let mut watched = long_commands::Output::new(&context, &cli.command, out);
+    let out: &mut dyn Write = &mut watched;
+    let outcome = match cli.command {
         Command::Status => status::run(&context, out),
         Command::Ui { print } => ui::run(&context, out, print),
         Command::Node(command) => node::run(&context, out, &command),
@@ -117,7 +145,12 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write) -> Result<Exit, Fa
             Ok(Exit::Done)
         }
         Command::Bench(command) => bench::run(&context, out, &command),
-    }
+    };
+    outcome.map_err(|failure| {
+        let failure = diagnosis::unified(&context, failure);
+        *detail = diagnosis::detail(&context, &failure);
+        failure
+    })
 }
 
 /// Sets the region to that of the server, and with it the name that its certificate must contain by default.
@@ -179,6 +212,15 @@ fn settings(global: &Global) -> Result<Settings, Failure> {
         waits_for_leader: false,
         ..Settings::new(address)
     })
+}
+
+/// Returns the sources of a server's configuration, from `--config` and `--set`.
+fn config_source(file: &Path, set: &[Assignment]) -> ConfigSource {
+    ConfigSource {
+        file: (file != Path::new(args::NO_FILE)).then(|| file.to_owned()),
+        overrides: Overrides { set: set.to_vec(), ..Overrides::default() },
+        host_name: daemon::host_name(),
+    }
 }
 
 /// Reads the token from `file` or the environment, and trims surrounding whitespace.

@@ -2,7 +2,9 @@
 //!
 //! This file is over 500 lines because it consists of tables of inputs and messages.
 
+mod assignments;
 pub(crate) mod keys;
+mod placeholders;
 
 use std::time::Duration;
 
@@ -104,6 +106,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         new_nodes_per_client: 10_000,
         tls: TlsConfig::default(),
         acl_enabled: false,
+        max_token_ttl: secs(24 * 3600),
         heartbeat_min_ttl: secs(10),
         heartbeat_grace: secs(10),
         heartbeat_max_per_second: 50.0,
@@ -115,6 +118,7 @@ fn nothing_set_gives_the_defaults_of_the_design() {
         backup_dir: None,
         log_filter: None,
         dev: true,
+        placeholders: Vec::new(),
         ..config.clone()
     };
     assert_eq!(config, expected);
@@ -193,6 +197,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         trusted_relays = ["relay.eu.nomad"]
         [acl]
         enabled = true
+        max_token_ttl = "720h"
         [heartbeat]
         min_ttl = "1s"
         grace = "2s"
@@ -268,6 +273,7 @@ fn every_key_of_this_build_reaches_its_setting() {
             ..TlsConfig::default()
         },
         acl_enabled: true,
+        max_token_ttl: secs(720 * 3600),
         heartbeat_min_ttl: secs(1),
         heartbeat_grace: secs(2),
         heartbeat_max_per_second: 7.0,
@@ -279,6 +285,7 @@ fn every_key_of_this_build_reaches_its_setting() {
         backup_dir: Some("/backups".into()),
         log_filter: None,
         dev: false,
+        placeholders: Vec::new(),
         ..config.clone()
     };
     assert_eq!(config, expected);
@@ -596,6 +603,7 @@ fn the_command_line_wins_and_is_checked_alike() {
         http: Some("127.0.0.1:3".to_owned()),
         log: Some("debug".to_owned()),
         dev: false,
+        set: Vec::new(),
     };
     let config = Config::parse("h.toml", text, &overrides, "host1").unwrap();
     assert_eq!((config.name.as_str(), config.region.as_str()), ("option", "west"));

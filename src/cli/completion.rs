@@ -87,7 +87,7 @@ fn names_of(command: &str, argument: &str) -> Option<Names> {
         ("monitor", "server") | ("operator debug", "servers") => Some(Names::Servers),
         ("operator raft remove-peer" | "operator raft transfer-leadership", "id") => Some(Names::ServerIds),
         ("events", "topic") => Some(Names::Topics),
-        (command, "path" | "prefix") if command.starts_with("var ") => Some(Names::Variables),
+        (command, "path" | "paths" | "prefix") if command.starts_with("var ") => Some(Names::Variables),
         _ => None,
     }
 }

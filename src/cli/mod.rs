@@ -41,9 +41,9 @@ pub(crate) use crate::console::{Context, Failure, output, web};
 /// Runs a command line, the program's name first.
 pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &mut dyn Write) -> Exit {
     let line: Vec<OsString> = line.into_iter().collect();
-    // `var lock` runs this program again, as its watchdog and as the wrapper of its command.
-    if let Some(rest) = var::under_lock::internal_args(&line) {
-        return var::under_lock::run_internal(rest, err);
+    // The supervisor of a command runs this program again, as the guard and as the wrapper of the command.
+    if let Some(rest) = var::child::guard::internal_args(&line) {
+        return var::child::guard::run_internal(rest, err);
     }
     let (outcome, as_json) = match Cli::try_parse_from(&line) {
         Ok(cli) => {
@@ -79,7 +79,7 @@ fn execute(cli: Cli, out: &mut dyn Write) -> Result<Exit, Failure> {
     let context = Context {
         settings: settings(&cli.global)?,
         token: token(cli.global.token_file.as_deref())?,
-        region: cli.global.region,
+        region: cli.global.region.clone(),
         json: cli.global.json,
         is_terminal: io::stdout().is_terminal(),
         shows_progress: io::stderr().is_terminal(),
@@ -88,7 +88,7 @@ fn execute(cli: Cli, out: &mut dyn Write) -> Result<Exit, Failure> {
         Command::Status => status::run(&context, out),
         Command::Ui { print } => ui::run(&context, out, print),
         Command::Node(command) => node::run(&context, out, &command),
-        Command::Var(command) => var::run(&context, out, &command),
+        Command::Var(command) => var::run(&context, &cli.global, out, &command),
         Command::Acl(command) => acl::run(&context, out, &command),
         Command::Namespace(command) => namespace::run(&context, out, &command),
         Command::Events(args) => follow::events(&context, out, &args),

@@ -41,6 +41,8 @@ impl PrivateFile {
         let mut part = name.as_os_str().to_owned();
         part.push(format!(".{}.part", std::process::id()));
         let part = PathBuf::from(part);
+        // A killed process may have left the file, and in a container every start has the same process ID.
+        let _ = fs::remove_file(&part);
         // `create_new` ensures that no other process has the file open, and follows no symbolic link.
         let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&part).map_err(failed)?;
         Ok(PrivateFile { file, part: Some(part), name: name.to_owned() })

@@ -171,6 +171,12 @@ impl Claim {
         Ok(Claim { scope, path, id: new_id()?, options })
     }
 
+    /// Replaces the ACL token of later calls.
+    #[cfg(feature = "server")]
+    pub(crate) fn set_token(&mut self, token: &str) {
+        token.clone_into(&mut self.scope.token);
+    }
+
     /// Acquires the lock. Returns `None` if another client still holds it after the waiting time.
     ///
     /// # Errors

@@ -213,7 +213,7 @@ impl Context {
 }
 
 /// Prints a message on standard error, which leaves standard output to the command's results.
-#[allow(clippy::print_stderr)]
 pub(crate) fn log_line(text: &str) {
-    eprintln!("holdfast: {text}");
+    // A closed pipe or a terminal that has hung up is no reason to abandon the work.
+    let _ = io::stderr().write_all(format!("holdfast: {text}\n").as_bytes());
 }

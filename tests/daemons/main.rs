@@ -18,6 +18,7 @@ mod cli_coordination;
 mod cli_first_hour;
 mod cli_holdfast;
 mod cli_lock;
+mod cli_run;
 mod cli_typed;
 mod client_library;
 mod data_dir_format;

@@ -13,6 +13,7 @@ use crate::base::time;
 mod acl;
 mod doctor;
 mod operator;
+mod run;
 mod server;
 mod session;
 mod tls;
@@ -27,6 +28,7 @@ pub use self::doctor::DoctorArgs;
 pub use self::operator::{
     DebugArgs, KeyringCommand, OperatorCommand, RaftCommand, RelayCommand, SecretCommand, SnapshotCommand,
 };
+pub use self::run::{ExecArgs, WatchArgs};
 pub use self::server::ServerCommand;
 pub use self::session::SessionCommand;
 pub use self::tls::{CaArgs, CertArgs, CrlArgs, Signer, TlsCommand};
@@ -75,12 +77,12 @@ Exit status:
   4   the outcome of a write is unknown
   75  var lock: another client holds the lock
   76  var lock: the lock was lost while the command was running
-Otherwise var lock exits with the status of its command. See holdfast(1).
+Otherwise var lock and var exec exit with their command's status. See holdfast(1).
 
 Examples:
   holdfast status
   holdfast var put app/db user=web password=@/run/secrets/db
-  holdfast var lock --wait 1m jobs/nightly /usr/local/bin/nightly"
+  holdfast var lock --once-per 24h jobs/nightly -- /usr/local/bin/nightly"
 )]
 pub struct Cli {
     /// Options common to all commands, such as the address and the token.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::base::time;
+use crate::cli::args::{ExecArgs, WatchArgs};
 
 /// The subcommands of `holdfast var`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
@@ -78,6 +79,10 @@ Example: holdfast var txn transfer.json")]
     },
     /// Run a command while holding the lock of a variable, or manage locks
     Lock(LockArgs),
+    /// Run a command with the items of variables in its environment
+    Exec(ExecArgs),
+    /// Keep a file equal to an item, and run a command after each change
+    Watch(WatchArgs),
 }
 
 /// Arguments of `holdfast var put`.
@@ -124,11 +129,12 @@ The group is also killed if holdfast itself is killed.
 HOLDFAST_LOCK_FENCE in the command's environment is a number that increases
 with each holder of the lock; see --fence in 'holdfast var put --help'.
 
-Exit status: that of the command; 75 if another client holds the lock, 76 if
-the lock was lost.
+Exit status: that of the command; 0 if --once-per skipped it, 75 if another
+client holds the lock, 76 if the lock was lost.
 
 Examples:
-  holdfast var lock --wait 1m jobs/nightly /usr/local/bin/nightly
+  holdfast var lock --once-per 24h jobs/nightly -- /usr/local/bin/nightly
+  holdfast var lock --wait 10m db/schema -- ./migrate
   holdfast var lock ls jobs/"
 )]
 pub struct LockArgs {
@@ -147,6 +153,9 @@ pub struct LockArgs {
     /// How long to wait for the lock
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = time::parse_duration)]
     pub wait: Duration,
+    /// Skip the command if a successful run began less than 90 % of this period ago, by the servers' time
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+    pub once_per: Option<Duration>,
     /// Name shown as the lock's holder, USER@HOST by default
     #[arg(long, value_name = "TEXT")]
     pub owner: Option<String>,

@@ -4,69 +4,65 @@
 //! renewal was sent, so that the server's deadline is never earlier than the local one, and with a clock that counts
 //! system suspend. Rule: R8.2.
 
-use std::os::unix::process::ExitStatusExt;
-use std::process::{Child, ExitStatus};
 use std::thread;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, unbounded};
-use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
 
 use crate::base::time::{Instant, format_duration};
-use crate::cli::args::LockArgs;
-use crate::cli::var::path;
-use crate::cli::var::under_lock::{self, FORWARDED_SIGNALS, Guard};
+use crate::cli::args::{Global, LockArgs};
+use crate::cli::var::child::{self, End, Event, Leftovers, Mailbox, Program, Supervisor, say};
+use crate::cli::var::connection::Connection;
+use crate::cli::var::{once, path};
 use crate::cli::{Context, Exit, Failure};
 use crate::client::lock::{AcquireError, AcquirePolicy, Claim, Grant, RENEWALS_A_TTL, RETRY, says_lost};
-use crate::client::{self, LockOptions, Scope, boot_now as now};
-use crate::console::log_line;
+use crate::client::{self, LockOptions, boot_now as now};
 
 /// Safety margin between killing the command and the time at which the lock can pass on. Short TTLs use a tenth of the
 /// TTL.
 const MARGIN_MAX: Duration = Duration::from_secs(1);
-/// Maximum time to wait for killed processes to disappear.
-const DYING_TIME_MAX: Duration = Duration::from_millis(500);
-/// Polling interval for that wait.
-const DYING_STEP: Duration = Duration::from_millis(2);
+/// Minimum wait for the lock with `--once-per`. Machines that start together each hold the lock for a moment, only to
+/// find that the command is not due.
+const ONCE_WAIT_MIN: Duration = Duration::from_secs(2);
 
-/// An event that occurs while the command runs.
-enum HoldEvent {
-    Ended(std::io::Result<ExitStatus>),
-    Signal(Signal),
-    /// The send time and the result of a renewal.
-    Renewed(Instant, Result<(), client::Error>),
-}
+/// The send time and the result of a renewal.
+type Renewal = (Instant, Result<(), client::Error>);
 
 /// Acquires the lock, runs the command, and releases the lock.
 ///
 /// # Errors
 /// Fails if a call fails, the durations in `args` are inconsistent, or the command cannot be started.
-pub(crate) fn run(context: &Context, args: &LockArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(context: &Context, global: &Global, args: &LockArgs) -> Result<Exit, Failure> {
     check_times(args)?;
-    let claim = new_claim(context, args)?;
-    let Some(grant) = acquire(context, args, &claim)? else {
-        log_line(&format!(
-            "another client holds the lock on {}: see \"holdfast var lock show\", and --wait",
-            claim.path
-        ));
+    child::end_on_signals_as_init()?;
+    let path = path::resolve(context, &args.namespace, args.path.as_deref().unwrap_or_default());
+    let mut connection = Connection::new(context, global, &args.namespace);
+    let Some((mut claim, grant)) = acquire(&mut connection, args, &path)? else {
+        say(&format!("another client holds the lock on {path}: see \"holdfast var lock show\", and --wait"));
         return Ok(Exit::NotLocked);
     };
-    let outcome = run_under(context, args, &claim, grant);
+    let outcome = run_if_due(&mut connection, args, &claim, grant);
     // A lost lock belongs to another holder, or soon will.
-    if outcome != Ok(Exit::LockLost)
-        && let Err(error) = release(context, &claim)
+    if outcome != Ok(Outcome::Lost)
+        && let Err(error) = release(&mut connection, &mut claim)
     {
-        log_line(&format!("the lock on {} was not released and ends after its TTL: {error}", claim.path));
+        say(&format!("the lock on {path} was not released and ends after its TTL: {error}"));
     }
-    outcome
+    Ok(match outcome? {
+        Outcome::Skipped => Exit::Done,
+        Outcome::Ran(end) => end.pass_on(),
+        Outcome::Lost => Exit::LockLost,
+    })
 }
 
-fn new_claim(context: &Context, args: &LockArgs) -> Result<Claim, Failure> {
-    let path = path::resolve(context, &args.namespace, args.path.as_deref().unwrap_or_default());
-    let scope =
-        Scope { region: context.region.clone(), namespace: args.namespace.clone(), token: context.token.clone() };
-    let owner = args.owner.clone().unwrap_or_else(default_owner);
-    Ok(Claim::new(scope, path, LockOptions { ttl: args.ttl, delay: args.delay, wait: args.wait, owner })?)
+/// The result of holding the lock.
+#[derive(Debug, PartialEq)]
+enum Outcome {
+    /// The command was not due.
+    Skipped,
+    Ran(End),
+    /// The lock was lost while the command ran.
+    Lost,
 }
 
 /// Returns `user@host`, with the user's ID if the environment has no name.
@@ -78,29 +74,39 @@ fn default_owner() -> String {
 
 /// Acquires the lock, and logs the first error that is retried. Returns `None` if another client still holds the lock
 /// after `--wait`.
-fn acquire(context: &Context, args: &LockArgs, claim: &Claim) -> Result<Option<Grant>, Failure> {
+fn acquire(connection: &mut Connection, args: &LockArgs, path: &str) -> Result<Option<(Claim, Grant)>, Failure> {
+    let give_up = now() + if args.once_per.is_some() { args.wait.max(ONCE_WAIT_MIN) } else { args.wait };
     let mut logged = false;
-    let mut should_retry = |error: &client::Error| {
-        let failure = Failure::Call(error.clone());
-        let retries = is_temporary(&failure);
-        if retries && !logged {
-            log_line(&format!("{failure}: trying again"));
-            logged = true;
+    loop {
+        // Each claim has its own ID, so that the late release of an abandoned claim cannot end the next one.
+        let owner = args.owner.clone().unwrap_or_else(default_owner);
+        let options = LockOptions { ttl: args.ttl, delay: args.delay, wait: give_up.since(now()), owner };
+        let always_renews = !options.wait.is_zero();
+        let claim = Claim::new(connection.scope().clone(), path.to_owned(), options)?;
+        let client = connection.client().clone();
+        let mut has_new_credentials = false;
+        let mut should_retry = |error: &client::Error| {
+            has_new_credentials = connection.reload();
+            let failure = Failure::Call(error.clone());
+            let retries = !has_new_credentials && is_temporary(&failure);
+            if retries && !logged {
+                say(&format!("{failure}: trying again"));
+                logged = true;
+            }
+            retries
+        };
+        let abandon = || drop(claim.release(&client, client.settings().timeout));
+        let policy = AcquirePolicy { clock: now, always_renews, should_retry: &mut should_retry, abandon: &abandon };
+        match claim.acquire(&client, policy) {
+            Ok(grant) => return Ok(grant.map(|grant| (claim, grant))),
+            Err(_) if has_new_credentials || (now() < give_up && connection.reload()) => {}
+            Err(AcquireError::Failed(error)) => return Err(Failure::Call(error)),
+            Err(AcquireError::NotRenewed(error)) => {
+                let error = Failure::Call(error);
+                return Err(Failure::Lost(format!("the lock on {path} was acquired but not renewed: {error}")));
+            }
         }
-        retries
-    };
-    let policy = AcquirePolicy {
-        clock: now,
-        always_renews: !args.wait.is_zero(),
-        should_retry: &mut should_retry,
-        abandon: &|| drop(release(context, claim)),
-    };
-    claim.acquire(&context.client(), policy).map_err(|error| match error {
-        AcquireError::Failed(error) => Failure::Call(error),
-        AcquireError::NotRenewed(error) => {
-            Failure::Lost(format!("the lock on {} was acquired but not renewed: {}", claim.path, Failure::Call(error)))
-        }
-    })
+    }
 }
 
 /// Returns whether to retry an acquisition: the server was unreachable or had no leader. Unlike the library, the
@@ -115,8 +121,11 @@ fn is_temporary(failure: &Failure) -> bool {
 }
 
 /// Releases the lock, on a new connection and within `--timeout`.
-fn release(context: &Context, claim: &Claim) -> Result<(), Failure> {
-    let released = claim.release(&context.client(), context.settings.timeout)?;
+fn release(connection: &mut Connection, claim: &mut Claim) -> Result<(), Failure> {
+    connection.reload();
+    connection.reconnect();
+    claim.set_token(&connection.scope().token);
+    let released = claim.release(connection.client(), connection.client().settings().timeout)?;
     if released { Ok(()) } else { Err(Failure::Other("another holds it".to_owned())) }
 }
 
@@ -137,6 +146,9 @@ fn check_times(args: &LockArgs) -> Result<(), Failure> {
     if args.ttl.is_zero() {
         return Err(Failure::Usage("--ttl must be longer than 0s".to_owned()));
     }
+    if args.once_per.is_some_and(|period| period.is_zero()) {
+        return Err(Failure::Usage("--once-per must be longer than 0s".to_owned()));
+    }
     let renewals = args.ttl / RENEWALS_A_TTL * (RENEWALS_A_TTL - 1);
     let longest = last_of(args).saturating_sub(renewals);
     if args.kill_after > longest {
@@ -148,185 +160,119 @@ fn check_times(args: &LockArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-fn run_under(context: &Context, args: &LockArgs, claim: &Claim, grant: Grant) -> Result<Exit, Failure> {
-    let (events, inbox) = unbounded();
-    let signals = listen(&events)?;
-    let mut guard = under_lock::start_guard()?;
-    guard.set_deadline(limits(args, grant.since).1);
-    // This thread lives as long as the command: the system ties the command's life to the thread that started it.
-    let child = start(args, claim, grant, &guard)?;
-    let group = guard.group();
-    let exit = thread::scope(|scope| {
-        let (ask, asked) = unbounded::<()>();
-        let ended = events.clone();
-        scope.spawn(move || {
-            let mut child: Child = child;
-            let _ = ended.send(HoldEvent::Ended(child.wait()));
-        });
-        scope.spawn(move || {
-            let client = context.client();
-            for () in asked {
-                let sent = now();
-                let renewed = claim.renew(&client);
-                if events.send(HoldEvent::Renewed(sent, renewed)).is_err() {
-                    return;
-                }
-            }
-        });
-        Supervisor::new(args, claim, grant, &mut guard).run(&inbox, &ask)
-    });
-    signals.close();
-    // Processes that the command left in its group must not outlive the lock either.
-    signal_group(group, Signal::KILL);
-    guard.wait();
-    let deadline = now() + DYING_TIME_MAX;
-    while test_kill_process_group(group).is_ok() && now() < deadline {
-        thread::sleep(DYING_STEP);
+/// Runs the command unless `--once-per` skips it, and records a successful run for that option.
+fn run_if_due(connection: &mut Connection, args: &LockArgs, claim: &Claim, grant: Grant) -> Result<Outcome, Failure> {
+    let Some(period) = args.once_per else { return run_under(connection, args, claim, grant) };
+    let Some(began) = once::begin(connection, &claim.path, period)? else { return Ok(Outcome::Skipped) };
+    let outcome = run_under(connection, args, claim, grant)?;
+    if matches!(&outcome, Outcome::Ran(end) if end.status == 0)
+        && let Err(error) = once::record(connection, claim, began)
+    {
+        say(&format!(
+            "the command succeeded, but that was not recorded in {}, so it may run again: {error}",
+            claim.path
+        ));
     }
-    exit
+    Ok(outcome)
 }
 
-fn start(args: &LockArgs, claim: &Claim, grant: Grant, guard: &Guard) -> Result<Child, Failure> {
-    let mut command = guard.command(&args.run)?;
-    command.env("HOLDFAST_LOCK_PATH", &claim.path).env("HOLDFAST_LOCK_NAMESPACE", &args.namespace);
-    command.env("HOLDFAST_LOCK_ID", &claim.id).env("HOLDFAST_LOCK_FENCE", grant.fence.to_string());
-    command.spawn().map_err(|error| Failure::Other(format!("cannot start the command: {error}")))
+fn run_under(connection: &mut Connection, args: &LockArgs, claim: &Claim, grant: Grant) -> Result<Outcome, Failure> {
+    let env = [
+        ("HOLDFAST_LOCK_PATH", claim.path.clone()),
+        ("HOLDFAST_LOCK_NAMESPACE", args.namespace.clone()),
+        ("HOLDFAST_LOCK_ID", claim.id.clone()),
+        ("HOLDFAST_LOCK_FENCE", grant.fence.to_string()),
+    ];
+    let env = env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+    let program = Program { line: &args.run, env: &env, is_main: true, leftovers: Leftovers::Kill };
+    if now() >= limits(args, grant.since).0 {
+        return Err(Failure::Lost(format!("the lock on {} expired before the command could start", claim.path)));
+    }
+    thread::scope(|scope| {
+        // Dropping these two ends the thread that renews, before the scope waits for it.
+        let mut supervisor = Supervisor::new()?;
+        let (_keep_renewing, stop) = bounded(0);
+        supervisor.start(&program, Some(limits(args, grant.since)))?;
+        let renewals = supervisor.mailbox();
+        scope.spawn(move || renew(connection, claim.clone(), args.ttl, grant.since, &renewals, &stop));
+        supervise(&mut supervisor, args, &claim.path, grant)
+    })
 }
 
-/// Sends the signals that this process receives to `news`, from its own thread, until the handle is closed.
-fn listen(events: &Sender<HoldEvent>) -> Result<signal_hook::iterator::Handle, Failure> {
-    // Signals that were ignored at startup, such as HUP under nohup(1), stay ignored, also for the command.
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let wanted = FORWARDED_SIGNALS.map(|(number, _)| number).into_iter().filter(|number| !is_ignored(&status, *number));
-    let mut signals = signal_hook::iterator::Signals::new(wanted)
-        .map_err(|error| Failure::Other(format!("cannot catch signals: {error}")))?;
-    let handle = signals.handle();
-    let events = events.clone();
-    thread::spawn(move || {
-        for number in &mut signals {
-            if let Some((_, signal)) = FORWARDED_SIGNALS.iter().find(|(known, _)| *known == number)
-                && events.send(HoldEvent::Signal(*signal)).is_err()
-            {
-                return;
-            }
+/// Renews a lock that was granted at `since`, until it is lost or the sender of `stop` is dropped.
+fn renew(
+    connection: &mut Connection,
+    mut claim: Claim,
+    ttl: Duration,
+    since: Instant,
+    renewals: &Mailbox<Renewal>,
+    stop: &Receiver<()>,
+) {
+    let mut next = since + ttl / RENEWALS_A_TTL;
+    // The timeout does not count system suspend, so it is short and the clock decides.
+    while stop.recv_timeout(next.since(now()).min(MARGIN_MAX)) == Err(RecvTimeoutError::Timeout) {
+        let sent = now();
+        if sent < next {
+            continue;
         }
-    });
-    Ok(handle)
-}
-
-/// Whether a process with this status (proc(5)) ignores a signal.
-fn is_ignored(status: &str, number: i32) -> bool {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-    u32::try_from(number - 1).is_ok_and(|bit| mask.checked_shr(bit).is_some_and(|mask| mask & 1 == 1))
-}
-
-/// Signals a process group, ignoring the error if it no longer exists.
-fn signal_group(group: Pid, signal: Signal) {
-    let _ = kill_process_group(group, signal);
-}
-
-/// Renews the lock while the command runs, and ends the command when the lock is lost.
-struct Supervisor<'a> {
-    args: &'a LockArgs,
-    path: &'a str,
-    guard: &'a mut Guard,
-    ask_to_end: Instant,
-    gone: Instant,
-    /// Time of the next renewal; `None` while one is in flight.
-    next_renewal: Option<Instant>,
-    /// The reason why the last renewal failed, if known.
-    trouble: String,
-    lost: bool,
-    killed: bool,
-}
-
-impl<'a> Supervisor<'a> {
-    fn new(args: &'a LockArgs, claim: &'a Claim, grant: Grant, guard: &'a mut Guard) -> Supervisor<'a> {
-        let (ask_to_end, gone) = limits(args, grant.since);
-        let next_renewal = Some(grant.since + args.ttl / RENEWALS_A_TTL);
-        let trouble = "no answer".to_owned();
-        Supervisor {
-            args,
-            path: &claim.path,
-            guard,
-            ask_to_end,
-            gone,
-            next_renewal,
-            trouble,
-            lost: false,
-            killed: false,
+        connection.reload();
+        claim.set_token(&connection.scope().token);
+        let answer = claim.renew(connection.client());
+        next = sent + ttl / RENEWALS_A_TTL;
+        if answer.is_err() {
+            connection.try_next_server();
+            next = now() + RETRY;
+        }
+        let is_lost = answer.as_ref().is_err_and(says_lost);
+        if !renewals.send((sent, answer)) || is_lost {
+            return;
         }
     }
-
-    fn run(mut self, inbox: &Receiver<HoldEvent>, ask: &Sender<()>) -> Result<Exit, Failure> {
-        loop {
-            let time = now();
-            if !self.lost && time >= self.ask_to_end {
-                self.lose(&format!("was not renewed in time ({})", self.trouble));
-            }
-            if self.lost && !self.killed && time >= self.gone {
-                self.killed = true;
-                signal_group(self.guard.group(), Signal::KILL);
-            }
-            if !self.lost && self.next_renewal.is_some_and(|at| time >= at) {
-                self.next_renewal = None;
-                let _ = ask.send(());
-            }
-            let wake = match (self.lost, self.killed) {
-                (false, _) => self.next_renewal.unwrap_or(self.ask_to_end).min(self.ask_to_end),
-                (true, false) => self.gone,
-                (true, true) => time + MARGIN_MAX,
-            };
-            match inbox.recv_timeout(wake.since(time)) {
-                Ok(HoldEvent::Signal(signal)) => signal_group(self.guard.group(), signal),
-                Ok(HoldEvent::Renewed(sent, answer)) if !self.lost => self.on_renewed(sent, answer),
-                Ok(HoldEvent::Renewed(..)) | Err(_) => {}
-                Ok(HoldEvent::Ended(status)) => return self.on_ended(status),
-            }
-        }
-    }
-
-    fn on_renewed(&mut self, sent: Instant, answer: Result<(), client::Error>) {
-        match answer {
-            Ok(()) => {
-                (self.ask_to_end, self.gone) = limits(self.args, sent);
-                self.next_renewal = Some(sent + self.args.ttl / RENEWALS_A_TTL);
-                self.guard.set_deadline(self.gone);
-            }
-            Err(error) if says_lost(&error) => {
-                self.gone = self.gone.min(now() + self.args.kill_after);
-                self.guard.set_deadline(self.gone);
-                self.lose(&format!("is lost ({})", Failure::Call(error)));
-            }
-            Err(error) => {
-                self.trouble = Failure::Call(error).to_string();
-                self.next_renewal = Some(now() + RETRY);
-            }
-        }
-    }
-
-    fn lose(&mut self, why: &str) {
-        log_line(&format!("the lock on {} {why}: ending the command", self.path));
-        self.lost = true;
-        signal_group(self.guard.group(), Signal::TERM);
-    }
-
-    fn on_ended(&mut self, status: std::io::Result<ExitStatus>) -> Result<Exit, Failure> {
-        let status = status.map_err(|error| Failure::Other(format!("cannot wait for the command: {error}")))?;
-        if !self.lost && now() >= self.gone {
-            // This process stalled, and cannot tell whether the command ended in time or the guard killed it.
-            log_line(&format!("the lock on {} expired while this process was paused", self.path));
-            self.lost = true;
-        }
-        Ok(if self.lost { Exit::LockLost } else { Exit::Of(status_of(status)) })
-    }
 }
 
-/// Returns the exit status as a shell reports it: 128 plus the signal's number for a command that was killed.
-fn status_of(status: ExitStatus) -> u8 {
-    let number = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
-    u8::try_from(number).unwrap_or(1)
+/// Moves the command's deadlines with each renewal, until the command has ended.
+fn supervise(
+    supervisor: &mut Supervisor<Renewal>,
+    args: &LockArgs,
+    path: &str,
+    grant: Grant,
+) -> Result<Outcome, Failure> {
+    let mut gone = limits(args, grant.since).1;
+    let mut trouble = "no answer".to_owned();
+    let mut is_lost = false;
+    loop {
+        match supervisor.next(None) {
+            Ok(Event::Ended(_)) if is_lost => return Ok(Outcome::Lost),
+            Ok(Event::Ended(_)) if now() >= gone => {
+                // This process stalled, and cannot tell whether the command ended in time or the guard killed it.
+                say(&format!("the lock on {path} expired while this process was paused"));
+                return Ok(Outcome::Lost);
+            }
+            Ok(Event::Ended(end)) => return Ok(Outcome::Ran(end)),
+            Err(failure) if is_lost => {
+                say(&failure.to_string());
+                return Ok(Outcome::Lost);
+            }
+            Err(failure) => return Err(failure),
+            Ok(_) if is_lost => {}
+            Ok(Event::Overdue) => {
+                is_lost = true;
+                say(&format!("the lock on {path} was not renewed in time ({trouble}): ending the command"));
+            }
+            Ok(Event::Message((sent, Ok(())))) => {
+                gone = limits(args, sent).1;
+                "no answer".clone_into(&mut trouble);
+                supervisor.set_deadlines(limits(args, sent));
+            }
+            Ok(Event::Message((_, Err(error)))) if says_lost(&error) => {
+                is_lost = true;
+                supervisor.set_deadlines((now(), gone.min(now() + args.kill_after)));
+                say(&format!("the lock on {path} is lost ({}): ending the command", Failure::Call(error)));
+            }
+            Ok(Event::Message((_, Err(error)))) => trouble = Failure::Call(error).to_string(),
+            Ok(Event::Signal(_) | Event::Timeout) => {}
+        }
+    }
 }
 
 #[cfg(test)]
@@ -340,6 +286,7 @@ mod tests {
             ttl: Duration::from_secs(ttl),
             delay: Duration::from_secs(delay),
             wait: Duration::ZERO,
+            once_per: None,
             owner: None,
             kill_after: Duration::from_secs(kill_after),
             path: None,
@@ -379,20 +326,5 @@ mod tests {
         assert!(is_temporary(&Failure::Call(client::Error::Broken("reset".to_owned()))));
         assert!(!is_temporary(&refused("Permission denied")));
         assert!(!is_temporary(&Failure::Usage("wrong".to_owned())));
-    }
-
-    #[test]
-    fn signals_that_were_ignored_stay_ignored() {
-        let status = "Name:\tx\nSigBlk:\tffffffffffffffff\nSigIgn:\t0000000000001001\nSigCgt:\t0\n";
-        let ignored: Vec<i32> = (1..=64).filter(|number| is_ignored(status, *number)).collect();
-        assert_eq!(ignored, [1, 13]);
-        assert!(!is_ignored("", 1) && !is_ignored(status, 0) && !is_ignored(status, 65));
-    }
-
-    #[test]
-    fn a_status_is_what_shells_say() {
-        for (raw, status) in [(0, 0), (7 << 8, 7), (255 << 8, 255), (9, 137), (15, 143)] {
-            assert_eq!(status_of(ExitStatus::from_raw(raw)), status);
-        }
     }
 }

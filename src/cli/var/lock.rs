@@ -4,7 +4,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
-use crate::cli::args::{LockArgs, LockCommand};
+use crate::cli::args::{Global, LockArgs, LockCommand};
 use crate::cli::output;
 use crate::cli::var::hold;
 use crate::cli::var::path;
@@ -19,9 +19,9 @@ use crate::wire::body::var::{
 ///
 /// # Errors
 /// Fails if a call fails, the lock does not exist, or the command cannot be started.
-pub(crate) fn run(context: &Context, out: &mut dyn Write, args: &LockArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(context: &Context, global: &Global, out: &mut dyn Write, args: &LockArgs) -> Result<Exit, Failure> {
     match &args.command {
-        None => hold::run(context, args),
+        None => hold::run(context, global, args),
         Some(LockCommand::Ls { namespace, prefix }) => list(context, out, namespace, prefix),
         Some(LockCommand::Show { namespace, path }) => show(context, out, namespace, path),
         Some(LockCommand::ForgetFences { namespace }) => {

@@ -1,10 +1,16 @@
 //! `holdfast var`: reads and writes variables. Locks are in [`self::lock`].
 
+mod changes;
+pub(super) mod child;
+mod connection;
+mod environment;
+mod exec;
 mod hold;
 mod lock;
+mod once;
 mod path;
 mod spec;
-pub(super) mod under_lock;
+mod watch;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -14,7 +20,7 @@ use serde_json::{Value, json};
 
 use crate::api::http::read_ops;
 use crate::base::time::format_rfc3339;
-use crate::cli::args::{PutArgs, VarCommand};
+use crate::cli::args::{Global, PutArgs, VarCommand};
 use crate::cli::namespace;
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
@@ -37,7 +43,12 @@ const PAGE_ITEMS: i32 = 1000;
 ///
 /// # Errors
 /// Fails if a call fails, a write conflicts, or the variable does not exist.
-pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &VarCommand) -> Result<Exit, Failure> {
+pub(crate) fn run(
+    context: &Context,
+    global: &Global,
+    out: &mut dyn Write,
+    command: &VarCommand,
+) -> Result<Exit, Failure> {
     match command {
         VarCommand::Put(args) => put(context, out, args),
         VarCommand::Get { namespace, item, out: file, path } => {
@@ -46,7 +57,9 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &VarCommand) 
         VarCommand::List { namespace, filter, prefix } => list(context, out, namespace, filter, prefix),
         VarCommand::Purge { namespace, check_index, path } => purge(context, out, namespace, *check_index, path),
         VarCommand::Txn { namespace, file } => txn(context, out, namespace, file),
-        VarCommand::Lock(args) => lock::run(context, out, args),
+        VarCommand::Lock(args) => lock::run(context, global, out, args),
+        VarCommand::Exec(args) => exec::run(context, global, args),
+        VarCommand::Watch(args) => watch::run(context, global, args),
     }
 }
 

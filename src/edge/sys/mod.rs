@@ -3,7 +3,7 @@
 pub(crate) mod clock;
 pub(crate) mod entropy;
 pub(crate) mod exit;
-pub(super) mod os;
+pub(crate) mod os;
 pub(super) mod procfs;
 pub(super) mod receive;
 pub(crate) mod service_user;

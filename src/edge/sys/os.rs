@@ -1,7 +1,9 @@
-//! System interfaces that need `unsafe`: descriptors inherited from a parent process, and the extent map of a file.
+//! System interfaces that need `unsafe`: descriptors inherited from a parent process, the extent map of a file, and
+//! job control.
 
 #![allow(unsafe_code)]
 
+use std::ffi::c_int;
 use std::fs::File;
 use std::io;
 use std::net::TcpListener;
@@ -12,6 +14,7 @@ use std::os::unix::net::UnixListener;
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 use rustix::net::sockopt;
 use rustix::net::{AddressFamily, SocketType};
+use rustix::process::{Pid, Signal};
 
 /// Returns the listening TCP socket that a service manager passed as descriptor `number` (3 and up,
 /// `sd_listen_fds(3)`).
@@ -103,6 +106,45 @@ pub(in crate::edge) fn unallocated_ranges(file: &File) -> io::Result<Vec<Range<u
         }
     }
     Ok(ranges)
+}
+
+/// Room for a `struct sigaction` of any C library, which has at most 152 bytes. Only the library reads it.
+type SavedAction = [u64; 32];
+
+unsafe extern "C" {
+    safe fn getpgrp() -> c_int;
+    fn sigaction(signal: c_int, new: *const SavedAction, old: *mut SavedAction) -> c_int;
+    fn signal(signal: c_int, handler: usize) -> usize;
+}
+
+/// Returns this process's group, or `None` if the group's leader is outside of this PID namespace. rustix 1.1 assumes
+/// that this cannot happen.
+pub(crate) fn process_group() -> Option<Pid> {
+    Pid::from_raw(getpgrp())
+}
+
+/// The treatment of a signal without a handler.
+#[derive(Clone, Copy)]
+pub(crate) enum Disposition {
+    /// `SIG_DFL`.
+    Default = 0,
+    /// `SIG_IGN`.
+    Ignore = 1,
+}
+
+/// Runs `work` while the whole process treats `which` as `disposition` says, then restores the signal's handler.
+pub(crate) fn with_disposition<T>(which: Signal, disposition: Disposition, work: impl FnOnce() -> T) -> T {
+    let mut saved: SavedAction = [0; 32];
+    // SAFETY: a null pointer changes nothing, and `saved` is large enough and aligned for the old action.
+    if unsafe { sigaction(which.as_raw(), std::ptr::null(), &raw mut saved) } != 0 {
+        return work();
+    }
+    // SAFETY: both values are constants of the C library, not addresses of functions.
+    unsafe { signal(which.as_raw(), disposition as usize) };
+    let result = work();
+    // SAFETY: `saved` holds the action that the library wrote above.
+    unsafe { sigaction(which.as_raw(), &raw const saved, std::ptr::null_mut()) };
+    result
 }
 
 #[cfg(test)]

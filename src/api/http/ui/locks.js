@@ -11,7 +11,7 @@ export function locks({ root, signal }) {
 	const body = h('div', null, list.el);
 	let held = [];
 	root.append(h('div', { class: 'title' }, h('h1', null, 'Locks'), summary), body,
-		h('p', { class: 'shell' }, 'To run a command under a lock: ', command('holdfast var lock --wait 1m jobs/nightly /usr/local/bin/nightly')));
+		h('p', { class: 'shell' }, 'To run a command under a lock: ', command('holdfast var lock --once-per 24h jobs/nightly -- /usr/local/bin/nightly')));
 
 	const release = one => ask({
 		title: `Break the lock ${one.Path}?`, danger: true, action: 'Break the lock',

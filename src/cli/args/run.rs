@@ -1,0 +1,77 @@
+//! The flags of `holdfast var exec` and `holdfast var watch`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::base::time;
+
+/// Arguments of `holdfast var exec`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[command(after_help = "\
+Each item becomes an environment variable of the same name. If several
+variables have the same item, the last PATH wins. No shell sees the values.
+
+Exit status: that of the command.
+
+Examples:
+  holdfast var exec app/common app/web -- ./server
+  holdfast var exec --watch --prefix DB_ app/db -- ./server")]
+#[non_exhaustive]
+pub struct ExecArgs {
+    /// Namespace of the variables
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    pub namespace: String,
+    /// Restart the command when an item changes; it keeps running while the servers are away
+    #[arg(long)]
+    pub watch: bool,
+    /// Time between TERM and KILL at a restart
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = time::parse_duration)]
+    pub kill_after: Duration,
+    /// Put this text before the name of each item
+    #[arg(long = "prefix", value_name = "TEXT")]
+    pub name_prefix: Option<String>,
+    /// Let an item set this name although it can make programs run other code, as PATH and LD_PRELOAD can; can be
+    /// given more than once
+    #[arg(long, value_name = "NAME")]
+    pub allow: Vec<String>,
+    /// Paths of the variables
+    #[arg(value_name = "PATH", required = true)]
+    pub paths: Vec<String>,
+    /// Command to run, with its arguments
+    #[arg(value_name = "COMMAND", required = true, last = true)]
+    pub run: Vec<OsString>,
+}
+
+/// Arguments of `holdfast var watch`.
+#[derive(Clone, Debug, PartialEq, Eq, Args)]
+#[command(after_help = "\
+The file is replaced atomically, and only its owner can read it. The command
+runs at the start and after each change, and is repeated until it succeeds.
+
+Example:
+  holdfast var watch --item pem --out /etc/nginx/site.pem web/tls -- \\
+    systemctl reload nginx")]
+#[non_exhaustive]
+pub struct WatchArgs {
+    /// Namespace of the variable
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    pub namespace: String,
+    /// Item whose value the file is to contain
+    #[arg(long, value_name = "KEY")]
+    pub item: String,
+    /// File to keep current
+    #[arg(long, value_name = "FILE")]
+    pub out: PathBuf,
+    /// Time limit for one run of the command
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = time::parse_duration)]
+    pub command_timeout: Duration,
+    /// Path of the variable
+    #[arg(value_name = "PATH")]
+    pub path: String,
+    /// Command to run after the file has changed, with its arguments
+    #[arg(value_name = "COMMAND", last = true)]
+    pub run: Vec<OsString>,
+}

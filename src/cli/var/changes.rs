@@ -1,0 +1,110 @@
+//! Follows a variable with blocking queries, for `var exec --watch` and `var watch`.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::Duration;
+
+use crate::base::rng::Rng;
+use crate::cli::Failure;
+use crate::cli::var::child::{Mailbox, say};
+use crate::cli::var::connection::Connection;
+use crate::client::boot_now as now;
+
+/// The wait of one blocking query. A server that has gone silent is noticed after this time and `--timeout`.
+const WAIT: Duration = Duration::from_secs(30);
+/// Minimum time between two queries.
+const QUERY_PAUSE: Duration = Duration::from_millis(100);
+/// The first pause after a failure.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+/// The longest pause after a failure.
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+
+/// The items of a variable.
+pub(super) type Items = BTreeMap<String, String>;
+/// The position of a path on the command line, and the result of reading it.
+pub(super) type Reading = (usize, Result<Items, Failure>);
+
+/// Reads the items of a variable.
+///
+/// # Errors
+/// Fails if the call fails or the variable does not exist.
+pub(super) fn read(connection: &Connection, path: &str) -> Result<Items, Failure> {
+    let var = connection.read(path, 0, Duration::ZERO)?.data.ok_or_else(|| missing(path))?;
+    Ok(var.items.unwrap_or_default())
+}
+
+fn missing(path: &str) -> Failure {
+    Failure::Other(format!("there is no variable {path:?}; see \"holdfast var list\""))
+}
+
+/// Starts a thread that reports the result of every query for `path`, changed or not, until the supervisor is gone.
+///
+/// The leader answers, so the items never go back to those of a server that lags. A lower index is accepted, because
+/// it means that the cluster was restored from a snapshot.
+pub(super) fn follow(mut connection: Connection, nth: usize, path: String, readings: Mailbox<Reading>) {
+    thread::spawn(move || {
+        connection.reconnect();
+        let (mut index, mut backoff) = (0, Backoff::default());
+        loop {
+            connection.reload();
+            let wait = if index == 0 { Duration::ZERO } else { WAIT };
+            let (items, pause) = match connection.read(&path, index, wait) {
+                Ok(reply) => {
+                    (index, backoff) = (reply.meta.index.max(1), Backoff::default());
+                    (reply.data.map(|var| var.items.unwrap_or_default()).ok_or_else(|| missing(&path)), QUERY_PAUSE)
+                }
+                // The token expired during the wait, and its successor is there.
+                Err(_) if connection.reload() => continue,
+                Err(error) => {
+                    index = 0;
+                    connection.try_next_server();
+                    (Err(Failure::Call(error)), backoff.next_pause())
+                }
+            };
+            if !readings.send((nth, items)) {
+                return;
+            }
+            thread::sleep(pause);
+        }
+    });
+}
+
+/// Exponential backoff with jitter: each pause lasts between half and all of its nominal length.
+#[derive(Debug, Default)]
+pub(super) struct Backoff {
+    nominal: Duration,
+}
+
+impl Backoff {
+    pub(super) fn next_pause(&mut self) -> Duration {
+        self.nominal = (self.nominal * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        self.nominal / 2 + Rng::from_seed(now().as_nanos()).jitter(self.nominal / 2)
+    }
+}
+
+/// A lasting problem, which is reported when it begins, changes and ends, and not at each retry.
+#[derive(Debug, Default)]
+pub(super) struct Trouble {
+    /// The text of the failure that was reported last.
+    reported: Option<String>,
+}
+
+impl Trouble {
+    /// Reports a failure and its consequence, unless it repeats the last one.
+    pub(super) fn report(&mut self, failure: &Failure, consequence: &str) {
+        // An outage shows itself in many errors, which name one server after another.
+        let is_outage = matches!(failure, Failure::Call(error) if error.class().may_try_again(true));
+        let text = if is_outage { String::new() } else { failure.to_string() };
+        if self.reported.as_ref() != Some(&text) {
+            say(&format!("warning: {consequence}: {failure}"));
+        }
+        self.reported = Some(text);
+    }
+
+    /// Prints `news` if a failure was reported before.
+    pub(super) fn end(&mut self, news: &str) {
+        if self.reported.take().is_some() {
+            say(news);
+        }
+    }
+}

@@ -1,0 +1,442 @@
+//! Supervises the commands of `var lock`, `var exec --watch` and `var watch`.
+//!
+//! [`job`] makes the decisions, and the [`Supervisor`] carries them out. It must run on the main thread: the system ties
+//! a command's life to the thread that started it.
+
+pub(crate) mod guard;
+mod job;
+mod signals;
+mod terminal;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ffi::OsString;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use rustix::io::Errno;
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpid, kill_current_process_group, kill_process_group, test_kill_process,
+    test_kill_process_group, wait, waitpid,
+};
+
+use self::guard::{Guard, LOOK_PAUSE};
+use self::job::{Action, Foreground, Input, Job, STOP_SIGNALS};
+pub(crate) use self::signals::end_on_signals_as_init;
+use self::terminal::Terminal;
+pub(crate) use self::terminal::say;
+use crate::base::time::{Instant, format_duration};
+use crate::cli::{Exit, Failure};
+use crate::client::boot_now as now;
+
+/// Number of signals and messages that can wait for the supervisor. Further senders block.
+const INBOX_MAX: usize = 64;
+/// Maximum time to wait for killed processes to disappear.
+const DYING_TIME_MAX: Duration = Duration::from_millis(500);
+/// Polling interval for the end of a process group.
+const DYING_STEP: Duration = Duration::from_millis(2);
+/// Interval at which the terminal follows a command that may have moved to a process group of its own.
+const TERMINAL_STEP: Duration = Duration::from_millis(200);
+
+/// A command to run.
+pub(crate) struct Program<'a> {
+    /// The program's name and its arguments.
+    pub(crate) line: &'a [OsString],
+    /// Additions to this process's environment.
+    pub(crate) env: &'a BTreeMap<String, String>,
+    /// Whether the command is the user's job, which gets the terminal from its start, and not a step of one.
+    pub(crate) is_main: bool,
+    pub(crate) leftovers: Leftovers,
+}
+
+/// The treatment of processes that remain in the command's group after it has ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Leftovers {
+    Kill,
+    /// They get TERM, and KILL after this time.
+    Terminate(Duration),
+    /// They run on, unless the command was asked to end.
+    Keep,
+}
+
+/// An event that the owner of a [`Supervisor`] may act on.
+pub(crate) enum Event<M> {
+    /// Another thread sent a message.
+    Message(M),
+    /// This process received a signal. It has been forwarded to the command, if one runs.
+    Signal(Signal),
+    /// The deadline for TERM has passed.
+    Overdue,
+    /// The command has ended.
+    Ended(End),
+    /// The time given to [`Supervisor::next`] has come.
+    Timeout,
+}
+
+/// The way in which a command ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct End {
+    /// The exit status as a shell reports it.
+    pub(crate) status: u8,
+    /// The group that had the terminal, if the command died of Ctrl-C.
+    interrupted_in: Option<Foreground>,
+}
+
+impl End {
+    /// Returns whether the command died of Ctrl-C.
+    pub(crate) fn is_interrupted(self) -> bool {
+        self.interrupted_in.is_some()
+    }
+
+    /// Returns the command's status as that of this process. After Ctrl-C, this process dies of the signal instead.
+    pub(crate) fn pass_on(self) -> Exit {
+        if let Some(foreground) = self.interrupted_in {
+            signals::interrupt(foreground == Foreground::Command);
+        }
+        Exit::Of(self.status)
+    }
+}
+
+enum Mail<M> {
+    Signal(Signal),
+    Message(M),
+}
+
+/// The address at which other threads reach a [`Supervisor`].
+pub(crate) struct Mailbox<M>(Sender<Mail<M>>);
+
+impl<M> Mailbox<M> {
+    /// Sends a message. Returns false if the supervisor is gone.
+    pub(crate) fn send(&self, message: M) -> bool {
+        self.0.send(Mail::Message(message)).is_ok()
+    }
+}
+
+/// A command that is running.
+struct Run {
+    job: Job,
+    guard: Guard,
+    pid: Pid,
+    leftovers: Leftovers,
+    /// The time at which the command gets TERM, if it runs under a lock.
+    lock_ends: Option<Instant>,
+}
+
+impl Run {
+    /// Returns the guard's process group, and the one that the command leads if it has made its own.
+    fn groups(&self) -> [Pid; 2] {
+        [self.guard.group(), self.pid]
+    }
+
+    /// Returns the process group that the command is in.
+    fn current_group(&self) -> Pid {
+        if has_members(self.pid) { self.pid } else { self.guard.group() }
+    }
+}
+
+/// Runs one command at a time, and waits for its end, for signals and for messages of type `M`.
+pub(crate) struct Supervisor<M> {
+    sender: Sender<Mail<M>>,
+    inbox: Receiver<Mail<M>>,
+    signals: signal_hook::iterator::Handle,
+    terminal: Option<Terminal>,
+    run: Option<Run>,
+    events: VecDeque<Result<Event<M>, Failure>>,
+}
+
+impl<M: Send + 'static> Supervisor<M> {
+    /// Takes over the signals of this process.
+    ///
+    /// # Errors
+    /// Fails if the handlers cannot be installed.
+    pub(crate) fn new() -> Result<Supervisor<M>, Failure> {
+        let (sender, inbox) = bounded(INBOX_MAX);
+        let terminal = Terminal::open();
+        let of_signals = sender.clone();
+        let signals = signals::listen(terminal.is_some(), move |signal| of_signals.send(Mail::Signal(signal)).is_ok())?;
+        Ok(Supervisor { sender, inbox, signals, terminal, run: None, events: VecDeque::new() })
+    }
+
+    pub(crate) fn mailbox(&self) -> Mailbox<M> {
+        Mailbox(self.sender.clone())
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.run.is_some()
+    }
+
+    /// Starts a command. `deadlines` are those of its lock, as for [`Supervisor::set_deadlines`].
+    ///
+    /// # Errors
+    /// Fails if no process can be started. A program that cannot be executed ends with status 126 or 127 instead.
+    pub(crate) fn start(
+        &mut self,
+        program: &Program<'_>,
+        deadlines: Option<(Instant, Instant)>,
+    ) -> Result<(), Failure> {
+        debug_assert!(self.run.is_none());
+        let mut guard = guard::start_guard()?;
+        if let Some((_, kill)) = deadlines {
+            guard.set_deadline(kill);
+        }
+        if let Some(terminal) = self.terminal.as_mut().filter(|_| program.is_main) {
+            terminal.lend_if_alone(guard.group());
+        }
+        // `reap` waits for the process by its ID.
+        let pid = match guard.command(program.line).envs(program.env).spawn() {
+            Ok(child) => Pid::from_child(&child),
+            Err(error) => {
+                self.take_terminal_from(&[guard.group()]);
+                guard.dismiss();
+                return Err(Failure::Other(format!("cannot start the command: {error}")));
+            }
+        };
+        guard.set_command(pid);
+        self.run = Some(Run { job: Job::default(), guard, pid, leftovers: program.leftovers, lock_ends: None });
+        if let Some(deadlines) = deadlines {
+            self.set_deadlines(deadlines);
+        }
+        Ok(())
+    }
+
+    /// Sets the times at which a command under a lock gets TERM and KILL. The guard enforces the second one even if
+    /// this process is suspended.
+    pub(crate) fn set_deadlines(&mut self, (term, kill): (Instant, Instant)) {
+        if let Some(run) = self.run.as_mut().filter(|run| !run.job.is_overdue()) {
+            run.guard.set_deadline(kill);
+            run.lock_ends = Some(term);
+        }
+        self.handle(Input::Deadlines(term, kill));
+    }
+
+    /// Sends the command TERM at the time `at`, and KILL `kill_after` later.
+    pub(crate) fn terminate(&mut self, at: Instant, kill_after: Duration) {
+        self.handle(Input::Deadlines(at, at + kill_after));
+    }
+
+    /// Waits for the next event, at most until the time `until`.
+    ///
+    /// # Errors
+    /// Fails if the command cannot be waited for, or survives KILL.
+    pub(crate) fn next(&mut self, until: Option<Instant>) -> Result<Event<M>, Failure> {
+        loop {
+            if let Some(event) = self.events.pop_front() {
+                return event;
+            }
+            let due = self.run.as_ref().and_then(|run| run.job.poll_timeout());
+            // The timeout does not count system suspend, so it is short and the clock decides.
+            let step = if self.follow_with_terminal() { TERMINAL_STEP } else { LOOK_PAUSE };
+            let wait = due.into_iter().chain(until).map(|at| at.since(now())).fold(step, Duration::min);
+            match self.inbox.recv_timeout(wait) {
+                Ok(Mail::Signal(Signal::CHILD)) => self.reap(),
+                Ok(Mail::Signal(signal)) => self.on_signal(signal),
+                Ok(Mail::Message(message)) => self.events.push_back(Ok(Event::Message(message))),
+                Err(_) if until.is_some_and(|until| now() >= until) => self.events.push_back(Ok(Event::Timeout)),
+                // A parent may have left CHLD blocked.
+                Err(_) => self.reap(),
+            }
+            self.handle(Input::Tick);
+        }
+    }
+
+    fn foreground(&self, groups: &[Pid]) -> Foreground {
+        self.terminal.as_ref().map_or(Foreground::NoTerminal, |terminal| terminal.foreground(groups))
+    }
+
+    /// Moves a lent terminal to the process group that the command has made for itself, so that Ctrl-C still reaches
+    /// it. Returns whether the terminal remains with the guard's group.
+    fn follow_with_terminal(&self) -> bool {
+        let (Some(terminal), Some(run)) = (&self.terminal, &self.run) else { return false };
+        let is_lent = terminal.foreground(&[run.guard.group()]) == Foreground::Command;
+        if is_lent && has_members(run.pid) {
+            terminal.give_to(run.pid);
+        }
+        is_lent
+    }
+
+    /// Takes the terminal back if one of `groups` has it, and returns who had it.
+    fn take_terminal_from(&self, groups: &[Pid]) -> Foreground {
+        let foreground = self.foreground(groups);
+        if let Some(terminal) = self.terminal.as_ref().filter(|_| foreground == Foreground::Command) {
+            terminal.take();
+        }
+        foreground
+    }
+
+    fn on_signal(&mut self, signal: Signal) {
+        self.events.push_back(Ok(Event::Signal(signal)));
+        if self.run.is_some() {
+            self.handle(Input::Signal(signal));
+        } else if signal == Signal::TSTP
+            || (STOP_SIGNALS.contains(&signal) && self.foreground(&[]) == Foreground::Other)
+        {
+            signals::suspend(signal);
+        }
+    }
+
+    /// Passes an input to the job, and carries out its decisions.
+    fn handle(&mut self, input: Input) {
+        let Some(groups) = self.run.as_ref().map(Run::groups) else { return };
+        let foreground = self.foreground(&groups);
+        let Some(run) = &mut self.run else { return };
+        let was_overdue = run.job.is_overdue();
+        let actions = run.job.handle(now(), foreground, input);
+        if run.job.is_overdue() && !was_overdue {
+            self.events.push_back(Ok(Event::Overdue));
+        }
+        for action in actions {
+            self.perform(action);
+        }
+    }
+
+    fn perform(&mut self, action: Action) {
+        let Some(run) = &self.run else { return };
+        match action {
+            Action::Send(signal) => {
+                signal_groups(run.groups(), signal);
+                if ![Signal::CONT, Signal::WINCH].contains(&signal) && test_kill_process(run.pid) == Err(Errno::PERM) {
+                    say("the command runs as another user and cannot be signalled: run holdfast as that user");
+                }
+            }
+            Action::LendTerminal => self.terminal.iter().for_each(|terminal| terminal.give_to(run.current_group())),
+            Action::TakeTerminal => self.terminal.iter().for_each(Terminal::take),
+            Action::ContinuePipeline => {
+                let _ = kill_current_process_group(Signal::CONT);
+            }
+            Action::Suspend(signal) => {
+                if let Some(ends) = run.lock_ends {
+                    let left = format_duration(Duration::from_secs(ends.since(now()).as_secs()));
+                    say(&format!("a suspended job does not renew its lock, and loses it after {left}"));
+                }
+                let was_stopped = signals::suspend(signal);
+                self.handle(Input::Resumed { was_stopped });
+            }
+            Action::ReportNoTerminal => {
+                say("the command needs the terminal, but no shell can bring it to the foreground")
+            }
+            Action::GiveUp => {
+                let text = format!("the command, process {}, still runs after KILL", run.pid.as_raw_pid());
+                self.abandon(Failure::Other(text));
+            }
+        }
+    }
+
+    /// Collects the news of the command. As PID 1, also reaps the orphans that this process inherits.
+    fn reap(&mut self) {
+        let options = WaitOptions::NOHANG | WaitOptions::UNTRACED;
+        loop {
+            let command = self.run.as_ref().map(|run| run.pid);
+            let news = match command {
+                _ if getpid().is_init() => wait(options),
+                Some(pid) => waitpid(Some(pid), options),
+                None => return,
+            };
+            match news {
+                Ok(Some((pid, _))) if Some(pid) != command => {}
+                Ok(Some((_, status))) => match status.stopping_signal().and_then(Signal::from_named_raw) {
+                    // Signals that arrived during a suspension come before further news.
+                    Some(signal) => return self.handle(Input::Stopped(signal)),
+                    None => self.finish(ExitStatus::from_raw(status.as_raw())),
+                },
+                Ok(None) => return,
+                Err(error) => return self.abandon(Failure::Other(format!("cannot wait for the command: {error}"))),
+            }
+        }
+    }
+
+    /// Cleans up after a command that has ended.
+    fn finish(&mut self, status: ExitStatus) {
+        let Some(run) = self.run.take() else { return };
+        let groups = run.groups();
+        let foreground = self.take_terminal_from(&groups);
+        if foreground == Foreground::Command && status.signal().is_some() {
+            self.terminal.iter().for_each(Terminal::restore_modes);
+        }
+        end_leftovers(run);
+        let is_interrupted = status.signal() == Some(Signal::INT.as_raw())
+            && matches!(foreground, Foreground::Supervisor | Foreground::Command);
+        let end = End { status: status_of(status), interrupted_in: is_interrupted.then_some(foreground) };
+        self.events.push_back(Ok(Event::Ended(end)));
+    }
+
+    /// Kills the command as far as that is possible, and reports `failure` in place of its end.
+    fn abandon(&mut self, failure: Failure) {
+        let Some(run) = self.run.take() else { return };
+        self.take_terminal_from(&run.groups());
+        end_leftovers(Run { leftovers: Leftovers::Kill, ..run });
+        self.events.push_back(Err(failure));
+    }
+}
+
+impl<M> Drop for Supervisor<M> {
+    fn drop(&mut self) {
+        self.signals.close();
+    }
+}
+
+/// Ends the guard, and the processes that the command has left behind.
+fn end_leftovers(run: Run) {
+    let (groups, was_asked) = (run.groups(), run.job.is_asked_to_end());
+    match run.leftovers {
+        Leftovers::Keep if !was_asked => return run.guard.dismiss(),
+        Leftovers::Terminate(time) => {
+            run.guard.dismiss();
+            // Many programs take a second TERM as an order to skip their orderly shutdown.
+            if !was_asked {
+                signal_groups(groups, Signal::TERM);
+            }
+            let deadline = run.job.poll_timeout().unwrap_or(now() + time).min(now() + time);
+            if !await_empty(groups, deadline) {
+                signal_groups(groups, Signal::KILL);
+            }
+        }
+        Leftovers::Keep | Leftovers::Kill => {
+            signal_groups(groups, Signal::KILL);
+            run.guard.dismiss();
+        }
+    }
+    await_empty(groups, now() + DYING_TIME_MAX);
+}
+
+/// Waits until the process groups have no members. Returns false if they still have some at `deadline`.
+fn await_empty(groups: [Pid; 2], deadline: Instant) -> bool {
+    loop {
+        while getpid().is_init() && matches!(wait(WaitOptions::NOHANG), Ok(Some(_))) {}
+        let is_empty = !groups.into_iter().any(has_members);
+        if is_empty || now() >= deadline {
+            return is_empty;
+        }
+        thread::sleep(DYING_STEP);
+    }
+}
+
+fn has_members(group: Pid) -> bool {
+    test_kill_process_group(group) != Err(Errno::SRCH)
+}
+
+/// Signals process groups, ignoring those that do not exist.
+fn signal_groups(groups: [Pid; 2], signal: Signal) {
+    for group in groups {
+        let _ = kill_process_group(group, signal);
+    }
+}
+
+/// Returns the exit status as a shell reports it: 128 plus the signal's number for a command that was killed.
+fn status_of(status: ExitStatus) -> u8 {
+    let number = status.code().or_else(|| status.signal().map(|signal| 128 + signal)).unwrap_or(1);
+    u8::try_from(number).unwrap_or(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_is_what_shells_say() {
+        for (raw, status) in [(0, 0), (7 << 8, 7), (255 << 8, 255), (9, 137), (15, 143)] {
+            assert_eq!(status_of(ExitStatus::from_raw(raw)), status);
+        }
+    }
+}

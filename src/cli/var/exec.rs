@@ -1,0 +1,160 @@
+//! `holdfast var exec`: runs a command with the items of variables in its environment.
+//!
+//! Without `--watch` the command replaces this process. With it, only a new and usable environment restarts the
+//! command: no error and no deletion ends it.
+
+use std::io;
+use std::process::Command;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::base::time::Instant;
+use crate::cli::args::{ExecArgs, Global};
+use crate::cli::var::changes::{self, Items, Reading, Trouble};
+use crate::cli::var::child::{self, Event, Leftovers, Program, Supervisor, guard, say};
+use crate::cli::var::connection::Connection;
+use crate::cli::var::environment::{self, Environment};
+use crate::cli::var::path;
+use crate::cli::{Context, Exit, Failure};
+use crate::client::boot_now as now;
+
+/// Time between a change and the restart. Changes within it, such as those of one transaction, cause one restart.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+
+/// Runs the command.
+///
+/// # Errors
+/// Fails if a variable cannot be read or used at the start, or the command cannot be supervised.
+pub(super) fn run(context: &Context, global: &Global, args: &ExecArgs) -> Result<Exit, Failure> {
+    if args.name_prefix.as_deref().is_some_and(|prefix| !prefix.is_empty() && !environment::is_name(prefix)) {
+        return Err(Failure::Usage("--prefix has only letters, digits and _, and begins with no digit".to_owned()));
+    }
+    let Some((program, arguments)) = args.run.split_first() else {
+        return Err(Failure::Usage("the command is missing: write it after --".to_owned()));
+    };
+    child::end_on_signals_as_init()?;
+    let connection = Connection::new(context, global, &args.namespace);
+    let paths: Vec<String> = args.paths.iter().map(|typed| path::resolve(context, &args.namespace, typed)).collect();
+    let items = paths.iter().map(|path| changes::read(&connection, path)).collect::<Result<_, _>>()?;
+    let sources = Sources { args, paths, items };
+    let environment = sources.environment()?;
+    environment.warnings.iter().for_each(|warning| say(warning));
+    if !args.watch {
+        return Ok(guard::execute(Command::new(program).args(arguments).envs(&environment.values), &mut io::stderr()));
+    }
+    let supervisor = Supervisor::new()?;
+    for (nth, path) in sources.paths.iter().enumerate() {
+        changes::follow(connection.clone(), nth, path.clone(), supervisor.mailbox());
+    }
+    drop(connection);
+    let troubles = sources.paths.iter().map(|_| Trouble::default()).collect();
+    let unusable = Trouble::default();
+    Restarter { supervisor, sources, environment, troubles, unusable, phase: Phase::Running }.run()
+}
+
+/// The variables, with their last known items.
+struct Sources<'a> {
+    args: &'a ExecArgs,
+    paths: Vec<String>,
+    items: Vec<Items>,
+}
+
+impl Sources<'_> {
+    fn environment(&self) -> Result<Environment, Failure> {
+        let prefix = self.args.name_prefix.as_deref().unwrap_or_default();
+        environment::build(self.paths.iter().zip(&self.items), prefix, &self.args.allow)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Running,
+    /// An item has changed, and the environment is compared at this time.
+    Settling(Instant),
+    /// The command has been told to end, and will be started again.
+    Restarting,
+    /// The user has told the command to end.
+    Ending,
+}
+
+/// Restarts the command when its environment changes.
+struct Restarter<'a> {
+    supervisor: Supervisor<Reading>,
+    sources: Sources<'a>,
+    /// The environment of the running command; during a restart, that of the next one.
+    environment: Environment,
+    /// The state of reading each path.
+    troubles: Vec<Trouble>,
+    /// The state of turning the items into an environment.
+    unusable: Trouble,
+    phase: Phase,
+}
+
+impl Restarter<'_> {
+    fn run(mut self) -> Result<Exit, Failure> {
+        self.start()?;
+        loop {
+            let until = if let Phase::Settling(until) = self.phase { Some(until) } else { None };
+            match self.supervisor.next(until)? {
+                Event::Message(reading) => self.on_reading(reading),
+                Event::Signal(Signal::INT | Signal::QUIT | Signal::TERM) => self.phase = Phase::Ending,
+                Event::Timeout if self.update_environment() => {
+                    self.phase = Phase::Restarting;
+                    self.supervisor.terminate(now(), self.sources.args.kill_after);
+                    say("an item has changed: restarting the command");
+                }
+                Event::Timeout => self.phase = Phase::Running,
+                Event::Ended(end) if self.phase == Phase::Restarting && !end.is_interrupted() => {
+                    self.update_environment();
+                    self.start()?;
+                }
+                Event::Ended(end) => return Ok(end.pass_on()),
+                Event::Signal(_) | Event::Overdue => {}
+            }
+        }
+    }
+
+    fn start(&mut self) -> Result<(), Failure> {
+        self.phase = Phase::Running;
+        let args = self.sources.args;
+        let leftovers = Leftovers::Terminate(args.kill_after);
+        self.supervisor
+            .start(&Program { line: &args.run, env: &self.environment.values, is_main: true, leftovers }, None)
+    }
+
+    fn on_reading(&mut self, (nth, read): Reading) {
+        let (Some(path), Some(known), Some(trouble)) =
+            (self.sources.paths.get(nth), self.sources.items.get_mut(nth), self.troubles.get_mut(nth))
+        else {
+            return;
+        };
+        match read {
+            Err(failure) => trouble.report(&failure, &format!("the command keeps the last items of {path}")),
+            Ok(items) => {
+                trouble.end(&format!("{path} can be read again"));
+                if items != *known && self.phase == Phase::Running {
+                    self.phase = Phase::Settling(now() + SETTLE_TIME);
+                }
+                *known = items;
+            }
+        }
+    }
+
+    /// Builds the environment from the last known items, and returns whether its values have changed.
+    fn update_environment(&mut self) -> bool {
+        match self.sources.environment() {
+            Err(failure) => {
+                self.unusable.report(&failure, "the command keeps its environment");
+                false
+            }
+            Ok(new) => {
+                self.unusable.end("the items can be used again");
+                new.warnings.iter().filter(|text| !self.environment.warnings.contains(text)).for_each(|text| say(text));
+                let has_changed = new.values != self.environment.values;
+                self.environment = new;
+                has_changed
+            }
+        }
+    }
+}

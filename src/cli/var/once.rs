@@ -1,0 +1,136 @@
+//! `var lock --once-per`: decides whether a command is due, and records its successful runs.
+//!
+//! The record is an item of the locked variable, so it needs no further permission, and only the lock's holder can
+//! change it. Both times are the variable's ModifyTime after an acquisition, which the servers set.
+
+use std::thread;
+use std::time::Duration;
+
+use crate::base::time::{WallTime, format_duration};
+use crate::cli::Failure;
+use crate::cli::var::changes::Backoff;
+use crate::cli::var::child::say;
+use crate::cli::var::connection::Connection;
+use crate::cli::var::time;
+use crate::client::lock::Claim;
+use crate::client::{self, boot_now as now};
+use crate::wire::body::var::{Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse};
+
+/// The item that holds the time at which the last successful run began, in RFC 3339 and UTC.
+const ITEM: &str = "holdfast_last_run";
+
+/// The decision about a run.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Due,
+    /// A successful run began at this time, which is too recent.
+    Skip(WallTime),
+    /// The record is not a time, or lies far in the future. Trusting it could skip the command for ever.
+    BadRecord,
+}
+
+/// Decides about a run at the time `now`. A tenth of the period allows for timers that fire a little early or late.
+fn decide(record: Option<&str>, now: WallTime, period: Duration) -> Verdict {
+    let Some(record) = record else { return Verdict::Due };
+    let Some(last) = parse(record) else { return Verdict::BadRecord };
+    let distance = Duration::from_nanos(now.unix_nanos().abs_diff(last.unix_nanos()));
+    if distance < period - period / 10 {
+        Verdict::Skip(last)
+    } else if last.unix_nanos() > now.unix_nanos() {
+        Verdict::BadRecord
+    } else {
+        Verdict::Due
+    }
+}
+
+/// Parses the output of [`WallTime::rfc3339`].
+fn parse(text: &str) -> Option<WallTime> {
+    let text = text.strip_suffix('Z')?;
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
+    let whole = WallTime::from_basic_utc(&format!("{}Z", whole.replace(['-', ':'], "")))?;
+    let nanos: u32 = format!("{fraction:0<9}").parse().ok().filter(|_| fraction.len() <= 9)?;
+    whole.unix_nanos().checked_add(nanos.into()).map(WallTime::from_unix_nanos)
+}
+
+/// Returns the time at which this run begins, or `None` if it is to be skipped. The lock has just been acquired.
+///
+/// # Errors
+/// Fails if the variable cannot be read.
+pub(super) fn begin(connection: &Connection, path: &str, period: Duration) -> Result<Option<WallTime>, Failure> {
+    let var = connection.read(path, 0, Duration::ZERO)?.data;
+    let var = var.ok_or_else(|| Failure::Other(format!("{path} was removed just after it was locked")))?;
+    let began = WallTime::from_unix_nanos(var.modify_time);
+    match decide(var.items.as_ref().and_then(|items| items.get(ITEM)).map(String::as_str), began, period) {
+        Verdict::Due => {}
+        Verdict::Skip(last) => {
+            let (last, period) = (time(last.unix_nanos()), format_duration(period));
+            say(&format!("skipped: {path} runs once per {period}, and a successful run began at {last}"));
+            return Ok(None);
+        }
+        Verdict::BadRecord => say(&format!("warning: the item {ITEM} of {path} is not a past time, and is ignored")),
+    }
+    Ok(Some(began))
+}
+
+/// Records a successful run. Repeats the write, which is idempotent, for up to `--timeout`.
+///
+/// # Errors
+/// Fails if the lock is gone, or the write is refused or still fails after that time.
+pub(super) fn record(connection: &mut Connection, claim: &Claim, began: WallTime) -> Result<(), Failure> {
+    let give_up = now() + connection.client().settings().timeout;
+    let mut backoff = Backoff::default();
+    loop {
+        connection.reload();
+        match write(connection, claim, began) {
+            Ok(true) => return Ok(()),
+            Ok(false) => return Err(Failure::Other("the lock was lost".to_owned())),
+            Err(error) if now() < give_up && (error.is_outcome_unknown() || error.class().may_try_again(true)) => {
+                connection.try_next_server();
+                thread::sleep(backoff.next_pause().min(give_up.since(now())));
+            }
+            Err(error) => return Err(Failure::Call(error)),
+        }
+    }
+}
+
+/// Adds the record to the variable's items. Returns false if the claim no longer holds the lock.
+fn write(connection: &Connection, claim: &Claim, began: WallTime) -> Result<bool, client::Error> {
+    let mut items = connection.read(&claim.path, 0, Duration::ZERO)?.data.and_then(|var| var.items).unwrap_or_default();
+    items.insert(ITEM.to_owned(), began.rfc3339());
+    let var = Variable {
+        namespace: connection.scope().namespace.clone(),
+        path: claim.path.clone(),
+        lock: Some(VariableLock { id: claim.id.clone(), ..VariableLock::default() }),
+        items: Some(items),
+        ..Variable::default()
+    };
+    let (op, write) = ("set".to_owned(), connection.scope().write());
+    let request = VariablesApplyRequest { op, var: Some(var), write, ..VariablesApplyRequest::default() };
+    let reply: VariablesApplyResponse = connection.client().call("Variables.Apply", &request)?;
+    Ok(reply.result == "ok")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_is_due_after_nine_tenths_of_the_period() {
+        let record = "2026-03-01T03:00:00.25Z";
+        let last = parse(record).unwrap();
+        assert_eq!(last.rfc3339(), record);
+        let day = Duration::from_secs(24 * 3600);
+        let after = |nanos: i64| decide(Some(record), WallTime::from_unix_nanos(last.unix_nanos() + nanos), day);
+        let limit = 77_760 * 1_000_000_000;
+        assert_eq!(
+            [after(0), after(limit - 1), after(limit)],
+            [Verdict::Skip(last), Verdict::Skip(last), Verdict::Due]
+        );
+        // The servers' clock was set back: a little, or by more than can be waited out.
+        assert_eq!([after(-1_000_000_000), after(-limit)], [Verdict::Skip(last), Verdict::BadRecord]);
+        assert_eq!(decide(None, last, day), Verdict::Due);
+        for wrong in ["", "yesterday", "2026-03-01T03:00:00+01:00", "2026-03-01T03:00:00.1234567891Z"] {
+            assert_eq!(decide(Some(wrong), last, day), Verdict::BadRecord, "{wrong}");
+        }
+    }
+}

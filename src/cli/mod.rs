@@ -52,9 +52,9 @@ use crate::edge::workers::reload::ConfigSource;
 /// Runs a command line, the program's name first.
 pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &mut dyn Write) -> Exit {
     let line: Vec<OsString> = line.into_iter().collect();
-    // `var lock` runs this program again, as its watchdog and as the wrapper of its command.
-    if let Some(rest) = var::under_lock::internal_args(&line) {
-        return var::under_lock::run_internal(rest, err);
+    // The supervisor of a command runs this program again, as the guard and as the wrapper of the command.
+    if let Some(rest) = var::child::guard::internal_args(&line) {
+        return var::child::guard::run_internal(rest, err);
     }
     let mut detail = None;
     let (outcome, as_json) = match parse(&line) {
@@ -130,7 +130,7 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
         Command::Status => status::run(&context, out),
         Command::Ui { print } => ui::run(&context, out, print),
         Command::Node(command) => node::run(&context, out, &command),
-        Command::Var(command) => var::run(&context, out, &command),
+        Command::Var(command) => var::run(&context, &cli.global, out, &command),
         Command::Acl(command) => acl::run(&context, out, &command),
         Command::Namespace(command) => namespace::run(&context, out, &command),
         Command::Events(args) => follow::events(&context, out, &args),

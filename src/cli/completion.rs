@@ -132,7 +132,7 @@ fn context(line: &[String]) -> Result<Context, Failure> {
         shows_progress: false,
     };
     if text("--region").is_none() {
-        super::use_servers_region(&global, &mut context)?;
+        super::region::use_servers(&global, &mut context)?;
     }
     Ok(context)
 }

@@ -120,7 +120,13 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
     if names_region {
         region::check_named(&context, &cli.command)?;
     } else if region::calls_server(&cli.command) {
-        use_servers_region(&cli.global, &mut context)?;
+        match region::use_servers(&cli.global, &mut context) {
+            // `var lock` may wait for the servers, and then asks again.
+            Err(Failure::Call(_)) if matches!(cli.command, Command::Var(args::VarCommand::Lock(_))) => {
+                context.region.clear();
+            }
+            result => result?,
+        }
     }
     let is_bench = matches!(cli.command, Command::Bench(_));
     context.interactive = (!is_bench).then(|| Arc::new(Interactive::new(&context.region)));
@@ -151,20 +157,6 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
         *detail = diagnosis::detail(&context, &failure);
         failure
     })
-}
-
-/// Sets the region to that of the server, and with it the name that its certificate must contain by default.
-fn use_servers_region(global: &Global, context: &mut Context) -> Result<(), Failure> {
-    // The name is not known yet, so the question needs only a certificate of the CA. All other calls check the name.
-    let named = global.tls_server_name.clone().or_else(|| environment(args::SERVER_NAME_VARIABLE));
-    let tls_server_name = context.settings.tls.as_ref().map(|_| named.unwrap_or_else(|| args::ANY_NAME.to_owned()));
-    let reached = region::ask(settings(&Global { tls_server_name, ..global.clone() })?)?;
-    if !reached.region.is_empty() {
-        let (region, address) = (reached.region.clone(), Some(reached.address));
-        context.settings = settings(&Global { region, address, ..global.clone() })?;
-    }
-    context.region = reached.region;
-    Ok(())
 }
 
 /// Returns the value of an environment variable, or `None` if it is unset or empty.

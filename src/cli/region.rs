@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::cli::args::{Command, OperatorCommand, SecretCommand, SnapshotCommand};
-use crate::cli::{Context, Failure};
+use crate::cli::args::{
+    ANY_NAME, CA_VARIABLE, Command, Global, OperatorCommand, SERVER_NAME_VARIABLE, SecretCommand, SnapshotCommand,
+};
+use crate::cli::{Context, Failure, environment, settings};
 use crate::client::{self, Client, Settings};
 use crate::wire::body::query::GenericRequest;
 use crate::wire::body::relay::ProcessHealth;
@@ -31,11 +33,34 @@ pub(super) fn calls_server(command: &Command) -> bool {
 }
 
 /// The server or relay that answers at `--address`.
-pub(super) struct Reached {
+struct Reached {
     /// Its region.
-    pub(super) region: String,
+    region: String,
     /// The addresses with its own first, so that the command does not wait for a silent server again.
-    pub(super) address: String,
+    address: String,
+}
+
+/// Sets the region to that of the server, and with it the name that its certificate must contain by default.
+///
+/// # Errors
+/// As [`of_server`].
+pub(super) fn use_servers(global: &Global, context: &mut Context) -> Result<(), Failure> {
+    (context.region, context.settings) = of_server(global)?;
+    Ok(())
+}
+
+/// Returns the server's region, and the settings for calls to it.
+///
+/// # Errors
+/// As [`ask`], and fails if a TLS file cannot be used.
+pub(super) fn of_server(global: &Global) -> Result<(String, Settings), Failure> {
+    let has_tls = global.ca_file.is_some() || environment(CA_VARIABLE).is_some();
+    let named = global.tls_server_name.clone().or_else(|| environment(SERVER_NAME_VARIABLE));
+    // The name is not known yet, so the question needs only a certificate of the CA. All other calls check the name.
+    let tls_server_name = named.or_else(|| has_tls.then(|| ANY_NAME.to_owned()));
+    let Reached { region, address } = ask(settings(&Global { tls_server_name, ..global.clone() })?)?;
+    let in_name = if region.is_empty() { DEFAULT } else { &region }.to_owned();
+    Ok((region, settings(&Global { region: in_name, address: Some(address), ..global.clone() })?))
 }
 
 /// Asks the first reachable server or relay for its region. Sends no token.
@@ -45,7 +70,7 @@ pub(super) struct Reached {
 ///
 /// # Errors
 /// Fails if no server answers after a wait, which the command would only repeat.
-pub(super) fn ask(settings: Settings) -> Result<Reached, Failure> {
+fn ask(settings: Settings) -> Result<Reached, Failure> {
     let (client, began) = (Client::new(settings), Instant::now());
     let request = GenericRequest::default();
     let region = match client.call::<_, ProcessHealth>("Holdfast.Health", &request) {

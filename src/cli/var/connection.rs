@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::cli::args::{CA_VARIABLE, CERT_VARIABLE, Global, KEY_VARIABLE};
-use crate::cli::{Context, environment, settings, token};
+use crate::cli::{Context, environment, region, settings, token};
 use crate::client::{self, Client, Scope, Settings};
 use crate::wire::body::query::QueryOptions;
 use crate::wire::body::var::{VariablesReadRequest, VariablesReadResponse};
@@ -45,7 +45,7 @@ impl Connection {
     pub(super) fn reload(&mut self) -> bool {
         let file = self.global.token_file.as_deref().filter(|file| version(file).is_some());
         let new_token = file.and_then(|file| token(Some(file)).ok());
-        let mut has_changed = false;
+        let mut has_changed = self.learn_region();
         if let Some(token) = new_token.filter(|token| !token.is_empty() && *token != self.scope.token) {
             self.scope.token = token;
             has_changed = true;
@@ -53,13 +53,23 @@ impl Connection {
         let versions = tls_versions(&self.global);
         if versions.is_some()
             && versions != self.tls_versions
-            && let Ok(loaded) = settings(&self.global)
+            && let Ok(loaded) = settings(&Global { region: self.scope.region.clone(), ..self.global.clone() })
         {
             self.client = Client::new(Settings { tls: loaded.tls, ..self.settings_from(0) });
             self.tls_versions = versions;
             has_changed = true;
         }
         has_changed
+    }
+
+    /// Asks for the server's region if no server could be reached at the start. Returns whether one has now answered.
+    fn learn_region(&mut self) -> bool {
+        let asked = self.scope.region.is_empty().then(|| region::of_server(&self.global));
+        let Some((region, settings)) = asked.and_then(Result::ok).filter(|(region, _)| !region.is_empty()) else {
+            return false;
+        };
+        (self.scope.region, self.client) = (region, Client::new(settings));
+        true
     }
 
     /// Closes the connection. The next call goes to the server that answered last.

@@ -13,6 +13,7 @@ mod namespace;
 mod node;
 mod operator;
 mod private_file;
+mod progress;
 mod server;
 mod session;
 mod status;

@@ -2,7 +2,6 @@
 
 mod database;
 mod keyring;
-mod progress;
 mod recover;
 mod snapshot;
 

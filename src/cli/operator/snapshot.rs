@@ -7,10 +7,10 @@ use std::time::Duration;
 use ring::digest;
 use serde_json::json;
 
-use super::progress::Progress;
 use crate::cli::args::SnapshotCommand;
 use crate::cli::output;
 use crate::cli::private_file::PrivateFile;
+use crate::cli::progress::Progress;
 use crate::cli::{Context, Exit, Failure, read_bytes};
 use crate::client::Error;
 use crate::console::log_line;

@@ -171,6 +171,17 @@ fn token(file: Option<&Path>) -> Result<String, Failure> {
 /// Whether standard input has been read. It can be read only once.
 static INPUT_READ: AtomicBool = AtomicBool::new(false);
 
+/// Records that standard input is about to be read.
+///
+/// # Errors
+/// Fails if it was read before.
+fn claim_standard_input() -> Result<(), Failure> {
+    if INPUT_READ.swap(true, Ordering::Relaxed) {
+        return Err(Failure::Usage("standard input is given twice, but can be read only once".to_owned()));
+    }
+    Ok(())
+}
+
 /// Reads a file, or standard input for `-`.
 ///
 /// # Errors
@@ -185,9 +196,7 @@ pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Failure> {
             _ => Failure::Usage(format!("{}: {error}", file.display())),
         });
     }
-    if INPUT_READ.swap(true, Ordering::Relaxed) {
-        return Err(Failure::Usage("standard input is given twice, but can be read only once".to_owned()));
-    }
+    claim_standard_input()?;
     let mut bytes = Vec::new();
     let read = io::stdin().read_to_end(&mut bytes);
     read.map(|_| bytes).map_err(|error| Failure::Usage(format!("standard input: {error}")))

@@ -1,4 +1,4 @@
-//! One line on a terminal that shows the current step of a long command, its bytes and its time.
+//! One line on a terminal that shows the current step of a long command, its amount and its time.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -22,18 +22,30 @@ pub(super) struct Progress {
 
 struct Step {
     name: &'static str,
-    bytes: u64,
+    unit: Unit,
+    done: u64,
     total: Option<u64>,
+}
+
+#[derive(Clone, Copy)]
+enum Unit {
+    Bytes,
+    Variables,
 }
 
 impl Step {
     fn line(&self, elapsed: Duration) -> String {
-        let (name, mib, seconds) = (self.name, self.bytes >> 20, elapsed.as_secs());
+        let (unit, shift) = match self.unit {
+            Unit::Bytes => ("MiB", 20),
+            Unit::Variables => ("variables", 0),
+        };
+        let (name, done, seconds) = (self.name, self.done >> shift, elapsed.as_secs());
         match self.total {
             Some(total) => {
-                format!("{name}: {mib} of {} MiB, {}% ({seconds} s)", total >> 20, self.bytes * 100 / total.max(1))
+                let percent = self.done * 100 / total.max(1);
+                format!("{name}: {done} of {} {unit}, {percent}% ({seconds} s)", total >> shift)
             }
-            None if self.bytes > 0 => format!("{name}: {mib} MiB ({seconds} s)"),
+            None if self.done > 0 => format!("{name}: {done} {unit} ({seconds} s)"),
             None => format!("{name} ({seconds} s)"),
         }
     }
@@ -42,24 +54,40 @@ impl Step {
 impl Progress {
     /// Starts with the step `name`. Shows nothing unless standard error is a terminal.
     pub(super) fn new(context: &Context, name: &'static str) -> Progress {
-        let step = Arc::new(Mutex::new(Step { name, bytes: 0, total: None }));
+        let step = Arc::new(Mutex::new(Step { name, unit: Unit::Bytes, done: 0, total: None }));
         let painter = (context.shows_progress && !context.json).then(|| paint(Arc::clone(&step))).flatten();
         Progress { step, painter }
     }
 
     /// Starts the next step, which transfers `total` bytes if that is known.
     pub(super) fn begin(&self, name: &'static str, total: Option<u64>) {
-        *self.step.lock().unwrap_or_else(PoisonError::into_inner) = Step { name, bytes: 0, total };
+        *self.step.lock().unwrap_or_else(PoisonError::into_inner) = Step { name, unit: Unit::Bytes, done: 0, total };
     }
 
-    /// Counts transferred bytes.
-    pub(super) fn add(&self, bytes: usize) {
-        self.step.lock().unwrap_or_else(PoisonError::into_inner).bytes += bytes as u64;
+    /// Starts the next step, which handles `total` variables if that is known.
+    pub(super) fn begin_variables(&self, name: &'static str, total: Option<u64>) {
+        *self.step.lock().unwrap_or_else(PoisonError::into_inner) =
+            Step { name, unit: Unit::Variables, done: 0, total };
+    }
+
+    /// Erases the line, and keeps it away while `print` writes to the terminal.
+    #[allow(clippy::print_stderr)]
+    pub(super) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
+        let _step = self.step.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.painter.is_some() {
+            eprint!("{CLEAR}");
+        }
+        print()
+    }
+
+    /// Counts bytes or variables, whichever the step handles.
+    pub(super) fn add(&self, count: usize) {
+        self.step.lock().unwrap_or_else(PoisonError::into_inner).done += count as u64;
     }
 
     /// Erases the line, and returns the bytes of the last step.
     pub(super) fn end(self) -> u64 {
-        self.step.lock().unwrap_or_else(PoisonError::into_inner).bytes
+        self.step.lock().unwrap_or_else(PoisonError::into_inner).done
     }
 }
 
@@ -80,8 +108,8 @@ fn paint(step: Arc<Mutex<Step>>) -> Option<(Sender<()>, JoinHandle<()>)> {
     let draw = move || {
         let (began, mut clear) = (Instant::now(), "");
         while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            let line = step.lock().unwrap_or_else(PoisonError::into_inner).line(began.elapsed());
-            eprint!("{CLEAR}{line}");
+            let step = step.lock().unwrap_or_else(PoisonError::into_inner);
+            eprint!("{CLEAR}{}", step.line(began.elapsed()));
             clear = CLEAR;
         }
         eprint!("{clear}");
@@ -95,9 +123,12 @@ mod tests {
 
     #[test]
     fn a_line_shows_what_is_known_of_a_step() {
-        let line = |bytes: u64, total| Step { name: "Step", bytes, total }.line(Duration::from_millis(7_500));
+        let line =
+            |done: u64, total| Step { name: "Step", unit: Unit::Bytes, done, total }.line(Duration::from_millis(7_500));
         assert_eq!(line(0, None), "Step (7 s)");
         assert_eq!(line(3 << 20, None), "Step: 3 MiB (7 s)");
         assert_eq!(line(1 << 30, Some(4 << 30)), "Step: 1024 of 4096 MiB, 25% (7 s)");
+        let counted = Step { name: "Step", unit: Unit::Variables, done: 30, total: Some(120) };
+        assert_eq!(counted.line(Duration::ZERO), "Step: 30 of 120 variables, 25% (0 s)");
     }
 }

@@ -45,7 +45,7 @@ pub(super) enum Shape {
     /// An object of these fields and no others, each of them once.
     Exact(Fields),
     /// A write's precondition. It may not be repeated or null, and errors name it, because ignoring it would let the
-    /// write through.
+    /// write through. As the value of a [`Shape::Map`], it only refuses null.
     Guard(&'static Shape),
     /// Any value; ignored.
     Skipped,
@@ -260,10 +260,14 @@ impl<'de> Visitor<'de> for Seed<'_> {
             Shape::Any => (Shape::Any, deeper(self.depth)?),
             _ => return Err(self.wrong(Unexpected::Map)),
         };
+        let (each, guard) = match each {
+            Shape::Guard(inner) => (*inner, Some("an item's value")),
+            other => (other, None),
+        };
         let (mut entries, mut count, quiet) = (Encoder::new(), 0, self.quiet);
         while let Some(key) = map.next_key::<String>()? {
             entries.str(&key);
-            map.next_value_seed(Seed { shape: each, guard: None, quiet, depth, e: &mut entries })?;
+            map.next_value_seed(Seed { shape: each, guard, quiet, depth, e: &mut entries })?;
             count += 1;
         }
         self.e.map(count);

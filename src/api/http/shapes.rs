@@ -33,7 +33,7 @@ const WRITTEN_VARIABLE: Fields = &[
     ("Path", Guard(&Text)),
     ("Lock", Exact(LOCK)),
     ("ModifyIndex", CHECK_INDEX),
-    ("Items", Map(&Text)),
+    ("Items", Map(&Guard(&Text))),
     ("CreateIndex", Skipped),
     ("CreateTime", Skipped),
     ("ModifyTime", Skipped),

@@ -17,6 +17,7 @@ mod server;
 mod session;
 mod tls;
 mod var;
+mod var_data;
 
 pub use crate::bench::args::{
     BenchCommand, CheckLoad, CheckMode, Common, Open, Query, Shape, Span, Variables, Waiting, Workers,
@@ -31,6 +32,7 @@ pub use self::server::ServerCommand;
 pub use self::session::SessionCommand;
 pub use self::tls::{CaArgs, CertArgs, CrlArgs, Signer, TlsCommand};
 pub use self::var::{LockArgs, LockCommand, PutArgs, VarCommand};
+pub use self::var_data::{EditArgs, ExportArgs, ImportArgs};
 
 /// Address that is called when neither a flag nor the environment names one.
 pub const DEFAULT_ADDRESS: &str = "127.0.0.1:4647";

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::base::time;
+use crate::cli::args::{EditArgs, ExportArgs, ImportArgs};
 
 /// The subcommands of `holdfast var`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
@@ -17,9 +18,30 @@ Examples:
   holdfast var put app/db user=web password=@/run/secrets/db
   holdfast var put --force app/db @items.json
   holdfast var put @spec.nv.hcl
+  holdfast var put app/web @web.env
   pass show db | tr -d '\\n' |
     holdfast var put --check-index 42 app/db user=web password=-")]
     Put(PutArgs),
+    /// Change or add items of a variable, and keep the others
+    #[command(after_help = "Example: holdfast var set app/db password=@/run/secrets/db")]
+    Set {
+        /// The variable, and the conditions of the write.
+        #[command(flatten)]
+        target: EditArgs,
+        /// Items to write; a value "@FILE" is read from that file, "-" from standard input
+        #[arg(value_name = "KEY=VALUE", required = true)]
+        items: Vec<String>,
+    },
+    /// Remove items of a variable, and keep the others
+    #[command(after_help = "Example: holdfast var unset app/db old_password")]
+    Unset {
+        /// The variable, and the conditions of the write.
+        #[command(flatten)]
+        target: EditArgs,
+        /// Names of the items to remove
+        #[arg(value_name = "KEY", required = true)]
+        keys: Vec<String>,
+    },
     /// Show a variable, or one of its items
     #[command(after_help = "Example: holdfast var get --item password app/db")]
     Get {
@@ -29,6 +51,9 @@ Examples:
         /// Print only the value of this item
         #[arg(long, value_name = "KEY")]
         item: Option<String>,
+        /// Print the items as a .env file, quoted so that a shell can read it
+        #[arg(long, conflicts_with = "item")]
+        env: bool,
         /// Write to this file instead of standard output; only the owner can read it
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
@@ -49,7 +74,7 @@ Examples:
         #[arg(value_name = "PREFIX", default_value = "")]
         prefix: String,
     },
-    /// Remove a variable
+    /// Remove a variable, or a tree of variables
     #[command(after_help = "Example: holdfast var purge --check-index 42 app/db")]
     Purge {
         /// Namespace of the variable
@@ -58,10 +83,29 @@ Examples:
         /// Remove the variable only if this is its ModifyIndex
         #[arg(long, value_name = "N")]
         check_index: Option<u64>,
+        /// Remove all variables below the path too, after a question; "/" is the whole namespace
+        #[arg(long, conflicts_with = "check_index")]
+        recursive: bool,
+        /// Do not ask
+        #[arg(long, requires = "recursive")]
+        yes: bool,
         /// Path of the variable
         #[arg(value_name = "PATH")]
         path: String,
     },
+    /// Write a tree of variables, from the servers or from a snapshot, in the format that import reads
+    #[command(after_help = "\
+Examples:
+  holdfast var export --out app.jsonl app/
+  holdfast var export --namespace \"*\" --out all.jsonl
+  holdfast var export --snapshot monday.snap --keyring keyring app/db")]
+    Export(ExportArgs),
+    /// Create the variables of an export; replace existing ones only with --force
+    #[command(after_help = "\
+Examples:
+  holdfast var import --dry-run app.jsonl
+  holdfast var export app/ | holdfast var import --namespace staging -")]
+    Import(ImportArgs),
     /// Write and remove several variables in one transaction
     #[command(after_help = "\
 The file contains a JSON list of writes:
@@ -83,8 +127,8 @@ Example: holdfast var txn transfer.json")]
 /// Arguments of `holdfast var put`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct PutArgs {
-    /// Namespace of the variable
-    #[arg(long, value_name = "NAME", default_value = "default")]
+    /// Namespace of the variable [default: the one in the file, or "default"]
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub namespace: String,
     /// Write the variable whether or not it exists
     #[arg(long, conflicts_with = "check_index")]
@@ -98,9 +142,12 @@ pub struct PutArgs {
     /// File that contains the id of the lock held on the variable
     #[arg(long, value_name = "FILE")]
     pub lock_file: Option<PathBuf>,
-    /// File that contains the items or a whole variable, in HCL or JSON, or "-" for standard input
+    /// File that contains the items or a whole variable, in HCL, JSON or .env syntax, or "-" for standard input
     #[arg(long = "in", value_name = "FILE")]
     pub input: Option<PathBuf>,
+    /// Read the file as a .env file, whatever its name and content
+    #[arg(long)]
+    pub env: bool,
     /// Path of the variable; or "@FILE", or "-" for standard input, to read a whole variable
     #[arg(value_name = "PATH")]
     pub path: String,

@@ -1,9 +1,13 @@
 //! `holdfast var`: reads and writes variables. Locks are in [`self::lock`].
 
+mod dotenv;
+mod edit;
 mod hold;
 mod lock;
 mod path;
+mod purge;
 mod spec;
+mod tree;
 pub(super) mod under_lock;
 
 use std::collections::BTreeMap;
@@ -21,6 +25,7 @@ use crate::cli::private_file::PrivateFile;
 use crate::cli::var::spec::Spec;
 use crate::cli::{Context, Exit, Failure, read_input, read_value};
 use crate::config::VARIABLE_BYTES_MAX as BYTES_MAX;
+use crate::console::log_line;
 use crate::wire::body::query::{GenericRequest, QueryOptions, WriteRequest};
 use crate::wire::body::var::{
     TxnRequest, TxnResponse, Variable, VariableLock, VariableMetadata, VariablesApplyRequest, VariablesApplyResponse,
@@ -40,11 +45,20 @@ const PAGE_ITEMS: i32 = 1000;
 pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &VarCommand) -> Result<Exit, Failure> {
     match command {
         VarCommand::Put(args) => put(context, out, args),
-        VarCommand::Get { namespace, item, out: file, path } => {
-            get(context, out, namespace, path, item.as_deref(), file.as_deref())
+        VarCommand::Set { target, items } => edit::set(context, out, target, items),
+        VarCommand::Unset { target, keys } => edit::unset(context, out, target, keys),
+        VarCommand::Get { namespace, item, env, out: file, path } => {
+            get(context, out, namespace, path, item.as_deref(), *env, file.as_deref())
         }
         VarCommand::List { namespace, filter, prefix } => list(context, out, namespace, filter, prefix),
-        VarCommand::Purge { namespace, check_index, path } => purge(context, out, namespace, *check_index, path),
+        VarCommand::Purge { namespace, recursive: true, yes, path, .. } => {
+            purge::recursive(context, out, namespace, path, *yes)
+        }
+        VarCommand::Purge { namespace, check_index, path, .. } => {
+            purge::one(context, out, namespace, *check_index, path)
+        }
+        VarCommand::Export(args) => tree::export::run(context, out, args),
+        VarCommand::Import(args) => tree::import::run(context, out, args),
         VarCommand::Txn { namespace, file } => txn(context, out, namespace, file),
         VarCommand::Lock(args) => lock::run(context, out, args),
     }
@@ -60,10 +74,21 @@ pub(crate) fn write(context: &Context, namespace: &str) -> WriteRequest {
     WriteRequest { namespace: namespace.to_owned(), ..context.write() }
 }
 
+/// Prints the confirmation of a write, with its index and its namespace.
+fn done(context: &Context, out: &mut dyn Write, what: &str, var: (&str, &str), index: u64) -> Result<Exit, Failure> {
+    let (namespace, path) = var;
+    if context.json {
+        output::json(out, &json!({ "name": path, "namespace": namespace, "index": index }))?;
+    } else {
+        writeln!(out, "{what} {}, index {index}, in namespace {}", output::clean(path), output::clean(namespace))?;
+    }
+    Ok(Exit::Done)
+}
+
 fn put(context: &Context, out: &mut dyn Write, args: &PutArgs) -> Result<Exit, Failure> {
     let PutSpec { namespace, path, items, check_index } = wanted(args)?;
     let path = path::resolve(context, &namespace, &path);
-    let lock = lock_id(args, &namespace, &path)?.map(|id| VariableLock { id, ..VariableLock::default() });
+    let lock = held_lock(args.lock_file.as_deref(), &namespace, &path)?;
     let var = Variable {
         namespace: namespace.clone(),
         path: path.clone(),
@@ -81,10 +106,11 @@ fn put(context: &Context, out: &mut dyn Write, args: &PutArgs) -> Result<Exit, F
     };
     let reply: VariablesApplyResponse = context.client().call("Variables.Apply", &request)?;
     if reply.result != "ok" {
-        return Err(Failure::Other(format!("{path} was not written: {}", conflict(args, check_index, &reply))));
+        let why = conflict(args, check_index, &reply);
+        return Err(Failure::Other(format!("{path} was not written: {why} (namespace {namespace})")));
     }
     namespace::warn_if_unknown(context, &namespace);
-    context.done(out, "Wrote", &path, reply.meta.index)
+    done(context, out, "Wrote", (&namespace, &path), reply.meta.index)
 }
 
 /// The variable to write, and the index to check.
@@ -104,11 +130,13 @@ fn wanted(args: &PutArgs) -> Result<PutSpec, Failure> {
     };
     let (mut path, mut pairs, mut file) = (Some(&args.path), args.items.as_slice(), args.input.clone());
     // The file may be given in place of the path, or after it.
-    let first = match pairs.split_first() {
-        None if file.is_none() => named(&args.path).inspect(|_| path = None),
-        _ if args.path.starts_with('@') => named(&args.path).inspect(|_| path = None),
-        Some((first, rest)) => named(first).inspect(|_| pairs = rest),
-        None => None,
+    let first = match (named(&args.path), pairs.split_first()) {
+        (Some(file), _) => {
+            path = None;
+            Some(file)
+        }
+        (None, Some((first, rest))) => named(first).inspect(|_| pairs = rest),
+        (None, None) => None,
     };
     if let Some(first) = first
         && file.replace(first).is_some()
@@ -116,35 +144,57 @@ fn wanted(args: &PutArgs) -> Result<PutSpec, Failure> {
         return Err(Failure::Usage("use either the file or --in, not both".to_owned()));
     }
     let mut spec = match &file {
+        None if args.env => return Err(Failure::Usage("--env needs a file: @FILE, \"-\" or --in".to_owned())),
         None => Spec::default(),
-        Some(file) => {
-            spec::read(&read_input(file)?).map_err(|why| Failure::Usage(format!("{}: {why}", file.display())))?
-        }
+        Some(file) => read_spec(file, args.env)?,
     };
     for (at, pair) in pairs.iter().enumerate() {
         let (key, value) = item(at + 1, pair)?;
         spec.items.insert(key, value);
     }
-    let path = match path.cloned().or(spec.path) {
+    let path = match path.or(spec.path.as_ref()).cloned() {
         Some(path) => path,
         None => return Err(Failure::Usage("the file has no path: write the path before the file".to_owned())),
     };
-    let bytes: usize = spec.items.iter().map(|(name, value)| name.len() + value.len()).sum();
     if spec.items.is_empty() {
         let hint =
             if Path::new(&path).is_file() { format!("; to read the file, write @{path}") } else { String::new() };
         return Err(Failure::Usage(format!("a variable has at least one item: KEY=VALUE, or --in{hint}")));
     }
-    if bytes > BYTES_MAX {
-        return Err(Failure::Usage(format!("a variable can have {BYTES_MAX} bytes, this one has {bytes}")));
+    check_size(&spec.items)?;
+    let of_file = spec.namespace.filter(|name| !name.is_empty());
+    let namespace = match args.namespace.as_str() {
+        "" => of_file.as_deref().unwrap_or(DEFAULT_NAMESPACE).to_owned(),
+        named => named.to_owned(),
+    };
+    // The file's index says nothing about a variable in another place.
+    let is_same = of_file.is_none_or(|name| name == namespace)
+        && spec.path.is_none_or(|of_file| of_file.is_empty() || path::clean(&of_file) == path::clean(&path));
+    let check_index = args.check_index.or(spec.modify_index.filter(|index| *index > 0 && is_same && !args.force));
+    Ok(PutSpec { namespace, path, items: spec.items, check_index })
+}
+
+/// Reads the input file of `var put`, as a `.env` file if `is_env` is set or if it looks like one.
+fn read_spec(file: &Path, is_env: bool) -> Result<Spec, Failure> {
+    let text = read_input(file)?;
+    let name = if file.as_os_str() == "-" { "standard input".to_owned() } else { file.display().to_string() };
+    let wrong = |why: String| Failure::Usage(format!("{name}: {why}"));
+    if !is_env && !spec::is_dotenv(&file.file_name().unwrap_or_default().to_string_lossy(), &text) {
+        return spec::read(&text).map_err(wrong);
     }
-    let namespace = spec.namespace.filter(|name| args.namespace == DEFAULT_NAMESPACE && !name.is_empty());
-    Ok(PutSpec {
-        namespace: namespace.unwrap_or_else(|| args.namespace.clone()),
-        path,
-        items: spec.items,
-        check_index: args.check_index.or(spec.modify_index.filter(|index| *index > 0 && !args.force)),
-    })
+    let dotenv::Parsed { items, unexpanded } = dotenv::read(&text).map_err(wrong)?;
+    for key in unexpanded {
+        log_line(&format!("warning: {name}: the value of {key} is stored as written: ${{...}} is not expanded"));
+    }
+    Ok(Spec { items, ..Spec::default() })
+}
+
+/// Refuses items that are larger than any server accepts.
+fn check_size(items: &BTreeMap<String, String>) -> Result<(), Failure> {
+    match items.iter().map(|(name, value)| name.len() + value.len()).sum() {
+        ..=BYTES_MAX => Ok(()),
+        bytes => Err(Failure::Usage(format!("a variable can have {BYTES_MAX} bytes, this one has {bytes}"))),
+    }
 }
 
 /// Parses `KEY=VALUE`, the `nth` item on the command line.
@@ -153,23 +203,26 @@ fn item(nth: usize, pair: &str) -> Result<(String, String), Failure> {
         // The argument may be a secret value, so do not quote it.
         return Err(Failure::Usage(format!("item {nth} has no name or no \"=\": KEY=VALUE is wanted")));
     };
-    let value = match value.strip_prefix('@') {
-        Some(file) => read_value(Path::new(file))?,
-        None if value == "-" => read_value(Path::new("-"))?,
-        None => value.to_owned(),
+    let Some(file) = value.strip_prefix('@').or((value == "-").then_some(value)) else {
+        return Ok((key.to_owned(), value.to_owned()));
     };
+    let value = read_value(Path::new(file))?;
+    if value.is_empty() {
+        // The command that should have produced the value may have failed.
+        log_line(&format!("warning: the input for the item {key:?} is empty"));
+    }
     Ok((key.to_owned(), value))
 }
 
-/// Returns the lock ID for a write: from the lock file if one is given, otherwise from the environment if this process
+/// Returns the lock for a write: from the lock file if one is given, otherwise from the environment if this process
 /// runs under the lock of the same variable.
-fn lock_id(args: &PutArgs, namespace: &str, path: &str) -> Result<Option<String>, Failure> {
+fn held_lock(lock_file: Option<&Path>, namespace: &str, path: &str) -> Result<Option<VariableLock>, Failure> {
     // An empty id would write without regard to the lock.
     let wanted = |id: &str, whence: &str| match id.trim() {
         "" => Err(Failure::Usage(format!("{whence} holds no lock's id"))),
-        id => Ok(Some(id.to_owned())),
+        id => Ok(Some(VariableLock { id: id.to_owned(), ..VariableLock::default() })),
     };
-    if let Some(file) = &args.lock_file {
+    if let Some(file) = lock_file {
         return wanted(&read_input(file)?, &file.display().to_string());
     }
     let is = |name: &str, value: &str| std::env::var(name).is_ok_and(|held| held == value);
@@ -209,8 +262,12 @@ fn get(
     namespace: &str,
     path: &str,
     item: Option<&str>,
+    as_env: bool,
     file: Option<&Path>,
 ) -> Result<Exit, Failure> {
+    if as_env && context.json {
+        return Err(Failure::Usage("use either --env or --json, not both".to_owned()));
+    }
     let path = &path::resolve(context, namespace, path);
     let request = VariablesReadRequest { path: path.clone(), query: query(context, namespace) };
     let reply: VariablesReadResponse = context.client().call("Variables.Read", &request)?;
@@ -227,6 +284,10 @@ fn get(
             if file.is_none() && context.is_terminal {
                 text.push(b'\n');
             }
+        }
+        None if as_env => {
+            let lines = dotenv::write(&var.items.unwrap_or_default());
+            text = lines.map_err(|why| Failure::Other(format!("{path}: {why}")))?.into_bytes();
         }
         None if context.json => output::json(&mut text, &to_json(&var))?,
         None => print(&mut text, &var)?,
@@ -327,45 +388,12 @@ fn all_below(context: &Context, namespace: &str, filter: &str, prefix: &str) -> 
     Ok(all)
 }
 
-fn purge(
-    context: &Context,
-    out: &mut dyn Write,
-    namespace: &str,
-    check_index: Option<u64>,
-    path: &str,
-) -> Result<Exit, Failure> {
-    let path = &path::resolve(context, namespace, path);
-    let var = Variable {
-        namespace: namespace.to_owned(),
-        path: path.clone(),
-        modify_index: check_index.unwrap_or(0),
-        ..Variable::default()
-    };
-    let request = VariablesApplyRequest {
-        op: if check_index.is_some() { "delete-cas" } else { "delete" }.to_owned(),
-        var: Some(var),
-        write: write(context, namespace),
-        ..VariablesApplyRequest::default()
-    };
-    let reply: VariablesApplyResponse = context.client().call("Variables.Apply", &request)?;
-    if reply.result != "ok" {
-        return Err(Failure::Other(format!("{path} was not removed: {}", delete_conflict(&reply, check_index))));
-    }
-    context.done(out, "Removed", path, reply.meta.index)
-}
-
-/// Explains why a deletion was refused.
-fn delete_conflict(reply: &VariablesApplyResponse, check_index: Option<u64>) -> String {
-    match (reply.conflict.as_ref().map_or(0, |there| there.modify_index), check_index) {
-        (0, Some(_)) => "it does not exist, or it is locked; see \"holdfast var lock show\"".to_owned(),
-        (0, None) => "it is locked; see \"holdfast var lock show\"".to_owned(),
-        (there, _) => format!("its index is {there}: read it again"),
-    }
-}
-
 fn txn(context: &Context, out: &mut dyn Write, namespace: &str, file: &Path) -> Result<Exit, Failure> {
     let text = read_input(file)?;
     let wrong = |what: String| Failure::Usage(format!("{}: {what}", file.display()));
+    if text.trim().is_empty() {
+        return Err(wrong(spec::EMPTY.to_owned()));
+    }
     let mut ops = read_ops(text.as_bytes()).map_err(wrong)?;
     for (nth, op) in ops.iter_mut().enumerate() {
         let word = op.op.trim().to_ascii_lowercase();

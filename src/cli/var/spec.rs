@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value as Json};
 
+use crate::cli::var::dotenv;
 use crate::wire::hcl::{self, Item, Value};
 
 /// A variable as given in a file. Fields that the file omits are `None`.
@@ -21,6 +22,25 @@ pub(crate) struct Spec {
 const KEYS: [&str; 8] =
     ["namespace", "path", "items", "modifyindex", "createindex", "createtime", "modifytime", "lock"];
 
+/// Error text for input without content, which is usually the output of a command that failed.
+pub(super) const EMPTY: &str = "the input is empty, so nothing was written";
+
+/// Returns whether a file is a `.env` file: it begins with an assignment, and either its name says so or no line has a
+/// key of a specification. Keys in capitals, such as `PATH`, are those of an environment.
+pub(super) fn is_dotenv(file_name: &str, text: &str) -> bool {
+    let is_named = file_name.to_ascii_lowercase().split('.').any(|part| part == "env");
+    let is_of_spec = |line: &str| {
+        let (key, rest) = line.split_at(line.find([' ', '\t', '=', '{']).unwrap_or(line.len()));
+        let key = key.trim_matches('"');
+        let is_block = rest.trim_start_matches([' ', '\t', '=']).starts_with('{');
+        let is_field = KEYS.contains(&plain(key).as_str()) && key != key.to_ascii_uppercase();
+        (is_block && plain(key) == "items") || (is_field && !is_named)
+    };
+    let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
+    let begins_so = |line: &&str| dotenv::assignment(line).is_some() || (is_named && !line.starts_with(['{', '/']));
+    !file_name.ends_with(".hcl") && lines.peek().is_some_and(begins_so) && !lines.any(is_of_spec)
+}
+
 /// Parses `text` as JSON if it begins like JSON, otherwise as HCL.
 ///
 /// # Errors
@@ -33,7 +53,8 @@ pub(crate) fn read(text: &str) -> Result<Spec, String> {
     if text.lines().find(|line| !is_comment(line)).is_some_and(|line| line.trim_start().starts_with('{')) {
         return Err("JSON has no comments: remove the lines in front of the first brace".to_owned());
     }
-    of_hcl(text)
+    // As in Nomad 2.0.5, the lines of a heredoc end in LF however the file was saved.
+    of_hcl(&text.replace("\r\n", "\n"))
 }
 
 fn of_json(text: &str) -> Result<Spec, String> {
@@ -73,7 +94,11 @@ fn texts(object: &Map<String, Json>, wanted: &str) -> Result<BTreeMap<String, St
 
 fn of_hcl(text: &str) -> Result<Spec, String> {
     let mut spec = Spec::default();
-    for item in hcl::read(text)? {
+    let items = hcl::read(text)?;
+    if items.is_empty() {
+        return Err(EMPTY.to_owned());
+    }
+    for item in items {
         let [key] = item.keys.as_slice() else {
             return Err(format!("line {}: a block here has no label", hcl::line_of(text, &item)));
         };
@@ -109,7 +134,7 @@ fn check_key(name: &str, written: &str) -> Result<(), String> {
     match name {
         "namespace" | "path" | "items" | "modifyindex" => Err(format!("{written} must have another type here")),
         _ if KEYS.contains(&name) => Ok(()),
-        _ => Err(format!("{written:?} is unknown: a variable has namespace, path and items")),
+        _ => Err(format!("{written:?} is unknown: a variable has namespace, path and items; see also --env")),
     }
 }
 
@@ -162,8 +187,36 @@ mod tests {
     }
 
     #[test]
+    fn a_heredoc_has_the_same_value_in_a_file_from_windows() {
+        let spec = read("items {\r\n  cert = <<EOT\r\none\r\ntwo\r\nEOT\r\n  kept = \"a\\r\\n\"\r\n}\r\n").unwrap();
+        assert_eq!((&*spec.items["cert"], &*spec.items["kept"]), ("one\ntwo\n", "a\r\n"));
+    }
+
+    #[test]
+    fn a_specification_and_an_environment_are_told_apart() {
+        for (name, text, is_env) in [
+            ("-", "# web\nUSER=web\n", true),
+            ("-", "PATH=\"/usr/bin\"\nNAMESPACE=\"prod\"\n", true),
+            ("settings", "export user = web\n", true),
+            ("app.env", "path=\"/usr/bin\"\n", true),
+            (".env.local", "no assignment\n", true),
+            ("-", "path = \"a\"\n", false),
+            ("-", "user = \"web\"\npath = \"a\"\n", false),
+            ("-", "ITEMS = { a = \"b\" }\n", false),
+            ("app.env", "path = \"a\"\nitems {\n  a = \"b\"\n}\n", false),
+            ("app.env.json", "{\"a\": \"b=c\"}", false),
+            ("app.nv.hcl", "user = \"web\"\n", false),
+            ("app.env", "# nothing\n", false),
+        ] {
+            assert_eq!(is_dotenv(name, text), is_env, "{name}: {text}");
+        }
+    }
+
+    #[test]
     fn a_wrong_file_is_refused_without_its_values() {
         for (text, part) in [
+            ("", "the input is empty"),
+            (" \r\n# s3cret\n", "the input is empty"),
             (r#"{"a": 5}"#, "\"a\" must be a text"),
             (r#"{"a": "s3cret"#, "line 1"),
             ("{\"a\": \"s3cret\",\n}", "trailing comma at line 2"),

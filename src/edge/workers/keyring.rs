@@ -216,6 +216,29 @@ impl Keyring {
     }
 }
 
+/// Loads the keys in a copy of a keyring for decryption, deleted ones included. `folder` is the keyring or the folder
+/// that contains it.
+///
+/// # Errors
+/// The folder cannot be read, has no key, or has a damaged one.
+pub(crate) fn read_copy(folder: &Path) -> Result<VariableCipher, String> {
+    let folder = Some(folder.join(FOLDER)).filter(|inner| inner.is_dir()).unwrap_or_else(|| folder.to_owned());
+    let wrong = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());
+    let (mut keys, mut any_id) = (Vec::new(), String::new());
+    for entry in fs::read_dir(&folder).map_err(|error| wrong(&folder, error))? {
+        let path = entry.map_err(|error| wrong(&folder, error))?.path();
+        let Some((id, extension)) = path.file_name().and_then(|name| name.to_str()?.split_once('.')) else { continue };
+        if is_key_id(id) && [EXTENSION, LAID_ASIDE].contains(&extension) {
+            let bytes = fs::read(&path).map_err(|error| wrong(&path, error))?;
+            Signer::new(id, &bytes).map_err(|error| damaged(&path, &error))?;
+            keys.push(EncryptionKey::derive(id, &bytes)?);
+            id.clone_into(&mut any_id);
+        }
+    }
+    let empty = || format!("{}: there is no key in it, which is a file called ID.{EXTENSION}", folder.display());
+    VariableCipher::new(keys, &any_id).ok_or_else(empty)
+}
+
 /// Reads a key's file. Returns `None` if it does not exist.
 fn read_file(path: &Path) -> Result<Option<Vec<u8>>, String> {
     match direct_read::read(path) {

@@ -124,7 +124,7 @@ fn several_writes_hold_nothing_that_is_not_known() {
         assert_eq!(read_ops(ops.as_bytes()), Err(text.to_owned()));
     }
     // What stands in the file may be a secret.
-    for secret in ["73317", "true", "[73317]"] {
+    for secret in ["73317", "true", "[73317]", "null"] {
         let error = read_ops(format!(r#"[{{"Op":"set","Var":{{"Path":"a","Items":{{"k":{secret}}}}}}}]"#).as_bytes());
         let error = error.unwrap_err();
         assert!(error.contains("expected a string") && !error.contains("73317") && !error.contains("true"), "{error}");

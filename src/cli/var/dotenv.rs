@@ -1,0 +1,259 @@
+//! Reads and writes `.env` files: one `NAME=VALUE` per line.
+//!
+//! The format has no specification. The reader accepts the forms that shells and dotenv libraries have in common, and
+//! never expands anything. The writer's output has the same meaning for the reader and for a POSIX shell.
+
+use std::collections::BTreeMap;
+
+use crate::cli::var::spec::EMPTY;
+
+const BLANKS: [char; 2] = [' ', '\t'];
+
+/// Names whose value bash evaluates as arithmetic when it is assigned, which can run a command.
+const ARITHMETIC_NAMES: [&str; 8] =
+    ["BASHPID", "HISTCMD", "LINENO", "MAILCHECK", "OPTIND", "RANDOM", "SECONDS", "SRANDOM"];
+/// Names whose value a shell expands later, command substitutions included.
+const EXPANDED_NAMES: [&str; 10] =
+    ["BASH_ENV", "ENV", "MAILPATH", "PROMPT", "PS0", "PS1", "PS2", "PS3", "PS4", "RPROMPT"];
+
+/// The content of a `.env` file.
+#[derive(Debug, Default)]
+pub(super) struct Parsed {
+    pub(super) items: BTreeMap<String, String>,
+    /// Names of the items with a `${...}` that other readers would expand.
+    pub(super) unexpanded: Vec<String>,
+}
+
+/// Splits `[export ]NAME=` from the start of `text`, and returns the name and the text after the `=`.
+pub(super) fn assignment(text: &str) -> Option<(&str, &str)> {
+    fn plain(text: &str) -> Option<(&str, &str)> {
+        let (name, rest) = text.split_at(text.find(|c: char| !c.is_alphanumeric() && !"_.-".contains(c))?);
+        let value = rest.trim_start_matches(BLANKS).strip_prefix('=')?;
+        (!name.is_empty()).then_some((name, value))
+    }
+    plain(text).or_else(|| plain(text.strip_prefix("export")?.strip_prefix(BLANKS)?.trim_start_matches(BLANKS)))
+}
+
+/// Parses a `.env` file. If a name comes twice, the last value counts.
+///
+/// # Errors
+/// Returns the problem and its line. The error never quotes the text, which may be a secret.
+pub(super) fn read(text: &str) -> Result<Parsed, String> {
+    let text = text.replace("\r\n", "\n");
+    let at = |rest: &str, why: &str| {
+        format!("line {}: {why}", text.get(..text.len() - rest.len()).unwrap_or_default().matches('\n').count() + 1)
+    };
+    if let Some(rest) = text.find('\0').and_then(|place| text.get(place..)) {
+        return Err(at(rest, "there is a NUL character: save the file in UTF-8"));
+    }
+    let (mut parsed, mut rest) = (Parsed::default(), text.as_str());
+    loop {
+        // Files that were joined have a byte-order mark in the middle.
+        rest = rest.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+        if rest.is_empty() {
+            return if parsed.items.is_empty() { Err(EMPTY.to_owned()) } else { Ok(parsed) };
+        }
+        if rest.starts_with('#') {
+            rest = rest.trim_start_matches(|c| c != '\n' && c != '\r');
+            continue;
+        }
+        let (name, written) = assignment(rest).ok_or_else(|| at(rest, "NAME=VALUE is wanted"))?;
+        let start = written.trim_start_matches(BLANKS);
+        let read = if start.starts_with(['\'', '"']) { quoted(start) } else { bare(written) };
+        let (value, after) = read.map_err(|why| at(rest, why))?;
+        if value.contains("${") && !start.starts_with('\'') {
+            parsed.unexpanded.push(name.to_owned());
+        }
+        parsed.items.insert(name.to_owned(), value);
+        rest = after;
+    }
+}
+
+/// Reads a value without quotes, which ends with its line or at a comment. Returns it and the text after its line.
+fn bare(text: &str) -> Result<(String, &str), &'static str> {
+    let (line, rest) = text.split_at(text.find(['\n', '\r']).unwrap_or(text.len()));
+    let comment = [" #", "\t#"].iter().filter_map(|start| line.find(start)).min();
+    let value = line.split_at(comment.unwrap_or(line.len())).0.trim_matches(BLANKS);
+    if value.starts_with(['`', '\u{2018}', '\u{201c}', '\u{201e}']) {
+        return Err("the value begins with a backquote or a typographic quote: put it in straight quotes");
+    }
+    if value.starts_with("<<") || value.starts_with("$'") {
+        return Err("heredocs and $'...' are not read here: put the value in plain quotes");
+    }
+    Ok((value.to_owned(), rest))
+}
+
+/// Reads a value in quotes, which may consist of several parts as in `'it'\''s'`. Returns it and the text after it.
+fn quoted(mut rest: &str) -> Result<(String, &str), &'static str> {
+    let mut value = String::new();
+    loop {
+        if let Some(inner) = rest.strip_prefix('\'') {
+            let (part, after) = inner.split_once('\'').ok_or("a single quote is not closed")?;
+            value.push_str(part);
+            rest = after;
+        } else if let Some(inner) = rest.strip_prefix('"') {
+            rest = double_quoted(inner, &mut value)?;
+        } else if let Some(after) = rest.strip_prefix("\\'") {
+            value.push('\'');
+            rest = after;
+        } else {
+            let after = rest.trim_start_matches(BLANKS);
+            let ends = after.is_empty() || after.starts_with(['\n', '\r']);
+            let is_comment = after.starts_with('#') && after.len() < rest.len();
+            return if ends || is_comment { Ok((value, after)) } else { Err("there is text after the closing quote") };
+        }
+    }
+}
+
+/// Appends the text up to the closing double quote to `value`, and returns the text after that quote.
+fn double_quoted<'a>(text: &'a str, value: &mut String) -> Result<&'a str, &'static str> {
+    const OPEN: &str = "a double quote is not closed";
+    let mut chars = text.chars();
+    // In a Windows path or a regular expression, `\n` and `\t` are not meant as escapes.
+    let mut has_literal_backslash = text.get(1..3) == Some(":\\") && text.get(3..4) != Some("\\");
+    let mut has_control_escape = false;
+    loop {
+        match chars.next().ok_or(OPEN)? {
+            '"' if has_literal_backslash && has_control_escape => {
+                return Err("its backslashes may or may not be escapes: use single quotes, or double each literal one");
+            }
+            '"' => return Ok(chars.as_str()),
+            '\\' => match chars.next().ok_or(OPEN)? {
+                same @ ('"' | '\\' | '$' | '`') => value.push(same),
+                '\n' => {}
+                letter @ ('n' | 'r' | 't') => {
+                    has_control_escape = true;
+                    value.push(match letter {
+                        'n' => '\n',
+                        'r' => '\r',
+                        _ => '\t',
+                    });
+                }
+                other => {
+                    has_literal_backslash = true;
+                    value.extend(['\\', other]);
+                }
+            },
+            other => value.push(other),
+        }
+    }
+}
+
+/// Formats items as a `.env` file.
+///
+/// # Errors
+/// Names an item that a shell would not take as a plain assignment.
+pub(super) fn write(items: &BTreeMap<String, String>) -> Result<String, String> {
+    let line = |(name, value): (&String, &String)| match objection(name, value) {
+        Some(why) => Err(format!("the item {name:?} cannot be in a .env file: {why}; see --item and --json")),
+        None => Ok(format!("{name}={}\n", quote(value))),
+    };
+    items.iter().map(line).collect()
+}
+
+fn objection(name: &str, value: &str) -> Option<&'static str> {
+    let is_name = name.starts_with(|c: char| !c.is_ascii_digit())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    let is_run = name == "PROMPT_COMMAND"
+        || (ARITHMETIC_NAMES.contains(&name) && !value.bytes().all(|byte| byte.is_ascii_digit()))
+        || (EXPANDED_NAMES.contains(&name) && value.contains(['$', '`', '\\']));
+    if !is_name {
+        Some("a name there has letters, digits and _, and does not begin with a digit")
+    } else if value.contains('\0') {
+        Some("its value contains a NUL character")
+    } else {
+        is_run.then_some("a shell evaluates the value of this name")
+    }
+}
+
+/// Quotes a value in the simplest form that is safe, since more programs understand the simpler forms.
+fn quote(value: &str) -> String {
+    if value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.,/:@%+".contains(&byte)) {
+        value.to_owned()
+    } else if value.contains('\'') && !value.contains(['"', '$', '`', '\\', '!', '\r']) {
+        format!("\"{value}\"")
+    } else {
+        // Quotes between CR and LF keep the pair from being read as a line ending.
+        format!("'{}'", value.replace('\'', "'\\''").replace("\r\n", "\r''\n"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn one(name: &str, value: &str) -> BTreeMap<String, String> {
+        [(name.to_owned(), value.to_owned())].into()
+    }
+
+    #[test]
+    fn the_common_forms_are_read_with_either_line_ending() {
+        for (text, value) in [
+            ("K=v", "v"),
+            ("# about it\n\n  export K = two words  # note\n", "two words"),
+            ("K=\n", ""),
+            ("K= # note\n", ""),
+            ("K=#fff\n", "#fff"),
+            ("K=a#b=c\n", "a#b=c"),
+            ("K=C:\\new\\\n", "C:\\new\\"),
+            ("K=$(date) $HOME\n", "$(date) $HOME"),
+            ("K=' a # \\n \"b\" ' # note\n", " a # \\n \"b\" "),
+            ("K='it'\\''s'\n", "it's"),
+            ("K=\"one\ntwo\\n\\\"\\\\\\$\"\n", "one\ntwo\n\"\\$"),
+            ("K=\"C:\\Users\\web\"\n", "C:\\Users\\web"),
+            ("K=\"C:\\\\new\\n\"\n", "C:\\new\n"),
+            ("K=old\n\u{feff}K=new\n", "new"),
+        ] {
+            for text in [text.to_owned(), text.replace('\n', "\r\n")] {
+                assert_eq!(read(&text).unwrap().items, one("K", value), "{text:?}");
+            }
+        }
+        assert_eq!(read("A=${B}/x\nB='${C}'\nC=\"${D}\"").unwrap().unexpanded, ["A", "C"]);
+    }
+
+    #[test]
+    fn an_unclear_line_is_refused_without_its_text() {
+        for (text, part) in [
+            ("A=1\ns3cret\n", "line 2: NAME=VALUE"),
+            ("A: s3cret\n", "line 1: NAME=VALUE"),
+            ("A=1\n\nB='s3cret\n", "line 3: a single quote"),
+            ("A=\"s3cret\nB=\"x\"\n", "line 1: there is text after"),
+            ("A=\"s3cret\\\"\n", "a double quote"),
+            ("A=\"C:\\temp\\new\"\n", "backslashes"),
+            ("A=\u{201c}s3cret\u{201d}\n", "typographic"),
+            ("A=$'s3cret\\n'\n", "plain quotes"),
+            ("A=1\nB\0=s3cret", "line 2: there is a NUL"),
+            ("# s3cret\n", "empty"),
+        ] {
+            let why = read(text).expect_err(text);
+            assert!(why.contains(part) && !why.contains("s3cret"), "{text:?}: {why}");
+        }
+    }
+
+    #[test]
+    fn an_item_that_a_shell_would_run_is_not_written() {
+        for (name, value) in [
+            ("db-user", "v"),
+            ("1st", "v"),
+            ("", "v"),
+            ("a;b", "v"),
+            ("K", "a\0b"),
+            ("OPTIND", "OTHER"),
+            ("PS4", "$(date)"),
+            ("PROMPT_COMMAND", "date"),
+        ] {
+            assert!(write(&one(name, value)).is_err(), "{name}");
+        }
+        assert_eq!(write(&one("ENV", "production")).unwrap(), "ENV=production\n");
+    }
+
+    proptest! {
+        #[test]
+        fn any_value_is_read_as_it_was_written(value in "[a'\"\\\\$`!#~= \t\r\n{\u{fc}\u{feff}]{0,12}") {
+            let items = one("K", &value);
+            prop_assert_eq!(read(&write(&items).unwrap()).unwrap().items, items);
+        }
+    }
+}

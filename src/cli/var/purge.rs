@@ -1,0 +1,167 @@
+//! `holdfast var purge`: removes a variable, or a tree of variables.
+
+use std::io::{self, IsTerminal, Write};
+
+use serde_json::json;
+
+use crate::cli::progress::Progress;
+use crate::cli::var::tree::calls::Calls;
+use crate::cli::var::tree::report::Report;
+use crate::cli::var::tree::{ALL_NAMESPACES, Tree, variables};
+use crate::cli::var::{done, path, query, write};
+use crate::cli::{Context, Exit, Failure, output};
+use crate::wire::body::query::{GenericRequest, QueryOptions};
+use crate::wire::body::var::{
+    TxnOp, Variable, VariableMetadata, VariablesApplyRequest, VariablesApplyResponse, VariablesListResponse,
+    VariablesReadRequest, VariablesReadResponse,
+};
+
+/// Removes one variable, and says whether it was there.
+pub(super) fn one(
+    context: &Context,
+    out: &mut dyn Write,
+    namespace: &str,
+    check_index: Option<u64>,
+    typed: &str,
+) -> Result<Exit, Failure> {
+    let path = &path::resolve(context, namespace, typed);
+    let client = context.client();
+    let delete = |check_index: Option<u64>| {
+        let var = Variable {
+            namespace: namespace.to_owned(),
+            path: path.clone(),
+            modify_index: check_index.unwrap_or(0),
+            ..Variable::default()
+        };
+        let request = VariablesApplyRequest {
+            op: if check_index.is_some() { "delete-cas" } else { "delete" }.to_owned(),
+            var: Some(var),
+            write: write(context, namespace),
+            ..VariablesApplyRequest::default()
+        };
+        client.call::<_, VariablesApplyResponse>("Variables.Apply", &request)
+    };
+    let read = VariablesReadRequest { path: path.clone(), query: query(context, namespace) };
+    // The reply to a deletion does not say whether the variable existed. A deletion at index 0 succeeds only if it did
+    // not, and needs no permission to read.
+    let is_known_to_exist = || match client.call::<_, VariablesReadResponse>("Variables.Read", &read) {
+        Err(error) if error.refusal().is_none() => Err(error),
+        reply => Ok(reply.is_ok_and(|reply| reply.data.is_some())),
+    };
+    let (reply, existed) = match check_index {
+        Some(index) => (delete(check_index)?, index > 0),
+        None if is_known_to_exist()? => (delete(None)?, true),
+        None => match delete(Some(0))? {
+            reply if reply.result == "ok" => (reply, false),
+            _ => (delete(None)?, true),
+        },
+    };
+    if reply.result != "ok" {
+        return Err(Failure::Other(format!("{path} was not removed: {}", delete_conflict(&reply, check_index))));
+    }
+    if context.json {
+        let value = json!({ "name": path, "namespace": namespace, "index": reply.meta.index, "removed": existed });
+        output::json(out, &value)?;
+        return Ok(Exit::Done);
+    }
+    if existed {
+        return done(context, out, "Removed", (namespace, path), reply.meta.index);
+    }
+    let below = QueryOptions { prefix: format!("{path}/"), per_page: 1, ..query(context, namespace) };
+    let below = client.call::<_, VariablesListResponse>("Variables.List", &GenericRequest { query: below });
+    let is_tree = typed.ends_with(['/', '*']) || below.is_ok_and(|below| !below.data.is_empty());
+    let hint = if is_tree { "; to remove the variables below a path, use --recursive" } else { "" };
+    writeln!(
+        out,
+        "Nothing was removed: there is no variable {path:?} in namespace {}{hint}",
+        output::clean(namespace)
+    )?;
+    Ok(Exit::Done)
+}
+
+/// Explains why a deletion was refused.
+fn delete_conflict(reply: &VariablesApplyResponse, check_index: Option<u64>) -> String {
+    match (reply.conflict.as_ref().map_or(0, |there| there.modify_index), check_index) {
+        (0, Some(_)) => "it does not exist, or it is locked; see \"holdfast var lock show\"".to_owned(),
+        (0, None) => "it is locked; see \"holdfast var lock show\"".to_owned(),
+        (there, _) => format!("its index is {there}: read it again"),
+    }
+}
+
+/// Counts the variables of a tree, asks unless `yes` is set, and removes them.
+pub(super) fn recursive(
+    context: &Context,
+    out: &mut dyn Write,
+    namespace: &str,
+    typed: &str,
+    yes: bool,
+) -> Result<Exit, Failure> {
+    if typed.trim().is_empty() {
+        return Err(Failure::Usage("the path is empty; to remove a whole namespace's variables, write /".to_owned()));
+    }
+    if namespace == ALL_NAMESPACES {
+        return Err(Failure::Usage("--recursive removes variables of one namespace: name it".to_owned()));
+    }
+    let calls = Calls::new(context);
+    let tree = Tree::parse(typed, |prefix| calls.has_any(namespace, prefix))?;
+    let progress = Progress::new(context, "Counting");
+    progress.begin_variables("Counting", None);
+    let mut newest = 0;
+    calls.each_page(namespace, &tree, |page| {
+        newest = page.iter().map(|var| var.create_index).fold(newest, u64::max);
+        progress.add(page.len());
+        Ok(())
+    })?;
+    let total = progress.end();
+    let place = tree.describe(namespace);
+    if total > 0 && !yes {
+        confirm(&format!("{} {place}", variables(total)))?;
+    }
+    let progress = Progress::new(context, "Removing");
+    progress.begin_variables("Removing", Some(total));
+    let mut report = Report::new(context, out, progress);
+    let (mut removed, mut kept) = (0, 0);
+    calls.each_page(namespace, &tree, |page| {
+        // The question was not about variables that were created after the count.
+        let (counted, later): (Vec<&VariableMetadata>, Vec<_>) =
+            page.iter().partition(|var| var.create_index <= newest);
+        let ops: Vec<TxnOp> = counted.iter().copied().map(deletion).collect();
+        let conflicts = calls.apply(&ops)?;
+        let locked = counted.iter().zip(&conflicts).filter(|(_, conflict)| conflict.is_some());
+        for (state, var) in locked.map(|(var, _)| ("locked", *var)).chain(later.into_iter().map(|var| ("new", var))) {
+            report.line(state, namespace, &var.path);
+            kept += 1;
+        }
+        removed += conflicts.iter().filter(|conflict| conflict.is_none()).count() as u64;
+        report.progress.add(counted.len());
+        Ok(())
+    })?;
+    let summary = match total {
+        0 => format!("Nothing was removed: there is no variable {place} that the token may list"),
+        _ => format!("Removed {} {place}", variables(removed)),
+    };
+    report.end(&summary, &[("removed", removed), ("kept", kept)])?;
+    if kept > 0 {
+        return Err(Failure::Other(format!("kept {}: locked, or created after the count", variables(kept))));
+    }
+    Ok(Exit::Done)
+}
+
+fn deletion(var: &VariableMetadata) -> TxnOp {
+    let var = Variable { namespace: var.namespace.clone(), path: var.path.clone(), ..Variable::default() };
+    TxnOp { op: "delete".to_owned(), var: Some(var), fence: 0 }
+}
+
+/// Asks on the terminal whether to remove `what`.
+fn confirm(what: &str) -> Result<(), Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::Usage(format!("this would remove {what}: add --yes, or run it on a terminal")));
+    }
+    write!(io::stderr(), "Remove {what}? [y/N] ")?;
+    let mut answer = String::new();
+    let is_read = io::stdin().read_line(&mut answer).is_ok();
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" if is_read => Ok(()),
+        _ => Err(Failure::Other("nothing was removed".to_owned())),
+    }
+}

@@ -1,0 +1,85 @@
+//! Commands on a whole tree of variables: [`export`] and [`import`], and the parts that `var purge --recursive` shares
+//! with them. They hold one page of variables at a time, whatever the size of the tree.
+
+pub(super) mod calls;
+pub(super) mod export;
+mod format;
+pub(super) mod import;
+pub(super) mod report;
+mod text;
+
+use crate::cli::var::path;
+use crate::cli::{Failure, output};
+
+/// The value of `--namespace` that selects all namespaces.
+pub(super) const ALL_NAMESPACES: &str = "*";
+
+/// A path and the paths below it: `app` contains `app` and `app/db`, but not `apple`. `app/` does not contain `app`.
+#[derive(Debug)]
+pub(super) struct Tree {
+    /// The text that every path in the tree begins with. Empty for all variables.
+    prefix: String,
+}
+
+impl Tree {
+    /// Normalizes the prefix that a user typed, unless `has_any` finds variables under it exactly as typed.
+    pub(super) fn parse(typed: &str, has_any: impl FnOnce(&str) -> Result<bool, Failure>) -> Result<Tree, Failure> {
+        if typed.contains('*') {
+            return Err(Failure::Usage("a prefix has no wildcard: app/ means all variables below app".to_owned()));
+        }
+        let mut prefix = path::clean(typed);
+        if !prefix.is_empty() && typed.trim_end().ends_with('/') {
+            prefix.push('/');
+        }
+        if !prefix.is_empty() && prefix != typed && has_any(typed)? {
+            typed.clone_into(&mut prefix);
+        }
+        Ok(Tree { prefix })
+    }
+
+    fn is_folder(&self) -> bool {
+        self.prefix.is_empty() || self.prefix.ends_with('/')
+    }
+
+    fn contains(&self, path: &str) -> bool {
+        path.strip_prefix(&self.prefix).is_some_and(|rest| self.is_folder() || rest.is_empty() || rest.starts_with('/'))
+    }
+
+    /// Describes the tree for a message, as in `below app/ in namespace web`.
+    pub(super) fn describe(&self, namespace: &str) -> String {
+        let namespace =
+            if namespace == ALL_NAMESPACES { "any namespace".to_owned() } else { format!("namespace {namespace}") };
+        output::clean(&match self.prefix.as_str() {
+            "" => format!("in {namespace}"),
+            prefix if self.is_folder() => format!("below {prefix} in {namespace}"),
+            prefix => format!("at or below {prefix} in {namespace}"),
+        })
+    }
+}
+
+/// Formats a number of variables.
+pub(super) fn variables(count: u64) -> String {
+    format!("{count} variable{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tree_ends_at_a_slash() {
+        let paths = ["/app/db", "app", "app-2", "app/db", "apple"];
+        for (typed, exists_as_typed, inside) in [
+            ("app", false, &["app", "app/db"][..]),
+            ("app/", false, &["app/db"]),
+            ("/app//", false, &["app/db"]),
+            ("/app/", true, &["/app/db"]),
+            ("/", true, &paths),
+            ("", false, &paths),
+        ] {
+            let tree = Tree::parse(typed, |_| Ok(exists_as_typed)).unwrap();
+            assert_eq!(paths.into_iter().filter(|path| tree.contains(path)).collect::<Vec<_>>(), inside, "{typed}");
+        }
+        assert!(Tree::parse("app/*", |_| Ok(false)).is_err());
+    }
+}

@@ -1,0 +1,113 @@
+//! Commands that write the items of one variable: the inputs of `var put`, `var set`, `var unset` and `.env` files.
+
+use std::fs;
+use std::process::Command;
+
+use crate::rig::cli::Ran;
+use crate::rig::{Daemon, Value, json};
+
+fn items(daemon: &Daemon, namespace: &str, path: &str) -> Value {
+    daemon.holdfast(&["var", "get", "--json", "--namespace", namespace, path]).json()["items"].take()
+}
+
+#[test]
+fn a_piped_variable_is_written_where_the_command_line_says() {
+    let daemon = Daemon::start("").with_keys();
+    daemon.holdfast(&["namespace", "apply", "staging"]).ok();
+    daemon.holdfast(&["var", "put", "--namespace", "staging", "app/db", "user=web", "password=old"]).ok();
+    let read = daemon.holdfast(&["var", "get", "--json", "--namespace", "staging", "app/db"]).ok();
+
+    let said = daemon.holdfast_reads(read.as_bytes(), &["var", "put", "-", "password=new"]).ok();
+    assert!(said.starts_with("Wrote app/db, ") && said.ends_with(", in namespace staging\n"), "{said}");
+    // The file's index belongs to the original, and is no condition for a copy.
+    let said = daemon.holdfast_reads(read.as_bytes(), &["var", "put", "--json", "--namespace", "default", "-"]).json();
+    assert_eq!(said["namespace"], "default");
+    daemon.holdfast_reads(read.as_bytes(), &["var", "put", "app/copy", "-"]).ok();
+
+    assert_eq!(items(&daemon, "staging", "app/db"), json!({"user": "web", "password": "new"}));
+    assert_eq!(items(&daemon, "default", "app/db"), json!({"user": "web", "password": "old"}));
+    let listed = daemon.holdfast(&["var", "list", "--json", "--namespace", "*"]).json();
+    assert_eq!(listed.as_array().unwrap().len(), 3, "{listed}");
+}
+
+#[test]
+fn empty_input_and_a_null_item_write_nothing() {
+    let daemon = Daemon::start("").with_keys();
+    daemon.holdfast(&["var", "put", "app/db", "password=old"]).ok();
+    for input in [&b""[..], b"\r\n", b"\xef\xbb\xbf", b"\xff\xfe", b"# nothing\n"] {
+        for line in [&["var", "put", "--force", "app/db", "-", "k=v"][..], &["var", "put", "--force", "-", "k=v"]] {
+            assert!(daemon.holdfast_reads(input, line).failed(2).contains("the input is empty"), "{input:?}");
+        }
+    }
+    assert!(daemon.holdfast_reads(b"", &["var", "txn", "-"]).failed(2).contains("the input is empty"));
+    let null = br#"[{"Op":"set","Var":{"Path":"app/db","Items":{"password":null}}}]"#;
+    assert!(daemon.holdfast_reads(null, &["var", "txn", "-"]).failed(2).contains("expected a string"));
+    assert_eq!(items(&daemon, "default", "app/db"), json!({"password": "old"}));
+}
+
+#[test]
+fn set_and_unset_keep_the_other_items_and_lose_no_concurrent_change() {
+    let daemon = Daemon::start("").with_keys();
+    assert!(daemon.holdfast(&["var", "unset", "app/db", "k"]).failed(1).contains("no such variable"));
+    assert!(daemon.holdfast(&["var", "set", "app/db", "text=a\r\nb"]).ok().starts_with("Created app/db, "));
+    std::thread::scope(|scope| {
+        for pair in ["a=1", "b=2", "c=3", "d=4", "e=5"] {
+            let mut command = daemon.cli();
+            scope.spawn(move || Ran::of(command.args(["var", "set", "app/db", pair]).output().unwrap()).ok());
+        }
+    });
+    daemon.holdfast(&["var", "unset", "app/db", "a", "b"]).ok();
+    assert!(daemon.holdfast(&["var", "set", "app/db", "c=3"]).ok().starts_with("No change to app/db, "));
+    let misspelt = daemon.holdfast(&["var", "unset", "app/db", "txet"]);
+    assert!(misspelt.status == Some(0) && misspelt.err.contains("no item \"txet\""), "{misspelt:?}");
+    assert!(daemon.holdfast(&["var", "unset", "app/db", "c", "d", "e", "text"]).failed(1).contains("var purge"));
+    assert!(daemon.holdfast(&["var", "set", "--check-index", "1", "app/db", "c=0"]).failed(1).contains("not 1"));
+    daemon.holdfast(&["var", "set", "--fence", "9", "app/db", "c=3"]).ok();
+    assert!(daemon.holdfast(&["var", "set", "--fence", "8", "app/db", "c=0"]).failed(1).contains("higher fence"));
+    assert_eq!(items(&daemon, "default", "app/db"), json!({"text": "a\r\nb", "c": "3", "d": "4", "e": "5"}));
+
+    let program = daemon.cli().get_program().to_str().unwrap().to_owned();
+    let set = [program.as_str(), "var", "set", "app/db", "c=locked"];
+    let other = [&["var", "lock", "app/db", "env", "-u", "HOLDFAST_LOCK_PATH"][..], &set[..]].concat();
+    assert!(daemon.holdfast(&other).failed(1).contains("another client holds the lock"));
+    daemon.holdfast(&[&["var", "lock", "app/db"][..], &set[..]].concat()).ok();
+    assert_eq!(items(&daemon, "default", "app/db")["c"], "locked");
+}
+
+#[test]
+fn an_env_file_is_read_as_editors_save_it() {
+    let daemon = Daemon::start("").with_keys();
+    let text = "# web\nDB_USER=J\u{fc}rgen\nexport CERT=\"one\ntwo\"\nDB_PORT=5432\n";
+    let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let wide: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [text.as_bytes(), windows.as_bytes(), &wide[..], text.replace('\n', "\r").as_bytes()] {
+        daemon.holdfast_reads(bytes, &["var", "put", "--force", "app/db", "-"]).ok();
+        let wanted = json!({"DB_USER": "J\u{fc}rgen", "CERT": "one\ntwo", "DB_PORT": "5432"});
+        assert_eq!(items(&daemon, "default", "app/db"), wanted);
+    }
+    daemon.holdfast_reads(b"path=/srv\n", &["var", "put", "--env", "app/path", "-"]).ok();
+    assert_eq!(items(&daemon, "default", "app/path"), json!({"path": "/srv"}));
+}
+
+#[test]
+fn a_shell_reads_the_env_output_and_runs_none_of_it() {
+    let daemon = Daemon::start("").with_keys();
+    let folder = daemon.setup.folder();
+    let values = ["$(touch ran)", "`touch ran`", "'; touch ran; '", "a\ntouch ran\r\n", "\\", "~", "\"'$HOME", "", "*"];
+    let pairs: Vec<String> = values.iter().enumerate().map(|(nth, value)| format!("V{nth}={value}")).collect();
+    Ran::of(daemon.cli().args(["var", "put", "app/env"]).args(&pairs).output().unwrap()).ok();
+    let file = folder.join("app.env");
+    daemon.holdfast(&["var", "get", "--env", "--out", file.to_str().unwrap(), "app/env"]).ok();
+    for shell in ["sh", "bash"] {
+        let script = r#". ./app.env && printf '%s|' "$V0" "$V1" "$V2" "$V3" "$V4" "$V5" "$V6" "$V7" "$V8""#;
+        let printed = Ran::of(Command::new(shell).args(["-c", script]).current_dir(folder).output().unwrap()).ok();
+        assert_eq!(printed, values.join("|") + "|", "{shell}");
+    }
+    assert!(!folder.join("ran").exists());
+    daemon.holdfast_reads(&fs::read(&file).unwrap(), &["var", "put", "app/again", "-"]).ok();
+    assert_eq!(items(&daemon, "default", "app/again"), items(&daemon, "default", "app/env"));
+
+    daemon.holdfast(&["var", "set", "app/env", "touch ran;K=v"]).ok();
+    let refused = daemon.holdfast(&["var", "get", "--env", "app/env"]);
+    assert!(refused.out.is_empty() && refused.failed(1).contains("cannot be in a .env file"));
+}

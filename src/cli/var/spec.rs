@@ -94,7 +94,8 @@ fn texts(object: &Map<String, Json>, wanted: &str) -> Result<BTreeMap<String, St
 
 fn of_hcl(text: &str) -> Result<Spec, String> {
     let mut spec = Spec::default();
-    let items = hcl::read(text)?;
+    let hint = if text.to_ascii_lowercase().contains("items") { "" } else { "; for a .env file, see --env" };
+    let items = hcl::read(text).map_err(|why| format!("{why}{hint}"))?;
     if items.is_empty() {
         return Err(EMPTY.to_owned());
     }
@@ -216,6 +217,7 @@ mod tests {
     fn a_wrong_file_is_refused_without_its_values() {
         for (text, part) in [
             ("", "the input is empty"),
+            ("path=/s3cret\n", "see --env"),
             (" \r\n# s3cret\n", "the input is empty"),
             (r#"{"a": 5}"#, "\"a\" must be a text"),
             (r#"{"a": "s3cret"#, "line 1"),

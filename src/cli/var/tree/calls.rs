@@ -146,9 +146,9 @@ impl<'a> Calls<'a> {
         let Some(first) = names.first().cloned() else { return Ok(names) };
         let probe = self.list(ALL_NAMESPACES, &tree.prefix, 1, &format!("{first}-"))?;
         if probe.data.iter().any(|var| var.namespace == first) && !first.contains('.') {
-            let mut filter = "Namespace contains \"-\"".to_owned();
+            let mut filter = "VariableMetadata.Namespace contains \"-\"".to_owned();
             let created = known.iter().filter(|one| one.name.contains('-'));
-            filter.extend(created.map(|one| format!(" and Namespace != {:?}", one.name)));
+            filter.extend(created.map(|one| format!(" and VariableMetadata.Namespace != {:?}", one.name)));
             let query = QueryOptions { prefix: tree.prefix.clone(), filter, ..query(self.context, ALL_NAMESPACES) };
             let skipped: VariablesListResponse = self.call("Variables.List", &GenericRequest { query })?;
             names.extend(skipped.data.into_iter().map(|var| var.namespace));

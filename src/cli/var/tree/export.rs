@@ -26,7 +26,7 @@ const WINDOW_VARIABLES: usize = 250;
 /// Size from which the buffered lines are written, in bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The export in the making.
+/// The destination of an export, and its counts so far.
 struct Output<'a> {
     out: &'a mut dyn Write,
     file: Option<PrivateFile>,

@@ -39,7 +39,7 @@ enum Outcome {
     Locked,
 }
 
-/// An import under way.
+/// The state of an import.
 struct Import<'a> {
     context: &'a Context,
     args: &'a ImportArgs,

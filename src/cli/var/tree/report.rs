@@ -36,7 +36,7 @@ impl<'a> Report<'a> {
         };
         self.has_lines = true;
         if self.written.is_ok() {
-            self.written = self.progress.suspend(|| self.out.write_all(text.as_bytes()));
+            self.written = self.progress.suspend(|| print(self.out, &text));
         }
     }
 
@@ -49,9 +49,15 @@ impl<'a> Report<'a> {
         } else {
             summary.to_owned()
         };
-        match self.written.and_then(|()| writeln!(self.out, "{text}")) {
+        match self.written.and_then(|()| print(self.out, &format!("{text}\n"))) {
             Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
             _ => Ok(()),
         }
     }
+}
+
+/// Writes and flushes, so that the text appears at once, and before any message on standard error.
+fn print(out: &mut dyn Write, text: &str) -> io::Result<()> {
+    out.write_all(text.as_bytes())?;
+    out.flush()
 }

@@ -2,11 +2,14 @@
 
 use std::io::{self, BufRead, Read};
 
+/// Converts two bytes to a UTF-16 code unit.
+type ToUnit = fn([u8; 2]) -> u16;
+
 /// A reader that drops a byte-order mark, converts UTF-16, counts lines and limits the length of a record.
 pub(super) struct Text<R> {
     input: R,
     /// The decoder of a UTF-16 code unit. `None` for UTF-8.
-    unit: Option<fn([u8; 2]) -> u16>,
+    unit: Option<ToUnit>,
     /// The remaining bytes of a converted character, in reverse order.
     pending: Vec<u8>,
     /// The line of the next byte, counted from 1.
@@ -17,7 +20,7 @@ pub(super) struct Text<R> {
 
 impl<R: BufRead> Text<R> {
     pub(super) fn new(mut input: R) -> io::Result<Text<R>> {
-        let (little, big): (fn([u8; 2]) -> u16, fn([u8; 2]) -> u16) = (u16::from_le_bytes, u16::from_be_bytes);
+        let (little, big): (ToUnit, ToUnit) = (u16::from_le_bytes, u16::from_be_bytes);
         let (unit, mark_bytes) = match input.fill_buf()? {
             [0xef, 0xbb, 0xbf, ..] => (None, 3),
             [0xff, 0xfe, ..] => (Some(little), 2),
@@ -51,7 +54,7 @@ impl<R: BufRead> Text<R> {
     }
 
     /// Converts the next UTF-16 character.
-    fn convert(&mut self, unit: fn([u8; 2]) -> u16) -> io::Result<()> {
+    fn convert(&mut self, unit: ToUnit) -> io::Result<()> {
         let mut next = || {
             let mut pair = [0; 2];
             self.input.read_exact(&mut pair).map(|()| unit(pair))

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use crate::cli::args::{
-    ANY_NAME, CA_VARIABLE, Command, Global, OperatorCommand, SERVER_NAME_VARIABLE, SecretCommand, SnapshotCommand,
+    ANY_NAME, CA_VARIABLE, Command, ExportArgs, Global, OperatorCommand, SERVER_NAME_VARIABLE, SecretCommand,
+    SnapshotCommand, VarCommand,
 };
 use crate::cli::{Context, Failure, environment, settings};
 use crate::client::{self, Client, Settings};
@@ -22,6 +23,7 @@ pub(super) fn calls_server(command: &Command) -> bool {
         command,
         Command::Tls(_)
             | Command::Doctor(_)
+            | Command::Var(VarCommand::Export(ExportArgs { snapshot: Some(_), .. }))
             | Command::Completion { .. }
             | Command::Operator(
                 OperatorCommand::Recover { .. }

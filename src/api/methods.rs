@@ -13,7 +13,8 @@ use super::audit::{Audit, COMMON, NAMESPACED, SESSION};
 use super::node::{self, heartbeat, registration, to_node};
 use super::operator::{self, autopilot, keyring, snapshot, status};
 use super::{
-    Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, event, namespace, search, session, stubs, var,
+    Ctx, Method, Request, StreamingMethod, UnknownMethod, agent, check_and_set, event, namespace, search, session,
+    stubs, var,
 };
 use crate::state::State;
 use crate::wire::methods as protocol;
@@ -134,10 +135,16 @@ methods! {
     "Holdfast.LockBreak" Light => var::lock::lock_break, "variables:destroy" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockList" Heavy => var::lock::lock_list, "filtered" (nomad "no such call"), NAMESPACED;
     "Holdfast.LockRead" Light => var::lock::lock_read, "variables:lock-read" (nomad "no such call"), NAMESPACED;
+    "Holdfast.NamespaceCas" Light => check_and_set::put_namespace, "management" (nomad "no such call"), COMMON;
+    "Holdfast.NamespaceDeleteCas" Light => check_and_set::delete_namespace, "management" (nomad "no such call"), COMMON;
     "Holdfast.NodeHeard" Light => node::read::heard, "node:read" (nomad "no such call"), COMMON;
+    "Holdfast.PolicyCas" Heavy => check_and_set::put_policy, "management" (nomad "no such call"), COMMON;
+    "Holdfast.PolicyDeleteCas" Light => check_and_set::delete_policy, "management" (nomad "no such call"), COMMON;
     "Holdfast.Relay" Light => agent::no_relay, "none" (nomad "no such call"), COMMON;
     "Holdfast.RelayMove" Light => agent::no_relay, "none" (nomad "no such call"), Audit::with(&[Name("Server")]);
     "Holdfast.Reload" Light => agent::reload, "agent:write", COMMON;
+    "Holdfast.RoleCas" Light => check_and_set::put_role, "management" (nomad "no such call"), COMMON;
+    "Holdfast.RoleDeleteCas" Light => check_and_set::delete_role, "management" (nomad "no such call"), COMMON;
     "Holdfast.SecretRotate" Light => operator::raft::rotate_secret, "management" (nomad "no such call"), COMMON;
     "Holdfast.ServerConditions" Light => operator::health::of_servers, "operator:read" (nomad "no such call"), COMMON;
     "Holdfast.Servers" Light => status::servers, "none" (nomad "no such call"), COMMON;

@@ -9,6 +9,7 @@ pub mod agent;
 mod answer;
 pub mod audit;
 pub mod auth;
+mod check_and_set;
 mod compat;
 pub(crate) mod cost;
 pub mod event;

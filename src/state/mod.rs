@@ -8,6 +8,7 @@
 //! snapshot bytes, on every server. `offsets.rs` explains the two kinds of index and of time.
 
 pub mod acl;
+mod check_and_set;
 mod compat;
 pub mod events;
 pub mod keyring;
@@ -239,6 +240,7 @@ impl State {
 
             Command::NamespaceUpsert { namespaces } => self.namespaces.upsert(at, namespaces),
             Command::NamespaceDelete { names } => self.delete_namespaces(at, names),
+            Command::CheckAndSet { check_index, write } => self.check_and_set(at, *check_index, write),
 
             Command::NodePoolUpsert { pools } => self.node_pools.upsert(at, pools),
             Command::NodePoolDelete { names } => self.node_pools.delete(at, names),

@@ -13,6 +13,7 @@ use crate::wire::msgpack::{DecodeError, Decoder, Encoder, Raw, Result, owned};
 
 mod codec;
 pub mod key;
+pub mod object;
 pub mod restore;
 pub mod server;
 pub mod session;
@@ -20,6 +21,7 @@ pub mod var;
 
 use self::codec::commands;
 use self::key::RootKey;
+use self::object::ObjectWrite;
 use self::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use self::server::ServerRecord;
 use self::session::{SessionOpen, SessionStamp};
@@ -292,6 +294,13 @@ commands! {
     47 "NoopRequestType" IndexRaise {
         /// Least API index of this entry.
         min_index: u64,
+    },
+    /// Writes or removes one policy, role or namespace, unless it has changed since the caller read it.
+    48 "CheckAndSetRequestType" CheckAndSet {
+        /// The ModifyIndex that the object must have, or 0 if it must not exist.
+        check_index: u64,
+        /// The write.
+        write: ObjectWrite,
     },
 }
 

@@ -16,7 +16,17 @@ pub(super) const MAX_PARAMETERS: usize = 1024;
 
 /// Precondition parameters of writes, each with the path prefixes that accept it.
 const GUARDS: &[(&str, &[&str])] = &[
-    ("cas", &["/v1/var/", "/v1/operator/autopilot/configuration", "/v1/operator/scheduler/configuration"]),
+    (
+        "cas",
+        &[
+            "/v1/var/",
+            "/v1/operator/autopilot/configuration",
+            "/v1/operator/scheduler/configuration",
+            "/v1/holdfast/policy/",
+            "/v1/holdfast/role",
+            "/v1/holdfast/namespace/",
+        ],
+    ),
     ("fence", &["/v1/var/"]),
 ];
 

@@ -3,6 +3,7 @@
 mod acl_world;
 mod agents;
 mod callers;
+mod check_and_set;
 mod cluster;
 mod filters;
 mod identities;

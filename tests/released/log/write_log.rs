@@ -23,6 +23,7 @@ use holdfast::wire::body::node_pool::NodePool;
 use holdfast::wire::body::operator::{AutopilotConfig, SchedulerConfiguration};
 use holdfast::wire::body::session::SessionKey;
 use holdfast::wire::entry::key::RootKey;
+use holdfast::wire::entry::object::ObjectWrite;
 use holdfast::wire::entry::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use holdfast::wire::entry::server::ServerRecord;
 use holdfast::wire::entry::session::{SessionOpen, SessionStamp};
@@ -124,6 +125,7 @@ pub fn entries() -> Vec<Entry> {
     log.push(Command::RestoreChunk(RestoreChunk { id: 9, offset: 0, bytes: Bytes(vec![7; 10]) }));
     log.push(Command::DigestMark);
     offsets(&mut log);
+    check_and_set(&mut log);
     log.entries
 }
 
@@ -360,6 +362,27 @@ fn offsets(log: &mut Log) {
     log.push(Command::RestoreFinish { end, min_index: 1 << 40 });
     fill_every_table(log, "raised");
     log.push(Command::IndexRaise { min_index: 1 << 41 });
+}
+
+/// Creates, updates and deletes a policy, a role and a namespace by check-and-set, and repeats each write in vain.
+fn check_and_set(log: &mut Log) {
+    let name = || "checked".to_owned();
+    let policy = decoded(AclPolicy { name: name(), ..AclPolicy::default() });
+    let role = decoded(AclRole { id: name(), name: name(), ..AclRole::default() });
+    let namespace = decoded(Namespace { name: name(), ..Namespace::default() });
+    for (put, delete) in [
+        (ObjectWrite::PutPolicy(Box::new(policy)), ObjectWrite::DeletePolicy(name())),
+        (ObjectWrite::PutRole(Box::new(role)), ObjectWrite::DeleteRole(name())),
+        (ObjectWrite::PutNamespace(Box::new(namespace)), ObjectWrite::DeleteNamespace(name())),
+    ] {
+        let mut check_index = 0;
+        for write in [put.clone(), put, delete] {
+            let command = Command::CheckAndSet { check_index, write };
+            log.push(command.clone());
+            check_index = log.state.api_index().0;
+            log.push(command);
+        }
+    }
 }
 
 fn names(names: &[&str]) -> Vec<String> {

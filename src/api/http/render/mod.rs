@@ -177,12 +177,21 @@ pub(super) fn error(view: &RenderOptions, text: &str) -> HttpReply {
             text_reply(403, "Permission denied")
         }
         _ if nomad::lacks_extension(text) => text_reply(501, nomad::NO_EXTENSIONS),
+        _ if lacks_check_and_set(text) => text_reply(501, OLDER_LEADER),
         _ => error_reply(text),
     };
     if is_leaderless(text) && reply.status >= 500 {
         reply.headers.push(("Retry-After", view.retry_after_seconds.to_string()));
     }
     reply
+}
+
+/// Text of the response to a check-and-set that the leader does not know.
+const OLDER_LEADER: &str = "all servers must run this version first, and the leader runs an earlier one";
+
+/// Whether an error says that the server lacks the check-and-set of policies, roles and namespaces.
+fn lacks_check_and_set(text: &str) -> bool {
+    text.split_once("rpc: can't find method Holdfast.").is_some_and(|(_, method)| method.ends_with("Cas"))
 }
 
 /// Whether an error says that no connection leads to the node, or that there is no such node.

@@ -6,6 +6,7 @@
 
 mod acl;
 mod agent;
+mod check_and_set;
 mod jobs;
 mod nodes;
 mod operator;

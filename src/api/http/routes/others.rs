@@ -7,7 +7,7 @@ use crate::wire::body::search::SearchRequest;
 use crate::wire::http::HttpReply;
 
 use super::{PlanResult, Route, RouteRequest};
-use super::{agent, nodes, sessions, vars};
+use super::{agent, check_and_set, nodes, sessions, vars};
 use crate::api::http::render::{MetaHeaders, Rendering};
 use crate::api::http::reply::{INVALID_METHOD, refusal, text_reply};
 use crate::api::http::shapes::{self, SearchBody};
@@ -23,6 +23,10 @@ pub(super) static HOLDFAST: &[Route] = &[
     Route { pattern: "lock/*", plan: vars::lock },
     Route { pattern: "heartbeat/:", plan: nodes::heard },
     Route { pattern: "txn", plan: vars::txn },
+    Route { pattern: "policy/:", plan: check_and_set::policy },
+    Route { pattern: "role", plan: check_and_set::role },
+    Route { pattern: "role/:", plan: check_and_set::role },
+    Route { pattern: "namespace/:", plan: check_and_set::namespace },
     Route { pattern: "connections", plan: connections },
     Route { pattern: "health", plan: agent::conditions },
     Route { pattern: "health/servers", plan: agent::server_conditions },

@@ -2,6 +2,7 @@
 
 mod acl;
 mod agent;
+mod check_and_set;
 mod common;
 mod guards;
 mod nodes;
@@ -176,7 +177,8 @@ pub(super) fn meta() -> crate::wire::body::query::QueryMeta {
     }
 }
 
-const ALL_CALLS: &[&[Row]] = &[acl::CALLS, agent::CALLS, nodes::CALLS, operator::CALLS, sessions::CALLS, vars::CALLS];
+const ALL_CALLS: &[&[Row]] =
+    &[acl::CALLS, check_and_set::CALLS, agent::CALLS, nodes::CALLS, operator::CALLS, sessions::CALLS, vars::CALLS];
 
 /// Methods without an HTTP route: those that only servers, nodes and RPC clients call, and those that are not served.
 const NOT_OVER_HTTP: &[&str] = &[

@@ -39,6 +39,7 @@ pub(in crate::server) fn refused_from(command: &Command) -> Shortage {
         | Command::AclDeleteRoles { .. }
         | Command::OneTimeTokensExpire
         | Command::RootKeyDelete { .. } => Shortage::Exhausted,
+        Command::CheckAndSet { write, .. } if write.is_delete() => Shortage::Exhausted,
         _ => Shortage::Reserve,
     }
 }

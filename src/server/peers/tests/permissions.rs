@@ -221,7 +221,8 @@ fn paths() -> String {
         fronts_nomad: false,
     };
     let id = "id=a1b2c3d4-0001-0002-0003-00000000abcd";
-    let queries = ["", id, "address=10.0.0.1:1&node=x&node_id=x", "lock-acquire", "lock-renew", "lock-release"];
+    let queries =
+        ["", id, "address=10.0.0.1:1&node=x&node_id=x", "lock-acquire", "lock-renew", "lock-release", "cas=7"];
     let bodies = [
         "",
         "{}",

@@ -1,0 +1,72 @@
+//! Routes for check-and-set of policies, roles and namespaces, below `/v1/holdfast`.
+//!
+//! They take the bodies of Nomad's routes and require `cas`. They have paths of their own because Nomad and older
+//! servers ignore `cas` on Nomad's paths.
+
+use crate::api::check_and_set::Guard;
+use crate::wire::body::acl::{AclPolicy, AclRole};
+use crate::wire::body::namespace::Namespace;
+use crate::wire::msgpack::{Encoder, Fields, Msg, Raw};
+
+use super::{PlanResult, RouteRequest};
+use crate::api::http::render::{MetaHeaders, Rendering};
+use crate::api::http::reply::{INVALID_METHOD, refusal};
+use crate::api::http::shapes;
+
+const EMPTY: Rendering = Rendering::Empty(MetaHeaders::Write);
+
+/// `/v1/holdfast/policy/:name`.
+pub(super) fn policy(ask: &RouteRequest<'_>) -> PlanResult {
+    if ask.method() == "DELETE" {
+        return call(ask, "Holdfast.PolicyDeleteCas", "Names", &ask.part(0).to_owned(), EMPTY);
+    }
+    ask.put_only()?;
+    let policy: AclPolicy = ask.body("Holdfast.PolicyCas", shapes::POLICY)?;
+    if policy.name != ask.part(0) {
+        return Err(refusal(400, "ACL policy name does not match request path"));
+    }
+    call(ask, "Holdfast.PolicyCas", "Policies", &policy, EMPTY)
+}
+
+/// `/v1/holdfast/role`, which creates a role, and `/v1/holdfast/role/:id`.
+pub(super) fn role(ask: &RouteRequest<'_>) -> PlanResult {
+    let id = ask.part(0).to_owned();
+    match ask.method() {
+        "DELETE" if !id.is_empty() => return call(ask, "Holdfast.RoleDeleteCas", "ACLRoleIDs", &id, EMPTY),
+        "PUT" | "POST" => {}
+        _ => return Err(refusal(405, INVALID_METHOD)),
+    }
+    let role: AclRole = ask.body("Holdfast.RoleCas", shapes::ROLE)?;
+    if !id.is_empty() && role.id != id {
+        return Err(refusal(400, "ACL role ID does not match request path"));
+    }
+    call(ask, "Holdfast.RoleCas", "ACLRoles", &role, Rendering::First("ACLRoles"))
+}
+
+/// `/v1/holdfast/namespace/:name`.
+pub(super) fn namespace(ask: &RouteRequest<'_>) -> PlanResult {
+    if ask.method() == "DELETE" {
+        return call(ask, "Holdfast.NamespaceDeleteCas", "Namespaces", &ask.part(0).to_owned(), EMPTY);
+    }
+    ask.put_only()?;
+    let namespace: Namespace = ask.body("Holdfast.NamespaceCas", shapes::NAMESPACE)?;
+    if namespace.name != ask.part(0) {
+        return Err(refusal(400, "Namespace name does not match request path"));
+    }
+    call(ask, "Holdfast.NamespaceCas", "Namespaces", &namespace, EMPTY)
+}
+
+/// Plans a call of `method` whose arguments are the guard and the list `field`, with `object` as its only element.
+fn call(ask: &RouteRequest<'_>, method: &str, field: &str, object: &impl Msg, kind: Rendering) -> PlanResult {
+    let check_index = ask.query.guard("cas", "can not parse cas")?;
+    if check_index.is_none() {
+        return Err(refusal(400, "missing cas: give the object's ModifyIndex, or 0 if it must not exist"));
+    }
+    let mut e = Encoder::new();
+    e.map(1 + Guard::COUNT);
+    e.str(field);
+    e.array(1);
+    object.encode(&mut e);
+    Guard { check_index, write: ask.write() }.encode_fields(&mut e);
+    ask.call(method, &Raw(e.out.into()), kind)
+}

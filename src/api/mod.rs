@@ -307,6 +307,9 @@ impl ServerEntry {
     }
 }
 
+/// Numbers of callers that wait for locks, by namespace and path.
+pub type WaitersByLock = BTreeMap<(Arc<str>, Arc<str>), u64>;
+
 /// A handler's read-only context beside the state. Except for the per-request fields, it is the same for all requests
 /// in one turn of the event loop.
 #[derive(Clone, Debug)]
@@ -350,6 +353,8 @@ pub struct Ctx {
     pub acl_bootstrap_reset: Option<u64>,
     /// Number of callers waiting for the requested variable's lock. The server sets it for Holdfast.LockRead.
     pub lock_waiters: u64,
+    /// Number of waiting callers of every lock that has any. The server sets it for Holdfast.LockList.
+    pub waiters_by_lock: Option<Arc<WaitersByLock>>,
     /// Statistics as JSON. The server sets them for Holdfast.AgentSelf.
     pub stats_json: Option<Arc<str>>,
     /// Time at which the requested node's newest connection was established. The server sets it for Status.HasNodeConn
@@ -387,6 +392,7 @@ impl Ctx {
             sealer: None,
             acl_bootstrap_reset: None,
             lock_waiters: 0,
+            waiters_by_lock: None,
             stats_json: None,
             node_conn_established: None,
             node_heard: None,

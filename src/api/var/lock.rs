@@ -102,7 +102,7 @@ pub(in crate::api) fn lock_list(request: &Request<'_>, state: &State, ctx: &Ctx)
     let filter = page::filter(query)?;
     let keys = || vec![WatchKey::vars_under(namespace, &query.prefix)];
     blocking(request, ctx, query, state.vars_index(), keys, |mut meta| {
-        let (locks, next) = page_of(state, query, namespace, &acl, filter.as_ref())?;
+        let (locks, next) = page_of(state, ctx, query, namespace, &acl, filter.as_ref())?;
         meta.next_token = next;
         Ok(body(&LockListResponse { locks, meta }))
     })
@@ -111,11 +111,17 @@ pub(in crate::api) fn lock_list(request: &Request<'_>, state: &State, ctx: &Ctx)
 /// The locks of a page that the caller may see, and where the next page begins.
 fn page_of(
     state: &State,
+    ctx: &Ctx,
     query: &QueryOptions,
     namespace: &str,
     acl: &Acl,
     filter: Option<&Filter>,
 ) -> Result<(Vec<LockStub>, String), HandlerError> {
+    let listed = |var: &Var| {
+        let key = (Arc::clone(&var.namespace), Arc::clone(&var.path));
+        let waiters = ctx.waiters_by_lock.as_ref().and_then(|all| all.get(&key).copied()).unwrap_or(0);
+        stub(var, state).map(|lock| LockStub { waiters, ..lock })
+    };
     let token = parse_page_token(&query.next_token);
     let all = namespace == ALL_NAMESPACES;
     let (begun, prefix) = (!query.reverse && !query.next_token.is_empty(), query.prefix.as_str());
@@ -128,10 +134,10 @@ fn page_of(
             return Ok(false);
         }
         let Some(filter) = filter else { return Ok(true) };
-        let shown = stub(var, state).unwrap_or_default().to_bytes();
+        let shown = listed(var).unwrap_or_default().to_bytes();
         filter.matches_row(&shown).map_err(page::unreadable)
     })?;
-    let locks = vars.into_iter().filter_map(|var| stub(var, state)).collect();
+    let locks = vars.into_iter().filter_map(|var| listed(var)).collect();
     Ok((locks, next.map_or_else(String::new, |var| token_of(var))))
 }
 

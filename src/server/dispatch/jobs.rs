@@ -59,6 +59,7 @@ impl Server {
         self.ctx.node_heard = None;
         self.ctx.connections = None;
         self.ctx.stats_json = None;
+        self.ctx.waiters_by_lock = None;
         match query.method.name {
             "Status.HasNodeConn" => {
                 if let Ok(request) = NodeSpecificRequest::from_bytes(&query.body) {
@@ -72,6 +73,7 @@ impl Server {
                     self.ctx.node_heard = heard.map(|heard| now.since(heard));
                 }
             }
+            "Holdfast.LockList" => self.ctx.waiters_by_lock = Some(Arc::new(self.lock_queue.waiters_by_lock())),
             "Holdfast.LockRead" => self.ctx.lock_waiters = self.lock_queue.waiters_of(&query.body),
             "Holdfast.AgentSelf" => {
                 self.ctx.stats_json =

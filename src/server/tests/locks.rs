@@ -185,6 +185,8 @@ fn turns_come_in_order_and_nobody_overtakes() {
     };
     let conn = rig.call("Holdfast.LockRead", &request);
     assert_eq!(rig.answer::<LockReadResponse>(conn).unwrap().lock.unwrap().waiters, 5);
+    let conn = rig.call("Holdfast.LockList", &GenericRequest { query: request.query });
+    assert_eq!(rig.answer::<crate::wire::body::var::LockListResponse>(conn).unwrap().locks[0].waiters, 5);
     // The lock is given back, and somebody asks for it before this server is told of that.
     let op = VarOp {
         kind: VarOpKind::LockRelease,

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::api::WaitersByLock;
 use crate::api::outcome::{Finish, Queue, VarFinish};
 use crate::base::id::CallId;
 use crate::base::time::Instant;
@@ -203,6 +204,11 @@ impl LockQueue {
             other => other,
         };
         self.waiters_at(&(namespace.into(), request.path.as_str().into())) as u64
+    }
+
+    /// Returns the number of waiters for every lock that has a queue.
+    pub(in crate::server) fn waiters_by_lock(&self) -> WaitersByLock {
+        self.lines.iter().map(|(place, line)| (place.clone(), line.len() as u64)).collect()
     }
 
     fn waiters_at(&self, place: &LockKey) -> usize {

@@ -220,6 +220,8 @@ metrics! {
         "Nodes whose heartbeat is awaited by this leader.";
     Nodes: Gauge "holdfast.nodes" "holdfast_nodes" None,
         "Registered nodes.";
+    NodesReady: Gauge "holdfast.nodes.ready" "holdfast_nodes_ready" None,
+        "Registered nodes whose status is ready.";
     NodeConns: Gauge "holdfast.node_conns" "holdfast_node_connections" None,
         "Connections that lead to a node.";
     RaftApplied: Gauge "holdfast.raft.applied_index" "holdfast_raft_applied_index" None,

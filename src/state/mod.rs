@@ -295,6 +295,11 @@ impl State {
         self.nodes.table().len()
     }
 
+    /// Returns the number of nodes whose status is `ready`.
+    pub(crate) fn ready_node_count(&self) -> usize {
+        self.nodes.ready_count()
+    }
+
     /// Estimates the size of a snapshot in bytes, from counters that are maintained anyway.
     pub fn bytes_about(&self) -> u64 {
         /// Estimated overhead of a row, and size of a node with its attributes.

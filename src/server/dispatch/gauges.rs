@@ -35,6 +35,7 @@ impl Server {
             (Id::EventsBufferedBytes, self.sources.events.bytes()),
             (Id::HeartbeatActive, self.tasks.heartbeat_expiry.heartbeats.len()),
             (Id::Nodes, state.node_count()),
+            (Id::NodesReady, state.ready_node_count()),
             (Id::Variables, state.var_count()),
             (Id::Locks, state.lock_count()),
             (Id::Sessions, state.session_count()),

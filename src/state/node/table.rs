@@ -65,11 +65,17 @@ pub(in crate::state) struct DrainUpdate<'a> {
 pub(in crate::state) struct Nodes {
     table: Table<Node>,
     secrets: SecretIndex,
+    /// Number of nodes whose status is `ready`.
+    ready_count: usize,
 }
 
 impl Nodes {
     pub(in crate::state) fn table(&self) -> &Table<Node> {
         &self.table
+    }
+
+    pub(in crate::state) fn ready_count(&self) -> usize {
+        self.ready_count
     }
 
     pub(in crate::state) fn by_secret(&self, secret_id: &str) -> Option<&Arc<Node>> {
@@ -81,7 +87,7 @@ impl Nodes {
     pub(in crate::state) fn restore(&mut self, node: Node) {
         self.secrets.add(&node.secret_id, &node.id);
         // A node's own index may be below that of the table, which is restored apart.
-        self.table.put(Index(node.modify_index), Arc::clone(&node.id), Arc::new(node));
+        self.store(Index(node.modify_index), Arc::new(node));
     }
 
     /// Sets the table's index from a snapshot.
@@ -189,6 +195,7 @@ impl Nodes {
         for id in ids {
             if let Some(node) = self.table.remove(at.index, id) {
                 self.secrets.remove(&node.secret_id, id);
+                self.ready_count -= usize::from(node.status == NodeStatus::Ready);
                 applied.touched.keys.push(WatchKey::node(id));
                 applied.events.push(Event::of_node(events::NODE_DEREGISTRATION, &node));
             }
@@ -289,7 +296,7 @@ impl Nodes {
         let mut applied = Applied { touched: [WatchKey::nodes()].into(), ..Applied::default() };
         for node in changed {
             applied.events.push(Event::of_node(events::NODE_STREAM_EVENT, &node));
-            self.table.put(at.index, Arc::clone(&node.id), node);
+            self.store(at.index, node);
         }
         applied
     }
@@ -307,14 +314,22 @@ impl Nodes {
             touched: [WatchKey::nodes(), WatchKey::node(&node.id)].into(),
             events: smallvec![Event::of_node(kind, &node)],
         };
-        self.table.put(at.index, Arc::clone(&node.id), node);
+        self.store(at.index, node);
         applied
+    }
+
+    /// Adds or replaces a row, and keeps the count of ready nodes.
+    fn store(&mut self, index: Index, node: Arc<Node>) {
+        let was_ready = self.table.row(&node.id).is_some_and(|old| old.status == NodeStatus::Ready);
+        self.ready_count = self.ready_count + usize::from(node.status == NodeStatus::Ready) - usize::from(was_ready);
+        self.table.put(index, Arc::clone(&node.id), node);
     }
 
     /// Panics unless the secrets and the table fit together.
     #[cfg(test)]
     pub(in crate::state) fn check_invariants(&self) {
         assert_eq!(self.secrets.pairs(), self.table.len());
+        assert_eq!(self.ready_count, self.table.rows_from("").filter(|node| node.status == NodeStatus::Ready).count());
         for node in self.table.rows_from("") {
             assert!(self.secrets.candidates(&node.secret_id).contains(&node.id));
             assert!(node.events.len() <= MAX_EVENTS);

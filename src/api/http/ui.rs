@@ -26,7 +26,7 @@ macro_rules! files {
 static FILES: &[File] = files! {
     "index.html" "access.js" "api.js" "check.js" "conflict.js" "dom.js" "editor.js" "events.js" "icon.svg" "list.js"
     "locks.js" "main.js" "metrics.js" "node.js" "nodes.js" "overview.js" "plot.js" "problems.js" "rights.js"
-    "session.js" "style.css" "tree.js" "variables.js" "words.js"
+    "session.js" "style.css" "tree.js" "variables.js" "windows.js" "words.js"
 };
 
 /// Below `/ui/`.

@@ -2,7 +2,7 @@
 
 import { call, get, serverNow, watch } from './api.js';
 import { check } from './check.js';
-import { ask, command, copier, crumbs, facts, field, form, goTo, h, submit, table } from './dom.js';
+import { ask, command, copier, crumbs, exactly, facts, field, form, goTo, h, submit, table } from './dom.js';
 import { refuse, session } from './session.js';
 import { clock, span, time } from './words.js';
 
@@ -95,8 +95,8 @@ async function newToken(names) {
 	});
 }
 
-async function remove(title, text, path) {
-	const done = await ask({ title, text, danger: true, action: 'Delete', send: async () => { await call('DELETE', path); } });
+async function remove(title, text, send) {
+	const done = await ask({ title, text, danger: true, action: 'Delete', send });
 	if (done) goTo('/ui/access');
 }
 
@@ -111,7 +111,7 @@ function token(root, id, signal) {
 			facts('facts', [['Type', one.Type], ['Grants', grants(one)], ['Made', clock(time(one.CreateTime))], ['Expires', ends ? clock(ends) : 'never'],
 				['Accessor ID', [one.AccessorID.slice(0, 8), copier(one.AccessorID, 'Copy the accessor ID')]], ['Secret ID', ['••••••••', copier(one.SecretID, 'Copy the secret ID')]]]),
 			check(one.SecretID, signal),
-			session.isManager ? h('button', { onclick: () => remove(`Delete the token ${one.Name}?`, 'Whoever uses it is refused at once.', `/v1/acl/token/${one.AccessorID}`) }, 'Delete the token …') : '');
+			session.isManager ? h('button', { onclick: () => remove(`Delete the token ${one.Name}?`, 'Whoever uses it is refused at once.', () => call('DELETE', `/v1/acl/token/${one.AccessorID}`)) }, 'Delete the token …') : '');
 	}).catch(refuse(body, signal));
 	return 'Token';
 }
@@ -124,29 +124,72 @@ const EXAMPLE = `namespace "default" {
 node { policy = "read" }
 `;
 
+/** Writes or deletes a policy by check-and-set. Says its new index, or null if it no longer has `index`. */
+async function writePolicy(method, name, index, body) {
+	const reply = await call(method, `/v1/holdfast/policy/${encodeURIComponent(name)}?cas=${index}`, { body, accept: [404, 409] });
+	if (reply.status === 404) throw new Error('Nothing was changed: the server that answered runs an earlier version. Finish the upgrade first.');
+	return reply.status === 409 ? null : reply.index;
+}
+
 function policy(root, old, signal) {
+	const box = h('div');
+	root.append(crumbs('/ui/access', 'Access'), h('h1', null, old || 'New policy'), box);
+	if (old) get(`/v1/acl/policy/${encodeURIComponent(old)}`, { signal }).then(one => policyEditor(box, one)).catch(refuse(box, signal));
+	else policyEditor(box, { Name: '', Description: '', Rules: EXAMPLE, ModifyIndex: 0 });
+	return old || 'New policy';
+}
+
+/** `base` is the version that the edit begins with. A new policy has no name yet. */
+function policyEditor(box, base) {
 	const readonly = !session.isManager;
-	const api = one => `/v1/acl/policy/${encodeURIComponent(one)}`;
+	const isNew = !base.Name;
 	const said = h('p', { class: 'hint', role: 'status' });
-	const name = h('input', { required: true, value: old });
+	const other = h('div');
+	const name = h('input', { required: true, value: base.Name });
 	const about = h('input', { readonly });
-	const rules = h('textarea', { rows: 16, required: true, readonly, value: old ? '' : EXAMPLE });
+	const rules = h('textarea', { rows: 16, required: true, readonly });
+	const [readAbout, readRules] = [exactly(about, base.Description), exactly(rules, base.Rules)];
+	let { ModifyIndex: index, JobACL: job } = base;
 
 	async function send() {
 		const at = name.value.trim();
 		said.textContent = '';
-		await call('PUT', api(at), { body: { Name: at, Description: about.value, Rules: rules.value } });
-		if (old) said.textContent = 'Saved. It counts from now on.';
-		else goTo('/ui/access');
+		other.replaceChildren();
+		const written = await writePolicy('PUT', at, index, { Name: at, Description: readAbout(), Rules: readRules(), JobACL: job });
+		if (written === null) {
+			if (isNew) throw new Error(`A policy named ${at} exists already, and was not changed. Choose another name.`);
+			await showOther();
+			throw new Error('Nothing was saved.');
+		}
+		index = written;
+		if (isNew) goTo('/ui/access');
+		else said.textContent = 'Saved. It counts from now on.';
 	}
 
-	const el = form(send, !old && field('Name', name), field('Description', about), field('Rules', rules), said,
-		h('div', { class: 'row' }, !readonly && submit(old ? 'Save' : 'Create'),
-			!readonly && old && h('button', { onclick: () => remove(`Delete the policy ${old}?`, 'Tokens that have it lose what it grants, at once.', api(old)) }, 'Delete …')));
-	root.append(crumbs('/ui/access', 'Access'), h('h1', null, old || 'New policy'), el);
-	if (old) {
-		get(api(old), { signal }).then(one => { about.value = one.Description; rules.value = one.Rules; })
-			.catch(refuse(el, signal));
+	/** Shows the version on the server. Saving stays refused until the user has chosen between the two. */
+	async function showOther() {
+		const { data: theirs } = await call('GET', `/v1/acl/policy/${encodeURIComponent(base.Name)}`, { accept: [404] });
+		function keepMine() {
+			[index, job] = theirs ? [theirs.ModifyIndex, theirs.JobACL] : [0, job];
+			el.requestSubmit(save);
+		}
+		other.replaceChildren(h('section', { class: 'hint other-version', tabindex: -1, 'aria-label': 'The version on the server' },
+			h('p', null, `Somebody else has ${theirs ? 'changed' : 'deleted'} this policy since you opened it.`, theirs && ' The server now has:'),
+			theirs && [h('p', { class: 'quiet' }, theirs.Description), h('pre', null, theirs.Rules)],
+			h('div', { class: 'row' },
+				theirs && h('button', { onclick: () => { policyEditor(box, theirs); box.querySelector('textarea').focus(); } }, 'Discard mine and edit this'),
+				h('button', { onclick: keepMine }, theirs ? 'Replace it with mine' : 'Create it again'))));
+		other.firstChild.focus();
 	}
-	return old || 'New policy';
+
+	const drop = () => remove(`Delete the policy ${base.Name}?`, 'Tokens that have it lose what it grants, at once.', async () => {
+		if (await writePolicy('DELETE', base.Name, index) !== null) return;
+		await showOther();
+		throw new Error('Somebody else has changed or deleted it meanwhile. Look at it again first.');
+	});
+
+	const save = submit(isNew ? 'Create' : 'Save');
+	const el = form(send, isNew && field('Name', name), field('Description', about), field('Rules', rules), said, other,
+		h('div', { class: 'row' }, !readonly && [save, !isNew && h('button', { onclick: drop }, 'Delete …')]));
+	box.replaceChildren(el);
 }

@@ -1,6 +1,7 @@
 // Calls the server. All requests of the page go through here: the token, refusals, and whether the server answers.
 
 import { refusal } from './rights.js';
+import { holdPermit } from './windows.js';
 
 const KEY = 'holdfast-token';
 let token = sessionStorage.getItem(KEY) ?? '';
@@ -10,6 +11,13 @@ export const link = Object.assign(new EventTarget(), { fault: '', since: 0 });
 
 const LEADERLESS = 'The servers have no leader.';
 const SILENT = 'The server does not answer.';
+const UNSURE = 'The change may have been made: look before you repeat it.';
+
+/** The longest wait for the head of a response, beyond the wait of a blocking query. */
+const TIMEOUT_MS = 60000;
+/** The pause between the requests of a window that may keep none open, and the time for which it reads a stream. */
+const POLL_MS = 2500;
+const READ_MS = 400;
 
 // What a server answers by itself does not say that there is a leader again.
 const isLocal = path => /^\/v1\/(metrics|agent|holdfast\/health)|[?&]stale/.test(path);
@@ -42,16 +50,23 @@ export class Refused extends Error {
 	}
 }
 
-async function request(method, path, { body, signal, secret = token } = {}) {
+async function request(method, path, { body, signal, secret = token, timeout = TIMEOUT_MS } = {}) {
 	// A browser resolves dots: a name in an address could send the request, and the token, to another call.
 	if (/\/\.\.?([/?]|$)/.test(path)) throw new Refused(400, 'No name may be “.” or “..”.');
 	const headers = secret ? { 'X-Nomad-Token': secret } : {};
+	const late = new AbortController();
+	const timer = setTimeout(() => late.abort(), timeout);
 	let reply;
 	try {
-		reply = await fetch(path, { method, headers, signal, body: body === undefined ? undefined : JSON.stringify(body), cache: 'no-store' });
+		reply = await fetch(path, {
+			method, headers, body: body === undefined ? undefined : JSON.stringify(body), cache: 'no-store',
+			signal: signal ? AbortSignal.any([signal, late.signal]) : late.signal,
+		});
 	} catch (error) {
 		if (!signal?.aborted) report(SILENT);
-		throw signal?.aborted ? error : new Refused(0, SILENT);
+		throw signal?.aborted ? error : new Refused(0, method === 'GET' ? SILENT : `${SILENT} ${UNSURE}`);
+	} finally {
+		clearTimeout(timer);
 	}
 	const date = Date.parse(reply.headers.get('Date'));
 	if (date) skew = Math.abs(date - Date.now()) > 2500 ? date - Date.now() : 0;
@@ -71,8 +86,8 @@ export async function call(method, path, options = {}) {
 		report(leaderless ? LEADERLESS : status === 502 ? SILENT : '', path);
 		const message = status === 403 ? refusal(method, path, options.secret || token)
 			: status === 404 ? 'There is nothing of this name. It may have been removed.'
-				: leaderless ? `${LEADERLESS} Nothing was changed.`
-					: data?.Code === 'outcome_unknown' ? 'The leader was lost before it answered. The change may have been made: look before you repeat it.'
+				: data?.Code === 'outcome_unknown' ? `The leader was lost before it answered. ${UNSURE}`
+					: leaderless ? `${LEADERLESS} Nothing was changed.`
 						: `The server answered: ${data?.Error ?? (text || `status ${status}`)}`;
 		throw new Refused(status, message, data);
 	}
@@ -120,39 +135,73 @@ export async function whileShown(signal, step, onError) {
 	}
 }
 
-/** Keeps up with a list or an item by blocking queries. */
-export function watch(path, { signal, onData, onError, wait = '60s', rest = 0 }) {
+/** Keeps up with a list or an item: by blocking queries of `wait` ms, or by polling if this window may keep no request open. */
+export function watch(path, { signal, onData, onError, wait = 60000, rest = 0 }) {
 	let index = 0;
 	whileShown(signal, async turn => {
-		const query = index ? `${path.includes('?') ? '&' : '?'}index=${index}&wait=${wait}` : '';
+		const permit = holdPermit();
+		const blocks = index > 0 && !permit.aborted;
 		let reply;
 		try {
-			reply = await call('GET', path + query, { signal: turn });
+			reply = await (blocks
+				? call('GET', `${path}${path.includes('?') ? '&' : '?'}index=${index}&wait=${wait}ms`, { signal: AbortSignal.any([turn, permit]), timeout: wait + TIMEOUT_MS })
+				: call('GET', path, { signal: turn }));
 		} catch (error) {
-			if (!turn.aborted) index = 0;
+			index = 0;
+			if (blocks && permit.aborted) return;
 			throw error;
 		}
 		// After a restore from a snapshot the index may be lower than before.
 		index = reply.index < index ? 0 : reply.index;
 		onData(reply.data);
-		if (rest) await pause(rest, turn);
+		await pause(permit.aborted ? Math.max(rest, POLL_MS) : rest, turn);
 	}, onError);
 }
 
-/** Reads the event stream, a JSON document a line, until it ends. `onLines` gets many at once. */
-export async function stream(path, { signal, onOpen, onLines }) {
-	const reply = await request('GET', path, { signal });
+/**
+ * Follows the event stream from `index` on, until it fails. `onLines` gets many of its JSON documents at once.
+ *
+ * A window that may keep no request open reads the stream briefly and closes it again. `probe` names a list whose index
+ * changes with every event of interest: while it stays the same, such a window does not open the stream at all.
+ */
+export async function follow(path, { signal, index, probe, onLines }) {
+	let [next, probed, hadEvents] = [index, null, false];
+	for (;;) {
+		const before = probed;
+		probed = probe && holdPermit().aborted ? (await call('GET', probe, { signal })).index : null;
+		if (probed === null || probed !== before || hadEvents) {
+			hadEvents = false;
+			await readStream(`${path}&index=${next}`, signal, lines => {
+				next = Math.max(next, (lines.findLast(line => line.Index)?.Index ?? 0) + 1);
+				hadEvents ||= lines.some(line => line.Events?.length);
+				return onLines(lines);
+			});
+		}
+		await pause(POLL_MS, signal);
+	}
+}
+
+/** Reads a stream of JSON documents, one a line. Returns once this window must close it, and throws if it ends otherwise. */
+async function readStream(path, signal, onLines) {
+	const closing = new AbortController();
+	const reply = await request('GET', path, { signal: AbortSignal.any([signal, closing.signal]) });
 	if (!reply.ok) throw new Refused(reply.status, reply.status === 403 ? refusal('GET', path, token) : `The server answered: ${await reply.text()}`);
-	onOpen?.();
+	const close = () => setTimeout(() => closing.abort(), READ_MS);
+	if (holdPermit().aborted) close();
+	else holdPermit().addEventListener('abort', close, { signal: closing.signal });
 	const reader = reply.body.pipeThrough(new TextDecoderStream()).getReader();
 	let rest = '';
-	for (;;) {
-		const { value, done } = await reader.read().catch(() => ({ done: true }));
-		if (done) break;
-		const lines = (rest + value).split('\n');
-		rest = lines.pop();
-		const read = lines.filter(line => line.length > 2).map(line => JSON.parse(line));
-		if (read.length) onLines(read);
+	try {
+		for (;;) {
+			const { value, done } = await reader.read().catch(() => ({ done: true }));
+			if (done) break;
+			const lines = (rest + value).split('\n');
+			rest = lines.pop();
+			const read = lines.filter(line => line.length > 2).map(line => JSON.parse(line));
+			if (read.length) await onLines(read);
+		}
+		if (!closing.signal.aborted) throw new Refused(0, 'The stream ended.');
+	} finally {
+		closing.abort();
 	}
-	throw new Refused(0, 'The stream ended.');
 }

@@ -3,7 +3,7 @@
 
 import { call } from './api.js';
 import { form, h, mark, table } from './dom.js';
-import { varPath } from './session.js';
+import { session, varPath } from './session.js';
 
 // No variable ever has this index, and no node this ID.
 const NEVER = Number.MAX_SAFE_INTEGER;
@@ -20,6 +20,17 @@ const DEEDS = [
 	['Manage tokens and policies', 'management', () => ['GET', '/v1/acl/tokens']],
 ];
 
+/** Says [kind of mark, verdict, reason]. Only an answer that the servers give after checking the right is a verdict. */
+async function judge([method, address, body], options) {
+	try {
+		const { status } = await call(method, address, { ...options, body, accept: [403, 404, 409] });
+		return status === 403 ? ['bad', 'refused'] : ['good', 'permitted'];
+	} catch (error) {
+		// An unknown node is a 500, as in Nomad.
+		return error.status === 500 && error.message.endsWith('node not found') ? ['good', 'permitted'] : ['warn', 'unknown', error.message];
+	}
+}
+
 /** A form that asks, for the token with this secret. */
 export function check(secret, signal) {
 	const path = h('input', { value: 'app/db', required: true, pattern: '[A-Za-z0-9_~\\/\\-]+' });
@@ -27,18 +38,13 @@ export function check(secret, signal) {
 	list.el.hidden = true;
 
 	async function send() {
-		const found = [];
-		for (const [text, right, request] of DEEDS) {
-			const [method, address, body] = request(path.value);
-			// Only 403 is a refusal. 404, 409 and the like come after the right was found.
-			const { status } = await call(method, address, { body, secret, signal, accept: [400, 403, 404, 409, 500] });
-			found.push([text, right, status !== 403]);
-		}
+		list.el.hidden = true;
+		const found = await Promise.all(DEEDS.map(async ([text, right, request]) => [text, right, await judge(request(path.value), { secret, signal })]));
 		list.el.hidden = false;
-		list.show(found, one => one[1], ([text, right, may]) => [text, may ? mark('good', 'permitted') : mark('bad', 'refused'), right]);
+		list.show(found, one => one[1], ([text, right, [kind, verdict, reason]]) => [text, [mark(kind, verdict), reason && h('small', { class: 'quiet' }, ` ${reason}`)], right]);
 	}
 
 	return h('section', { class: 'check-token' }, h('h2', null, 'What it may do'),
 		h('p', { class: 'quiet' }, 'The server is asked with this token. Nothing is changed; the audit log shows the requests.'),
-		form(send, h('div', { class: 'row' }, h('label', null, 'For the variable ', path), h('button', { type: 'submit' }, 'Check')), list.el));
+		form(send, h('div', { class: 'row' }, h('label', null, 'For the variable ', path, ` in the namespace ${session.namespace}`), h('button', { type: 'submit' }, 'Check')), list.el));
 }

@@ -6,8 +6,9 @@ import { form, h, rowHead, submit } from './dom.js';
  * `base` is what both versions began with: what only one side has changed is chosen already.
  * `theirs` is the variable on the server, null when it was removed. `save(items, index)` writes the choice.
  */
-export function conflict({ path, base = {}, mine, theirs, save, back }) {
+export function conflict({ path, base, mine, theirs, save, back }) {
 	const there = { __proto__: null, ...theirs?.Items };
+	const before = { __proto__: null, ...base };
 	const names = [...new Set([...Object.keys(mine), ...Object.keys(there)])].sort();
 	const picks = new Map();
 
@@ -21,8 +22,8 @@ export function conflict({ path, base = {}, mine, theirs, save, back }) {
 
 	const body = names.map(name => {
 		if (mine[name] === there[name]) return h('tr', { class: 'quiet' }, rowHead(name), h('td', { colspan: 2 }, version(mine[name])));
-		const isTheirs = mine[name] === base[name];
-		return h('tr', null, rowHead(name, !isTheirs && there[name] !== base[name] && h('small', { class: 'mark warn' }, 'both changed')),
+		const isTheirs = mine[name] === before[name];
+		return h('tr', null, rowHead(name, !isTheirs && there[name] !== before[name] && h('small', { class: 'mark warn' }, 'both changed')),
 			side(name, mine, 'yours', !isTheirs), side(name, there, 'on the server', isTheirs));
 	});
 

@@ -11,6 +11,29 @@ const DEFAULTS = {
 
 const there = kids => kids.flat(Infinity).filter(kid => kid != null && kid !== false);
 
+/** The namespace that the address names: after a variable's path as in Nomad's links (`app/db@staging`), or in the query. */
+export function namedNamespace() {
+	const [, suffix] = location.pathname.match(/^\/ui\/variables\/.*?(?:@|%40)([^/]+)/) ?? [];
+	const name = suffix ? decoded(suffix) : new URLSearchParams(location.search).get('namespace');
+	// Nomad's links to lists say “*”, but the page shows one namespace at a time.
+	return name && name !== '*' ? name : '';
+}
+
+export function decoded(part) {
+	try { return decodeURIComponent(part); } catch { return part; }
+}
+
+/** An address of the page that leads to a namespace, by default to that of the current address. */
+export function inNamespace(href, namespace = namedNamespace() || 'default') {
+	const url = new URL(href, location.href);
+	url.searchParams.delete('namespace');
+	const path = url.pathname.startsWith('/ui/variables/') ? url.pathname.replace(/(@|%40).*$/, '') : url.pathname;
+	// A variable's address names even the default namespace, so that it means the same variable to every token.
+	if (path.startsWith('/ui/variables/var/')) return `${path}@${encodeURIComponent(namespace)}${url.search}`;
+	if (namespace !== 'default') url.searchParams.set('namespace', namespace);
+	return path + url.search;
+}
+
 /** An element: h('a', {href, onclick}, 'text', child, [children]). Null and false are left out. */
 export function h(tag, props, ...kids) {
 	const el = SVG.has(tag) ? document.createElementNS('http://www.w3.org/2000/svg', tag) : document.createElement(tag);
@@ -18,6 +41,7 @@ export function h(tag, props, ...kids) {
 		if (value == null || value === false) continue;
 		if (name.startsWith('on')) el.addEventListener(name.slice(2), value);
 		else if (name === 'value') el.value = value;
+		else if (name === 'href') el.setAttribute(name, inNamespace(value));
 		else el.setAttribute(name, value === true ? '' : value);
 	}
 	el.append(...there(kids));
@@ -112,6 +136,17 @@ export const submit = (text, kind = 'main') => h('button', { type: 'submit', cla
 
 export const field = (name, input) => h('label', { class: 'field' }, name, input);
 
+/**
+ * Puts a text into a field, and returns a function that reads it back. Browsers change the line endings in a field, so an
+ * unedited text is returned as it was given, and an edited one keeps CRLF if all of its lines had that.
+ */
+export function exactly(input, text) {
+	input.value = text;
+	const shown = input.value;
+	const isCrlf = text.includes('\r\n') && !/[\r\n]/.test(text.replaceAll('\r\n', ''));
+	return () => (input.value === shown ? text : isCrlf ? input.value.replaceAll('\n', '\r\n') : input.value);
+}
+
 /** Asks in a window of its own. Says what `send` gave, or undefined when the user went back. */
 export function ask({ title, text, body, action, danger, send = () => true }) {
 	return new Promise(resolve => {
@@ -132,8 +167,8 @@ export function ask({ title, text, body, action, danger, send = () => true }) {
 }
 
 /** Goes to another address of the page. */
-export function goTo(href, replace) {
-	history[replace ? 'replaceState' : 'pushState'](null, '', href);
+export function goTo(href, replace, namespace) {
+	history[replace ? 'replaceState' : 'pushState'](null, '', inNamespace(href, namespace));
 	document.dispatchEvent(new Event('go'));
 }
 

@@ -2,8 +2,8 @@
 
 import { call, get } from './api.js';
 import { conflict } from './conflict.js';
-import { crumbs, field, form, goTo, h, submit } from './dom.js';
-import { varPath } from './session.js';
+import { crumbs, exactly, field, form, goTo, h, submit } from './dom.js';
+import { session, varPath } from './session.js';
 import { sorted } from './words.js';
 
 /** `old` is null for a new variable. `leave` goes back to looking at it. */
@@ -14,9 +14,10 @@ export function editor(box, old, leave = () => goTo('/ui/variables')) {
 
 	function add(name = '', value = '') {
 		const item = h('div', { class: 'edit-item' },
-			h('input', { value: name, 'aria-label': 'Name of the item', placeholder: 'Name' }),
-			h('textarea', { value, rows: Math.min(12, value.split('\n').length), 'aria-label': `Value of ${name || 'the item'}`, placeholder: 'Value' }),
+			h('input', { 'aria-label': 'Name of the item', placeholder: 'Name' }),
+			h('textarea', { rows: Math.min(12, value.split('\n').length), 'aria-label': `Value of ${name || 'the item'}`, placeholder: 'Value' }),
 			h('button', { 'aria-label': `Remove the item ${name}`, onclick: () => item.remove() }, 'Remove'));
+		item.readers = [exactly(item.children[0], name), exactly(item.children[1], value)];
 		list.append(item);
 		return item;
 	}
@@ -24,7 +25,8 @@ export function editor(box, old, leave = () => goTo('/ui/variables')) {
 	function read() {
 		// Even “__proto__” may be a name.
 		const items = { __proto__: null };
-		for (const { children: [{ value: name }, { value }] } of list.children) {
+		for (const { readers } of list.children) {
+			const [name, value] = readers.map(reader => reader());
 			if (!name && !value) continue;
 			if (!name) throw new Error('An item has a value but no name.');
 			if (Object.hasOwn(items, name)) throw new Error(`Two items are named ${name}.`);
@@ -51,7 +53,8 @@ export function editor(box, old, leave = () => goTo('/ui/variables')) {
 	}
 
 	const el = form(() => save(read(), old?.ModifyIndex ?? 0), crumbs('/ui/variables', 'Variables', 'narrow'),
-		h('h1', null, old ? `Edit ${old.Path}` : 'New variable'), news, !old && field('Path', path), list,
+		h('h1', null, old ? `Edit ${old.Path}` : 'New variable'), h('p', { class: 'quiet' }, `In the namespace ${session.namespace}`),
+		news, !old && field('Path', path), list,
 		h('button', { class: 'plain', onclick: () => add().firstChild.focus() }, 'Add an item'),
 		h('div', { class: 'row' }, submit(old ? 'Save' : 'Create'), h('button', { onclick: leave }, 'Cancel')));
 	sorted(old?.Items ?? { '': '' }).forEach(item => add(...item));

@@ -1,6 +1,6 @@
 // What happens, as it happens: the newest first.
 
-import { stream, whileShown } from './api.js';
+import { follow, whileShown } from './api.js';
 import { h } from './dom.js';
 import { matching, virtual } from './list.js';
 import { metrics } from './metrics.js';
@@ -101,8 +101,9 @@ export function events({ root, signal }) {
 			// The server may keep very many: the last of them are enough to begin with.
 			const newest = metrics.latest.value('raft.applied_index');
 			index ||= Math.max(1, newest - KEEP / 2);
-			await stream(spaced(`/v1/event/stream?topic=${encodeURIComponent(topic)}&index=${index}`), {
+			await follow(spaced(`/v1/event/stream?topic=${encodeURIComponent(topic)}`), {
 				signal: turn,
+				index,
 				onLines(lines) {
 					for (const { Index, Events = [], Gap } of lines) {
 						if (Gap) waiting.push({ id: serial += 1, event: { Index, Gap }, at: null, what: 'Left out', name: `Events ${Gap.From} to ${Gap.To}`, more: 'the server no longer has them', text: 'left out' });

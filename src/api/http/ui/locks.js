@@ -1,6 +1,6 @@
 // Locks: who holds each, how long it lasts without a renewal, and how many wait.
 
-import { call, serverNow, watch } from './api.js';
+import { call, get, serverNow, watch } from './api.js';
 import { ask, command, h, mark, table } from './dom.js';
 import { refuse, spaced } from './session.js';
 import { clock, duration, plural, span, time } from './words.js';
@@ -16,7 +16,11 @@ export function locks({ root, signal }) {
 	const release = one => ask({
 		title: `Break the lock ${one.Path}?`, danger: true, action: 'Break the lock',
 		text: `${one.Owner || 'The holder'} is not asked, and may go on as if it still held the lock. What checks the fence refuses its writes once somebody else has the lock.`,
-		send: async () => { await call('DELETE', spaced(`/v1/holdfast/lock/${one.Path}`)); },
+		async send() {
+			const api = spaced(`/v1/holdfast/lock/${one.Path}`);
+			if ((await get(api)).Fence !== one.Fence) throw new Error('The lock has another holder by now, so it was not broken. Look at it again first.');
+			await call('DELETE', api);
+		},
 	});
 
 	const cells = one => [
@@ -43,7 +47,7 @@ export function locks({ root, signal }) {
 	watch(spaced('/v1/holdfast/locks'), {
 		signal,
 		// A renewal writes nothing that would end a waiting query: so none waits long.
-		wait: '5s',
+		wait: 5000,
 		rest: 250,
 		onData(items) {
 			held = items;

@@ -2,7 +2,7 @@
 
 import { access } from './access.js';
 import { link } from './api.js';
-import { goTo, h } from './dom.js';
+import { decoded, goTo, h, inNamespace, namedNamespace } from './dom.js';
 import { events } from './events.js';
 import { locks } from './locks.js';
 import { collect } from './metrics.js';
@@ -26,19 +26,32 @@ const byId = id => document.getElementById(id);
 const main = byId('main');
 const nav = byId('nav');
 const notice = byId('notice');
+const space = byId('space');
+const choice = space.querySelector('select');
 let shown = new AbortController();
 let place = null;
 
 nav.append(...VIEWS.map(([name, title]) => h('a', { href: `/ui/${name}` }, title)));
 
-function decoded(part) {
-	try { return decodeURIComponent(part); } catch { return part; }
+/** Takes the namespace from the address. Without one there it is the default namespace, or else the token's first. */
+function enterNamespace() {
+	const { namespaces } = session;
+	const namespace = namedNamespace() || (namespaces.includes('default') ? 'default' : namespaces[0]);
+	session.namespace = namespace;
+	if (namespace !== 'default') history.replaceState(null, '', inNamespace(location.href, namespace));
+	for (const a of document.querySelectorAll('header a')) a.href = inNamespace(a.pathname);
+	const names = [...new Set([...namespaces, namespace])];
+	choice.replaceChildren(...names.map(name => h('option', { selected: name === namespace }, name)));
+	space.hidden = names.length < 2 && namespace === 'default';
 }
 
 /** Shows what the address says. What the last view had under way ends first. */
 function show(isFirst) {
 	shown.abort();
 	shown = new AbortController();
+	// A question that the last view asked must not be answered in another namespace.
+	document.querySelector('dialog')?.close();
+	enterNamespace();
 	const [name, ...parts] = location.pathname.replace(/^\/ui\/?/, '').split('/').map(decoded);
 	const at = Math.max(0, VIEWS.findIndex(([view]) => view === name));
 	[...nav.children].forEach((one, nth) => { one.ariaCurrent = nth === at ? 'page' : null; });
@@ -95,11 +108,7 @@ const who = byId('who');
 who.hidden = !session.acl;
 who.textContent = session.name || 'Sign in';
 who.addEventListener('click', signIn);
-const space = byId('space');
-space.hidden = session.namespaces.length < 2;
-const choice = space.querySelector('select');
-choice.append(...session.namespaces.map(name => h('option', { selected: name === session.namespace }, name)));
-choice.addEventListener('change', () => { session.namespace = choice.value; show(); });
+choice.addEventListener('change', () => goTo(location.href, false, choice.value));
 show(true);
 collect();
 if (fault) signIn(fault);

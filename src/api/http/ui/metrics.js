@@ -4,10 +4,12 @@ import { get, pause, whileShown } from './api.js';
 
 const EVERY = 3000;
 const KEEP = 200;
+/** A server answers this from memory. One that takes longer counts as not answering. */
+const TIMEOUT_MS = 10000;
 const KEY = 'holdfast-samples';
 
 /** Fires 'sample'. `samples` are rates and levels over time, `latest` reads the newest values by name. */
-export const metrics = Object.assign(new EventTarget(), { samples: restored(), latest: null, nodesDown: null });
+export const metrics = Object.assign(new EventTarget(), { samples: restored(), latest: null });
 
 // A reload of the page keeps the plots.
 function restored() {
@@ -38,6 +40,11 @@ class Reading {
 		return this.all(name).reduce((sum, one) => sum + (one.Value ?? one.Count), 0);
 	}
 
+	/** How many nodes are not ready; null if the server does not say. */
+	nodesDown() {
+		return this.all('nodes.ready').length ? this.value('nodes') - this.value('nodes.ready') : null;
+	}
+
 	/** How many calls of a class there were, and their time in ms. */
 	calls(kind) {
 		const found = this.all('rpc.call_time').find(one => one.Labels.class === kind);
@@ -53,9 +60,7 @@ function sample(now, before) {
 		return b.count > a.count || a.count === b.count ? null : (a.sum - b.sum) / (a.count - b.count);
 	};
 	const requests = rate('rpc.request') + rate('http.request');
-	const total = now.value('nodes');
-	// The leader expects heartbeats from the nodes that are up. Another server leaves it to the list of nodes.
-	const down = now.value('raft.leader') ? Math.max(0, total - now.value('heartbeat.active')) : metrics.nodesDown;
+	const down = now.nodesDown();
 	return {
 		t: now.t,
 		// A server that was started again counts from zero.
@@ -63,7 +68,7 @@ function sample(now, before) {
 		writes: Math.max(0, rate('raft.applied_index')),
 		read: mean('read'),
 		write: mean('write'),
-		up: down == null ? null : total - down,
+		up: down == null ? null : now.value('nodes') - down,
 		down,
 	};
 }
@@ -71,7 +76,7 @@ function sample(now, before) {
 export function collect() {
 	const { signal } = new AbortController();
 	whileShown(signal, async turn => {
-		const now = new Reading(await get('/v1/metrics', { signal: turn }));
+		const now = new Reading(await get('/v1/metrics', { signal: turn, timeout: TIMEOUT_MS }));
 		const before = metrics.latest;
 		metrics.latest = now;
 		if (before && now.t - before.t < 5 * EVERY) metrics.samples = [...metrics.samples, sample(now, before)].slice(-KEEP);

@@ -68,7 +68,7 @@ function details(one, heard) {
 	const deadline = time(one.DrainStrategy?.ForceDeadline);
 	const list = [
 		['Last heartbeat', heard],
-		[up ? 'Up since' : 'Down since', since ? `${clock(since)} (${span(Date.now() - since)})` : '–'],
+		[up ? 'Up since' : 'Down since', since ? `${clock(since)} (${span(serverNow() - since)})` : '–'],
 		['Address', one.HTTPAddr],
 		['Class', one.NodeClass || '–'],
 		['Pool', one.NodePool],

@@ -1,7 +1,7 @@
 // All nodes: found as one types, kept up to date by the event stream.
 
-import { call, stream, whileShown } from './api.js';
-import { h, mark } from './dom.js';
+import { call, follow, whileShown } from './api.js';
+import { h, inNamespace, mark } from './dom.js';
 import { matching, virtual } from './list.js';
 import { refuse } from './session.js';
 import { count, plural } from './words.js';
@@ -56,7 +56,7 @@ export function nodes({ root, query, signal }) {
 
 	function choose(key) {
 		state = key;
-		history.replaceState(null, '', key === 'all' ? '/ui/clients' : `/ui/clients?state=${key}`);
+		history.replaceState(null, '', inNamespace(key === 'all' ? '/ui/clients' : `/ui/clients?state=${key}`));
 		list.el.scrollTop = 0;
 		draw();
 	}
@@ -95,12 +95,14 @@ export function nodes({ root, query, signal }) {
 	whileShown(signal, async turn => {
 		const index = await load(turn);
 		// A list of 10,000 nodes is long: after the first time only changes come.
-		await stream(`/v1/event/stream?topic=Node&index=${index + 1}`, {
+		await follow('/v1/event/stream?topic=Node', {
 			signal: turn,
-			onLines(lines) {
+			index: index + 1,
+			probe: '/v1/nodes?per_page=1',
+			async onLines(lines) {
 				for (const line of lines) {
 					// The server had to leave events out.
-					if (line.Gap) load(turn).catch(() => {});
+					if (line.Gap) await load(turn);
 					for (const { Type, Key, Payload } of line.Events ?? []) {
 						if (Type === 'NodeDeregistration') kept.nodes.delete(Key);
 						else kept.nodes.set(Key, entry(Payload.Node));

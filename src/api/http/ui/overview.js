@@ -9,6 +9,9 @@ import { session } from './session.js';
 import { count, duration, plural, size, span, time } from './words.js';
 
 const MANY = 500;
+const UNKNOWN = 'unknown';
+/** LastContact of a server that was never heard is Go's longest duration, 292 years. */
+const NEVER_MS = 9e12;
 
 export function overview({ root, signal }) {
 	const { relay } = session;
@@ -31,8 +34,9 @@ export function overview({ root, signal }) {
 		h('section', null, h('h2', null, 'Servers'), view.el, note),
 		h('section', null, h('h2', null, relay ? 'This relay' : 'This server'), own));
 
-	const known = { reports: [], own: null, health: null, members: null, down: null, isMany: false };
-	let [name, leader, refusal] = ['', '', ''];
+	// A polled fact is undefined until the first answer, and null while it cannot be had.
+	const known = { own: undefined, reports: undefined, health: undefined, seen: undefined, leader: undefined, waiters: undefined, down: null, isMany: false };
+	let refusal = '';
 	let before = null;
 
 	function draw() {
@@ -42,11 +46,15 @@ export function overview({ root, signal }) {
 		// What has grown is told for a minute.
 		if (!before || now - before.t > 60e3) before = reading;
 		// Who may not see the health, or gets none without a leader, sees at least the members.
-		const servers = health?.Servers ?? known.members?.map(one => ({ Name: one.Name, Address: `${one.Addr}:${one.Port}`, SerfStatus: one.Status, Healthy: one.Status === 'alive', Voter: true })) ?? [];
-		const found = problems({ ...known, relay, servers, reading, before, now });
+		const members = known.seen?.Members;
+		const servers = health?.Servers ?? members?.map(one => ({ Name: one.Name, Address: `${one.Addr}:${one.Port}`, SerfStatus: one.Status })) ?? [];
+		// A server that may not report on the others reports on itself.
+		const reports = known.reports?.Servers ?? (known.own && !relay ? [known.own] : []);
+		const found = problems({ ...known, own: relay && known.own, reports, members, relay, servers, reading, before, now });
 		const [level, said] = found.length ? [found[0].level, `${plural(found.length, 'thing needs', 'things need')} attention`]
 			: link.fault ? ['bad', link.fault]
-				: health || refusal ? ['good', 'All is well'] : ['', 'Looking …'];
+				: health === undefined || known.own === undefined ? ['', 'Looking …']
+					: health?.Healthy && known.own ? ['good', 'All is well'] : ['', 'The health of the cluster is unknown'];
 		if (verdict.textContent !== said) verdict.textContent = said;
 		verdict.className = `verdict ${level}`;
 		const up = metrics.samples.at(-1)?.up;
@@ -54,6 +62,7 @@ export function overview({ root, signal }) {
 		summary.textContent = [
 			relay && `This is a relay to ${relay.FrontsNomad ? 'Nomad' : 'holdfast'} servers.`,
 			number === 1 ? 'One server: if it fails, nothing answers.' : number && `${number} servers, of which ${health.FailureTolerance || 'none'} may fail.`,
+			health === null && known.own?.Status === 'ok' && `This ${relay ? 'relay' : 'server'} reports nothing wrong with itself.`,
 			!relay && up != null && `${plural(up, 'node')} up.`,
 		].filter(Boolean).join(' ');
 		rows(list, found, one => one.text, one => [
@@ -61,6 +70,7 @@ export function overview({ root, signal }) {
 			h('div', { class: 'mend' }, one.hint, command(one.command)),
 		]);
 		note.textContent = refusal;
+		view.el.hidden = !servers.length;
 		drawServers(servers, now);
 		if (reading) drawOwn(reading);
 	}
@@ -68,22 +78,24 @@ export function overview({ root, signal }) {
 	function drawServers(all, now) {
 		const newest = Math.max(...all.map(one => one.LastIndex));
 		const items = all.map(one => {
-			const isLeader = one.Leader ?? one.Address === leader;
-			const contact = duration(one.LastContact);
+			const isLeader = one.Leader ?? one.Address === known.leader;
+			const isAlive = one.SerfStatus === 'alive';
+			const contact = one.LastContact ? duration(one.LastContact) : null;
+			const since = time(one.StableSince);
 			return {
 				name: one.Name,
 				address: one.Address,
-				role: isLeader ? 'leader' : one.Voter ? 'follower' : 'no vote',
-				health: one.Healthy ? ['good', 'healthy'] : one.SerfStatus === 'alive' ? ['warn', 'not healthy'] : ['bad', one.SerfStatus],
-				behind: isLeader || !one.LastIndex ? '–' : one.LastIndex < newest ? plural(newest - one.LastIndex, 'entry', 'entries') : 'nothing',
-				contact: isLeader || !one.LastContact ? '–' : contact < 1000 ? `${Math.round(contact)} ms` : span(contact),
-				disk: one.FreeBytes ? size(one.FreeBytes) : '–',
-				version: known.members?.find(each => each.Name === one.Name)?.Tags.holdfast ?? '–',
-				since: one.StableSince ? span(now - time(one.StableSince)) : '–',
+				role: isLeader ? 'leader' : one.Voter === undefined ? UNKNOWN : one.Voter ? 'follower' : 'no vote',
+				health: !isAlive ? ['bad', one.SerfStatus] : one.Healthy === undefined ? ['', 'alive, health unknown'] : one.Healthy ? ['good', 'healthy'] : ['warn', 'not healthy'],
+				behind: isLeader ? '–' : !one.LastIndex ? UNKNOWN : one.LastIndex < newest ? plural(newest - one.LastIndex, 'entry', 'entries') : isAlive ? 'nothing' : UNKNOWN,
+				contact: isLeader ? '–' : contact === null ? UNKNOWN : contact > NEVER_MS ? 'never' : contact < 1000 ? `${Math.round(contact)} ms` : span(contact),
+				disk: one.FreeBytes && isAlive ? size(one.FreeBytes) : UNKNOWN,
+				version: known.seen?.Members.find(each => each.Name === one.Name)?.Tags.holdfast || UNKNOWN,
+				since: one.Healthy === false ? 'not stable' : since ? span(now - since) : UNKNOWN,
 			};
 		}).sort((a, b) => (a.name < b.name ? -1 : 1));
 		view.show(items, one => one.name, one => [
-			[one.name.replace(/\.[^.]*$/, ''), !relay && one.name === name && h('span', { class: 'tag' }, 'this one'), h('small', { class: 'quiet' }, one.address)],
+			[one.name.replace(/\.[^.]*$/, ''), !relay && one.name === `${known.seen?.ServerName}.${known.seen?.ServerRegion}` && h('span', { class: 'tag' }, 'this one'), h('small', { class: 'quiet' }, one.address)],
 			one.role === 'leader' ? h('strong', null, 'leader') : one.role,
 			mark(...one.health), one.behind, one.contact, one.disk, one.version, one.since,
 		]);
@@ -91,10 +103,12 @@ export function overview({ root, signal }) {
 
 	function drawOwn(reading) {
 		const value = of => count(reading.value(of));
+		// Callers wait for a lock at the leader.
+		const waiters = reading.value('raft.leader') ? value('locks.waiters') : known.waiters ? count(known.waiters.reduce((sum, one) => sum + one.Waiters, 0)) : UNKNOWN;
 		const items = relay ? [
 			['Connections', value('connections')], ['Nodes behind it', value('relay.nodes')], ['Memory', size(reading.value('process.resident'))],
 		] : [
-			['Variables', value('variables'), '/ui/variables'], ['Locks held', value('locks'), '/ui/locks'], ['Lock waiters', value('locks.waiters')],
+			['Variables', value('variables'), '/ui/variables'], ['Locks held', value('locks'), '/ui/locks'], ['Lock waiters', waiters],
 			['Nodes', value('nodes'), '/ui/clients'], ['Connections', value('connections')], ['Event streams', value('events.subscribers'), '/ui/events'],
 			['Memory', size(reading.value('process.resident'))], ['Log index', value('raft.applied_index')], ['Term', value('raft.term')],
 		];
@@ -106,39 +120,37 @@ export function overview({ root, signal }) {
 	link.addEventListener('change', draw, { signal });
 	drawAll();
 
-	whileShown(signal, async turn => {
-		const options = { signal: turn };
-		const seen = await get('/v1/agent/members', options);
-		known.members = seen.Members;
-		name = `${seen.ServerName}.${seen.ServerRegion}`;
-		try {
-			// 429 says that not all is well.
-			if (!refusal) known.health = await get('/v1/operator/autopilot/health', { ...options, accept: [429] });
-			else leader = await get('/v1/status/leader', options);
-		} catch (error) {
-			if (turn.aborted) throw error;
-			known.health = null;
-			if (error.status === 403) refusal = error.message;
-		}
-		draw();
-		await pause(refusal && !leader ? 0 : 4000, turn);
-	}, error => { refusal = error.message; draw(); });
-
-	// A loop of its own, since the one above may wait for a leader.
-	let seesAll = !relay;
-	whileShown(signal, async turn => {
-		const data = await get(`/v1/holdfast/health${seesAll ? '/servers' : ''}`, { signal: turn, accept: seesAll ? [403] : [] });
-		if (!data) return seesAll = false;
-		if (relay) known.own = data;
-		else known.reports = data.Servers ?? [data];
-		draw();
-		await pause(2000, turn);
-	});
-	if (relay && !relay.FrontsNomad) {
+	/** Keeps a fact current. Each has a loop of its own, since some wait for a leader and some are refused. */
+	function poll(fact, path, every, { accept, onRefused, isWanted = () => true } = {}) {
 		whileShown(signal, async turn => {
-			known.reports = (await get('/v1/holdfast/health/servers', { signal: turn, accept: [403] }))?.Servers ?? [];
-			await pause(4000, turn);
-		});
+			try {
+				known[fact] = isWanted() ? await get(path, { signal: turn, accept }) : null;
+				draw();
+				await pause(every, turn);
+			} catch (error) {
+				// The last answer says nothing about the present, after a failure or once the tab was hidden.
+				known[fact] = turn.aborted ? undefined : null;
+				if (!signal.aborted) draw();
+				throw error;
+			}
+		}, onRefused);
+	}
+
+	poll('own', '/v1/holdfast/health', 2000);
+	poll('seen', '/v1/agent/members', 4000);
+	if (!relay?.FrontsNomad) poll('reports', '/v1/holdfast/health/servers', 2000);
+	// 429 says that not all is well.
+	poll('health', '/v1/operator/autopilot/health', 4000, {
+		accept: [429],
+		onRefused(error) {
+			refusal = error.message;
+			poll('leader', '/v1/status/leader', 4000);
+			draw();
+		},
+	});
+	// Any other token may see only some of the locks.
+	if (!relay && (!session.acl || session.isManager)) {
+		poll('waiters', `/v1/holdfast/locks?namespace=*&filter=${encodeURIComponent('Waiters != 0')}`, 4000, { isWanted: () => !metrics.latest?.value('raft.leader') });
 	}
 
 	watch(`/v1/nodes?stale&per_page=${MANY}&filter=${encodeURIComponent('Status != "ready"')}`, {
@@ -147,10 +159,8 @@ export function overview({ root, signal }) {
 		onData(nodes) {
 			known.down = nodes;
 			known.isMany = nodes.length === MANY;
-			metrics.nodesDown = known.isMany ? null : nodes.length;
 			draw();
 		},
 	});
-	signal.addEventListener('abort', () => { metrics.nodesDown = null; });
 	return 'Overview';
 }

@@ -32,7 +32,7 @@ export function problems({ relay, own, reports, health, servers, members, readin
 		const name = one.Name.replace(/\.[^.]*$/, '');
 		const behind = Math.max(...servers.map(each => each.LastIndex)) - one.LastIndex;
 		if (one.SerfStatus !== 'alive') say('bad', `Server ${name} does not answer.`, 'Look at it on its own machine.', 'systemctl status holdfastd');
-		else if (!one.Healthy && !reports.some(each => each.Name === name && each.Conditions?.length)) say('warn', `Server ${name} is not healthy${behind > 0 ? `: it is ${plural(behind, 'entry', 'entries')} behind` : ''}.`, 'A server that has just started needs a moment. Otherwise ask on its machine:', 'holdfast doctor');
+		else if (one.Healthy === false && !reports.some(each => each.Name === name && each.Conditions?.length)) say('warn', `Server ${name} is not healthy${behind > 0 ? `: it is ${plural(behind, 'entry', 'entries')} behind` : ''}.`, 'A server that has just started needs a moment. Otherwise ask on its machine:', 'holdfast doctor');
 		else if (one.FreeBytes && one.FreeBytes < 2 * one.MinFreeBytes) say('warn', `Server ${name} has ${size(one.FreeBytes)} of disk left.`, `Below ${size(one.MinFreeBytes)} it refuses writes.`, 'df -h');
 	}
 	if (health?.FailureTolerance === 0 && health.Voters.length > 1) say('warn', 'No further server may fail, or nothing can be written.', 'Bring back the server that is missing, or replace it: holdfast-cluster(7).', 'holdfast server health');
@@ -51,6 +51,9 @@ export function problems({ relay, own, reports, health, servers, members, readin
 		const names = down.slice(0, 3).map(node => node.Name || node.ID).join(', ');
 		say('warn', down.length === 1 ? `Node ${names} is down.` : `${count(down.length)}${isMany ? ' or more' : ''} nodes are down: ${names}${down.length > 3 ? ' …' : ''}`,
 			'The servers heard no heartbeat in time.', 'holdfast node list', '/ui/clients?state=down');
+	} else if (!down && !relay && reading?.nodesDown()) {
+		// Without the right to list nodes, the metrics still tell their number.
+		say('warn', `${plural(reading.nodesDown(), 'node is', 'nodes are')} down.`, 'The servers heard no heartbeat in time.', 'holdfast node list');
 	}
 	return found.sort((a, b) => (b.level === 'bad') - (a.level === 'bad'));
 }

@@ -15,6 +15,7 @@ const RIGHTS = [
 	['GET', '/v1/event/stream?topic=Variable', 'variables:list or variables:read'],
 	['GET', '/v1/event/stream', 'management'],
 	['', '/v1/acl/', 'management'],
+	['', '/v1/holdfast/policy/', 'management'],
 ];
 
 /** That a call was refused, and which right is missing. */

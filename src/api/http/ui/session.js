@@ -25,7 +25,6 @@ export async function start() {
 	if (!hasToken()) session.acl = !names.length || await get('/v1/agent/self').then(own => own.config.ACL.Enabled, error => error.status === 403);
 	session.isBlind = session.acl && !hasToken() && !(await get('/v1/acl/policies?stale')).length;
 	if (names.length) session.namespaces = names;
-	if (!session.namespaces.includes('default')) [session.namespace] = names;
 }
 
 function forget() {
@@ -37,7 +36,9 @@ function forget() {
 export async function exchange() {
 	const secret = new URLSearchParams(location.search).get('ott');
 	if (!secret) return '';
-	history.replaceState(null, '', location.pathname);
+	const url = new URL(location.href);
+	url.searchParams.delete('ott');
+	history.replaceState(null, '', url);
 	// A stranger may have sent the link.
 	if (hasToken() && !await ask({ title: 'Use the token of this link?', text: 'This tab forgets its own.', action: 'Use it' })) return '';
 	try {

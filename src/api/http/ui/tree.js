@@ -1,12 +1,15 @@
 // Variables as folders. The API lists paths in order; whatever lies deeper in a folder is skipped, so that a folder opens
 // at once however much is below it.
 
-import { call } from './api.js';
+import { call, pause } from './api.js';
 import { h, rows } from './dom.js';
 import { session, spaced } from './session.js';
 
 const PAGE = 200;
 const TURNS = 25;
+/** Up to so many folders that deletions may have emptied are checked one by one. For more, their parents are listed again. */
+const CHECKS = 8;
+const RETRY_MS = 5000;
 
 /** What lies just below a prefix: {folders, vars, next}; `next` is where to go on, '' at the end. */
 async function below(prefix, from, signal) {
@@ -31,32 +34,102 @@ async function below(prefix, from, signal) {
 	return { folders: [...folders], vars, next };
 }
 
+/** Adds a name to a sorted list or removes it. Says whether the list changed. */
+function setListed(names, name, isListed) {
+	const found = names.findIndex(one => one >= name);
+	const at = found < 0 ? names.length : found;
+	if ((names[at] === name) === isListed) return false;
+	if (isListed) names.splice(at, 0, name);
+	else names.splice(at, 1);
+	return true;
+}
+
+/** The folders that contain a path, from the top down. */
+const parents = path => ['', ...[...path.matchAll(/\//g)].map(found => path.slice(0, found.index + 1))];
+
 // Folders stay open while one looks at other views.
 const kept = { namespace: '', open: new Set(), lists: new Map() };
 
-/** The tree; `select(path)` marks the variable that is shown. */
+/** The tree; `select(path)` marks the variable that is shown, `refresh` lists the open folders, and `changed` takes an event. */
 export function tree({ signal, onError }) {
 	if (kept.namespace !== session.namespace) Object.assign(kept, { namespace: session.namespace, open: new Set(), lists: new Map() });
 	const root = h('ul', { class: 'tree', 'aria-label': 'Variables by path' });
 	let chosen = '';
 
+	// Listings and events are applied one after the other, so that a slow listing cannot undo a later event.
+	let work = Promise.resolve();
+	const inTurn = job => (work = work.catch(() => {}).then(job));
+	const fail = error => { if (!signal.aborted) onError(error); };
+	const shownFolders = () => ['', ...[...kept.open].filter(prefix => parents(prefix).slice(1).every(one => kept.open.has(one))).sort()];
+
 	async function load(prefix, more) {
-		const old = kept.lists.get(prefix);
-		try {
-			const list = await below(prefix, more ? old.next : '', signal);
-			if (more) Object.assign(list, { folders: [...new Set([...old.folders, ...list.folders])], vars: [...old.vars, ...list.vars] });
-			kept.lists.set(prefix, list);
-			draw();
-		} catch (error) {
-			if (!signal.aborted) onError(error);
-		}
+		const old = more && kept.lists.get(prefix);
+		if (more && !old?.next) return;
+		const list = await below(prefix, more ? old.next : '', signal);
+		if (more) Object.assign(list, { folders: [...new Set([...old.folders, ...list.folders])], vars: [...old.vars, ...list.vars] });
+		kept.lists.set(prefix, list);
+		draw();
 	}
 
+	/** Lists the open folders at and below a prefix. */
+	const refresh = top => inTurn(async () => {
+		const shown = shownFolders();
+		for (const prefix of kept.lists.keys()) if (!shown.includes(prefix)) kept.lists.delete(prefix);
+		for (const prefix of shown) if (prefix.startsWith(top)) await load(prefix);
+	});
+
 	function toggle(prefix) {
-		if (kept.open.delete(prefix)) return draw();
-		kept.open.add(prefix);
+		if (!kept.open.delete(prefix)) {
+			kept.open.add(prefix);
+			refresh(prefix).catch(fail);
+		}
 		draw();
-		return load(prefix);
+	}
+
+	/** Paths that were written or deleted and are not in the lists yet, each with whether it exists. */
+	const changes = new Map();
+	/** Folders that deletions may have emptied. */
+	const doubtful = new Set();
+	let isQueued = false;
+
+	function queueChanges() {
+		if (isQueued || signal.aborted) return;
+		isQueued = true;
+		inTurn(() => { isQueued = false; applyChanges(); return dropEmptyFolders(); }).catch(() => setTimeout(queueChanges, RETRY_MS));
+	}
+
+	/** Enters the changes into the lists, without any request. */
+	function applyChanges() {
+		let isChanged = false;
+		for (const [path, exists] of changes) {
+			parents(path).forEach((prefix, at, all) => {
+				const [list, folder] = [kept.lists.get(prefix), all[at + 1]];
+				// A path beyond the listed part appears with “Show more”.
+				if (!list || (exists && list.next && `${session.namespace}.${path}` >= list.next)) return;
+				if (folder && !exists) doubtful.add(folder);
+				else if (setListed(folder ? list.folders : list.vars, folder ?? path, exists)) isChanged = true;
+			});
+		}
+		changes.clear();
+		if (isChanged) draw();
+	}
+
+	async function dropEmptyFolders() {
+		const parentOf = folder => parents(folder).at(-2);
+		for (const folder of doubtful) if (kept.lists.get(folder)?.vars.length) doubtful.delete(folder);
+		if (!doubtful.size) return;
+		if (doubtful.size > CHECKS) {
+			for (const prefix of new Set([...doubtful].map(parentOf))) await load(prefix);
+		} else {
+			for (const folder of doubtful) {
+				const { data, next } = await call('GET', spaced(`/v1/vars?${new URLSearchParams({ prefix: folder, per_page: 1 })}`), { signal });
+				if (!data.length && !next) setListed(kept.lists.get(parentOf(folder))?.folders ?? [], folder, false);
+			}
+			draw();
+		}
+		doubtful.clear();
+		// Further deletions gather meanwhile.
+		await pause(500, signal);
 	}
 
 	function branch(ul, prefix) {
@@ -76,7 +149,7 @@ export function tree({ signal, onError }) {
 	function leaf(one, prefix) {
 		if (one === '…') return h('span', { class: 'quiet' }, 'Loading …');
 		if (one === '…none') return h('span', { class: 'quiet' }, prefix ? 'Nothing here.' : 'No variables that you may see.');
-		if (one === '…more') return h('button', { class: 'plain', onclick: () => load(prefix, true) }, 'Show more');
+		if (one === '…more') return h('button', { class: 'plain', onclick: () => inTurn(() => load(prefix, true)).catch(fail) }, 'Show more');
 		const name = one.slice(prefix.length);
 		if (!one.endsWith('/')) return h('a', { href: `/ui/variables/var/${one}`, 'aria-current': one === chosen && 'true'}, name);
 		const open = kept.open.has(one);
@@ -85,21 +158,17 @@ export function tree({ signal, onError }) {
 
 	const draw = () => branch(root, '');
 
-	const parents = path => ['', ...[...path.matchAll(/\//g)].map(found => path.slice(0, found.index + 1))];
-
 	return {
 		el: root,
 		select(path) {
 			chosen = path;
-			for (const prefix of parents(path)) {
-				if (prefix) kept.open.add(prefix);
-				load(prefix);
-			}
-			for (const prefix of kept.open) if (!kept.lists.has(prefix)) load(prefix);
+			for (const prefix of parents(path).slice(1)) kept.open.add(prefix);
 			draw();
 		},
-		changed(path) {
-			for (const prefix of parents(path)) if (kept.lists.has(prefix)) load(prefix);
+		refresh: () => refresh(''),
+		changed(path, isDeleted) {
+			changes.set(path, !isDeleted);
+			queueChanges();
 		},
 	};
 }

@@ -1,0 +1,133 @@
+"""Browser tests that an edit changes what the user meant, and nothing else."""
+from servers import answer
+
+DENY = 'node { policy = "deny" }'
+
+
+def namespace_in_address(page, server):
+    """Nomad's links, reloads and the page's own links all lead to the namespace that they name."""
+    server.api('PUT', '/v1/namespace/staging', {'Name': 'staging'})
+    server.put('both/db', {'host': 'of-default'})
+    server.put('both/db?namespace=staging', {'host': 'of-staging'})
+    server.open(page, '/ui/variables/var/both/db@staging')
+    page.click('button', 'Edit')
+    page.type('[aria-label="Value of host"]', 'edited')
+    page.click('button', 'Save')
+    page.see('holdfast var get')
+    assert server.api('GET', '/v1/var/both/db')['Items'] == {'host': 'of-default'}
+    assert server.api('GET', '/v1/var/both/db?namespace=staging')['Items'] == {'host': 'edited'}
+
+    for view in ('Nodes', 'Locks', 'Variables'):
+        page.click('nav a', view)
+    page.ask('POST', '/refresh', {})
+    page.click('.tree button', 'both/')
+    assert page.until('return document.querySelector(".tree a")?.href').endswith('/ui/variables/var/both/db@staging')
+    page.click('.tree a', 'db')
+    page.see('holdfast var get --namespace staging both/db')
+
+    page.type('#space select', 'default', clear=False)
+    page.see('In the namespace default')
+    # Going back closes a question about the other namespace's variable.
+    page.click('button', 'Delete …')
+    page.run('history.back()')
+    page.see('In the namespace staging')
+    page.until('return !document.querySelector("dialog")')
+
+    server.open(page, '/ui/variables/var/both/db@missing')
+    page.see('The namespace missing has no variable of this name.')
+    # A link of an earlier version names no namespace.
+    server.open(page, '/ui/variables/var/both/db')
+    page.see('In the namespace default')
+    return [answer('/v1/var/both/db?namespace=missing', 404)]
+
+
+def line_endings(page, server):
+    """Items that were not edited keep their bytes, and an edited one keeps CRLF."""
+    items = {'crlf': 'a\r\nb\r\n', 'mixed': '\na\rb\r\nc\n', 'two\nlines': 'x', 'edited': 'a\r\nb', 'unix': 'a\nb'}
+    server.put('endings', items)
+    server.open(page, '/ui/variables/var/endings')
+    page.click('button', 'Edit')
+    for name in ('edited', 'unix'):
+        page.type(f'[aria-label="Value of {name}"]', 'c\nd')
+    page.click('button', 'Save')
+    page.see('holdfast var get endings')
+    saved = server.api('GET', '/v1/var/endings')['Items']
+    assert saved == {**items, 'edited': 'c\r\nd', 'unix': 'c\nd'}, saved
+
+
+def stale_dialogs(page, server):
+    """A confirmation counts only for the version of the variable, or the holder of the lock, that it was opened for."""
+    server.put('doomed', {'first': 'a'})
+    server.open(page, '/ui/variables/var/doomed')
+    page.click('button', 'Delete …')
+    server.put('doomed', {'second': 'b'})
+    page.see('second')
+    page.click('dialog button', 'Delete')
+    page.see('It was changed meanwhile.')
+    assert server.api('GET', '/v1/var/doomed')['Items'] == {'second': 'b'}
+
+    server.api('PUT', '/v1/var/passed?lock-acquire&owner=first', {'Lock': {'TTL': '10m'}})
+    server.open(page, '/ui/locks')
+    page.click('[aria-label="Break the lock passed"]')
+    server.api('DELETE', '/v1/holdfast/lock/passed')
+    server.api('PUT', '/v1/var/passed?lock-acquire&owner=second', {'Lock': {'TTL': '10m'}})
+    page.click('dialog button', 'Break the lock')
+    page.see('another holder')
+    assert server.api('GET', '/v1/holdfast/lock/passed')['Owner'] == 'second'
+    return [answer('/v1/var/doomed', 409)]
+
+
+def new_policy_replaces_none(page, server):
+    server.api('PUT', '/v1/acl/policy/taken', {'Name': 'taken', 'Rules': DENY})
+    server.open(page, '/ui/access/new-policy')
+    page.type('label.field input', 'taken')
+    page.click('button', 'Create')
+    page.see('A policy named taken exists already')
+    assert server.api('GET', '/v1/acl/policy/taken')['Rules'] == DENY
+    return [answer('/v1/holdfast/policy/taken', 409)]
+
+
+def stale_policy_editor(page, server):
+    """An editor neither overwrites nor deletes a version that the user has not seen."""
+    def write(rules):
+        server.api('PUT', '/v1/acl/policy/raced', {'Name': 'raced', 'Rules': rules, 'JobACL': {'Namespace': 'default'}})
+
+    def stored():
+        return server.api('GET', '/v1/acl/policy/raced')
+
+    rules = 'node {\r\n  policy = "write"\r\n}\r\n'
+    write(rules)
+    server.open(page, '/ui/access/policy/raced')
+    for description in ('once', 'twice'):
+        page.type('label.field input', description)
+        page.click('button', 'Save')
+        page.see('Saved.')
+    saved = stored()
+    assert (saved['Description'], saved['Rules'], saved['JobACL']['Namespace']) == ('twice', rules, 'default'), saved
+
+    write(DENY)
+    for _ in range(2):
+        page.click('button', 'Save')
+        page.see('Nothing was saved.')
+    page.see(DENY)
+    page.click('button', 'Delete …')
+    page.click('dialog button', 'Delete')
+    page.see('Look at it again first.')
+    page.click('dialog button', 'Cancel')
+    assert stored()['Rules'] == DENY
+
+    page.click('button', 'Replace it with mine')
+    page.see('Saved.')
+    assert stored()['Rules'] == rules
+    write(DENY)
+    page.click('button', 'Save')
+    page.click('button', 'Discard mine')
+    page.until('return document.querySelector("textarea").value === arguments[0]', DENY)
+    page.click('button', 'Delete …')
+    page.click('dialog button', 'Delete')
+    page.see('Policies')
+    assert 'raced' not in [one['Name'] for one in server.api('GET', '/v1/acl/policies')]
+    return [answer('/v1/holdfast/policy/raced', 409)]
+
+
+TESTS = [namespace_in_address, line_endings, stale_dialogs, new_policy_replaces_none, stale_policy_editor]

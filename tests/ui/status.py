@@ -1,0 +1,74 @@
+"""Browser tests that the page states only what it knows, at a follower and while servers are down."""
+import contextlib
+import socket
+
+import rpc
+from servers import answer, cluster
+
+VERDICT = 'return document.querySelector(".verdict").textContent'
+ROW = '[...document.querySelectorAll("tbody tr")].find(row => row.innerText.includes(arguments[0]))?.innerText'
+FACT = '[...document.querySelectorAll("dt")].find(one => one.textContent === arguments[0])?.nextSibling.textContent'
+
+
+@contextlib.contextmanager
+def lock_waiter(server, path):
+    """Keeps a request waiting for a lock."""
+    host, port = server.http.rsplit(':', 1)
+    body = '{"Lock":{"TTL":"10m"}}'
+    with socket.create_connection((host, int(port)), 20) as waiter:
+        waiter.sendall(f'PUT /v1/var/{path}?lock-acquire&wait=4m HTTP/1.1\r\nHost: {server.http}\r\n'
+                       f'X-Nomad-Token: {server.token}\r\nContent-Length: {len(body)}\r\n\r\n{body}'.encode())
+        yield
+
+
+def at_a_follower(page, _):
+    """A follower shows the lock waiters and the nodes, although only the leader has their queues and heartbeats."""
+    with cluster() as (leader, follower, _):
+        narrow = leader.token_with('narrow', 'namespace "default" { policy = "read" }')['SecretID']
+        leader.api('PUT', '/v1/var/wanted?lock-acquire', {'Lock': {'TTL': '10m'}})
+        with lock_waiter(leader, 'wanted'), lock_waiter(follower, 'wanted'):
+            follower.open(page, '/ui/locks')
+            page.see('1 lock, 2 waiting')
+            page.click('nav a', 'Overview')
+            page.until(f'return {FACT} === "2"', 'Lock waiters')
+
+            link = rpc.Rpc(leader.rpc)
+            rpc.register(link, [{'Name': 'a'}, {'Name': 'b'}, {'Name': 'c', 'Status': 'initializing'}])
+            link.close()
+            follower.open(page, '/ui/', narrow)
+            page.until('return /Nodes: 2 up, 1 down/.test(document.querySelector(".plot:last-child svg")?.ariaLabel)')
+            page.see('1 node is down.')
+            assert page.run(f'return {FACT}', 'Lock waiters') == 'unknown'
+        page.open('about:blank')
+    return [answer('/v1/', 403)]
+
+
+def servers_down(page, _):
+    """The page claims neither health nor a permission that no server has confirmed."""
+    with cluster() as (leader, follower, last):
+        narrow = leader.token_with('narrow', 'namespace "default" { policy = "read" }')
+        leader.open(page, '/ui/')
+        page.see('All is well')
+        last.process.kill()
+        page.until(f'return {ROW}?.includes("failed")', last.rpc)
+        row = page.run(f'return {ROW}', last.rpc)
+        assert row.endswith('not stable'), row
+
+        leader.open(page, '/ui/', narrow['SecretID'])
+        page.see('The health of the cluster is unknown')
+        leader.open(page, f'/ui/access/token/{narrow["AccessorID"]}')
+        page.see('What it may do')
+        follower.process.kill()
+        page.click('button', 'Check')
+        page.see('Manage tokens and policies')
+        verdicts = page.run('return document.querySelector(".check-token tbody").innerText')
+        assert 'unknown' in verdicts and 'permitted' not in verdicts, verdicts
+
+        leader.open(page, '/ui/', narrow['SecretID'])
+        page.see('is unavailable')
+        assert 'attention' in page.run(VERDICT)
+        page.open('about:blank')
+    return [answer('/v1/', 403, 429, 500, 503, 504)]
+
+
+TESTS = [at_a_follower, servers_down]

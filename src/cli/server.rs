@@ -237,6 +237,11 @@ mod tests {
     use crate::wire::msgpack::Bytes;
 
     #[test]
+    fn a_server_that_is_not_stable_has_no_time_since() {
+        assert_eq!(since(&ServerHealth { stable_since: go_zero_time(), ..ServerHealth::default() }), None);
+    }
+
+    #[test]
     fn a_member_is_found_by_address_or_by_name() {
         let tags = [("port", "4647"), ("rpc_addr", "hf1.example.com")];
         let member = |addr: Vec<u8>| Member {

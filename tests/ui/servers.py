@@ -92,8 +92,10 @@ class Server:
             urllib.request.urlopen(f'{base}/-/{self.http}', timeout=120).read()
         token = self.token if token is None else token
         page.begin(f'sessionStorage.clear(); sessionStorage.setItem("holdfast-token", {json.dumps(token)})')
-        page.open(f'{base}{path}')
-        page.begin('')
+        try:
+            page.open(f'{base}{path}')
+        finally:
+            page.begin('')
 
     def stop(self):
         """Ends it."""

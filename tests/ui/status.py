@@ -3,7 +3,7 @@ import contextlib
 import socket
 
 import rpc
-from servers import answer, cluster
+from servers import answer, cluster, eventually
 
 VERDICT = 'return document.querySelector(".verdict").textContent'
 ROW = '[...document.querySelectorAll("tbody tr")].find(row => row.innerText.includes(arguments[0]))?.innerText'
@@ -59,6 +59,7 @@ def servers_down(page, _):
         leader.open(page, f'/ui/access/token/{narrow["AccessorID"]}')
         page.see('What it may do')
         follower.process.kill()
+        eventually('no leader', lambda: leader.api('GET', '/v1/holdfast/health')['Status'] == 'unavailable')
         page.click('button', 'Check')
         page.see('Manage tokens and policies')
         verdicts = page.run('return document.querySelector(".check-token tbody").innerText')
@@ -71,4 +72,14 @@ def servers_down(page, _):
     return [answer('/v1/', 403, 429, 500, 503, 504)]
 
 
-TESTS = [at_a_follower, servers_down]
+def permitted(page, server):
+    """The answers to requests that can change nothing, the 500 for an unknown node among them, count as permitted."""
+    server.open(page, '/ui/access/token/self')
+    page.click('button', 'Check')
+    page.see('Manage tokens and policies')
+    verdicts = page.run('return [...document.querySelectorAll(".check-token .mark")].map(one => one.textContent)')
+    assert set(verdicts) == {'permitted'}, verdicts
+    return [answer('/v1/var/', 404, 409), answer('/v1/node/', 404, 500)]
+
+
+TESTS = [permitted, at_a_follower, servers_down]

@@ -135,6 +135,14 @@ export async function whileShown(signal, step, onError) {
 	}
 }
 
+/** Asks for a leader while there is none, since a view without requests of its own would never learn of the next one. */
+export function awaitLeaders() {
+	whileShown(new AbortController().signal, async turn => {
+		if (link.fault === LEADERLESS) await call('GET', '/v1/namespaces?per_page=1', { signal: turn, accept: [403] });
+		await pause(POLL_MS, turn);
+	});
+}
+
 /** Keeps up with a list or an item: by blocking queries of `wait` ms, or by polling if this window may keep no request open. */
 export function watch(path, { signal, onData, onError, wait = 60000, rest = 0 }) {
 	let index = 0;

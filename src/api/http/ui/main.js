@@ -1,7 +1,7 @@
 // Which view an address shows, and what all views share: navigation, the state of the connection, who is signed in.
 
 import { access } from './access.js';
-import { link } from './api.js';
+import { awaitLeaders, link } from './api.js';
 import { decoded, goTo, h, inNamespace, namedNamespace } from './dom.js';
 import { events } from './events.js';
 import { locks } from './locks.js';
@@ -111,4 +111,5 @@ who.addEventListener('click', signIn);
 choice.addEventListener('change', () => goTo(location.href, false, choice.value));
 show(true);
 collect();
+awaitLeaders();
 if (fault) signIn(fault);

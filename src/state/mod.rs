@@ -8,6 +8,7 @@
 //! snapshot bytes, on every server. `offsets.rs` explains the two kinds of index and of time.
 
 pub mod acl;
+mod check_and_set;
 mod compat;
 pub mod events;
 pub mod keyring;
@@ -240,6 +241,7 @@ impl State {
 
             Command::NamespaceUpsert { namespaces } => self.namespaces.upsert(at, namespaces),
             Command::NamespaceDelete { names } => self.delete_namespaces(at, names),
+            Command::CheckAndSet { check_index, write } => self.check_and_set(at, *check_index, write),
 
             Command::NodePoolUpsert { pools } => self.node_pools.upsert(at, pools),
             Command::NodePoolDelete { names } => self.node_pools.delete(at, names),
@@ -298,6 +300,11 @@ impl State {
     /// Returns the number of nodes.
     pub fn node_count(&self) -> usize {
         self.nodes.table().len()
+    }
+
+    /// Returns the number of nodes whose status is `ready`.
+    pub(crate) fn ready_node_count(&self) -> usize {
+        self.nodes.ready_count()
     }
 
     /// Estimates the size of a snapshot in bytes, from counters that are maintained anyway.

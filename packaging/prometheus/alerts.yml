@@ -7,7 +7,7 @@
 #       static_configs:
 #         - targets: ["10.0.0.1:4646", "10.0.0.2:4646", "10.0.0.3:4646"]
 #
-# With another name of the job, change the first rule. Metrics are in holdfast-metrics(7).
+# With another name of the job, change the first two rules. Metrics are in holdfast-metrics(7).
 groups:
   - name: holdfast
     rules:
@@ -18,6 +18,23 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: "A cluster goes on while a majority is there. Look at systemctl status holdfastd on that machine."
+
+      # The other rules need a server that reports metrics.
+      - alert: HoldfastClusterDown
+        expr: max by (job) (up{job="holdfast"}) == 0 or absent(up{job="holdfast"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "no server of {{ $labels.job }} answers"
+          description: "All servers are down, or Prometheus cannot find, reach or verify them. Look at its list of targets."
+
+      - alert: HoldfastMemberUnhealthy
+        expr: min by (job, member) (holdfast_member_healthy) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the leader of {{ $labels.job }} finds {{ $labels.member }} unhealthy"
+          description: "It is down, cut off, behind or short of disk space, so the cluster tolerates one failure less: holdfast operator health."
 
       - alert: HoldfastUnavailable
         expr: holdfast_health_condition == 2
@@ -51,8 +68,9 @@ groups:
           summary: "{{ $value }} servers of {{ $labels.job }} lead"
           description: "Either the job scrapes more than one cluster, or servers were founded twice."
 
+      # The highest term counts, because that of a new or restarted server jumps when it catches up.
       - alert: HoldfastElections
-        expr: max by (job) (delta(holdfast_raft_term[15m])) > 4
+        expr: delta((max by (job) (holdfast_raft_term > 0))[15m:30s]) > 4
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} elections in 15 minutes"
@@ -97,8 +115,12 @@ groups:
           summary: "{{ $labels.instance }} is {{ $value }} entries behind"
           description: "Its disk or its network does not keep up with what is written."
 
+      # A short-lived certificate counts from the last fifth of its lifetime on, and is critical in the last twentieth.
       - alert: HoldfastCertificateExpires
-        expr: holdfast_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: >-
+          holdfast_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          unless holdfast_tls_certificate_expiry_timestamp_seconds - time()
+          > (holdfast_tls_certificate_expiry_timestamp_seconds - holdfast_tls_certificate_start_timestamp_seconds) / 5
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -106,12 +128,31 @@ groups:
           description: "Make a new one (holdfast tls cert), put it in place, and systemctl reload holdfastd."
 
       - alert: HoldfastCertificateExpiresSoon
-        expr: holdfast_tls_certificate_expiry_timestamp_seconds - time() < 2 * 86400
+        expr: >-
+          holdfast_tls_certificate_expiry_timestamp_seconds - time() < 2 * 86400
+          unless holdfast_tls_certificate_expiry_timestamp_seconds - time()
+          > (holdfast_tls_certificate_expiry_timestamp_seconds - holdfast_tls_certificate_start_timestamp_seconds) / 20
         for: 10m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.file }} on {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
           description: "Afterwards nobody who checks certificates can connect. See HoldfastCertificateExpires."
+
+      - alert: HoldfastRevocationListOverdue
+        expr: time() - (holdfast_tls_crl_next_update_timestamp_seconds > 0) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "a revocation list on {{ $labels.instance }} is overdue"
+          description: "Certificates that were revoked since are still accepted. Replace tls.crl_file and reload."
+
+      - alert: HoldfastReloadFailed
+        expr: holdfast_config_reload_failed == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} refused its last reload"
+          description: "The old settings and certificates are in force, but a restart would use the new ones. holdfastd -t names the fault."
 
       - alert: HoldfastConnectionsRefused
         expr: >-

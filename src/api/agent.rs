@@ -95,7 +95,7 @@ fn may_change(request: &Request<'_>, state: &State, ctx: &Ctx) -> Result<(), Han
     access.require(access.acl.agent_write())
 }
 
-/// Holdfast.Reload: as SIGHUP does.
+/// Holdfast.Reload: as SIGHUP does. The server replaces the reply with the result of the reload.
 pub(super) fn reload(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
     may_change(request, state, ctx)?;
     Ok(Outcome::Reply(Reply { effects: vec![Effect::Reload], ..Reply::default() }))

@@ -248,6 +248,15 @@ metrics! {
     CertificateExpiry: Gauge "holdfast.tls.certificate_expiry" "holdfast_tls_certificate_expiry_timestamp_seconds"
         Some("file"),
         "When a certificate or CA ends, seconds since the Unix epoch.";
+    CertificateStart: Gauge "holdfast.tls.certificate_start" "holdfast_tls_certificate_start_timestamp_seconds"
+        Some("file"),
+        "When a certificate or CA becomes valid, seconds since the Unix epoch.";
+    ListsDue: Gauge "holdfast.tls.crl_next_update" "holdfast_tls_crl_next_update_timestamp_seconds" None,
+        "When the first revocation list is due to be replaced, seconds since the Unix epoch; 0 without a list.";
+    ReloadFailed: Gauge "holdfast.config.reload_failed" "holdfast_config_reload_failed" None,
+        "1 if the last reload was refused, so that older settings and certificates are in force.";
+    MemberHealthy: Gauge "holdfast.member.healthy" "holdfast_member_healthy" Some("member"),
+        "On the leader: 1 for each member of the cluster that is healthy, 0 for each other one.";
     Resident: Gauge "holdfast.process.resident" "holdfast_process_resident_memory_bytes" None,
         "Memory of the process, bytes.";
     Descriptors: Gauge "holdfast.process.descriptors" "holdfast_process_open_fds" None,

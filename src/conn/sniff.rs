@@ -24,7 +24,7 @@ pub(super) enum Verdict {
 
 /// The transport that carried a first byte.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Transport<'a> {
+pub(crate) enum Transport<'a> {
     /// Plaintext.
     Plain,
     /// TLS, with the certificate that was verified.
@@ -47,7 +47,7 @@ pub(super) fn judge(byte: u8, within: Transport<'_>, security: &Security) -> Ver
 }
 
 /// Whether the peer may open a raft link. If names are verified, its certificate must carry the server name (R1.26).
-fn is_server(within: Transport<'_>, security: &Security) -> bool {
+pub(crate) fn is_server(within: Transport<'_>, security: &Security) -> bool {
     let Some(wanted) = &security.raft_name else { return true };
     match within {
         Transport::Tls(Some(certificate)) => certificate.names.iter().any(|name| name.eq_ignore_ascii_case(wanted)),

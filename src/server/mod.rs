@@ -49,6 +49,7 @@ use arc_swap::ArcSwap;
 
 use crate::api::Ctx;
 use crate::api::http::OriginPolicy;
+use crate::base::id::CallId;
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::state::State;
@@ -117,6 +118,8 @@ pub struct Server {
     // Operator requests.
     keys: KeyManager,
     restores: Restores,
+    /// The calls that wait for the result of a reload.
+    reload_calls: Vec<CallId>,
     // Other servers.
     dials: Dials,
     peers: Peers,
@@ -162,6 +165,7 @@ impl Server {
             parking: Parking::default(),
             jobs: Jobs::default(),
             lock_queue: LockQueue::default(),
+            reload_calls: Vec::new(),
             writes: ConsensusQueue::default(),
             http: HttpState::new(&settings.region, visitors, settings.ui),
             notified_index: index,

@@ -1,6 +1,8 @@
 //! Certificates and keys as operators have them: spoilt, expired, of somebody else. What `-t`, a start, a reload and the
 //! doctor say of them is the same, and no part of a key is ever said.
 
+mod renewal;
+
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;

@@ -226,6 +226,20 @@ fn metrics_in(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
+fn every_alert_is_tested_firing_and_silent() {
+    let (rules, cases) = (read("packaging/prometheus/alerts.yml"), read("packaging/prometheus/alerts_test.yml"));
+    let names: Vec<&str> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+    assert_eq!(names.len(), rules.matches(" expr:").count(), "every rule is found");
+    let words: Vec<&str> = cases.split([' ', '\n', ',']).filter(|word| !word.is_empty()).collect();
+    for name in names {
+        for (kind, next) in [("firing", "-"), ("silent", "[]")] {
+            let case = ["alertname:", name, "exp_alerts:", next];
+            assert!(words.windows(case.len()).any(|found| found == case), "{name} has no case in which it is {kind}");
+        }
+    }
+}
+
+#[test]
 fn alerts_and_dashboard_ask_for_metrics_that_there_are() {
     use holdfast::base::metric::ALL;
     let known: BTreeSet<String> = ALL.iter().map(|(_, metric)| metric.prometheus.to_owned()).collect();

@@ -43,11 +43,17 @@ impl Authority {
     }
 
     pub fn issue_for(&self, common_name: &str, serial: u64, days: u64) -> Identity {
+        self.issue_with(common_name, serial, |params| params.not_after = date_time_ymd(1970, 1, 1) + in_days(days))
+    }
+
+    /// Issues a certificate for a year, with the parameters that `adjust` leaves.
+    pub fn issue_with(&self, common_name: &str, serial: u64, adjust: impl FnOnce(&mut CertificateParams)) -> Identity {
         let mut params = CertificateParams::new(vec![common_name.to_owned(), "localhost".to_owned()]).unwrap();
         params.distinguished_name = name(common_name);
         params.serial_number = Some(SerialNumber::from(serial));
         params.not_before = date_time_ymd(1970, 1, 1) + before_days(2);
-        params.not_after = date_time_ymd(1970, 1, 1) + in_days(days);
+        params.not_after = date_time_ymd(1970, 1, 1) + in_days(365);
+        adjust(&mut params);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         Identity { certificate, key, serial }

@@ -2,6 +2,8 @@
 //!
 //! Source: Nomad `nomad/operator_endpoint.go`, `nomad/autopilot.go`.
 
+use std::collections::BTreeMap;
+
 use crate::base::id::Index;
 use crate::state::{ApplyResult, State};
 use crate::wire::body::node::{go_time, go_zero_time};
@@ -73,6 +75,16 @@ pub(in crate::api) fn server_health(request: &Request<'_>, state: &State, ctx: &
         voters: voters.map(|server| server.id.clone()).collect(),
         servers,
     }))
+}
+
+/// Returns whether each member is healthy, as [`server_health`] reports it. Of members with one name, all must be.
+pub(crate) fn health_by_name<'a>(state: &State, ctx: &'a Ctx) -> BTreeMap<&'a str, bool> {
+    let (config, end) = (state.autopilot_config(), end_of_log(ctx));
+    let mut by_name = BTreeMap::new();
+    for server in members(ctx) {
+        *by_name.entry(&*server.name).or_insert(true) &= health(server, end, &config, ctx).healthy;
+    }
+    by_name
 }
 
 /// Returns the log index that members' progress is compared with. Their progress is slightly out of date, so the

@@ -1,6 +1,6 @@
 //! Handlers for operators: status, health, Raft configuration, autopilot, the keyring and snapshots.
 
-pub(super) mod autopilot;
+pub(crate) mod autopilot;
 pub(super) mod health;
 pub(crate) mod keyring;
 pub(super) mod raft;

@@ -35,6 +35,9 @@ pub enum OperatorCommand {
     /// Shut down a server or a relay after it has answered the requests in progress
     #[command(after_help = "Example: holdfast --address 10.0.0.1:4647 operator drain")]
     Drain,
+    /// Make a server or a relay read its configuration and certificates again, and fail if it refuses them
+    #[command(after_help = "Example: holdfast --address 10.0.0.1:4647 operator reload")]
+    Reload,
     /// Show the health of the servers
     #[command(after_help = "Example: holdfast operator health || echo \"look into it\"")]
     Health,

@@ -93,6 +93,8 @@ fn chain(tls: &TlsConfig, region: &str, now: WallTime) -> Finding {
 fn judge_end(end: &CertificateExpiry, now: WallTime) -> Finding {
     let (left, when) = (end.unix_seconds - now.unix_seconds(), format_rfc3339(end.unix_seconds, 0));
     let days = left.div_euclid(DAY_SECONDS);
+    // Programs renew a short-lived certificate when a third of its lifetime is left.
+    let is_near = days < FEW_DAYS && left < (end.unix_seconds - end.begins_unix_seconds) / 3;
     match left {
         // The server's own chain does not depend on it, or loading would have reported a fault.
         i64::MIN..=0 => Finding::warn(
@@ -100,7 +102,7 @@ fn judge_end(end: &CertificateExpiry, now: WallTime) -> Finding {
             format!("{} expired {when}: certificates that it signed are refused", end.name),
             HINT,
         ),
-        _ if days < FEW_DAYS => Finding::warn("expiry", format!("{} ends in {days} days, {when}", end.name), HINT),
+        _ if is_near => Finding::warn("expiry", format!("{} ends in {days} days, {when}", end.name), HINT),
         _ => Finding::ok("expiry", format!("{} ends in {days} days, {when}", end.name)),
     }
 }
@@ -167,6 +169,15 @@ mod tests {
             let found = look(&tls, "global", later(days));
             assert_eq!(worst(&found), verdict, "{days}: {found:?}");
         }
+    }
+
+    #[test]
+    fn a_fresh_certificate_of_one_day_is_no_cause_for_a_warning() {
+        let folder = tempfile::tempdir().unwrap();
+        let tls = made(folder.path(), &[&["ca"], &["cert", "--server", "--days", "1"]]);
+        assert_eq!(worst(&look(&tls, "global", later(0))), Verdict::Ok);
+        let evening = WallTime::from_unix_nanos(later(0).unix_nanos() + 20 * 3600 * 1_000_000_000);
+        assert_eq!(worst(&look(&tls, "global", evening)), Verdict::Warn);
     }
 
     #[test]

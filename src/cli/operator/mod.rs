@@ -17,6 +17,7 @@ use crate::cli::server;
 use crate::cli::server::yes_no;
 use crate::cli::{Context, Exit, Failure};
 use crate::edge::storage::secret_file;
+use crate::wire::body::agent::ReloadResponse;
 use crate::wire::body::operator::{
     ConnectionStub, ConnectionsResponse, LeadershipTransferResponse, RaftConfigurationResponse, RaftPeerByIdRequest,
     RaftPeerRequest, RelayMoveRequest, RelayResponse, WriteOnly,
@@ -46,6 +47,7 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
             context.client().call::<_, Raw>("Holdfast.Drain", &GenericRequest { query: context.query() })?;
             done(context, out, json!({ "drains": true }), "It answers what it has in hand, and ends.")
         }
+        OperatorCommand::Reload => reload(context, out),
         OperatorCommand::Health => server::health(context, out),
         OperatorCommand::Raft(command) => raft(context, out, command),
         OperatorCommand::Recover { yes, data_dir } => recover::run(context, out, data_dir, *yes),
@@ -55,6 +57,16 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
         OperatorCommand::Check { config } => database::check(context, out, config),
         OperatorCommand::Debug(args) => debug::run(context, out, args),
     }
+}
+
+fn reload(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
+    let reply: ReloadResponse = context.client().call("Holdfast.Reload", &GenericRequest { query: context.query() })?;
+    let text = match (reply.reloaded, reply.needs_restart.as_slice()) {
+        (false, _) => "A reload has begun. This version of the server reports the result only in its log.".to_owned(),
+        (true, []) => "Reloaded.".to_owned(),
+        (true, keys) => format!("Reloaded. These changes need a restart: {}", output::clean(&keys.join(", "))),
+    };
+    done(context, out, json!({ "reloaded": reply.reloaded, "needs_restart": reply.needs_restart }), &text)
 }
 
 fn connections(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {

@@ -86,7 +86,8 @@ const LAST_ENTRIES_WAIT: Duration = Duration::from_secs(10);
 
 /// Runs a server until it is asked to stop. Returns the exit status.
 pub fn run(source: &ConfigSource, signals: Signals) -> u8 {
-    let loaded = match source.read_all() {
+    let read = if super::event_loop::upgrade::is_successor() { source.read_as_successor() } else { source.read_all() };
+    let loaded = match read {
         Ok(loaded) => loaded,
         Err(errors) => {
             report(&errors);
@@ -201,7 +202,7 @@ fn serve(source: &ConfigSource, loaded: LoadedConfig, mut signals: Signals, logs
     }
     let machine = Server::new(settings, consensus.root.clone(), clock.now(), clock.wall());
     let mut expiry = expiry::ExpiryWarnings::default();
-    expiry.watch(&loaded.tls.ends);
+    expiry.watch_all(&loaded.tls);
     let channels = Channels { told, notices: consensus.notices.clone(), log_lines: logs.connect_tap(&bell) };
     let mut hands = Services {
         pool,

@@ -68,7 +68,7 @@ pub(super) fn serve(source: &ConfigSource, loaded: LoadedConfig, signals: Signal
     }
     let machine = Server::new(settings, root, clock.now(), clock.wall());
     let mut expiry = expiry::ExpiryWarnings::default();
-    expiry.watch(&loaded.tls.ends);
+    expiry.watch_all(&loaded.tls);
     let channels = Channels { told, notices: crossbeam_channel::never(), log_lines: logs.connect_tap(&bell) };
     let hands = Services {
         pool,

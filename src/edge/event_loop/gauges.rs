@@ -173,6 +173,7 @@ impl<M: Machine> EventLoop<M> {
             resident_bytes: procfs::resident_bytes(),
             descriptors: procfs::descriptors(),
             certificates: self.services.expiry.facts(),
+            tls: self.services.expiry.status(),
             handler_queue: self.services.pool.queued(),
             log_lines_lost: self.services.logs.as_ref().map_or(0, Logs::lost),
             audit_lines_lost,

@@ -131,14 +131,20 @@ impl<M: Machine> EventLoop<M> {
             return;
         }
         self.reload_wanted = false;
-        let Some(reloader) = &mut self.services.reloader else { return };
-        match reloader.start(&self.services.post) {
+        let started = match &mut self.services.reloader {
+            Some(reloader) => reloader.start(&self.services.post),
+            None => Err(std::io::Error::other("this process has no configuration to read")),
+        };
+        match started {
             Ok(true) => {
                 log::info!(target: LOG_TARGET, "reloading the configuration");
                 self.services.notifier.reloading();
             }
             Ok(false) => {}
-            Err(error) => log::error!(target: LOG_TARGET, "configuration not reloaded: error=\"{error}\""),
+            Err(error) => {
+                log::error!(target: LOG_TARGET, "configuration not reloaded: error=\"{error}\"");
+                self.follow_ups.push_back(Input::ReloadEnded(Err(format!("configuration not reloaded: {error}"))));
+            }
         }
         self.notify_waiting();
     }
@@ -158,27 +164,41 @@ impl<M: Machine> EventLoop<M> {
                 if let Some(logs) = &self.services.logs {
                     logs.set_filter(&logging::filter_of(new.config.log_filter.as_deref()));
                 }
-                self.services.expiry.watch(&new.tls.ends);
+                self.services.expiry.watch_all(&new.tls);
                 self.timers.set(self.clock.now(), Timer::Certificates);
+                // Health and metrics describe the new files from the next turn on.
+                self.gauges_at = None;
+                let mut warnings = new.tls.warnings.clone();
+                warnings.extend(new.tls.faults.iter().map(ToString::to_string));
+                warnings.extend(new.tls.overdue_list(self.clock.wall()));
                 let wanted = new.config.clone();
                 let (reload, needs_restart) = reloader.take(*new);
-                let keys = reloader.unapplied(&wanted).join(",");
+                let keys = reloader.unapplied(&wanted);
+                // Callers are answered first, because the new files may close their connections.
+                self.report_reload(Ok(keys.iter().map(|key| (*key).to_owned()).collect()));
                 self.feed(Input::Reload(Box::new(reload)));
                 log::info!(target: LOG_TARGET, "configuration reloaded");
                 if needs_restart {
-                    log::warn!(target: LOG_TARGET, "some settings that changed need a restart: keys={keys}");
+                    log::warn!(target: LOG_TARGET, "some settings that changed need a restart: keys={}", keys.join(","));
                 }
+                warnings.iter().for_each(|warning| log::warn!(target: LOG_TARGET, "{warning}"));
             }
             Err(errors) => {
-                log::error!(
-                    target: LOG_TARGET,
-                    "configuration not reloaded, the old one stays in force: {}",
-                    errors.join("; ")
-                );
+                let text = format!("configuration not reloaded, the old one stays in force: {}", errors.join("; "));
+                log::error!(target: LOG_TARGET, "{text}");
+                self.report_reload(Err(text));
             }
         }
         self.services.notifier.reloaded();
         self.notify_waiting();
         self.start_reload();
+    }
+
+    /// Tells the server the result of a reload, unless another follows: a caller that asked meanwhile may have changed
+    /// the files after this one read them.
+    fn report_reload(&mut self, result: Result<Vec<String>, String>) {
+        if !self.reload_wanted {
+            self.feed(Input::ReloadEnded(result));
+        }
     }
 }

@@ -134,6 +134,11 @@ fn handed_over() -> Option<String> {
     (pid == parent_id().to_string()).then(|| sockets.to_owned())
 }
 
+/// Whether this process was started to replace one that is still serving.
+pub(in crate::edge) fn is_successor() -> bool {
+    handed_over().is_some()
+}
+
 /// Returns the sockets passed by a predecessor, or `None` if there is no predecessor.
 ///
 /// # Errors

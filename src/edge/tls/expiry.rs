@@ -7,9 +7,13 @@ use std::time::Duration;
 
 use log::Level;
 use rustls_pki_types::CertificateDer;
-use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::base::time::{WallTime, format_rfc3339};
+use crate::server::io::TlsStatus;
+
+use super::load::TlsMaterial;
+use super::path::{self, Link};
+use super::validate::FaultKind;
 
 /// Seconds of a day.
 pub const DAY_SECONDS: i64 = 86_400;
@@ -25,26 +29,28 @@ pub struct CertificateExpiry {
     pub name: String,
     /// Seconds since the Unix epoch.
     pub unix_seconds: i64,
+    /// Start of the validity period, in seconds since the Unix epoch.
+    pub(crate) begins_unix_seconds: i64,
 }
 
 /// Returns the expiry times of a file's certificates. Skips those that cannot be parsed, which TLS rejects anyway.
 pub fn ends(file: &Path, certificates: &[CertificateDer<'_>]) -> Vec<CertificateExpiry> {
-    certificates.iter().enumerate().filter_map(|(at, certificate)| end(file, at, certificate)).collect()
+    path::parse(certificates).iter().map(|link| of_link(file, link)).collect()
 }
 
-fn end(file: &Path, at: usize, certificate: &CertificateDer<'_>) -> Option<CertificateExpiry> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let name = match at {
+pub(super) fn of_link(file: &Path, link: &Link<'_>) -> CertificateExpiry {
+    let name = match link.position {
         0 => file.display().to_string(),
-        _ => format!("{}#{}", file.display(), at + 1),
+        position => format!("{}#{}", file.display(), position + 1),
     };
-    Some(CertificateExpiry { name, unix_seconds: parsed.validity().not_after.timestamp() })
+    CertificateExpiry { name, unix_seconds: link.ends(), begins_unix_seconds: link.begins() }
 }
 
 /// Tracks which expiry warnings have been logged for each certificate.
 #[derive(Debug, Default)]
 pub struct ExpiryWarnings {
     ends: Vec<(CertificateExpiry, Stage)>,
+    status: TlsStatus,
 }
 
 /// Number of warnings already due: 0 for none, one more for each threshold, and a last one for expiry itself.
@@ -59,6 +65,24 @@ impl ExpiryWarnings {
     /// Replaces the watched certificates.
     pub fn watch(&mut self, ends: &[CertificateExpiry]) {
         self.ends = ends.iter().map(|end| (end.clone(), 0)).collect();
+    }
+
+    /// Watches the certificates of `material`, and records its other facts for [`ExpiryWarnings::status`].
+    pub(crate) fn watch_all(&mut self, material: &TlsMaterial) {
+        self.watch(&material.ends);
+        let has = |kind| material.faults.iter().any(|fault| fault.kind == kind);
+        self.status = TlsStatus {
+            starts: material.ends.iter().map(|end| (end.name.clone(), end.begins_unix_seconds)).collect(),
+            valid_from: material.valid_from,
+            lists_due: material.lists_due,
+            fails_handshakes: has(FaultKind::Unusable) || has(FaultKind::Lists),
+            bars_membership: has(FaultKind::Membership),
+        };
+    }
+
+    /// Returns the facts about the TLS files in force, apart from their expiry times.
+    pub(crate) fn status(&self) -> TlsStatus {
+        self.status.clone()
     }
 
     /// Returns the expiry times in the form of [`crate::server::io::ProcessStats`].
@@ -113,7 +137,11 @@ mod tests {
     #[test]
     fn each_step_is_said_once() {
         let mut expiry = ExpiryWarnings::default();
-        expiry.watch(&[CertificateExpiry { name: "server.pem".to_owned(), unix_seconds: 100 * DAY_SECONDS }]);
+        expiry.watch(&[CertificateExpiry {
+            name: "server.pem".to_owned(),
+            unix_seconds: 100 * DAY_SECONDS,
+            begins_unix_seconds: 0,
+        }]);
         let mut now = 0;
         let mut said = Vec::new();
         loop {
@@ -133,7 +161,11 @@ mod tests {
     #[test]
     fn a_certificate_of_six_days_is_said_at_once_and_only_at_its_step() {
         let mut expiry = ExpiryWarnings::default();
-        expiry.watch(&[CertificateExpiry { name: "a".to_owned(), unix_seconds: 6 * DAY_SECONDS }]);
+        expiry.watch(&[CertificateExpiry {
+            name: "a".to_owned(),
+            unix_seconds: 6 * DAY_SECONDS,
+            begins_unix_seconds: 0,
+        }]);
         assert_eq!(expiry.due(at(0)).len(), 1);
         assert_eq!(expiry.next(at(0)), Some(Duration::from_secs(5 * 86_400)));
         assert_eq!(expiry.facts(), [("a".to_owned(), 6 * DAY_SECONDS)]);

@@ -14,27 +14,26 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ring::digest::{Context, SHA256};
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::CryptoProvider;
+use rustls::server::ServerSessionMemoryCache;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ServerSessionMemoryCache, WebPkiClientVerifier};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use rustls::{ClientConfig, ServerConfig};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use x509_parser::prelude::X509Version;
 
 use crate::api::CertificatePolicy;
 use crate::base::secret;
-use crate::base::time::WallTime;
+use crate::base::time::{WallTime, format_rfc3339};
 use crate::config::TlsConfig;
 use crate::conn::Security;
 use crate::conn::tls::{TlsClient, TlsServer};
-use crate::wire::chain_only::ChainOnly;
 use crate::wire::pem::{self, PemError};
 
 use super::expiry::{self, CertificateExpiry};
-use super::members::MembersOnly;
-use super::policy;
-use super::validate::{self, ChainTrust, Fault, PresentedChain, Purpose};
+use super::path::{self, CertificationPath, Link};
+use super::trust::{ClientAuth, ServerAuth, Trust, provider};
+use super::validate::{self, Fault, FaultKind, PresentedChain, Purpose};
+use super::{lists, policy};
 
 /// Size of each listener's session cache. The oldest session is evicted first.
 const RESUMABLE_SESSIONS_MAX: usize = 1024;
@@ -54,10 +53,15 @@ pub struct TlsMaterial {
     pub faults: Vec<Fault>,
     /// Rules for the certificates of callers whose calls are forwarded.
     pub policy: CertificatePolicy,
-    /// Problems of a relay's certificates that do not keep it from serving.
+    /// Problems that do not keep the process from serving.
     pub warnings: Vec<String>,
-    /// Expiry times of all certificates and CAs. The first is that of the own certificate that expires first.
+    /// Expiry times of the certificates in use and of the CAs. The first is that of the own certificate that expires
+    /// first.
     pub ends: Vec<CertificateExpiry>,
+    /// Time from which the own certificates are valid, in seconds since the Unix epoch.
+    pub(crate) valid_from: Option<i64>,
+    /// Time at which the first revocation list is due to be replaced, in seconds since the Unix epoch.
+    pub(crate) lists_due: Option<i64>,
     /// Changes with the keys, the certificates and the authorities, not with the revocation list (R1.13, R8.13).
     pub fingerprint: [u8; 32],
 }
@@ -98,14 +102,13 @@ impl Files<'_> {
     fn build(&self, config: &TlsConfig, region: &str, material: &mut TlsMaterial) -> Result<(), Fault> {
         if config.rpc || config.dials {
             let trust = self.trust.as_ref().ok_or_else(|| missing("tls.ca_file"))?;
-            let chain = trust.of_servers()?;
-            let verifier: Arc<dyn ServerCertVerifier> = match config.verify_server_hostname {
-                false => Arc::new(ChainOnly { chain }),
+            let demand = match config.verify_server_hostname {
+                false => ServerAuth::Chain,
                 // A relay with one certificate may be in front of a single server whose certificate cannot dial.
-                true if config.dials && config.relay_cert_file.is_none() => chain,
-                true => Arc::new(MembersOnly(chain)),
+                true if config.dials && config.relay_cert_file.is_none() => ServerAuth::Name,
+                true => ServerAuth::Member,
             };
-            material.dial = Some(self.dials_with().client(verifier, config.verify_server_hostname)?);
+            material.dial = Some(self.dials_with().client(trust.of_servers(demand)?, config.verify_server_hostname)?);
             if config.rpc {
                 material.rpc = Security {
                     tls: Some(Arc::new(self.own.server(Some(trust.of_clients(ClientAuth::Required)?))?)),
@@ -124,40 +127,85 @@ impl Files<'_> {
         Ok(())
     }
 
-    /// Finds the expiry times, and the reasons why peers will reject a certificate.
+    /// Finds the dates that count, and the reasons why peers will reject a certificate.
     fn judge(&self, config: &TlsConfig, region: &str, now: WallTime, material: &mut TlsMaterial) {
-        let own = [Some(&self.own), self.dialling.as_ref()].into_iter().flatten();
-        let mut ends: Vec<_> = own.map(|one| expiry::ends(&one.cert_file, &one.chain)).collect();
-        ends.sort_by_key(|ends| ends.first().map(|end| end.unix_seconds));
-        ends.dedup();
-        ends.extend(self.trust.iter().map(|trust| expiry::ends(trust.ca_file, &trust.authorities)));
-        material.ends = ends.concat();
+        let authorities = self.trust.as_ref().map(|trust| path::parse(&trust.authorities)).unwrap_or_default();
+        let listens = self.own.presented(&authorities, config.dials, now);
+        let dials = self.dials_with().presented(&authorities, config.dials, now);
+        self.note_dates([&listens, &dials], &authorities, material);
 
-        let mut check = |identity: &Identity, purpose: Purpose, by_our_cas: bool| {
-            let trust = self.trust.as_ref().filter(|_| by_our_cas).map(|trust| ChainTrust {
-                ca_file: trust.ca_file,
-                crl_file: config.crl_file.as_deref(),
-                authorities: &trust.authorities,
-                revoked: &trust.revoked,
-            });
-            let (key, cert_file, chain) = (identity.keys[0], identity.cert_file.as_path(), identity.chain.as_slice());
-            let shown = PresentedChain { key, cert_file, chain, trust, purpose, is_relay: config.dials };
-            for fault in validate::validate(&shown, now) {
-                if !material.faults.contains(&fault) {
-                    material.faults.push(fault);
-                }
+        // A relay serves callers that do not check its name, so a wrong one is only a warning there.
+        let name = (config.verify_server_hostname && !config.dials).then(|| format!("server.{region}.nomad"));
+        let mut faults = [listens.check_dates(now), dials.check_dates(now)].concat();
+        if config.http && !config.rpc {
+            // HTTP clients have CAs of their own.
+            faults.extend(listens.check_listening());
+        }
+        if let Some(trust) = &self.trust {
+            if config.rpc {
+                faults.extend(listens.verify(trust, Purpose::Listen(name.as_deref()), now).err());
+                faults.extend(listens.check_authority(trust, now));
             }
-        };
-        if config.rpc || config.http {
-            // A relay serves callers that do not check its name, so a wrong one is only a warning there.
-            let name = (config.verify_server_hostname && !config.dials).then(|| format!("server.{region}.nomad"));
-            check(&self.own, Purpose::Listen(name), config.rpc);
+            if config.rpc || config.dials {
+                faults.extend(dials.verify(trust, Purpose::Dial, now).err());
+                faults.extend(dials.check_authority(trust, now));
+            }
+            if faults.is_empty() {
+                faults.extend(self.try_handshake(&dials, material, name.as_deref(), now).err());
+            }
+            if faults.iter().all(|fault| fault.kind != FaultKind::Unusable) {
+                faults.extend(validate::check_lists(trust, &authorities, now));
+            }
+        }
+        for fault in faults {
+            if !material.faults.contains(&fault) {
+                material.faults.push(fault);
+            }
         }
         if config.dials {
-            check(self.dials_with(), Purpose::Dial, true);
-            let [listens, dials] = [&self.own, self.dials_with()].map(|one| (one.keys[0], one.chain.as_slice()));
+            let [listens, dials] = [&listens, &dials].map(|one| (one.key, one.chain));
             material.warnings = policy::relay_warnings(config, region, listens, dials);
         }
+    }
+
+    /// Dials our own RPC listener, if it has TLS.
+    fn try_handshake(
+        &self,
+        dials: &PresentedChain<'_>,
+        material: &TlsMaterial,
+        name: Option<&str>,
+        now: WallTime,
+    ) -> Result<(), Fault> {
+        let (Some(trust), Some(dial)) = (&self.trust, &material.dial) else { return Ok(()) };
+        if !dials.is_relay {
+            return dials.try_handshake((dial, &material.rpc), name, now);
+        }
+        // A relay's own verifier rightly refuses a relay's listener.
+        let as_caller = self.dials_with().client(trust.of_servers(ServerAuth::Chain)?, false)?;
+        dials.try_handshake((&as_caller, &material.rpc), name, now)
+    }
+
+    fn note_dates(&self, own: [&PresentedChain<'_>; 2], authorities: &[Link<'_>], material: &mut TlsMaterial) {
+        for one in own {
+            material.ends.extend(one.path.chain.iter().map(|link| expiry::of_link(one.cert_file, link)));
+        }
+        material.ends.sort_by_key(|end| (end.unix_seconds, end.name.clone()));
+        material.ends.dedup();
+        material.valid_from = material.ends.iter().map(|end| end.begins_unix_seconds).max();
+        let Some(trust) = &self.trust else { return };
+        let is_renewed =
+            |old: &Link<'_>| authorities.iter().any(|new| new.is_same_holder(old) && new.ends() > old.ends());
+        let current = authorities.iter().filter(|authority| !is_renewed(authority));
+        material.ends.extend(current.map(|authority| expiry::of_link(trust.ca_file, authority)));
+        material.lists_due = lists::next_update(&lists::parse(&trust.revoked));
+    }
+}
+
+impl TlsMaterial {
+    /// Returns a warning if a revocation list should have been replaced by `now`. Such a list is still used.
+    pub(crate) fn overdue_list(&self, now: WallTime) -> Option<String> {
+        let due = format_rfc3339(self.lists_due.filter(|due| *due <= now.unix_seconds())?, 0);
+        Some(format!("tls.crl_file: a newer list was due {due}, so certificates revoked since are still accepted"))
     }
 }
 
@@ -229,17 +277,28 @@ impl Identity {
         }
     }
 
+    fn presented<'a>(&'a self, authorities: &[Link<'a>], is_relay: bool, now: WallTime) -> PresentedChain<'a> {
+        let path = CertificationPath::in_use(&self.chain, authorities, now.unix_seconds());
+        PresentedChain { key: self.keys[0], cert_file: &self.cert_file, chain: &self.chain, path, is_relay }
+    }
+
     /// Converts a rustls error into a fault. Reveals nothing about a key except that it does not match.
     fn wrong(&self, error: &rustls::Error) -> Fault {
         let fault = |cause: String, remedy: &str| Fault::new(self.keys[0], &self.cert_file, cause, remedy);
+        let is_obsolete =
+            path::parse(&self.chain).first().is_some_and(|own| own.certificate.version == X509Version::V1);
         match error {
+            _ if is_obsolete => fault(
+                "the certificate has the obsolete format of version 1, which cannot hold names or uses".to_owned(),
+                "have it signed with the extension subjectAltName, for example by \"openssl x509 -req -extfile\"",
+            ),
             rustls::Error::InconsistentKeys(_) => fault(
                 format!(
                     "the certificate does not match the key in {} = {}",
                     self.keys[1],
                     secret::path(&self.key_file)
                 ),
-                "name the two files that were made together",
+                "name the two files that were made together, and reload only after both are replaced",
             ),
             rustls::Error::InvalidCertificate(error) => {
                 fault(format!("the certificate cannot be used: {error}"), "copy the file again from where it was made")
@@ -278,63 +337,6 @@ impl Identity {
     }
 }
 
-/// Whether a client certificate is required.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ClientAuth {
-    /// A certificate is required.
-    Required,
-    /// A certificate is optional, but must be valid if presented.
-    Optional,
-}
-
-/// The CAs and the optional revocation list that chains are verified against. If there is a list, it must cover every
-/// certificate of a chain.
-struct Trust<'a> {
-    ca_file: &'a Path,
-    authorities: Vec<CertificateDer<'static>>,
-    roots: Arc<RootCertStore>,
-    revoked: Vec<CertificateRevocationListDer<'static>>,
-    /// Configuration key and file to name in an error if no verifier can be built from them.
-    blamed: (&'static str, &'a Path),
-}
-
-impl<'a> Trust<'a> {
-    fn new(
-        ca_file: &'a Path,
-        authorities: Vec<CertificateDer<'static>>,
-        revoked: Vec<CertificateRevocationListDer<'static>>,
-        crl_file: Option<&'a Path>,
-    ) -> Result<Trust<'a>, Fault> {
-        let mut roots = RootCertStore::empty();
-        for (at, authority) in authorities.iter().enumerate() {
-            roots.add(authority.clone()).map_err(|error| {
-                let cause = format!("certificate {} cannot be an authority's: {error}", at + 1);
-                Fault::new("tls.ca_file", ca_file, cause, "take it out of the file, or copy it again")
-            })?;
-        }
-        let blamed = crl_file.map_or(("tls.ca_file", ca_file), |file| ("tls.crl_file", file));
-        Ok(Trust { ca_file, authorities, roots: Arc::new(roots), revoked, blamed })
-    }
-
-    fn of_clients(&self, demand: ClientAuth) -> Result<Arc<dyn ClientCertVerifier>, Fault> {
-        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
-        let builder = match demand {
-            ClientAuth::Required => builder,
-            ClientAuth::Optional => builder.allow_unauthenticated(),
-        };
-        builder.with_crls(self.revoked.clone()).build().map_err(|error| self.wrong(&error))
-    }
-
-    fn of_servers(&self) -> Result<Arc<WebPkiServerVerifier>, Fault> {
-        let builder = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider());
-        builder.with_crls(self.revoked.clone()).build().map_err(|error| self.wrong(&error))
-    }
-
-    fn wrong(&self, error: &dyn std::fmt::Display) -> Fault {
-        Fault::new(self.blamed.0, self.blamed.1, error.to_string(), "copy the file again from where it was made")
-    }
-}
-
 /// Reads a file, parses it with `take` and adds its bytes to `digest`.
 fn read<T>(
     key: &'static str,
@@ -363,9 +365,6 @@ pub fn read_bytes(file: &Path) -> Result<Vec<u8>, PemError> {
 }
 
 fn missing(key: &'static str) -> Fault {
-    Fault { key, file: String::new(), cause: "is missing".to_owned(), remedy: "TLS needs it".to_owned() }
-}
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    let (cause, remedy) = ("is missing".to_owned(), "TLS needs it".to_owned());
+    Fault { key, file: String::new(), cause, remedy, kind: FaultKind::Unusable }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
-use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::api::auth::certificates::{CertificatePolicy, Role};
 use crate::config::TlsConfig;
@@ -19,9 +18,9 @@ pub(super) fn policy(
     config: &TlsConfig,
     region: &str,
     dial_chain: &[CertificateDer<'_>],
-    lists: &[CertificateRevocationListDer<'_>],
+    lists: &[CertificateRevocationListDer<'static>],
 ) -> CertificatePolicy {
-    let lists: Vec<_> = lists.iter().filter_map(|der| Some(CertificateRevocationList::from_der(der).ok()?.1)).collect();
+    let lists = super::lists::parse(lists);
     let revoked = lists.iter().flat_map(|list| {
         list.iter_revoked_certificates().map(move |one| certificate_id(list.issuer().as_raw(), one.raw_serial()))
     });

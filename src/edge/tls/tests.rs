@@ -1,5 +1,7 @@
 //! Tests of loading TLS files that are valid, damaged, missing or mismatched, and of handshakes with the result.
 
+mod renewal;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

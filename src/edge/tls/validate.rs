@@ -7,24 +7,41 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::ServerCertVerifier;
-use rustls::server::WebPkiClientVerifier;
-use rustls::{CertificateError, Error, RootCertStore};
-use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
-use x509_parser::prelude::{FromDer, X509Certificate};
+use rustls::{CertificateError, Error};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::base::secret;
 use crate::base::time::{WallTime, format_rfc3339};
+use crate::conn::Security;
+use crate::conn::sniff::{self, Transport};
+use crate::conn::tls::TlsClient;
 use crate::wire::pem::PemError;
+
+use super::path::{CertificationPath, Link};
+use super::trust::{ClientAuth, ServerAuth, Trust};
+use super::{handshake, lists};
 
 /// Remedy for an unsuitable certificate.
 const MAKE_NEW: &str = "have a new one made, for example with \"holdfast tls cert --server\"";
 /// Remedy for an unsuitable certificate of a relay.
 const MAKE_NEW_FOR_RELAY: &str = "have a new one made, for example with \"holdfast tls cert --relay\"";
+/// The name that is asked for where names are not verified.
+const ANY_NAME: &str = "server.invalid";
+
+/// The extent of a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FaultKind {
+    /// The files cannot be used, or every peer refuses the certificate.
+    Unusable,
+    /// The present time is outside the validity period of a certificate.
+    Dates,
+    /// Other servers do not admit this one, which does not matter while it is alone.
+    Membership,
+    /// The revocation lists do not fit the CAs, which affects some callers.
+    Lists,
+}
 
 /// A problem with a configured file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +54,7 @@ pub struct Fault {
     pub cause: String,
     /// Suggested remedy.
     pub remedy: String,
+    pub(crate) kind: FaultKind,
 }
 
 impl Fault {
@@ -46,7 +64,11 @@ impl Fault {
         cause: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Fault {
-        Fault { key, file: secret::path(file), cause: cause.into(), remedy: remedy.into() }
+        Fault { key, file: secret::path(file), cause: cause.into(), remedy: remedy.into(), kind: FaultKind::Unusable }
+    }
+
+    pub(super) fn of_kind(self, kind: FaultKind) -> Fault {
+        Fault { kind, ..self }
     }
 
     pub(super) fn of_pem(key: &'static str, file: &Path, error: &PemError) -> Fault {
@@ -66,29 +88,28 @@ impl fmt::Display for Fault {
     }
 }
 
-/// A configured certificate chain and what it is verified against.
-pub(in crate::edge) struct PresentedChain<'a> {
+/// A configured certificate chain.
+pub(super) struct PresentedChain<'a> {
     /// The configuration key of the file.
     pub(super) key: &'static str,
-    pub(in crate::edge) cert_file: &'a Path,
-    /// Our certificate first, then those between it and the authority.
-    pub(in crate::edge) chain: &'a [CertificateDer<'static>],
-    /// The CAs and the revocation list; `None` if no peer verifies the chain with them.
-    pub(super) trust: Option<ChainTrust<'a>>,
-    pub(super) purpose: Purpose,
+    pub(super) cert_file: &'a Path,
+    /// The certificates of the file, ours first.
+    pub(super) chain: &'a [CertificateDer<'static>],
+    pub(super) path: CertificationPath<'a>,
     pub(super) is_relay: bool,
 }
 
 /// The side of a connection on which a certificate is presented.
-pub(super) enum Purpose {
+#[derive(Clone, Copy)]
+pub(super) enum Purpose<'a> {
     /// To clients, which expect this name; `None` if they do not check it.
-    Listen(Option<String>),
+    Listen(Option<&'a str>),
     /// To servers.
     Dial,
 }
 
 impl PresentedChain<'_> {
-    fn fault(&self, cause: String, remedy: &str) -> Fault {
+    fn fault(&self, cause: impl Into<String>, remedy: &str) -> Fault {
         Fault::new(self.key, self.cert_file, cause, remedy)
     }
 
@@ -96,128 +117,181 @@ impl PresentedChain<'_> {
         if self.is_relay { MAKE_NEW_FOR_RELAY } else { MAKE_NEW }
     }
 
-    /// Verifies the chain as a peer would that has these CAs and revocation lists.
-    fn verify(
-        &self,
-        authorities: &[CertificateDer<'static>],
-        revoked: &[CertificateRevocationListDer<'static>],
-        (asked, at): (&ServerName<'_>, UnixTime),
-    ) -> Result<(), Error> {
-        let (first, between) = self.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(authorities.iter().cloned());
-        let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
-        let unbuilt = |error: rustls::server::VerifierBuilderError| Error::General(error.to_string());
-        let Purpose::Listen(name) = &self.purpose else {
-            let builder = WebPkiClientVerifier::builder_with_provider(roots, provider).with_crls(revoked.to_vec());
-            return builder.build().map_err(unbuilt)?.verify_client_cert(first, between, at).map(|_| ());
-        };
-        let builder = WebPkiServerVerifier::builder_with_provider(roots, provider).with_crls(revoked.to_vec());
-        match builder.build().map_err(unbuilt)?.verify_server_cert(first, between, asked, &[], at) {
-            Err(Error::InvalidCertificate(
-                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if name.is_none() => Ok(()),
-            verdict => verdict.map(|_| ()),
-        }
-    }
-}
-
-/// The CAs and revocation list with which peers verify the certificate.
-pub(in crate::edge) struct ChainTrust<'a> {
-    pub(in crate::edge) ca_file: &'a Path,
-    pub(in crate::edge) crl_file: Option<&'a Path>,
-    pub(super) authorities: &'a [CertificateDer<'static>],
-    pub(super) revoked: &'a [CertificateRevocationListDer<'static>],
-}
-
-/// Returns the reasons why peers would reject the certificate at the time `now`.
-pub(super) fn validate(shown: &PresentedChain<'_>, now: WallTime) -> Vec<Fault> {
-    let mut faults = Vec::new();
-    let (mut from, mut until) = (i64::MIN, i64::MAX);
-    for (at, certificate) in shown.chain.iter().enumerate() {
-        let Some((begins, ends)) = validity(certificate) else { continue };
-        (from, until) = (from.max(begins), until.min(ends));
-        let which = if at == 0 { "the certificate".to_owned() } else { format!("certificate {} of the file", at + 1) };
-        if ends <= now.unix_seconds() {
-            let cause = format!("{which} has expired: it ended {}", format_rfc3339(ends, 0));
-            faults.push(shown.fault(cause, shown.make_new()));
-        } else if begins > now.unix_seconds() {
-            let cause = format!("{which} is not good yet: it begins {}", format_rfc3339(begins, 0));
-            faults.push(shown.fault(cause, "is the clock of this machine right?"));
-        }
-    }
-    if let Some(trust) = &shown.trust {
-        // Verify at a time when the chain is valid, so that the name and CA of an expired certificate are checked too.
-        let at = now.unix_seconds().min(until.saturating_sub(1)).max(from);
-        faults.extend(validate_chain(shown, trust, at, now));
-    }
-    faults
-}
-
-fn validate_chain(shown: &PresentedChain<'_>, trust: &ChainTrust<'_>, at: i64, now: WallTime) -> Option<Fault> {
-    let name = if let Purpose::Listen(Some(name)) = &shown.purpose { name.as_str() } else { "server.invalid" };
-    let (fault, make_new) = (|cause: String, remedy: &str| Some(shown.fault(cause, remedy)), shown.make_new());
-    let Ok(asked) = ServerName::try_from(name.to_owned()) else {
-        return fault(format!("no certificate can be made for {name}"), "see region in the configuration");
-    };
-    let at = UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(at).unwrap_or(0)));
-    let why = match shown.verify(trust.authorities, trust.revoked, (&asked, at)) {
-        Ok(()) => return ended_authority(shown, trust, (&asked, at), now),
-        Err(Error::InvalidCertificate(why)) => why,
-        Err(error) => return fault(error.to_string(), make_new),
-    };
-    let (ca, crl) = (secret::path(trust.ca_file), trust.crl_file.map(secret::path).unwrap_or_default());
-    match why {
-        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => fault(
-            format!("the certificate is not for {name}, which tls.verify_server_hostname demands"),
-            "make one with \"holdfast tls cert --server\" and the right --region, or set tls.verify_server_hostname = false",
-        ),
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => fault(
-            format!("no authority of tls.ca_file = {ca} has signed the certificate"),
-            "add its authority to that file, and to cert_file what is between them",
-        ),
-        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => match shown.purpose {
-            Purpose::Listen(_) => {
-                fault("the certificate is for callers only (it lacks the use serverAuth)".to_owned(), make_new)
+    /// Returns a fault for each certificate in use that is not valid at the time `now`.
+    pub(super) fn check_dates(&self, now: WallTime) -> Vec<Fault> {
+        let check = |link: &Link<'_>| {
+            let which = match link.position {
+                0 => "the certificate".to_owned(),
+                position => format!("certificate {} of the file", position + 1),
+            };
+            if link.ends() <= now.unix_seconds() {
+                let cause = format!("{which} has expired: it ended {}", format_rfc3339(link.ends(), 0));
+                return Some(self.fault(cause, self.make_new()));
             }
-            Purpose::Dial => fault(
-                "the certificate is for listening only (it lacks the use clientAuth)".to_owned(),
-                "name the relay's client certificate in relay.cert_file, and its key in relay.key_file",
+            let cause = format!("{which} is not good yet: it begins {}", format_rfc3339(link.begins(), 0));
+            (link.begins() > now.unix_seconds()).then(|| self.fault(cause, "is the clock of this machine right?"))
+        };
+        self.path.chain.iter().filter_map(check).map(|fault| fault.of_kind(FaultKind::Dates)).collect()
+    }
+
+    /// Returns a fault if the chain depends on an expired CA. This server accepts such a CA, but Nomad agents do not.
+    pub(super) fn check_authority(&self, trust: &Trust<'_>, now: WallTime) -> Option<Fault> {
+        self.path.authority.as_ref().filter(|authority| authority.ends() <= now.unix_seconds())?;
+        let cause = format!("the authority that signed {} has expired", self.key);
+        let remedy = "make a new authority and certificates by it: see holdfast-tls(1)";
+        Some(Fault::new("tls.ca_file", trust.ca_file, cause, remedy).of_kind(FaultKind::Dates))
+    }
+
+    /// Returns a fault if no client accepts the certificate from a listener, whichever CAs it has.
+    pub(super) fn check_listening(&self) -> Option<Fault> {
+        let uses = self.path.chain.first()?.certificate.extended_key_usage().ok()??.value;
+        (!uses.server_auth && !uses.any).then(|| self.lacks_use(Purpose::Listen(None)))
+    }
+
+    /// Verifies the chain as a peer with the same CAs and revocation lists would, apart from its dates.
+    ///
+    /// # Errors
+    /// The reason why that peer would refuse it.
+    pub(super) fn verify(&self, trust: &Trust<'_>, purpose: Purpose<'_>, now: WallTime) -> Result<(), Fault> {
+        let Some((own, between)) = self.chain.split_first() else { return Ok(()) };
+        // Verify at a time when the chain is valid, so that the name and CA of an expired certificate are checked too.
+        let until = self.path.chain.iter().map(|link| link.ends() - 1).fold(now.unix_seconds(), i64::min);
+        let at = unix_time(self.path.chain.iter().map(Link::begins).fold(until, i64::max));
+        let verdict = match purpose {
+            Purpose::Dial => trust.of_clients(ClientAuth::Required)?.verify_client_cert(own, between, at).map(drop),
+            Purpose::Listen(name) => {
+                let verifier = trust.of_servers(if name.is_some() { ServerAuth::Name } else { ServerAuth::Chain })?;
+                verifier.verify_server_cert(own, between, &self.server_name(name)?, &[], at).map(drop)
+            }
+        };
+        verdict.map_err(|error| self.explain(&error, trust, purpose))
+    }
+
+    /// Connects to our own RPC listener in memory, and applies the rule by which a server admits another one. The
+    /// dialling side expects `name`.
+    ///
+    /// # Errors
+    /// The reason why two processes with these files would not work together.
+    pub(super) fn try_handshake(
+        &self,
+        (dial, rpc): (&TlsClient, &Security),
+        name: Option<&str>,
+        now: WallTime,
+    ) -> Result<(), Fault> {
+        let Some(listener) = &rpc.tls else { return Ok(()) };
+        let (asked, now) = (self.server_name(name)?, unix_time(now.unix_seconds()));
+        let seen = handshake::perform(&dial.config, &listener.config, asked, now)
+            .map_err(|error| self.fault(format!("a handshake with these files fails: {error}"), self.make_new()))?;
+        if self.is_relay || sniff::is_server(Transport::Tls(Some(&seen)), rpc) {
+            return Ok(());
+        }
+        let name = name.unwrap_or_default();
+        let cause = format!("the certificate is for {name} only by a wildcard, so other servers do not admit this one");
+        let remedy = format!("have it made with the exact name {name}");
+        Err(self.fault(cause, &remedy).of_kind(FaultKind::Membership))
+    }
+
+    fn server_name(&self, name: Option<&str>) -> Result<ServerName<'static>, Fault> {
+        let name = name.unwrap_or(ANY_NAME);
+        ServerName::try_from(name.to_owned()).map_err(|_| {
+            self.fault(format!("no certificate can be made for {name}"), "see region in the configuration")
+        })
+    }
+
+    fn lacks_use(&self, purpose: Purpose<'_>) -> Fault {
+        let cause = "the certificate is for listening only (it lacks the use clientAuth)";
+        match purpose {
+            Purpose::Listen(_) => {
+                self.fault("the certificate is for callers only (it lacks the use serverAuth)", self.make_new())
+            }
+            Purpose::Dial if self.is_relay => self
+                .fault(cause, "name the relay's client certificate in relay.cert_file, and its key in relay.key_file"),
+            Purpose::Dial => self
+                .fault(
+                    format!("{cause}, so this server cannot connect to others"),
+                    "have it made for both server and client authentication",
+                )
+                .of_kind(FaultKind::Membership),
+        }
+    }
+
+    /// Words the error with which a peer refuses the chain.
+    fn explain(&self, error: &Error, trust: &Trust<'_>, purpose: Purpose<'_>) -> Fault {
+        let (ca, crl) = (secret::path(trust.ca_file), trust.crl_file.map(secret::path).unwrap_or_default());
+        if self.path.chain.first().is_some_and(|own| own.certificate.is_ca()) {
+            return self.fault(
+                "the certificate is an authority's (it has CA:TRUE), and such a one cannot identify a server",
+                "name it in tls.ca_file, and have it sign a certificate with CA:FALSE: \"holdfast tls cert\" does",
+            );
+        }
+        let why = if let Error::InvalidCertificate(why) = error { Some(why) } else { None };
+        match (why, purpose) {
+            (
+                Some(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. }),
+                Purpose::Listen(Some(name)),
+            ) => self.fault(
+                format!("the certificate is not for {name}, which tls.verify_server_hostname demands"),
+                "make one with \"holdfast tls cert --server\" and the right --region, or set tls.verify_server_hostname = false",
             ),
-        },
-        CertificateError::Revoked => fault(format!("tls.crl_file = {crl} revokes this very certificate"), make_new),
-        CertificateError::UnknownRevocationStatus => fault(
-            format!("tls.crl_file = {crl} has no list of the authority that signed the certificate"),
-            "add its list: \"holdfast tls crl\" makes one",
-        ),
-        other => fault(Error::InvalidCertificate(other).to_string(), make_new),
+            (Some(CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. }), _) => {
+                self.lacks_use(purpose)
+            }
+            (Some(CertificateError::Revoked), _) => {
+                self.fault(format!("tls.crl_file = {crl} revokes this very certificate"), self.make_new())
+            }
+            (Some(CertificateError::UnsupportedSignatureAlgorithmContext { .. }), _) => self.fault(
+                "the chain is signed with an algorithm that is not accepted, such as SHA-1",
+                "have it signed with SHA-256 or better",
+            ),
+            _ if self.path.authority.is_none() => self.fault(
+                format!("no authority of tls.ca_file = {ca} has signed the certificate"),
+                "add its authority to that file, and to cert_file what is between them",
+            ),
+            _ => self.lacks_list(trust).unwrap_or_else(|| self.fault(error.to_string(), self.make_new())),
+        }
+    }
+
+    /// Returns a fault if there are revocation lists, but none of an issuer on the path.
+    fn lacks_list(&self, trust: &Trust<'_>) -> Option<Fault> {
+        let (crl, known) = (secret::path(trust.crl_file?), lists::parse(&trust.revoked));
+        let (above, issuer) = self.path.issuers().enumerate().find(|(_, issuer)| !lists::cover(&known, issuer))?;
+        let (signed, remedy) = match above {
+            0 => ("the certificate", "add its list: \"holdfast tls crl\" makes one"),
+            _ => ("an intermediate certificate", "add its list, or add the intermediate certificate to tls.ca_file"),
+        };
+        let cause =
+            format!("tls.crl_file = {crl} has no list of the authority that signed {signed}, {}", named(issuer));
+        Some(self.fault(cause, remedy))
     }
 }
 
-/// Returns a fault if the chain depends on an expired CA. This server accepts such a CA, but Nomad agents do not.
-fn ended_authority(
-    shown: &PresentedChain<'_>,
-    trust: &ChainTrust<'_>,
-    asked: (&ServerName<'_>, UnixTime),
-    now: WallTime,
-) -> Option<Fault> {
-    let is_good = |one: &&CertificateDer<'static>| validity(one).is_none_or(|(_, ends)| ends > now.unix_seconds());
-    let good: Vec<_> = trust.authorities.iter().filter(is_good).cloned().collect();
-    if good.len() == trust.authorities.len() || shown.verify(&good, &[], asked).is_ok() {
-        return None;
+/// Returns a fault if the revocation lists would lock out the holders of valid certificates, or overlook revoked ones.
+pub(super) fn check_lists(trust: &Trust<'_>, authorities: &[Link<'_>], now: WallTime) -> Option<Fault> {
+    let crl_file = trust.crl_file?;
+    let fault = |cause: String, remedy| Fault::new("tls.crl_file", crl_file, cause, remedy).of_kind(FaultKind::Lists);
+    if trust.ignores_lists {
+        let cause = "too many lists have the same issuer name, so only the first of each name is used";
+        return Some(fault(cause.to_owned(), "keep only the newest list of each authority"));
     }
-    let cause = format!("the authority that signed {} has expired", shown.key);
-    Some(Fault::new(
-        "tls.ca_file",
-        trust.ca_file,
-        cause,
-        "make a new authority and certificates by it: see holdfast-tls(1)",
-    ))
+    let known = lists::parse(&trust.revoked);
+    // Chains end at the first trusted CA, so a root needs no list if its intermediate is trusted too.
+    let is_above_another =
+        |root: &Link<'_>| authorities.iter().any(|other| !other.is_same_holder(root) && root.has_signed(other));
+    let mut in_use = authorities.iter().filter(|one| one.ends() > now.unix_seconds());
+    let uncovered = in_use.find(|one| !lists::cover(&known, one) && !is_above_another(one))?;
+    let cause = format!(
+        "there is no list of authority {} of tls.ca_file, {}, so every certificate that it signed is refused",
+        uncovered.position + 1,
+        named(uncovered)
+    );
+    Some(fault(cause, "append its list, which \"holdfast tls crl\" makes, or take it out of tls.ca_file"))
 }
 
-/// Begin and end, seconds since the Unix epoch. `None` where they cannot be read.
-fn validity(certificate: &CertificateDer<'_>) -> Option<(i64, i64)> {
-    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    let validity = parsed.validity();
-    Some((validity.not_before.timestamp(), validity.not_after.timestamp()))
+/// Returns the quoted subject of a certificate.
+fn named(link: &Link<'_>) -> String {
+    format!("{:?}", link.certificate.subject().to_string())
+}
+
+fn unix_time(unix_seconds: i64) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(unix_seconds).unwrap_or(0)))
 }

@@ -19,7 +19,7 @@ use crate::edge::sys::clock;
 use crate::edge::sys::service_user::ServiceUser;
 use crate::edge::tls;
 use crate::edge::tls::load::TlsMaterial;
-use crate::edge::tls::validate::Fault;
+use crate::edge::tls::validate::{Fault, FaultKind};
 
 /// Maximum size of a token file, in bytes.
 const TOKEN_BYTES_MAX: u64 = 1024;
@@ -46,6 +46,14 @@ pub struct LoadedConfig {
     pub relay: Result<Option<Relay>, String>,
 }
 
+impl LoadedConfig {
+    /// Fails if a relay's token cannot be read, or if one of the TLS faults `counts`.
+    fn refuse(self, counts: impl Fn(&Fault) -> bool) -> Result<LoadedConfig, Vec<String>> {
+        self.relay.as_ref().map_err(|why| vec![why.clone()])?;
+        if self.tls.faults.iter().any(counts) { Err(lines(&self.tls.faults)) } else { Ok(self) }
+    }
+}
+
 impl ConfigSource {
     /// Reads and checks the file.
     ///
@@ -65,15 +73,30 @@ impl ConfigSource {
             .map_err(|errors| errors.iter().map(ToString::to_string).collect())
     }
 
-    /// Reads the configuration and the files it names, and also rejects a certificate that peers would refuse. Used for
-    /// reloads and for `-t`.
+    /// Reads the configuration and the files it names, and also rejects a certificate that peers would refuse.
     ///
     /// # Errors
     /// As [`ConfigSource::read_all`], plus the faults of the certificate and of a relay's token file.
     pub fn read_strictly(&self) -> Result<LoadedConfig, Vec<String>> {
-        let read = self.read_all()?;
-        read.relay.as_ref().map_err(|why| vec![why.clone()])?;
-        if read.tls.faults.is_empty() { Ok(read) } else { Err(lines(&read.tls.faults)) }
+        self.read_all()?.refuse(|_| true)
+    }
+
+    /// Reads the configuration for a relay that replaces a running one, which is better kept than replaced by one whose
+    /// certificate is refused.
+    ///
+    /// # Errors
+    /// As [`ConfigSource::read_strictly`], except for faults that affect only some callers.
+    pub(in crate::edge) fn read_as_successor(&self) -> Result<LoadedConfig, Vec<String>> {
+        self.read_all()?.refuse(|fault| fault.kind != FaultKind::Lists)
+    }
+
+    /// Reads the configuration for a process that runs in `region` with the faults `in_force`.
+    ///
+    /// A single server works with a certificate that others would not admit, and must be able to renew it.
+    fn read_again(&self, region: &str, in_force: &[Fault]) -> Result<LoadedConfig, Vec<String>> {
+        // A changed region takes effect only at a restart, so the certificate must fit the present one.
+        let read = Self::with_files(self.read()?, Some(region))?;
+        read.refuse(|fault| fault.kind != FaultKind::Membership || !in_force.contains(fault))
     }
 
     /// Implements `-t`: checks that a running server would accept the configuration, and returns warnings for the
@@ -91,6 +114,7 @@ impl ConfigSource {
         }
         secret_file::given(read.config.secret_file.as_deref()).map_err(|why| vec![why])?;
         let mut known = read.config.warnings();
+        known.extend(read.tls.overdue_list(clock::wall()));
         known.extend(read.tls.warnings);
         known.extend(own_address::implicit_advertised(&read.config).into_iter().map(|(key, bound, told)| match told {
             Some(told) => {
@@ -107,11 +131,16 @@ impl ConfigSource {
     /// # Errors
     /// As [`ConfigSource::read`], or a certificate, key or log filter is invalid.
     pub fn read_all(&self) -> Result<LoadedConfig, Vec<String>> {
-        let config = self.read()?;
+        Self::with_files(self.read()?, None)
+    }
+
+    /// Reads the files that `config` names. `region` replaces the configured one.
+    fn with_files(config: Config, region: Option<&str>) -> Result<LoadedConfig, Vec<String>> {
         if let Some(filter) = &config.log_filter {
             super::logging::check_filter(filter).map_err(|error| vec![format!("--log: {error}")])?;
         }
-        let tls = tls::load::load(&config.tls, &config.region, clock::wall()).map_err(|faults| lines(&faults))?;
+        let region = region.unwrap_or(&config.region);
+        let tls = tls::load::load(&config.tls, region, clock::wall()).map_err(|faults| lines(&faults))?;
         let relay = config.relay.as_ref().map(relay_settings).transpose();
         Ok(LoadedConfig { config, tls, relay })
     }
@@ -176,8 +205,9 @@ impl Reloader {
             return Ok(false);
         }
         let (source, post) = (self.source.clone(), post.clone());
+        let (region, faults) = (self.in_force.config.region.clone(), self.in_force.tls.faults.clone());
         thread::Builder::new().name("reload".to_owned()).spawn(move || {
-            post.tell(InboxMessage::Reloaded(source.read_strictly().map(Box::new)));
+            post.tell(InboxMessage::Reloaded(source.read_again(&region, &faults).map(Box::new)));
         })?;
         self.reading = true;
         Ok(true)

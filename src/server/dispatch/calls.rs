@@ -117,6 +117,7 @@ impl Server {
                 self.effects_for(now, id, effects);
                 self.process_outbound(now);
             }
+            Next::Answer(reply) if reply.effects.contains(&Effect::Reload) => self.await_reload(now, id, reply.effects),
             Next::Answer(Reply { result, effects }) => {
                 self.effects_for(now, id, effects);
                 self.answer(now, id, None, &result, reply::class_of(&result));
@@ -290,6 +291,7 @@ impl Server {
             }
             Some(ExpiredWait::Queued) => self.with_lock_queue(now, |lines, cx| lines.run_turn(cx, id, true)),
             Some(ExpiredWait::AtNode) => self.forward(now, id, |forwarding, cx| forwarding.on_node_due(cx, id)),
+            Some(ExpiredWait::Reloading) => self.on_reload_overdue(now, id),
             Some(ExpiredWait::Parked) | None => {}
         }
     }

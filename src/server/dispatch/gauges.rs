@@ -1,5 +1,6 @@
 //! Passes process statistics to the state machines, and collects the state machines' gauges into the metrics.
 
+use crate::api::operator::autopilot;
 use crate::base::metric::{Id, Metrics};
 use crate::base::time::Instant;
 use crate::server::Server;
@@ -51,6 +52,14 @@ impl Server {
             self.outputs.metrics.set(id, value);
         }
         self.outputs.metrics.set(Id::RaftTerm, self.leader.known.term.0 as f64);
+        self.outputs.metrics.clear_labelled(Id::MemberHealthy);
+        // Only the leader knows how far each member's log reaches.
+        if leads {
+            self.refresh_raft_status();
+            for (name, is_healthy) in autopilot::health_by_name(&state, &self.ctx) {
+                self.outputs.metrics.set_labelled(Id::MemberHealthy, name, f64::from(is_healthy));
+            }
+        }
     }
 
     /// Returns all metrics, with the gauges brought up to date.

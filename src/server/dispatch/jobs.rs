@@ -40,6 +40,11 @@ impl Server {
         if *self.ctx.cluster_id != *self.peers.machine.cluster_id() {
             self.ctx.cluster_id = self.peers.machine.cluster_id().into();
         }
+        self.refresh_raft_status();
+    }
+
+    /// Updates the facts about the log and the members in the handler context.
+    pub(super) fn refresh_raft_status(&mut self) {
         let term = self.leader.known.term.0;
         let members = self.peers.members.as_ref();
         self.ctx.raft = RaftStatus {

@@ -17,6 +17,7 @@ mod parked;
 mod parsing;
 mod relay;
 mod relay_commands;
+mod reload;
 mod restore;
 mod shutdown;
 mod space;
@@ -93,6 +94,7 @@ impl Server {
             Input::NoKey { error } => self.with_keyring(now, |keys, _| keys.on_no_key(&error)),
             Input::LogLine(line) => self.with_streams(now, |sources, cx| sources.on_log_line(cx, &line)),
             Input::Reload(reload) => self.on_reload(now, *reload),
+            Input::ReloadEnded(result) => self.on_reload_ended(now, result),
             Input::Stop => self.on_stop(now),
             Input::DumpMetrics => {
                 self.refresh_gauges();

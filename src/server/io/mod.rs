@@ -168,6 +168,9 @@ pub enum Input<'a> {
     LogLine(Arc<LogLine>),
     /// New settings that can change while running (SIGHUP).
     Reload(Box<Reload>),
+    /// Every reload that was asked for has ended. Holds the result of the last one: the changed keys that need a
+    /// restart, or the reason for which it was refused.
+    ReloadEnded(Result<Vec<String>, String>),
     /// SIGTERM or SIGINT: drain and stop; the second one ends at once.
     Stop,
     /// SIGUSR1: dump the metrics to the log.
@@ -241,6 +244,8 @@ pub struct ProcessStats {
     pub descriptors: u64,
     /// File name and expiry time of each certificate and CA, in seconds since the Unix epoch.
     pub certificates: Vec<(String, i64)>,
+    /// The other facts about the TLS files in force.
+    pub tls: TlsStatus,
     /// Jobs waiting for the handler pool.
     pub handler_queue: usize,
     /// Log lines lost because nobody read them.
@@ -257,6 +262,21 @@ pub struct ProcessStats {
     pub data_dir_is_gone: bool,
     /// With the postgres engine: the age of the lease, and the slowest write since the last sample.
     pub database: Option<(Duration, Duration)>,
+}
+
+/// Facts about the TLS files in force. Times are in seconds since the Unix epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TlsStatus {
+    /// File name and start of the validity period of each certificate and CA.
+    pub(crate) starts: Vec<(String, i64)>,
+    /// Time from which the own certificates are valid.
+    pub(crate) valid_from: Option<i64>,
+    /// Time at which the first revocation list is due to be replaced.
+    pub(crate) lists_due: Option<i64>,
+    /// Whether handshakes with some or all legitimate peers fail, whatever the time.
+    pub(crate) fails_handshakes: bool,
+    /// Whether other servers do not admit this one.
+    pub(crate) bars_membership: bool,
 }
 
 /// A unit of work for a handler.
@@ -396,7 +416,7 @@ pub enum Output {
     Audit(String),
     /// Scans the backup directory or takes a backup. Answered with [`Input::BackedUp`].
     Backup(BackupRequest),
-    /// Reloads the configuration, as SIGHUP does.
+    /// Reloads the configuration, as SIGHUP does. Answered with [`Input::ReloadEnded`].
     Reload,
     /// Begins a graceful shutdown, as SIGTERM does. Answered with [`Input::Stop`].
     Stop,

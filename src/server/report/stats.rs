@@ -123,9 +123,12 @@ pub(in crate::server) fn note_process(metrics: &mut Metrics, facts: &ProcessStat
     metrics.set(Id::HandlerQueue, facts.handler_queue as f64);
     metrics.set(Id::LogLost, facts.log_lines_lost as f64);
     metrics.set(Id::AuditLost, facts.audit_lines_lost as f64);
-    for (file, ends) in &facts.certificates {
-        metrics.set_labelled(Id::CertificateExpiry, file, *ends as f64);
+    for (id, times) in [(Id::CertificateExpiry, &facts.certificates), (Id::CertificateStart, &facts.tls.starts)] {
+        // A certificate that a reload has removed must not go on to expire.
+        metrics.clear_labelled(id);
+        times.iter().for_each(|(file, time)| metrics.set_labelled(id, file, *time as f64));
     }
+    metrics.set(Id::ListsDue, facts.tls.lists_due.unwrap_or(0) as f64);
     if let Some((lease_age, write)) = facts.database {
         metrics.set(Id::LeaseAge, lease_age.as_secs_f64());
         metrics.set(Id::DatabaseWrite, write.as_secs_f64());

@@ -168,6 +168,8 @@ pub(in crate::server) enum Step {
     Queued { deadline: Instant },
     /// Waiting for a key to be on disk, and then in the log.
     MakingKey,
+    /// Waiting for the result of a reload.
+    Reloading { deadline: Instant },
     /// Waiting for a node.
     AtNode { ticket: Ticket, deadline: Instant },
 }
@@ -232,6 +234,7 @@ impl Call {
             Phase::Parked { deadline, .. } => Some(*deadline),
             Phase::Active(active) => match &active.step {
                 Step::Held { next } => Some(*next),
+                Step::Reloading { deadline } => Some(*deadline),
                 Step::CatchingUp { deadline } | Step::Queued { deadline } | Step::AtNode { deadline, .. } => {
                     Some(*deadline)
                 }
@@ -255,6 +258,8 @@ pub(in crate::server) enum ExpiredWait {
     Held,
     /// A wait in the queue of a lock.
     Queued,
+    /// A wait for the result of a reload.
+    Reloading,
     /// A wait for a node's reply.
     AtNode,
     /// A wait for another server's reply.
@@ -416,6 +421,7 @@ impl Calls {
             Step::Held { .. } | Step::CatchingUp { .. } => Some(ExpiredWait::Held),
             Step::Forwarded(_) => Some(ExpiredWait::Forwarded),
             Step::Queued { .. } => Some(ExpiredWait::Queued),
+            Step::Reloading { .. } => Some(ExpiredWait::Reloading),
             Step::AtNode { .. } => Some(ExpiredWait::AtNode),
             Step::Running { .. } | Step::LocatingNode { .. } | Step::Proposing(_) | Step::MakingKey => None,
         }

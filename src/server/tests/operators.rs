@@ -388,3 +388,16 @@ fn who_asks_wrongly_hears_it_in_the_methods_own_words() {
     assert_eq!(reply.error_code, 500);
     assert!(reply.error_msg.contains("overloaded"), "{}", reply.error_msg);
 }
+
+#[test]
+fn a_reload_whose_files_cannot_be_read_ends_with_an_error() {
+    let mut rig = Rig::new();
+    let request = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let conn = rig.call("Holdfast.Reload", &request);
+    rig.wait(Duration::from_secs(29));
+    assert!(rig.heard(conn).is_empty());
+    rig.wait(Duration::from_secs(2));
+    assert!(rig.answer::<QueryOptions>(conn).unwrap_err().contains("were not read within 30s"));
+    rig.feed(Input::ReloadEnded(Ok(Vec::new())));
+    assert!(rig.heard(conn).is_empty(), "a call has one answer");
+}

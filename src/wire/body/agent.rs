@@ -31,4 +31,11 @@ wire_structs! {
         /// An additional warning, if any.
         warning: String = "warning",
     }
+    /// Reply of Holdfast.Reload.
+    pub struct ReloadResponse {
+        /// Whether the new configuration is in force. Older servers reply before they know, and leave this out.
+        reloaded: bool = "Reloaded",
+        /// The changed keys that take effect only after a restart.
+        needs_restart: Vec<String> = "NeedsRestart",
+    }
 }

@@ -109,6 +109,14 @@ pub(super) fn named(bytes: &[u8], wanted: PemContents) -> Option<PemError> {
             "decode it: base64 -d FILE >FILE.new",
         ));
     }
+    // `cfssl gencrl` writes this form.
+    let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=\r\n".contains(byte);
+    if wanted == PemContents::Revocations && bytes.starts_with(b"MI") && bytes.iter().all(is_base64) {
+        return Some(PemError::new(
+            "the file is Base64 without the BEGIN and END lines of PEM",
+            "convert it: base64 -d FILE | openssl crl -inform der -out FILE.new",
+        ));
+    }
     let (SEQUENCE, inside, _) = element(bytes)? else { return None };
     let (tag, first, rest) = element(inside)?;
     let second = element(rest).map(|(tag, ..)| tag);

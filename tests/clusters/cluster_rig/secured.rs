@@ -316,6 +316,12 @@ impl SecuredCluster {
         self
     }
 
+    /// Makes the servers use the revocation lists in `crl.pem` of [`SecuredCluster::folder`], from their next start on.
+    pub fn use_revocation_lists(&mut self) {
+        let line = format!("crl_file = {:?}\n", self.folder().join("crl.pem"));
+        self.hosts.iter_mut().for_each(|host| host.tables.push_str(&line));
+    }
+
     /// Gives each host a clock of its own, from its next start on. Skips the test where libfaketime is missing.
     pub fn fake_clocks(&mut self) {
         self.hosts.iter_mut().for_each(|host| host.clock = Some(FakeClock::new(&host.setup)));
@@ -380,7 +386,8 @@ impl SecuredCluster {
         })
     }
 
-    fn cli(&self) -> Command {
+    /// Returns the command-line program with the management token and the certificate `admin.pem`.
+    pub fn cli(&self) -> Command {
         let mut command = cli::program();
         command.current_dir(self.folder.path()).env("HOLDFAST_TOKEN", &self.hosts[0].token);
         command.env("HOLDFAST_CA_FILE", "ca.pem").env("HOLDFAST_CERT_FILE", "admin.pem");

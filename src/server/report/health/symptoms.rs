@@ -8,7 +8,7 @@ use crate::base::health::{Condition, STARTING, Severity};
 use crate::base::time::{Instant, WallTime};
 use crate::server::context::ServerContext;
 use crate::server::forwarding::Forwarding;
-use crate::server::io::ProcessStats;
+use crate::server::io::{ProcessStats, TlsStatus};
 use crate::server::peers::Peers;
 use crate::server::relay::discovery::Discovery;
 use crate::server::relay::server_rules::ServerRules;
@@ -75,6 +75,7 @@ pub(in crate::server) struct Observations {
     lag: Option<(u64, Instant)>,
     /// Expiry times in seconds since the Unix epoch: of this server's certificate, then of its chain and the CAs.
     certificates: Vec<i64>,
+    tls: TlsStatus,
     /// Time at which the next certificate expires.
     next_expiry: Option<Instant>,
     data_dir_is_gone: bool,
@@ -95,6 +96,7 @@ impl Observations {
             lacks_database: false,
             lag: None,
             certificates: Vec::new(),
+            tls: TlsStatus::default(),
             next_expiry: None,
             data_dir_is_gone: false,
             audit_lines_lost: 0,
@@ -110,6 +112,7 @@ impl Observations {
     /// Records the statistics of the process.
     pub(in crate::server) fn on_process(&mut self, now: Instant, stats: &ProcessStats) {
         self.certificates = stats.certificates.iter().map(|(_, expiry)| *expiry).collect();
+        self.tls.clone_from(&stats.tls);
         self.data_dir_is_gone = stats.data_dir_is_gone;
         if stats.audit_lines_lost > std::mem::replace(&mut self.audit_lines_lost, stats.audit_lines_lost) {
             self.audit_failed_at = Some(now);
@@ -152,6 +155,7 @@ impl Observations {
             Condition::degraded("lax_rules", cause, "give all servers the same setting and restart this one")
         }));
         certain.extend(self.expired_certificate(cx.now, cx.ctx.wall));
+        certain.extend(self.refused_certificate(cx));
         certain.extend(large_state(cx.current_state.load().bytes_about()));
         certain.extend(self.audit(cx.now));
         if subjects.backups_fail {
@@ -314,7 +318,25 @@ impl Observations {
         let (name, remedy) = ("certificate_expired", "renew the certificate and reload the server");
         Some(match seconds_left().position(|left| left <= 0)? {
             0 => Condition::unavailable(name, "this server's certificate has expired", remedy),
-            _ => Condition::degraded(name, "the certificate of a CA has expired", remedy),
+            _ => Condition::degraded(
+                name,
+                "the certificate of a CA has expired",
+                "replace or remove the CA, and reload the server",
+            ),
+        })
+    }
+
+    /// Reports TLS files that a reload would refuse, but that the process was started with.
+    fn refused_certificate(&self, cx: &ServerContext<'_>) -> Option<Condition> {
+        let name = "certificate_refused";
+        if self.tls.valid_from.is_some_and(|from| from > cx.ctx.wall.unix_seconds()) {
+            let remedy = "check this server's clock, or replace the certificate and reload the server";
+            return Some(Condition::degraded(name, "this server's certificate is not valid yet", remedy));
+        }
+        let has_peers = cx.settings.bootstrap_expect > 1 || cx.ctx.servers.len() > 1;
+        (self.tls.fails_handshakes || (self.tls.bars_membership && has_peers)).then(|| {
+            let cause = "some peers cannot connect with this server's certificate or revocation lists";
+            Condition::degraded(name, cause, "see the log or \"holdfastd -t\" for the fault, correct it and reload")
         })
     }
 

@@ -1,0 +1,50 @@
+//! Holds the calls that ask for a reload until its result is known.
+
+use std::time::Duration;
+
+use crate::api::outcome::{Effect, Reply, ReplyResult};
+use crate::base::id::CallId;
+use crate::base::metric::Id;
+use crate::base::time::Instant;
+use crate::server::Server;
+use crate::server::context::Next;
+use crate::server::tables::calls::{Calls, Step};
+use crate::wire::body::agent::ReloadResponse;
+use crate::wire::msgpack::Msg;
+
+/// Longest wait for the files to be read, which may be on a disk that hangs.
+const RELOAD_WAIT: Duration = Duration::from_secs(30);
+
+fn is_waiting(calls: &mut Calls, id: CallId) -> bool {
+    calls.active(id).is_some_and(|active| matches!(active.step(), Step::Reloading { .. }))
+}
+
+impl Server {
+    /// Performs the effects of a call, of which one starts a reload, and leaves the call waiting.
+    pub(super) fn await_reload(&mut self, now: Instant, id: CallId, effects: Vec<Effect>) {
+        self.effects_for(now, id, effects);
+        self.reload_calls.retain(|other| is_waiting(&mut self.calls, *other));
+        self.calls.enter(id, Step::Reloading { deadline: now + RELOAD_WAIT });
+        self.reload_calls.push(id);
+    }
+
+    /// Answers the waiting calls.
+    pub(super) fn on_reload_ended(&mut self, now: Instant, result: Result<Vec<String>, String>) {
+        self.outputs.metrics.set(Id::ReloadFailed, f64::from(result.is_err()));
+        let result = match result {
+            Ok(needs_restart) => ReplyResult::Body(ReloadResponse { reloaded: true, needs_restart }.to_shared()),
+            Err(why) => ReplyResult::Error(format!("RPC Error:: 400,{why}")),
+        };
+        for id in std::mem::take(&mut self.reload_calls) {
+            if is_waiting(&mut self.calls, id) {
+                self.advance_call(now, id, Next::Answer(Reply { result: result.clone(), effects: Vec::new() }));
+            }
+        }
+    }
+
+    pub(super) fn on_reload_overdue(&mut self, now: Instant, id: CallId) {
+        let text =
+            format!("the files were not read within {RELOAD_WAIT:?}: check their disk, and the log for the result");
+        self.answer_error(now, id, &text);
+    }
+}

@@ -1,0 +1,267 @@
+//! Renewal of certificates and rotation of the CA on running servers and relays, with the commands of holdfast-tls(1).
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rcgen::{ExtendedKeyUsagePurpose, date_time_ymd};
+use rustix::process::Signal;
+
+use super::{SERVER, Site, said};
+use crate::cluster_rig::secured::{SecuredCluster, assert_figures, require, until, until_whole};
+use crate::rig::cli::Ran;
+use crate::rig::tls::{Authority, Files, Identity};
+use crate::rig::{self, Daemon, Setup, Value, eventually};
+
+const MANUAL: &str = include_str!("../../../man/holdfast-tls.1");
+const RELOAD: &str = "PUT /v1/agent/reload";
+
+/// Returns the literal blocks of a section of the manual.
+fn blocks(heading: &str) -> Vec<String> {
+    let section = MANUAL.split("\n.Sh ").find(|section| section.starts_with(heading)).unwrap();
+    let blocks = section.split(".Bd -literal -offset indent\n").skip(1);
+    blocks.map(|block| block.split_once("\n.Ed").unwrap().0.to_owned()).collect()
+}
+
+/// Returns a shell that runs `script` in `folder`, with the programs under test on its path.
+fn shell(folder: &Path, script: &str) -> Command {
+    let program = rig::built("holdfast", env!("CARGO_BIN_EXE_holdfast"));
+    let path = format!("{}:{}", program.parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let mut command = Command::new("sh");
+    command.args(["-ec", script, "sh"]).current_dir(folder).env("PATH", path);
+    command
+}
+
+#[track_caller]
+fn run(folder: &Path, script: &str) {
+    Ran::of(shell(folder, script).output().unwrap()).ok();
+}
+
+fn health(daemon: &Daemon) -> String {
+    daemon.http("GET /v1/agent/health").2
+}
+
+fn since_1970() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap()
+}
+
+fn listening_only(authority: &Authority, serial: u64) -> Identity {
+    authority.issue_with(SERVER, serial, |params| {
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    })
+}
+
+#[test]
+fn the_manuals_hook_installs_a_good_certificate_and_reports_a_bad_one() {
+    let setup = Setup::new("");
+    let files = Files { folder: setup.folder().to_owned() };
+    let folder = files.folder.as_path();
+    run(folder, "holdfast tls ca; holdfast tls cert --server; holdfast tls cert --cli --name renewer");
+    let daemon = setup.config(&files.table("")).start();
+    let [hook, usage] = &blocks("RENEWAL")[..] else { panic!("the section has other examples") };
+    let here = |text: &str| {
+        ["/etc/holdfast/tls", "/root/holdfast-ca", "/usr/local/sbin"]
+            .iter()
+            .fold(text.to_owned(), |text, path| text.replace(path, folder.to_str().unwrap()))
+    };
+    fs::write(folder.join("hook"), here(hook)).unwrap();
+    run(folder, "install hook holdfast-renew");
+    let renew = |script: &str| {
+        Ran::of(shell(folder, &here(script)).env("HOLDFAST_RPC_ADDR", daemon.rpc.to_string()).output().unwrap())
+    };
+    let installed = || ["server.pem", "server-key.pem"].map(|name| fs::read(folder.join(name)).unwrap());
+    let ends = || daemon.metrics().labelled("holdfast.tls.certificate_expiry", &here("/etc/holdfast/tls/server.pem"));
+
+    let (first, first_end) = (installed(), ends());
+    assert!(renew(usage).ok().ends_with("Reloaded.\n"));
+    let second = installed();
+    assert!(second != first && ends() < first_end, "the new certificate has 30 days");
+
+    let refused = renew(&usage.replace("--server", "--server --region west")).failed(1);
+    assert!(refused.contains("is not for server.global.nomad"), "{refused}");
+    assert!(installed() == second, "the files that work are back for the next start");
+}
+
+// R8.14
+#[test]
+fn a_reload_answers_with_its_result() {
+    let site = Site::new("", "");
+    let daemon = site.setup.start();
+    let before = site.shown(&daemon);
+    let refuse = |words: &str| {
+        let (status, _, body) = daemon.http(RELOAD);
+        assert!(status == 400 && body.contains("the old one stays in force") && body.contains(words), "{body}");
+        assert_eq!((site.shown(&daemon), daemon.metric("holdfast.config.reload_failed")), (before.clone(), 1.0));
+    };
+    let early = site.authority.issue_with(SERVER, 4, |params| {
+        params.not_before = date_time_ymd(1970, 1, 2) + since_1970();
+    });
+    for (identity, words) in [
+        (site.authority.issue("*.global.nomad", 2), "only by a wildcard"),
+        (listening_only(&site.authority, 3), "lacks the use clientAuth"),
+        (early, "is not good yet"),
+    ] {
+        site.files.show(&identity);
+        refuse(words);
+        for (status, text) in [said(site.setup.command().arg("-t")), site.doctor()] {
+            assert!(status == Some(1) && text.contains(words), "{text}");
+        }
+    }
+    // The region changes only at a restart, so its certificate must not come earlier.
+    site.files.show(&site.authority.issue("server.west.nomad", 5));
+    let _ = site.setup.clone().config(&format!("region = \"west\"\n{}", site.files.table("")));
+    refuse("is not for server.global.nomad");
+    let _ = site.setup.clone().config("regoin = 1");
+    refuse("regoin");
+
+    // The certificate arrives before its key.
+    site.setup.write_config();
+    let renewed = site.authority.issue(SERVER, 6);
+    fs::write(site.at("server.pem"), renewed.certificate.pem()).unwrap();
+    refuse("does not match the key");
+    site.files.show(&renewed);
+    assert_eq!(daemon.http(RELOAD).0, 200);
+    assert_ne!(site.shown(&daemon), before);
+    assert_eq!(daemon.metric("holdfast.config.reload_failed"), 0.0);
+}
+
+#[test]
+fn the_command_names_the_changes_that_need_a_restart() {
+    let daemon = Daemon::start("");
+    let _ = daemon.setup.clone().config("datacenter = \"other\"");
+    let told = daemon.holdfast(&["--json", "operator", "reload"]).json();
+    assert_eq!(told, rig::json!({ "reloaded": true, "needs_restart": ["datacenter"] }));
+}
+
+#[test]
+fn a_single_server_still_starts_and_renews_with_a_certificate_that_cannot_dial() {
+    let site = Site::new("", "");
+    site.files.show(&listening_only(&site.authority, 2));
+    let daemon = site.setup.start();
+    let before = site.shown(&daemon);
+    site.files.show(&listening_only(&site.authority, 3));
+    assert_eq!(daemon.http(RELOAD).0, 200);
+    assert_ne!(site.shown(&daemon), before);
+    assert!(!health(&daemon).contains("certificate"), "{}", health(&daemon));
+}
+
+// R8.14
+#[test]
+fn health_follows_the_certificate_in_force() {
+    let site = Site::new("", "");
+    site.files.show(&site.authority.issue("server.west.nomad", 2));
+    let daemon = site.setup.start();
+    daemon.log.until("health condition began: name=certificate_refused");
+    site.files.show(&site.authority.issue_with(SERVER, 3, |params| {
+        params.not_after = date_time_ymd(1970, 1, 1) + since_1970() + Duration::from_secs(4);
+    }));
+    assert_eq!(daemon.http(RELOAD).0, 200);
+    daemon.log.until("health condition ended: name=certificate_refused");
+    daemon.log.until("health condition began: name=certificate_expired severity=unavailable");
+    assert_ne!(daemon.http("GET /v1/agent/health").0, 200);
+
+    site.files.show(&site.authority.issue(SERVER, 4));
+    assert_eq!(daemon.http(RELOAD).0, 200);
+    eventually("good health", || (daemon.http("GET /v1/agent/health").0 == 200).then_some(()));
+}
+
+#[test]
+fn a_relay_keeps_its_certificate_through_a_reload_and_an_upgrade_with_a_bad_one() {
+    let site = Site::new("", "");
+    let server = site.setup.start();
+    let setup = Setup::new("");
+    let files = Files::write(setup.folder(), &site.authority, &listening_only(&site.authority, 2));
+    let dials = site.authority.issue("client.global.nomad", 3);
+    let (cert_file, key_file) = (files.folder.join("dial.pem"), files.folder.join("dial-key.pem"));
+    fs::write(&cert_file, dials.certificate.pem()).unwrap();
+    fs::write(&key_file, dials.key.serialize_pem()).unwrap();
+    let relay = format!("servers = [\"{}\"]\ncert_file = {cert_file:?}\nkey_file = {key_file:?}", server.rpc);
+    let relay = setup.config(&format!("role = \"relay\"\n[cluster]\n[relay]\n{relay}\n{}", files.table(""))).start();
+    assert_eq!(relay.http(RELOAD).0, 200);
+    let before = site.shown(&relay);
+
+    files.show(&site.authority.issue_for(SERVER, 4, 0));
+    let (status, _, body) = relay.http(RELOAD);
+    assert!(status == 400 && body.contains("has expired"), "{status}: {body}");
+    relay.signal(Signal::USR2);
+    relay.log.until("the new process did not become ready, this one continues");
+    assert_eq!(site.shown(&relay), before);
+}
+
+/// Returns the members' health by name, according to the metrics of the leader.
+fn members_in_metrics(cluster: &SecuredCluster) -> Result<[f64; 3], String> {
+    let metrics = rig::daemon::Metrics(cluster.hosts[cluster.leader()].get("/v1/metrics")?);
+    Ok(["s1", "s2", "s3"].map(|name| metrics.labelled("holdfast.member.healthy", name)))
+}
+
+/// Reloads one server after the other, and waits after each until the bench has made progress.
+fn reload_all(cluster: &SecuredCluster) {
+    for host in &cluster.hosts {
+        host.json("PUT", "/v1/agent/reload", "").unwrap();
+        cluster.until_bench_advances();
+    }
+    until_whole(&cluster.hosts);
+}
+
+fn assert_no_call_failed(results: &Value) {
+    for key in ["failed", "unknown", "lock_calls_failed"] {
+        assert_eq!(results[key].as_f64(), Some(0.0), "{key} in {results:#}");
+    }
+    assert_figures(results, &["writes", "locks_acquired"]);
+}
+
+// R1.13, R8.13
+#[test]
+fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
+    let mut cluster = SecuredCluster::prepare();
+    cluster.use_revocation_lists();
+    let folder = cluster.folder().to_owned();
+    let [trust_both, reissue, drop_old] = &blocks("ROTATING THE CA")[..] else { panic!("the steps have changed") };
+    run(
+        &folder,
+        "mkdir old; cd old; holdfast tls ca; holdfast tls cert --server
+         for name in admin stolen; do holdfast tls cert --cli --name $name; done
+         holdfast tls crl --revoke stolen.pem; cp ca.pem crl.pem server*.pem admin*.pem ..",
+    );
+    cluster.bootstrap();
+    let admitted = |cluster: &SecuredCluster, stem: &str| {
+        let (cert_file, key_file) = (format!("{stem}.pem"), format!("{stem}-key.pem"));
+        let admits = |address: String| {
+            let mut command = cluster.cli();
+            command.args(["--address", &address, "--cert-file", &cert_file, "--key-file", &key_file]);
+            command.args(["--timeout", "2s", "var", "list", "none"]).output().unwrap().status.success()
+        };
+        cluster.hosts.iter().filter(|host| admits(host.ports.rpc.to_string())).count()
+    };
+
+    run(&folder, trust_both);
+    run(&folder, "holdfast tls cert --cli --name stolen --dir new");
+    run(&folder, "holdfast tls crl --dir new --out new/crl.pem --revoke new/stolen.pem; cp old/crl.pem crl.pem");
+    let (status, text) = cluster.hosts[0].ask("PUT", "/v1/agent/reload", "");
+    assert!(status == 400 && text.contains("no list of authority 2"), "{status}: {text}");
+    run(&folder, trust_both.lines().last().unwrap());
+    let bench = cluster.start_bench(&cluster.health_option());
+    reload_all(&cluster);
+
+    run(&folder, reissue);
+    run(&folder, "cp new/server*.pem .");
+    reload_all(&cluster);
+    let counts = ["old/admin", "new/admin", "old/stolen", "new/stolen"].map(|stem| admitted(&cluster, stem));
+    assert_eq!(counts, [3, 3, 0, 0]);
+    assert_no_call_failed(&cluster.finish_bench(bench));
+
+    run(&folder, "cp new/admin*.pem .");
+    let bench = cluster.start_bench(&cluster.health_option());
+    run(&folder, drop_old);
+    reload_all(&cluster);
+    assert_eq!(["old/admin", "new/admin", "new/stolen"].map(|stem| admitted(&cluster, stem)), [0, 3, 0]);
+    assert_no_call_failed(&cluster.finish_bench(bench));
+
+    let follower = if cluster.leader() == 2 { 1 } else { 2 };
+    let mut expected = [1.0; 3];
+    until("healthy members", || members_in_metrics(&cluster).and_then(|seen| require(seen == expected, seen)));
+    cluster.hosts[follower].daemon = None;
+    expected[follower] = 0.0;
+    until("an unhealthy member", || members_in_metrics(&cluster).and_then(|seen| require(seen == expected, seen)));
+}

@@ -82,7 +82,7 @@ pub(crate) fn health_by_name<'a>(state: &State, ctx: &'a Ctx) -> BTreeMap<&'a st
     let (config, end) = (state.autopilot_config(), end_of_log(ctx));
     let mut by_name = BTreeMap::new();
     for server in members(ctx) {
-        *by_name.entry(&*server.name).or_insert(true) &= health(server, end, &config, ctx).healthy;
+        *by_name.entry(server.name.as_str()).or_insert(true) &= health(server, end, &config, ctx).healthy;
     }
     by_name
 }

@@ -96,7 +96,7 @@ pub(super) fn make_authority(name: &str, days: u32, now: WallTime) -> Result<Iss
     }
     let ends = now.unix_seconds() + i64::from(days) * DAY_SECONDS;
     let mut params = params(name, now, ends)?;
-    // Many verifiers, among them holdfast 0.1.0, find a revocation list by the subject of its CA alone.
+    // Many verifiers, among them older servers, find a revocation list by the subject of its CA alone.
     let unique = hex::encode(serial()?.to_bytes());
     params.distinguished_name.push(DnType::OrganizationalUnitName, unique);
     // It signs certificates of servers and clients, never of other authorities.

@@ -7,7 +7,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Version};
 use super::path::Link;
 
 /// Maximum number of [`selections`]. A rotation of a root and an intermediate CA that keep their names needs four.
-pub(super) const SELECTIONS_MAX: usize = 16;
+const SELECTIONS_MAX: usize = 16;
 
 type List = CertificateRevocationListDer<'static>;
 

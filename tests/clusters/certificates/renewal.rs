@@ -9,8 +9,8 @@ use rcgen::{ExtendedKeyUsagePurpose, date_time_ymd};
 use rustix::process::Signal;
 
 use super::{SERVER, Site, said};
-use crate::cluster_rig::secured::{SecuredCluster, assert_figures, require, until, until_whole};
-use crate::rig::cli::Ran;
+use crate::cluster_rig::secured::{Host, SecuredCluster, assert_figures, require, until, until_whole};
+use crate::rig::cli::{Follow, Ran};
 use crate::rig::tls::{Authority, Files, Identity};
 use crate::rig::{self, Daemon, Setup, Value, eventually};
 
@@ -195,13 +195,26 @@ fn members_in_metrics(cluster: &SecuredCluster) -> Result<[f64; 3], String> {
     Ok(["s1", "s2", "s3"].map(|name| metrics.labelled("holdfast.member.healthy", name)))
 }
 
-/// Reloads one server after the other, and waits after each until the bench has made progress.
+/// Reloads one server after the other, each time into a healthy cluster, and waits until the bench has made progress.
 fn reload_all(cluster: &SecuredCluster) {
     for host in &cluster.hosts {
         host.json("PUT", "/v1/agent/reload", "").unwrap();
-        cluster.until_bench_advances();
+        until_whole(&cluster.hosts);
     }
-    until_whole(&cluster.hosts);
+    cluster.until_bench_advances();
+}
+
+/// Returns the number of servers that admit each certificate. All calls run at once, as a refused one may be retried
+/// until its timeout.
+fn admitted<const N: usize>(cluster: &SecuredCluster, stems: [&str; N]) -> [usize; N] {
+    let start = |stem: &str, host: &Host| {
+        let mut command = cluster.cli();
+        command.args(["--cert-file", &format!("{stem}.pem"), "--key-file", &format!("{stem}-key.pem")]);
+        command.args(["--address", &host.ports.rpc.to_string(), "--timeout", "3s", "var", "list", "none"]);
+        Follow::start(&mut command)
+    };
+    let calls = stems.map(|stem| cluster.hosts.iter().map(|host| start(stem, host)).collect::<Vec<_>>());
+    calls.map(|mut calls| calls.iter_mut().map(Follow::status).filter(|status| *status == Some(0)).count())
 }
 
 fn assert_no_call_failed(results: &Value) {
@@ -225,15 +238,6 @@ fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
          holdfast tls crl --revoke stolen.pem; cp ca.pem crl.pem server*.pem admin*.pem ..",
     );
     cluster.bootstrap();
-    let admitted = |cluster: &SecuredCluster, stem: &str| {
-        let (cert_file, key_file) = (format!("{stem}.pem"), format!("{stem}-key.pem"));
-        let admits = |address: String| {
-            let mut command = cluster.cli();
-            command.args(["--address", &address, "--cert-file", &cert_file, "--key-file", &key_file]);
-            command.args(["--timeout", "2s", "var", "list", "none"]).output().unwrap().status.success()
-        };
-        cluster.hosts.iter().filter(|host| admits(host.ports.rpc.to_string())).count()
-    };
 
     run(&folder, trust_both);
     run(&folder, "holdfast tls cert --cli --name stolen --dir new");
@@ -247,7 +251,7 @@ fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
     run(&folder, reissue);
     run(&folder, "cp new/server*.pem .");
     reload_all(&cluster);
-    let counts = ["old/admin", "new/admin", "old/stolen", "new/stolen"].map(|stem| admitted(&cluster, stem));
+    let counts = admitted(&cluster, ["old/admin", "new/admin", "old/stolen", "new/stolen"]);
     assert_eq!(counts, [3, 3, 0, 0]);
     assert_no_call_failed(&cluster.finish_bench(bench));
 
@@ -255,7 +259,7 @@ fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
     let bench = cluster.start_bench(&cluster.health_option());
     run(&folder, drop_old);
     reload_all(&cluster);
-    assert_eq!(["old/admin", "new/admin", "new/stolen"].map(|stem| admitted(&cluster, stem)), [0, 3, 0]);
+    assert_eq!(admitted(&cluster, ["old/admin", "new/admin", "new/stolen"]), [0, 3, 0]);
     assert_no_call_failed(&cluster.finish_bench(bench));
 
     let follower = if cluster.leader() == 2 { 1 } else { 2 };

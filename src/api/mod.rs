@@ -179,7 +179,7 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
             node::heartbeat::finish(node_id, *direct, *sign, index, state, ctx)
         }
         Finish::NodeDeregister { node_ids } => node::admin::finish_deregister(node_ids, index),
-        Finish::NodeUpdateDrain { node_id } => node::admin::finish_drain(node_id, index, &resolved.result),
+        Finish::NodeUpdateDrain { .. } => node::admin::finish_drain(index),
         Finish::NodeUpdateEligibility => node::admin::finish_eligibility(index),
         Finish::WriteMeta | Finish::NamespaceDelete => {
             Ok(body(&GenericResponse { meta: WriteMeta { index: index.0 } }))
@@ -192,7 +192,7 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::OneTimeToken(accessor_id) => acl::one_time::finish_make(accessor_id, index, state),
         Finish::Exchanged(accessor_id) => acl::one_time::finish_exchange(accessor_id, index, state),
         Finish::KeyringRotate { full } => operator::keyring::finish_rotate(*full, index, state),
-        Finish::KeyringDelete { key_id } => operator::keyring::finish_delete(key_id, index),
+        Finish::KeyringDelete { .. } => operator::keyring::finish_delete(index),
         Finish::AutopilotSet => operator::autopilot::finish_set(&resolved.result),
         Finish::SchedulerSet => operator::autopilot::finish_set_scheduler(index, &resolved.result),
         Finish::SessionOpen { key, ttl } => session::finish_open(key, *ttl, index),

@@ -124,9 +124,9 @@ pub enum Effect {
     Reload,
     /// Finish the calls in progress and shut down, as SIGTERM does.
     Drain,
-    /// Re-encrypt all variables with the newest key, in the background.
+    /// Does nothing, and no handler returns it: the leader derives the work of re-encryption from the state.
     Reseal,
-    /// Sets aside the file of this deleted key.
+    /// Does nothing, and no handler returns it: every server sets a key aside when it applies the removal.
     ForgetKey(String),
 }
 

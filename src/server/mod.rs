@@ -151,6 +151,7 @@ impl Server {
             names: settings.http_names.clone(),
             trusted: settings.http_origins.clone(),
         };
+        let keys = KeyManager::new(&root.load());
         let peers = Peers::new(&settings, &root.load(), now, wall);
         Server {
             current_state: root,
@@ -171,7 +172,7 @@ impl Server {
             leader: Leader::default(),
             tasks: LeaderTasks::new(times, Backups::new(settings.backup_every, settings.backup_keep)),
             quotas: QuotaMonitor::default(),
-            keys: KeyManager::default(),
+            keys,
             restores: Restores::default(),
             dials: Dials::default(),
             peers,

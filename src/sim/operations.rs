@@ -50,7 +50,8 @@ fn step(operation: Operation) -> Event {
 impl Host {
     /// Replaces this host's data directory with that of `other`.
     fn take_data(&mut self, other: Host) {
-        let Host { disk, signing_keys, cluster, secret, log, unseen, .. } = other;
+        let Host { disk, signing_keys, deleted_keys, cluster, secret, log, unseen, .. } = other;
+        self.deleted_keys = deleted_keys;
         (self.disk, self.signing_keys, self.cluster) = (disk, signing_keys, cluster);
         (self.secret, self.log, self.unseen) = (secret, log, unseen);
     }

@@ -124,6 +124,39 @@ impl SigningKeys {
     }
 }
 
+impl State {
+    /// Returns the keys that encrypt rows, each with the number of those rows. A key appears once per table.
+    ///
+    /// Every table with encrypted rows must be included here: this decides which keys may be removed, which ones a
+    /// server needs, and whether re-encryption has work left.
+    pub(crate) fn key_uses(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.vars.key_uses()
+    }
+
+    /// Returns whether any row is encrypted under this key.
+    pub fn is_key_used(&self, key_id: &str) -> bool {
+        self.key_uses().any(|(used, _)| used == key_id)
+    }
+
+    /// Returns whether the keyring has this key.
+    pub(crate) fn is_key_listed(&self, key_id: &str) -> bool {
+        self.signing_keys().iter().any(|key| key.key_id == key_id)
+    }
+
+    /// Returns those of [`State::key_uses`] whose rows must be re-encrypted under the newest key: the keys from before
+    /// a full rotation, and any key that was removed while a write under it was on its way to the log.
+    pub(crate) fn keys_to_reencrypt(&self) -> impl Iterator<Item = (&str, u64)> {
+        let keys = self.signing_keys();
+        let exempt = &keys[keys.iter().rposition(|key| key.rekey).unwrap_or(0)..];
+        self.key_uses().filter(move |(used, _)| !keys.is_empty() && exempt.iter().rev().all(|key| key.key_id != *used))
+    }
+
+    /// Returns the number of rows that must be re-encrypted under the newest key.
+    pub(crate) fn rows_to_reencrypt(&self) -> u64 {
+        self.keys_to_reencrypt().map(|(_, rows)| rows).sum()
+    }
+}
+
 /// Snapshot section of the keys, newest last.
 pub(super) const SECTION: Section = Section {
     tag: tag::SIGNING_KEYS,

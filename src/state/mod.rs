@@ -16,6 +16,7 @@ pub mod node;
 pub(crate) mod offsets;
 mod operator;
 mod restore;
+pub(crate) mod retired_keys;
 mod secret;
 mod section;
 mod servers;
@@ -43,6 +44,7 @@ use self::node::table::{DrainUpdate, Nodes, StatusUpdate};
 use self::offsets::Offsets;
 use self::operator::Operator;
 use self::restore::Restore;
+use self::retired_keys::RetiredKeys;
 pub use self::secret::same_secret_bytes;
 use self::servers::Servers;
 use self::session::results::StoredResult;
@@ -62,6 +64,7 @@ pub struct State {
     time_unix_nanos: i64,
     nodes: Nodes,
     signing_keys: SigningKeys,
+    retired_keys: RetiredKeys,
     vars: Vars,
     acl: AclTables,
     namespaces: Namespaces,
@@ -213,6 +216,7 @@ impl State {
                 let is_used = self.is_key_used(key_id);
                 self.signing_keys.delete(at.index, key_id, is_used)
             }
+            Command::KeysRetire { key_ids } => self.retired_keys.add(at.index, key_ids),
 
             Command::VarApply(body) => self.vars.write_all(at, &body.ops),
             Command::VarReseal { items } => self.vars.reencrypt(items),

@@ -86,6 +86,7 @@ pub(super) mod tag {
     pub(in crate::state) const NODE_POOLS: u64 = 12;
     pub(in crate::state) const ONE_TIME_TOKENS: u64 = 13;
     pub(in crate::state) const OFFSETS: u64 = 14;
+    pub(in crate::state) const RETIRED_KEYS: u64 = 15;
 
     // These two appear only in digests: see `Section::has_fixed_fields`.
     pub(in crate::state) const NODES: u64 = 254;

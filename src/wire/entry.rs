@@ -293,6 +293,12 @@ commands! {
         /// Least API index of this entry.
         min_index: u64,
     },
+    /// Records that keys are being removed, or have been. Every server sets aside the file of such a key once the
+    /// keyring no longer lists it.
+    48 "RootKeyMetaDeleteRequestType" KeysRetire {
+        /// IDs of the keys.
+        key_ids: Vec<String>,
+    },
 }
 
 /// Number of array elements before the command's fields: version, time, session, tag.

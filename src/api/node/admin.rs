@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::base::id::Index;
-use crate::state::{ApplyResult, State};
+use crate::state::State;
 use crate::wire::body::node_call::{
     NodeBatchDeregisterRequest, NodeChangeResponse, NodeDeregisterRequest, NodeEvaluateRequest, NodeUpdateDrainRequest,
     NodeUpdateEligibilityRequest, NodeUpdateResponse,
@@ -91,14 +91,9 @@ pub(in crate::api) fn update_drain(request: &Request<'_>, state: &State, ctx: &C
     Ok(Outcome::Propose { command, finish: Finish::NodeUpdateDrain { node_id } })
 }
 
-/// Builds the reply of Node.UpdateDrain. With nothing to migrate, the drain completes at once in a separate write that
-/// nobody waits for, so watchers see it begin and end, as with Nomad.
-pub(in crate::api) fn finish_drain(node_id: &str, index: Index, result: &ApplyResult) -> HandlerResult {
-    let mut effects = Vec::new();
-    if *result == ApplyResult::DrainStarted {
-        effects.push(Effect::Propose(Command::NodeDrainComplete { node_id: node_id.to_owned() }));
-    }
-    Ok(body_with(&changed(index.0, index), effects))
+/// Builds the reply of Node.UpdateDrain. The leader completes the drain in a separate write that nobody waits for.
+pub(in crate::api) fn finish_drain(index: Index) -> HandlerResult {
+    Ok(body(&changed(index.0, index)))
 }
 
 /// Node.UpdateEligibility.

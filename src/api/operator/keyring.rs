@@ -15,9 +15,9 @@ use crate::wire::body::query::{GenericRequest, GenericResponse, WriteMeta};
 use crate::wire::entry::Command;
 use crate::wire::msgpack::Bytes;
 
-use crate::api::answer::{HandlerResult, arguments, blocking, body, body_with, coded};
+use crate::api::answer::{HandlerResult, arguments, blocking, body, coded};
 use crate::api::auth::access::access;
-use crate::api::outcome::{Effect, Finish, Outcome};
+use crate::api::outcome::{Finish, Outcome};
 use crate::api::{Ctx, Request};
 
 /// The rotation threshold to report, in nanoseconds (Nomad's default, 30 days). Keys are never rotated automatically.
@@ -65,11 +65,10 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
         state.signing_keys_index(),
         || vec![WatchKey::signing_keys()],
         |meta| {
-            let rekeys = state.signing_keys().last().is_some_and(|key| key.rekey);
             let keys = state.signing_keys().iter().rev().enumerate().map(|(nth, key)| {
                 let word = match nth {
                     0 => "active",
-                    _ if rekeys && state.is_key_used(&key.key_id) => "rekeying",
+                    _ if state.keys_to_reencrypt().any(|(key_id, _)| key_id == key.key_id) => "rekeying",
                     _ => "inactive",
                 };
                 key_meta(key, word)
@@ -113,7 +112,7 @@ pub(in crate::api) fn finish_rotate(full: bool, index: Index, state: &State) -> 
     let word = if full { "rekeying" } else { "active" };
     let key = state.signing_keys().iter().find(|key| key.create_index == index.0).map(|key| key_meta(key, word));
     let reply = KeyringRotateResponse { key, meta: WriteMeta { index: index.0 } };
-    Ok(body_with(&reply, if full { vec![Effect::Reseal] } else { Vec::new() }))
+    Ok(body(&reply))
 }
 
 /// Keyring.Delete.
@@ -138,8 +137,7 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     Ok(Outcome::Propose { command: Command::RootKeyDelete { key_id: args.key_id }, finish })
 }
 
-/// Builds the reply of Keyring.Delete, and has the key's file set aside.
-pub(in crate::api) fn finish_delete(key_id: &str, index: Index) -> HandlerResult {
-    let reply = GenericResponse { meta: WriteMeta { index: index.0 } };
-    Ok(body_with(&reply, vec![Effect::ForgetKey(key_id.to_owned())]))
+/// Builds the reply of Keyring.Delete.
+pub(in crate::api) fn finish_delete(index: Index) -> HandlerResult {
+    Ok(body(&GenericResponse { meta: WriteMeta { index: index.0 } }))
 }

@@ -24,7 +24,7 @@ mod vectors;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::outcome::{Effect, Outcome, Park, ReplyResult, Resolved, ToNode};
+use super::outcome::{Effect, Finish, Outcome, Park, ReplyResult, Resolved, ToNode};
 use super::*;
 use crate::base::id::{Index, Term};
 use crate::wire::entry::{Command, Entry};
@@ -159,6 +159,12 @@ impl World {
             assert_eq!(method.access, Access::Write, "{name} writes, so its row in src/wire/methods.rs must say so");
             let resolved = self.write(command);
             outcome = finish(&then, &resolved, &self.state, &self.ctx);
+            // The leader completes a drain when it sees the entry.
+            if let Finish::NodeUpdateDrain { node_id } = &then
+                && self.state.node(node_id).is_some_and(|node| node.drain.is_some())
+            {
+                self.write(Command::NodeDrainComplete { node_id: node_id.to_string() });
+            }
         }
         match outcome {
             Outcome::Reply(reply) => {

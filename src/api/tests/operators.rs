@@ -161,7 +161,7 @@ fn keys_are_listed_made_and_deleted() {
         assert_eq!(delete(id).0.error(), format!("RPC Error:: 400,{text}"));
     }
     let (came, effects) = delete("b");
-    assert_eq!((came.body::<GenericResponse>().meta.index, effects), (6, vec![Effect::ForgetKey("b".to_owned())]));
+    assert_eq!((came.body::<GenericResponse>().meta.index, effects), (6, vec![]));
     let (came, effects) = delete("b");
     assert_eq!((came.error(), effects), ("RPC Error:: 404,there is no key \"b\"", vec![]), "gone already");
     world.write(put("y", "a"));

@@ -119,6 +119,11 @@ impl VariableCipher {
         self.keys.contains_key(key_id)
     }
 
+    /// Returns the IDs of all keys.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = &str> {
+        self.keys.keys().map(|key_id| &**key_id)
+    }
+
     /// Encrypts `plain` for a namespace and path. `seed` should be random, but need not be of high quality.
     ///
     /// # Errors

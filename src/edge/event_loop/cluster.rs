@@ -21,6 +21,7 @@ impl<M: Machine> EventLoop<M> {
             ClusterOutput::KeepCluster(file) => self.ask_files(FileRequest::KeepCluster(file)),
             ClusterOutput::KeepSecret(file) => self.ask_files(FileRequest::KeepSecret(file)),
             ClusterOutput::ReadKeys(key_ids) => self.ask_files(FileRequest::ReadKeys(key_ids)),
+            ClusterOutput::PutBackKeys(key_ids) => self.ask_files(FileRequest::PutBackKeys(key_ids)),
             ClusterOutput::KeepKey { key_id, secret } => self.ask_files(FileRequest::KeepKey(key_id, secret)),
             ClusterOutput::ReadSnapshot { ticket, state, from } => self.snapshot_readers.begin(ticket, state, from),
             ClusterOutput::NextChunk { ticket } => self.snapshot_readers.next(ticket),
@@ -60,13 +61,14 @@ impl<M: Machine> EventLoop<M> {
         }
     }
 
-    fn ask_files(&mut self, request: FileRequest) {
+    pub(super) fn ask_files(&mut self, request: FileRequest) {
         let refused = match &self.services.files {
             Some(files) => files.ask(request).err(),
             None => Some(request),
         };
         match refused {
-            None => {}
+            // The server repeats a renaming until it sees the effect.
+            None | Some(FileRequest::SetKeyAside(_) | FileRequest::PutBackKeys(_)) => {}
             // The server is waiting for this write, so retry it after the thread's next reply.
             Some(FileRequest::KeepCluster(file)) => self.cluster_to_keep = Some(file),
             Some(FileRequest::KeepSecret(file)) => self.secret_to_keep = Some(file),

@@ -6,6 +6,7 @@ use crate::server::machine::Machine;
 use crate::server::tasks::backups::BackupReport;
 
 use super::{EventLoop, Timer};
+use crate::edge::workers::file_worker::FileRequest;
 use crate::edge::workers::logging;
 use crate::edge::workers::reload::LoadedConfig;
 
@@ -44,7 +45,7 @@ impl<M: Machine> EventLoop<M> {
                 }
             }
             Output::MakeSigningKey { key_id, fresh } => self.fetch_signing_key(key_id, fresh),
-            Output::ForgetKey { key_id } => self.retire_key(key_id),
+            Output::ForgetKey { key_id } => self.ask_files(FileRequest::SetKeyAside(key_id)),
             Output::Reload => {
                 self.reopen_audit();
                 self.reload_wanted = true;
@@ -96,13 +97,6 @@ impl<M: Machine> EventLoop<M> {
             } else {
                 self.retry_signing_key(key_id, &error.to_string());
             }
-        }
-    }
-
-    fn retire_key(&self, key_id: String) {
-        let Some(keyring) = &self.services.keyring else { return };
-        if let Err(error) = keyring.lay_aside(key_id) {
-            log::error!(target: LOG_TARGET, "deleted key is still on disk: error=\"{error}\"");
         }
     }
 

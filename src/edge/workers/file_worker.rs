@@ -22,8 +22,6 @@ const LOG_TARGET: &str = "holdfast::edge::file_worker";
 const WAITING_MAX: usize = 256;
 /// Interval between retries of a write that the server is waiting for.
 const RETRY: Duration = Duration::from_secs(1);
-/// Maximum number of keys read for one request.
-const KEYS_MAX: usize = 64;
 
 /// A request to the file worker.
 #[derive(Debug)]
@@ -36,6 +34,10 @@ pub(in crate::edge) enum FileRequest {
     ReadKeys(Vec<String>),
     /// Answered with [`InboxMessage::KeyKept`].
     KeepKey(String, KeyFile),
+    /// Renames a deleted key's file. Not answered.
+    SetKeyAside(String),
+    /// Gives the files of these deleted keys their names back. Not answered.
+    PutBackKeys(Vec<String>),
 }
 
 /// Handle to the file worker thread, which ends when this is dropped.
@@ -78,15 +80,15 @@ struct Worker {
 impl Worker {
     fn run(&self, requests: &Receiver<FileRequest>) {
         for request in requests {
-            let Some(told) = self.perform(request) else { return };
-            if !self.post.tell(told) {
+            if self.perform(request).is_none() {
                 return;
             }
         }
     }
 
-    fn perform(&self, request: FileRequest) -> Option<InboxMessage> {
-        Some(match request {
+    /// Performs and answers a request. Returns `None` if the daemon has stopped.
+    fn perform(&self, request: FileRequest) -> Option<()> {
+        let answer = match request {
             FileRequest::KeepCluster(file) => {
                 self.keep(|| cluster_file::keep(&self.data_dir, &file))?;
                 InboxMessage::ClusterKept
@@ -103,7 +105,16 @@ impl Worker {
                 }
                 InboxMessage::KeyKept { key_id, error }
             }
-        })
+            FileRequest::SetKeyAside(key_id) => {
+                self.keyring.set_aside(&key_id);
+                return Some(());
+            }
+            FileRequest::PutBackKeys(key_ids) => {
+                key_ids.iter().for_each(|key_id| self.keyring.put_back(key_id));
+                return Some(());
+            }
+        };
+        self.post.tell(answer).then_some(())
     }
 
     /// Retries `write` until it succeeds. Returns `None` if the daemon stops first.
@@ -126,7 +137,7 @@ impl Worker {
 
     fn read_keys(&self, key_ids: Vec<String>) -> Vec<(String, KeyFile)> {
         let mut files = Vec::new();
-        for key_id in key_ids.into_iter().take(KEYS_MAX) {
+        for key_id in key_ids {
             match self.keyring.read(&key_id) {
                 Ok(Some(bytes)) => files.push((key_id, KeyFile(bytes))),
                 Ok(None) => {}

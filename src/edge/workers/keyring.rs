@@ -100,20 +100,46 @@ impl Keyring {
         self.make()
     }
 
-    /// Renames a deleted key's file, on a new thread. The key is no longer loaded, but it is kept because an older
-    /// snapshot may hold variables encrypted with it.
+    /// Sets a deleted key's file aside, on a new thread.
     ///
     /// # Errors
     /// The thread cannot be spawned.
     pub fn lay_aside(&self, key_id: String) -> std::io::Result<()> {
         let keyring = self.clone();
-        thread::Builder::new().name("signing-key".to_owned()).spawn(move || match keyring.rename_deleted(&key_id) {
+        thread::Builder::new().name("signing-key".to_owned()).spawn(move || keyring.set_aside(&key_id))?;
+        Ok(())
+    }
+
+    /// Renames a deleted key's file, if there is one, and logs the result. The key is no longer loaded, but it is kept
+    /// because an older snapshot may hold variables encrypted with it. Blocks on the disk.
+    pub(super) fn set_aside(&self, key_id: &str) {
+        if is_key_id(key_id) && matches!(self.path_of(key_id).try_exists(), Ok(false)) {
+            return;
+        }
+        match self.rename_deleted(key_id) {
             Ok(to) => log::info!(target: LOG_TARGET, "key deleted: key_id={key_id} moved_to={}", to.display()),
             Err(error) => {
                 log::error!(target: LOG_TARGET, "deleted key is still on disk: key_id={key_id} error=\"{error}\"")
             }
-        })?;
-        Ok(())
+        }
+    }
+
+    /// Undoes [`Keyring::set_aside`], unless the key has a file again, and logs the result. Blocks on the disk.
+    pub(super) fn put_back(&self, key_id: &str) {
+        let to = self.path_of(key_id);
+        let from = to.with_extension(LAID_ASIDE);
+        if !is_key_id(key_id) || to.exists() || !from.exists() {
+            return;
+        }
+        let renamed = fs::rename(&from, &to).map_err(|error| unusable("renaming", &from, &error));
+        match renamed.and_then(|()| sync_folder(&self.folder)) {
+            Ok(()) => {
+                log::warn!(target: LOG_TARGET, "deleted key put back, because variables need it: key_id={key_id}")
+            }
+            Err(error) => {
+                log::error!(target: LOG_TARGET, "deleted key not put back: key_id={key_id} error=\"{error}\"")
+            }
+        }
     }
 
     /// Reads and validates a key's file. Returns `None` if it does not exist. Blocks on the disk.
@@ -276,6 +302,12 @@ mod tests {
         // Its old name brings it back.
         fs::rename(&laid, laid.with_extension("")).unwrap();
         assert!(keyring.sealer(second.key_id()).unwrap().has(first.key_id()));
+        for _ in 0..2 {
+            keyring.set_aside(first.key_id());
+            assert_eq!(keyring.ids().unwrap(), [second.key_id()]);
+        }
+        keyring.put_back(first.key_id());
+        assert!(!laid.exists() && keyring.sealer(second.key_id()).unwrap().has(first.key_id()));
     }
 
     #[test]

@@ -216,6 +216,9 @@ impl Server {
                 if let Some(text) = refusal.or_else(|| self.peers.check_all_support(&state, command.tag()).err()) {
                     return self.answer_error(now, id, &text);
                 }
+                if let Command::RootKeyDelete { key_id } = &command {
+                    self.retire_key(&state, key_id);
+                }
                 self.lock_queue.note_write(id, &command);
                 proposing::propose(context!(self, now), id, command, finish);
             }
@@ -376,8 +379,7 @@ impl Server {
             Effect::Reload => self.outputs.output(Output::Reload),
             // The caller is answered before the server stops.
             Effect::Drain => self.outputs.output(Output::Stop),
-            Effect::Reseal => self.drive_tasks(now, tasks::Input::Reseal),
-            Effect::ForgetKey(key_id) => self.outputs.output(Output::ForgetKey { key_id }),
+            Effect::Reseal | Effect::ForgetKey(_) => {}
         }
     }
 }

@@ -58,6 +58,7 @@ impl Server {
             discovery: &self.discovery,
             server_rules: &self.server_rules,
             backups_fail: self.tasks.backups.is_failing(),
+            keys: [self.tasks.resealing.condition(), self.keys.files.condition()],
             unreachable_nodes: self.node_sessions.condition(),
         };
         let symptoms = self.health.observations.gather(context!(self, now), &subjects);

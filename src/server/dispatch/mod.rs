@@ -80,16 +80,12 @@ impl Server {
             }
             Input::KeyFiles(files) => self
                 .with_peers(now, |peers, cx| peers.exchange(cx, |keys, ring, lines| keys.on_files(ring, lines, files))),
-            Input::KeyKept { key_id, error } => {
-                self.with_peers(now, |peers, cx| {
-                    peers.exchange(cx, |keys, ring, lines| keys.on_kept(ring, lines, &key_id, error))
-                });
-            }
+            Input::KeyKept { key_id, error } => self.on_key_kept(now, &key_id, error),
             Input::BackedUp(report) => self.drive_tasks(now, Chore::BackedUp(&report)),
             Input::Ran { job, outcome } => self.on_job_done(now, job, outcome),
             Input::Notices(notices) => self.on_notices(now, notices),
             Input::NotEnqueued { id } => self.on_not_enqueued(now, id),
-            Input::Keys { signer, sealer } => self.with_keyring(now, |keys, facts| keys.on_keys(facts, signer, sealer)),
+            Input::Keys { signer, sealer } => self.on_keys(now, signer, sealer),
             Input::NoKey { error } => self.with_keyring(now, |keys, _| keys.on_no_key(&error)),
             Input::LogLine(line) => self.with_streams(now, |sources, cx| sources.on_log_line(cx, &line)),
             Input::Reload(reload) => self.on_reload(now, *reload),
@@ -174,6 +170,7 @@ impl Server {
                         for id in rechecks::replaced_nodes(&self.current_state, api_index, &events) {
                             self.recheck_node(now, index, id);
                         }
+                        self.follow_up_nodes(now, api_index, &events);
                         self.sources.notify_subscribers();
                         let dropped = self.sources.events.push(api_index.0, events);
                         self.outputs.metrics.add(Id::EventsDropped, dropped as u64);
@@ -242,6 +239,7 @@ impl Server {
                 }
             }
         }
+        self.check_key_files(now);
         self.drive_tasks(now, Chore::Applied);
         self.old_policies.check(&self.current_state.load(), &mut self.outputs);
     }
@@ -259,6 +257,7 @@ impl Server {
         while self.with_streams(now, ServedStreams::pop_due) {}
         self.drive_tasks(now, Chore::Due { silent_server: self.peers.silent_server(heard) });
         self.with_keyring(now, |keys, _| keys.on_due(now));
+        self.check_key_files(now);
         self.with_peers(now, |peers, cx| peers.on_due(cx, heard));
         self.drain_after_handover(now);
         self.on_forwarding_due(now);
@@ -284,7 +283,7 @@ impl Server {
         self.tasks.backups.set(now, reload.backup_every, reload.backup_keep);
         self.conns.recheck(now, self.ctx.wall, &self.settings, &mut self.outputs, reload.tls_changed);
         self.peers.machine.on_security(now, &self.settings.rpc_security);
-        self.with_peers(now, |peers, cx| peers.exchange(cx, |keys, ring, _| keys.reload(ring)));
+        self.reload_keys(now);
     }
 
     /// Detects whether the process was stalled since the previous input. Runs before each input is handled.

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use crate::api::auth::identity::Signer;
 use crate::api::operator::snapshot;
 use crate::api::outcome::Finish;
-use crate::base::id::CallId;
+use crate::api::var::encryption::VariableCipher;
+use crate::base::id::{CallId, Index};
 use crate::base::time::Instant;
 use crate::consensus::Resolution;
 use crate::server::Server;
@@ -12,17 +14,22 @@ use crate::server::calls::handlers::use_keys;
 use crate::server::calls::jobs::JobPurpose;
 use crate::server::context::consensus_queue::OwnProposal;
 use crate::server::context::space;
-use crate::server::io::{Output, Work};
+use crate::server::io::{ClusterOutput, Output, Work};
 use crate::server::peers::keyring::{self, KeyManager};
 use crate::server::tables::calls::Step;
 use crate::server::tasks::backups::BackupRequest;
 use crate::server::tasks::{self, TaskContext, WritePurpose};
-use crate::wire::entry::Command;
+use crate::state::State;
+use crate::state::events::{Event, NODE_DRAIN, Payload, TOPIC_NODE};
+use crate::state::node::NodeStatus;
+use crate::wire::entry::{Command, CommandTag};
 
 impl Server {
     /// Passes an input to the leader tasks and performs their actions.
     pub(super) fn drive_tasks(&mut self, now: Instant, input: tasks::Input<'_>) {
         let state = self.current_state.load_full();
+        let newest_key = state.signing_keys().last().map(|key| key.key_id.as_str());
+        let active_key = self.ctx.sealer.as_ref().map(|sealer| &**sealer.active_id());
         let moment = TaskContext {
             now,
             wall: self.ctx.wall,
@@ -32,6 +39,7 @@ impl Server {
             // Nothing may expire while its renewal would be refused.
             is_ready: self.leader.known.ready && self.space.takes_renewals(),
             has_acl: self.settings.acl_enabled,
+            may_reencrypt: self.ctx.is_leader && active_key == newest_key,
         };
         self.tasks.handle_input(&moment, input);
         let mut refused = Vec::new();
@@ -88,6 +96,77 @@ impl Server {
         self.with_keyring(now, |_, _| ());
     }
 
+    /// Records the removal of a key ahead of the entry that removes it, so that no crash can come between the removal
+    /// and its record. With an older member there is no record until that member has been upgraded.
+    pub(super) fn retire_key(&mut self, state: &State, key_id: &str) {
+        if self.peers.check_all_support(state, CommandTag::KeysRetire as u64).is_ok() {
+            self.writes.propose_own(Command::KeysRetire { key_ids: vec![key_id.to_owned()] }, OwnProposal::Other);
+        }
+    }
+
+    /// Puts loaded or generated keys to use.
+    pub(super) fn on_keys(&mut self, now: Instant, signer: Arc<Signer>, sealer: Arc<VariableCipher>) {
+        self.with_keyring(now, |keys, facts| keys.on_keys(facts, signer, sealer));
+        self.check_key_files(now);
+        self.drive_tasks(now, tasks::Input::KeysLoaded);
+    }
+
+    /// Handles the result of storing a key from another server.
+    pub(super) fn on_key_kept(&mut self, now: Instant, key_id: &str, error: Option<String>) {
+        self.with_peers(now, |peers, cx| {
+            peers.exchange(cx, |keys, ring, lines| keys.on_kept(ring, lines, key_id, error))
+        });
+        if self.keys.files.is_removed(&self.current_state.load(), key_id) {
+            self.reload_keys(now);
+        }
+    }
+
+    /// Loads the keys on disk again, and asks the other servers for those that are missing.
+    pub(super) fn reload_keys(&mut self, now: Instant) {
+        self.with_peers(now, |peers, cx| peers.exchange(cx, |keys, ring, _| keys.reload(ring)));
+    }
+
+    /// Sets aside the keys that were removed, and loads those that the state needs.
+    pub(super) fn check_key_files(&mut self, now: Instant) {
+        let state = self.current_state.load_full();
+        // While the log is read from a database, the state goes through its past and may need keys that are long gone.
+        let is_current = !self.settings.shares_log || self.leader.database.is_readable;
+        let correction = self.keys.files.compare(now, &state, self.ctx.sealer.as_ref().filter(|_| is_current));
+        let is_supported = || self.peers.check_all_support(&state, CommandTag::KeysRetire as u64).is_ok();
+        if let Some(key_ids) = self.keys.files.take_unrecorded(self.ctx.is_leader, is_supported) {
+            self.writes.propose_own(Command::KeysRetire { key_ids }, OwnProposal::Other);
+        }
+        let Some(correction) = correction else { return };
+        for key_id in correction.set_aside {
+            self.ctx.older_signer.take_if(|signer| signer.key_id() == key_id);
+            self.outputs.output(Output::ForgetKey { key_id });
+        }
+        if !correction.put_back.is_empty() {
+            self.outputs.output(ClusterOutput::PutBackKeys(correction.put_back));
+        }
+        self.reload_keys(now);
+    }
+
+    /// Starts the leader's work that follows from an entry about a node, whether or not the writer still waits.
+    pub(super) fn follow_up_nodes(&mut self, now: Instant, api_index: Index, events: &[Event]) {
+        if !self.leader.known.is_self || !self.leader.known.ready {
+            return;
+        }
+        for event in events.iter().filter(|event| event.topic == TOPIC_NODE) {
+            let state = self.current_state.load();
+            let (Payload::Node(written), Some(node)) = (&event.payload, state.node(&event.key)) else { continue };
+            if event.kind == NODE_DRAIN && written.drain.is_some() && node.drain.is_some() {
+                // There is nothing to migrate. A separate entry lets watchers see the drain begin and end, as in Nomad.
+                self.writes
+                    .propose_own(Command::NodeDrainComplete { node_id: node.id.to_string() }, OwnProposal::Other);
+            }
+            if written.modify_index == api_index.0 && node.status != NodeStatus::Down {
+                // The reply, if one is sent, replaces this timer with one for the TTL that it names.
+                self.tasks.heartbeat_expiry.heartbeats.lead(now, std::iter::once(&node.id));
+            }
+        }
+    }
+
     /// Runs `work` on the key ring, then performs its actions.
     pub(super) fn with_keyring(
         &mut self,
@@ -102,7 +181,6 @@ impl Server {
             leads: self.leader.known.is_self,
             is_shared: self.peers.shares_keys(),
             signer: self.ctx.signer.as_deref(),
-            sealer: self.ctx.sealer.as_deref(),
         };
         work(&mut self.keys, &facts);
         self.apply_keyring_actions(now);
@@ -123,10 +201,6 @@ impl Server {
                     use_keys(&mut self.ctx, &self.current_state.load(), signer, sealer)
                 }
                 keyring::KeyringAction::Serve => self.begin_to_serve(now),
-                keyring::KeyringAction::ResumeResealing if !self.ctx.is_leader => {}
-                keyring::KeyringAction::Reseal | keyring::KeyringAction::ResumeResealing => {
-                    self.drive_tasks(now, tasks::Input::Reseal)
-                }
                 keyring::KeyringAction::Refuse(call, text) => {
                     if self.waits_for_key(call) {
                         self.answer_error(now, call, &text);

@@ -68,6 +68,8 @@ pub enum ClusterOutput {
     },
     /// Reads the files of these keys. Answered with [`Input::KeyFiles`](super::Input::KeyFiles).
     ReadKeys(Vec<String>),
+    /// Undoes [`Output::ForgetKey`] for those of these keys whose files were set aside, before any later read.
+    PutBackKeys(Vec<String>),
     /// Stores a key received from another server. Answered with [`Input::KeyKept`](super::Input::KeyKept).
     KeepKey {
         /// ID of the key.

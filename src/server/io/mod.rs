@@ -387,7 +387,7 @@ pub enum Output {
         /// Whether to generate a new key in any case.
         fresh: bool,
     },
-    /// Renames the file of a deleted key, so that it is not used for encryption or decryption after the next start.
+    /// Renames the file of a deleted key, before any later read of key files, so that it is no longer loaded.
     ForgetKey {
         /// ID of the deleted key.
         key_id: String,

@@ -24,6 +24,7 @@ use crate::wire::entry::key::RootKey;
 use crate::wire::msgpack::Bytes;
 
 use super::FreshKey;
+use super::key_files::KeyFiles;
 use crate::server::context::consensus_queue::OwnProposal;
 
 /// Time after which a key rotation that has not finished fails.
@@ -32,6 +33,7 @@ const KEY_WAIT: Duration = Duration::from_secs(30);
 /// The key ring's state machine.
 #[derive(Default)]
 pub(in crate::server) struct KeyManager {
+    pub(in crate::server) files: KeyFiles,
     rotation: Option<KeyRotation>,
     actions: VecDeque<KeyringAction>,
 }
@@ -55,9 +57,8 @@ pub(in crate::server) struct KeyringContext<'a> {
     pub(in crate::server) leads: bool,
     /// Whether keys must be copied to other servers.
     pub(in crate::server) is_shared: bool,
-    /// The signing key in use; `sealer` has the encryption keys in use.
+    /// The signing key in use.
     pub(in crate::server) signer: Option<&'a Signer>,
-    pub(in crate::server) sealer: Option<&'a VariableCipher>,
 }
 
 /// An action that the key ring asks the server to perform.
@@ -72,10 +73,6 @@ pub(in crate::server) enum KeyringAction {
     Use(Arc<Signer>, Arc<VariableCipher>),
     /// Start serving the calls that need keys, since the newest are in use.
     Serve,
-    /// Re-encrypt all variables under the newest key.
-    Reseal,
-    /// Resume an unfinished re-encryption, if this server leads.
-    ResumeResealing,
     /// Fail the call that asked for a key, if it still waits.
     Refuse(CallId, String),
     /// Answer the call that asked for a key, if it still waits.
@@ -85,9 +82,14 @@ pub(in crate::server) enum KeyringAction {
 }
 
 impl KeyManager {
-    /// Returns the deadline of the rotation in progress.
+    /// Starts from the state with which the process starts.
+    pub(in crate::server) fn new(state: &State) -> KeyManager {
+        KeyManager { files: KeyFiles::new(state), ..KeyManager::default() }
+    }
+
+    /// Returns the deadline of the rotation in progress, or the time of the next correction of the key files.
     pub(in crate::server) fn next(&self) -> Option<Instant> {
-        self.rotation.as_ref().map(|making| making.deadline)
+        self.rotation.as_ref().map(|making| making.deadline).into_iter().chain(self.files.next()).min()
     }
 
     /// Returns the next action.
@@ -115,13 +117,19 @@ impl KeyManager {
         signer: Arc<Signer>,
         sealer: Arc<VariableCipher>,
     ) {
+        if self.files.is_removed(facts.state, signer.key_id()) {
+            // The key was removed while it was being loaded, and must not be taken for a new one.
+            return self.actions.push_back(KeyringAction::FetchMissing);
+        }
         let place = |id: &str| facts.state.signing_keys().iter().position(|key| key.key_id == id);
         let known = place(signer.key_id());
         let (key_id, create_time) = (signer.key_id().to_owned(), facts.wall.unix_nanos());
         if known.is_none()
             && let Some(making) = self.rotation.as_mut().filter(|making| making.fresh.is_none())
         {
-            let rekey = making.finish == Finish::KeyringRotate { full: true };
+            // A plain rotation takes over an unfinished full one, whose key may then be removed like any other.
+            let is_full = making.finish == Finish::KeyringRotate { full: true };
+            let rekey = is_full || facts.state.rows_to_reencrypt() > 0;
             let public_key = Bytes(signer.public_key().to_vec());
             let key = RootKey { key_id: key_id.clone(), public_key, create_time, rekey };
             making.fresh = Some((signer, sealer));
@@ -133,17 +141,14 @@ impl KeyManager {
             }
             let public_key = signer.public_key().to_vec();
             let command = Command::SigningKeyAdd { key_id: key_id.clone(), public_key, create_time };
-            self.spread(facts, key_id, command, OwnProposal::Other, Some((signer, sealer)));
-            return self.resume_resealing(facts, facts.sealer);
+            return self.spread(facts, key_id, command, OwnProposal::Other, Some((signer, sealer)));
         }
         // The result of an earlier load may arrive after a newer key is in use.
         let held = facts.signer.and_then(|held| place(held.key_id()));
-        let is_newest = known >= held;
-        if is_newest {
-            self.actions.push_back(KeyringAction::Use(signer, Arc::clone(&sealer)));
+        if known >= held {
+            self.actions.push_back(KeyringAction::Use(signer, sealer));
         }
         self.actions.push_back(KeyringAction::Serve);
-        self.resume_resealing(facts, if is_newest { Some(&sealer) } else { facts.sealer });
     }
 
     /// Asks for a new key to be added to the log once enough servers have it. `keys` are put to use then.
@@ -189,10 +194,6 @@ impl KeyManager {
                     let text = format!("new key in use: key_id={} index={index}", signer.key_id());
                     self.actions.extend([KeyringAction::Log(Level::Info, text), KeyringAction::Use(signer, sealer)]);
                 }
-                // Re-encrypt even if the caller no longer waits.
-                if finish == (Finish::KeyringRotate { full: true }) {
-                    self.actions.push_back(KeyringAction::Reseal);
-                }
                 return self.actions.push_back(KeyringAction::Finish(call, finish, Resolved { index, result }));
             }
             Resolution::NotLeader => NO_LEADER.to_owned(),
@@ -206,15 +207,6 @@ impl KeyManager {
     pub(in crate::server) fn on_due(&mut self, now: Instant) {
         if let Some(making) = self.rotation.take_if(|making| making.deadline <= now) {
             self.actions.push_back(KeyringAction::Refuse(making.call, "a new key was not made in time".to_owned()));
-        }
-    }
-
-    /// Resumes a re-encryption left unfinished by another leader, or by this server before a restart.
-    fn resume_resealing(&mut self, facts: &KeyringContext<'_>, sealer: Option<&VariableCipher>) {
-        let Some(newest) = facts.state.signing_keys().last().filter(|key| key.rekey) else { return };
-        let is_used = sealer.is_some_and(|sealer| **sealer.active_id() == *newest.key_id);
-        if is_used && !facts.state.vars_not_under(&newest.key_id, 1).is_empty() {
-            self.actions.push_back(KeyringAction::ResumeResealing);
         }
     }
 }
@@ -231,7 +223,6 @@ mod tests {
             KeyringAction::FetchMissing => "look anew",
             KeyringAction::Use(..) => "use",
             KeyringAction::Serve => "serve",
-            KeyringAction::Reseal | KeyringAction::ResumeResealing => "reseal",
             KeyringAction::Refuse(..) => "refuse",
             KeyringAction::Finish(..) => "finish",
             KeyringAction::Log(..) => "say",

@@ -185,8 +185,11 @@ impl KeyExchange {
 
     /// Loads the keys on the local disk again, including any that an operator has copied there.
     pub(in crate::server) fn reload(&mut self, ring: &KeyContext<'_>) {
-        let key_ids: Vec<String> = ring.state.signing_keys().iter().map(|key| key.key_id.clone()).collect();
-        if !key_ids.is_empty() {
+        let listed = ring.state.signing_keys().iter().map(|key| key.key_id.as_str());
+        let unlisted = ring.state.key_uses().map(|(key_id, _)| key_id).filter(|id| !ring.state.is_key_listed(id));
+        // The newest key comes last.
+        let key_ids: Vec<String> = unlisted.chain(listed).map(str::to_owned).collect();
+        if !ring.state.signing_keys().is_empty() {
             self.read(Read::Check(ring.state.signing_keys_index().0), key_ids);
         }
     }
@@ -306,7 +309,7 @@ impl KeyExchange {
         match frame {
             RaftFrame::KeysWanted { key_ids } => {
                 // Only what the log names is given away.
-                let named = |id: &String| ring.state.signing_keys().iter().any(|key| key.key_id == *id);
+                let named = |id: &String| ring.state.is_key_listed(id) || ring.state.is_key_used(id);
                 let key_ids: Vec<String> = key_ids.into_iter().take(KEYS_MAX).filter(named).collect();
                 if !key_ids.is_empty() {
                     self.read(Read::Give(conn), key_ids);
@@ -314,7 +317,9 @@ impl KeyExchange {
             }
             RaftFrame::Key { key_id, secret } => {
                 let fits = secret.0.len() <= FILE_BYTES_MAX && key_id.len() == 36 && self.keeping.len() < KEYS_MAX;
-                if fits && !self.keeping.contains_key(&key_id) {
+                // The sender may be behind, or may answer a request from before the removal.
+                let is_removed = ring.state.is_key_removed(&key_id) && !ring.state.is_key_used(&key_id);
+                if fits && !is_removed && !self.keeping.contains_key(&key_id) {
                     self.keeping.insert(key_id.clone(), Some(conn));
                     self.actions.push_back(KeyAction::File(ClusterOutput::KeepKey { key_id, secret }));
                 }

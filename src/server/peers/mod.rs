@@ -12,6 +12,7 @@ mod entries;
 mod forks;
 mod handshake;
 mod identity;
+pub(super) mod key_files;
 pub(crate) mod keyring;
 mod keys;
 mod link_sender;

@@ -48,6 +48,8 @@ pub(super) struct TaskContext<'a> {
     pub(super) is_ready: bool,
     /// Whether ACLs are enabled.
     pub(super) has_acl: bool,
+    /// Whether this server serves as the leader and encrypts with the newest key.
+    pub(super) may_reencrypt: bool,
 }
 
 impl TaskContext<'_> {
@@ -69,8 +71,8 @@ pub(super) enum Input<'a> {
     Settled(WritePurpose, &'a Resolution),
     /// This server was stalled for this long before the current input.
     Stalled(Duration),
-    /// Re-encrypt all variables under the newest key.
-    Reseal,
+    /// The keys on disk were loaded again.
+    KeysLoaded,
     /// A batch of re-encrypted variables is ready to be proposed.
     Resealed { run: u64, batch: ReencryptedBatch },
     /// The job to re-encrypt a batch failed.
@@ -152,11 +154,13 @@ impl LeaderTasks {
             Input::Begins | Input::Applied => {
                 if matches!(input, Input::Begins) {
                     self.expiry.begin();
+                    self.resealing.forget_damage();
                 }
                 self.expiry.check(at, actions);
                 self.tokens.check(at, actions);
                 self.sessions.look_again(at, actions);
                 self.owners.look(at, true, actions);
+                self.resealing.check(at, actions);
             }
             Input::Due { silent_server } => {
                 self.heartbeat_expiry.on_due(at, silent_server, actions);
@@ -170,6 +174,7 @@ impl LeaderTasks {
                     self.owners.look(at, false, actions);
                     self.sessions.look(at, actions);
                 }
+                self.resealing.check(at, actions);
                 self.resealing.on_due(at.now, actions);
                 self.backups.on_due(at.now, actions);
             }
@@ -189,7 +194,14 @@ impl LeaderTasks {
                 self.expiry.grace_again();
                 self.expiry.check(at, actions);
             }
-            Input::Reseal => self.resealing.start(actions),
+            Input::KeysLoaded => {
+                self.resealing.forget_damage();
+                self.resealing.check(at, actions);
+            }
+            // The job saw an older state or other keys than the leader has now.
+            Input::Resealed { run, batch } if batch.is_empty() && at.state.rows_to_reencrypt() > 0 => {
+                self.resealing.on_failed(at.now, run)
+            }
             Input::Resealed { run, batch } => self.resealing.on_batch(at.now, run, batch, actions),
             Input::NotResealed { run } => self.resealing.on_failed(at.now, run),
             Input::BackedUp(report) => self.backups.on_report(at.now, at.wall, report, actions),

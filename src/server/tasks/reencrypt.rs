@@ -1,4 +1,6 @@
 //! The leader task that re-encrypts variables under the newest key, in batches so that the size of an entry is bounded.
+//!
+//! The remaining work is derived from the state ([`State::keys_to_reencrypt`]), so any leader continues it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,13 +8,16 @@ use std::time::Duration;
 use log::Level;
 
 use crate::api::Ctx;
+use crate::api::var::encryption::DecryptError;
+use crate::base::health::Condition;
+use crate::base::id::Index;
 use crate::base::time::Instant;
 use crate::consensus::Resolution;
 use crate::state::State;
 use crate::wire::entry::Command;
 use crate::wire::entry::var::ReencryptedVar;
 
-use super::{TaskAction, TaskActions, WritePurpose};
+use super::{TaskAction, TaskActions, TaskContext, WritePurpose};
 
 /// Maximum number of variables re-encrypted by one entry.
 const BATCH_VARS: usize = 128;
@@ -20,8 +25,10 @@ const BATCH_VARS: usize = 128;
 const BATCH_BYTES: usize = 512 * 1024;
 /// Maximum number of undecryptable variables to skip. Beyond that, the remaining variables keep their old key.
 const DAMAGED_MAX: usize = 4096;
-/// Delay before a failed step is retried.
+/// First delay before a failed step is retried. It doubles with each failure.
 const RETRY: Duration = Duration::from_secs(1);
+/// Longest delay before a failed step is retried.
+const RETRY_MAX: Duration = Duration::from_secs(8);
 
 /// The progress of re-encryption.
 #[derive(Debug, Default)]
@@ -31,6 +38,12 @@ pub(in crate::server) struct Reencryption {
     damaged: usize,
     /// Number of the current job, by which the results of outdated jobs are recognized.
     run: u64,
+    /// Number of steps in a row that have failed.
+    failures: u32,
+    /// Whether the last pass left variables that could not be decrypted.
+    is_blocked: bool,
+    /// Index of the keyring when the last pass began.
+    keys_index: Index,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,6 +53,8 @@ enum Step {
     Running,
     Proposing,
     Waiting(Instant),
+    /// Only undecryptable variables are left. Another pass is of no use until the keys change.
+    Blocked,
 }
 
 /// A batch of variables re-encrypted under the newest key.
@@ -53,12 +68,30 @@ pub struct ReencryptedBatch {
     pub why: String,
 }
 
-/// Re-encrypts variables that are not under the active key: as many of the first `most` as fit into one entry.
+impl ReencryptedBatch {
+    /// Returns whether the job found no work.
+    pub(super) fn is_empty(&self) -> bool {
+        self.items.is_empty() && self.damaged == 0
+    }
+}
+
+/// Re-encrypts as many of the first `most` variables that await it as fit into one entry. Those under a key that this
+/// server lacks count as damaged, but not towards `most`.
 pub(in crate::server) fn reseal(most: usize, state: &State, ctx: &Ctx) -> ReencryptedBatch {
-    let Some(sealer) = &ctx.sealer else { return ReencryptedBatch::default() };
     let mut batch = ReencryptedBatch::default();
+    let newest = state.signing_keys().last().map(|key| key.key_id.as_str());
+    let Some(sealer) = ctx.sealer.as_ref().filter(|sealer| Some(&**sealer.active_id()) == newest) else { return batch };
+    let mut key_ids = Vec::new();
+    for (key_id, rows) in state.keys_to_reencrypt() {
+        if sealer.has(key_id) {
+            key_ids.push(key_id);
+        } else {
+            batch.damaged += rows as usize;
+            batch.why = DecryptError::NoKey(key_id.to_owned()).to_string();
+        }
+    }
     let mut bytes = 0;
-    for (nth, var) in (0u64..).zip(state.vars_not_under(sealer.active_id(), most)) {
+    for (nth, var) in (0u64..).zip(state.vars_under_keys(&key_ids, most)) {
         let Some(old) = &var.sealed else { continue };
         if batch.items.len() == BATCH_VARS || bytes > 0 && bytes + old.bytes.0.len() > BATCH_BYTES {
             break;
@@ -87,9 +120,49 @@ impl Reencryption {
         if let Step::Waiting(until) = self.step { Some(until) } else { None }
     }
 
-    /// Starts re-encryption, unless it is in progress.
-    pub(super) fn start(&mut self, actions: &mut TaskActions) {
-        if self.step == Step::Idle {
+    /// Starts re-encryption if the state has work left and this server can do it.
+    pub(super) fn check(&mut self, at: &TaskContext<'_>, actions: &mut TaskActions) {
+        if !at.may_reencrypt || !matches!(self.step, Step::Idle | Step::Blocked) {
+            return;
+        }
+        let (remaining, keys_index) = (at.state.rows_to_reencrypt(), at.state.signing_keys_index());
+        if remaining == 0 {
+            return self.stop();
+        }
+        if self.step == Step::Idle || self.keys_index != keys_index {
+            let text = format!("re-encrypting variables with the newest key: remaining={remaining}");
+            actions.push_back(TaskAction::Log(Level::Info, text));
+            self.keys_index = keys_index;
+            self.start(actions);
+        }
+    }
+
+    /// Allows another pass over the variables that could not be decrypted, because the keys or the state are new.
+    pub(super) fn forget_damage(&mut self) {
+        if self.step == Step::Blocked {
+            self.step = Step::Idle;
+        }
+    }
+
+    /// Reports that re-encryption cannot continue.
+    pub(in crate::server) fn condition(&self) -> Option<Condition> {
+        let (cause, remedy) = match (self.is_blocked, self.failures) {
+            (false, 0) => return None,
+            (true, 0) => (
+                "re-encryption cannot finish because some variables cannot be decrypted",
+                "see the log; put missing key files back and reload, or write those variables again or delete them",
+            ),
+            _ => (
+                "re-encryption is paused because its work is refused",
+                "see the log and the other conditions, and check the free disk space; it continues by itself",
+            ),
+        };
+        Some(Condition::degraded("reencryption_stalled", cause, remedy))
+    }
+
+    /// Starts a pass over the variables, unless one is in progress.
+    fn start(&mut self, actions: &mut TaskActions) {
+        if matches!(self.step, Step::Idle | Step::Blocked) {
             self.damaged = 0;
             self.go_on(actions);
         }
@@ -97,7 +170,12 @@ impl Reencryption {
 
     /// Stops re-encryption. The next leader resumes it.
     pub(in crate::server) fn stop(&mut self) {
-        self.step = Step::Idle;
+        (self.step, self.failures, self.is_blocked) = (Step::Idle, 0, false);
+    }
+
+    fn retry_later(&mut self, now: Instant) {
+        self.step = Step::Waiting(now + RETRY.saturating_mul(2u32.saturating_pow(self.failures)).min(RETRY_MAX));
+        self.failures = self.failures.saturating_add(1);
     }
 
     fn go_on(&mut self, actions: &mut TaskActions) {
@@ -128,7 +206,8 @@ impl Reencryption {
             self.step = Step::Waiting(now);
             return;
         }
-        self.step = Step::Idle;
+        (self.failures, self.is_blocked) = (0, damaged > 0);
+        self.step = if self.is_blocked { Step::Blocked } else { Step::Idle };
         actions.push_back(match damaged {
             0 => TaskAction::Log(Level::Info, "all variables are encrypted with the newest key".to_owned()),
             _ => {
@@ -141,19 +220,29 @@ impl Reencryption {
     /// Schedules a retry after the job for a batch has failed.
     pub(super) fn on_failed(&mut self, now: Instant, run: u64) {
         if self.is_awaited(run) {
-            self.step = Step::Waiting(now + RETRY);
+            self.retry_later(now);
         }
     }
 
-    /// Continues, stops or retries once a batch's entry is resolved.
+    /// Continues or retries once a batch's entry is resolved.
     pub(super) fn on_settled(&mut self, now: Instant, resolution: &Resolution, actions: &mut TaskActions) {
         if self.step != Step::Proposing {
             return;
         }
         match resolution {
-            Resolution::Applied { .. } => self.go_on(actions),
-            Resolution::NotLeader => self.stop(),
-            Resolution::Rejected(_) | Resolution::Unknown => self.step = Step::Waiting(now + RETRY),
+            Resolution::Applied { .. } => {
+                (self.failures, self.is_blocked) = (0, false);
+                self.go_on(actions);
+            }
+            Resolution::Rejected(error) => {
+                if self.failures == 0 {
+                    actions
+                        .push_back(TaskAction::Log(Level::Warn, format!("re-encryption is paused: error={error:?}")));
+                }
+                self.retry_later(now);
+            }
+            // A leader that is handing over refuses writes, and may stay the leader after all.
+            Resolution::NotLeader | Resolution::Unknown => self.retry_later(now),
         }
     }
 

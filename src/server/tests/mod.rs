@@ -1,9 +1,11 @@
 //! Tests of a whole server whose I/O is simulated in memory.
 
+mod departed_writers;
 mod downloads;
 mod events;
 mod health;
 mod http;
+mod keys;
 mod large_bodies;
 mod large_calls;
 mod locks;

@@ -15,7 +15,7 @@ use crate::wire::msgpack::{Bytes, Decoder, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError, StreamingAck, StreamingHeader};
 
 impl Rig {
-    fn rotate(&mut self, full: bool) -> ConnId {
+    pub(super) fn rotate(&mut self, full: bool) -> ConnId {
         self.call("Keyring.Rotate", &KeyringRotateRequest { full, write: write(), ..Default::default() })
     }
 
@@ -30,7 +30,7 @@ impl Rig {
     }
 
     /// Returns the number of variables that are not encrypted under this key.
-    fn others(&self, key_id: &str) -> usize {
+    pub(super) fn others(&self, key_id: &str) -> usize {
         self.root.load().vars_not_under(key_id, usize::MAX).len()
     }
 

@@ -19,7 +19,7 @@ const FOREIGN_KEY: &str = "ffffffff-0000-4000-8000-000000000000";
 const NO_ITEMS: &[u8] = b"\x80";
 
 /// Returns a leader that knows the members: itself, and perhaps a learner that it has never heard from.
-fn leader(has_silent_member: bool) -> Rig {
+pub(super) fn leader(has_silent_member: bool) -> Rig {
     let mut rig = Rig::new();
     let learners = has_silent_member.then_some(ReplicaId(99)).into_iter().collect();
     let members = Membership { voters: vec![rig.server.settings.replica], learners, ..Membership::default() };
@@ -38,7 +38,7 @@ fn foreign_archive() -> Vec<u8> {
 }
 
 /// Forces a restore, and returns its warnings.
-fn force(rig: &mut Rig, archive: &[u8]) -> Vec<String> {
+pub(super) fn force(rig: &mut Rig, archive: &[u8]) -> Vec<String> {
     let conn = rig.stream("Operator.SnapshotRestore", &SnapshotRestoreRequest { force: true, write: write() });
     rig.say(conn, &[frame(archive), last_frame("EOF")].concat());
     SnapshotRestoreResponse::from_bytes(&rig.heard(conn)).unwrap().warnings.unwrap()

@@ -78,6 +78,9 @@ pub(in crate::server) struct Rig {
     pub(in crate::server) audited: Vec<String>,
     /// IDs of the keys that were deleted.
     pub(in crate::server) forgotten: Vec<String>,
+    /// The files of deleted keys, and whether the disk refuses to rename a file.
+    pub(super) set_aside: BTreeMap<String, [u8; 32]>,
+    pub(super) is_read_only: bool,
     pub(in crate::server) lines: Vec<String>,
     pub(in crate::server) heard: BTreeMap<ConnId, Vec<u8>>,
     pub(in crate::server) conns: u64,
@@ -131,6 +134,8 @@ impl Rig {
             proposed: Vec::new(),
             audited: Vec::new(),
             forgotten: Vec::new(),
+            set_aside: BTreeMap::new(),
+            is_read_only: false,
             lines: Vec::new(),
             heard: BTreeMap::new(),
             conns: 0,
@@ -198,8 +203,14 @@ impl Rig {
                 Vec::new()
             }
             Output::ForgetKey { key_id } => {
-                self.keys.remove(&key_id);
+                if !self.is_read_only {
+                    self.set_aside.extend(self.keys.remove_entry(&key_id));
+                }
                 self.forgotten.push(key_id);
+                Vec::new()
+            }
+            Output::Cluster(ClusterOutput::PutBackKeys(key_ids)) => {
+                self.keys.extend(key_ids.iter().filter_map(|key_id| self.set_aside.remove_entry(key_id)));
                 Vec::new()
             }
             Output::Flush(conn) if self.deaf == Some(conn) => Vec::new(),

@@ -93,8 +93,33 @@ impl Process {
             }
             ClusterOutput::ForgetChunks { ticket } => drop(self.errands.kept.remove(&ticket)),
             ClusterOutput::ReadKeys(ids) => self.after_a_while(ground, BackgroundOp::ReadKeys(ids)),
+            ClusterOutput::PutBackKeys(key_ids) => {
+                for key_id in key_ids {
+                    let host = ground.site(self.site);
+                    if let Some(seed) = host.deleted_keys.remove(&key_id) {
+                        host.signing_keys.insert(key_id, seed);
+                        ground.inject("keys put back");
+                    }
+                }
+            }
             ClusterOutput::KeepKey { key_id, secret } => self.after_sync(ground, BackgroundOp::KeepKey(key_id, secret)),
         }
+    }
+
+    /// Renames the file of a removed key.
+    pub(super) fn set_key_aside(&mut self, ground: &mut SimContext, key_id: &str) {
+        ground.trace.bytes(key_id.as_bytes());
+        ground.inject("keys set aside");
+        if !self.takes_itself_for_leader(ground) && ground.fault(Mutant::KeepRemovedKey, 100) {
+            return;
+        }
+        if ground.fault(Mutant::DeleteOtherKeys, 100) {
+            let state = self.root.load();
+            let newest = state.signing_keys().last().map(|key| &key.key_id);
+            ground.site(self.site).signing_keys.retain(|other, _| Some(other) == newest);
+        }
+        let host = ground.site(self.site);
+        host.deleted_keys.extend(host.signing_keys.remove_entry(key_id));
     }
 
     fn after_a_while(&mut self, ground: &mut SimContext, errand: BackgroundOp) {

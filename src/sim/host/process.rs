@@ -20,7 +20,7 @@ use crate::base::slab::Slab;
 use crate::base::time::Instant;
 use crate::consensus::{Notice, Proposal, Resolution};
 use crate::server::Server;
-use crate::server::io::{ClusterSecrets, Input, Output, ProcessStats, Settings};
+use crate::server::io::{ClusterSecrets, Input, Output, ProcessStats, Settings, Work};
 use crate::server::machine::Machine;
 use crate::state::State;
 use crate::wire::entry::Command;
@@ -246,6 +246,8 @@ impl Process {
                 }
             }
             Output::Cluster(output) => self.run_errand(ground, output),
+            Output::Run(job)
+                if matches!(job.work, Work::Reseal { .. }) && ground.fault(Mutant::LoseReencryption, 100) => {}
             Output::Run(job) => {
                 ground.trace.step("run", &[job.id.0]);
                 if let Some((job, outcome)) = self.jobs.take(ground, self.life, job) {
@@ -257,10 +259,7 @@ impl Process {
                 let wait = ground.a_while(Duration::from_millis(50));
                 ground.after(wait, Event::Process(self.life, ProcessEvent::SigningKey(key_id, fresh)));
             }
-            Output::ForgetKey { key_id } => {
-                ground.trace.bytes(key_id.as_bytes());
-                ground.site(self.site).signing_keys.remove(&key_id);
-            }
+            Output::ForgetKey { key_id } => self.set_key_aside(ground, &key_id),
             Output::Log { text, .. } => {
                 ground.trace.bytes(text.as_bytes());
                 ground.note(&format!("server {}: {text}", self.site));

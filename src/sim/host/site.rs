@@ -65,6 +65,8 @@ pub struct Host {
     pub space: HostSpace,
     /// Private signing keys: seed by key ID.
     pub signing_keys: BTreeMap<String, [u8; 32]>,
+    /// The keys whose files were set aside.
+    pub(in crate::sim) deleted_keys: BTreeMap<String, [u8; 32]>,
     /// The contents of the cluster file.
     pub cluster: ClusterFile,
     /// The contents of the cluster secret file.

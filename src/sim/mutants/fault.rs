@@ -167,6 +167,12 @@ pub enum Mutant {
     TakeForSuccess,
     /// The index continues from the end of the log after the database has lost entries.
     ReuseIndexes,
+    /// Only the leader sets aside the file of a removed key.
+    KeepRemovedKey,
+    /// The files of all keys but one are deleted when a key is removed.
+    DeleteOtherKeys,
+    /// The job that re-encrypts a batch is lost.
+    LoseReencryption,
 }
 
 impl Mutant {

@@ -14,7 +14,7 @@ use crate::state::acl;
 use crate::state::node::{self, pools};
 use crate::state::restore::Restoring;
 use crate::state::section::{Section, tag};
-use crate::state::{State, keyring, namespaces, offsets, operator, restore, servers, session, var};
+use crate::state::{State, keyring, namespaces, offsets, operator, restore, retired_keys, servers, session, var};
 
 /// Maximum number of sections that a snapshot's header may list.
 pub(super) const MAX_SECTIONS: usize = 64;
@@ -49,6 +49,7 @@ sections! {
     pools::SECTION => node_pools,
     acl::rows::ONE_TIME_TOKENS,
     offsets::SECTION => offsets,
+    retired_keys::SECTION => retired_keys,
 }
 
 // Checks the list at compile time.

@@ -57,14 +57,6 @@ impl KeyUseCounts {
             }
         }
     }
-
-    fn of(&self, id: &str) -> u64 {
-        self.counts.get(id).copied().unwrap_or(0)
-    }
-
-    fn of_others(&self, id: &str) -> u64 {
-        self.counts.iter().filter(|(other, _)| &***other != id).map(|(_, count)| count).sum()
-    }
 }
 
 thread_local! {
@@ -96,6 +88,11 @@ pub(super) fn with_key<T>(namespace: &str, path: &str, work: impl FnOnce(&str) -
 }
 
 impl Vars {
+    /// Returns each key that encrypts variables, with their number.
+    pub(in crate::state) fn key_uses(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.key_uses.counts.iter().map(|(key_id, count)| (&**key_id, *count))
+    }
+
     pub(in crate::state) fn row(&self, namespace: &str, path: &str) -> Option<&Arc<Var>> {
         with_key(namespace, path, |key| self.table.row(key))
     }
@@ -278,16 +275,18 @@ impl State {
         due.filter_map(|key| self.vars.table.row(key)?.lock_name()).collect()
     }
 
-    /// Returns whether any variable is encrypted under this key.
-    pub fn is_key_used(&self, key_id: &str) -> bool {
-        self.vars.key_uses.of(key_id) > 0
+    /// Returns up to `most` variables that are encrypted under one of these keys, ordered by namespace and path.
+    pub(crate) fn vars_under_keys(&self, key_ids: &[&str], most: usize) -> Vec<Arc<Var>> {
+        let counts = self.vars.key_uses().filter(|(key_id, _)| key_ids.contains(key_id)).map(|(_, count)| count);
+        let there = usize::try_from(counts.sum::<u64>()).unwrap_or(usize::MAX);
+        let is_under = |var: &&Arc<Var>| var.sealed.as_ref().is_some_and(|sealed| key_ids.contains(&&*sealed.key_id));
+        // Stop once all of them are found, instead of scanning the rest of the table.
+        self.vars.table.rows().filter(is_under).take(most.min(there)).cloned().collect()
     }
 
     /// Returns up to `most` variables that are encrypted under another key, ordered by namespace and path.
     pub fn vars_not_under(&self, key_id: &str, most: usize) -> Vec<Arc<Var>> {
-        let there = usize::try_from(self.vars.key_uses.of_others(key_id)).unwrap_or(usize::MAX);
-        let is_under_another = |var: &&Arc<Var>| var.sealed.as_ref().is_some_and(|sealed| *sealed.key_id != *key_id);
-        // Stop once all of them are found, instead of scanning the rest of the table.
-        self.vars.table.rows().filter(is_under_another).take(most.min(there)).cloned().collect()
+        let others: Vec<&str> = self.vars.key_uses().map(|(other, _)| other).filter(|other| *other != key_id).collect();
+        self.vars_under_keys(&others, most)
     }
 }

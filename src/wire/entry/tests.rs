@@ -175,6 +175,7 @@ fn operator_command() -> impl Strategy<Value = Command> {
         vec(pool, 0..3).prop_map(|pools| Command::NodePoolUpsert { pools: as_read(pools) }),
         vec(".{0,8}", 0..4).prop_map(|names| Command::NodePoolDelete { names }),
         ".{0,36}".prop_map(|key_id| Command::RootKeyDelete { key_id }),
+        vec(".{0,36}", 0..3).prop_map(|key_ids| Command::KeysRetire { key_ids }),
         (autopilot, any::<bool>()).prop_map(|(config, cas)| Command::AutopilotSet { config, cas }),
         (scheduler, any::<bool>()).prop_map(|(config, cas)| Command::SchedulerSet { config, cas }),
         (any::<u64>(), any::<u64>())

@@ -124,6 +124,7 @@ pub fn entries() -> Vec<Entry> {
     log.push(Command::RestoreChunk(RestoreChunk { id: 9, offset: 0, bytes: Bytes(vec![7; 10]) }));
     log.push(Command::DigestMark);
     offsets(&mut log);
+    retired_keys(&mut log);
     log.entries
 }
 
@@ -360,6 +361,10 @@ fn offsets(log: &mut Log) {
     log.push(Command::RestoreFinish { end, min_index: 1 << 40 });
     fill_every_table(log, "raised");
     log.push(Command::IndexRaise { min_index: 1 << 41 });
+}
+
+fn retired_keys(log: &mut Log) {
+    log.push(Command::KeysRetire { key_ids: names(&["first", "second"]) });
 }
 
 fn names(names: &[&str]) -> Vec<String> {

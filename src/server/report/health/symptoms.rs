@@ -51,6 +51,8 @@ pub(in crate::server) struct Subjects<'a> {
     pub(in crate::server) discovery: &'a Discovery,
     pub(in crate::server) server_rules: &'a ServerRules,
     pub(in crate::server) backups_fail: bool,
+    /// The conditions of re-encryption and of the key files.
+    pub(in crate::server) keys: [Option<Condition>; 2],
     pub(in crate::server) unreachable_nodes: Option<Condition>,
 }
 
@@ -160,6 +162,7 @@ impl Observations {
         }
         symptoms.extend(certain.into_iter().map(Symptom::Certain));
         symptoms.extend(missing_keys(cx));
+        symptoms.extend(subjects.keys.iter().flatten().map(|keys| Symptom::IfLasting(keys.name, keys.clone())));
         symptoms.extend(subjects.peers.clock_condition().map(|clocks| Symptom::IfLasting(clocks.name, clocks)));
         symptoms.extend(self.database(cx));
         symptoms.extend(subjects.unreachable_nodes.clone().map(|nodes| Symptom::IfLasting(nodes.name, nodes)));

@@ -1,0 +1,41 @@
+//! Tests of the work that follows from a write whose caller is gone before the reply.
+
+use std::time::Duration;
+
+use super::operators::write;
+use super::rig::{Log, Rig, node_id, registration};
+use crate::server::io::Input;
+use crate::state::node::NodeStatus;
+use crate::wire::body::node::DrainStrategy;
+use crate::wire::body::node_call::NodeUpdateDrainRequest;
+use crate::wire::msgpack::Msg;
+
+fn write_and_leave(rig: &mut Rig, method: &str, request: &impl Msg) {
+    rig.log = Log::Waits;
+    let conn = rig.call(method, request);
+    assert_eq!(rig.waiting.len(), 1, "{:?}", rig.heard(conn));
+    rig.feed(Input::Failed { conn, error: "reset".to_owned() });
+    rig.agree();
+}
+
+#[test]
+fn a_node_that_dies_while_it_registers_is_marked_down() {
+    let mut rig = Rig::new();
+    write_and_leave(&mut rig, "Node.Register", &registration(1, "a"));
+    let status = |rig: &Rig| rig.root.load().node(&node_id(1)).unwrap().status;
+    assert_eq!(status(&rig), NodeStatus::Ready);
+    rig.wait(rig.server.settings.heartbeat_failover_ttl + Duration::from_secs(5));
+    assert_eq!(status(&rig), NodeStatus::Down);
+}
+
+#[test]
+fn a_drain_completes_without_its_caller() {
+    let mut rig = Rig::new();
+    rig.call("Node.Register", &registration(1, "a"));
+    let drain_strategy = Some(DrainStrategy::default());
+    let request = NodeUpdateDrainRequest { node_id: node_id(1), drain_strategy, write: write(), ..Default::default() };
+    write_and_leave(&mut rig, "Node.UpdateDrain", &request);
+    let state = rig.root.load_full();
+    let node = state.node(&node_id(1)).unwrap();
+    assert!(node.drain.is_none() && !node.eligible);
+}

@@ -43,6 +43,7 @@ impl World {
             left = self.check_servers(several);
         }
         self.check_space(&mut left);
+        self.check_keys(&mut left);
         if several && self.ground.watch.leader().is_none() {
             left.push("no server leads at the end".to_owned());
         }

@@ -22,6 +22,19 @@ pub type NodeNumber = usize;
 /// Index of an operation in the history.
 pub type OperationId = usize;
 
+/// A request that changes the keyring.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyRequest {
+    /// Keyring.Rotate.
+    Rotate {
+        /// Whether to re-encrypt all variables.
+        full: bool,
+    },
+    /// Keyring.Delete of the key with this ID.
+    Remove(String),
+}
+
 /// The request of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
@@ -111,6 +124,8 @@ pub enum Request {
         /// Host of the server to remove.
         site: HostNumber,
     },
+    /// A request that changes the keyring.
+    Key(KeyRequest),
     /// A request about variables or locks.
     Var(VarRequest),
     /// A variable write with a session ID and sequence number.
@@ -145,7 +160,7 @@ impl Request {
             | Request::Var(_)
             | Request::Transfer { .. }
             | Request::Remove { .. } => None,
-            Request::Stamped(_) | Request::Session(_) => None,
+            Request::Stamped(_) | Request::Session(_) | Request::Key(_) => None,
             Request::Register { node, .. }
             | Request::Status { node, .. }
             | Request::Emit { node, .. }
@@ -168,6 +183,7 @@ impl Request {
             Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => false,
             // They change who is a member, and nothing that anybody reads.
             Request::Transfer { .. } | Request::Remove { .. } | Request::Session(_) => false,
+            Request::Key(_) => false,
             _ => true,
         }
     }

@@ -28,6 +28,7 @@ mod final_checks;
 pub mod history;
 pub(crate) mod host;
 pub(crate) mod invariants;
+mod key_checks;
 pub(crate) mod mutants;
 pub mod nemesis;
 pub mod network;

@@ -78,6 +78,8 @@ pub struct Options {
     pub operations: bool,
     /// Whether an operator restores earlier snapshots, and wall clocks are set wrong by up to a year.
     pub restores: bool,
+    /// Whether an operator rotates and removes keys.
+    pub rotations: bool,
     /// Whether the database loses the end of its log. Acknowledged writes are then lost, and only fences are checked.
     pub loses_log: bool,
     /// Entries between snapshots.
@@ -124,6 +126,7 @@ impl Options {
             drill: None,
             operations: false,
             restores: false,
+            rotations: false,
             loses_log: false,
             servers: 1,
             spares: 0,
@@ -191,6 +194,17 @@ impl Options {
             _ => Options::with_database(seed),
         };
         Options { restores: true, keepers: 2, lockers: 3, ..usual }
+    }
+
+    /// Derives the options of a world of any kind in which keys are rotated and removed, under its usual faults.
+    pub fn with_rotations(seed: u64) -> Options {
+        let usual = match seed % 5 {
+            0 | 1 => Options::cluster(seed),
+            2 => Options::with_database(seed),
+            3 => Options::with_restores(seed),
+            _ => Options::from_seed(seed),
+        };
+        Options { rotations: true, keepers: 2, ..usual }
     }
 
     /// Derives the options of a cluster whose clients connect through a relay.

@@ -453,6 +453,9 @@ fn clients(ground: &mut SimContext) -> Vec<Client> {
         clients.push(Client::new(clients.len(), &MUX, roles));
         clients.push(Client::new(clients.len(), &ANY, vec![Role::Once(SessionRole::Echo)]));
     }
+    if ground.options.rotations {
+        clients.push(Client::new(clients.len(), &ANY, vec![Role::KeyOperator]));
+    }
     if ground.options.restores {
         clients.push(Client::new(clients.len(), &EVENTS, vec![Role::Restorer(false)]));
     }

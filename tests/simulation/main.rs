@@ -10,6 +10,7 @@ mod rig;
 mod cluster;
 mod failed_syncs;
 mod health;
+mod keys;
 mod lease;
 mod one_server;
 mod operations;

@@ -139,7 +139,7 @@ impl Node {
             // The node counts as unchanged.
             Request::Emit { .. } => return Some(self),
             Request::Ping | Request::Get { .. } | Request::List { .. } | Request::CallNode { .. } => return Some(self),
-            Request::Var(_) | Request::Transfer { .. } | Request::Remove { .. } => return Some(self),
+            Request::Var(_) | Request::Key(_) | Request::Transfer { .. } | Request::Remove { .. } => return Some(self),
             Request::Stamped(_) | Request::Session(_) | Request::Restore { .. } => return Some(self),
         }
         self.written(index)

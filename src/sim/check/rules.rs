@@ -26,6 +26,8 @@ struct Row {
     stands: Option<(u64, u64)>,
     lock: Option<Lock>,
     fence: u64,
+    /// Index of the entry that last re-encrypted the items. A restore counts another ciphertext as a change.
+    reencrypted: u64,
 }
 
 /// The contents of a variable from an index on.
@@ -136,6 +138,14 @@ impl Replay {
                     unlock(row, index);
                 }
             }
+            Command::VarReseal { items } => {
+                for item in items {
+                    let row = row_number(&item.path).and_then(|at| self.rows.get_mut(at));
+                    if let Some(row) = row.filter(|row| row.stands.is_some_and(|(at, _)| at == item.modify_index)) {
+                        row.reencrypted = index;
+                    }
+                }
+            }
             _ => {}
         }
         if let Some((saved, _)) = step.restored {
@@ -152,8 +162,9 @@ impl Replay {
         let saved = self.earlier.range(..=saved).next_back().map(|(_, rows)| rows);
         for (path, row) in self.rows.iter_mut().enumerate() {
             let without_items = row.stands.filter(|_| row.lock.is_some()).map(|(modify_index, _)| (modify_index, 0));
-            let stands = saved.and_then(|rows| rows.get(path)?.stands).or(without_items);
-            if stands != row.stands {
+            let saved = saved.and_then(|rows| rows.get(path)).filter(|saved| saved.stands.is_some());
+            let stands = saved.and_then(|saved| saved.stands).or(without_items);
+            if stands != row.stands || saved.is_some_and(|saved| saved.reencrypted != row.reencrypted) {
                 row.stands = stands.map(|(_, nonce)| (index, nonce));
             }
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod client;
 pub(crate) mod keepers;
+mod keys;
 pub(crate) mod requests;
 mod restorer;
 pub(crate) mod sessions;

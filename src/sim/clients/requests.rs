@@ -15,7 +15,7 @@ use crate::wire::body::operator::{LeadershipTransferResponse, RaftPeerByIdReques
 use crate::wire::body::query::{GenericResponse, QueryOptions, WriteRequest};
 use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw, Result};
 
-use super::{sessions, variables};
+use super::{keys, sessions, variables};
 use crate::sim::context::FleetNode;
 use crate::sim::history::{NodeNumber, Reply, Request, Seen};
 use crate::sim::host::site::server_id;
@@ -114,6 +114,7 @@ pub fn request(asked: &Request, fleet: &[FleetNode]) -> (&'static str, Vec<u8>) 
                 RaftPeerRequest { id: server_id(*to), write: write(String::new()), ..RaftPeerRequest::default() };
             ("Operator.TransferLeadershipToPeer", request.to_bytes())
         }
+        Request::Key(asked) => keys::request(asked, write(String::new())),
         Request::Remove { site } => {
             let request = RaftPeerByIdRequest { id: server_id(*site), write: write(String::new()) };
             ("Operator.RaftRemovePeerByID", request.to_bytes())
@@ -257,7 +258,7 @@ pub fn answer(asked: &Request, body: &[u8], fleet: &[FleetNode]) -> std::result:
             let right = reply.to.id == server_id(*to);
             if right { Ok(Reply::Fine) } else { Err(format!("{asked:?} was answered with {:?}", reply.to)) }
         }
-        Request::Remove { .. } => Ok(Reply::Fine),
+        Request::Remove { .. } | Request::Key(_) => Ok(Reply::Fine),
         Request::Var(asked) => variables::answer(asked, body).map(Reply::Var),
         Request::Stamped(stamped) => variables::answer(&stamped.write, body).map(Reply::Var),
         Request::Session(asked) => sessions::answer(asked, body),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::state::snapshot;
 use crate::wire::archive::{self, Meta};
-use crate::wire::body::operator::SnapshotSaveResponse;
+use crate::wire::body::operator::{SnapshotRestoreRequest, SnapshotSaveResponse};
 use crate::wire::body::query::WriteRequest;
 use crate::wire::msgpack::{Bytes, Msg};
 use crate::wire::streaming::{StreamErrWrapper, StreamError, StreamingAck};
@@ -25,8 +25,13 @@ fn upload(ground: &mut SimContext) -> Vec<u8> {
     let eof = StreamError { message: "EOF".to_owned(), code: None };
     let frames = pieces.iter().map(|piece| StreamErrWrapper { error: None, payload: Some(Bytes(piece.to_vec())) });
     let frames = frames.chain([StreamErrWrapper { error: Some(eof), payload: None }]);
-    let argument = WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
-    argument.to_bytes().into_iter().chain(frames.flat_map(|frame| frame.to_bytes())).collect()
+    let write = WriteRequest { region: REGION.to_owned(), ..WriteRequest::default() };
+    // The snapshot may need a key that has been removed since.
+    let argument = match ground.options.rotations {
+        true => SnapshotRestoreRequest { force: true, write }.to_bytes(),
+        false => write.to_bytes(),
+    };
+    argument.into_iter().chain(frames.flat_map(|frame| frame.to_bytes())).collect()
 }
 
 impl Client {

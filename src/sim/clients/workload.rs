@@ -57,6 +57,8 @@ pub enum Role {
     Administrator(Administrator),
     /// Restores a snapshot from time to time. The flag says that it has paused since the last one.
     Restorer(bool),
+    /// Rotates and removes keys.
+    KeyOperator,
     /// Writes exactly once.
     Once(SessionRole),
 }
@@ -133,6 +135,7 @@ impl Role {
             Role::Follower(follower) => follower.next(ground),
             Role::Locker(locker) => locker.next(ground),
             Role::Noise => LaneAction::Noise,
+            Role::KeyOperator => LaneAction::Ask(Request::Key(super::keys::next(ground))),
             Role::Restorer(has_paused) => match std::mem::replace(has_paused, !*has_paused) {
                 true => LaneAction::Restore,
                 false => LaneAction::Sleep(ground.rng.jitter(Duration::from_secs(20))),
@@ -197,7 +200,9 @@ impl Role {
             }
             Role::Once(once) => once.learn(ground, asked, outcome),
             Role::Operator => ground.rng.jitter(Duration::from_millis(1500)),
-            Role::Subscriber { .. } | Role::Noise | Role::Restorer(_) => ground.rng.jitter(Duration::from_secs(3)),
+            Role::Subscriber { .. } | Role::Noise | Role::Restorer(_) | Role::KeyOperator => {
+                ground.rng.jitter(Duration::from_secs(3))
+            }
         }
     }
 }

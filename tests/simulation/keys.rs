@@ -1,0 +1,50 @@
+//! Worlds of all kinds in which an operator rotates and removes keys, under the usual faults.
+
+use holdfast::sim::{Mutant, Options, World};
+
+use crate::rig::Worlds;
+
+const KEYS: Worlds = Worlds {
+    seeds: 20,
+    of: Options::with_rotations,
+    planted: |seed, fault| Options { fault: Some(fault), ..Options::with_rotations(seed) },
+};
+
+/// Asserts that the checker of the keys, and not only another one, catches a mutant.
+fn catch(fault: Mutant, words: &str) {
+    let is_caught = |seed| {
+        let report = World::new((KEYS.planted)(seed, fault)).run();
+        report.faults_done > 0 && report.wrongs.iter().any(|wrong| wrong.contains(words))
+    };
+    assert!((0..40).any(is_caught), "{fault:?} was not caught");
+}
+
+#[test]
+fn all_is_well_in_even_seeds() {
+    KEYS.try_seeds(0);
+}
+
+#[test]
+fn all_is_well_in_odd_seeds() {
+    KEYS.try_seeds(1);
+}
+
+#[test]
+fn one_seed_shows_what_happened() {
+    KEYS.show_one();
+}
+
+#[test]
+fn a_removed_key_that_followers_keep() {
+    catch(Mutant::KeepRemovedKey, "still has the removed key");
+}
+
+#[test]
+fn other_keys_that_are_deleted() {
+    catch(Mutant::DeleteOtherKeys, "lacks a key");
+}
+
+#[test]
+fn a_re_encryption_that_stops() {
+    catch(Mutant::LoseReencryption, "re-encryption has not finished");
+}

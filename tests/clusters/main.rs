@@ -18,6 +18,7 @@ mod founding;
 mod health;
 mod history;
 mod identity;
+mod keys;
 mod links;
 mod members;
 mod neighbours;

@@ -208,6 +208,11 @@ impl Host {
         }
     }
 
+    /// Returns a handle through which another thread can call this host's server.
+    pub fn handle(&self) -> Host {
+        Host { ports: self.ports, ..self.sibling(self.name.clone()) }
+    }
+
     /// Returns a host with the same configuration and an empty disk, but another name and other addresses.
     fn sibling(&self, name: String) -> Host {
         let (tables, token) = (self.tables.clone(), self.token.clone());

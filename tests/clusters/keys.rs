@@ -1,0 +1,216 @@
+//! Three servers with TLS and tokens rotate and remove keys while servers are killed.
+//!
+//! `HOLDFAST_ROTATION_VARIABLES=N` sets the number of variables that are re-encrypted under `holdfast bench check`.
+
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::thread;
+use std::time::Duration;
+
+use crate::cluster_rig::secured::{Host, SecuredCluster, require, until, until_whole};
+use crate::rig::{Value, eventually, json, quiet_for};
+
+/// The line with which a leader starts or continues re-encryption, and the one with which it finishes.
+const STARTED: &str = "re-encrypting variables";
+const FINISHED: &str = "all variables are encrypted with the newest key";
+/// Variables written by one transaction.
+const TXN_WRITES: usize = 64;
+
+fn write_variables(host: &Host, count: usize) {
+    for from in (0..count).step_by(TXN_WRITES) {
+        let op =
+            |nth: usize| json!({"Op": "set", "Var": {"Path": format!("old/{nth}"), "Items": {"n": nth.to_string()}}});
+        let ops: Vec<Value> = (from..count.min(from + TXN_WRITES)).map(op).collect();
+        until("a transaction", || host.json("PUT", "/v1/holdfast/txn", &json!({ "Ops": ops }).to_string()));
+    }
+}
+
+/// Waits until each host reads a sample of the variables from its own state.
+fn until_readable(hosts: &[Host], count: usize) {
+    for (host, nth) in hosts.iter().flat_map(|host| [0, count / 2, count - 1].map(|nth| (host, nth))) {
+        let var = until("a variable", || host.get(&format!("/v1/var/old/{nth}?stale")));
+        assert_eq!(var["Items"]["n"], nth.to_string());
+    }
+}
+
+fn rotate(host: &Host) {
+    until("a rotation", || host.json("PUT", "/v1/operator/keyring/rotate?full=true", ""));
+}
+
+/// Waits until re-encryption has finished, then removes all keys but the newest and returns their IDs.
+fn remove_old_keys(host: &Host) -> Vec<String> {
+    let old: Vec<String> = until("the end of re-encryption", || {
+        let listed = host.get("/v1/operator/keyring/keys")?;
+        let old = &listed.as_array().unwrap()[1..];
+        require(old.iter().all(|key| key["State"] == "inactive"), &listed)?;
+        Ok(old.iter().map(|key| key["KeyID"].as_str().unwrap().to_owned()).collect())
+    });
+    for key_id in &old {
+        let removal = || host.ask("DELETE", &format!("/v1/operator/keyring/key/{key_id}"), "");
+        until("a removal", || {
+            let (status, text) = removal();
+            require(matches!(status, 200 | 404), text)
+        });
+    }
+    assert!(!old.is_empty());
+    old
+}
+
+fn until_gone(hosts: &[Host], key_ids: &[String]) {
+    for (host, key_id) in hosts.iter().flat_map(|host| key_ids.iter().map(move |key_id| (host, key_id))) {
+        let file = host.setup.data_dir().join(format!("keyring/{key_id}.pk8"));
+        until("a removed key's file to go", || require(!file.exists(), (&host.name, key_id)));
+    }
+}
+
+/// Writes and reads through one host, and collects the failures that its own outages do not explain.
+struct Prober {
+    /// Number of times that the host was killed or became healthy again, which is odd while it is out.
+    changes: Arc<AtomicUsize>,
+    stop: Arc<AtomicBool>,
+    thread: thread::JoinHandle<Vec<String>>,
+}
+
+impl Prober {
+    fn start(host: &Host) -> Prober {
+        let (changes, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+        let (host, seen, stopped) = (host.handle(), Arc::clone(&changes), Arc::clone(&stop));
+        let thread = thread::spawn(move || {
+            let mut failures = Vec::new();
+            // The second condition ends the thread of a test that has failed.
+            while !stopped.load(SeqCst) && Arc::strong_count(&stopped) > 1 {
+                let before = seen.load(SeqCst);
+                let result = host.put(&format!("probe/{}", host.name)).and_then(|_| host.get("/v1/var/old/0"));
+                failures.extend(result.err().filter(|_| before % 2 == 0 && seen.load(SeqCst) == before));
+                quiet_for(Duration::from_millis(20));
+            }
+            failures
+        });
+        Prober { changes, stop, thread }
+    }
+
+    fn failures(self) -> Vec<String> {
+        self.stop.store(true, SeqCst);
+        self.thread.join().unwrap()
+    }
+}
+
+/// Returns how often each host has logged a line.
+fn counts(cluster: &SecuredCluster, line: &str) -> Vec<usize> {
+    cluster.hosts.iter().map(|host| host.daemon().log.count(line)).collect()
+}
+
+/// Starts a full rotation, and kills and restarts up to two leaders that work on it. Returns whether both were killed
+/// before they had finished.
+fn rotate_and_kill_twice(cluster: &mut SecuredCluster, probers: &[Prober]) -> bool {
+    let (mut started, finished) = (counts(cluster, STARTED), counts(cluster, FINISHED));
+    let (mut killed, mut is_in_time) = (Vec::new(), true);
+    rotate(&cluster.hosts[0]);
+    while is_in_time && killed.len() < 2 {
+        let is_done =
+            || cluster.hosts[0].get("/v1/operator/keyring/keys").is_ok_and(|keys| keys[1]["State"] == "inactive");
+        let leader = eventually("a leader that re-encrypts", || {
+            let working = || counts(cluster, STARTED).iter().zip(&started).position(|(now, before)| now > before);
+            working().map(Some).or_else(|| is_done().then(working))
+        });
+        let Some(leader) = leader else { break };
+        if !killed.contains(&leader) {
+            probers[leader].changes.fetch_add(1, SeqCst);
+        }
+        let mut daemon = cluster.hosts[leader].daemon.take().unwrap();
+        daemon.child.kill().unwrap();
+        daemon.child.wait().unwrap();
+        daemon.log.until_end();
+        is_in_time = daemon.log.count(FINISHED) == if killed.contains(&leader) { 0 } else { finished[leader] };
+        killed.push(leader);
+        started[leader] = 0;
+        cluster.start(leader);
+    }
+    until_whole(&cluster.hosts);
+    let is_twice = is_in_time && killed.len() == 2;
+    killed.dedup();
+    for host in killed {
+        probers[host].changes.fetch_add(1, SeqCst);
+    }
+    is_twice
+}
+
+#[test]
+fn a_full_rotation_finishes_although_the_leader_is_killed_twice() {
+    let count = std::env::var("HOLDFAST_ROTATION_VARIABLES").map_or(5_000, |count| count.parse().unwrap());
+    let mut cluster = SecuredCluster::prepare();
+    cluster.bootstrap();
+    write_variables(&cluster.hosts[0], count);
+    let bench = cluster.start_bench("--mode session");
+    let probers: Vec<Prober> = cluster.hosts.iter().map(Prober::start).collect();
+    // On a loaded machine a leader may finish before the test gets to kill it.
+    assert!((0..5).any(|_| rotate_and_kill_twice(&mut cluster, &probers)), "no leader was killed in time");
+    let old = remove_old_keys(&cluster.hosts[0]);
+    until_gone(&cluster.hosts, &old);
+    until_readable(&cluster.hosts, count);
+    cluster.until_bench_advances();
+    assert_eq!(probers.into_iter().flat_map(Prober::failures).collect::<Vec<_>>(), [""; 0]);
+    let results = cluster.finish_bench(bench);
+    assert_eq!(results["unknown"].as_f64(), Some(0.0), "{results:#}");
+}
+
+fn remove_while_one_is_down_then_restore(mut cluster: SecuredCluster) {
+    cluster.bootstrap();
+    write_variables(&cluster.hosts[0], 10);
+    cluster.snapshot("save").ok();
+    let down = if cluster.leader() == 2 { 1 } else { 2 };
+    cluster.hosts[down].daemon = None;
+    rotate(&cluster.hosts[0]);
+    let old = remove_old_keys(&cluster.hosts[0]);
+    cluster.start(down);
+    until_gone(&cluster.hosts, &old);
+    until_readable(&cluster.hosts, 10);
+
+    let refusal = cluster.snapshot("restore").failed(1);
+    assert!(refusal.contains(&old[0]), "{refusal}");
+    until("a restore with the key back at the leader", || {
+        let file = cluster.hosts[cluster.leader()].setup.data_dir().join(format!("keyring/{}.pk8", old[0]));
+        if !file.exists() {
+            fs::rename(file.with_extension("pk8.deleted"), &file).unwrap();
+        }
+        let restored = cluster.snapshot("restore");
+        require(restored.status == Some(0), restored)
+    });
+    // A replay of the removal must not cost the key.
+    cluster.hosts[down].daemon = None;
+    cluster.start(down);
+    until_readable(&cluster.hosts, 10);
+    assert_eq!(remove_old_keys(&cluster.hosts[0]), old);
+    until_gone(&cluster.hosts, &old);
+    until_readable(&cluster.hosts, 10);
+}
+
+#[test]
+fn a_removed_key_leaves_a_server_that_was_down_and_returns_with_a_restore() {
+    remove_while_one_is_down_then_restore(SecuredCluster::prepare());
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn on_postgres_a_removed_key_leaves_a_server_that_was_down_and_returns_with_a_restore() {
+    remove_while_one_is_down_then_restore(SecuredCluster::prepare().on_postgres());
+}
+
+#[test]
+fn a_server_that_was_down_loads_the_newest_of_many_keys() {
+    let mut cluster = SecuredCluster::prepare();
+    cluster.bootstrap();
+    let down = if cluster.leader() == 2 { 1 } else { 2 };
+    cluster.hosts[down].daemon = None;
+    (0..70).for_each(|_| rotate(&cluster.hosts[0]));
+    write_variables(&cluster.hosts[0], 1);
+    cluster.start(down);
+    until_whole(&cluster.hosts);
+    until_readable(&cluster.hosts, 1);
+    cluster.hosts[down].daemon().log.until("keys that were missing are on this server now");
+    // Without the others, it cannot forward a read for which it lacks the key.
+    let alone = cluster.hosts.remove(down);
+    cluster.hosts.clear();
+    until_readable(&[alone], 1);
+}

@@ -302,6 +302,12 @@ commands! {
         /// The write.
         write: ObjectWrite,
     },
+    /// Records that keys are being removed, or have been. Every server sets aside the file of such a key once the
+    /// keyring no longer lists it.
+    49 "RootKeyMetaDeleteRequestType" KeysRetire {
+        /// IDs of the keys.
+        key_ids: Vec<String>,
+    },
 }
 
 /// Number of array elements before the command's fields: version, time, session, tag.

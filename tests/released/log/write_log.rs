@@ -126,6 +126,7 @@ pub fn entries() -> Vec<Entry> {
     log.push(Command::DigestMark);
     offsets(&mut log);
     check_and_set(&mut log);
+    retired_keys(&mut log);
     log.entries
 }
 
@@ -383,6 +384,10 @@ fn check_and_set(log: &mut Log) {
             log.push(command);
         }
     }
+}
+
+fn retired_keys(log: &mut Log) {
+    log.push(Command::KeysRetire { key_ids: names(&["first", "second"]) });
 }
 
 fn names(names: &[&str]) -> Vec<String> {

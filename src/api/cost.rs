@@ -43,6 +43,8 @@ pub(crate) fn is_small_call(method: &Method, body: &[u8], state: &State) -> bool
             let node = text_at(body, &["NodeID"]).and_then(|id| state.node(id));
             node.is_none_or(|node| node_cost(node) <= SMALL_READ_BYTES)
         }
+        // The job brings the reset file as it is at the time of the call.
+        Weight::Light if method.name == "ACL.Bootstrap" => state.acl_bootstrap_index().0 == 0,
         // Checking the permissions to delete a prefix visits its keys. A value that has this word only costs a handover.
         Weight::Light if matches!(method.name, "Holdfast.KVApply" | "Holdfast.KVTxn") => {
             !body.windows(DELETE_TREE.len()).any(|window| window == DELETE_TREE)

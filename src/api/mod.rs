@@ -9,6 +9,7 @@ pub mod agent;
 mod answer;
 pub mod audit;
 pub mod auth;
+mod check_and_set;
 mod compat;
 pub(crate) mod cost;
 pub mod event;
@@ -180,7 +181,7 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
             node::heartbeat::finish(node_id, *direct, *sign, index, state, ctx)
         }
         Finish::NodeDeregister { node_ids } => node::admin::finish_deregister(node_ids, index),
-        Finish::NodeUpdateDrain { node_id } => node::admin::finish_drain(node_id, index, &resolved.result),
+        Finish::NodeUpdateDrain { .. } => node::admin::finish_drain(index),
         Finish::NodeUpdateEligibility => node::admin::finish_eligibility(index),
         Finish::WriteMeta | Finish::NamespaceDelete => {
             Ok(body(&GenericResponse { meta: WriteMeta { index: index.0 } }))
@@ -193,7 +194,7 @@ pub fn finish(finish: &Finish, resolved: &Resolved, state: &State, ctx: &Ctx) ->
         Finish::OneTimeToken(accessor_id) => acl::one_time::finish_make(accessor_id, index, state),
         Finish::Exchanged(accessor_id) => acl::one_time::finish_exchange(accessor_id, index, state),
         Finish::KeyringRotate { full } => operator::keyring::finish_rotate(*full, index, state),
-        Finish::KeyringDelete { key_id } => operator::keyring::finish_delete(key_id, index),
+        Finish::KeyringDelete { .. } => operator::keyring::finish_delete(index),
         Finish::AutopilotSet => operator::autopilot::finish_set(&resolved.result),
         Finish::SchedulerSet => operator::autopilot::finish_set_scheduler(index, &resolved.result),
         Finish::SessionOpen { key, ttl } => session::finish_open(key, *ttl, index),
@@ -310,6 +311,9 @@ impl ServerEntry {
     }
 }
 
+/// Numbers of callers that wait for locks, by namespace and path.
+pub type WaitersByLock = BTreeMap<(Arc<str>, Arc<str>), u64>;
+
 /// A handler's read-only context beside the state. Except for the per-request fields, it is the same for all requests
 /// in one turn of the event loop.
 #[derive(Clone, Debug)]
@@ -351,8 +355,12 @@ pub struct Ctx {
     pub sealer: Option<Arc<var::encryption::VariableCipher>>,
     /// The number in `acl-bootstrap-reset` of the data folder, when that file is there.
     pub acl_bootstrap_reset: Option<u64>,
+    /// The reason why that file cannot be used, if it is there.
+    pub acl_bootstrap_reset_fault: Option<String>,
     /// Number of callers waiting for the requested variable's lock. The server sets it for Holdfast.LockRead.
     pub lock_waiters: u64,
+    /// Number of waiting callers of every lock that has any. The server sets it for Holdfast.LockList.
+    pub waiters_by_lock: Option<Arc<WaitersByLock>>,
     /// Statistics as JSON. The server sets them for Holdfast.AgentSelf.
     pub stats_json: Option<Arc<str>>,
     /// Time at which the requested node's newest connection was established. The server sets it for Status.HasNodeConn
@@ -389,7 +397,9 @@ impl Ctx {
             older_signer: None,
             sealer: None,
             acl_bootstrap_reset: None,
+            acl_bootstrap_reset_fault: None,
             lock_waiters: 0,
+            waiters_by_lock: None,
             stats_json: None,
             node_conn_established: None,
             node_heard: None,
@@ -445,6 +455,8 @@ pub struct ServerInfo {
     pub variables_max_bytes: usize,
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
+    /// The longest lifetime of a new token that expires.
+    pub max_token_ttl: Duration,
     /// The namespace whose policies and quotas apply to Consul's keys.
     pub consul_namespace: String,
     /// Quotas per namespace and per client address.

@@ -124,9 +124,9 @@ pub enum Effect {
     Reload,
     /// Finish the calls in progress and shut down, as SIGTERM does.
     Drain,
-    /// Re-encrypt all variables with the newest key, in the background.
+    /// Does nothing, and no handler returns it: the leader derives the work of re-encryption from the state.
     Reseal,
-    /// Sets aside the file of this deleted key.
+    /// Does nothing, and no handler returns it: every server sets a key aside when it applies the removal.
     ForgetKey(String),
 }
 
@@ -384,8 +384,11 @@ impl EventFilter {
         if event.topic == TOPIC_VARIABLE && self.variables.as_ref().is_some_and(hidden) {
             return false;
         }
-        let is_event =
-            |key: &String| key == "*" || **key == *event.key || event.filter_keys.iter().any(|other| **key == **other);
+        // A key that ends with `*` is a prefix. Nomad knows only `*` alone.
+        let is_event = |key: &String| match key.strip_suffix('*') {
+            Some(prefix) => event.key.starts_with(prefix),
+            None => **key == *event.key || event.filter_keys.iter().any(|other| **key == **other),
+        };
         self.topics.iter().any(|(topic, keys)| (topic == "*" || topic == event.topic) && keys.iter().any(is_event))
     }
 }

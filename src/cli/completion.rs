@@ -87,7 +87,7 @@ fn names_of(command: &str, argument: &str) -> Option<Names> {
         ("monitor", "server") | ("operator debug", "servers") => Some(Names::Servers),
         ("operator raft remove-peer" | "operator raft transfer-leadership", "id") => Some(Names::ServerIds),
         ("events", "topic") => Some(Names::Topics),
-        (command, "path" | "prefix") if command.starts_with("var ") => Some(Names::Variables),
+        (command, "path" | "paths" | "prefix") if command.starts_with("var ") => Some(Names::Variables),
         _ => None,
     }
 }
@@ -122,14 +122,19 @@ fn context(line: &[String]) -> Result<Context, Failure> {
         timeout: CALL_TIMEOUT,
         json: false,
     };
-    Ok(Context {
+    let mut context = Context {
         settings: settings(&global)?,
         token: token(global.token_file.as_deref())?,
-        region: global.region,
+        region: global.region.clone(),
         json: false,
+        interactive: None,
         is_terminal: false,
         shows_progress: false,
-    })
+    };
+    if text("--region").is_none() {
+        super::region::use_servers(&global, &mut context)?;
+    }
+    Ok(context)
 }
 
 fn known(context: &Context, names: Names, word: &str, line: &[String]) -> Result<Vec<CompletionCandidate>, Failure> {

@@ -1,19 +1,24 @@
 //! The `holdfast` command line: its commands, their output and their exit statuses.
 //!
-//! Results go to standard output, everything else to standard error. On a terminal, long transfers show progress and
+//! Results go to standard output, everything else to standard error. On a terminal, long commands show progress and
 //! the verdicts of `doctor` are coloured; nothing else is.
 
 mod acl;
 pub mod args;
 pub mod completion;
 mod debug;
+mod diagnosis;
 mod doctor;
 mod follow;
 mod kv;
+mod long_commands;
 mod namespace;
 mod node;
 mod operator;
+mod policy_file;
 mod private_file;
+mod progress;
+mod region;
 mod server;
 mod session;
 mod status;
@@ -26,30 +31,37 @@ use std::fs;
 use std::io;
 use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use clap::Parser;
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches};
 
 use crate::base::host::{not_an_address, socket_path, split_address};
 use crate::base::{encoding, secret};
 use crate::bench;
 use crate::cli::args::{Cli, Command, Global};
 use crate::client;
+use crate::client::interactive::Interactive;
 use crate::client::{ServerName, Settings, Speech, TlsFiles};
+use crate::config::{Assignment, Overrides};
 pub use crate::console::Exit;
 pub(crate) use crate::console::{Context, Failure, output, web};
+use crate::edge::daemon;
+use crate::edge::workers::reload::ConfigSource;
 
 /// Runs a command line, the program's name first.
 pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &mut dyn Write) -> Exit {
     let line: Vec<OsString> = line.into_iter().collect();
-    // `var lock` runs this program again, as its watchdog and as the wrapper of its command.
-    if let Some(rest) = var::under_lock::internal_args(&line) {
-        return var::under_lock::run_internal(rest, err);
+    // The supervisor of a command runs this program again, as the guard and as the wrapper of the command.
+    if let Some(rest) = var::child::guard::internal_args(&line) {
+        return var::child::guard::run_internal(rest, err);
     }
-    let (outcome, as_json) = match Cli::try_parse_from(&line) {
-        Ok(cli) => {
+    let mut detail = None;
+    let (outcome, as_json) = match parse(&line) {
+        Ok((cli, names_region)) => {
             let as_json = cli.global.json;
-            (execute(cli, out), as_json)
+            (execute(cli, names_region, out, &mut detail), as_json)
         }
         Err(error) => return report_usage(&error, &line, out, err),
     };
@@ -58,15 +70,34 @@ pub fn run(line: impl IntoIterator<Item = OsString>, out: &mut dyn Write, err: &
         Err(failure) => {
             if failure != Failure::OutputClosed {
                 // If this write fails too, the exit status still reports the failure.
-                let _ = match failure.hint() {
-                    _ if as_json => output::json(err, &failure.to_json()),
-                    Some(hint) => writeln!(err, "holdfast: {failure}; {hint}"),
-                    None => writeln!(err, "holdfast: {failure}"),
-                };
+                let _ = report_failure(&failure, detail, as_json, err);
             }
             failure.exit()
         }
     }
+}
+
+/// Parses a command line. Also returns whether it has `--region`.
+fn parse(line: &[OsString]) -> Result<(Cli, bool), clap::Error> {
+    let matches = Cli::command().try_get_matches_from(line)?;
+    let cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut Cli::command()))?;
+    Ok((cli, matches.value_source("region") == Some(ValueSource::CommandLine)))
+}
+
+/// Prints a failure with its hint, and its detail on a second line.
+fn report_failure(failure: &Failure, detail: Option<String>, as_json: bool, err: &mut dyn Write) -> io::Result<()> {
+    if as_json {
+        let mut json = failure.to_json();
+        if let (Some(detail), Some(fields)) = (detail, json.as_object_mut()) {
+            fields.insert("detail".to_owned(), detail.into());
+        }
+        return output::json(err, &json);
+    }
+    match failure.hint() {
+        Some(hint) => writeln!(err, "holdfast: {failure}; {hint}")?,
+        None => writeln!(err, "holdfast: {failure}")?,
+    }
+    detail.map_or(Ok(()), |detail| writeln!(err, "holdfast: {}", output::clean(&detail)))
 }
 
 /// Prints the help or the version to `out`, or a usage error to `err`.
@@ -76,20 +107,37 @@ fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err
     if error.use_stderr() { Exit::Usage } else { Exit::Done }
 }
 
-fn execute(cli: Cli, out: &mut dyn Write) -> Result<Exit, Failure> {
-    let context = Context {
+/// Runs the command. If it fails, `detail` receives what the servers can tell about the cause.
+fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Option<String>) -> Result<Exit, Failure> {
+    let mut context = Context {
+        interactive: None,
         settings: settings(&cli.global)?,
         token: token(cli.global.token_file.as_deref())?,
-        region: cli.global.region,
+        region: cli.global.region.clone(),
         json: cli.global.json,
         is_terminal: io::stdout().is_terminal(),
         shows_progress: io::stderr().is_terminal(),
     };
-    match cli.command {
+    if names_region {
+        region::check_named(&context, &cli.command)?;
+    } else if region::calls_server(&cli.command) {
+        match region::use_servers(&cli.global, &mut context) {
+            // `var lock` may wait for the servers, and then asks again.
+            Err(Failure::Call(_)) if matches!(cli.command, Command::Var(args::VarCommand::Lock(_))) => {
+                context.region.clear();
+            }
+            result => result?,
+        }
+    }
+    let is_bench = matches!(cli.command, Command::Bench(_));
+    context.interactive = (!is_bench).then(|| Arc::new(Interactive::new(&context.region)));
+    let mut watched = long_commands::Output::new(&context, &cli.command, out);
+    let out: &mut dyn Write = &mut watched;
+    let outcome = match cli.command {
         Command::Status => status::run(&context, out),
         Command::Ui { print } => ui::run(&context, out, print),
         Command::Node(command) => node::run(&context, out, &command),
-        Command::Var(command) => var::run(&context, out, &command),
+        Command::Var(command) => var::run(&context, &cli.global, out, &command),
         Command::Kv(command) => kv::run(&context, out, &command),
         Command::Acl(command) => acl::run(&context, out, &command),
         Command::Namespace(command) => namespace::run(&context, out, &command),
@@ -105,7 +153,12 @@ fn execute(cli: Cli, out: &mut dyn Write) -> Result<Exit, Failure> {
             Ok(Exit::Done)
         }
         Command::Bench(command) => bench::run(&context, out, &command),
-    }
+    };
+    outcome.map_err(|failure| {
+        let failure = diagnosis::unified(&context, failure);
+        *detail = diagnosis::detail(&context, &failure);
+        failure
+    })
 }
 
 /// Returns the value of an environment variable, or `None` if it is unset or empty.
@@ -155,6 +208,15 @@ fn settings(global: &Global) -> Result<Settings, Failure> {
     })
 }
 
+/// Returns the sources of a server's configuration, from `--config` and `--set`.
+fn config_source(file: &Path, set: &[Assignment]) -> ConfigSource {
+    ConfigSource {
+        file: (file != Path::new(args::NO_FILE)).then(|| file.to_owned()),
+        overrides: Overrides { set: set.to_vec(), ..Overrides::default() },
+        host_name: daemon::host_name(),
+    }
+}
+
 /// Reads the token from `file` or the environment, and trims surrounding whitespace.
 fn token(file: Option<&Path>) -> Result<String, Failure> {
     let text = match file {
@@ -172,6 +234,17 @@ fn token(file: Option<&Path>) -> Result<String, Failure> {
 /// Whether standard input has been read. It can be read only once.
 static INPUT_READ: AtomicBool = AtomicBool::new(false);
 
+/// Records that standard input is about to be read.
+///
+/// # Errors
+/// Fails if it was read before.
+fn claim_standard_input() -> Result<(), Failure> {
+    if INPUT_READ.swap(true, Ordering::Relaxed) {
+        return Err(Failure::Usage("standard input is given twice, but can be read only once".to_owned()));
+    }
+    Ok(())
+}
+
 /// Reads a file, or standard input for `-`.
 ///
 /// # Errors
@@ -186,9 +259,7 @@ pub(crate) fn read_bytes(file: &Path) -> Result<Vec<u8>, Failure> {
             _ => Failure::Usage(format!("{}: {error}", file.display())),
         });
     }
-    if INPUT_READ.swap(true, Ordering::Relaxed) {
-        return Err(Failure::Usage("standard input is given twice, but can be read only once".to_owned()));
-    }
+    claim_standard_input()?;
     let mut bytes = Vec::new();
     let read = io::stdin().read_to_end(&mut bytes);
     read.map(|_| bytes).map_err(|error| Failure::Usage(format!("standard input: {error}")))

@@ -44,7 +44,7 @@ fn members(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
                 "name": member.name, "id": tag(member, "id"), "address": rpc_address(member),
                 "http_address": tag(member, "http_addr"), "status": member.status, "voter": is_voter(member),
                 "leader": leads(member, &leader), "region": tag(member, "region"), "datacenter": tag(member, "dc"),
-                "build": tag(member, "holdfast"), "asked": asked(member, &reply),
+                "build": version(member, &reply), "asked": asked(member, &reply),
             })
         });
         output::json(out, &Value::from(rows.collect::<Vec<_>>()))?;
@@ -61,7 +61,7 @@ fn members(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
             yes_no(is_voter(member)),
             yes_no(leads(member, &leader)),
             output::or_dash(tag(member, "dc")),
-            output::or_dash(tag(member, "holdfast")),
+            output::or_dash(version(member, &reply)),
         ]
     }));
     output::table(out, &rows)?;
@@ -70,6 +70,12 @@ fn members(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
 
 pub(crate) fn tag<'a>(member: &'a Member, name: &str) -> &'a str {
     member.tags.get(name).map_or("", String::as_str)
+}
+
+/// Returns a member's version. Among holdfast servers, the tag `build` is only the version of Nomad that they imitate.
+pub(crate) fn version<'a>(member: &'a Member, reply: &ServerMembersResponse) -> &'a str {
+    let is_holdfast = reply.members.iter().any(|one| one.tags.contains_key("holdfast"));
+    tag(member, if is_holdfast { "holdfast" } else { "build" })
 }
 
 /// Returns whether the member's tags describe it as a voter.
@@ -165,14 +171,8 @@ pub(crate) fn health(context: &Context, out: &mut dyn Write) -> Result<Exit, Fai
     Ok(if reply.healthy && each_condition(&reports).next().is_none() { Exit::Done } else { Exit::Failed })
 }
 
-/// Returns the conditions of all servers. There are none from an older server, or for another region.
+/// Returns the conditions of all servers. There are none from an older server.
 fn conditions(client: &Client, request: &GenericRequest) -> Vec<HealthResponse> {
-    let region = &request.query.region;
-    let is_own = |members: ServerMembersResponse| members.server_region == *region;
-    // The method is answered by the server that receives it, whichever region it names.
-    if !region.is_empty() && !client.call("Status.Members", request).map_or(true, is_own) {
-        return Vec::new();
-    }
     let reply = client.call::<_, ServerConditionsResponse>("Holdfast.ServerConditions", request);
     reply.map(|reply| reply.servers).unwrap_or_default()
 }
@@ -235,6 +235,11 @@ fn since(one: &ServerHealth) -> Option<String> {
 mod tests {
     use super::*;
     use crate::wire::msgpack::Bytes;
+
+    #[test]
+    fn a_server_that_is_not_stable_has_no_time_since() {
+        assert_eq!(since(&ServerHealth { stable_since: go_zero_time(), ..ServerHealth::default() }), None);
+    }
 
     #[test]
     fn a_member_is_found_by_address_or_by_name() {

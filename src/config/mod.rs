@@ -23,9 +23,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+mod assignment;
 mod check;
 mod compat;
 pub mod keys;
+mod placeholder;
 mod reader;
 mod relay;
 mod restart;
@@ -35,6 +37,7 @@ pub(crate) mod tests;
 use crate::base::host::TrustedOrigin;
 use crate::base::network::Network;
 use crate::base::time::format_duration;
+pub use assignment::Assignment;
 use reader::{Reader, Values};
 
 /// Upper bound of `variables.max_size`, in bytes.
@@ -131,6 +134,8 @@ pub struct Config {
     pub tls: TlsConfig,
     /// `acl.enabled`
     pub acl_enabled: bool,
+    /// `acl.max_token_ttl`
+    pub max_token_ttl: Duration,
     /// `heartbeat.min_ttl`
     pub heartbeat_min_ttl: Duration,
     /// `heartbeat.grace`
@@ -153,6 +158,8 @@ pub struct Config {
     pub log_filter: Option<String>,
     /// `--dev`
     pub dev: bool,
+    /// A warning for each key whose value contains a placeholder, such as `${STATE}`.
+    pub(crate) placeholders: Vec<String>,
 }
 
 /// `[cluster.postgres]`
@@ -244,6 +251,8 @@ pub struct Overrides {
     pub log: Option<String>,
     /// `--dev`
     pub dev: bool,
+    /// Each `--set`, in the order of the command line. The options above take precedence.
+    pub set: Vec<Assignment>,
 }
 
 impl TlsConfig {
@@ -284,7 +293,7 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 impl Config {
-    /// Parses a configuration. `text` is empty when there is no file (`--dev`).
+    /// Parses a configuration. `text` is empty when there is no file (`--dev`, `--set`).
     ///
     /// # Errors
     /// Every problem found, in line order; never empty.
@@ -318,6 +327,7 @@ impl Config {
                  tokens, variables and keys: see holdfast-tls(1)"
             )
         })
+        .chain(self.placeholders.iter().cloned())
         .chain(relay::warnings(self))
         .collect()
     }
@@ -338,6 +348,7 @@ impl Config {
             "DrainTimeout": format_duration(self.drain_timeout),
             "VariablesMaxBytes": self.variables_max_size_bytes,
             "LocksMinTTL": format_duration(self.locks_min_ttl),
+            "MaxTokenTTL": format_duration(self.max_token_ttl),
             "ConsulNamespace": self.consul_namespace,
             "VariablesPerNamespace": self.variables_per_namespace,
             "VariableBytesPerNamespace": self.variable_bytes_per_namespace,
@@ -447,6 +458,7 @@ fn assemble(values: &Values, overrides: &Overrides, host_name: &str) -> Config {
             relay_key_file: values.path("relay.key_file").filter(|_| dials),
         },
         acl_enabled: values.flag("acl.enabled"),
+        max_token_ttl: values.span("acl.max_token_ttl"),
         heartbeat_min_ttl: values.span("heartbeat.min_ttl"),
         heartbeat_grace: values.span("heartbeat.grace"),
         heartbeat_max_per_second: values.rate("heartbeat.max_per_second"),
@@ -458,5 +470,6 @@ fn assemble(values: &Values, overrides: &Overrides, host_name: &str) -> Config {
         backup_dir: values.path("backup.dir"),
         log_filter: overrides.log.clone(),
         dev: overrides.dev,
+        placeholders: values.iter().filter_map(|(name, value)| placeholder::warning(name, value)).collect(),
     }
 }

@@ -49,6 +49,7 @@ use arc_swap::ArcSwap;
 
 use crate::api::Ctx;
 use crate::api::http::{ConsulAgent, OriginPolicy};
+use crate::base::id::CallId;
 use crate::base::rng::Rng;
 use crate::base::time::{Instant, WallTime};
 use crate::state::State;
@@ -117,6 +118,8 @@ pub struct Server {
     // Operator requests.
     keys: KeyManager,
     restores: Restores,
+    /// The calls that wait for the result of a reload.
+    reload_calls: Vec<CallId>,
     // Other servers.
     dials: Dials,
     peers: Peers,
@@ -152,6 +155,7 @@ impl Server {
             names: settings.http_names.clone(),
             trusted: settings.http_origins.clone(),
         };
+        let keys = KeyManager::new(&root.load());
         let peers = Peers::new(&settings, &root.load(), now, wall);
         Server {
             current_state: root,
@@ -163,6 +167,7 @@ impl Server {
             parking: Parking::default(),
             jobs: Jobs::default(),
             lock_queue: LockQueue::default(),
+            reload_calls: Vec::new(),
             writes: ConsensusQueue::default(),
             http: HttpState::new(&settings.region, visitors, settings.ui, agent),
             notified_index: index,
@@ -172,7 +177,7 @@ impl Server {
             leader: Leader::default(),
             tasks: LeaderTasks::new(times, Backups::new(settings.backup_every, settings.backup_keep)),
             quotas: QuotaMonitor::default(),
-            keys: KeyManager::default(),
+            keys,
             restores: Restores::default(),
             dials: Dials::default(),
             peers,

@@ -80,6 +80,8 @@ pub struct Options {
     pub operations: bool,
     /// Whether an operator restores earlier snapshots, and wall clocks are set wrong by up to a year.
     pub restores: bool,
+    /// Whether an operator rotates and removes keys.
+    pub rotations: bool,
     /// Whether the database loses the end of its log. Acknowledged writes are then lost, and only fences are checked.
     pub loses_log: bool,
     /// Entries between snapshots.
@@ -127,6 +129,7 @@ impl Options {
             drill: None,
             operations: false,
             restores: false,
+            rotations: false,
             loses_log: false,
             servers: 1,
             spares: 0,
@@ -196,15 +199,27 @@ impl Options {
         Options { restores: true, keepers: 2, lockers: 3, ..usual }
     }
 
+    /// Derives the options of a world of any kind in which keys are rotated and removed, under its usual faults.
+    pub fn with_rotations(seed: u64) -> Options {
+        let usual = match seed % 5 {
+            0 | 1 => Options::cluster(seed),
+            2 => Options::with_database(seed),
+            3 => Options::with_restores(seed),
+            _ => Options::from_seed(seed),
+        };
+        Options { rotations: true, keepers: 2, ..usual }
+    }
+
     /// Derives the options of a world of any kind that also has clients of Consul's keys and sessions.
     pub fn with_consul(seed: u64) -> Options {
-        let usual = match seed % 7 {
+        let usual = match seed % 8 {
             0 => Options::from_seed(seed),
             1 => Options::cluster(seed).sometimes_on_slow_links(),
             2 => Options::relayed(seed),
             3 => Options::with_database(seed),
             4 => Options::with_restores(seed),
             5 => Options::with_operations(seed),
+            6 => Options::with_rotations(seed),
             _ => Options::cluster(seed).on_small_disks(),
         };
         Options { consul_clients: 3, ..usual }

@@ -454,6 +454,9 @@ fn clients(ground: &mut SimContext) -> Vec<Client> {
         clients.push(Client::new(clients.len(), &MUX, roles));
         clients.push(Client::new(clients.len(), &ANY, vec![Role::Once(SessionRole::Echo)]));
     }
+    if ground.options.rotations {
+        clients.push(Client::new(clients.len(), &ANY, vec![Role::KeyOperator]));
+    }
     for _ in 0..ground.options.consul_clients {
         clients.push(Client::new(clients.len(), &MUX, KvRole::of_client(ground).map(Role::Kv).into()));
     }

@@ -8,6 +8,7 @@
 //! snapshot bytes, on every server. `offsets.rs` explains the two kinds of index and of time.
 
 pub mod acl;
+mod check_and_set;
 mod compat;
 pub mod events;
 pub mod keyring;
@@ -17,12 +18,14 @@ pub mod node;
 pub(crate) mod offsets;
 mod operator;
 mod restore;
+pub(crate) mod retired_keys;
 mod secret;
 mod section;
 mod servers;
 pub(crate) mod session;
 pub mod snapshot;
 pub mod table;
+mod tombstones;
 pub mod var;
 pub mod watch;
 
@@ -46,6 +49,7 @@ use self::node::table::{DrainUpdate, Nodes, StatusUpdate};
 use self::offsets::Offsets;
 use self::operator::Operator;
 use self::restore::Restore;
+use self::retired_keys::RetiredKeys;
 pub use self::secret::same_secret_bytes;
 use self::servers::Servers;
 use self::session::results::StoredResult;
@@ -65,6 +69,7 @@ pub struct State {
     time_unix_nanos: i64,
     nodes: Nodes,
     signing_keys: SigningKeys,
+    retired_keys: RetiredKeys,
     vars: Vars,
     acl: AclTables,
     namespaces: Namespaces,
@@ -220,6 +225,7 @@ impl State {
                 let is_used = self.is_key_used(key_id);
                 self.signing_keys.delete(at.index, key_id, is_used)
             }
+            Command::KeysRetire { key_ids } => self.retired_keys.add(at.index, key_ids),
 
             Command::VarApply(body) => self.vars.write_all(at, &body.ops),
             Command::VarReseal { items } => self.vars.reencrypt(items),
@@ -246,6 +252,7 @@ impl State {
 
             Command::NamespaceUpsert { namespaces } => self.namespaces.upsert(at, namespaces),
             Command::NamespaceDelete { names } => self.delete_namespaces(at, names),
+            Command::CheckAndSet { check_index, write } => self.check_and_set(at, *check_index, write),
 
             Command::NodePoolUpsert { pools } => self.node_pools.upsert(at, pools),
             Command::NodePoolDelete { names } => self.node_pools.delete(at, names),
@@ -306,9 +313,20 @@ impl State {
         self.nodes.table().rows_from(from)
     }
 
+    /// Returns whether a node with this ID prefix may have been written or deleted after the index `seen`.
+    pub(crate) fn nodes_changed(&self, prefix: &str, seen: Index) -> bool {
+        let mut nodes = self.nodes_from(prefix).take_while(|node| node.id.starts_with(prefix));
+        self.nodes.deleted.has_prefix(prefix, seen, |_| true) || nodes.any(|node| node.modify_index > seen.0)
+    }
+
     /// Returns the number of nodes.
     pub fn node_count(&self) -> usize {
         self.nodes.table().len()
+    }
+
+    /// Returns the number of nodes whose status is `ready`.
+    pub(crate) fn ready_node_count(&self) -> usize {
+        self.nodes.ready_count()
     }
 
     /// Estimates the size of a snapshot in bytes, from counters that are maintained anyway.

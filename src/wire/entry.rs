@@ -15,6 +15,7 @@ use crate::wire::msgpack::{DecodeError, Decoder, Encoder, Raw, Result, owned};
 mod codec;
 pub mod key;
 pub mod kv;
+pub mod object;
 pub mod restore;
 pub mod server;
 pub mod session;
@@ -23,6 +24,7 @@ pub mod var;
 use self::codec::commands;
 use self::key::RootKey;
 use self::kv::{KvOp, KvSessionSpec, ReencryptedKey};
+use self::object::ObjectWrite;
 use self::restore::{RestoreBegin, RestoreChunk, RestoreEnd};
 use self::server::ServerRecord;
 use self::session::{SessionOpen, SessionStamp};
@@ -296,38 +298,51 @@ commands! {
         /// Least API index of this entry.
         min_index: u64,
     },
+    /// Writes or removes one policy, role or namespace, unless it has changed since the caller read it.
+    48 "CheckAndSetRequestType" CheckAndSet {
+        /// The ModifyIndex that the object must have, or 0 if it must not exist.
+        check_index: u64,
+        /// The write.
+        write: ObjectWrite,
+    },
+    /// Records that keys are being removed, or have been. Every server sets aside the file of such a key once the
+    /// keyring no longer lists it.
+    49 "RootKeyMetaDeleteRequestType" KeysRetire {
+        /// IDs of the keys.
+        key_ids: Vec<String>,
+    },
     /// Applies one operation to Consul's keys (Holdfast.KVApply).
-    48 "KVSRequestType" KvApply(body: KvOp),
+    50 "KVSRequestType" KvApply(body: KvOp),
     /// Applies operations to Consul's keys, all or none (Holdfast.KVTxn).
-    49 "KVSRequestType" KvTxn {
+    51 "KVSRequestType" KvTxn {
         /// The operations in order. Each sees the effects of the earlier ones.
         ops: Vec<KvOp>,
     },
     /// Creates a Consul session (Holdfast.KVSessionCreate).
-    50 "KVSessionRequestType" KvSessionCreate(body: KvSessionSpec),
+    52 "KVSessionRequestType" KvSessionCreate(body: KvSessionSpec),
     /// Extends a Consul session to the entry's time plus its lifetime (Holdfast.KVSessionRenew). No index changes.
-    51 "KVSessionRequestType" KvSessionRenew {
+    53 "KVSessionRequestType" KvSessionRenew {
         /// ID of the session.
         id: String,
     },
     /// Ends a Consul session, frees its keys and starts their lock delays (Holdfast.KVSessionDestroy).
-    52 "KVSessionRequestType" KvSessionDestroy {
+    54 "KVSessionRequestType" KvSessionDestroy {
         /// ID of the session.
         id: String,
     },
     /// Ends expired Consul sessions, except those that have since been renewed, and removes past lock delays. Proposed
     /// by the leader.
-    53 "KVSessionRequestType" KvSessionsExpire {
+    55 "KVSessionRequestType" KvSessionsExpire {
         /// IDs of the sessions.
         ids: Vec<Arc<str>>,
     },
     /// Like [`Command::LocksGrace`], for Consul sessions too. Proposed in its place while there are any.
-    54 "KVSessionRequestType" KvGrace {
+    56 "KVSessionRequestType" KvGrace {
         /// Grace period in nanoseconds.
         grace: i64,
     },
     /// Replaces the values of Consul's keys with the same values encrypted under another key.
-    55 "KVSRequestType" KvReseal {
+    57 "KVSRequestType" KvReseal {
         /// The re-encrypted values.
         items: Vec<ReencryptedKey>,
     },

@@ -9,7 +9,8 @@ use std::cmp::Ordering;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), allow(unreachable_pub))] // Public as `api::Access`.
 pub enum Access {
-    /// Answered by the server that receives it, regardless of region and leader (Status.Ping, Region.List).
+    /// Answered by the server that receives it, regardless of the leader (Status.Ping, Status.Members). If the call
+    /// names another region, it is forwarded or refused, except for the methods with which clients find servers.
     Local,
     /// Like a read, but defaults to the server's own region (Status.Leader, Status.Peers).
     LocalRegion,
@@ -107,10 +108,16 @@ pub(crate) const METHODS: &[MethodSpec] = &[
     write("Holdfast.LockBreak"),
     read("Holdfast.LockList"),
     read("Holdfast.LockRead"),
+    write("Holdfast.NamespaceCas"),
+    write("Holdfast.NamespaceDeleteCas"),
     read("Holdfast.NodeHeard"),
+    write("Holdfast.PolicyCas"),
+    write("Holdfast.PolicyDeleteCas"),
     local("Holdfast.Relay"),
     local("Holdfast.RelayMove"),
     local("Holdfast.Reload"),
+    write("Holdfast.RoleCas"),
+    write("Holdfast.RoleDeleteCas"),
     write("Holdfast.SecretRotate"),
     local("Holdfast.ServerConditions"),
     local("Holdfast.Servers"),

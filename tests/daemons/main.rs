@@ -15,9 +15,13 @@ mod bench_check;
 mod boot;
 mod calls;
 mod cli_coordination;
+mod cli_errors;
 mod cli_first_hour;
 mod cli_holdfast;
+mod cli_items;
 mod cli_lock;
+mod cli_run;
+mod cli_trees;
 mod cli_typed;
 mod client_library;
 mod consul;
@@ -34,6 +38,7 @@ mod kill_torn_log;
 mod limits;
 mod locks;
 mod operator;
+mod options;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "postgres")]
@@ -41,6 +46,7 @@ mod postgres_connections;
 #[cfg(feature = "postgres")]
 mod postgres_history;
 mod proxy;
+mod regions;
 mod relay_operators;
 mod small_log;
 mod stopped_holders;
@@ -49,3 +55,4 @@ mod upstreams;
 mod vanished;
 mod variables;
 mod vectors;
+mod watchers;

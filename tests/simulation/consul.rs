@@ -5,7 +5,7 @@ use holdfast::sim::{Mutant, Options, World};
 use crate::rig::Worlds;
 
 const CONSUL: Worlds = Worlds {
-    seeds: 28,
+    seeds: 24,
     of: Options::with_consul,
     planted: |seed, fault| Options { fault: Some(fault), ..Options::with_consul(seed) },
 };

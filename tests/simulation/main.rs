@@ -11,6 +11,7 @@ mod cluster;
 mod consul;
 mod failed_syncs;
 mod health;
+mod keys;
 mod lease;
 mod one_server;
 mod operations;

@@ -17,7 +17,7 @@ use crate::wire::msgpack::Raw;
 
 use super::begin;
 use super::tokens::NONE_GIVEN;
-use crate::api::answer::{HandlerError, HandlerResult, coded};
+use crate::api::answer::{HandlerError, HandlerResult, coded, nanos};
 use crate::api::auth::secrets::secret_uuid;
 use crate::api::outcome::{Finish, Outcome};
 use crate::api::var::check::errors;
@@ -31,9 +31,6 @@ const MAX_LINKS: usize = 1024;
 
 /// Minimum lifetime of an expiring token, in nanoseconds (Nomad's default, 1 min).
 const MIN_TTL: i64 = 60 * 1_000_000_000;
-
-/// Maximum lifetime of an expiring token, in nanoseconds (Nomad's default, 24 h).
-const MAX_TTL: i64 = 24 * 60 * MIN_TTL;
 
 /// ACL.UpsertTokens.
 pub(in crate::api) fn upsert(request: &Request<'_>, state: &State, ctx: &Ctx) -> HandlerResult {
@@ -67,7 +64,7 @@ fn complete(token: &mut AclToken, nth: usize, state: &State, ctx: &Ctx) -> Resul
         None => make(token, nth, ctx)?,
     }
     token.hash = Raw::default();
-    let mut faults = faults(token);
+    let mut faults = faults(token, known.is_some_and(|known| has_lost_all_links(known, state)));
     match (ends, known) {
         (Err(fault), _) => faults.push(fault),
         (Ok(ends), Some(known)) => faults.extend(changed_faults(token, ends, known)),
@@ -75,7 +72,7 @@ fn complete(token: &mut AclToken, nth: usize, state: &State, ctx: &Ctx) -> Resul
             let now = ctx.wall.unix_nanos();
             let ttl = token.expiration_ttl;
             let ends = ends.or((ttl != 0).then(|| now.saturating_add(ttl)));
-            faults.extend(new_faults(token, ends, now, state));
+            faults.extend(new_faults(token, ends, now, nanos(ctx.server.max_token_ttl), state));
             token.expiration_time = ends.map(go_time);
         }
     }
@@ -110,15 +107,22 @@ fn make(token: &mut AclToken, nth: usize, ctx: &Ctx) -> Result<(), HandlerError>
     Ok(())
 }
 
+/// Whether a client token has no policy, and all its roles were deleted.
+fn has_lost_all_links(token: &Token, state: &State) -> bool {
+    !token.is_management()
+        && token.body.policies.iter().flatten().next().is_none()
+        && token.body.roles.iter().flatten().all(|link| state.role(&link.id).is_none())
+}
+
 /// Returns the validation errors that apply to new and existing tokens alike.
-fn faults(token: &AclToken) -> Vec<String> {
+fn faults(token: &AclToken, may_lack_links: bool) -> Vec<String> {
     let mut faults = Vec::new();
     let links = token.policies.as_ref().map_or(0, Vec::len) + token.roles.as_ref().map_or(0, Vec::len);
     if token.name.len() > MAX_NAME_BYTES {
         faults.push("token name too long".to_owned());
     }
     match token.kind.as_str() {
-        "client" if links == 0 => faults.push("client token missing policies or roles".to_owned()),
+        "client" if links == 0 && !may_lack_links => faults.push("client token missing policies or roles".to_owned()),
         "client" if links > MAX_LINKS => faults.push(format!("more than {MAX_LINKS} policies and roles")),
         "management" if links > 0 => {
             faults.push("management token cannot be associated with policies or roles".to_owned());
@@ -130,7 +134,7 @@ fn faults(token: &AclToken) -> Vec<String> {
 }
 
 /// Returns the validation errors that apply only to a new token.
-fn new_faults(token: &AclToken, ends: Option<i64>, now: i64, state: &State) -> Vec<String> {
+fn new_faults(token: &AclToken, ends: Option<i64>, now: i64, max_ttl: i64, state: &State) -> Vec<String> {
     let mut faults = Vec::new();
     let ttl = token.expiration_ttl;
     if ttl < 0 {
@@ -145,8 +149,8 @@ fn new_faults(token: &AclToken, ends: Option<i64>, now: i64, state: &State) -> V
         if left < 0 {
             faults.push("expiration time cannot be before create time".to_owned());
         }
-        if left > MAX_TTL {
-            faults.push(was("more", MAX_TTL));
+        if left > max_ttl {
+            faults.push(was("more", max_ttl));
         }
         if left < MIN_TTL {
             faults.push(was("less", MIN_TTL));

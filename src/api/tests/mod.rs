@@ -3,6 +3,7 @@
 mod acl_world;
 mod agents;
 mod callers;
+mod check_and_set;
 mod cluster;
 mod filters;
 mod identities;
@@ -25,7 +26,7 @@ mod vectors;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::outcome::{Effect, Outcome, Park, ReplyResult, Resolved, ToNode};
+use super::outcome::{Effect, Finish, Outcome, Park, ReplyResult, Resolved, ToNode};
 use super::*;
 use crate::base::id::{Index, Term};
 use crate::wire::entry::{Command, Entry};
@@ -104,6 +105,7 @@ impl World {
             acl_enabled: false,
             variables_max_bytes: 65_536,
             locks_min_ttl: Duration::from_secs(10),
+            max_token_ttl: Duration::from_secs(24 * 3600),
             consul_namespace: "default".to_owned(),
             shares: crate::api::quotas::Quotas::default(),
             entropy: auth::secrets::Entropy([7; 32]),
@@ -161,6 +163,12 @@ impl World {
             assert_eq!(method.access, Access::Write, "{name} writes, so its row in src/wire/methods.rs must say so");
             let resolved = self.write(command);
             outcome = finish(&then, &resolved, &self.state, &self.ctx);
+            // The leader completes a drain when it sees the entry.
+            if let Finish::NodeUpdateDrain { node_id } = &then
+                && self.state.node(node_id).is_some_and(|node| node.drain.is_some())
+            {
+                self.write(Command::NodeDrainComplete { node_id: node_id.to_string() });
+            }
         }
         match outcome {
             Outcome::Reply(reply) => {

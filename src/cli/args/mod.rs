@@ -14,10 +14,12 @@ mod acl;
 mod doctor;
 mod kv;
 mod operator;
+mod run;
 mod server;
 mod session;
 mod tls;
 mod var;
+mod var_data;
 
 pub use crate::bench::args::{
     BenchCommand, CheckLoad, CheckMode, Common, Open, Query, Shape, Span, Variables, Waiting, Workers,
@@ -29,10 +31,12 @@ pub use self::kv::KvCommand;
 pub use self::operator::{
     DebugArgs, KeyringCommand, OperatorCommand, RaftCommand, RelayCommand, SecretCommand, SnapshotCommand,
 };
+pub use self::run::{ExecArgs, WatchArgs};
 pub use self::server::ServerCommand;
 pub use self::session::SessionCommand;
 pub use self::tls::{CaArgs, CertArgs, CrlArgs, Signer, TlsCommand};
 pub use self::var::{LockArgs, LockCommand, PutArgs, VarCommand};
+pub use self::var_data::{EditArgs, ExportArgs, ImportArgs};
 
 /// Address that is called when neither a flag nor the environment names one.
 pub const DEFAULT_ADDRESS: &str = "127.0.0.1:4647";
@@ -50,6 +54,8 @@ pub const SERVER_NAME_VARIABLE: &str = "HOLDFAST_TLS_SERVER_NAME";
 pub const TOKEN_VARIABLE: &str = "HOLDFAST_TOKEN";
 /// The value of `--tls-server-name` that accepts any name.
 pub const ANY_NAME: &str = "none";
+/// The value of `--config` that stands for no file, and its default if `--set` is given.
+pub(super) const NO_FILE: &str = "/dev/null";
 
 /// The text that `--version` prints after the program's name. `-V` prints only the first line.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
@@ -77,12 +83,12 @@ Exit status:
   4   the outcome of a write is unknown
   75  var lock: another client holds the lock
   76  var lock: the lock was lost while the command was running
-Otherwise var lock exits with the status of its command. See holdfast(1).
+Otherwise var lock and var exec exit with their command's status. See holdfast(1).
 
 Examples:
   holdfast status
   holdfast var put app/db user=web password=@/run/secrets/db
-  holdfast var lock --wait 1m jobs/nightly /usr/local/bin/nightly"
+  holdfast var lock --once-per 24h jobs/nightly -- /usr/local/bin/nightly"
 )]
 pub struct Cli {
     /// Options common to all commands, such as the address and the token.
@@ -101,8 +107,8 @@ pub struct Global {
     /// HOLDFAST_RPC_ADDR, or 127.0.0.1:4647]
     #[arg(long, global = true, value_name = "HOST:PORT,...")]
     pub address: Option<String>,
-    /// Region that the request is for
-    #[arg(long, global = true, value_name = "NAME", default_value = "global")]
+    /// Region that the request is for [default: that of the server; "global" for new certificates]
+    #[arg(long, global = true, value_name = "NAME", default_value = "global", hide_default_value = true)]
     pub region: String,
     /// Connect with TLS and trust the CA certificates in this PEM file [default: HOLDFAST_CA_FILE]
     #[arg(long, global = true, value_name = "FILE")]
@@ -197,6 +203,7 @@ Example: sudo holdfast doctor || echo \"look into it\"")]
 pub enum NodeCommand {
     /// List nodes
     #[command(after_help = "Example: holdfast node list --prefix 4f")]
+    #[command(visible_alias = "ls")]
     List {
         /// List only nodes whose id begins with these digits
         #[arg(long, value_name = "HEX", default_value = "")]
@@ -216,6 +223,7 @@ pub enum NodeCommand {
 pub enum NamespaceCommand {
     /// List namespaces
     #[command(after_help = "Example: holdfast namespace list --prefix web")]
+    #[command(visible_alias = "ls")]
     List {
         /// List only namespaces whose name begins with this text
         #[arg(long, value_name = "TEXT", default_value = "")]
@@ -246,6 +254,7 @@ Example:
     },
     /// Remove a namespace that contains no variables
     #[command(after_help = "Example: holdfast namespace delete web")]
+    #[command(visible_aliases = ["rm", "purge"])]
     Delete {
         /// Name of the namespace
         #[arg(value_name = "NAME")]
@@ -256,8 +265,8 @@ Example:
 /// Arguments of `holdfast events`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct EventsArgs {
-    /// Print events of this topic (Node, Variable, ACLToken, ACLPolicy), optionally only for one key ("*" for all);
-    /// can be given more than once [default: all topics]
+    /// Print events of this topic (Node, Variable, ACLToken, ACLPolicy), optionally only for one key, or for a prefix
+    /// that ends with "*"; can be given more than once [default: all topics]
     #[arg(long, value_name = "TOPIC[:KEY]")]
     pub topic: Vec<String>,
     /// Start at this index; 0 is the oldest event that the server holds, -1 the next new event
@@ -316,6 +325,29 @@ mod tests {
         ] {
             assert!(Cli::try_parse_from(line).is_err(), "{line:?}");
         }
+    }
+
+    #[test]
+    fn every_command_that_lists_or_removes_has_all_the_usual_names() {
+        fn walk(command: &clap::Command) {
+            for sub in command.get_subcommands() {
+                // In `var lock list COMMAND`, the word is the path of a variable.
+                let is_ambiguous = command.get_positionals().next().is_some();
+                for names in [&["list", "ls"][..], &["purge", "delete", "rm"]] {
+                    let is_sub =
+                        |name: &&str| command.find_subcommand(name).is_some_and(|found| std::ptr::eq(found, sub));
+                    let has_all = names.iter().all(is_sub);
+                    assert!(has_all || is_ambiguous || !names.iter().any(is_sub), "{command} {sub}");
+                }
+                walk(sub);
+            }
+        }
+        walk(&Cli::command());
+        let parse = |line: &str| Cli::try_parse_from(line.split(' ')).unwrap().command;
+        assert_eq!(parse("holdfast var rm a"), parse("holdfast var purge a"));
+        assert!(
+            matches!(parse("holdfast var lock list true"), Command::Var(VarCommand::Lock(lock)) if lock.path.is_some())
+        );
     }
 
     #[test]

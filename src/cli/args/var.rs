@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::base::time;
+use crate::cli::args::{EditArgs, ExecArgs, ExportArgs, ImportArgs, WatchArgs};
 
 /// The subcommands of `holdfast var`.
 #[derive(Clone, Debug, PartialEq, Eq, Subcommand)]
@@ -17,9 +18,30 @@ Examples:
   holdfast var put app/db user=web password=@/run/secrets/db
   holdfast var put --force app/db @items.json
   holdfast var put @spec.nv.hcl
+  holdfast var put app/web @web.env
   pass show db | tr -d '\\n' |
     holdfast var put --check-index 42 app/db user=web password=-")]
     Put(PutArgs),
+    /// Change or add items of a variable, and keep the others
+    #[command(after_help = "Example: holdfast var set app/db password=@/run/secrets/db")]
+    Set {
+        /// The variable, and the conditions of the write.
+        #[command(flatten)]
+        target: EditArgs,
+        /// Items to write; a value "@FILE" is read from that file, "-" from standard input
+        #[arg(value_name = "KEY=VALUE", required = true)]
+        items: Vec<String>,
+    },
+    /// Remove items of a variable, and keep the others
+    #[command(after_help = "Example: holdfast var unset app/db old_password")]
+    Unset {
+        /// The variable, and the conditions of the write.
+        #[command(flatten)]
+        target: EditArgs,
+        /// Names of the items to remove
+        #[arg(value_name = "KEY", required = true)]
+        keys: Vec<String>,
+    },
     /// Show a variable, or one of its items
     #[command(after_help = "Example: holdfast var get --item password app/db")]
     Get {
@@ -29,6 +51,9 @@ Examples:
         /// Print only the value of this item
         #[arg(long, value_name = "KEY")]
         item: Option<String>,
+        /// Print the items as a .env file, quoted so that a shell can read it
+        #[arg(long, conflicts_with = "item")]
+        env: bool,
         /// Write to this file instead of standard output; only the owner can read it
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
@@ -38,6 +63,7 @@ Examples:
     },
     /// List variables without their items
     #[command(after_help = "Example: holdfast var list --namespace \"*\" app/")]
+    #[command(visible_alias = "ls")]
     List {
         /// Namespace of the variables, or "*" for all namespaces
         #[arg(long, value_name = "NAME", default_value = "default")]
@@ -49,8 +75,9 @@ Examples:
         #[arg(value_name = "PREFIX", default_value = "")]
         prefix: String,
     },
-    /// Remove a variable
+    /// Remove a variable, or a tree of variables
     #[command(after_help = "Example: holdfast var purge --check-index 42 app/db")]
+    #[command(visible_aliases = ["rm", "delete"])]
     Purge {
         /// Namespace of the variable
         #[arg(long, value_name = "NAME", default_value = "default")]
@@ -58,10 +85,29 @@ Examples:
         /// Remove the variable only if this is its ModifyIndex
         #[arg(long, value_name = "N")]
         check_index: Option<u64>,
+        /// Remove all variables below the path too, after a question; "/" is the whole namespace
+        #[arg(long, conflicts_with = "check_index")]
+        recursive: bool,
+        /// Do not ask
+        #[arg(long, requires = "recursive")]
+        yes: bool,
         /// Path of the variable
         #[arg(value_name = "PATH")]
         path: String,
     },
+    /// Write a tree of variables, from the servers or from a snapshot, in the format that import reads
+    #[command(after_help = "\
+Examples:
+  holdfast var export --out app.jsonl app/
+  holdfast var export --namespace \"*\" --out all.jsonl
+  holdfast var export --snapshot monday.snap --keyring keyring app/db")]
+    Export(ExportArgs),
+    /// Create the variables of an export; replace existing ones only with --force
+    #[command(after_help = "\
+Examples:
+  holdfast var import --dry-run app.jsonl
+  holdfast var export app/ | holdfast var import --namespace staging -")]
+    Import(ImportArgs),
     /// Write and remove several variables in one transaction
     #[command(after_help = "\
 The file contains a JSON list of writes:
@@ -78,13 +124,17 @@ Example: holdfast var txn transfer.json")]
     },
     /// Run a command while holding the lock of a variable, or manage locks
     Lock(LockArgs),
+    /// Run a command with the items of variables in its environment
+    Exec(ExecArgs),
+    /// Keep a file equal to an item, and run a command after each change
+    Watch(WatchArgs),
 }
 
 /// Arguments of `holdfast var put`.
 #[derive(Clone, Debug, PartialEq, Eq, Args)]
 pub struct PutArgs {
-    /// Namespace of the variable
-    #[arg(long, value_name = "NAME", default_value = "default")]
+    /// Namespace of the variable [default: the one in the file, or "default"]
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub namespace: String,
     /// Write the variable whether or not it exists
     #[arg(long, conflicts_with = "check_index")]
@@ -98,9 +148,12 @@ pub struct PutArgs {
     /// File that contains the id of the lock held on the variable
     #[arg(long, value_name = "FILE")]
     pub lock_file: Option<PathBuf>,
-    /// File that contains the items or a whole variable, in HCL or JSON, or "-" for standard input
+    /// File that contains the items or a whole variable, in HCL, JSON or .env syntax, or "-" for standard input
     #[arg(long = "in", value_name = "FILE")]
     pub input: Option<PathBuf>,
+    /// Read the file as a .env file, whatever its name and content
+    #[arg(long)]
+    pub env: bool,
     /// Path of the variable; or "@FILE", or "-" for standard input, to read a whole variable
     #[arg(value_name = "PATH")]
     pub path: String,
@@ -124,11 +177,12 @@ The group is also killed if holdfast itself is killed.
 HOLDFAST_LOCK_FENCE in the command's environment is a number that increases
 with each holder of the lock; see --fence in 'holdfast var put --help'.
 
-Exit status: that of the command; 75 if another client holds the lock, 76 if
-the lock was lost.
+Exit status: that of the command; 0 if --once-per skipped it, 75 if another
+client holds the lock, 76 if the lock was lost.
 
 Examples:
-  holdfast var lock --wait 1m jobs/nightly /usr/local/bin/nightly
+  holdfast var lock --once-per 24h jobs/nightly -- /usr/local/bin/nightly
+  holdfast var lock --wait 10m db/schema -- ./migrate
   holdfast var lock ls jobs/"
 )]
 pub struct LockArgs {
@@ -147,6 +201,9 @@ pub struct LockArgs {
     /// How long to wait for the lock
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = time::parse_duration)]
     pub wait: Duration,
+    /// Skip the command if a successful run began less than 90 % of this period ago, by the servers' time
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
+    pub once_per: Option<Duration>,
     /// Name shown as the lock's holder, USER@HOST by default
     #[arg(long, value_name = "TEXT")]
     pub owner: Option<String>,

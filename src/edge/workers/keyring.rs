@@ -100,20 +100,46 @@ impl Keyring {
         self.make()
     }
 
-    /// Renames a deleted key's file, on a new thread. The key is no longer loaded, but it is kept because an older
-    /// snapshot may hold variables encrypted with it.
+    /// Sets a deleted key's file aside, on a new thread.
     ///
     /// # Errors
     /// The thread cannot be spawned.
     pub fn lay_aside(&self, key_id: String) -> std::io::Result<()> {
         let keyring = self.clone();
-        thread::Builder::new().name("signing-key".to_owned()).spawn(move || match keyring.rename_deleted(&key_id) {
+        thread::Builder::new().name("signing-key".to_owned()).spawn(move || keyring.set_aside(&key_id))?;
+        Ok(())
+    }
+
+    /// Renames a deleted key's file, if there is one, and logs the result. The key is no longer loaded, but it is kept
+    /// because an older snapshot may hold variables encrypted with it. Blocks on the disk.
+    pub(super) fn set_aside(&self, key_id: &str) {
+        if is_key_id(key_id) && matches!(self.path_of(key_id).try_exists(), Ok(false)) {
+            return;
+        }
+        match self.rename_deleted(key_id) {
             Ok(to) => log::info!(target: LOG_TARGET, "key deleted: key_id={key_id} moved_to={}", to.display()),
             Err(error) => {
                 log::error!(target: LOG_TARGET, "deleted key is still on disk: key_id={key_id} error=\"{error}\"")
             }
-        })?;
-        Ok(())
+        }
+    }
+
+    /// Undoes [`Keyring::set_aside`], unless the key has a file again, and logs the result. Blocks on the disk.
+    pub(super) fn put_back(&self, key_id: &str) {
+        let to = self.path_of(key_id);
+        let from = to.with_extension(LAID_ASIDE);
+        if !is_key_id(key_id) || to.exists() || !from.exists() {
+            return;
+        }
+        let renamed = fs::rename(&from, &to).map_err(|error| unusable("renaming", &from, &error));
+        match renamed.and_then(|()| sync_folder(&self.folder)) {
+            Ok(()) => {
+                log::warn!(target: LOG_TARGET, "deleted key put back, because variables need it: key_id={key_id}")
+            }
+            Err(error) => {
+                log::error!(target: LOG_TARGET, "deleted key not put back: key_id={key_id} error=\"{error}\"")
+            }
+        }
     }
 
     /// Reads and validates a key's file. Returns `None` if it does not exist. Blocks on the disk.
@@ -216,6 +242,29 @@ impl Keyring {
     }
 }
 
+/// Loads the keys in a copy of a keyring for decryption, deleted ones included. `folder` is the keyring or the folder
+/// that contains it.
+///
+/// # Errors
+/// The folder cannot be read, has no key, or has a damaged one.
+pub(crate) fn read_copy(folder: &Path) -> Result<VariableCipher, String> {
+    let folder = Some(folder.join(FOLDER)).filter(|inner| inner.is_dir()).unwrap_or_else(|| folder.to_owned());
+    let wrong = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());
+    let (mut keys, mut any_id) = (Vec::new(), String::new());
+    for entry in fs::read_dir(&folder).map_err(|error| wrong(&folder, error))? {
+        let path = entry.map_err(|error| wrong(&folder, error))?.path();
+        let Some((id, extension)) = path.file_name().and_then(|name| name.to_str()?.split_once('.')) else { continue };
+        if is_key_id(id) && [EXTENSION, LAID_ASIDE].contains(&extension) {
+            let bytes = fs::read(&path).map_err(|error| wrong(&path, error))?;
+            Signer::new(id, &bytes).map_err(|error| damaged(&path, &error))?;
+            keys.push(EncryptionKey::derive(id, &bytes)?);
+            id.clone_into(&mut any_id);
+        }
+    }
+    let empty = || format!("{}: there is no key in it, which is a file called ID.{EXTENSION}", folder.display());
+    VariableCipher::new(keys, &any_id).ok_or_else(empty)
+}
+
 /// Reads a key's file. Returns `None` if it does not exist.
 fn read_file(path: &Path) -> Result<Option<Vec<u8>>, String> {
     match direct_read::read(path) {
@@ -276,6 +325,12 @@ mod tests {
         // Its old name brings it back.
         fs::rename(&laid, laid.with_extension("")).unwrap();
         assert!(keyring.sealer(second.key_id()).unwrap().has(first.key_id()));
+        for _ in 0..2 {
+            keyring.set_aside(first.key_id());
+            assert_eq!(keyring.ids().unwrap(), [second.key_id()]);
+        }
+        keyring.put_back(first.key_id());
+        assert!(!laid.exists() && keyring.sealer(second.key_id()).unwrap().has(first.key_id()));
     }
 
     #[test]

@@ -117,6 +117,7 @@ impl Server {
                 self.effects_for(now, id, effects);
                 self.process_outbound(now);
             }
+            Next::Answer(reply) if reply.effects.contains(&Effect::Reload) => self.await_reload(now, id, reply.effects),
             Next::Answer(Reply { result, effects }) => {
                 self.effects_for(now, id, effects);
                 self.answer(now, id, None, &result, reply::class_of(&result));
@@ -129,7 +130,13 @@ impl Server {
 
     /// Decides which server serves a call, then runs, forwards, holds or refuses it.
     pub(super) fn route_call(&mut self, now: Instant, id: CallId) {
-        if self.intercept_unparsed(now, id) || (self.settings.is_relay() && self.intercept_relay_call(now, id)) {
+        if self.intercept_unparsed(now, id) {
+            return;
+        }
+        if let Some(text) = self.forwarding.check_region(context!(self, now), id) {
+            return self.answer_error(now, id, &text);
+        }
+        if self.settings.is_relay() && self.intercept_relay_call(now, id) {
             return;
         }
         if let Some(active) = self.calls.active(id) {
@@ -216,6 +223,9 @@ impl Server {
                 if let Some(text) = refusal.or_else(|| self.peers.check_all_support(&state, command.tag()).err()) {
                     return self.answer_error(now, id, &text);
                 }
+                if let Command::RootKeyDelete { key_id } = &command {
+                    self.retire_key(&state, key_id);
+                }
                 self.lock_queue.note_write(id, &command);
                 proposing::propose(context!(self, now), id, command, finish);
             }
@@ -290,6 +300,7 @@ impl Server {
             }
             Some(ExpiredWait::Queued) => self.with_lock_queue(now, |lines, cx| lines.run_turn(cx, id, true)),
             Some(ExpiredWait::AtNode) => self.forward(now, id, |forwarding, cx| forwarding.on_node_due(cx, id)),
+            Some(ExpiredWait::Reloading) => self.on_reload_overdue(now, id),
             Some(ExpiredWait::Parked) | None => {}
         }
     }
@@ -376,8 +387,7 @@ impl Server {
             Effect::Reload => self.outputs.output(Output::Reload),
             // The caller is answered before the server stops.
             Effect::Drain => self.outputs.output(Output::Stop),
-            Effect::Reseal => self.drive_tasks(now, tasks::Input::Reseal),
-            Effect::ForgetKey(key_id) => self.outputs.output(Output::ForgetKey { key_id }),
+            Effect::Reseal | Effect::ForgetKey(_) => {}
         }
     }
 }

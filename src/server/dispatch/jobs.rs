@@ -40,6 +40,11 @@ impl Server {
         if *self.ctx.cluster_id != *self.peers.machine.cluster_id() {
             self.ctx.cluster_id = self.peers.machine.cluster_id().into();
         }
+        self.refresh_raft_status();
+    }
+
+    /// Updates the facts about the log and the members in the handler context.
+    pub(super) fn refresh_raft_status(&mut self) {
         let term = self.leader.known.term.0;
         let members = self.peers.members.as_ref();
         self.ctx.raft = RaftStatus {
@@ -59,6 +64,7 @@ impl Server {
         self.ctx.node_heard = None;
         self.ctx.connections = None;
         self.ctx.stats_json = None;
+        self.ctx.waiters_by_lock = None;
         match query.method.name {
             "Status.HasNodeConn" => {
                 if let Ok(request) = NodeSpecificRequest::from_bytes(&query.body) {
@@ -72,6 +78,7 @@ impl Server {
                     self.ctx.node_heard = heard.map(|heard| now.since(heard));
                 }
             }
+            "Holdfast.LockList" => self.ctx.waiters_by_lock = Some(Arc::new(self.lock_queue.waiters_by_lock())),
             "Holdfast.LockRead" => self.ctx.lock_waiters = self.lock_queue.waiters_of(&query.body),
             "Holdfast.AgentSelf" => {
                 self.ctx.stats_json =

@@ -170,6 +170,9 @@ pub enum Input<'a> {
     LogLine(Arc<LogLine>),
     /// New settings that can change while running (SIGHUP).
     Reload(Box<Reload>),
+    /// Every reload that was asked for has ended. Holds the result of the last one: the changed keys that need a
+    /// restart, or the reason for which it was refused.
+    ReloadEnded(Result<Vec<String>, String>),
     /// SIGTERM or SIGINT: drain and stop; the second one ends at once.
     Stop,
     /// SIGUSR1: dump the metrics to the log.
@@ -245,13 +248,15 @@ pub struct ProcessStats {
     pub descriptors: u64,
     /// File name and expiry time of each certificate and CA, in seconds since the Unix epoch.
     pub certificates: Vec<(String, i64)>,
+    /// The other facts about the TLS files in force.
+    pub tls: TlsStatus,
     /// Jobs waiting for the handler pool.
     pub handler_queue: usize,
     /// Log lines lost because nobody read them.
     pub log_lines_lost: u64,
     /// Audit lines lost because they could not be written.
     pub audit_lines_lost: u64,
-    /// The number in `acl-bootstrap-reset` of the data folder, when that file is there.
+    /// A reset index for ACL.Bootstrap. The event loop passes none here: it adds the index to each job of that method.
     pub acl_bootstrap_reset: Option<u64>,
     /// Bytes available to this process on the data directory's disk; `None` if unknown.
     pub disk_free_bytes: Option<u64>,
@@ -261,6 +266,21 @@ pub struct ProcessStats {
     pub data_dir_is_gone: bool,
     /// With the postgres engine: the age of the lease, and the slowest write since the last sample.
     pub database: Option<(Duration, Duration)>,
+}
+
+/// Facts about the TLS files in force. Times are in seconds since the Unix epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TlsStatus {
+    /// File name and start of the validity period of each certificate and CA.
+    pub(crate) starts: Vec<(String, i64)>,
+    /// Time from which the own certificates are valid.
+    pub(crate) valid_from: Option<i64>,
+    /// Time at which the first revocation list is due to be replaced.
+    pub(crate) lists_due: Option<i64>,
+    /// Whether handshakes with some or all legitimate peers fail, whatever the time.
+    pub(crate) fails_handshakes: bool,
+    /// Whether other servers do not admit this one.
+    pub(crate) bars_membership: bool,
 }
 
 /// A unit of work for a handler.
@@ -391,7 +411,7 @@ pub enum Output {
         /// Whether to generate a new key in any case.
         fresh: bool,
     },
-    /// Renames the file of a deleted key, so that it is not used for encryption or decryption after the next start.
+    /// Renames the file of a deleted key, before any later read of key files, so that it is no longer loaded.
     ForgetKey {
         /// ID of the deleted key.
         key_id: String,
@@ -400,7 +420,7 @@ pub enum Output {
     Audit(String),
     /// Scans the backup directory or takes a backup. Answered with [`Input::BackedUp`].
     Backup(BackupRequest),
-    /// Reloads the configuration, as SIGHUP does.
+    /// Reloads the configuration, as SIGHUP does. Answered with [`Input::ReloadEnded`].
     Reload,
     /// Begins a graceful shutdown, as SIGTERM does. Answered with [`Input::Stop`].
     Stop,

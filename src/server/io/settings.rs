@@ -163,6 +163,8 @@ pub struct Settings {
     pub variables_max_bytes: usize,
     /// The shortest TTL of a lock.
     pub locks_min_ttl: Duration,
+    /// The longest lifetime of a new token that expires.
+    pub max_token_ttl: Duration,
     /// The namespace whose policies and quotas apply to Consul's keys.
     pub consul_namespace: String,
     /// Quotas per namespace and per client.
@@ -222,6 +224,7 @@ impl Settings {
             acl_enabled: config.acl_enabled,
             variables_max_bytes: config.variables_max_size_bytes,
             locks_min_ttl: config.locks_min_ttl,
+            max_token_ttl: config.max_token_ttl,
             consul_namespace: config.consul_namespace.clone(),
             shares: Quotas {
                 variables: config.variables_per_namespace,

@@ -217,7 +217,11 @@ impl KvRole {
             52..60 => KvRequest::Write(vec![op(KvVerb::CheckSession, lock), op(KvVerb::Set, data)]),
             60..63 => KvRequest::Write(vec![op(KvVerb::Set, data), op(KvVerb::CheckIndex, "data/a")]),
             63..69 => KvRequest::Write(vec![op(KvVerb::Cas, "data/a")]),
-            69..74 => KvRequest::Write(vec![KvWrite { flags: 0, ..op(KvVerb::Set, data) }]),
+            // Equal values that are in flight together during a rotation may count as a change.
+            69..74 if !ground.options.rotations => {
+                KvRequest::Write(vec![KvWrite { flags: 0, ..op(KvVerb::Set, data) }])
+            }
+            69..74 => KvRequest::Write(vec![op(KvVerb::Set, data)]),
             74..76 => KvRequest::Write(vec![op(KvVerb::Set, lock)]),
             76..79 => KvRequest::Write(vec![op(KvVerb::DeleteCas, "data/a")]),
             79..81 => KvRequest::Write(vec![op(KvVerb::DeleteTree, "data/")]),

@@ -14,6 +14,7 @@ use imbl::OrdMap;
 use crate::base::id::Index;
 use crate::state::events::{Event, Payload, TOPIC_VARIABLE, VARIABLE_UPDATED};
 use crate::state::table::{EntryPosition, Table};
+use crate::state::tombstones::Tombstones;
 use crate::state::var::fences::Fences;
 use crate::state::var::locks::Locks;
 use crate::state::var::usage::{UsageByNamespace, VarUsage};
@@ -29,6 +30,7 @@ pub(in crate::state) struct Vars {
     pub(in crate::state) fences: Fences,
     pub(super) key_uses: KeyUseCounts,
     pub(in crate::state) usage: UsageByNamespace,
+    pub(super) deleted: Tombstones,
 }
 
 /// Number of variables encrypted under each keyring key.
@@ -81,14 +83,6 @@ impl KeyUseCounts {
             }
         }
     }
-
-    fn of(&self, id: &str) -> u64 {
-        self.counts.get(id).copied().unwrap_or(0)
-    }
-
-    fn of_others(&self, id: &str) -> u64 {
-        self.counts.iter().filter(|(other, _)| &***other != id).map(|(_, count)| count).sum()
-    }
 }
 
 thread_local! {
@@ -120,6 +114,11 @@ pub(super) fn with_key<T>(namespace: &str, path: &str, work: impl FnOnce(&str) -
 }
 
 impl Vars {
+    /// Returns each key that encrypts variables, with their number.
+    pub(in crate::state) fn key_uses(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.key_uses.all()
+    }
+
     pub(in crate::state) fn row(&self, namespace: &str, path: &str) -> Option<&Arc<Var>> {
         with_key(namespace, path, |key| self.table.row(key))
     }
@@ -170,6 +169,7 @@ impl Vars {
             self.key_uses.remove(&sealed.key_id);
         }
         self.usage.change(Some(&removed), None);
+        self.deleted.add(Arc::clone(&kept), at.index);
         self.fences.keep(kept, fence);
         record_change(&removed, true, applied);
     }
@@ -183,6 +183,7 @@ impl Vars {
     /// Caps every row's indexes at `most` and sets the table's index to it. Fences are kept: they may exceed the index
     /// of a later lock acquisition, which accounts for that.
     pub(in crate::state) fn lower_indexes(&mut self, most: Index) {
+        self.deleted = Tombstones::after(most);
         self.table.lower(most, |var| {
             let (create_index, modify_index) = (var.create_index.min(most.0), var.modify_index.min(most.0));
             let is_low = (create_index, modify_index) == (var.create_index, var.modify_index);
@@ -292,16 +293,18 @@ impl State {
         due.filter_map(|key| self.vars.table.row(key)?.lock_name()).collect()
     }
 
-    /// Returns whether any variable or Consul key is encrypted under this key.
-    pub fn is_key_used(&self, key_id: &str) -> bool {
-        self.vars.key_uses.of(key_id) + self.kv.key_uses.of(key_id) > 0
+    /// Returns up to `most` variables that are encrypted under one of these keys, ordered by namespace and path.
+    pub(crate) fn vars_under_keys(&self, key_ids: &[&str], most: usize) -> Vec<Arc<Var>> {
+        let counts = self.vars.key_uses().filter(|(key_id, _)| key_ids.contains(key_id)).map(|(_, count)| count);
+        let there = usize::try_from(counts.sum::<u64>()).unwrap_or(usize::MAX);
+        let is_under = |var: &&Arc<Var>| var.sealed.as_ref().is_some_and(|sealed| key_ids.contains(&&*sealed.key_id));
+        // Stop once all of them are found, instead of scanning the rest of the table.
+        self.vars.table.rows().filter(is_under).take(most.min(there)).cloned().collect()
     }
 
     /// Returns up to `most` variables that are encrypted under another key, ordered by namespace and path.
     pub fn vars_not_under(&self, key_id: &str, most: usize) -> Vec<Arc<Var>> {
-        let there = usize::try_from(self.vars.key_uses.of_others(key_id)).unwrap_or(usize::MAX);
-        let is_under_another = |var: &&Arc<Var>| var.sealed.as_ref().is_some_and(|sealed| *sealed.key_id != *key_id);
-        // Stop once all of them are found, instead of scanning the rest of the table.
-        self.vars.table.rows().filter(is_under_another).take(most.min(there)).cloned().collect()
+        let others: Vec<&str> = self.vars.key_uses().map(|(other, _)| other).filter(|other| *other != key_id).collect();
+        self.vars_under_keys(&others, most)
     }
 }

@@ -174,6 +174,7 @@ fn refusal(result: Result<(), String>) -> Option<String> {
     let own = text.trim_start_matches("rpc error: ");
     let unproven = ["node not found", "missing node secret ID for client status update"];
     let refused = own == "Permission denied" || unproven.contains(&own) || own.starts_with("session expired");
+    let refused = refused || own.contains("acts only on the process that receives it");
     refused.then(|| own.to_owned())
 }
 
@@ -222,7 +223,8 @@ fn paths() -> String {
         ..Default::default()
     };
     let id = "id=a1b2c3d4-0001-0002-0003-00000000abcd";
-    let queries = ["", id, "address=10.0.0.1:1&node=x&node_id=x", "lock-acquire", "lock-renew", "lock-release"];
+    let queries =
+        ["", id, "address=10.0.0.1:1&node=x&node_id=x", "lock-acquire", "lock-renew", "lock-release", "cas=7"];
     let bodies = [
         "",
         "{}",

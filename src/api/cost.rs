@@ -45,7 +45,7 @@ pub(crate) fn is_small_call(method: &Method, body: &[u8], state: &State) -> bool
         }
         // The job brings the reset file as it is at the time of the call.
         Weight::Light if method.name == "ACL.Bootstrap" => state.acl_bootstrap_index().0 == 0,
-        // Checking the permissions to delete a prefix visits its keys. A value that has this word only costs a handover.
+        // Checking the permissions to delete a prefix visits its keys. A value with this word only costs time.
         Weight::Light if matches!(method.name, "Holdfast.KVApply" | "Holdfast.KVTxn") => {
             !body.windows(DELETE_TREE.len()).any(|window| window == DELETE_TREE)
         }

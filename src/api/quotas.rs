@@ -63,7 +63,7 @@ impl Quotas {
             .try_for_each(|(name, less, more)| self.check_change(name, used_in(server, state, name), less, more))
     }
 
-    /// Succeeds if a namespace that uses `before` stays within its quotas, or does not grow, when `more` replaces `less`.
+    /// Succeeds if a namespace that uses `before` keeps its quotas, or does not grow, when `more` replaces `less`.
     pub(super) fn check_change(
         &self,
         namespace: &str,
@@ -92,7 +92,7 @@ impl Quotas {
     }
 }
 
-/// Returns the storage that counts towards a namespace's quotas: its variables and, for `consul.namespace`, Consul's keys.
+/// Returns the storage that counts towards a namespace's quotas. For `consul.namespace`, that includes Consul's keys.
 pub(crate) fn used_in(server: &ServerInfo, state: &State, namespace: &str) -> VarUsage {
     let mut used = state.used_by(namespace);
     if namespace == server.consul_namespace {

@@ -27,7 +27,9 @@ fn keys_are_written_read_listed_and_deleted() {
     }
     let read = consul.get("kv/a?consistent");
     let index = index_of(&read);
-    let entry = json!({"Key": "a", "Value": "aGk=", "Flags": u64::MAX, "LockIndex": 0, "CreateIndex": index, "ModifyIndex": index});
+    let entry = json!({
+        "Key": "a", "Value": "aGk=", "Flags": u64::MAX, "LockIndex": 0, "CreateIndex": index, "ModifyIndex": index,
+    });
     assert_eq!(read.json(), json!([entry]));
     let raw = consul.get("kv/a?raw&stale=");
     assert_eq!((raw.text().as_str(), raw.header("x-content-type-options")), ("hi", Some("nosniff")));

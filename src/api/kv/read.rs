@@ -50,6 +50,8 @@ pub(in crate::api) fn list(request: &Request<'_>, state: &State, ctx: &Ctx) -> H
     let sees_any = rights.access.acl.has_variable_rules(rights.namespace);
     let returns_all = sees_any && query.per_page <= 0 && (!args.keys_only || args.separator.is_empty());
     let index = prefix_index(state, &query.prefix, if returns_all { usize::MAX } else { INDEXED_KEYS_MAX });
+    // The list omits what the caller may not see, so it changes with the permissions too.
+    let index = index.max(rights.access.changed_at(state));
     let keys = || vec![WatchKey::kv_under(&query.prefix), WatchKey::all_kv()];
     blocking(request, ctx, query, index, keys, |meta| {
         let mut reply = KvReadResponse { meta, ..KvReadResponse::default() };

@@ -1,5 +1,6 @@
 //! Consul's keys and sessions, through the handlers and the state.
 
+use proptest::collection::vec;
 use proptest::prelude::*;
 use ring::digest::{SHA256, digest};
 
@@ -164,6 +165,18 @@ fn a_session_is_used_by_its_creator_or_by_who_may_write_all_its_keys() {
 }
 
 #[test]
+fn a_blocking_list_returns_when_its_caller_may_see_more() {
+    let mut world = World::with_acls();
+    assert!(world.kv("set", "a/1", "", ""));
+    world.write_policy("reader", "");
+    let token = world.write_token(1, &["reader"], &[], 0);
+    let fields = [("Prefix", text("a/")), ("MinQueryIndex", number(world.state.kv_index().0))];
+    assert!(matches!(world.call_as(&token, "Holdfast.KVList", &fields), CallResult::Park(_)));
+    world.write_policy("reader", &acl_world::all_rules_but(""));
+    assert_eq!(world.call_as(&token, "Holdfast.KVList", &fields).body::<KvReadResponse>().entries.len(), 1);
+}
+
+#[test]
 fn deleting_a_prefix_spares_keys_whose_permissions_were_not_checked() {
     let mut world = world();
     let tree = KvOp { verb: KvVerb::DeleteTree, key: "a/".into(), index: world.state.api_index().0, ..KvOp::default() };
@@ -244,7 +257,7 @@ proptest! {
 
     #[test]
     fn any_writes_keep_the_invariants_and_survive_a_snapshot(
-        steps in prop::collection::vec(prop::collection::vec((0..12usize, "[ab]{1,2}", "[xy]?", 0..3usize), 1..4), 1..30),
+        steps in vec(vec((0..12usize, "[ab]{1,2}", "[xy]?", 0..3usize), 1..4), 1..30),
     ) {
         const VERBS: [&str; 12] = [
             "set", "cas", "lock", "lock", "lock", "unlock", "delete", "delete-cas", "delete-tree", "check-session",

@@ -37,7 +37,7 @@ impl Kv {
     }
 
     /// Ends each saved session that this cluster has had: it knows better what became of it and its keys. The owners
-    /// of the others may still run. They get a full lifetime, because their deadlines are in another cluster's log time.
+    /// of the others may still run. They get a full lifetime, because their deadlines are in another log's time.
     fn review_saved_sessions(&mut self, current: &Kv, at: EntryPosition) {
         for session in self.sessions.rows().cloned().collect::<Vec<_>>() {
             let spec = &session.spec;

@@ -14,8 +14,7 @@ use crate::state::acl;
 use crate::state::node::{self, pools};
 use crate::state::restore::Restoring;
 use crate::state::section::{Section, tag};
-use crate::state::{State, keyring, kv, namespaces, offsets, operator, restore, servers, session, var};
-use crate::state::{State, keyring, namespaces, offsets, operator, restore, retired_keys, servers, session, var};
+use crate::state::{State, keyring, kv, namespaces, offsets, operator, restore, retired_keys, servers, session, var};
 
 /// Maximum number of sections that a snapshot's header may list.
 pub(super) const MAX_SECTIONS: usize = 64;

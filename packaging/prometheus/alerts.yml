@@ -7,7 +7,8 @@
 #       static_configs:
 #         - targets: ["10.0.0.1:4646", "10.0.0.2:4646", "10.0.0.3:4646"]
 #
-# With another name of the job, change the first two rules. Metrics are in holdfast-metrics(7).
+# With another name of the job, change the rules that contain job="holdfast". Scrape relays in a job of their own.
+# Metrics are in holdfast-metrics(7).
 groups:
   - name: holdfast
     rules:
@@ -53,7 +54,7 @@ groups:
           description: "It still serves. holdfast server health shows the cause and the remedy: holdfast-health(7)."
 
       - alert: HoldfastNoLeader
-        expr: sum by (job) (holdfast_raft_is_leader) == 0
+        expr: sum by (job) (holdfast_raft_is_leader{job="holdfast"}) == 0
         for: 30s
         labels: { severity: critical }
         annotations:

@@ -9,6 +9,7 @@ tests:
       - { series: 'up{job="holdfast", instance="hf1"}', values: '1x60' }
       - { series: 'holdfast_raft_is_leader{job="holdfast", instance="hf1"}', values: '1x60' }
       - { series: 'holdfast_raft_is_leader{job="holdfast", instance="hf2"}', values: '0x60' }
+      - { series: 'holdfast_raft_is_leader{job="relay", instance="web1"}', values: '0x60' }
       - { series: 'holdfast_raft_term{job="holdfast", instance="hf1"}', values: '7x60' }
       - { series: 'holdfast_raft_applied_index{job="holdfast", instance="hf1"}', values: '5000+100x60' }
       - { series: 'holdfast_raft_applied_index{job="holdfast", instance="hf2"}', values: '4990+100x60' }
@@ -118,6 +119,7 @@ tests:
       - { series: 'holdfast_disk_writes_refused{job="holdfast", instance="hf2"}', values: '1x60' }
       - { series: 'holdfast_raft_is_leader{job="holdfast", instance="hf1"}', values: '1x60' }
       - { series: 'holdfast_raft_is_leader{job="holdfast", instance="hf2"}', values: '0x60' }
+      - { series: 'holdfast_raft_is_leader{job="relay", instance="web1"}', values: '0x60' }
     alert_rule_test:
       - eval_time: 5m
         alertname: HoldfastDiskShort

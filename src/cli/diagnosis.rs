@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::api::methods;
 use crate::cli::{Context, Failure};
 use crate::client::{Class, Error};
+use crate::console::log_line;
 use crate::wire::body::acl::{AclToken, WhoAmIResponse};
 use crate::wire::body::health::HealthResponse;
 use crate::wire::body::query::{GenericRequest, QueryOptions};
@@ -63,10 +64,23 @@ pub(super) fn why_denied(context: &Context) -> Option<String> {
     let needs = denied.and_then(|(method, argument)| needed(&method, &argument));
     let holder = match ask::<WhoAmIResponse>(context, "ACL.WhoAmI", context.fresh_query()) {
         Ok(reply) => holder(&reply.identity?.acl_token?)?,
-        Err(Error::Answered { text, .. }) if !context.token.is_empty() => return token_fault(&text).or(needs),
+        Err(Error::Answered { text, .. }) if !context.token.is_empty() => {
+            // Servers deny a relay's client in the same way if its certificate is revoked.
+            let may_be_revoked = context.settings.tls.is_some() && text.ends_with(PERMISSION_DENIED);
+            let or = if may_be_revoked { "; or, behind a relay, the client certificate is revoked" } else { "" };
+            return token_fault(&text).map(|fault| fault + or).or(needs);
+        }
         Err(_) => return needs,
     };
     Some(needs.map_or_else(|| holder.clone(), |needs| format!("{needs}; {holder}")))
+}
+
+/// Warns if the servers require tokens and none was given. For an empty list, which servers return instead of a denial.
+pub(super) fn warn_if_anonymous(context: &Context) {
+    let who = || ask::<WhoAmIResponse>(context, "ACL.WhoAmI", context.query()).ok()?.identity?.acl_token;
+    if context.token.is_empty() && who().is_some_and(|token| token.accessor_id == "anonymous") {
+        log_line("warning: no token was given, so only what anonymous callers may list was found");
+    }
 }
 
 /// Interprets the error with which `ACL.WhoAmI` rejects a token.

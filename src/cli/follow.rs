@@ -51,7 +51,7 @@ pub(crate) fn events(context: &Context, out: &mut dyn Write, args: &EventsArgs) 
             out.flush()?;
         }
     }
-    Err(ended())
+    Err(ended(context))
 }
 
 /// The value of one `--topic`.
@@ -150,12 +150,13 @@ pub(crate) fn monitor(context: &Context, out: &mut dyn Write, args: &MonitorArgs
         out.write_all(&message.payload.map(|payload| payload.0).unwrap_or_default())?;
         out.flush()?;
     }
-    Err(ended())
+    Err(ended(context))
 }
 
 /// Returns the error for a stream that the server ended. A script must be able to tell this from an interrupt.
-fn ended() -> Failure {
-    Failure::Lost("the server ended the stream: it is stopping or restarting".to_owned())
+fn ended(context: &Context) -> Failure {
+    let or = if context.settings.tls.is_some() { ", or no longer accepts the certificate" } else { "" };
+    Failure::Lost(format!("the server ended the stream: it is stopping or restarting{or}"))
 }
 
 fn read<T: Msg>(message: &[u8]) -> Result<T, Failure> {

@@ -111,22 +111,26 @@ fn report_usage(error: &clap::Error, line: &[OsString], out: &mut dyn Write, err
 fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Option<String>) -> Result<Exit, Failure> {
     let mut context = Context {
         interactive: None,
-        settings: settings(&cli.global)?,
+        // `tls` may be about to create the files that the environment names.
+        settings: match cli.command {
+            Command::Tls(_) => Settings::new(args::DEFAULT_ADDRESS),
+            _ => settings(&cli.global)?,
+        },
         token: token(cli.global.token_file.as_deref())?,
         region: cli.global.region.clone(),
         json: cli.global.json,
         is_terminal: io::stdout().is_terminal(),
         shows_progress: io::stderr().is_terminal(),
     };
+    let mut unreached = None;
     if names_region {
         region::check_named(&context, &cli.command)?;
     } else if region::calls_server(&cli.command) {
+        // `var lock` may wait for the servers, and then asks again.
+        let asks_again = matches!(&cli.command, Command::Var(args::VarCommand::Lock(lock)) if lock.command.is_none());
         match region::use_servers(&cli.global, &mut context) {
-            // `var lock` may wait for the servers, and then asks again.
-            Err(Failure::Call(_)) if matches!(cli.command, Command::Var(args::VarCommand::Lock(_))) => {
-                context.region.clear();
-            }
-            result => result?,
+            Err(Failure::Call(_)) if asks_again => context.region.clear(),
+            result => unreached = result?.filter(|_| !asks_again),
         }
     }
     let is_bench = matches!(cli.command, Command::Bench(_));
@@ -155,6 +159,8 @@ fn execute(cli: Cli, names_region: bool, out: &mut dyn Write, detail: &mut Optio
         Command::Bench(command) => bench::run(&context, out, &command),
     };
     outcome.map_err(|failure| {
+        // Without a region, a call fails for reasons that would hide the first one, and no write is applied.
+        let failure = unreached.filter(|_| matches!(failure, Failure::Call(_))).unwrap_or(failure);
         let failure = diagnosis::unified(&context, failure);
         *detail = diagnosis::detail(&context, &failure);
         failure

@@ -40,29 +40,33 @@ struct Reached {
     region: String,
     /// The addresses with its own first, so that the command does not wait for a silent server again.
     address: String,
+    /// The reason why the region is empty.
+    failure: Option<Failure>,
 }
 
-/// Sets the region to that of the server, and with it the name that its certificate must contain by default.
+/// Sets the region to that of the server, and with it the name that its certificate must contain by default. Returns
+/// the reason if the region is left empty.
 ///
 /// # Errors
 /// As [`of_server`].
-pub(super) fn use_servers(global: &Global, context: &mut Context) -> Result<(), Failure> {
-    (context.region, context.settings) = of_server(global)?;
-    Ok(())
+pub(super) fn use_servers(global: &Global, context: &mut Context) -> Result<Option<Failure>, Failure> {
+    let failure;
+    (context.region, context.settings, failure) = of_server(global)?;
+    Ok(failure)
 }
 
-/// Returns the server's region, and the settings for calls to it.
+/// Returns the server's region, the settings for calls to it, and the reason if the region is empty.
 ///
 /// # Errors
 /// As [`ask`], and fails if a TLS file cannot be used.
-pub(super) fn of_server(global: &Global) -> Result<(String, Settings), Failure> {
+pub(super) fn of_server(global: &Global) -> Result<(String, Settings, Option<Failure>), Failure> {
     let has_tls = global.ca_file.is_some() || environment(CA_VARIABLE).is_some();
     let named = global.tls_server_name.clone().or_else(|| environment(SERVER_NAME_VARIABLE));
     // The name is not known yet, so the question needs only a certificate of the CA. All other calls check the name.
     let tls_server_name = named.or_else(|| has_tls.then(|| ANY_NAME.to_owned()));
-    let Reached { region, address } = ask(settings(&Global { tls_server_name, ..global.clone() })?)?;
+    let Reached { region, address, failure } = ask(settings(&Global { tls_server_name, ..global.clone() })?)?;
     let in_name = if region.is_empty() { DEFAULT } else { &region }.to_owned();
-    Ok((region, settings(&Global { region: in_name, address: Some(address), ..global.clone() })?))
+    Ok((region, settings(&Global { region: in_name, address: Some(address), ..global.clone() })?, failure))
 }
 
 /// Asks the first reachable server or relay for its region. Sends no token.
@@ -82,12 +86,15 @@ fn ask(settings: Settings) -> Result<Reached, Failure> {
             let known: Vec<String> = client.call("Region.List", &request).unwrap_or_default();
             <[String; 1]>::try_from(known).map_or_else(|_| DEFAULT.to_owned(), |[only]| only)
         }
-        Err(error) if !matches!(error, client::Error::Deadline { .. }) && began.elapsed() < IMMEDIATE => String::new(),
+        Err(error) if !matches!(error, client::Error::Deadline { .. }) && began.elapsed() < IMMEDIATE => {
+            let address = client.settings().address.clone();
+            return Ok(Reached { region: String::new(), address, failure: Some(error.into()) });
+        }
         Err(error) => return Err(error.into()),
     };
     let mut addresses = client.settings().addresses();
     addresses.sort_by_key(|address| *address != client.address());
-    Ok(Reached { region, address: addresses.join(",") })
+    Ok(Reached { region, address: addresses.join(","), failure: None })
 }
 
 /// Refuses `--region global` for a command that acts on a process of another region. The process cannot tell that name

@@ -69,6 +69,7 @@ impl OtherRegion {
         match method {
             "Status.Ping" | "Region.List" | "Holdfast.Servers" => OtherRegion::Ignored,
             "Status.Members" | "Status.RaftStats" | "Holdfast.ServerConditions" => OtherRegion::Forwarded,
+            _ if method.starts_with("ACL.") => OtherRegion::Forwarded,
             _ => OtherRegion::Refused,
         }
     }

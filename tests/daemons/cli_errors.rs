@@ -153,3 +153,30 @@ fn a_long_command_shows_progress_only_on_a_terminal() {
     piped.err.until_end();
     assert_eq!(piped.err.lines(), [""; 0]);
 }
+
+#[test]
+fn an_empty_result_without_a_token_is_not_taken_for_an_empty_cluster() {
+    let daemon = Daemon::start("[acl]\nenabled = true\n");
+    for line in ["var list", "var lock ls", "var purge --recursive --yes app/"] {
+        let ran = daemon.holdfast(&words(line));
+        assert!(ran.status == Some(0) && ran.err.contains("no token was given"), "{line}: {ran:?}");
+    }
+}
+
+#[test]
+fn faults_in_the_command_line_show_no_secret_and_replace_no_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let run = |line: &str| {
+        let mut command = rig::cli::program();
+        command.current_dir(folder.path()).env("HOLDFAST_RPC_ADDR", "unix:/nonexistent");
+        command.args(words(line));
+        command
+    };
+    let error = Ran::of(run("var put a password=@hunter2").output().unwrap()).failed(2);
+    assert!(error.contains("password=-") && !error.contains("hunter2"), "{error}");
+    fs::write(folder.path().join("m.snap"), "kept").unwrap();
+    let error = Ran::of(run("var export --snapshot m.snap --keyring . --out ./m.snap").output().unwrap()).failed(2);
+    assert!(error.contains("would replace the snapshot"), "{error}");
+    // The environment may already name the files that the command makes.
+    assert!(run("tls ca").env("HOLDFAST_CA_FILE", "ca.pem").output().unwrap().status.success());
+}

@@ -27,6 +27,15 @@ fn calls_for_another_region_are_forwarded_or_refused() {
         assert!(status.contains("region west") && !status.contains("region east"), "{status}");
         assert!(process.http("GET /v1/agent/members?region=west").2.contains("\"ServerRegion\":\"west\""));
 
+        let file = process.setup.folder().join("west.snap");
+        let saved = process.holdfast(&["operator", "snapshot", "save", "--region", "west", file.to_str().unwrap()]);
+        assert_eq!(saved.status, Some(0), "{saved:?}");
+        let events = process.follow(&["events", "--region", "west", "--topic", "Variable"]);
+        eventually("an event from the other region", || {
+            west.holdfast(&["var", "put", "--force", "far", "k=v"]);
+            (events.out.count("far") > 0).then_some(())
+        });
+
         for region in ["west", "mars", "global"] {
             for command in ["drain", "connections"] {
                 let error = process.holdfast(&["operator", command, "--region", region]).failed(1);
@@ -77,4 +86,7 @@ fn the_name_in_the_certificate_follows_the_servers_region() {
     let status = ["--ca-file", &ca, "--cert-file", &cert, "--key-file", &key, "status"];
     assert!(east.holdfast(&status).ok().contains("region east"));
     east.holdfast(&[&status[..], &["--region", "west"]].concat()).failed(3);
+    // The cause of a failed look-up is reported, and not the name that the default region would have.
+    let error = east.holdfast(&["--ca-file", &ca, "var", "put", "a", "k=v"]).failed(3);
+    assert!(error.contains("--cert-file") && !error.contains("global"), "{error}");
 }

@@ -41,6 +41,19 @@ def namespace_in_address(page, server):
     return [answer('/v1/var/both/db?namespace=missing', 404)]
 
 
+def superfluous_slashes(page, server):
+    """A new path is cleaned as the CLI does it, and a stored one that ends with a slash does not hang the tree."""
+    server.open(page, '/ui/variables/new')
+    page.type('[placeholder="app/db"]', '/slashes//x/')
+    page.type('[aria-label="Name of the item"]', 'k')
+    page.click('button', 'Create')
+    page.see('holdfast var get slashes/x')
+    assert server.api('GET', '/v1/var/slashes/x')['Items'] == {'k': ''}
+    server.put('slashes/y/', {'k': 'v'})
+    server.open(page, '/ui/variables/var/slashes/y/')
+    page.until('return [...document.querySelectorAll(".tree a")].some(one => one.textContent === "slashes/y/")')
+
+
 def line_endings(page, server):
     """Items that were not edited keep their bytes, and an edited one keeps CRLF."""
     items = {'crlf': 'a\r\nb\r\n', 'mixed': '\na\rb\r\nc\n', 'two\nlines': 'x', 'edited': 'a\r\nb', 'unix': 'a\nb'}
@@ -130,4 +143,5 @@ def stale_policy_editor(page, server):
     return [answer('/v1/holdfast/policy/raced', 409)]
 
 
-TESTS = [namespace_in_address, line_endings, stale_dialogs, new_policy_replaces_none, stale_policy_editor]
+TESTS = [namespace_in_address, superfluous_slashes, line_endings, stale_dialogs, new_policy_replaces_none,
+         stale_policy_editor]

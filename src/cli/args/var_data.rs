@@ -41,6 +41,9 @@ pub struct ExportArgs {
     /// Directory with the keys that encrypt the snapshot's variables
     #[arg(long, value_name = "DIRECTORY", requires = "snapshot")]
     pub keyring: Option<PathBuf>,
+    /// Export only the variable at PREFIX, and none below it
+    #[arg(long, requires = "prefix")]
+    pub exact: bool,
     /// Export only the variable at this path and those below it
     #[arg(value_name = "PREFIX", default_value = "", hide_default_value = true)]
     pub prefix: String,

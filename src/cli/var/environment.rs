@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::cli::Failure;
 use crate::cli::var::changes::Items;
+use crate::cli::var::once;
 
 /// Maximum size of `NAME=VALUE` with its final NUL (Linux, `MAX_ARG_STRLEN`).
 const ENTRY_BYTES_MAX: usize = 128 * 1024;
@@ -45,6 +46,8 @@ pub(super) fn build<'a>(
     for (path, items) in variables {
         merged.extend(items.iter().map(|(key, value)| (key, (path, value))));
     }
+    // The record of `var lock --once-per` is no setting, and must not restart the command.
+    merged.retain(|key, _| *key != once::ITEM);
     let mut environment = Environment::default();
     for (key, (path, value)) in merged {
         let name = format!("{prefix}{key}");
@@ -111,6 +114,7 @@ mod tests {
             assert!(of(variables, "", &[name.to_owned()]).unwrap().values.contains_key(name));
             assert!(of(variables, "APP_", &[]).unwrap().values.contains_key(&format!("APP_{name}")));
         }
+        assert!(of(&[&[(once::ITEM, "x")]], "", &[]).unwrap().values.is_empty());
         assert!(of(&[&[("PRELOAD", "x")]], "LD_", &[]).is_err());
         assert!(of(&[&[("path", "x"), ("LDAP_URL", "x"), ("PYTHONUNBUFFERED", "1")]], "", &[]).is_ok());
     }

@@ -43,6 +43,9 @@ pub(crate) fn run(context: &Context, global: &Global, out: &mut dyn Write, args:
 fn list(context: &Context, out: &mut dyn Write, namespace: &str, prefix: &str) -> Result<Exit, Failure> {
     let query = QueryOptions { prefix: prefix.to_owned(), ..query(context, namespace) };
     let reply: LockListResponse = context.client().call("Holdfast.LockList", &GenericRequest { query })?;
+    if reply.locks.is_empty() {
+        crate::cli::diagnosis::warn_if_anonymous(context);
+    }
     if context.json {
         output::json(out, &Value::from(reply.locks.iter().map(to_json).collect::<Vec<_>>()))?;
         return Ok(Exit::Done);

@@ -219,6 +219,11 @@ fn item(nth: usize, pair: &str) -> Result<(String, String), Failure> {
     let Some(file) = value.strip_prefix('@').or((value == "-").then_some(value)) else {
         return Ok((key.to_owned(), value.to_owned()));
     };
+    // Text that does not look like a file's name may be a secret that begins with @.
+    if file != "-" && !file.contains(['/', '.']) && !Path::new(file).exists() {
+        let remedy = format!("for a value that begins with @, write {key}=- and give it on standard input");
+        return Err(Failure::Usage(format!("the file named for the item {key:?} does not exist; {remedy}")));
+    }
     let value = read_value(Path::new(file))?;
     if value.is_empty() {
         // The command that should have produced the value may have failed.
@@ -284,9 +289,10 @@ fn get(
     let path = &path::resolve(context, namespace, path);
     let request = VariablesReadRequest { path: path.clone(), query: query(context, namespace) };
     let reply: VariablesReadResponse = context.client().call("Variables.Read", &request)?;
-    let var = reply
-        .data
-        .ok_or_else(|| Failure::Other(format!("there is no variable {path:?}; see \"holdfast var list\"")))?;
+    let var = reply.data.ok_or_else(|| {
+        namespace::warn_if_unknown(context, namespace);
+        Failure::Other(format!("there is no variable {path:?}; see \"holdfast var list\""))
+    })?;
     let mut text = Vec::new();
     match item {
         Some(item) => {
@@ -349,6 +355,7 @@ fn list(context: &Context, out: &mut dyn Write, namespace: &str, filter: &str, p
         all = all_below(context, namespace, filter, unslashed)?;
     }
     if all.is_empty() {
+        crate::cli::diagnosis::warn_if_anonymous(context);
         namespace::warn_if_unknown(context, namespace);
     }
     if context.json {

@@ -17,7 +17,7 @@ use crate::client::{self, boot_now as now};
 use crate::wire::body::var::{Variable, VariableLock, VariablesApplyRequest, VariablesApplyResponse};
 
 /// The item that holds the time at which the last successful run began, in RFC 3339 and UTC.
-const ITEM: &str = "holdfast_last_run";
+pub(super) const ITEM: &str = "holdfast_last_run";
 
 /// The decision about a run.
 #[derive(Debug, PartialEq, Eq)]

@@ -114,7 +114,9 @@ pub(super) fn recursive(
     })?;
     let total = progress.end();
     let place = tree.describe(namespace);
-    if total > 0 && !yes {
+    if total == 0 {
+        crate::cli::diagnosis::warn_if_anonymous(context);
+    } else if !yes {
         confirm(&format!("{} {place}", variables(total)))?;
     }
     let progress = Progress::new(context, "Removing");

@@ -231,7 +231,10 @@ impl Forwarding {
         let resumes = method.name == "Event.Stream" && cx.settings.migrates() && !may_serve;
         let mut note = note_of(cx.settings, &caller, None);
         note.info.resumes = resumes;
-        let patch = Patch { forwarded: true, hop: in_region, server_id, ..Patch::default() };
+        // A server that a relay has picked must still forward a stream for another region.
+        let is_abroad = || route_fields(&body, 0).is_ok_and(|told| !["", &cx.settings.region].contains(&&*told.region));
+        let forwarded = !(matches!(toward, StreamDestination::Any(_)) && is_abroad());
+        let patch = Patch { forwarded, hop: in_region, server_id, ..Patch::default() };
         let Some(argument) = note.attach(&body, &patch) else {
             return if cx.settings.is_relay() {
                 StreamNext::Refuse(NOT_A_MAP.into())

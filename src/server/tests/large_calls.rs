@@ -106,7 +106,9 @@ fn no_method_decodes_a_large_request_on_the_loop() {
     for method in api::method_names() {
         let (jobs, conn) = call(&mut rig, method, &padded);
         assert_eq!(jobs.first(), Some(&"call"), "{method}");
-        assert!(!rig.heard(conn).is_empty() || method == "Holdfast.SecretRotate", "{method}");
+        // These two wait for files, which the rig does not have.
+        let waits = ["Holdfast.Reload", "Holdfast.SecretRotate"].contains(&method);
+        assert!(!rig.heard(conn).is_empty() || waits, "{method}");
     }
 }
 

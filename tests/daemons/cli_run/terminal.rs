@@ -160,3 +160,15 @@ fn a_job_that_stays_suspended_loses_its_command_before_its_lock() {
     terminal.enter(r#"fg; echo "sta""tus $?""#);
     terminal.sees("status 76", 1);
 }
+
+// R8.2
+#[test]
+fn the_job_of_an_interactive_shell_ends_with_the_lock() {
+    let daemon = fresh();
+    let mut terminal = Terminal::open(&daemon);
+    terminal.enter("$hf var lock --ttl 2s --delay 1s --kill-after 500ms p -- bash --norc --noediting -i");
+    terminal.enter(r#"sh -c 'trap "" HUP; echo "ru""ns $$"; exec sleep 1000'"#);
+    let pid = terminal.number_after("runs");
+    daemon.holdfast(&["var", "lock", "break", "p"]).ok();
+    until_gone(pid);
+}

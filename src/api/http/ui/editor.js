@@ -38,7 +38,7 @@ export function editor(box, old, leave = () => goTo('/ui/variables')) {
 	/** Writes it, unless it is no longer at the index that was read: then both versions are shown. */
 	async function save(items, index) {
 		if (!Object.values(items).some(value => value !== undefined)) throw new Error('A variable needs at least one item.');
-		const at = old?.Path ?? path.value.trim();
+		const at = old?.Path ?? path.value.trim().split('/').filter(Boolean).join('/');
 		const { status, data } = await call('PUT', varPath(at, index), { body: { Items: items }, accept: [409] });
 		if (status !== 409) {
 			if (old) leave();

@@ -2,7 +2,7 @@
 
 import { call, get, serverNow, watch } from './api.js';
 import { ask, command, h, mark, table } from './dom.js';
-import { refuse, spaced } from './session.js';
+import { refuse, session, spaced } from './session.js';
 import { clock, duration, plural, span, time } from './words.js';
 
 export function locks({ root, signal }) {
@@ -54,7 +54,7 @@ export function locks({ root, signal }) {
 			list.show(items, one => one.Path, cells, ({ Deadline, ...one }) => one);
 			list.el.hidden = !items.length;
 			const waiting = items.reduce((sum, one) => sum + one.Waiters, 0);
-			const text = items.length ? `${plural(items.length, 'lock')}${waiting ? `, ${waiting} waiting` : ''}` : 'Nobody holds a lock.';
+			const text = items.length ? `${plural(items.length, 'lock')}${waiting ? `, ${waiting} waiting` : ''}` : `Nobody holds a lock in the namespace ${session.namespace}.`;
 			if (summary.textContent !== text) summary.textContent = text;
 			tick();
 		},

@@ -151,7 +151,8 @@ export function tree({ signal, onError }) {
 		if (one === '…none') return h('span', { class: 'quiet' }, prefix ? 'Nothing here.' : 'No variables that you may see.');
 		if (one === '…more') return h('button', { class: 'plain', onclick: () => inTurn(() => load(prefix, true)).catch(fail) }, 'Show more');
 		const name = one.slice(prefix.length);
-		if (!one.endsWith('/')) return h('a', { href: `/ui/variables/var/${one}`, 'aria-current': one === chosen && 'true'}, name);
+		// A variable whose path ends with a slash is listed in the folder of that name.
+		if (!name || !one.endsWith('/')) return h('a', { href: `/ui/variables/var/${one}`, 'aria-current': one === chosen && 'true'}, name || one);
 		const open = kept.open.has(one);
 		return [h('button', { class: 'folder', 'aria-expanded': String(open), onclick: () => toggle(one) }, name), open && h('ul')];
 	}

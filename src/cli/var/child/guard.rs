@@ -186,12 +186,13 @@ fn guard() -> Exit {
         }
         if gone_by.is_some_and(|by| now() >= by) {
             if can_log_at_once() {
-                say("the lock expired while its holder was paused: killing the command");
+                say("the lock expired while its holder was paused, or was lost: killing the command");
             }
             break;
         }
     }
     if let Some(command) = command {
+        super::shell_jobs::kill_jobs_of(command);
         let _ = kill_process_group(command, Signal::KILL);
     }
     let _ = kill_current_process_group(Signal::KILL);

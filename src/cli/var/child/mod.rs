@@ -5,6 +5,7 @@
 
 pub(crate) mod guard;
 mod job;
+mod shell_jobs;
 mod signals;
 mod terminal;
 
@@ -295,6 +296,9 @@ impl<M: Send + 'static> Supervisor<M> {
         let Some(run) = &self.run else { return };
         match action {
             Action::Send(signal) => {
+                if signal == Signal::KILL {
+                    shell_jobs::kill_jobs_of(run.pid);
+                }
                 signal_groups(run.groups(), signal);
                 if ![Signal::CONT, Signal::WINCH].contains(&signal) && test_kill_process(run.pid) == Err(Errno::PERM) {
                     say("the command runs as another user and cannot be signalled: run holdfast as that user");

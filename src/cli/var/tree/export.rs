@@ -73,6 +73,10 @@ impl Output<'_> {
 pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &ExportArgs) -> Result<Exit, Failure> {
     let namespace = if args.namespace.is_empty() { DEFAULT_NAMESPACE } else { &args.namespace };
     let name = args.out.as_deref().filter(|name| name.as_os_str() != "-");
+    let real = |file: Option<&Path>| file?.canonicalize().ok();
+    if real(name).is_some_and(|name| real(args.snapshot.as_deref()) == Some(name)) {
+        return Err(Failure::Usage("--out would replace the snapshot: name another file".to_owned()));
+    }
     let file = name.map(PrivateFile::create).transpose()?;
     // The line of progress would mix with an export on the terminal.
     let progress = (file.is_some() || !context.is_terminal).then(|| Progress::new(context, "Exporting"));
@@ -80,8 +84,8 @@ pub(in crate::cli::var) fn run(context: &Context, out: &mut dyn Write, args: &Ex
     let checksum = Checksum::new();
     let mut to = Output { out, file, buffer: Vec::new(), checksum, progress, variables: 0, without_items: 0 };
     let (tree, hint) = match (&args.snapshot, &args.keyring) {
-        (Some(snapshot), Some(keys)) => (from_snapshot(&mut to, snapshot, keys, namespace, &args.prefix)?, ""),
-        _ => (from_servers(&mut to, context, namespace, &args.prefix)?, " that the token may list"),
+        (Some(snapshot), Some(keys)) => (from_snapshot(&mut to, snapshot, keys, namespace, args)?, ""),
+        _ => (from_servers(&mut to, context, namespace, args)?, " that the token may list"),
     };
     to.progress = None;
     if to.variables == 0 {
@@ -114,9 +118,9 @@ fn selects(namespace: &str, name: &str) -> bool {
     namespace == ALL_NAMESPACES || namespace == name
 }
 
-fn from_servers(to: &mut Output<'_>, context: &Context, namespace: &str, prefix: &str) -> Result<Tree, Failure> {
+fn from_servers(to: &mut Output<'_>, context: &Context, namespace: &str, args: &ExportArgs) -> Result<Tree, Failure> {
     let calls = Calls::new(context);
-    let tree = Tree::parse(prefix, |prefix| calls.has_any(namespace, prefix))?;
+    let tree = Tree { is_exact: args.exact, ..Tree::parse(&args.prefix, |prefix| calls.has_any(namespace, prefix))? };
     let known = calls.namespaces(if namespace == ALL_NAMESPACES { "" } else { namespace })?;
     let mut names = match namespace {
         ALL_NAMESPACES => calls.namespaces_in_use(&tree, &known)?,
@@ -145,7 +149,7 @@ fn from_snapshot(
     file: &Path,
     keys: &Path,
     namespace: &str,
-    prefix: &str,
+    args: &ExportArgs,
 ) -> Result<Tree, Failure> {
     if keys.is_file() {
         return Err(Failure::Usage(format!(
@@ -160,7 +164,8 @@ fn from_snapshot(
         state::snapshot::read(&bytes).map_err(|error| wrong(error.to_string()))?
     };
     let selected = || state.vars_from("", "").filter(|var| selects(namespace, &var.namespace));
-    let tree = Tree::parse(prefix, |prefix| Ok(selected().any(|var| var.path.starts_with(prefix))))?;
+    let tree = Tree::parse(&args.prefix, |prefix| Ok(selected().any(|var| var.path.starts_with(prefix))))?;
+    let tree = Tree { is_exact: args.exact, ..tree };
     state.namespaces_from("").filter(|one| selects(namespace, &one.name)).for_each(|one| to.namespace(one));
     for var in selected().filter(|var| tree.contains(&var.path)) {
         let unreadable =

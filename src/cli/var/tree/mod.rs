@@ -19,6 +19,8 @@ pub(super) const ALL_NAMESPACES: &str = "*";
 pub(super) struct Tree {
     /// The text that every path in the tree begins with. Empty for all variables.
     prefix: String,
+    /// Whether the tree is only the variable whose path is the prefix.
+    is_exact: bool,
 }
 
 impl Tree {
@@ -34,7 +36,7 @@ impl Tree {
         if !prefix.is_empty() && prefix != typed && has_any(typed)? {
             typed.clone_into(&mut prefix);
         }
-        Ok(Tree { prefix })
+        Ok(Tree { prefix, is_exact: false })
     }
 
     fn is_folder(&self) -> bool {
@@ -42,7 +44,8 @@ impl Tree {
     }
 
     fn contains(&self, path: &str) -> bool {
-        path.strip_prefix(&self.prefix).is_some_and(|rest| self.is_folder() || rest.is_empty() || rest.starts_with('/'))
+        path.strip_prefix(&self.prefix)
+            .is_some_and(|rest| rest.is_empty() || !self.is_exact && (self.is_folder() || rest.starts_with('/')))
     }
 
     /// Describes the tree for a message, as in `below app/ in namespace web`.
@@ -51,6 +54,7 @@ impl Tree {
             if namespace == ALL_NAMESPACES { "any namespace".to_owned() } else { format!("namespace {namespace}") };
         output::clean(&match self.prefix.as_str() {
             "" => format!("in {namespace}"),
+            prefix if self.is_exact => format!("at {prefix} in {namespace}"),
             prefix if self.is_folder() => format!("below {prefix} in {namespace}"),
             prefix => format!("at or below {prefix} in {namespace}"),
         })

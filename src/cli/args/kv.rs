@@ -35,6 +35,7 @@ pub enum KvCommand {
         value: String,
     },
     /// List keys
+    #[command(visible_alias = "ls")]
     #[command(after_help = "Example: holdfast kv list --separator / service/")]
     List {
         /// Cut each name after the first occurrence of this text behind the prefix
@@ -45,6 +46,7 @@ pub enum KvCommand {
         prefix: Option<String>,
     },
     /// Delete a key, or all keys under a prefix
+    #[command(visible_aliases = ["rm", "purge"])]
     #[command(after_help = "Example: holdfast kv delete --recurse service/old/")]
     Delete {
         /// Delete only if the key's ModifyIndex is N

@@ -1,0 +1,65 @@
+"""Loopback ports, proxies that can drop traffic, and waits with a deadline."""
+import contextlib
+import socket
+import threading
+import time
+
+HOST = '127.0.0.1'
+
+
+def eventually(what, look, within=90):
+    """Waits until `look` returns something true, and returns it."""
+    end = time.monotonic() + within
+    while not (found := look()):
+        assert time.monotonic() < end, f'not within {within} s: {what}'
+        time.sleep(0.1)
+    return found
+
+
+def reserve_port(cleanup):
+    """Returns a port that stays reserved until `cleanup` closes, also while its program restarts.
+
+    A socket that is bound but does not listen keeps Linux from handing out the port. A program that sets SO_REUSEADDR
+    can still listen on it.
+    """
+    holder = cleanup.enter_context(socket.socket())
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind((HOST, 0))
+    return holder.getsockname()[1]
+
+
+class Proxy:
+    """Forwards connections to a port. While `is_cut(client_port)` is true, neither side gets data or an error."""
+
+    def __init__(self, port, is_cut):
+        self.target, self.is_cut = (HOST, port), is_cut
+        self.listener = socket.create_server((HOST, 0))
+        self.address = f'{HOST}:{self.listener.getsockname()[1]}'
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self):
+        while True:
+            client, (_, port) = self.listener.accept()
+            threading.Thread(target=self.serve, args=(client, port), daemon=True).start()
+
+    def serve(self, client, port):
+        self.wait_while_cut(port)
+        with contextlib.suppress(OSError), client, socket.create_connection(self.target) as server:
+            back = threading.Thread(target=self.copy, args=(server, client, port), daemon=True)
+            back.start()
+            self.copy(client, server, port)
+            back.join()
+
+    def copy(self, source, sink, port):
+        with contextlib.suppress(OSError):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(65536):
+                self.wait_while_cut(port)
+                sink.sendall(data)
+        self.wait_while_cut(port)
+        with contextlib.suppress(OSError):
+            sink.shutdown(socket.SHUT_WR)
+
+    def wait_while_cut(self, port):
+        while self.is_cut(port):
+            time.sleep(0.1)

@@ -1,0 +1,166 @@
+"""Runs Patroni with two PostgreSQL instances on holdfast's Consul port, behind relays and with ACLs.
+
+$HOLDFASTD names the program under test. $HOLDFAST_PATRONI_FAULTS is the number of times that holdfast's leader is
+killed, frozen or restarted, 3 by default. The steps build on each other, so the first failure ends the run.
+"""
+import base64
+import contextlib
+import itertools
+import json
+import os
+import pathlib
+import signal
+import sys
+import tempfile
+import time
+import traceback
+
+from machines import RENEWED, SCOPE, TIMES, Account, Machine
+from network import eventually
+from servers import Cluster
+
+FAULTS = int(os.environ.get('HOLDFAST_PATRONI_FAULTS', '3'))
+LEADER_KEY = f'service/{SCOPE}/leader'
+
+
+class Scenario:
+    """Each step returns a line of figures, or nothing."""
+
+    def __init__(self, folder, cleanup):
+        self.folder, self.cleanup = folder, cleanup
+        self.cluster = self.primary = self.replica = None
+
+    def a_primary_and_a_replica_start(self):
+        self.cluster, account = Cluster(self.folder, self.cleanup), Account(self.folder)
+        machines = [Machine(name, self.cluster, account, self.is_cut) for name in ('db1', 'db2')]
+        for machine in machines:
+            machine.start()
+        eventually('a primary', lambda: any(machine.wrote_since(0) for machine in machines))
+        self.replica, self.primary = sorted(machines, key=lambda machine: len(machine.writes))
+        self.until_replicated()
+
+    def faults_of_the_leader_demote_nobody(self):
+        held, refusals, began = self.cluster.entry(LEADER_KEY), self.primary.refusals, time.monotonic()
+        errors = self.errors()
+        signals = itertools.cycle([signal.SIGKILL, signal.SIGSTOP, signal.SIGTERM])
+        for nth, fault in enumerate(itertools.islice(signals, FAULTS)):
+            leader = self.cluster.leader()
+            # Successive faults hit different moments of Patroni's cycle.
+            time.sleep(TIMES['loop_wait'] * (0.9 + nth * 0.37) % TIMES['loop_wait'])
+            leader.process.send_signal(fault)
+            if fault != signal.SIGSTOP:
+                leader.process.wait(60)
+            self.cluster.leader(without=leader)
+            self.until_renewed()
+            if fault == signal.SIGSTOP:
+                leader.process.send_signal(signal.SIGCONT)
+            else:
+                leader.start()
+            eventually('a healthy cluster', self.cluster.is_healthy)
+        self.until_renewed()
+        assert self.cluster.entry(LEADER_KEY) == held, 'the leader key has changed'
+        assert self.primary.refusals == refusals, 'the primary refused a write'
+        assert not self.replica.writes, 'the replica took a write'
+        return (f'faults={FAULTS} demotions={self.primary.logged("demoting self")} '
+                f'writes={len(self.primary.wrote_since(began))} refused={self.primary.refusals - refusals} '
+                f'errors_in_patroni_logs={self.errors() - errors}')
+
+    def a_primary_that_is_cut_off_stops_before_its_successor_starts(self):
+        old, new = self.primary, self.replica
+        before_renewal = time.monotonic()
+        self.until_renewed()
+        self.cluster.cut_off(old.relay)
+        cut, refusals = time.monotonic(), old.refusals
+        first = eventually('the replica takes writes', lambda: new.wrote_since(cut))[0]
+        eventually('the old primary refuses writes', lambda: old.refusals > refusals)
+        last = old.writes[-1]
+        figures = f'after the cut: last_old_write={last[1] - cut:.1f}s first_new_write={first[0] - cut:.1f}s'
+        assert last[1] < first[0], f'two primaries {figures}'
+        assert first[1] >= before_renewal + TIMES['ttl'], f'the session ended early {figures}'
+        self.primary, self.replica = new, old
+        return figures
+
+    def the_old_primary_returns_as_a_replica(self):
+        self.cluster.cut_off(None)
+        self.until_replicated()
+
+    def patronictl_switches_over(self):
+        began, session = time.monotonic(), self.cluster.entry(LEADER_KEY)['Session']
+        self.primary.patronictl('switchover', '--force', '--candidate', self.replica.name)
+        self.primary, self.replica = self.replica, self.primary
+        eventually('the candidate takes writes', lambda: self.primary.wrote_since(began))
+        assert self.cluster.entry(LEADER_KEY)['Session'] != session
+        assert self.replica.logged('Leader key released'), 'the old primary did not delete the leader key'
+
+    def there_were_never_two_primaries(self):
+        machines = (self.primary, self.replica)
+        writes = sorted((*write, machine.name) for machine in machines for write in list(machine.writes))
+        changes = [(one, after) for one, after in itertools.pairwise(writes) if one[2] != after[2]]
+        assert len(changes) == 2, f'the writes changed between the databases {len(changes)} times, not twice'
+        assert all(one[1] < after[0] for one, after in changes), f'writes overlap: {changes}'
+        assert not any(machine.logged('Permission denied') for machine in machines), 'the policy is too narrow'
+        return f'writes={len(writes)} refused={sum(machine.refusals for machine in machines)}'
+
+    def is_cut(self, _port):
+        """With two machines, the cut of either one separates them."""
+        return self.cluster.cut_relay is not None
+
+    def errors(self):
+        return self.primary.logged(' ERROR: ') + self.replica.logged(' ERROR: ')
+
+    def until_renewed(self):
+        """Waits for a whole cycle of the primary that began after this call. Fails if it demotes itself."""
+        wanted = self.primary.logged(RENEWED) + 2
+        eventually('a renewal', lambda: self.primary.logged(RENEWED) >= wanted or self.primary.logged('demoting self'))
+        assert not self.primary.logged('demoting self'), 'the primary was demoted'
+
+    def until_replicated(self):
+        """Waits until the replica follows the primary, and its Patroni has said so in holdfast."""
+        def is_published():
+            member = self.cluster.entry(f'service/{SCOPE}/members/{self.replica.name}')
+            return json.loads(base64.b64decode(member['Value'])).get('replication_state') == 'streaming'
+        eventually('the replica follows', lambda: self.replica.follows(self.primary))
+        eventually('the replica is listed as streaming', is_published)
+
+
+STEPS = [
+    Scenario.a_primary_and_a_replica_start,
+    Scenario.faults_of_the_leader_demote_nobody,
+    Scenario.a_primary_that_is_cut_off_stops_before_its_successor_starts,
+    Scenario.the_old_primary_returns_as_a_replica,
+    Scenario.patronictl_switches_over,
+    Scenario.there_were_never_two_primaries,
+]
+
+
+def run(folder, cleanup):
+    """Runs the steps until one fails, and returns how many passed."""
+    scenario = Scenario(folder, cleanup)
+    for passed, step in enumerate(STEPS):
+        began = time.monotonic()
+        try:
+            figures = step(scenario)
+        except Exception:
+            for log in sorted(folder.glob('*.log')):
+                print(f'--- the end of {log.name}', *log.read_text(errors='replace').splitlines()[-40:], sep='\n')
+            print(f'FAILED {step.__name__}\n{traceback.format_exc()}', flush=True)
+            return passed
+        print(f'ok {step.__name__} ({time.monotonic() - began:.0f} s)', flush=True)
+        if figures:
+            print(f'{step.__name__}: {figures}', flush=True)
+    return len(STEPS)
+
+
+def main():
+    # A time limit ends the run with SIGTERM, and the programs must be stopped then too.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit('terminated'))
+    with tempfile.TemporaryDirectory(prefix='holdfast-patroni-') as folder, contextlib.ExitStack() as cleanup:
+        os.chmod(folder, 0o711)
+        passed = run(pathlib.Path(folder), cleanup)
+    failed = int(passed < len(STEPS))
+    print(f'patroni: {passed} passed, {failed} failed')
+    return failed
+
+
+if __name__ == '__main__':
+    sys.exit(main())

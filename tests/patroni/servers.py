@@ -1,0 +1,120 @@
+"""Three holdfast servers with ACLs, and relays to them."""
+import json
+import os
+import subprocess
+import urllib.request
+
+import psutil
+from network import HOST, Proxy, eventually, reserve_port
+
+# Proxies named in the environment must not get loopback requests.
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def request(port, method, path, body=None, token=''):
+    """Sends a request to an HTTP or Consul port, and returns the JSON of the response."""
+    data = None if body is None else json.dumps(body).encode()
+    headers = {'Authorization': f'Bearer {token}'} if token else {}
+    asked = urllib.request.Request(f'http://{HOST}:{port}{path}', data, headers, method=method)
+    with OPENER.open(asked, timeout=30) as response:
+        return json.loads(response.read() or 'null')
+
+
+class Daemon:
+    """A holdfastd that keeps its ports across restarts."""
+
+    def __init__(self, name, folder, cleanup):
+        self.name, self.folder, self.cleanup = name, folder, cleanup
+        self.rpc, self.http, self.consul = (reserve_port(cleanup) for _ in range(3))
+        self.config = folder / f'{name}.toml'
+        self.process = None
+
+    def configure(self, lines):
+        self.config.write_text(f'name = "{self.name}"\n{lines}\n[listen]\nrpc = "{HOST}:{self.rpc}"\n'
+                               f'http = "{HOST}:{self.http}"\nconsul = "{HOST}:{self.consul}"\n')
+
+    def start(self):
+        with open(self.folder / f'{self.name}.log', 'ab') as log:
+            self.process = subprocess.Popen([os.environ['HOLDFASTD'], '-c', self.config], stdout=log, stderr=log)
+        self.cleanup.callback(self.process.wait)
+        self.cleanup.callback(self.process.kill)
+
+    def leader(self):
+        """Returns the address of the leader that this process knows, or None."""
+        assert self.process.poll() is None, f'{self.name} has ended'
+        try:
+            return request(self.http, 'GET', '/v1/status/leader')
+        except OSError:
+            return None
+
+
+class Cluster:
+    """The servers advertise proxies, so that a relay can be cut off from all of them."""
+
+    def __init__(self, folder, cleanup):
+        self.folder, self.cleanup = folder, cleanup
+        self.cut_relay, self.is_cut_port = None, {}
+        self.servers = {}
+        for name in ('s1', 's2', 's3'):
+            server = Daemon(name, folder, cleanup)
+            self.servers[Proxy(server.rpc, self.is_cut).address] = server
+        for address, server in self.servers.items():
+            server.configure(f'data_dir = "{folder / server.name}"\n[advertise]\nrpc = "{address}"\n'
+                             f'[acl]\nenabled = true\n'
+                             f'[cluster]\nbootstrap_expect = 3\njoin = {json.dumps(list(self.servers))}')
+            server.start()
+        self.token = ''
+        eventually('a healthy cluster', self.is_healthy)
+        self.token = self.api('PUT', '/v1/acl/bootstrap')['SecretID']
+
+    def is_cut(self, port):
+        """Whether the connection from this port belongs to the relay that is cut off."""
+        if not (relay := self.cut_relay):
+            return False
+        if port not in self.is_cut_port:
+            # A listing of sockets can miss one while others are opened and closed, so it is read three times.
+            process = psutil.Process(relay.process.pid)
+            listings = (process.net_connections('tcp4') for _ in range(3))
+            self.is_cut_port[port] = any(one.laddr.port == port for listing in listings for one in listing)
+        return self.is_cut_port[port]
+
+    def cut_off(self, relay):
+        """Cuts a relay off from the servers, or with None ends the cut."""
+        self.cut_relay = relay
+
+    def is_healthy(self):
+        try:
+            return all(request(one.http, 'GET', '/v1/holdfast/health', token=self.token)['Status'] == 'ok'
+                       for one in self.servers.values())
+        except OSError:
+            return False
+
+    def leader(self, without=None):
+        """Waits until all servers but `without` name the same leader, which is not `without`, and returns it."""
+        def agreed():
+            named = {self.servers.get(one.leader()) for one in self.servers.values() if one is not without}
+            return len(named) == 1 and without not in named and named.pop()
+        return eventually('a leader', agreed)
+
+    def api(self, method, path, body=None):
+        return request(self.leader().http, method, path, body, self.token)
+
+    def entry(self, key):
+        """Returns the entry of a Consul key."""
+        return request(self.leader().consul, 'GET', f'/v1/kv/{key}', token=self.token)[0]
+
+    def token_with(self, name, rules):
+        """Creates a policy, and returns the secret of a token that has only this policy."""
+        self.api('PUT', f'/v1/acl/policy/{name}', {'Name': name, 'Rules': rules})
+        return self.api('PUT', '/v1/acl/token', {'Name': name, 'Type': 'client', 'Policies': [name]})['SecretID']
+
+    def relay(self, name):
+        """Starts a relay with a token that has no rights."""
+        token = self.folder / f'{name}.token'
+        token.touch(0o600)
+        token.write_text(self.token_with(name, 'namespace "default" { policy = "deny" }'))
+        relay = Daemon(name, self.folder, self.cleanup)
+        relay.configure(f'role = "relay"\n[relay]\nservers = {json.dumps(list(self.servers))}\ntoken_file = "{token}"')
+        relay.start()
+        eventually(f'{name} knows the leader', relay.leader)
+        return relay

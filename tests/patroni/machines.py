@@ -3,6 +3,7 @@ import contextlib
 import glob
 import json
 import os
+import pathlib
 import pwd
 import shutil
 import subprocess
@@ -87,7 +88,7 @@ class Machine:
             'restapi': {'listen': f'{HOST}:{self.rest}', 'connect_address': Proxy(self.rest, is_cut).address},
             # By default Patroni arms /dev/watchdog, which would reset the host after a failed test.
             'watchdog': {'mode': 'off'},
-            'bootstrap': {'dcs': {**TIMES, 'postgresql': {'use_pg_rewind': True}}, 'initdb': ['no-sync']},
+            'bootstrap': {'dcs': TIMES, 'initdb': ['no-sync']},
             'postgresql': {
                 'listen': f'{HOST}:{self.postgres}',
                 'connect_address': Proxy(self.postgres, is_cut).address,
@@ -110,13 +111,15 @@ class Machine:
 
     def stop(self):
         """Ends Patroni and PostgreSQL, which is not its child."""
-        for child in psutil.Process(self.process.pid).children(recursive=True) if self.is_running() else []:
-            with contextlib.suppress(psutil.Error):
-                child.kill()
         self.process.kill()
         self.process.wait()
         stop = [f'{postgres_programs()}/pg_ctl', 'stop', '-m', 'immediate', '-D', self.home / 'data']
         subprocess.run(stop, cwd=self.home, capture_output=True, timeout=90, **self.account.ids)
+        # Patroni may have been starting a program.
+        for process in psutil.process_iter(['cwd']):
+            if pathlib.Path(process.info['cwd'] or '/').is_relative_to(self.home):
+                with contextlib.suppress(psutil.NoSuchProcess):
+                    process.kill()
 
     def is_running(self):
         return self.process.poll() is None

@@ -28,8 +28,15 @@ def reserve_port(cleanup):
     return holder.getsockname()[1]
 
 
+class Connection:
+    """A connection to a proxy. Its ports, the client's and the proxy's, may be reused by a later one."""
+
+    def __init__(self, ports):
+        self.ports = ports
+
+
 class Proxy:
-    """Forwards connections to a port. While `is_cut(client_port)` is true, neither side gets data or an error."""
+    """Forwards connections to a port. While `is_cut(connection)` is true, neither side gets data or an error."""
 
     def __init__(self, port, is_cut):
         self.target, self.is_cut = (HOST, port), is_cut
@@ -40,26 +47,27 @@ class Proxy:
     def accept(self):
         while True:
             client, (_, port) = self.listener.accept()
-            threading.Thread(target=self.serve, args=(client, port), daemon=True).start()
+            connection = Connection((port, client.getsockname()[1]))
+            threading.Thread(target=self.serve, args=(client, connection), daemon=True).start()
 
-    def serve(self, client, port):
-        self.wait_while_cut(port)
+    def serve(self, client, connection):
+        self.wait_while_cut(connection)
         with contextlib.suppress(OSError), client, socket.create_connection(self.target) as server:
-            back = threading.Thread(target=self.copy, args=(server, client, port), daemon=True)
+            back = threading.Thread(target=self.copy, args=(server, client, connection), daemon=True)
             back.start()
-            self.copy(client, server, port)
+            self.copy(client, server, connection)
             back.join()
 
-    def copy(self, source, sink, port):
+    def copy(self, source, sink, connection):
         with contextlib.suppress(OSError):
             sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(65536):
-                self.wait_while_cut(port)
+                self.wait_while_cut(connection)
                 sink.sendall(data)
-        self.wait_while_cut(port)
+        self.wait_while_cut(connection)
         with contextlib.suppress(OSError):
             sink.shutdown(socket.SHUT_WR)
 
-    def wait_while_cut(self, port):
-        while self.is_cut(port):
+    def wait_while_cut(self, connection):
+        while self.is_cut(connection):
             time.sleep(0.1)

@@ -65,6 +65,15 @@ class Scenario:
                 f'writes={len(self.primary.wrote_since(began))} refused={self.primary.refusals - refusals} '
                 f'errors_in_patroni_logs={self.errors() - errors}')
 
+    def patronictl_switches_over(self):
+        began, session = time.monotonic(), self.cluster.entry(LEADER_KEY)['Session']
+        self.primary.patronictl('switchover', '--force', '--candidate', self.replica.name)
+        self.primary, self.replica = self.replica, self.primary
+        eventually('the candidate takes writes', lambda: self.primary.wrote_since(began))
+        assert self.cluster.entry(LEADER_KEY)['Session'] != session
+        assert self.replica.logged('Leader key released'), 'the old primary did not delete the leader key'
+        self.until_replicated()
+
     def a_primary_that_is_cut_off_stops_before_its_successor_starts(self):
         old, new = self.primary, self.replica
         before_renewal = time.monotonic()
@@ -80,17 +89,13 @@ class Scenario:
         self.primary, self.replica = new, old
         return figures
 
-    def the_old_primary_returns_as_a_replica(self):
-        self.cluster.cut_off(None)
-        self.until_replicated()
-
-    def patronictl_switches_over(self):
-        began, session = time.monotonic(), self.cluster.entry(LEADER_KEY)['Session']
-        self.primary.patronictl('switchover', '--force', '--candidate', self.replica.name)
-        self.primary, self.replica = self.replica, self.primary
-        eventually('the candidate takes writes', lambda: self.primary.wrote_since(began))
-        assert self.cluster.entry(LEADER_KEY)['Session'] != session
-        assert self.replica.logged('Leader key released'), 'the old primary did not delete the leader key'
+    def the_old_primary_registers_again_and_leaves_the_lock_alone(self):
+        held = self.cluster.entry(LEADER_KEY)
+        assert not self.member(self.replica), 'the member key has outlived its session'
+        self.cluster.reconnect()
+        eventually('a new member key', lambda: self.member(self.replica))
+        self.until_renewed()
+        assert self.cluster.entry(LEADER_KEY) == held, 'the leader key has changed'
 
     def there_were_never_two_primaries(self):
         machines = (self.primary, self.replica)
@@ -101,34 +106,38 @@ class Scenario:
         assert not any(machine.logged('Permission denied') for machine in machines), 'the policy is too narrow'
         return f'writes={len(writes)} refused={sum(machine.refusals for machine in machines)}'
 
-    def is_cut(self, _port):
+    def is_cut(self, _connection):
         """With two machines, the cut of either one separates them."""
         return self.cluster.cut_relay is not None
 
     def errors(self):
         return self.primary.logged(' ERROR: ') + self.replica.logged(' ERROR: ')
 
+    def member(self, machine):
+        """Returns the state that a Patroni has published in holdfast, empty if there is none."""
+        entry = self.cluster.entry(f'service/{SCOPE}/members/{machine.name}')
+        return json.loads(base64.b64decode(entry['Value'])) if entry else {}
+
     def until_renewed(self):
         """Waits for a whole cycle of the primary that began after this call. Fails if it demotes itself."""
+        def is_demoted():
+            # Only a switchover is graceful.
+            return self.primary.logged('demoting self') > self.primary.logged('demoting self (graceful)')
         wanted = self.primary.logged(RENEWED) + 2
-        eventually('a renewal', lambda: self.primary.logged(RENEWED) >= wanted or self.primary.logged('demoting self'))
-        assert not self.primary.logged('demoting self'), 'the primary was demoted'
+        eventually('a renewal', lambda: self.primary.logged(RENEWED) >= wanted or is_demoted())
+        assert not is_demoted(), 'the primary was demoted'
 
     def until_replicated(self):
-        """Waits until the replica follows the primary, and its Patroni has said so in holdfast."""
-        def is_published():
-            member = self.cluster.entry(f'service/{SCOPE}/members/{self.replica.name}')
-            return json.loads(base64.b64decode(member['Value'])).get('replication_state') == 'streaming'
         eventually('the replica follows', lambda: self.replica.follows(self.primary))
-        eventually('the replica is listed as streaming', is_published)
+        eventually('the replica says so', lambda: self.member(self.replica).get('replication_state') == 'streaming')
 
 
 STEPS = [
     Scenario.a_primary_and_a_replica_start,
     Scenario.faults_of_the_leader_demote_nobody,
-    Scenario.a_primary_that_is_cut_off_stops_before_its_successor_starts,
-    Scenario.the_old_primary_returns_as_a_replica,
     Scenario.patronictl_switches_over,
+    Scenario.a_primary_that_is_cut_off_stops_before_its_successor_starts,
+    Scenario.the_old_primary_registers_again_and_leaves_the_lock_alone,
     Scenario.there_were_never_two_primaries,
 ]
 
@@ -156,7 +165,7 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit('terminated'))
     with tempfile.TemporaryDirectory(prefix='holdfast-patroni-') as folder, contextlib.ExitStack() as cleanup:
         os.chmod(folder, 0o711)
-        passed = run(pathlib.Path(folder), cleanup)
+        passed = run(pathlib.Path(folder).resolve(), cleanup)
     failed = int(passed < len(STEPS))
     print(f'patroni: {passed} passed, {failed} failed')
     return failed

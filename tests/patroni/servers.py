@@ -2,6 +2,7 @@
 import json
 import os
 import subprocess
+import urllib.error
 import urllib.request
 
 import psutil
@@ -39,6 +40,12 @@ class Daemon:
         self.cleanup.callback(self.process.wait)
         self.cleanup.callback(self.process.kill)
 
+    def connections(self):
+        """Returns the local and the remote port of each connection."""
+        # A listing can miss a socket while others are opened and closed, so there are two.
+        listed = [one for _ in range(2) for one in psutil.Process(self.process.pid).net_connections('tcp4')]
+        return {(one.laddr.port, one.raddr.port) for one in listed if one.raddr}
+
     def leader(self):
         """Returns the address of the leader that this process knows, or None."""
         assert self.process.poll() is None, f'{self.name} has ended'
@@ -53,7 +60,7 @@ class Cluster:
 
     def __init__(self, folder, cleanup):
         self.folder, self.cleanup = folder, cleanup
-        self.cut_relay, self.is_cut_port = None, {}
+        self.cut_relay, self.connections, self.is_of_relay = None, set(), {}
         self.servers = {}
         for name in ('s1', 's2', 's3'):
             server = Daemon(name, folder, cleanup)
@@ -67,20 +74,24 @@ class Cluster:
         eventually('a healthy cluster', self.is_healthy)
         self.token = self.api('PUT', '/v1/acl/bootstrap')['SecretID']
 
-    def is_cut(self, port):
-        """Whether the connection from this port belongs to the relay that is cut off."""
+    def is_cut(self, connection):
+        """Whether a connection to a server belongs to the relay that is cut off."""
+        self.connections.add(connection)
         if not (relay := self.cut_relay):
             return False
-        if port not in self.is_cut_port:
-            # A listing of sockets can miss one while others are opened and closed, so it is read three times.
-            process = psutil.Process(relay.process.pid)
-            listings = (process.net_connections('tcp4') for _ in range(3))
-            self.is_cut_port[port] = any(one.laddr.port == port for listing in listings for one in listing)
-        return self.is_cut_port[port]
+        if connection not in self.is_of_relay:
+            self.is_of_relay[connection] = connection.ports in relay.connections()
+        return self.is_of_relay[connection]
 
     def cut_off(self, relay):
-        """Cuts a relay off from the servers, or with None ends the cut."""
+        """Cuts a relay off from the servers."""
+        # Listing sockets is slow. It is done first, so that the links between the servers do not wait for it.
+        known, of_relay = self.connections.copy(), relay.connections()
+        self.is_of_relay = {connection: connection.ports in of_relay for connection in known}
         self.cut_relay = relay
+
+    def reconnect(self):
+        self.cut_relay = None
 
     def is_healthy(self):
         try:
@@ -100,8 +111,13 @@ class Cluster:
         return request(self.leader().http, method, path, body, self.token)
 
     def entry(self, key):
-        """Returns the entry of a Consul key."""
-        return request(self.leader().consul, 'GET', f'/v1/kv/{key}', token=self.token)[0]
+        """Returns the entry of a Consul key, or None."""
+        try:
+            return request(self.leader().consul, 'GET', f'/v1/kv/{key}', token=self.token)[0]
+        except urllib.error.HTTPError as error:
+            if error.code != 404:
+                raise
+            return None
 
     def token_with(self, name, rules):
         """Creates a policy, and returns the secret of a token that has only this policy."""

@@ -1,0 +1,73 @@
+"""Loopback ports, proxies that can drop traffic, and waits with a deadline."""
+import contextlib
+import socket
+import threading
+import time
+
+HOST = '127.0.0.1'
+
+
+def eventually(what, look, within=90):
+    """Waits until `look` returns something true, and returns it."""
+    end = time.monotonic() + within
+    while not (found := look()):
+        assert time.monotonic() < end, f'not within {within} s: {what}'
+        time.sleep(0.1)
+    return found
+
+
+def reserve_port(cleanup):
+    """Returns a port that stays reserved until `cleanup` closes, also while its program restarts.
+
+    A socket that is bound but does not listen keeps Linux from handing out the port. A program that sets SO_REUSEADDR
+    can still listen on it.
+    """
+    holder = cleanup.enter_context(socket.socket())
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind((HOST, 0))
+    return holder.getsockname()[1]
+
+
+class Connection:
+    """A connection to a proxy. Its ports, the client's and the proxy's, may be reused by a later one."""
+
+    def __init__(self, ports):
+        self.ports = ports
+
+
+class Proxy:
+    """Forwards connections to a port. While `is_cut(connection)` is true, neither side gets data or an error."""
+
+    def __init__(self, port, is_cut):
+        self.target, self.is_cut = (HOST, port), is_cut
+        self.listener = socket.create_server((HOST, 0))
+        self.address = f'{HOST}:{self.listener.getsockname()[1]}'
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self):
+        while True:
+            client, (_, port) = self.listener.accept()
+            connection = Connection((port, client.getsockname()[1]))
+            threading.Thread(target=self.serve, args=(client, connection), daemon=True).start()
+
+    def serve(self, client, connection):
+        self.wait_while_cut(connection)
+        with contextlib.suppress(OSError), client, socket.create_connection(self.target) as server:
+            back = threading.Thread(target=self.copy, args=(server, client, connection), daemon=True)
+            back.start()
+            self.copy(client, server, connection)
+            back.join()
+
+    def copy(self, source, sink, connection):
+        with contextlib.suppress(OSError):
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(65536):
+                self.wait_while_cut(connection)
+                sink.sendall(data)
+        self.wait_while_cut(connection)
+        with contextlib.suppress(OSError):
+            sink.shutdown(socket.SHUT_WR)
+
+    def wait_while_cut(self, connection):
+        while self.is_cut(connection):
+            time.sleep(0.1)

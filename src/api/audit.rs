@@ -189,6 +189,10 @@ impl Extract {
         if method.starts_with("Holdfast.KV") {
             subject.namespace.clone_from(&ctx.server.consul_namespace);
         }
+        // People give the secret of a token where its accessor is wanted.
+        for object in subject.objects.iter_mut().filter(|object| state.token_by_secret(object).is_some()) {
+            subject.secrets.push(std::mem::replace(object, TAKEN_OUT.to_owned()));
+        }
         if !token.is_empty() {
             subject.secrets.push(token);
         }

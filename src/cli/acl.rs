@@ -236,6 +236,9 @@ fn policy(context: &Context, out: &mut dyn Write, command: &PolicyCommand) -> Re
             context.done(out, "Applied", name, reply.meta.index)
         }
         PolicyCommand::Delete { name } => {
+            if matches!(fetch_policy(context, name), Ok(None)) {
+                log_line(&format!("warning: there is no policy {name:?}: no token loses a permission"));
+            }
             let request = AclPolicyDeleteRequest { names: vec![name.clone()], write: context.write() };
             let reply: GenericResponse = context.client().call("ACL.DeletePolicies", &request)?;
             context.done(out, "Removed", name, reply.meta.index)

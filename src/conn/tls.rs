@@ -42,13 +42,31 @@ impl TlsServer {
     /// Verifies a previously accepted certificate again. Returns the reason if it is no longer valid: revoked, expired,
     /// or from another CA.
     pub fn refuses(&self, certificate: &PeerCertificate, wall: WallTime) -> Option<String> {
+        self.fault_at(certificate, unix_time(wall)).map(|error| error.to_string())
+    }
+
+    /// Like [`TlsServer::refuses`], but judges an expired certificate as of its last valid moment.
+    pub(crate) fn refuses_unless_expired(&self, certificate: &PeerCertificate, wall: WallTime) -> Option<String> {
+        match self.fault_at(certificate, unix_time(wall))? {
+            rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { not_after, .. }) => {
+                self.fault_at(certificate, not_after)
+            }
+            error => Some(error),
+        }
+        .map(|error| error.to_string())
+    }
+
+    fn fault_at(&self, certificate: &PeerCertificate, time: UnixTime) -> Option<rustls::Error> {
         let verifier = self.verifier.as_ref()?;
         let mut chain = certificate.chain.iter().map(|der| CertificateDer::from(der.as_slice()));
         let own = chain.next()?;
         let rest: Vec<_> = chain.collect();
-        let now = UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(wall.unix_seconds()).unwrap_or(0)));
-        verifier.verify_client_cert(&own, &rest, now).err().map(|error| error.to_string())
+        verifier.verify_client_cert(&own, &rest, time).err()
     }
+}
+
+fn unix_time(wall: WallTime) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(wall.unix_seconds()).unwrap_or(0)))
 }
 
 /// TLS settings for dialling a server, which `edge` loads from files.

@@ -123,3 +123,37 @@ fn agents_go_on_with_acls_on() {
     assert_eq!(call(&daemon, "", "Node.GetNode", json!({ "NodeID": NODE })).err(), "Permission denied");
     call(&daemon, SECRET, "Node.GetNode", json!({ "NodeID": NODE })).ok();
 }
+
+#[test]
+fn a_restore_does_not_make_a_used_reset_file_valid_again() {
+    let daemon = Daemon::start("[acl]\nenabled = true\n");
+    let first = bootstrap(&daemon);
+    let (root, archive) = (secret_of(&first), daemon.setup.folder().join("first.snap"));
+    let snapshot = |verb| daemon.holdfast_as(&root, &["operator", "snapshot", verb, archive.to_str().unwrap()]).status;
+    let file = daemon.setup.data_dir().join("acl-bootstrap-reset");
+    assert_eq!(snapshot("save"), Some(0));
+    fs::write(&file, first["CreateIndex"].to_string()).unwrap();
+    bootstrap(&daemon);
+    assert_eq!(snapshot("restore"), Some(0));
+    let error = call(&daemon, "", "ACL.Bootstrap", json!({})).err();
+    let wanted = error.strip_suffix(')').and_then(|rest| rest.rsplit_once("reset index: ")).unwrap().1;
+    fs::write(&file, wanted).unwrap();
+    bootstrap(&daemon);
+}
+
+// R8.15
+#[test]
+fn a_secret_given_in_place_of_an_accessor_is_neither_audited_nor_called_gone() {
+    let setup = rig::Setup::new("");
+    let audit = setup.folder().join("audit.log");
+    let daemon = setup.config(&format!("[acl]\nenabled = true\n[audit]\nfile = {audit:?}\n")).start();
+    let root = secret_of(&bootstrap(&daemon));
+    let leaked = secret_of(
+        &call(&daemon, &root, "ACL.UpsertTokens", json!({ "Tokens": [{ "Type": "management" }] })).ok()["Tokens"][0],
+    );
+    let error = daemon.holdfast_as(&root, &["acl", "token", "delete", &leaked]).failed(1);
+    assert!(error.contains("not its accessor") && !error.contains(&leaked), "{error}");
+    let lines =
+        rig::eventually("the line", || fs::read_to_string(&audit).ok().filter(|all| all.contains("DeleteTokens")));
+    assert!(!lines.contains(&leaked), "{lines}");
+}

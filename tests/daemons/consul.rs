@@ -184,6 +184,7 @@ fn at_the_quota_writes_are_refused_and_renewals_go_on() {
     assert!(refused.status == 400 && refused.text().contains("limits.variables_per_namespace"), "{refused:?}");
     daemon.holdfast(&["var", "put", "w", "k=v"]).failed(1);
     assert!(consul.renew(&id) == 200 && consul.put(&format!("a?acquire={id}"), "2"));
+    daemon.log.until("kv_quota_full");
 }
 
 #[test]

@@ -54,6 +54,18 @@ def superfluous_slashes(page, server):
     page.until('return [...document.querySelectorAll(".tree a")].some(one => one.textContent === "slashes/y/")')
 
 
+def namespace_of_a_narrow_token(page, server):
+    """A token with rules only for variables finds their namespace."""
+    server.api('PUT', '/v1/namespace/narrow', {'Name': 'narrow'})
+    server.put('only/here?namespace=narrow', {'k': 'v'})
+    rules = 'namespace "narrow" { variables { path "only/*" { capabilities = ["read"] } } }'
+    server.api('PUT', '/v1/acl/policy/only-here', {'Name': 'only-here', 'Rules': rules})
+    token = server.api('PUT', '/v1/acl/token', {'Type': 'client', 'Policies': ['only-here']})['SecretID']
+    server.open(page, '/ui/variables', token)
+    page.click('.tree button', 'only/')
+    page.see('here')
+
+
 def line_endings(page, server):
     """Items that were not edited keep their bytes, and an edited one keeps CRLF."""
     items = {'crlf': 'a\r\nb\r\n', 'mixed': '\na\rb\r\nc\n', 'two\nlines': 'x', 'edited': 'a\r\nb', 'unix': 'a\nb'}
@@ -144,4 +156,4 @@ def stale_policy_editor(page, server):
 
 
 TESTS = [namespace_in_address, superfluous_slashes, line_endings, stale_dialogs, new_policy_replaces_none,
-         stale_policy_editor]
+         stale_policy_editor, namespace_of_a_narrow_token]

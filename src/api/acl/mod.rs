@@ -63,16 +63,18 @@ pub(super) fn bootstrap(request: &Request<'_>, state: &State, ctx: &Ctx) -> Hand
         return Err(coded(400, "invalid acl token"));
     }
     let made = state.acl_bootstrap_index().0;
+    // A restore can bring back the index in a used file. It also raises the offset, and so makes that file stale.
+    let wanted = made.max(state.index_offset());
     match ctx.acl_bootstrap_reset {
         _ if made == 0 => {}
         None | Some(0) => {
             let fault = ctx.acl_bootstrap_reset_fault.as_ref();
             let note = fault.map_or_else(String::new, |fault| format!("; acl-bootstrap-reset is ignored: {fault}"));
-            return Err(coded(400, format_args!("ACL bootstrap already done (reset index: {made}){note}")));
+            return Err(coded(400, format_args!("ACL bootstrap already done (reset index: {wanted}){note}")));
         }
-        Some(index) if index == made => {}
+        Some(index) if index == wanted => {}
         Some(index) => {
-            let text = format_args!("Invalid bootstrap reset index (specified {index}, reset index: {made})");
+            let text = format_args!("Invalid bootstrap reset index (specified {index}, reset index: {wanted})");
             return Err(coded(400, text));
         }
     }

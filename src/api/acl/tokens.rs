@@ -56,6 +56,11 @@ pub(in crate::api) fn delete(request: &Request<'_>, state: &State, ctx: &Ctx) ->
     }
     let missing: Vec<&str> =
         args.accessor_ids.iter().map(String::as_str).filter(|id| state.token(id).is_none()).collect();
+    if let Some(token) = missing.iter().find_map(|id| state.token_by_secret(id)) {
+        let accessor = &token.body.accessor_id;
+        let text = format_args!("nothing was deleted: that is the secret of a token, not its accessor, {accessor}");
+        return Err(coded(400, text));
+    }
     if !missing.is_empty() {
         return Err(coded(400, format_args!("Cannot delete nonexistent tokens: {}", missing.join(", "))));
     }

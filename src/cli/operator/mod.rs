@@ -59,6 +59,9 @@ pub(crate) fn run(context: &Context, out: &mut dyn Write, command: &OperatorComm
 }
 
 fn reload(context: &Context, out: &mut dyn Write) -> Result<Exit, Failure> {
+    if context.settings.addresses().len() > 1 {
+        return Err(Failure::Usage("a reload concerns one server: give only its address with --address".to_owned()));
+    }
     let reply: ReloadResponse = context.client().call("Holdfast.Reload", &GenericRequest { query: context.query() })?;
     let text = match (reply.reloaded, reply.needs_restart.as_slice()) {
         (false, _) => "A reload has begun. This version of the server reports the result only in its log.".to_owned(),

@@ -94,7 +94,7 @@ impl Trouble {
     pub(super) fn report(&mut self, failure: &Failure, consequence: &str) {
         // An outage shows itself in many errors, which name one server after another.
         let is_outage = matches!(failure, Failure::Call(error) if error.class().may_try_again(true));
-        let text = if is_outage { String::new() } else { failure.to_string() };
+        let text = if is_outage { String::new() } else { failure.to_string().replace("rpc error: ", "") };
         if self.reported.as_ref() != Some(&text) {
             say(&format!("warning: {consequence}: {failure}"));
         }

@@ -379,7 +379,9 @@ impl Connections {
                 _ => &settings.rpc_security,
             };
             let revoked = match (&certificate, &security.tls) {
-                (Some(certificate), Some(tls)) => tls.refuses(certificate, wall),
+                (Some(certificate), Some(tls)) if tls_changed => tls.refuses(certificate, wall),
+                // Closing the link of an expired peer could cost the quorum, at a reload that only rotates a log.
+                (Some(certificate), Some(tls)) => tls.refuses_unless_expired(certificate, wall),
                 _ => None,
             };
             if let Some(reason) = revoked {

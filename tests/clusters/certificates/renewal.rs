@@ -65,7 +65,7 @@ fn the_manuals_hook_installs_a_good_certificate_and_reports_a_bad_one() {
             .iter()
             .fold(text.to_owned(), |text, path| text.replace(path, folder.to_str().unwrap()))
     };
-    fs::write(folder.join("hook"), here(hook)).unwrap();
+    fs::write(folder.join("hook"), here(hook).replace("127.0.0.1:4647", &daemon.rpc.to_string())).unwrap();
     run(folder, "install hook holdfast-renew");
     let renew = |script: &str| {
         Ran::of(shell(folder, &here(script)).env("HOLDFAST_RPC_ADDR", daemon.rpc.to_string()).output().unwrap())
@@ -81,6 +81,9 @@ fn the_manuals_hook_installs_a_good_certificate_and_reports_a_bad_one() {
     let refused = renew(&usage.replace("--server", "--server --region west")).failed(1);
     assert!(refused.contains("is not for server.global.nomad"), "{refused}");
     assert!(installed() == second, "the files that work are back for the next start");
+    assert_eq!(daemon.metric("holdfast.config.reload_failed"), 0.0, "no alert remains");
+    let several = daemon.holdfast(&["operator", "reload", "--address", &format!("{0},{0}", daemon.rpc)]);
+    assert!(several.failed(2).contains("one server"));
 }
 
 // R8.14

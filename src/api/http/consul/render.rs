@@ -94,9 +94,10 @@ pub(in crate::api::http) fn error(text: &str) -> HttpReply {
         (Class::OutcomeUnknown, _) => text_reply(500, bare),
         (_, Some((status @ (400 | 403 | 404 | 413), _))) => text_reply(status, bare),
         (Class::LeadershipLost | Class::Broken, _) => text_reply(500, &format!("{OUTCOME_UNKNOWN}: {bare}")),
-        _ if bare.starts_with("rpc: can't find method Holdfast.KV") => {
-            text_reply(500, "all servers must run this version first, and the one that was asked runs an earlier one")
-        }
+        _ if bare.starts_with("rpc: can't find method Holdfast.KV") => text_reply(
+            500,
+            "all servers must run this version first, and the leader or the relay's server runs an earlier one",
+        ),
         (Class::Refused, None) if audit::refusal(bare).is_some() && !bare.contains('"') => text_reply(403, bare),
         _ => text_reply(500, bare),
     }

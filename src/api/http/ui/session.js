@@ -24,7 +24,12 @@ export async function start() {
 	// Without ACLs everybody sees the default namespace.
 	if (!hasToken()) session.acl = !names.length || await get('/v1/agent/self').then(own => own.config.ACL.Enabled, error => error.status === 403);
 	session.isBlind = session.acl && !hasToken() && !(await get('/v1/acl/policies?stale')).length;
-	if (names.length) session.namespaces = names;
+	// A token with rules only for variables is shown no namespace, but its variables name theirs.
+	if (hasToken() && !session.isManager) {
+		const variables = await get('/v1/vars?stale&namespace=*&per_page=200').catch(() => []);
+		names.push(...new Set(variables.map(one => one.Namespace).filter(name => !names.includes(name))));
+	}
+	if (names.length) session.namespaces = names.sort();
 }
 
 function forget() {

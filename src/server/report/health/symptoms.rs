@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use crate::api::ServerStatus;
+use crate::api::quotas::used_in;
 use crate::base::health::{Condition, STARTING, Severity};
 use crate::base::time::{Instant, WallTime};
 use crate::server::context::ServerContext;
@@ -167,6 +168,7 @@ impl Observations {
         }
         symptoms.extend(certain.into_iter().map(Symptom::Certain));
         symptoms.extend(missing_keys(cx));
+        symptoms.extend(full_quota(cx).map(|full| Symptom::IfLasting(full.name, full)));
         symptoms.extend(subjects.keys.iter().flatten().map(|keys| Symptom::IfLasting(keys.name, keys.clone())));
         symptoms.extend(subjects.peers.clock_condition().map(|clocks| Symptom::IfLasting(clocks.name, clocks)));
         symptoms.extend(self.database(cx));
@@ -384,6 +386,16 @@ fn large_state(bytes: u64) -> Option<Condition> {
         let (percent, limit) = (bytes.saturating_mul(100) / MAX_STATE_BYTES, MAX_STATE_BYTES >> 30);
         let cause = format!("the stored data is at about {percent}% of the {limit} GiB that a backup can hold");
         Condition::degraded("state_too_large", cause, "delete variables, or move some to another cluster")
+    })
+}
+
+/// Reports a full quota in the namespace of Consul's keys, which all their programs share.
+fn full_quota(cx: &ServerContext<'_>) -> Option<Condition> {
+    let (server, state) = (&cx.ctx.server, cx.current_state.load());
+    let is_full = || server.shares.taken(used_in(server, &state, &server.consul_namespace)) >= 1.0;
+    (state.kv_index().0 > 0 && is_full()).then(|| {
+        let cause = "the namespace of Consul's keys is full, so no key can be added, not even for a lock";
+        Condition::degraded("kv_quota_full", cause, "delete keys, or raise the limits per namespace")
     })
 }
 

@@ -104,7 +104,12 @@ impl Plan {
                  ID.pk8 of each into the folder keyring of its data directory (a removed key is ID.pk8.deleted)"
             ));
         }
-        let warning = || format!("variables cannot be read until these keys are copied in and reloaded: {missing}");
+        let warning = || {
+            format!(
+                "variables cannot be read until these keys are copied in and reloaded, except that a server which \
+                 still has ID.pk8.deleted takes that key into use again: {missing}"
+            )
+        };
         self.warnings.extend((!missing.is_empty()).then(warning));
         Ok(())
     }

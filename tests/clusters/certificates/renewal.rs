@@ -272,3 +272,24 @@ fn three_servers_under_load_rotate_their_ca_as_the_manual_says() {
     expected[follower] = 0.0;
     until("an unhealthy member", || members_in_metrics(&cluster).and_then(|seen| require(seen == expected, seen)));
 }
+
+// R8.13
+#[test]
+fn a_reload_with_the_same_files_keeps_an_expired_peer_until_it_is_revoked() {
+    let site = Site::new("", "");
+    site.files.revocations(&site.authority.revoke(&[]));
+    let crl = format!("crl_file = {:?}", site.at("crl.pem"));
+    let daemon = site.setup.clone().config(&site.files.table(&crl)).start();
+    let ends = since_1970() + Duration::from_secs(5);
+    let brief = site.authority.issue_with(SERVER, 7, |params| params.not_after = date_time_ymd(1970, 1, 1) + ends);
+    let peer = rig::Peer::dial(daemon.rpc).secure(&site.authority.client(Some(&brief)), SERVER).unwrap();
+    let mut talk = rig::Talk::over(peer, 1);
+    talk.call(0, "Status.Ping", &rig::json!({})).ok();
+    eventually("the expiry", || (since_1970() > ends + Duration::from_secs(1)).then_some(()));
+    assert_eq!(daemon.http(RELOAD).0, 200);
+    talk.call(0, "Status.Ping", &rig::json!({})).ok();
+
+    site.files.revocations(&site.authority.revoke(&[7]));
+    assert_eq!(daemon.http(RELOAD).0, 200);
+    talk.until_closed();
+}

@@ -50,7 +50,7 @@ def superfluous_slashes(page, server):
     page.see('holdfast var get slashes/x')
     assert server.api('GET', '/v1/var/slashes/x')['Items'] == {'k': ''}
     server.put('slashes/y/', {'k': 'v'})
-    server.open(page, '/ui/variables/var/slashes/y/')
+    server.open(page, '/ui/variables/var/slashes/y/@default')
     page.until('return [...document.querySelectorAll(".tree a")].some(one => one.textContent === "slashes/y/")')
 
 

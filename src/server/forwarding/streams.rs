@@ -175,6 +175,8 @@ impl Forwarding {
                 cx.outputs.log_limited(cx.now, Cause::Region, Cause::Region.level(), text);
                 self.serve_stream(cx, key)
             }
+            // Followers may learn of a new leader before it is ready, and they do not retry a stream that it refuses.
+            Decision::Hold if cx.leader.view().is_self => self.hold_stream(cx, sources, key),
             // The forwarder gets the handler's error.
             Decision::Hold | Decision::Refuse(_) if fields.hop && !known.is_barred => self.serve_stream(cx, key),
             Decision::Hold => self.hold_stream(cx, sources, key),

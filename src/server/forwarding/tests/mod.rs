@@ -462,6 +462,22 @@ fn a_snapshot_is_the_leaders_whoever_is_asked() {
 }
 
 #[test]
+fn a_forwarded_snapshot_waits_until_the_new_leader_is_ready() {
+    let mut rig = follower(2);
+    let elected = Leadership { term: Term(10), leader: Some(ReplicaId(1)), is_self: true, ..Leadership::default() };
+    rig.feed(Input::Notices(vec![Notice::Leadership(elected)]));
+    let options = QueryOptions { region: "global".to_owned(), ..QueryOptions::default() };
+    let hop = crate::wire::patch::Patch { hop: true, ..crate::wire::patch::Patch::default() };
+    let argument = crate::wire::msgpack::Raw(crate::wire::patch::patched(&options.to_bytes(), &hop).unwrap().into());
+    let conn = rig.stream("Operator.SnapshotSave", &argument);
+    assert!(rig.heard(conn).is_empty());
+    rig.lead(10);
+    rig.wait(Duration::from_secs(1));
+    let first = SnapshotSaveResponse::decode(&mut crate::wire::msgpack::Decoder::new(&rig.heard(conn))).unwrap();
+    assert_eq!(first.error_msg, "");
+}
+
+#[test]
 fn a_connection_that_is_given_back_has_a_line() {
     // R3.13
     let mut rig = follower(2);

@@ -171,6 +171,8 @@ pub struct Rules {
     pub variables_max_bytes: u64,
     /// `locks.min_ttl`, milliseconds.
     pub locks_min_ttl_ms: u64,
+    /// `consul.namespace`; empty for the default, and from a build without that key.
+    pub consul_namespace: String,
 }
 
 /// The handshake message, which identifies the sender.

@@ -1,5 +1,5 @@
-//! Handles differences in settings that must be equal on all servers: `acl.enabled`, `variables.max_size` and
-//! `locks.min_ttl`.
+//! Handles differences in settings that must be equal on all servers: `acl.enabled`, `consul.namespace`,
+//! `variables.max_size` and `locks.min_ttl`.
 //!
 //! Servers exchange these rules in their hellos. A server that accepts more than another voter does not lead. A server
 //! without ACLs among servers with ACLs does not answer requests either: it forwards everything to the leader, which
@@ -14,15 +14,18 @@ use crate::wire::raft::Rules;
 use super::Peers;
 
 /// Returns a sort key that is higher for stricter rules. ACLs rank first, and the order is total, so any set of servers
-/// has a strictest one.
-fn strictness(rules: &Rules) -> (bool, Reverse<u64>, u64) {
-    (rules.acl_enabled, Reverse(rules.variables_max_bytes), rules.locks_min_ttl_ms)
+/// has a strictest one. A named namespace ranks above the default, which a forgotten server has.
+fn strictness(rules: &Rules) -> (bool, &str, Reverse<u64>, u64) {
+    (rules.acl_enabled, &rules.consul_namespace, Reverse(rules.variables_max_bytes), rules.locks_min_ttl_ms)
 }
 
 /// Returns a message that names the setting in which a server accepts more than another.
 fn difference((name, own): (&str, &Rules), (other, others): (&str, &Rules)) -> String {
     let (key, here, there) = if own.acl_enabled != others.acl_enabled {
         ("acl.enabled", own.acl_enabled.to_string(), others.acl_enabled.to_string())
+    } else if own.consul_namespace != others.consul_namespace {
+        let shown = |name: &str| if name.is_empty() { "default" } else { name }.to_owned();
+        ("consul.namespace", shown(&own.consul_namespace), shown(&others.consul_namespace))
     } else if own.variables_max_bytes != others.variables_max_bytes {
         ("variables.max_size", own.variables_max_bytes.to_string(), others.variables_max_bytes.to_string())
     } else {
@@ -98,7 +101,12 @@ mod tests {
 
     #[test]
     fn who_accepts_more_gives_way_to_those_that_are_there_or_are_most() {
-        let rules = |acl_enabled, max| Rules { acl_enabled, variables_max_bytes: max, locks_min_ttl_ms: 10_000 };
+        let rules = |acl_enabled, max| Rules {
+            acl_enabled,
+            variables_max_bytes: max,
+            locks_min_ttl_ms: 10_000,
+            ..Rules::default()
+        };
         let all = [rules(false, 100), rules(true, 100), rules(true, 200)];
         let [open, strict, large] = &all;
         let voter = |name, rules, is_alive| Voter { name, is_alive, rules };
@@ -117,5 +125,8 @@ mod tests {
         let text = difference(("s1", open), ("s2", strict));
         assert!(text.contains("its acl.enabled is false, that of s2 is true"), "{text}");
         assert!(difference(("s1", large), ("s2", strict)).contains("variables.max_size is 200"));
+        let named = Rules { consul_namespace: "db".to_owned(), ..large.clone() };
+        assert_eq!(stricter(strict, &[voter("b", &named, true)], 3).map(|other| other.name), Some("b"));
+        assert!(difference(("s1", strict), ("s2", &named)).contains("consul.namespace is default, that of s2 is db"));
     }
 }

@@ -92,7 +92,12 @@ fn message() -> impl Strategy<Value = Box<RaftMessage>> {
 }
 
 fn rules(n: u64) -> Rules {
-    Rules { acl_enabled: n.is_multiple_of(2), variables_max_bytes: n, locks_min_ttl_ms: n / 2 }
+    Rules {
+        acl_enabled: n.is_multiple_of(2),
+        variables_max_bytes: n,
+        locks_min_ttl_ms: n / 2,
+        consul_namespace: n.to_string(),
+    }
 }
 
 fn any_hello() -> impl Strategy<Value = RaftFrame> {

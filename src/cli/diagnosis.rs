@@ -128,6 +128,9 @@ fn needed(method: &str, argument: &[u8]) -> Option<String> {
         ("Holdfast.VariablesTxn", _) => {
             "variables:write on each variable that it writes, and variables:destroy on each that it removes".to_owned()
         }
+        _ if method.starts_with("Holdfast.KV") => {
+            "a rule on variables in consul.namespace for each of its keys; see holdfast-rights(7)".to_owned()
+        }
         ("Event.Stream", _) => {
             "node:read for --topic Node, a rule on variables of the namespace for --topic Variable, \
                                 and a management token for other topics or for all"

@@ -122,6 +122,9 @@ fn pages(
     loop {
         let page: KvReadResponse = client.call("Holdfast.KVList", &request)?;
         each(&page)?;
+        if page.entries.is_empty() && page.keys.is_empty() {
+            crate::cli::diagnosis::warn_if_anonymous(context);
+        }
         if page.meta.next_token.is_empty() {
             return Ok(());
         }

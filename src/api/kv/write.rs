@@ -121,7 +121,11 @@ fn prepare(
         _ => rights.allow(key, VarCapability::Read),
     })?;
     if verb.takes_session() {
-        rights.access.require(state.kv_session(&asked.session).is_none_or(|session| rights.may_use(session, state)))?;
+        let session = state.kv_session(&asked.session);
+        rights.access.require(session.is_none_or(|session| rights.may_use(session, state)))?;
+        // The end of such a session deletes its keys.
+        let deletes_later = verb == KvVerb::Lock && session.is_some_and(|session| session.spec.deletes);
+        rights.access.require(!deletes_later || rights.allow(key, VarCapability::Destroy))?;
         op.session.clone_from(&asked.session);
     }
     if !verb.writes() {

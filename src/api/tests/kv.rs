@@ -162,6 +162,8 @@ fn a_session_is_used_by_its_creator_or_by_who_may_write_all_its_keys() {
     assert!(world.kv("lock", "b/1", "", &id) && !may_renew(&mut world, &narrow));
     assert_eq!(world.call_as(&narrow, "Holdfast.KVSessionDestroy", &[("ID", text(&id))]).error(), DENIED);
     assert!(world.call_as(&narrow, "Holdfast.KVSessionList", &[]).body::<KvSessionsResponse>().sessions.is_empty());
+    let deleting = world.session_as(&narrow, "delete", 0);
+    assert_eq!(world.kv_as(&narrow, "Holdfast.KVApply", vec![op("lock", "a/2", "", &deleting)]).error(), DENIED);
 }
 
 #[test]

@@ -349,6 +349,8 @@ impl Config {
             "VariablesMaxBytes": self.variables_max_size_bytes,
             "LocksMinTTL": format_duration(self.locks_min_ttl),
             "MaxTokenTTL": format_duration(self.max_token_ttl),
+            "ConsulAddress": self.listen_consul.map(|address| address.to_string()),
+            "ConsulMaxConnsPerClient": self.consul_max_conns_per_client,
             "ConsulNamespace": self.consul_namespace,
             "VariablesPerNamespace": self.variables_per_namespace,
             "VariableBytesPerNamespace": self.variable_bytes_per_namespace,

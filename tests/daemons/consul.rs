@@ -245,6 +245,7 @@ fn policies_of_the_configured_namespace_decide_and_writes_are_audited() {
         (&stranger, "PUT", "session/create"),
         (&own, "PUT", "kv/other"),
         (&own, "DELETE", "kv/?recurse"),
+        (&own, "DELETE", "kv/nobodys/?recurse"),
     ] {
         assert_eq!(who.ask(method, path, LONG).status, 403, "{method} {path}");
     }

@@ -112,9 +112,9 @@ fn prepare(
         KvVerb::DeleteTree => {
             op.index = if acl.management { 0 } else { state.api_index().0.max(1) };
             let may_delete = |key: &str| rights.allow(key, VarCapability::Destroy);
-            acl.management
-                || (acl.allows_some_variable(rights.namespace, VarCapability::Destroy)
-                    && state.kv_under(key, "").all(|row| may_delete(&row.key)))
+            // If a prefix without keys were always allowed, the answer would tell whether somebody else has keys there.
+            let is_own = || may_delete(key) || state.kv_under(key, "").next().is_some();
+            acl.management || (is_own() && state.kv_under(key, "").all(|row| may_delete(&row.key)))
         }
         _ if verb.deletes() => rights.allow(key, VarCapability::Destroy),
         _ if verb.writes() => rights.allow(key, VarCapability::Write),

@@ -93,6 +93,9 @@ fn an_old_answer_at_a_deadline_is_found() {
     let late = waited(read(2, 20, 2 * SECOND + 2, 3 * SECOND + 1_500_000_000), 20);
     let verdict = judged(|history| history.reads.push(late));
     assert_eq!((verdict.stale_at_deadline.len(), verdict.stale.len()), (1, 0), "{verdict:?}");
+    // The same reply to a caller that knew only the first write reports a change, however long it took to arrive.
+    let delayed = waited(read(2, 20, 2 * SECOND + 2, 3 * SECOND + 1_500_000_000), 10);
+    assert!(judged(|history| history.reads.push(delayed)).stale_at_deadline.is_empty());
 }
 
 #[test]

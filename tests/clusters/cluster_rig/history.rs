@@ -141,7 +141,9 @@ fn judge_reads(writes: &[&Write], reads: &[&Read], verdict: &mut Verdict) {
             verdict.stale.push(format!("{floor} was acknowledged before it began: {read:?}"));
         }
         let due = acknowledged_before(writes, read.end.saturating_sub(DEADLINE_SLACK_NANOS));
-        if read.waited.is_some() && read.number < due && read.number >= floor {
+        // A reply that reports a change is not one at the deadline. Its server may be stopped just before sending it.
+        let reports_no_change = read.waited.is_some_and(|waited| read.modify_index <= waited);
+        if reports_no_change && read.number < due && read.number >= floor {
             verdict.stale_at_deadline.push(format!("{due} was acknowledged long before its end: {read:?}"));
         }
         let found = writes.binary_search_by_key(&read.number, |write| write.number).ok().map(|at| writes[at]);

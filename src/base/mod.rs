@@ -17,6 +17,8 @@ pub mod network;
 pub(crate) mod progress;
 pub mod rng;
 pub mod secret;
+#[cfg(feature = "server")]
+pub mod service;
 pub mod slab;
 pub mod sorted;
 pub(crate) mod suggest;

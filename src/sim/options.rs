@@ -438,6 +438,7 @@ const RELAY: Relay = Relay {
     migrates: true,
     transfer_timeout: Duration::from_secs(15),
     replay_bytes: 1024 * 1024,
+    node: None,
 };
 
 /// The region of all simulated servers.

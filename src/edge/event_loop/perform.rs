@@ -37,6 +37,7 @@ impl<M: Machine> EventLoop<M> {
                     audit.line(line);
                 }
             }
+            Output::Node(_) => {}
             Output::Backup(request) => {
                 let started = match &self.services.backups {
                     Some(backups) => backups.start(request, &self.services.post),

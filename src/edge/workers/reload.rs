@@ -159,6 +159,7 @@ pub(crate) fn relay_settings(config: &RelayConfig) -> Result<Relay, String> {
         migrates: config.migrate,
         transfer_timeout: config.transfer_timeout,
         replay_bytes: config.replay_bytes,
+        node: None,
     })
 }
 

@@ -92,6 +92,7 @@ impl Server {
             Input::Reload(reload) => self.on_reload(now, *reload),
             Input::ReloadEnded(result) => self.on_reload_ended(now, result),
             Input::Stop => self.on_stop(now),
+            Input::Node(_) => {}
             Input::DumpMetrics => {
                 self.refresh_gauges();
                 stats::dump_metrics(&mut self.outputs);

@@ -1,6 +1,7 @@
 //! The inputs and outputs of the server state machine: its whole interface to the I/O layer.
 
 mod cluster;
+mod node;
 mod settings;
 pub(super) mod work;
 
@@ -26,6 +27,7 @@ use crate::wire::http::HttpReply;
 use crate::wire::raft::KeyFile;
 
 pub use self::cluster::ClusterOutput;
+pub use self::node::{NodeInput, NodeOutput, NodeSetup};
 pub use self::settings::{ClusterSecrets, Relay, Settings, Token};
 
 use self::work::{AppliedWrite, LargeRequest, ParsedRequest};
@@ -140,6 +142,8 @@ pub enum Input<'a> {
     },
     /// The result of [`Output::Backup`].
     BackedUp(BackupReport),
+    /// The result of an [`Output::Node`].
+    Node(NodeInput),
     /// A job has run.
     Ran {
         /// ID of the job.
@@ -416,6 +420,8 @@ pub enum Output {
         /// ID of the deleted key.
         key_id: String,
     },
+    /// Performs I/O for the node agent of a relay.
+    Node(NodeOutput),
     /// Writes a line to the audit log.
     Audit(String),
     /// Scans the backup directory or takes a backup. Answered with [`Input::BackedUp`].

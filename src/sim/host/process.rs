@@ -265,7 +265,7 @@ impl Process {
                 ground.note(&format!("server {}: {text}", self.site));
             }
             // A simulated server has no backup interval, so it takes no backups.
-            Output::Backup(_) => {}
+            Output::Backup(_) | Output::Node(_) => {}
             Output::Audit(line) => ground.trace.bytes(line.as_bytes()),
             Output::Stop => self.follow_ups.push_back(Input::Stop),
             Output::Reload => ground.trace.step("reload", &[]),

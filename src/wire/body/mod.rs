@@ -17,6 +17,7 @@ pub mod query;
 #[cfg(feature = "server")]
 pub(crate) mod relay;
 pub mod search;
+pub mod service;
 pub mod session;
 pub mod status;
 pub mod var;

@@ -1,0 +1,87 @@
+//! The description of a service and its check, and the limits that both the configuration and the servers enforce.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Maximum number of instances that one node publishes.
+pub(crate) const SERVICES_PER_NODE_MAX: usize = 256;
+/// Maximum length of the reason why a check fails, in bytes.
+pub(crate) const REASON_BYTES_MAX: usize = 256;
+const NAME_BYTES_MAX: usize = 63;
+const TAGS_MAX: usize = 64;
+const TAG_BYTES_MAX: usize = 1024;
+/// Maximum size of all tags of an instance, which keeps a node's instances within one log entry.
+const ALL_TAGS_BYTES_MAX: usize = 4096;
+
+/// A service that runs on this machine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Service {
+    /// Namespace of the service.
+    pub namespace: String,
+    /// Name of the service.
+    pub name: String,
+    /// Address of the instance; `None` for the machine's address towards the servers.
+    pub address: Option<IpAddr>,
+    /// Port of the instance.
+    pub port: u16,
+    /// Tags of the instance.
+    pub tags: Vec<String>,
+    /// The check; without one, the instance is listed while its node is up.
+    pub check: Option<Check>,
+}
+
+/// A periodic health check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Check {
+    /// The request that the check makes.
+    pub probe: Probe,
+    /// Time from the start of one probe to the start of the next.
+    pub interval: Duration,
+    /// Time after which a probe has failed.
+    pub timeout: Duration,
+    /// Number of consecutive failed probes after which the check fails.
+    pub failures: u32,
+}
+
+/// The request of a check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Probe {
+    /// Passes if `HOST:PORT` accepts a connection.
+    Tcp(String),
+    /// Passes if a GET of the URL has a status from 200 to 299.
+    Http(String),
+}
+
+/// Checks the name of a service. The rule is that of a DNS label.
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
+    let is_label = (1..=NAME_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+        && !name.starts_with('-')
+        && !name.ends_with('-');
+    if is_label { Ok(()) } else { Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits and inner hyphens")) }
+}
+
+/// Parses the address of an instance. Host names are refused, because CoreDNS drops a service that has one.
+pub(crate) fn parse_address(text: &str) -> Result<IpAddr, String> {
+    let address = text.parse::<IpAddr>().map_err(|_| "the address must be an IP address without a port")?;
+    let address = address.to_canonical();
+    if address.is_unspecified() || address.is_multicast() || address == IpAddr::from([255; 4]) {
+        return Err(format!("{address} is not the address of one machine"));
+    }
+    Ok(address)
+}
+
+/// Checks the tags of an instance.
+pub(crate) fn check_tags(tags: &[String]) -> Result<(), String> {
+    if tags.len() > TAGS_MAX || tags.iter().map(String::len).sum::<usize>() > ALL_TAGS_BYTES_MAX {
+        return Err(format!("an instance has at most {TAGS_MAX} tags with {ALL_TAGS_BYTES_MAX} bytes in all"));
+    }
+    let is_bad = |tag: &String| !(1..=TAG_BYTES_MAX).contains(&tag.len()) || tag.chars().any(char::is_control);
+    match tags.iter().position(is_bad) {
+        Some(at) => Err(format!("tag {} must have 1 to {TAG_BYTES_MAX} bytes and no control character", at + 1)),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,82 @@
+//! The interface between the node agent of a relay and the I/O layer.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use crate::base::service::{Probe, Service};
+
+use super::Token;
+
+/// Everything that the agent needs to know about its machine. A reload passes a new value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeSetup {
+    /// The node's ID, which a reload does not change.
+    pub id: String,
+    /// The node's SecretID.
+    pub secret: Token,
+    /// The node's name.
+    pub name: String,
+    /// The node's class; may be empty.
+    pub class: String,
+    /// The node's pool.
+    pub pool: String,
+    /// The operator's metadata.
+    pub meta: BTreeMap<String, String>,
+    /// Facts about the machine under Nomad's names, such as `kernel.name` and `unique.hostname`.
+    pub attributes: BTreeMap<String, String>,
+    /// Number of CPU cores.
+    pub cpu_cores: u32,
+    /// Sum of the clock rates of the cores, in MHz.
+    pub cpu_mhz: u64,
+    /// Size of the memory, in MiB.
+    pub memory_mib: u64,
+    /// Identifies the running kernel. Two machines never share it, even if one is a clone of the other.
+    pub boot_id: String,
+    /// The token of `node.token_file`.
+    pub service_token: Option<Token>,
+    /// The token of `node.intro_token_file`.
+    pub intro_token: Option<Token>,
+    /// The services of `[[node.service]]`.
+    pub services: Vec<Service>,
+}
+
+/// An action that the agent asks the I/O layer to perform.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NodeOutput {
+    /// Runs one probe. Answered with [`NodeInput::Probed`], at the latest soon after the timeout.
+    Probe {
+        /// Identifies the probe in the answer.
+        ticket: u64,
+        /// The request to make.
+        probe: Probe,
+        /// Time after which the probe has failed.
+        timeout: Duration,
+    },
+    /// Asks for the machine's address towards a server. Answered with [`NodeInput::Address`].
+    FindAddress {
+        /// The IP address of a server to which the relay is connected.
+        towards: IpAddr,
+    },
+    /// Samples the host's statistics. Answered with [`NodeInput::HostStats`].
+    ReadHostStats,
+}
+
+/// The result of a [`NodeOutput`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NodeInput {
+    /// A probe has ended.
+    Probed {
+        /// Ticket of the probe.
+        ticket: u64,
+        /// The reason for a failure, without the URL's credentials and query.
+        result: Result<(), String>,
+    },
+    /// The machine's address towards the server, or the reason why there is none.
+    Address(Result<IpAddr, String>),
+    /// Nomad's `HostStats` structure as msgpack, or the reason why it cannot be read.
+    HostStats(Result<Vec<u8>, String>),
+}

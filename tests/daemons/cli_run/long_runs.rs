@@ -60,6 +60,23 @@ fn as_pid_1_it_reaps_orphans_and_obeys_term() {
     assert_eq!((holder.status(), holder.err.lines()), (Some(143), Vec::new()));
 }
 
+#[test]
+fn a_command_is_killed_in_a_container_whose_session_leader_is_outside() {
+    let daemon = fresh();
+    let container = ["--pid", "--kill-child", "--mount-proc"];
+    let works = Command::new("unshare").args(container).arg("true").status().is_ok_and(|status| status.success());
+    assert!(works, "SKIP: a PID namespace needs root and `unshare`");
+    let mut unshare = Command::new("unshare");
+    unshare.args(container).args([HOLDFAST, "--address", &daemon.rpc.to_string(), "var", "exec", "--watch"]);
+    unshare.args(["--kill-after", "100ms", "app", "--", "sh", "-c", "trap '' TERM; echo up $a; sleep 1000"]);
+    put(&daemon, "app", &["a=1"]);
+    let exec = Follow::start(unshare.stdin(Stdio::null()));
+    exec.out.until("up 1");
+    put(&daemon, "app", &["a=2"]);
+    exec.out.until("up 2");
+    assert_eq!(exec.err.count("panicked"), 0);
+}
+
 // R8.2
 #[test]
 fn a_command_that_makes_its_own_process_group_ends_with_its_lock() {

@@ -2,28 +2,48 @@
 //! to the command's group does not reach.
 
 use std::fs;
+use std::path::Path;
 
-use rustix::process::{Pid, Signal, getpgrp, getsid, kill_process_group};
+use rustix::process::{Pid, Signal, getpid, kill_process_group};
+
+/// The IDs in `/proc/PID/stat` (proc(5)). An ID is 0 if its process is outside of the PID namespace, as the leader of
+/// the session is in many containers.
+#[derive(Debug, PartialEq, Eq)]
+struct Ids {
+    process: i32,
+    parent: i32,
+    group: i32,
+    session: i32,
+}
+
+impl Ids {
+    fn read(directory: &Path) -> Option<Ids> {
+        Ids::parse(&fs::read(directory.join("stat")).ok()?)
+    }
+
+    fn parse(stat: &[u8]) -> Option<Ids> {
+        let stat = String::from_utf8_lossy(stat);
+        // The name of the program may contain spaces and parentheses.
+        let mut ids = stat.rsplit_once(')')?.1.split_whitespace().skip(1);
+        let mut next = || ids.next()?.parse().ok();
+        Some(Ids { process: stat.split_once(' ')?.0.parse().ok()?, parent: next()?, group: next()?, session: next()? })
+    }
+}
 
 /// Kills the process groups of the command's children that are still in this session. Call it before the command is
 /// killed, because its children then get another parent.
 pub(super) fn kill_jobs_of(command: Pid) {
-    let (Ok(session), Ok(processes)) = (getsid(None), fs::read_dir("/proc")) else { return };
-    let stats = processes.flatten().filter_map(|entry| fs::read_to_string(entry.path().join("stat")).ok());
-    for [parent, group, its_session] in stats.filter_map(|stat| family(&stat)) {
-        // The caller's own group is its to kill, or to spare.
-        if parent == command && its_session == session && ![command, getpgrp()].contains(&group) {
+    // The /proc of another PID namespace has the same numbers for other processes.
+    let own = Ids::read(Path::new("/proc/self")).filter(|own| own.process == getpid().as_raw_pid());
+    let (Some(own), Ok(processes)) = (own, fs::read_dir("/proc")) else { return };
+    let command = command.as_raw_pid();
+    for ids in processes.flatten().filter_map(|entry| Ids::read(&entry.path())) {
+        // The caller's own group is its to kill, or to spare. Group 1 would mean all processes to kill(2).
+        let is_job = ids.parent == command && ids.session == own.session && ![command, own.group].contains(&ids.group);
+        if let Some(group) = (is_job && ids.group > 1).then(|| Pid::from_raw(ids.group)).flatten() {
             let _ = kill_process_group(group, Signal::KILL);
         }
     }
-}
-
-/// Returns the parent, the process group and the session from the content of `/proc/PID/stat` (proc(5)).
-fn family(stat: &str) -> Option<[Pid; 3]> {
-    // The name of the program may contain spaces and parentheses.
-    let mut ids = stat.rsplit_once(')')?.1.split_whitespace().skip(1);
-    let mut next = || Pid::from_raw(ids.next()?.parse().ok().filter(|id| *id > 0)?);
-    Some([next()?, next()?, next()?])
 }
 
 #[cfg(test)]
@@ -32,8 +52,8 @@ mod tests {
 
     #[test]
     fn the_ids_follow_the_name_of_the_program() {
-        let ids = |stat| family(stat).map(|ids| ids.map(Pid::as_raw_pid));
-        assert_eq!(ids("7 (a) S 1 (b) R 4 5 6 0 -1"), Some([4, 5, 6]));
-        assert_eq!((ids("2 (kthreadd) S 0 0 0"), ids("")), (None, None));
+        let ids = |stat: &[u8]| Ids::parse(stat).map(|ids| [ids.process, ids.parent, ids.group, ids.session]);
+        assert_eq!(ids(b"7 (a) S 1 (\xff) R 4 5 6 0 -1"), Some([7, 4, 5, 6]));
+        assert_eq!((ids(b"2 (sh) S 0 0 0"), ids(b"")), (Some([2, 0, 0, 0]), None));
     }
 }

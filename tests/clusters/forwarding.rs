@@ -343,6 +343,11 @@ fn reads_on_followers_say_where_they_come_from_and_are_never_of_the_past() {
     let leader = cluster.until_leader();
     let rest = cluster.running_but(leader);
     let alone = rest[0];
+    // The former leader may not have caught up yet.
+    eventually("the last write", || {
+        let (held, _) = Caller::default().read_var(cluster.http(alone), "x", "?stale").unwrap();
+        held.filter(|(number, _)| *number == 99)
+    });
     // R3.6: connections that end leave the pool without anybody using them.
     cluster.get(alone, "x", "").unwrap();
     assert!(cluster.daemon(alone).metric("holdfast.pool.open") >= 1.0);

@@ -136,8 +136,9 @@ fn a_server_refuses_a_database_without_its_cluster_and_creates_nothing() {
     let (right, wrong) = (database.url().replace("/hf", "/other"), database.url());
     let mut server = on(&Setup::new(""), &right).start();
     write(&server, "mine");
+    // A released version left the cluster secret on a single server, but no cluster file.
+    eventually("the stored secret", || server.setup.data_dir().join("cluster-secret").exists().then_some(()));
     server.stop();
-    // A released version left no cluster file on a single server.
     fs::remove_file(server.setup.data_dir().join("cluster.json")).unwrap();
     let mut server = on(&server.setup, &wrong).without_leader().start();
     assert!(condition(&server, "wrong_database").contains("cluster.postgres.url"));

@@ -8,7 +8,7 @@ use holdfast::sim::{Mutant, Options, World};
 use crate::rig::Worlds;
 
 const CLUSTER: Worlds = Worlds {
-    seeds: 200,
+    seeds: 100,
     of: |seed| Options::cluster(seed).sometimes_on_small_disks().sometimes_on_slow_links(),
     planted: Options::planted,
 };

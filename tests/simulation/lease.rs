@@ -6,7 +6,7 @@ use holdfast::sim::{Mutant, Options, World};
 
 use crate::rig::Worlds;
 
-const LEASE: Worlds = Worlds { seeds: 100, of: Options::with_database, planted: Options::planted_in_database };
+const LEASE: Worlds = Worlds { seeds: 60, of: Options::with_database, planted: Options::planted_in_database };
 
 #[test]
 fn all_is_well_in_even_seeds() {

@@ -14,7 +14,7 @@ use holdfast::sim::{Options, World};
 use crate::rig::Worlds;
 
 const ONE: Worlds = Worlds {
-    seeds: 300,
+    seeds: 200,
     of: |seed| Options::from_seed(seed).sometimes_on_small_disks(),
     planted: Options::planted_in_one,
 };

@@ -391,7 +391,7 @@ mod tests {
         (flags, names)
     }
 
-    /// Flags are `Fl -name`, commands `Ss name` heads.
+    /// Flags are `Fl -name`, commands `Ss name` heads in lower case.
     fn on_page(page: &str) -> (BTreeSet<String>, BTreeSet<String>) {
         let (mut flags, mut names) = (BTreeSet::new(), BTreeSet::new());
         for line in page.lines() {
@@ -399,13 +399,15 @@ mod tests {
             for pair in words.windows(2).filter(|pair| pair[0] == "Fl") {
                 flags.extend(pair[1].strip_prefix('-').map(str::to_owned));
             }
-            names.extend(line.strip_prefix(".Ss ").map(str::to_owned));
+            let is_command = |heading: &&str| heading.starts_with(|first: char| first.is_ascii_lowercase());
+            names.extend(line.strip_prefix(".Ss ").filter(is_command).map(str::to_owned));
         }
         (flags, names)
     }
 
     /// Commands with a page of their own, holdfast-NAME(1).
-    const PAGES: [(&str, &str); 2] = [
+    const PAGES: [(&str, &str); 3] = [
+        ("bench", include_str!("../../../man/holdfast-bench.1")),
         ("doctor", include_str!("../../../man/holdfast-doctor.1")),
         ("tls", include_str!("../../../man/holdfast-tls.1")),
     ];

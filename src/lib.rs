@@ -101,8 +101,8 @@
 //! | `api/http/routes/x.rs` | routes and JSON shapes | `GROUPS` in `api/http/routes/mod.rs` |
 //!
 //! Each command also needs a sample in `tests/released/log/write_log.rs`, and each method its lines in
-//! `man/holdfast-rights.7`. A missing row, field, arm, sample or line fails the build or a test. These steps need tests
-//! of your own:
+//! `tests/rights.txt`, holdfast-rights(7) and holdfast-http(7). A missing row, field, arm, sample or line fails the
+//! build or a test. These steps need tests of your own:
 //!
 //! - For blocking queries, add a key in `state/watch.rs` and return it in `Applied::touched` from each command.
 //! - Name the request's identifying fields in the method's audit column; `COMMON` knows only existing names.

@@ -378,7 +378,7 @@ fn grouped(number: usize) -> String {
 #[test]
 fn the_protocol_page_has_the_bounds() {
     let page = read(PROTOCOL);
-    let text = section(&page, ".Ss Bounds");
+    let text = section(&page, ".Ss Limits of sessions");
     for sentence in [
         format!("{} sessions of clients;", grouped(limits::MAX_SESSIONS)),
         format!("{} sessions for each server;", limits::MAX_SERVER_SESSIONS),

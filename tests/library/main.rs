@@ -10,6 +10,7 @@ mod hostile_rig;
 
 mod conn_vectors;
 mod docs;
+mod docs_pages;
 mod fuzz;
 mod layout;
 mod released_log;

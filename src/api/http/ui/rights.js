@@ -1,4 +1,4 @@
-// Which right each call of this page needs: man/holdfast-rights.7, the tables METHODS and PATHS. First fit counts.
+// Which right each call of this page needs: tests/rights.txt, the tables METHODS and PATHS. First fit counts.
 
 const RIGHTS = [
 	['GET', '/v1/var/', 'variables:read'],

@@ -1,5 +1,5 @@
 //! Tests of every method's permissions: a call gets the same verdict at the leader, at a follower and through another
-//! region. The tables of holdfast-rights(7) are generated here.
+//! region. The tables of `tests/rights.txt` are generated here.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -13,7 +13,7 @@ use crate::wire::msgpack::{Decoder, Encoder, Msg, Raw};
 use crate::wire::rpc::{ReplyHead, RequestHead};
 use crate::wire::streaming::{StreamingAck, StreamingHeader};
 
-const PAGE: &str = include_str!("../../../../man/holdfast-rights.7");
+const TABLES: &str = include_str!("../../../../tests/rights.txt");
 /// A token that may read nodes, and nothing else.
 const NARROW: &str = "5ec0de00-0000-4000-8000-000000000001";
 /// A UUID that belongs to nobody.
@@ -264,11 +264,11 @@ fn paths() -> String {
     table
 }
 
-/// Holds a table of the page to what was found.
+/// Compares a table of `tests/rights.txt` with what was found.
 fn check(heading: &str, found: &str) {
-    let section = PAGE.split(&format!("\n.Sh {heading}\n")).nth(1).unwrap_or_else(|| panic!("no {heading}"));
-    let table = section.split(".Bd -literal\n").nth(1).and_then(|rest| rest.split(".Ed\n").next()).unwrap();
-    assert!(table == found, "{heading} of man/holdfast-rights.7 is to be:\n{found}");
+    let section = TABLES.split(&format!("\n== {heading}\n")).nth(1).unwrap_or_else(|| panic!("no {heading}"));
+    let table = section.split("\n== ").next().unwrap();
+    assert!(table == found, "{heading} of tests/rights.txt is to be:\n{found}");
 }
 
 #[test]
